@@ -51,8 +51,8 @@ async fn hold(engine: &Engine, jobs: &[JobRecord]) -> Result<(), crate::members:
             propose_with_retry(engine, action).await??;
         }
         tracing::warn!(
-            "the restored jobs may have run since the backup, and are held until `{RELEASE_COMMAND}`: \
-             {ids}"
+            "the restored jobs may have run since the backup, and are held until \
+             `{RELEASE_COMMAND}`: {ids}"
         );
         return Ok(());
     }

@@ -232,7 +232,10 @@ pub async fn announce(engine: Engine, own: AdmissionRequest) {
         match engine.propose(keys::CLUSTER, admit).await {
             Ok(Ok(_)) => return,
             Ok(Err(refusal)) => {
-                return tracing::error!(%refusal, "the cluster rejected this coordinator's registration");
+                return tracing::error!(
+                    %refusal,
+                    "the cluster rejected this coordinator's registration"
+                );
             }
             Err(error) => tracing::debug!(%error, "could not register this coordinator; retrying"),
         }
@@ -430,8 +433,8 @@ impl MemberPublisher {
             // member.
             let addresses = own.addresses.join(", ");
             return replica.halt(format!(
-                "another process runs as this coordinator, at {addresses}, from a copy of its folder; \
-                 only one of them may ever run"
+                "another process runs as this coordinator, at {addresses}, from a copy of its \
+                 folder; only one of them may ever run"
             ));
         }
 

@@ -254,7 +254,10 @@ pub async fn serve(mut incoming: IncomingStreams, files: Arc<HostFiles>) {
 }
 
 fn stream_error(error: &PeerStreamError) -> Error {
-    tracing::debug!(%error, "a request for a node's files broke off; reporting the node as unavailable");
+    tracing::debug!(
+        %error,
+        "a request for a node's files broke off; reporting the node as unavailable"
+    );
     Error::NodeUnavailable
 }
 

@@ -17,6 +17,10 @@ pub fn create(path: &Path) -> io::Result<File> {
 /// must not stop the coordinator.
 pub fn restrict(path: &Path) {
     if let Err(error) = fs::set_permissions(path, Permissions::from_mode(OWNER_ONLY)) {
-        tracing::warn!(%error, path = %path.display(), "could not close a file to other users; only its folder protects it");
+        tracing::warn!(
+            %error,
+            path = %path.display(),
+            "could not close a file to other users; only its folder protects it"
+        );
     }
 }

@@ -30,7 +30,9 @@ pub async fn run(
         tokio::select! {
             () = delivery::run(&engine, &hosts) => {}
             () = expiry::run(&engine) => {}
-            is_over = async { leadership.wait_for(|state| !state.is_ours).await.is_err() } => if is_over { return },
+            is_over = async {
+                leadership.wait_for(|state| !state.is_ours).await.is_err()
+            } => if is_over { return },
         }
     }
 }

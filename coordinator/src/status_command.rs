@@ -49,7 +49,10 @@ pub async fn watch(sources: StatusSources, command: String, status_file: PathBuf
 
         reported = current;
         if let Err(error) = tokio::fs::write(&status_file, &reported).await {
-            tracing::warn!(%error, "could not save the reported status; a restart may report it again");
+            tracing::warn!(
+                %error,
+                "could not save the reported status; a restart may report it again"
+            );
         }
     }
 }
@@ -59,7 +62,10 @@ fn last_reported(status_file: &Path) -> String {
         Ok(saved) => saved,
         Err(error) if error.kind() == ErrorKind::NotFound => fingerprint(&ClusterHealth::default()),
         Err(error) => {
-            tracing::warn!(%error, "could not read the last reported status; reporting the current one");
+            tracing::warn!(
+                %error,
+                "could not read the last reported status; reporting the current one"
+            );
             String::new()
         }
     }

@@ -63,7 +63,11 @@ pub async fn serve(mut incoming: IncomingStreams, hosts: Arc<HostFiles>) {
         let hosts = Arc::clone(&hosts);
         tokio::spawn(async move {
             if let Err(error) = hosts.relay_tunnel(stream).await {
-                tracing::debug!(%peer, %error, "could not relay another coordinator's connection to a task");
+                tracing::debug!(
+                    %peer,
+                    %error,
+                    "could not relay another coordinator's connection to a task"
+                );
             }
         });
     }

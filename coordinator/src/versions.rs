@@ -179,7 +179,10 @@ impl VersionTracker {
             if let Err(error) =
                 self.engine.propose(keys::CLUSTER, Action::Rehearse { software }).await
             {
-                tracing::debug!(%error, "could not propose the test command of the next build; will retry");
+                tracing::debug!(
+                    %error,
+                    "could not propose the test command of the next build; will retry"
+                );
             }
         }
     }
@@ -210,7 +213,11 @@ async fn fetch_build(network: &Network, peer: &str) -> Option<CoordinatorBuild> 
                 Ok(None) | Err(_) => None,
             },
             Err(error) => {
-                tracing::debug!(peer, %error, "could not ask a coordinator for its build; will ask again");
+                tracing::debug!(
+                    peer,
+                    %error,
+                    "could not ask a coordinator for its build; will ask again"
+                );
                 None
             }
         }
@@ -227,7 +234,11 @@ pub async fn serve(mut incoming: IncomingStreams) {
     while let Some((peer, mut stream)) = incoming.next().await {
         let sending = async move {
             if let Err(error) = stream.send(&cluster_version::build()).await {
-                tracing::debug!(%peer, %error, "could not tell another coordinator which version this one runs");
+                tracing::debug!(
+                    %peer,
+                    %error,
+                    "could not tell another coordinator which version this one runs"
+                );
             }
             stream.close().await;
         };
@@ -242,8 +253,11 @@ pub async fn serve(mut incoming: IncomingStreams) {
 fn write_version_file(folder: &Path, version: ClusterVersion) -> bool {
     let result = replication::data_dir::record_version(folder, version);
     result
-        .inspect_err(
-            |error| tracing::warn!(%error, "could not write the cluster version into the data folder"),
-        )
+        .inspect_err(|error| {
+            tracing::warn!(
+                %error,
+                "could not write the cluster version into the data folder"
+            )
+        })
         .is_ok()
 }

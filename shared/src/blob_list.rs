@@ -148,9 +148,10 @@ mod tests {
 
     #[test]
     fn containers_are_read() {
-        let xml = "\u{feff}<EnumerationResults><Containers><Container><Name>one</\
-                   Name><Properties><Etag>1</Etag></Properties></Container><Container><Name>two</\
-                   Name></Container></Containers><NextMarker /></EnumerationResults>";
+        let xml = "\u{feff}<EnumerationResults><Containers>\
+                   <Container><Name>one</Name><Properties><Etag>1</Etag></Properties></Container>\
+                   <Container><Name>two</Name></Container>\
+                   </Containers><NextMarker /></EnumerationResults>";
         let expected =
             ListingPage { entries: vec![blob("one", 0, ""), blob("two", 0, "")], next: None };
         assert_eq!(read(xml).unwrap(), expected);
@@ -179,15 +180,18 @@ mod tests {
         #[test]
         fn any_name_comes_back(name in "[^\\p{Cc}]{1,30}") {
             let text = quick_xml::escape::escape(&name);
-            let page = read(&format!("<R><Blobs><Blob><Name>{text}</Name></Blob></Blobs></R>")).unwrap();
+            let page =
+                read(&format!("<R><Blobs><Blob><Name>{text}</Name></Blob></Blobs></R>")).unwrap();
             prop_assert_eq!(&page.entries, &[blob(&name, 0, "")]);
         }
 
         #[test]
         fn nothing_makes_it_panic(parts in proptest::collection::vec(proptest::sample::select(vec![
-            "<R>", "</R>", "<Blobs>", "</Blobs>", "<Blob>", "</Blob>", "<Name>", "<Name Encoded=\"true\">", "</Name>", "<Name/>", "a",
-            "%41%ff", "&amp;", "&#65;", "&#0;", "&x;", "<![CDATA[x]]>", "<Properties>", "</Properties>", "<Content-Length>", "1",
-            "</Content-Length>", "<!-- -->", "<", "é",
+            "<R>", "</R>", "<Blobs>", "</Blobs>", "<Blob>", "</Blob>",
+            "<Name>", "<Name Encoded=\"true\">", "</Name>", "<Name/>",
+            "a", "%41%ff", "&amp;", "&#65;", "&#0;", "&x;", "<![CDATA[x]]>",
+            "<Properties>", "</Properties>", "<Content-Length>", "1", "</Content-Length>",
+            "<!-- -->", "<", "é",
         ]), 0..30)) {
             let _ = read(&parts.concat());
         }

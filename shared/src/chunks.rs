@@ -9,11 +9,15 @@
 //!
 //! ```text
 //!   Manifest { length, root, tree }          small; lives in replicated state
-//!        │ tree = Chunk                      ≤ 1 MiB: `root` names the only chunk; 0 bytes: no chunk at all
-//!        │ tree = List { top, depth }        the list of chunks, itself stored as chunks of ≤ 4 096 entries
-//!        │ tree = Composed { depth }         a list put together from several files; `root` names its top node
+//!        │ tree = Chunk                      ≤ 1 MiB: `root` names the only chunk;
+//!        │                                   0 bytes: no chunk at all
+//!        │ tree = List { top, depth }        the list of chunks, itself stored as chunks
+//!        │                                   of ≤ 4 096 entries
+//!        │ tree = Composed { depth }         a list put together from several files;
+//!        │                                   `root` names its top node
 //!        ▼
-//!   list node ──► list nodes … ──► data chunks        entries carry lengths, so a range is found by skipping
+//!   list node ──► list nodes … ──► data chunks        entries carry lengths, so a range
+//!                                                     is found by skipping
 //! ```
 //!
 //! * [`hash_tree`]: computes and combines hashes; [`manifest`]: the type `Manifest`. Both come from

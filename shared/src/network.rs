@@ -5,8 +5,10 @@
 //!   Network (handle, clones)            Driver (one task, owns the swarm)
 //!     set_allowed ── Members ───────────► cuts who left
 //!     add_address ── AddressBook ───────► dials
-//!     open ── bounded queue ────────────► request ──► Handler (in the connection's task) ──► stream
-//!     accept ◄── bounded queue per protocol ◄── role, limits, answer byte ◄── Handler ◄── inbound stream
+//!     open ── bounded queue ────────────► request ──► Handler ──► stream
+//!                                                     (in the connection's task)
+//!     accept ◄── bounded queue ◄── role, limits, ◄── Handler ◄── inbound stream
+//!                per protocol      answer byte
 //! ```
 //!
 //! * A peer that is not on the allow-list gets a handshake and nothing more; every protocol has

@@ -186,7 +186,13 @@ fn print_report(invocation: &Invocation, report: &SimulationReport) {
 }
 
 fn as_json(report: &SimulationReport) -> Value {
-    let violation = |entry: &OracleViolation| json!({ "atMs": entry.at_ms, "invariant": entry.invariant, "what": entry.what });
+    let violation = |entry: &OracleViolation| {
+        json!({
+            "atMs": entry.at_ms,
+            "invariant": entry.invariant,
+            "what": entry.what,
+        })
+    };
     let counts: serde_json::Map<String, Value> = report
         .counts
         .named()
@@ -195,10 +201,18 @@ fn as_json(report: &SimulationReport) -> Value {
         .collect();
 
     json!({
-        "scenario": report.scenario, "seed": report.seed, "tasks": report.tasks, "virtualMs": report.virtual_ms,
-        "finishedAtMs": report.finished_at_ms, "events": report.events, "trace": report.hash.to_string(),
-        "clean": report.is_clean(), "bottleneck": report.bottleneck().map(|entry| entry.to_string()),
-        "waitedMs": report.series.waited, "tookMs": report.series.took, "counts": counts,
+        "scenario": report.scenario,
+        "seed": report.seed,
+        "tasks": report.tasks,
+        "virtualMs": report.virtual_ms,
+        "finishedAtMs": report.finished_at_ms,
+        "events": report.events,
+        "trace": report.hash.to_string(),
+        "clean": report.is_clean(),
+        "bottleneck": report.bottleneck().map(|entry| entry.to_string()),
+        "waitedMs": report.series.waited,
+        "tookMs": report.series.took,
+        "counts": counts,
         "violations": report.violations.iter().map(violation).collect::<Vec<_>>(),
     })
 }

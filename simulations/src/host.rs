@@ -2,9 +2,12 @@
 //! crash separately.
 //!
 //! ```text
-//!   crash    machine off: processes, keeper and worker gone, another boot id; of unsynced files only some are left
-//!   shutdown the keeper ends all processes, with or without a worker to report that; then the machine is off
-//!   kill     worker gone and started again; the keeper and its processes keep running, the boot id stays
+//!   crash    machine off: processes, keeper and worker gone, another boot id;
+//!            of unsynced files only some are left
+//!   shutdown the keeper ends all processes, with or without a worker to report that;
+//!            then the machine is off
+//!   kill     worker gone and started again; the keeper and its processes keep running,
+//!            the boot id stays
 //!   pause    worker stands still; the keeper does not, and ends everything at the deadline
 //!   freeze   the whole machine stands still; its clock is right again when it resumes
 //! ```

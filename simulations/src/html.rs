@@ -15,20 +15,28 @@ const LANE_HEIGHT: u64 = 14;
 const LINKS_MAX: usize = 12;
 
 const STYLE: &str = "\
-:root{color-scheme:light \
-     dark;--ink:#1c2733;--faint:#8894a1;--grid:#d9dfe5;--a:#1769aa;--b:#c4461c;--paper:#fff}@\
-     media(prefers-color-scheme:dark){:root{--ink:#e4e9ee;--faint:#8d99a5;--grid:#34404c;--a:#\
-     63b0ee;--b:#f08a5d;--paper:#161c22}}body{font:15px/1.45 \
-     system-ui,sans-serif;color:var(--ink);background:var(--paper);max-width:1060px;margin:2rem \
-     auto;padding:0 1rem}h1{font-size:1.5rem}h2{font-size:1.05rem;margin:1.6rem 0 \
-     .3rem}svg{width:100%;height:auto;display:block;overflow:visible}svg text{font:11px \
-     system-ui,sans-serif;fill:var(--faint)}table{border-collapse:collapse}td,th{padding:.15rem \
-     .9rem .15rem \
-     0;text-align:left}td.n{text-align:right;font-variant-numeric:tabular-nums}.bad{color:\
-     var(--b);font-weight:600}.a{color:var(--a)}.b{color:var(--b)}pre{overflow:auto;border:1px \
-     solid var(--grid);padding:.6rem;font-size:12px}.grid{stroke:var(--grid)}.la{fill:none;stroke:\
-     var(--a);stroke-width:1.5}.lb{fill:none;stroke:var(--b);stroke-width:1.5}.fa{fill:var(--a);\
-     opacity:.15}";
+    :root{color-scheme:light dark;\
+        --ink:#1c2733;--faint:#8894a1;--grid:#d9dfe5;--a:#1769aa;--b:#c4461c;--paper:#fff}\
+    @media(prefers-color-scheme:dark){\
+        :root{--ink:#e4e9ee;--faint:#8d99a5;--grid:#34404c;--a:#63b0ee;--b:#f08a5d;--paper:#161c22}\
+    }\
+    body{font:15px/1.45 system-ui,sans-serif;color:var(--ink);background:var(--paper);\
+        max-width:1060px;margin:2rem auto;padding:0 1rem}\
+    h1{font-size:1.5rem}\
+    h2{font-size:1.05rem;margin:1.6rem 0 .3rem}\
+    svg{width:100%;height:auto;display:block;overflow:visible}\
+    svg text{font:11px system-ui,sans-serif;fill:var(--faint)}\
+    table{border-collapse:collapse}\
+    td,th{padding:.15rem .9rem .15rem 0;text-align:left}\
+    td.n{text-align:right;font-variant-numeric:tabular-nums}\
+    .bad{color:var(--b);font-weight:600}\
+    .a{color:var(--a)}\
+    .b{color:var(--b)}\
+    pre{overflow:auto;border:1px solid var(--grid);padding:.6rem;font-size:12px}\
+    .grid{stroke:var(--grid)}\
+    .la{fill:none;stroke:var(--a);stroke-width:1.5}\
+    .lb{fill:none;stroke:var(--b);stroke-width:1.5}\
+    .fa{fill:var(--a);opacity:.15}";
 
 /// Renders the report as HTML.
 pub fn page(scenario: &Scenario, report: &SimulationReport) -> String {
@@ -37,9 +45,9 @@ pub fn page(scenario: &Scenario, report: &SimulationReport) -> String {
     let title = format!("{}, seed {}", escape(&report.scenario), report.seed);
     let _ = write!(
         out,
-        "<!doctype html><html lang=\"en\"><meta charset=\"utf-8\"><meta name=\"viewport\" \
-         content=\"width=device-width\"><title>{title}</title><style>{STYLE}</style><h1>{title}</\
-         h1>"
+        "<!doctype html><html lang=\"en\"><meta charset=\"utf-8\">\
+         <meta name=\"viewport\" content=\"width=device-width\">\
+         <title>{title}</title><style>{STYLE}</style><h1>{title}</h1>"
     );
 
     write_summary(&mut out, report);

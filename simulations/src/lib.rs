@@ -7,7 +7,7 @@
 //!
 //! ```text
 //!  client ──► coordinator ── sessions over the network ──► host ── worker ──► keeper ──► processes
-//!              log ─► apply ─► rows on disk                        NodeMachine          (pretended)
+//!              log ─► apply ─► rows on disk                        NodeMachine         (pretended)
 //!              Cluster, Dispatcher, Allocator                      AttemptMachine
 //!                                  └────────────── oracle: checks all of it ──────────────┘
 //! ```

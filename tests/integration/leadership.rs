@@ -100,7 +100,10 @@ async fn serve_files(mut incoming: IncomingStreams) {
                         .await
                         .unwrap();
                     // For the path `short`, send only the first half.
-                    let is_short = matches!(&request.operation, NodeFileOperation::Read { path, .. } if path == "short");
+                    let is_short = matches!(
+                        &request.operation,
+                        NodeFileOperation::Read { path, .. } if path == "short"
+                    );
                     let end = if is_short { content.len() / 2 } else { content.len() };
                     if stream.write_all(&content[..end]).await.is_err() || is_short {
                         return;

@@ -108,7 +108,11 @@ impl ClusterCaFile {
         match ca_bundle::write(&self.file, authority) {
             Ok(()) => self.is_written.store(true, Ordering::Release),
             Err(error) => {
-                tracing::warn!(%error, file = %self.file.display(), "tasks cannot check the cluster's certificate");
+                tracing::warn!(
+                    %error,
+                    file = %self.file.display(),
+                    "tasks cannot check the cluster's certificate"
+                );
             }
         }
     }

@@ -117,7 +117,11 @@ impl HookRunner {
         match self.pending_epilogs.read_job(&attempt) {
             Ok(job) => self.run_epilog(&attempt, &job, true).await,
             Err(error) => {
-                tracing::warn!(attempt, %error, "skipped the epilog of a lost task, whose record cannot be read");
+                tracing::warn!(
+                    attempt,
+                    %error,
+                    "skipped the epilog of a lost task, whose record cannot be read"
+                );
                 self.pending_epilogs.remove(&attempt);
             }
         }

@@ -329,7 +329,9 @@ impl HostLoop {
                     Some(Control::ShutDown) => self.begin_shutdown(),
                     None => return GenerationEnd::Dropped,
                 },
-                Some(process) = OptionFuture::from(old_keeper.as_mut().map(OldKeeper::next_check)) => {
+                Some(process) = OptionFuture::from(
+                    old_keeper.as_mut().map(OldKeeper::next_check)
+                ) => {
                     if self.is_quiet().await && keeper_upgrade::is_childless(process).await {
                         return GenerationEnd::OldKeeperIdle;
                     }

@@ -138,7 +138,11 @@ impl SessionTask {
                     if self.events.send(SessionEvent::Refused).await.is_err() {
                         return;
                     }
-                    tracing::error!(%peer, %error, "no session: the leader refused this host; retrying")
+                    tracing::error!(
+                        %peer,
+                        %error,
+                        "no session: the leader refused this host; retrying"
+                    )
                 }
                 _ => tracing::info!(%peer, %error, "no session with the coordinator; retrying"),
             }
@@ -154,8 +158,10 @@ impl SessionTask {
                 no_session_since_ms = None;
                 tracing::warn!(
                     %peer, %error,
-                    "no coordinator accepts this host; retrying. If the coordinators' addresses changed, or `lote host list` no longer shows \
-                     this host, restart the worker once with --join, a new token and the same data folder"
+                    "no coordinator accepts this host; retrying. \
+                     If the coordinators' addresses changed, or `lote host list` no longer shows \
+                     this host, restart the worker once with --join, \
+                     a new token and the same data folder"
                 );
             }
 
@@ -390,7 +396,8 @@ impl SessionTask {
                 () = signals.ack_wanted.notified() => {}
                 _ = pings.tick() => self.ping(send).await?,
                 () = signals.ping_wanted.notified() => self.ping(send).await?,
-                () = tokio::time::sleep(Duration::from_millis(ack_in_ms.unwrap_or(0))), if ack_in_ms.is_some() => {}
+                () = tokio::time::sleep(Duration::from_millis(ack_in_ms.unwrap_or(0))),
+                    if ack_in_ms.is_some() => {}
             }
         }
     }

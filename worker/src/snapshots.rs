@@ -3,8 +3,10 @@
 //!
 //! ```text
 //! <data dir>/folders/<boot>/layouts/<key>    a tree as files, once for each user (`layout`)
-//! <data dir>/folders/<boot>/stages/<key>     an attempt's mount points, and the files that it writes (`stage`)
-//! <data dir>/folders/unsent/<name>           a stage whose attempt is gone, until its files are stored (`unsent`)
+//! <data dir>/folders/<boot>/stages/<key>     an attempt's mount points,
+//!                                            and the files that it writes (`stage`)
+//! <data dir>/folders/unsent/<name>           a stage whose attempt is gone,
+//!                                            until its files are stored (`unsent`)
 //! ```
 //!
 //! Layouts are not synced, so a worker discards those of an earlier boot of its machine. A stage
@@ -100,7 +102,11 @@ async fn sync_record_soon(stage: Stage) {
     if let Err(error) = blocking(move || stage.sync_record()).await
         && error.kind() != io::ErrorKind::NotFound
     {
-        tracing::warn!(%error, "could not sync the record of a task's files; after a power cut they would stay on this machine");
+        tracing::warn!(
+            %error,
+            "could not sync the record of a task's files; \
+             after a power cut they would stay on this machine"
+        );
     }
 }
 

@@ -24,7 +24,10 @@ pub enum Error {
     #[error("the server answered 404")]
     NotFound,
     /// The HTTP status, and the server's explanation, if any.
-    #[error("the server answered {0}{separator}{1}", separator = if .1.is_empty() { "" } else { ": " })]
+    #[error(
+        "the server answered {0}{separator}{1}",
+        separator = if .1.is_empty() { "" } else { ": " }
+    )]
     Denied(u16, String),
     #[error("the server answered {0}")]
     Conflict(u16),

@@ -544,8 +544,9 @@ impl Client {
         let range_line =
             range.as_ref().map_or_else(String::new, |range| format!("ocp-range:{range}\n"));
         let mut string_to_sign = format!(
-            "{method}\n\n\n{length}\n\n{content_type}\n\n\n\n\n\n\nocp-date:{date}\n{range_line}/\
-             {}{resource}",
+            "{method}\n\n\n{length}\n\n{content_type}\n\n\n\n\n\n\n\
+             ocp-date:{date}\n\
+             {range_line}/{}{resource}",
             self.account
         );
         for (name, value) in &parameters {
@@ -758,7 +759,10 @@ mod tests {
             }
             std::future::pending().await
         };
-        let response = tokio::select! { response = client.get("/jobs") => response, () = serve => unreachable!() };
+        let response = tokio::select! {
+            response = client.get("/jobs") => response,
+            () = serve => unreachable!(),
+        };
         (response, served)
     }
 

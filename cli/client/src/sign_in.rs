@@ -33,8 +33,8 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 /// A pass that expires within this time is renewed, so that it cannot expire during a request.
 const RENEWAL_MARGIN_MS: u64 = 30 * 60 * 1_000;
 
-const NEW_LOGIN_HINT: &str = "print another with `lote login --token` on a machine of the cluster, and \
-                       run `lote login` here";
+const NEW_LOGIN_HINT: &str = "print another with `lote login --token` on a machine of the cluster, \
+                              and run `lote login` here";
 
 /// Where a pass came from.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -112,7 +112,8 @@ pub fn find() -> anyhow::Result<Option<(RenewingPass, CoordinatorUrls)>> {
             let requested_account = chosen_account().unwrap_or_else(|| pass.account.clone());
             ensure!(
                 requested_account == pass.account,
-                "LOTE_ACCOUNT names `{requested_account}`, and the login here is for account `{}`; {NEW_LOGIN_HINT}",
+                "LOTE_ACCOUNT names `{requested_account}`, and the login here is for account `{}`; \
+                 {NEW_LOGIN_HINT}",
                 pass.account
             );
             return use_login(pass).map(Some);
@@ -365,7 +366,10 @@ fn cache_pass(socket: &Path, pass: &Pass) {
     if let Some(file) = cache_file(socket)
         && let Err(error) = write(&file, pass)
     {
-        tracing::debug!(%error, "could not save the sign-in pass; the next command asks for a new one");
+        tracing::debug!(
+            %error,
+            "could not save the sign-in pass; the next command asks for a new one"
+        );
     }
 }
 

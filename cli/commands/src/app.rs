@@ -237,12 +237,19 @@ mod tests {
 
     #[test]
     fn packages_are_listed_by_application() {
-        let found = json!({ "applications": [
-            { "id": "blender", "defaultVersion": "2.8", "packages": [
-                { "version": "2.7", "lastActivationTime": "noon" }, { "version": "2.8", "lastActivationTime": "later" },
-            ]},
-            { "id": "empty", "defaultVersion": null, "packages": [] },
-        ]});
+        let found = json!({
+            "applications": [
+                {
+                    "id": "blender",
+                    "defaultVersion": "2.8",
+                    "packages": [
+                        { "version": "2.7", "lastActivationTime": "noon" },
+                        { "version": "2.8", "lastActivationTime": "later" },
+                    ],
+                },
+                { "id": "empty", "defaultVersion": null, "packages": [] },
+            ],
+        });
         let text = render_table(&ApplicationList::deserialize(&found).unwrap());
         let lines: Vec<&str> = text.lines().map(str::trim_end).collect();
         assert_eq!(lines.len(), 3, "{text}");

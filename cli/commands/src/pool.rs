@@ -69,7 +69,11 @@ pub enum PoolCommand {
 #[derive(Debug, Clone, Copy, clap::Args)]
 pub struct NodeCountOptions {
     /// Number of dedicated nodes.
-    #[arg(long, allow_negative_numbers = true, value_parser = clap::value_parser!(u32).range(0..=i32::MAX as i64))]
+    #[arg(
+        long,
+        allow_negative_numbers = true,
+        value_parser = clap::value_parser!(u32).range(0..=i32::MAX as i64)
+    )]
     nodes: Option<u32>,
     /// Number of low-priority nodes, which give way to dedicated ones.
     #[arg(long, value_parser = clap::value_parser!(u32).range(0..=i32::MAX as i64))]
@@ -111,7 +115,12 @@ pub struct PoolCreateArguments {
     size: Option<String>,
     /// Cores of each node. With `lote up` the machine must really have them, unlike the cores of a
     /// --size
-    #[arg(long, value_name = "N", conflicts_with = "size", value_parser = clap::value_parser!(u32).range(1..=65_536))]
+    #[arg(
+        long,
+        value_name = "N",
+        conflicts_with = "size",
+        value_parser = clap::value_parser!(u32).range(1..=65_536)
+    )]
     cores: Option<u32>,
     /// Task slots of each node, at most four for each core [default: 1; with --cores, one for each;
     /// without --nodes, one for each core of the machine]
@@ -209,9 +218,10 @@ fn check_cores(size: &str, nodes: u64, local_cores: u64) -> anyhow::Result<()> {
     };
     ensure!(
         cores * nodes <= local_cores,
-        "{nodes} node(s) with {cores} core(s) each need {} cores, and this machine has \
-         {local_cores}: try {suggestion}, or a cloud's --size such as {DEFAULT_NODE_SIZE}, whose cores need not \
-         exist",
+        "{nodes} node(s) with {cores} core(s) each need {} cores, \
+         and this machine has {local_cores}: \
+         try {suggestion}, or a cloud's --size such as {DEFAULT_NODE_SIZE}, \
+         whose cores need not exist",
         cores * nodes
     );
     Ok(())
@@ -229,7 +239,12 @@ async fn create(arguments: &PoolCreateArguments) -> anyhow::Result<()> {
         );
         pool_definition(&arguments.pool)
     } else {
-        json!({ "id": arguments.pool, "vmSize": DEFAULT_NODE_SIZE, "virtualMachineConfiguration": vm_configuration(), "taskSlotsPerNode": 1 })
+        json!({
+            "id": arguments.pool,
+            "vmSize": DEFAULT_NODE_SIZE,
+            "virtualMachineConfiguration": vm_configuration(),
+            "taskSlotsPerNode": 1,
+        })
     };
 
     if let Some(name) = &arguments.size {
@@ -276,8 +291,8 @@ async fn create(arguments: &PoolCreateArguments) -> anyhow::Result<()> {
     let total_slots = slots * pool["targetDedicatedNodes"].as_u64().unwrap_or(0);
     if is_embedded && arguments.size.is_none() && total_slots > 4 * cores {
         eprintln!(
-            "lote: {total_slots} tasks will share the {cores} cores of this machine; without --nodes it \
-             is one for each core"
+            "lote: {total_slots} tasks will share the {cores} cores of this machine; \
+             without --nodes it is one for each core"
         );
     }
 
@@ -354,8 +369,8 @@ async fn report_or_wait(
         if polls_without_progress == EXPLAIN_AFTER_POLLS && current < target {
             bar.suspend(|| {
                 eprintln!(
-                    "lote: {current} of {target} nodes; no worker has room for another one yet (`lote \
-                     status` shows them)"
+                    "lote: {current} of {target} nodes; \
+                     no worker has room for another one yet (`lote status` shows them)"
                 );
             });
         }
@@ -480,9 +495,13 @@ mod tests {
     #[test]
     fn a_pool_that_lacks_nodes_says_why() {
         let pool = |current: u32, state: &str, errors: Value| {
-            shortfall_reasons(
-                &json!({ "id": "p", "currentDedicatedNodes": current, "targetDedicatedNodes": 4, "allocationState": state, "resizeErrors": errors }),
-            )
+            shortfall_reasons(&json!({
+                "id": "p",
+                "currentDedicatedNodes": current,
+                "targetDedicatedNodes": 4,
+                "allocationState": state,
+                "resizeErrors": errors,
+            }))
         };
         assert!(
             pool(4, "steady", Value::Null).is_empty()

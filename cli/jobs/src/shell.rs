@@ -246,7 +246,8 @@ enum TerminalEvent {
 impl TerminalInput {
     async fn next(&mut self) -> TerminalEvent {
         tokio::select! {
-            bytes = self.keystrokes.recv() => bytes.map_or(TerminalEvent::Closed, TerminalEvent::Typed),
+            bytes = self.keystrokes.recv() =>
+                bytes.map_or(TerminalEvent::Closed, TerminalEvent::Typed),
             _ = self.resizes.recv() => TerminalEvent::Resized,
         }
     }
@@ -262,7 +263,8 @@ impl TerminalInput {
             let next = async {
                 tokio::select! {
                     event = self.next() => event,
-                    Ok(()) = offset.changed() => TerminalEvent::Acknowledged(*offset.borrow_and_update()),
+                    Ok(()) = offset.changed() =>
+                        TerminalEvent::Acknowledged(*offset.borrow_and_update()),
                 }
             };
             let Ok(event) = wait_with_keep_alive(&mut sender, next).await else { return Ok(false) };

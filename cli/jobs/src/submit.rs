@@ -72,7 +72,11 @@ pub struct SubmitArguments {
     name: Option<String>,
     /// Run this line with bash, for pipes and redirections: 'sort {} > {.}.out'. Each value is
     /// quoted
-    #[arg(long, value_name = "LINE", value_parser = clap::builder::NonEmptyStringValueParser::new())]
+    #[arg(
+        long,
+        value_name = "LINE",
+        value_parser = clap::builder::NonEmptyStringValueParser::new()
+    )]
     shell: Option<String>,
     /// Print the command of each task, and submit nothing
     #[arg(long)]

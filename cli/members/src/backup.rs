@@ -2,9 +2,11 @@
 //! folder.
 //!
 //! ```text
-//! backup.json      index, state hash, and the hashes of the files below; written last, so that with it all is there
+//! backup.json      index, state hash, and the hashes of the files below;
+//!                  written last, so that with it all is there
 //! state.snapshot   all rows of the state at that index, with a hash at its end
-//! account.json     name and key of the account; beside it the cluster's settings and authority, if it has them
+//! account.json     name and key of the account;
+//!                  beside it the cluster's settings and authority, if it has them
 //! content/         the chunks that the state refers to, each named by its content
 //! ```
 
@@ -63,7 +65,12 @@ pub struct BackupArguments {
     #[arg(long, value_name = "COUNT")]
     keep: Option<NonZeroUsize>,
     /// Data folder of the running cluster
-    #[arg(long, env = "LOTE_DATA_DIR", default_value = ".lote", value_parser = lote_client::data_dir::parser())]
+    #[arg(
+        long,
+        env = "LOTE_DATA_DIR",
+        default_value = ".lote",
+        value_parser = lote_client::data_dir::parser()
+    )]
     data_dir: PathBuf,
     #[arg(long, value_enum, default_value_t)]
     output: OutputFormat,

@@ -41,7 +41,12 @@ pub enum DiskCommand {
 #[derive(Debug, clap::Args)]
 pub struct DataDirArguments {
     /// Data folder of `lote up`, a coordinator or a worker on this machine
-    #[arg(long, env = "LOTE_DATA_DIR", default_value = ".lote", value_parser = lote_client::data_dir::parser())]
+    #[arg(
+        long,
+        env = "LOTE_DATA_DIR",
+        default_value = ".lote",
+        value_parser = lote_client::data_dir::parser()
+    )]
     data_dir: PathBuf,
 }
 
@@ -79,9 +84,12 @@ fn show_largest(data_dir: &Path, output: OutputFormat) -> anyhow::Result<()> {
                     .map(|LargeFile { bytes, path }| json!({ "bytes": bytes, "path": path })),
             )
         };
-        return print_json_value(
-            &json!({ "freeBytes": free, "totalBytes": total, "largest": render(&largest), "folders": render(&folders) }),
-        );
+        return print_json_value(&json!({
+            "freeBytes": free,
+            "totalBytes": total,
+            "largest": render(&largest),
+            "folders": render(&folders),
+        }));
     }
 
     println!(

@@ -20,7 +20,12 @@ pub use crate::released_paths::init::*;
 #[derive(Debug, clap::Args)]
 pub struct InitArguments {
     /// Data folder of the coordinator: a new one, or that of a stopped `lote up`.
-    #[arg(long, env = "LOTE_DATA_DIR", default_value = data_dir::DEFAULT_DATA_DIR, value_parser = PathBufValueParser::new().map(data_dir::find))]
+    #[arg(
+        long,
+        env = "LOTE_DATA_DIR",
+        default_value = data_dir::DEFAULT_DATA_DIR,
+        value_parser = PathBufValueParser::new().map(data_dir::find)
+    )]
     data_dir: PathBuf,
     /// How long a worker may be cut off before it ends tasks that have `--if-cut-off stop`;
     /// `lote host lease` changes it later.

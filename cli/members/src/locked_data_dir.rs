@@ -9,7 +9,8 @@
 //!            joinable.json   id, authority and port, once started with --allow-join
 //!            personal.json   the settings of a cluster that `lote up --detach` has created
 //!            process.json    the process of the latest `lote up`, for `lote down`
-//!            lote.log        the log of `lote up --detach`; `lote.log.1` is that of the start before
+//!            lote.log        the log of `lote up --detach`;
+//!                            `lote.log.1` is that of the start before
 //!            coordinator/    identity, raft, state, chunks
 //!            workers/N/      identity, keeper, nodes
 //! ```

@@ -78,7 +78,11 @@ pub struct CoordinatorArguments {
     #[arg(long, env = "LOTE_DISCOVER", value_parser = clap::builder::BoolishValueParser::new())]
     pub discover: bool,
     /// Serve Batch and Blob to other machines over plain HTTP.
-    #[arg(long, env = "LOTE_INSECURE_HTTP", value_parser = clap::builder::BoolishValueParser::new())]
+    #[arg(
+        long,
+        env = "LOTE_INSECURE_HTTP",
+        value_parser = clap::builder::BoolishValueParser::new()
+    )]
     pub insecure_http: bool,
     /// Seconds before the content of deleted files is removed from disk; use less than 600 only for
     /// tests [default: 3600]
@@ -153,7 +157,14 @@ pub struct WorkerArguments {
     pub task_users: Option<TaskUsers>,
     /// Allow programs to create users who may log in to nodes, through the machine's SSH server at
     /// this port [default: off; port 22 if none is given]
-    #[arg(long, env = "LOTE_NODE_USERS", value_name = "PORT", num_args = 0..=1, require_equals = true, default_missing_value = "22")]
+    #[arg(
+        long,
+        env = "LOTE_NODE_USERS",
+        value_name = "PORT",
+        num_args = 0..=1,
+        require_equals = true,
+        default_missing_value = "22"
+    )]
     pub node_users: Option<u16>,
     /// Shell command that checks this machine; if it fails, the machine is drained until it has
     /// passed three times in a row

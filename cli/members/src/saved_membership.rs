@@ -1,7 +1,8 @@
 //! The cluster files in a member's data folder.
 //!
 //! ```text
-//! <data-dir>/cluster.json  a coordinator: settings, the authority and its key; a worker: coordinators, cluster id
+//! <data-dir>/cluster.json  a coordinator: settings, the authority and its key;
+//!                          a worker: coordinators, cluster id
 //!            ca.pem        certificate of the authority, for clients
 //!            server.json   this coordinator's certificate and key
 //! ```

@@ -111,7 +111,14 @@ pub struct UpArguments {
     pub task_users: Option<TaskUsers>,
     /// Allow programs to create users who may log in to nodes, through the machine's SSH server at
     /// this port [default: off; port 22 if none is given]
-    #[arg(long, env = "LOTE_NODE_USERS", value_name = "PORT", num_args = 0..=1, require_equals = true, default_missing_value = "22")]
+    #[arg(
+        long,
+        env = "LOTE_NODE_USERS",
+        value_name = "PORT",
+        num_args = 0..=1,
+        require_equals = true,
+        default_missing_value = "22"
+    )]
     pub node_users: Option<u16>,
     /// TCP ports at which the machines of a job reach each other, for `srun` and MPI [default:
     /// 11100-11999]

@@ -104,7 +104,8 @@ async fn wait_for_command(
             }
             signal = signals.next() => match signal {
                 StopSignal::Terminate => drop(send_signal(rustix::process::Signal::TERM)),
-                StopSignal::Interrupt if is_in_foreground() => {} // The command got Ctrl-C directly.
+                // The command got Ctrl-C directly.
+                StopSignal::Interrupt if is_in_foreground() => {}
                 StopSignal::Interrupt => drop(send_signal(rustix::process::Signal::INT)),
             },
             reason = cluster.stopped(), if failure.is_none() => {

@@ -369,17 +369,43 @@ pub mod tests {
 
     /// A sample array in which some tasks run.
     pub fn array() -> Value {
-        let slurm_options = json!({ "user": "anna", "cpus": 2, "nodes": 1, "array": { "min": 0, "max": 9, "step": 1, "count": 10, "most": 2 } });
+        let slurm_options = json!({
+            "user": "anna",
+            "cpus": 2,
+            "nodes": 1,
+            "array": { "min": 0, "max": 9, "step": 1, "count": 10, "most": 2 },
+        });
         json!({
-            "number": 12, "id": "fit-1", "name": "fit", "pool": "mine", "state": "active", "standing": "running",
-            "created": 1_798_000_000_000_u64, "maxParallelTasks": 2, "cores": 2, "slurm": slurm_options,
+            "number": 12,
+            "id": "fit-1",
+            "name": "fit",
+            "pool": "mine",
+            "state": "active",
+            "standing": "running",
+            "created": 1_798_000_000_000_u64,
+            "maxParallelTasks": 2,
+            "cores": 2,
+            "slurm": slurm_options,
             "tasks": [
-                { "task": "10", "state": "running", "started": 1_798_000_050_000_u64, "host": "n1" },
-                { "task": "2", "state": "completed", "result": "exitCode", "exitCode": 3, "host": "n1",
-                  "started": 1_798_000_010_000_u64, "ended": 1_798_000_012_000_u64 },
+                {
+                    "task": "10",
+                    "state": "running",
+                    "started": 1_798_000_050_000_u64,
+                    "host": "n1",
+                },
+                {
+                    "task": "2",
+                    "state": "completed",
+                    "result": "exitCode",
+                    "exitCode": 3,
+                    "host": "n1",
+                    "started": 1_798_000_010_000_u64,
+                    "ended": 1_798_000_012_000_u64,
+                },
             ],
             "waiting": [
-                { "first": 3, "last": 3, "why": "parallel" }, { "first": 5, "last": 9, "why": "parallel" },
+                { "first": 3, "last": 3, "why": "parallel" },
+                { "first": 5, "last": 9, "why": "parallel" },
             ],
         })
     }
@@ -405,7 +431,12 @@ pub mod tests {
     #[test]
     fn other_jobs_have_one_row() {
         let mut job = json!({
-            "number": 3, "id": "x", "name": "x", "pool": "p", "state": "active", "standing": "waiting",
+            "number": 3,
+            "id": "x",
+            "name": "x",
+            "pool": "p",
+            "state": "active",
+            "standing": "waiting",
             "waiting": [{ "first": 1, "last": 1, "why": "dependency" }],
         });
         let told = |job: &Value| {

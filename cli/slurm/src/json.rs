@@ -58,7 +58,11 @@ fn merge(parts: impl IntoIterator<Item = Value>) -> Value {
 
 /// Slurm's form of a number that may be missing.
 fn optional(number: Option<impl Into<Value>>) -> Value {
-    json!({ "set": number.is_some(), "infinite": false, "number": number.map_or(json!(0), Into::into) })
+    json!({
+        "set": number.is_some(),
+        "infinite": false,
+        "number": number.map_or(json!(0), Into::into),
+    })
 }
 
 fn number(number: impl Into<Value>) -> Value {
@@ -89,7 +93,11 @@ fn exit_code(exit: StepExit) -> Value {
         StepExit { code, signal: 0 } => ("ERROR", Some(code), None),
         StepExit { signal, .. } => ("SIGNALED", None, Some(signal)),
     };
-    json!({ "status": [status], "return_code": optional(code), "signal": { "id": optional(signal), "name": "" } })
+    json!({
+        "status": [status],
+        "return_code": optional(code),
+        "signal": { "id": optional(signal), "name": "" },
+    })
 }
 
 /// A value of Slurm's tables, without their words for "none".

@@ -40,10 +40,10 @@ const TESTED_PROGRAMS: [(&str, &str); 5] = [
     ("parsl", "functions in a block of `srun`; a failure, and the end of the block"),
 ];
 /// Programs that no test runs.
-const HAND_TESTED_PROGRAMS: &str = "These have run a few jobs each, but have no automatic test: Cromwell 89, \
-                       executorlib 1.11.0, ipyparallel 9.2.0, psij-python 0.9.11, pysqa 1.1.1, \
-                       qtoolkit 0.1.7, reframe-hpc 4.10.4 and toil 9.6.0. The monitors \
-                       slurm-viewer 1.0.4 and slurmtui 0.6.3 were tried by hand too.";
+const HAND_TESTED_PROGRAMS: &str = "\
+    These have run a few jobs each, but have no automatic test: Cromwell 89, executorlib 1.11.0, \
+    ipyparallel 9.2.0, psij-python 0.9.11, pysqa 1.1.1, qtoolkit 0.1.7, reframe-hpc 4.10.4 and \
+    toil 9.6.0. The monitors slurm-viewer 1.0.4 and slurmtui 0.6.3 were tried by hand too.";
 
 fn escape_cell(text: &str) -> String {
     text.replace('|', "\\|")

@@ -140,13 +140,39 @@ pub mod tests {
 
     pub fn partitions() -> Partitions {
         let host = |name: &str, tasks: u32, gpus: u32| {
-            json!({ "host": name, "address": "10.0.0.1", "state": "joined", "nodes": 1, "usable": 1, "slots": 4, "takenSlots": tasks,
-                    "tasks": tasks, "cores": 8, "memoryMiB": 32_000, "gpus": gpus, "freeCores": 8 - tasks, "freeMemoryMiB": 16_000 })
+            json!({
+                "host": name,
+                "address": "10.0.0.1",
+                "state": "joined",
+                "nodes": 1,
+                "usable": 1,
+                "slots": 4,
+                "takenSlots": tasks,
+                "tasks": tasks,
+                "cores": 8,
+                "memoryMiB": 32_000,
+                "gpus": gpus,
+                "freeCores": 8 - tasks,
+                "freeMemoryMiB": 16_000,
+            })
         };
-        let all = json!({ "partitions": [
-            { "pool": "gpu", "isDefault": true, "state": "active", "slotsPerNode": 4, "hosts": [host("n2", 1, 2)] },
-            { "pool": "machine", "state": "active", "slotsPerNode": 4, "hosts": [host("n1", 0, 0), host("n2", 0, 2)] },
-        ] });
+        let all = json!({
+            "partitions": [
+                {
+                    "pool": "gpu",
+                    "isDefault": true,
+                    "state": "active",
+                    "slotsPerNode": 4,
+                    "hosts": [host("n2", 1, 2)],
+                },
+                {
+                    "pool": "machine",
+                    "state": "active",
+                    "slotsPerNode": 4,
+                    "hosts": [host("n1", 0, 0), host("n2", 0, 2)],
+                },
+            ],
+        });
         serde_json::from_value(all).unwrap()
     }
 

@@ -77,8 +77,8 @@ const OPTIONS: &[OptionSpec] = &[
 
 const DEFAULT_FORMAT: &str = "JobID,JobName,Partition,Account,AllocCPUS,State,ExitCode";
 const BRIEF_FORMAT: &str = "JobID,State,ExitCode";
-const LONG_FORMAT: &str = "JobID,JobName,Partition,User,Submit,Start,End,Elapsed,AllocCPUS,ReqMem,MaxRSS,\
-                    TotalCPU,State,ExitCode,NodeList";
+const LONG_FORMAT: &str = "JobID,JobName,Partition,User,Submit,Start,End,Elapsed,AllocCPUS,ReqMem,\
+                           MaxRSS,TotalCPU,State,ExitCode,NodeList";
 
 const COLUMNS: ColumnWidths = &[
     ("Account", 10),
@@ -400,9 +400,12 @@ mod tests {
     fn columns_are_those_that_programs_ask_for() {
         assert_eq!(
             printed("-o JobID,State,NodeList --parsable2 -j 12"),
-            "JobID|State|NodeList\n12_[3,5-9%2]|PENDING|None \
-             assigned\n12_2|FAILED|n1\n12_2.batch|FAILED|n1\n12_10|RUNNING|n1\n12_10.\
-             batch|RUNNING|n1\n"
+            "JobID|State|NodeList\n\
+             12_[3,5-9%2]|PENDING|None assigned\n\
+             12_2|FAILED|n1\n\
+             12_2.batch|FAILED|n1\n\
+             12_10|RUNNING|n1\n\
+             12_10.batch|RUNNING|n1\n"
         );
         assert_eq!(
             printed("-X --parsable2 --noheader --format=JobIdRaw,State,exitcode").lines().nth(1),
@@ -418,14 +421,16 @@ mod tests {
     fn columns_that_there_are_not_are_an_error() {
         let invocation =
             COMMAND.parse(&["-o".to_owned(), "JobID,Colour".to_owned()], false).unwrap();
-        assert!(
-            matches!(new_table(&invocation), Err(why) if why.to_string().contains("Invalid field requested: \"Colour\""))
-        );
+        assert!(matches!(
+            new_table(&invocation),
+            Err(why) if why.to_string().contains("Invalid field requested: \"Colour\"")
+        ));
         // Snakemake interprets this failure as a cluster without accounts.
         let arguments = ["-nu", "anna", "-o", "Account%256", "|", "tail", "-1"].map(str::to_owned);
-        assert!(
-            matches!(COMMAND.parse(&arguments, false), Err(invocation::EarlyExit::Failed(why)) if why.contains("invalid option -- '1'"))
-        );
+        assert!(matches!(
+            COMMAND.parse(&arguments, false),
+            Err(invocation::EarlyExit::Failed(why)) if why.contains("invalid option -- '1'")
+        ));
         assert!(table::list_column_names(COLUMNS).contains("JobIDRaw"));
     }
 }

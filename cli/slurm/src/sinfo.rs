@@ -215,9 +215,12 @@ fn render_table(
     pieces: &[FormatPiece<Field>],
 ) -> Result<String, String> {
     let shows = |name: &str| {
-        pieces
-            .iter()
-            .any(|piece| matches!(piece, FormatPiece::Field { field: (candidate, _), .. } if *candidate == name))
+        pieces.iter().any(|piece| {
+            matches!(
+                piece,
+                FormatPiece::Field { field: (candidate, _), .. } if *candidate == name
+            )
+        })
     };
 
     // Rows are split only by the columns that are shown.

@@ -45,8 +45,14 @@ pub enum SimCommand {
     ///
     /// The log is in the Standard Workload Format, or comes from
     /// `sacct -aXP -S 2026-01-01 -o JobID,User,Submit,Eligible,Elapsed,Timelimit,AllocTRES`.
-    #[command(mut_arg("scenario", |arg| arg.value_name("FILE").help("A job log; with --seed, a built-in scenario or a TOML file")))]
-    #[command(mut_arg("changes", |arg| arg.requires("seed")), mut_arg("plant", |arg| arg.requires("seed")))]
+    #[command(mut_arg("scenario", |arg| arg
+        .value_name("FILE")
+        .help("A job log; with --seed, a built-in scenario or a TOML file")
+    ))]
+    #[command(
+        mut_arg("changes", |arg| arg.requires("seed")),
+        mut_arg("plant", |arg| arg.requires("seed"))
+    )]
     Replay {
         #[command(flatten)]
         what: ScenarioArguments,

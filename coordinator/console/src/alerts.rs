@@ -192,8 +192,16 @@ pub async fn render(request: &PageRequest, now: Timestamp) -> Markup {
     html! {
         @if !alerts.is_empty() {
             ul.attention aria-label="What needs you" {
-                @for Alert { subject: about, text, button: (name, page) } in alerts.iter().take(ALERTS_SHOWN_MAX) {
-                    li { p { @if !about.is_empty() { b { (about) } " " } (super::format::sentence(text)) } a.button href=(page) { (name) } }
+                @for Alert { subject: about, text, button: (name, page) }
+                    in alerts.iter().take(ALERTS_SHOWN_MAX)
+                {
+                    li {
+                        p {
+                            @if !about.is_empty() { b { (about) } " " }
+                            (super::format::sentence(text))
+                        }
+                        a.button href=(page) { (name) }
+                    }
                 }
             }
         }

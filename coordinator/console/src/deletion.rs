@@ -79,7 +79,11 @@ pub async fn page(request: &PageRequest, address: &PageUrl, container: &str) -> 
         h1 { "Delete " (description) "?" }
         p { (size(bytes)) ". This cannot be undone." }
         div.head {
-            (button(request, "Delete", &FormAction { kind: "blobs-delete", targets: &names, confirmation: None }))
+            (button(
+                request,
+                "Delete",
+                &FormAction { kind: "blobs-delete", targets: &names, confirmation: None },
+            ))
             a.button href=(back_url) { "Keep" }
         }
     };

@@ -36,8 +36,12 @@ pub fn render_log(job: &str, task: &str, name: &str, is_running: bool) -> Markup
         div.log data-follow=[is_running.then_some("yes")] {
             div.head {
                 h2 { (name) }
-                button type="button" data-log=(file_url("stderr.txt")) aria-pressed="true" { "stderr" }
-                button type="button" data-log=(file_url("stdout.txt")) aria-pressed="false" { "stdout" }
+                button type="button" data-log=(file_url("stderr.txt")) aria-pressed="true" {
+                    "stderr"
+                }
+                button type="button" data-log=(file_url("stdout.txt")) aria-pressed="false" {
+                    "stdout"
+                }
                 label { "Find " input type="search" data-find; }
                 label { input type="checkbox" data-following checked[is_running]; " follow" }
                 a data-whole href=(format!("{}?whole=yes", file_url("stderr.txt"))) { "whole file" }

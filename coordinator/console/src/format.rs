@@ -54,7 +54,11 @@ pub fn timestamp(at: Timestamp) -> Markup {
 
 /// Renders a planned time, rounded up to the minute as in the planner's own sentences.
 pub fn planned_time(at: Timestamp) -> Markup {
-    html! { span.planned { (timestamp(Timestamp(at.0.checked_next_multiple_of(60_000).unwrap_or(at.0)))) } }
+    html! {
+        span.planned {
+            (timestamp(Timestamp(at.0.checked_next_multiple_of(60_000).unwrap_or(at.0))))
+        }
+    }
 }
 
 pub fn optional_timestamp(at: Option<Timestamp>) -> Markup {
@@ -69,7 +73,11 @@ pub fn sentence(text: &str) -> Markup {
             @if index % 2 == 1 { code { (part) } }
             @else {
                 @for piece in part.split_inclusive(" UTC") {
-                    @if let Some((before, at)) = split_time(piece) { (before) (planned_time(at)) } @else { (piece) }
+                    @if let Some((before, at)) = split_time(piece) {
+                        (before) (planned_time(at))
+                    } @else {
+                        (piece)
+                    }
                 }
             }
         }

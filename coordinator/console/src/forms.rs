@@ -119,14 +119,24 @@ impl TextField<'_> {
             div.field {
                 label for=(name) { (label) }
                 @if let Some(rows) = rows {
-                    textarea id=(name) name=(name) rows=(rows) aria-invalid=[invalid] aria-describedby=[described_by] { "\n" (values.get(name)) }
+                    textarea id=(name) name=(name) rows=(rows)
+                        aria-invalid=[invalid] aria-describedby=[described_by]
+                    {
+                        "\n" (values.get(name))
+                    }
                 } @else {
-                    input id=(name) name=(name) value=(values.get(name)) list=[(!choices.is_empty()).then_some(&list_id)]
+                    input id=(name) name=(name) value=(values.get(name))
+                        list=[(!choices.is_empty()).then_some(&list_id)]
                         autocomplete="off" aria-invalid=[invalid] aria-describedby=[described_by];
                 }
-                @if !choices.is_empty() { datalist id=(list_id) { @for choice in choices { option value=(choice) {} } } }
+                @if !choices.is_empty() {
+                    datalist id=(list_id) { @for choice in choices { option value=(choice) {} } }
+                }
                 @if described_by.is_some() {
-                    p.note id=(note_id) { @if let Some(error) = &error { strong.wrong { (error) } " " } (hint) }
+                    p.note id=(note_id) {
+                        @if let Some(error) = &error { strong.wrong { (error) } " " }
+                        (hint)
+                    }
                 }
             }
         }
@@ -235,7 +245,12 @@ fn render_form(
                     h2 { "The same as a command" }
                     pre tabindex="0" { (command) }
                     button type="button" data-copy=(command) { "Copy" }
-                    @if kind == FormKind::Job { p.note { "The form's tasks start in an empty folder. From a terminal, the command may use your current folder and environment." } }
+                    @if kind == FormKind::Job {
+                        p.note {
+                            "The form's tasks start in an empty folder. From a terminal, the \
+                             command may use your current folder and environment."
+                        }
+                    }
                 }
             }
         }

@@ -35,10 +35,17 @@ async fn search(query: web::Query<ManualSearchQuery>) -> HttpResponse {
     let hits = Manual::installed().search(&query.q);
     let body = html! {
         h1 { "Search" }
-        @if hits.is_empty() { p { "No page has these words. " a href=(help_url(INDEX_PAGE)) { "All pages" } } }
+        @if hits.is_empty() {
+            p { "No page has these words. " a href=(help_url(INDEX_PAGE)) { "All pages" } }
+        }
         dl {
             @for hits in &hits {
-                dt { a href=(format!("{}#{}", help_url(hits.path), anchor(hits.heading))) { (hits.heading) } " · " (hits.title) }
+                dt {
+                    a href=(format!("{}#{}", help_url(hits.path), anchor(hits.heading))) {
+                        (hits.heading)
+                    }
+                    " · " (hits.title)
+                }
                 dd.note { (hits.line) }
             }
         }
@@ -63,7 +70,10 @@ async fn show(path: web::Path<String>) -> HttpResponse {
     let body = html! {
         @if files.is_empty() {
             h1 { "Not in the manual" }
-            p { "This is a part of Lote's source code, or there is no such page. " a href=(help_url(INDEX_PAGE)) { "All pages" } }
+            p {
+                "This is a part of Lote's source code, or there is no such page. "
+                a href=(help_url(INDEX_PAGE)) { "All pages" }
+            }
         } @else {
             h1 { (path) }
             ul { @for file in &files { li { a href=(help_url(file)) { (file) } } } }
@@ -81,7 +91,8 @@ fn page(title: &str, query: &str, body: &Markup) -> HttpResponse {
     let body = html! {
         form.head role="search" action=(help_url("search")) {
             a href=(help_url(INDEX_PAGE)) { "Manual" }
-            input type="search" name="q" value=(query) placeholder="How do I …" aria-label="Search the manual";
+            input type="search" name="q" value=(query)
+                placeholder="How do I …" aria-label="Search the manual";
             a href=(ROOT) { "Console" }
         }
         article.manual { (body) }

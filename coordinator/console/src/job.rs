@@ -92,16 +92,25 @@ pub async fn page(request: &PageRequest, address: &PageUrl, id: &str) -> Option<
             let (list, picked) = job_tasks::render(request, address, key, retryable, now).await;
             sections.extend([("tasks", list), ("picked", picked)]);
         }
-        "results" => sections.push(("results", results::gallery::render(request, address, key).await)),
+        "results" => {
+            sections.push(("results", results::gallery::render(request, address, key).await))
+        }
         "times" => sections.push((
             "times",
-            html! { h2 { "When tasks ran, by machine" } (job_charts::render_times(request, key, now).await) },
+            html! {
+                h2 { "When tasks ran, by machine" }
+                (job_charts::render_times(request, key, now).await)
+            },
         )),
         "graph" => sections.push((
             "graph",
             html! {
                 h2 { "Dependencies" }
-                @if has_dependencies { (job_charts::render_graph(&request.console, key).await) } @else { p { "No task of this job depends on another." } }
+                @if has_dependencies {
+                    (job_charts::render_graph(&request.console, key).await)
+                } @else {
+                    p { "No task of this job depends on another." }
+                }
             },
         )),
         "events" => sections.push(("events", job_tabs::events(request, &id))),
@@ -165,26 +174,63 @@ impl JobPageContext<'_> {
                     " · pool " a href=(link(&["pools", job.spec.pool.as_str()])) { (job.spec.pool) }
                     " · priority " (job.spec.priority) " · created " (timestamp(job.created))
                     @if let Some(ended) = job.ended { " · ended " (timestamp(ended)) }
-                    @if let Some(first) = first_run { " · retries " a href=(link(&["jobs", first.id.as_str()])) { (first.id) } }
-                    @for retry in self.cluster.runs(job.key).skip(1) { " · " a href=(link(&["jobs", retry.id.as_str()])) { (retry.id) } }
+                    @if let Some(first) = first_run {
+                        " · retries " a href=(link(&["jobs", first.id.as_str()])) { (first.id) }
+                    }
+                    @for retry in self.cluster.runs(job.key).skip(1) {
+                        " · " a href=(link(&["jobs", retry.id.as_str()])) { (retry.id) }
+                    }
                 }
                 div.deeds {
-                    @if failed > 0 && self.retryable != Retryable::None { (main_button(request, &format!("{} {} {}", format::RETRY, count(failed), wording.label(DisplayState::Failed)), &action("retry", None))) }
+                    @if failed > 0 && self.retryable != Retryable::None {
+                        (main_button(
+                            request,
+                            &format!(
+                                "{} {} {}",
+                                format::RETRY,
+                                count(failed),
+                                wording.label(DisplayState::Failed),
+                            ),
+                            &action("retry", None),
+                        ))
+                    }
                     @match job.state {
                         JobState::Active => { (button(request, "Pause", &action("pause", None))) }
-                        JobState::Disabled | JobState::Disabling => { (button(request, "Resume", &action("resume", None))) }
+                        JobState::Disabled | JobState::Disabling => {
+                            (button(request, "Resume", &action("resume", None)))
+                        }
                         _ => {}
                     }
                     @if !is_over(job) {
-                        (button(request, format::CANCEL, &action("end", Some("Cancel the job and its running tasks?"))))
+                        (button(
+                            request,
+                            format::CANCEL,
+                            &action("end", Some("Cancel the job and its running tasks?")),
+                        ))
                     }
-                    @if self.can_be_copied { a.button href=(format!("{}?like={}", link(&["new", "job"]), encode(id))) { "Run again with changes" } }
-                    @if !is_deleting { (button(request, "Delete …", &action("delete", Some("Delete the job, with its tasks and their files?")))) }
+                    @if self.can_be_copied {
+                        a.button href=(format!("{}?like={}", link(&["new", "job"]), encode(id))) {
+                            "Run again with changes"
+                        }
+                    }
+                    @if !is_deleting {
+                        (button(
+                            request,
+                            "Delete …",
+                            &action(
+                                "delete",
+                                Some("Delete the job, with its tasks and their files?"),
+                            ),
+                        ))
+                    }
                 }
             }
-            @if failed > 0 && self.retryable == Retryable::None && !is_deleting { (retry::render_command_hint(request, &format!("@{}", job.key.0))) }
+            @if failed > 0 && self.retryable == Retryable::None && !is_deleting {
+                (retry::render_command_hint(request, &format!("@{}", job.key.0)))
+            }
             nav.tabs aria-label="Views of the job" {
-                (tab("", if self.is_single { "Overview" } else { "Tasks" })) (tab("results", "Results"))
+                (tab("", if self.is_single { "Overview" } else { "Tasks" }))
+                (tab("results", "Results"))
                 @if !self.is_single { (tab("times", "Times")) (tab("graph", "Graph")) }
                 (tab("events", "Events")) (tab("settings", "Settings"))
             }
@@ -210,12 +256,22 @@ impl JobPageContext<'_> {
             nav.chips aria-label="Which tasks" {
                 @for kind in DisplayState::ALL.into_iter().filter(is_visible) {
                     @let is_current = shows_table && active_filter == TaskFilter::State(kind);
-                    a.(wording.kind(kind).name()) href=(self.filter_url(kind.name())) aria-current=[is_current.then_some("true")] {
+                    a.(wording.kind(kind).name()) href=(self.filter_url(kind.name()))
+                        aria-current=[is_current.then_some("true")]
+                    {
                         (count(kind.count(&job.counts))) " " (wording.label(kind))
                     }
                 }
-                a href=(self.filter_url("all")) aria-current=[(shows_table && active_filter == TaskFilter::All).then_some("true")] { "all" }
-                @if let Some(estimate) = estimate_time_left(self.cluster, job, self.outlook.now) { span.note { (estimate) } }
+                a href=(self.filter_url("all"))
+                    aria-current=[
+                        (shows_table && active_filter == TaskFilter::All).then_some("true")
+                    ]
+                {
+                    "all"
+                }
+                @if let Some(estimate) = estimate_time_left(self.cluster, job, self.outlook.now) {
+                    span.note { (estimate) }
+                }
             }
         }
     }
@@ -225,9 +281,15 @@ impl JobPageContext<'_> {
         html! {
             @if !self.is_single { (self.counts()) }
             @if let Some(report) = results_report(self.cluster, &self.request.visitor.caller, job) {
-                @for sentence in report.sentences(self.id()) { p.warning { (format::sentence(&sentence)) } }
+                @for sentence in report.sentences(self.id()) {
+                    p.warning { (format::sentence(&sentence)) }
+                }
             }
-            @if let Some(reason) = blocked_reason(self.cluster, &self.request.visitor.caller, self.outlook, job) { p.warning { @if !is_over(job) { "Nothing runs: " } (format::sentence(&reason)) } }
+            @if let Some(reason) =
+                blocked_reason(self.cluster, &self.request.visitor.caller, self.outlook, job)
+            {
+                p.warning { @if !is_over(job) { "Nothing runs: " } (format::sentence(&reason)) }
+            }
         }
     }
 
@@ -245,10 +307,22 @@ impl JobPageContext<'_> {
                 div.changes {
                     details {
                         summary { "Priority" }
-                        (form(self.request, &FormAction { kind: "priority", targets: &[("job", run.id.as_str())], confirmation: None }, &html! {
-                            label { "Priority, −1000 to " (priority_max) " " input type="number" name="priority" min="-1000" max=(priority_max) value=(run.spec.priority); }
-                            button { "Set" }
-                        }))
+                        (form(
+                            self.request,
+                            &FormAction {
+                                kind: "priority",
+                                targets: &[("job", run.id.as_str())],
+                                confirmation: None,
+                            },
+                            &html! {
+                                label {
+                                    "Priority, −1000 to " (priority_max) " "
+                                    input type="number" name="priority"
+                                        min="-1000" max=(priority_max) value=(run.spec.priority);
+                                }
+                                button { "Set" }
+                            },
+                        ))
                     }
                     (job_resources::render(self.request, self.id(), run))
                 }
@@ -288,10 +362,15 @@ impl JobPageContext<'_> {
 
         html! {
             @if total > 1 {
-                h2 { "All " (count(total as u64)) " tasks " span.note { "Pick one to read its log. Shift picks a range." } }
+                h2 {
+                    "All " (count(total as u64)) " tasks "
+                    span.note { "Pick one to read its log. Shift picks a range." }
+                }
                 noscript { (self.strip()) }
-                canvas.map data-map=(format!("/lote/ui/map/{}", super::page_url::encode(self.id()))) data-stamp=(stamp) data-lit=[highlighted] height="120"
-                    role="img" aria-label="Each task in the order of adding, in the colour of its state; the list below has the same" {}
+                canvas.map data-map=(format!("/lote/ui/map/{}", super::page_url::encode(self.id())))
+                    data-stamp=(stamp) data-lit=[highlighted] height="120" role="img"
+                    aria-label="Each task in the order of adding, in the colour of its state; the \
+                                list below has the same" {}
                 p.tip hidden {}
             }
         }

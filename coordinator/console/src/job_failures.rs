@@ -88,27 +88,64 @@ pub fn render(
     html! {
         h2 { "Why " (counted(job.counts.failed, "task")) " failed" }
         table {
-            thead { tr { th { "Group" } th { "Result" } th { "Reason" } th.number { "Tasks" } th { "Which" } th { "Where" } th {} } }
+            thead { tr {
+                th { "Group" }
+                th { "Result" }
+                th { "Reason" }
+                th.number { "Tasks" }
+                th { "Which" }
+                th { "Where" }
+                th {}
+            } }
             tbody {
                 @for FailureRow { number, cause, tasks, task_names, host_names } in groups {
                     @let is_selected = active_filter == TaskFilter::Group(number);
                     // Clicking the selected group again clears the filter.
                     @let group = if is_selected { String::new() } else { number.to_string() };
-                    @let url = address.with(&[("group", &group), ("state", ""), ("after", ""), ("task", "")]);
+                    @let url = address
+                        .with(&[("group", &group), ("state", ""), ("after", ""), ("task", "")]);
                     tr aria-current=[is_selected.then_some("true")] {
-                        td { (number) @if let Some(letter) = group_letter(number) { " " b.reason title="Its mark in the grid" { (letter) } } }
+                        td {
+                            (number)
+                            @if let Some(letter) = group_letter(number) {
+                                " " b.reason title="Its mark in the grid" { (letter) }
+                            }
+                        }
                         td { (result_text(&cause)) }
-                        td.line { a.view href=(url) { @if cause.line.is_empty() { "(nothing)" } @else { (redaction.redact(&cause.line)) } } }
+                        td.line {
+                            a.view href=(url) {
+                                @if cause.line.is_empty() {
+                                    "(nothing)"
+                                } @else {
+                                    (redaction.redact(&cause.line))
+                                }
+                            }
+                        }
                         td.number { (count(tasks)) }
                         td.input { (task_names) }
                         td { (host_names) }
-                        td { @if retryable != Retryable::None { (button(request, "Retry", &FormAction {
-                            kind: "retry", targets: &[("job", job.id.as_str()), ("group", &number.to_string())], confirmation: None,
-                        })) } }
+                        td {
+                            @if retryable != Retryable::None {
+                                (button(request, "Retry", &FormAction {
+                                    kind: "retry",
+                                    targets: &[
+                                        ("job", job.id.as_str()),
+                                        ("group", &number.to_string()),
+                                    ],
+                                    confirmation: None,
+                                }))
+                            }
+                        }
                     }
                 }
                 @if ungrouped > 0 {
-                    tr { td {} td { "other" } td { "Cancelled, or no reason known" } td.number { (count(ungrouped)) } td {} td {} td {} }
+                    tr {
+                        td {}
+                        td { "other" }
+                        td { "Cancelled, or no reason known" }
+                        td.number { (count(ungrouped)) }
+                        td {} td {} td {}
+                    }
                 }
             }
         }

@@ -33,7 +33,9 @@ pub fn render(job_overview: &JobOverview, has_one_task: bool) -> Markup {
 
     html! {
         dl.facts.brief[!has_one_task] {
-            @for (label, value) in job_overview.facts() { div data-fact=(label) { dt { (label) } dd { (value) } } }
+            @for (label, value) in job_overview.facts() {
+                div data-fact=(label) { dt { (label) } dd { (value) } }
+            }
         }
     }
 }
@@ -79,8 +81,14 @@ impl OnlyTask {
             engine.task_spec(account, self.key).ok().flatten().and_then(|spec| spec.output_to());
         let log = html! {
             (task::render_output_note(output_to))
-            @if self.has_started { (files::render_log(&self.run, &self.id, "Log", self.state == TaskState::Running)) }
-            p { a href=(link(&["jobs", &self.run, &self.id])) { "Attempts, files and settings of the task" } }
+            @if self.has_started {
+                (files::render_log(&self.run, &self.id, "Log", self.state == TaskState::Running))
+            }
+            p {
+                a href=(link(&["jobs", &self.run, &self.id])) {
+                    "Attempts, files and settings of the task"
+                }
+            }
         };
         [("use", usage), ("log", log)]
     }

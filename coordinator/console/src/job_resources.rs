@@ -22,7 +22,11 @@ pub fn render(request: &PageRequest, id: &str, run: &JobRecord) -> Markup {
         @if run.counts.active + run.counts.running > 0 {
             details {
                 summary { "Time limit" @if can_resize { " and resources" } }
-                (form(request, &FormAction { kind: "needs", targets: &[("job", id)], confirmation: None }, &html! {
+                (form(request, &FormAction {
+                    kind: "needs",
+                    targets: &[("job", id)],
+                    confirmation: None,
+                }, &html! {
                     label { "Time for each task " input name="time" size="6" placeholder="2h"; }
                     @if can_resize {
                         label { "Cores " input name="cores" size="3"; }

@@ -48,17 +48,35 @@ pub fn events(request: &PageRequest, job: &JobId) -> Markup {
     html! {
         h2 { "Latest events" }
         @if events.is_empty() {
-            p { "No events. A coordinator keeps only the latest events of all jobs, and none from before its start." }
+            p {
+                "No events. A coordinator keeps only the latest events of all jobs, and none from \
+                 before its start."
+            }
         }
         @else {
             table {
-                thead { tr { th { "At" } th { "Task" } th { "Event" } th { "Node" } th.number { "Exit code" } th { "Why" } } }
+                thead { tr {
+                    th { "At" }
+                    th { "Task" }
+                    th { "Event" }
+                    th { "Node" }
+                    th.number { "Exit code" }
+                    th { "Why" }
+                } }
                 tbody {
                     @for event in &events {
                         @let (class, text) = describe(event);
                         tr {
                             td { (timestamp(event.at)) }
-                            th scope="row" { a href=(link(&["jobs", job.as_str(), event.task.as_str()])) { (task_inputs::name_by_id(request, job.as_str(), event.task.as_str())) } }
+                            th scope="row" {
+                                a href=(link(&["jobs", job.as_str(), event.task.as_str()])) {
+                                    (task_inputs::name_by_id(
+                                        request,
+                                        job.as_str(),
+                                        event.task.as_str(),
+                                    ))
+                                }
+                            }
                             td { (state(class, text)) }
                             td { @if let Some(node) = &event.node { (wording::node(node)) } }
                             td.number { @if let Some(code) = event.exit_code { (code) } }

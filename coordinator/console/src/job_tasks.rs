@@ -225,7 +225,11 @@ fn heading(address: &PageUrl, is_sortable: bool, column: &str, text: &str) -> Ma
     };
     html! {
         th.number[column == "took"] aria-sort=[order.filter(|_| is_sortable)] {
-            @if is_sortable { a.view href=(address.with(&[("sort", next), ("after", "")])) { (text) } } @else { (text) }
+            @if is_sortable {
+                a.view href=(address.with(&[("sort", next), ("after", "")])) { (text) }
+            } @else {
+                (text)
+            }
         }
     }
 }
@@ -331,13 +335,21 @@ pub async fn render(
     let list = html! {
         h2 { (title) }
         @if can_select { (selection_form(&job, retryable)) }
-        @if !is_sortable && (is_sort_requested || !columns.is_empty()) { p.note { "Only jobs of up to " (count(SORTABLE_TASKS_MAX as u64)) " tasks can be sorted." } }
+        @if !is_sortable && (is_sort_requested || !columns.is_empty()) {
+            p.note {
+                "Only jobs of up to " (count(SORTABLE_TASKS_MAX as u64)) " tasks can be sorted."
+            }
+        }
         @if !rows.is_empty() {
             table.tasks {
                 thead { tr {
                     (heading("task", "Task"))
                     @for (column, text) in &columns { (heading(&column.to_string(), text)) }
-                    (heading("result", "Result")) th.number { "Retries" } (heading("took", "Took")) th { "Machine" } th { "At" }
+                    (heading("result", "Result"))
+                    th.number { "Retries" }
+                    (heading("took", "Took"))
+                    th { "Machine" }
+                    th { "At" }
                 } }
                 tbody { @for row in &rows { (row) } }
             }
@@ -357,10 +369,19 @@ fn selection_form(job: &JobRecord, retryable: Retryable) -> Markup {
             form.deed #chosen method="post" action=(link(&["do"])) {
                 input type="hidden" name="job" value=(job.id);
                 label { input type="checkbox" data-all; " all of these" }
-                label { "Tasks " input name="tasks" size="12" placeholder="100-150, 200" autocomplete="off"; }
+                label {
+                    "Tasks "
+                    input name="tasks" size="12" placeholder="100-150, 200" autocomplete="off";
+                }
                 output {}
-                @if retryable == Retryable::All { button name="what" value="retry-chosen" { "Retry chosen" } }
-                @if !is_over(job) { button name="what" value="end-chosen" data-ask="Cancel the chosen tasks?" { "Cancel chosen" } }
+                @if retryable == Retryable::All {
+                    button name="what" value="retry-chosen" { "Retry chosen" }
+                }
+                @if !is_over(job) {
+                    button name="what" value="end-chosen" data-ask="Cancel the chosen tasks?" {
+                        "Cancel chosen"
+                    }
+                }
             }
         }
     }
@@ -404,12 +425,17 @@ impl TaskTable<'_> {
             tr aria-current=[(self.picked == Some(task.key)).then_some("true")] {
                 th scope="row" {
                     @if self.can_select {
-                        input.choose type="checkbox" form="chosen" name="task" value=(id) aria-label=(format!("Choose {id}")); " "
+                        input.choose type="checkbox" form="chosen" name="task" value=(id)
+                            aria-label=(format!("Choose {id}"));
+                        " "
                     }
                     a.pick href=(self.address.with(&[("task", id)])) title="Its log beside" { (id) }
-                    " " a.open href=(self.task_url(task)) aria-label=(format!("All about {id}")) { "›" }
+                    " "
+                    a.open href=(self.task_url(task)) aria-label=(format!("All about {id}")) { "›" }
                 }
-                @for (column, _) in self.columns { td.input { @if let Some(input) = input { (input.cell(*column)) } } }
+                @for (column, _) in self.columns {
+                    td.input { @if let Some(input) = input { (input.cell(*column)) } }
+                }
                 td { (self.result(task)) }
                 td.number { (task.retry_count) }
                 td.number { @if let Some(took) = self.took(task) { (took) } }
@@ -428,7 +454,12 @@ impl TaskTable<'_> {
                 @if let Some(host) = self.host(task) { " · " (host) }
                 " · " a href=(self.task_url(task)) { "all about it" }
             }
-            (files::render_log(self.run_id(task), task.id.as_str(), name, DisplayState::from_task(task) == DisplayState::Running))
+            (files::render_log(
+                self.run_id(task),
+                task.id.as_str(),
+                name,
+                DisplayState::from_task(task) == DisplayState::Running,
+            ))
         }
     }
 }

@@ -105,7 +105,8 @@ pub async fn page(request: &PageRequest, address: &PageUrl) -> HtmlPage {
         state_filter.is_empty()
             || DisplayState::from_job_status(jobs::job_status(cluster, job)).name() == state_filter
             // A job with failed tasks matches "failed" even while its other tasks run.
-            || state_filter == DisplayState::Failed.name() && cluster.failure_groups(job.key).next().is_some()
+            || state_filter == DisplayState::Failed.name()
+                && cluster.failure_groups(job.key).next().is_some()
     };
     let only_mine = !address.get("mine").is_empty();
     let is_match = |cluster: &Cluster, job: &JobRecord| {
@@ -158,19 +159,27 @@ fn row(
     html! {
         tr {
             th scope="row" {
-                a.title href=(link(&["jobs", id])) title=(id) { (name.or(job_overview.command.as_deref()).unwrap_or(id)) }
+                a.title href=(link(&["jobs", id])) title=(id) {
+                    (name.or(job_overview.command.as_deref()).unwrap_or(id))
+                }
                 span.title.note {
                     "@" (job.key.0)
                     @if let Some(owner) = cluster.owner(job.key) { " · " (owner) }
-                    @if let (Some(_), Some(command)) = (name, &job_overview.command) { " · " (command) }
+                    @if let (Some(_), Some(command)) = (name, &job_overview.command) {
+                        " · " (command)
+                    }
                 }
             }
             td { (render_status(cluster, job)) }
             td.wide {
                 (render_progress(request, cluster, job))
-                @if let Some(note) = note { p.note { (format::sentence(&note)) } }
-                @else if let Some(ms) = job_overview.time_left_ms { p.note { "at most " (duration(ms)) " left" } }
-                @else if let Some(error) = &job_overview.last_error { p.note.title { (error) } }
+                @if let Some(note) = note {
+                    p.note { (format::sentence(&note)) }
+                } @else if let Some(ms) = job_overview.time_left_ms {
+                    p.note { "at most " (duration(ms)) " left" }
+                } @else if let Some(error) = &job_overview.last_error {
+                    p.note.title { (error) }
+                }
             }
             td.number { @if job_overview.resources.gpus > 0 { (job_overview.resources.gpus) } }
             td { (job_overview.machines_text().unwrap_or_default()) }
@@ -189,7 +198,10 @@ fn render_progress(request: &PageRequest, cluster: &Cluster, job: &JobRecord) ->
             (job_charts::render_strip(&request.console, job, wording))
             (count(job.counts.completed())) " of " (count(total)) " ended"
             @if job.counts.failed > 0 {
-                ", " a href=(format!("{}?state=failed", link(&["jobs", job.id.as_str()]))) { (count(job.counts.failed)) " " (wording.label(DisplayState::Failed)) }
+                ", "
+                a href=(format!("{}?state=failed", link(&["jobs", job.id.as_str()]))) {
+                    (count(job.counts.failed)) " " (wording.label(DisplayState::Failed))
+                }
             }
         }
     }
@@ -209,33 +221,67 @@ fn render_list(
         div.head {
             h1 { "Jobs" }
             nav.chips aria-label="Whose jobs" {
-                a href=(address.with(&[("mine", "yes"), ("after", "")])) aria-current=[only_mine.then_some("true")] { "mine" }
-                a href=(address.with(&[("mine", ""), ("after", "")])) aria-current=[(!only_mine).then_some("true")] { "everyone's" }
+                a href=(address.with(&[("mine", "yes"), ("after", "")]))
+                    aria-current=[only_mine.then_some("true")]
+                {
+                    "mine"
+                }
+                a href=(address.with(&[("mine", ""), ("after", "")]))
+                    aria-current=[(!only_mine).then_some("true")]
+                {
+                    "everyone's"
+                }
             }
             nav.chips aria-label="Which jobs" {
-                a href=(address.with(&[("state", ""), ("after", "")])) aria-current=[state_filter.is_empty().then_some("true")] {
+                a href=(address.with(&[("state", ""), ("after", "")]))
+                    aria-current=[state_filter.is_empty().then_some("true")]
+                {
                     "all" @if !only_mine { " " (count(total as u64)) }
                 }
-                @for kind in [DisplayState::Running, DisplayState::Waiting, DisplayState::Failed, DisplayState::Done, DisplayState::Cancelled] {
+                @for kind in [
+                    DisplayState::Running,
+                    DisplayState::Waiting,
+                    DisplayState::Failed,
+                    DisplayState::Done,
+                    DisplayState::Cancelled,
+                ] {
                     @let name = kind.name();
-                    a.(name) href=(address.with(&[("state", name), ("after", "")])) aria-current=[(state_filter == name).then_some("true")] { (name) }
+                    a.(name) href=(address.with(&[("state", name), ("after", "")]))
+                        aria-current=[(state_filter == name).then_some("true")]
+                    {
+                        (name)
+                    }
                 }
             }
-            @if request.may_add() { div.deeds { a.button.main href=(link(&["new", "job"])) { "New job" } } }
+            @if request.may_add() {
+                div.deeds { a.button.main href=(link(&["new", "job"])) { "New job" } }
+            }
         }
         @if !rows.is_empty() {
             table {
                 thead { tr {
-                    th { "Job" } th { "State" } th { "Progress" } th.number { "GPUs" } th { "Machine" } th.number { "Run time" } th { "Created" }
+                    th { "Job" }
+                    th { "State" }
+                    th { "Progress" }
+                    th.number { "GPUs" }
+                    th { "Machine" }
+                    th.number { "Run time" }
+                    th { "Created" }
                 } }
                 tbody { @for row in rows { (row) } }
             }
         } @else if next.is_some() {
             p { "None among these; there are older ones." }
         } @else {
-            p { "No jobs here. " code { "lote job submit --pool POOL -- /bin/echo hello" } " makes one." }
+            p {
+                "No jobs here. "
+                code { "lote job submit --pool POOL -- /bin/echo hello" } " makes one."
+            }
         }
-        (pagination_links(address, next.map(|(is_over, job)| format!("{}.{job}", u8::from(is_over)))))
+        (pagination_links(
+            address,
+            next.map(|(is_over, job)| format!("{}.{job}", u8::from(is_over))),
+        ))
     }
 }
 
@@ -245,8 +291,12 @@ pub fn pagination_links(address: &PageUrl, next: Option<String>) -> Markup {
     html! {
         @if !is_first || next.is_some() {
             nav.pages aria-label="More" {
-                @if !is_first { a rel="prev" href=(address.with(&[("after", "")])) { "First page" } }
-                @if let Some(next) = next { a rel="next" href=(address.with(&[("after", &next)])) { "Next page" } }
+                @if !is_first {
+                    a rel="prev" href=(address.with(&[("after", "")])) { "First page" }
+                }
+                @if let Some(next) = next {
+                    a rel="next" href=(address.with(&[("after", &next)])) { "Next page" }
+                }
             }
         }
     }

@@ -113,19 +113,30 @@ pub fn respond(
                     nav #pages popover aria-label="Pages" {
                         @for (path, name) in TABS {
                             @let parts: &[&str] = if path.is_empty() { &[] } else { &[path] };
-                            a href=(link(parts)) aria-current=[(path == tab).then_some("page")] { (name) }
+                            a href=(link(parts)) aria-current=[(path == tab).then_some("page")] {
+                                (name)
+                            }
                         }
                         a href=(link(&["help"])) { "Help" }
                     }
                     form role="search" action=(link(&["find"])) {
-                        input type="search" name="q" placeholder="Job, task, node …   /" aria-label="Find a job, a task or a node";
+                        input type="search" name="q" placeholder="Job, task, node …   /"
+                            aria-label="Find a job, a task or a node";
                     }
                     details.menu {
-                        summary { (request.visitor.caller.person_name().unwrap_or(&request.visitor.caller.name)) }
+                        summary {
+                            (request.visitor.caller.person_name()
+                                .unwrap_or(&request.visitor.caller.name))
+                        }
                         form method="post" action=(link(&["out"])) {
-                            p { "Signed in to the account " b { (request.visitor.caller.name) }
-                                @if let Some(person) = &request.visitor.caller.person { " as " b { (person) } }
-                                @if !request.visitor.may_act { ", to look only" } "." }
+                            p {
+                                "Signed in to the account " b { (request.visitor.caller.name) }
+                                @if let Some(person) = &request.visitor.caller.person {
+                                    " as " b { (person) }
+                                }
+                                @if !request.visitor.may_act { ", to look only" }
+                                "."
+                            }
                             button { "Sign out" }
                         }
                     }
@@ -133,13 +144,22 @@ pub fn respond(
                 main #main {
                     @if tab == "cluster" {
                         nav.tabs aria-label="Views of the machines" {
-                            @for (path, name) in MACHINE_VIEWS { a href=(link(&[path])) aria-current=[(path == first_segment).then_some("page")] { (name) } }
+                            @for (path, name) in MACHINE_VIEWS {
+                                a href=(link(&[path]))
+                                    aria-current=[(path == first_segment).then_some("page")]
+                                {
+                                    (name)
+                                }
+                            }
                         }
                     }
                     @for section in &page.sections { section id=(section.id) { (section.html) } }
                     div.messages {
                         (outdated_warning(request))
-                        div.said { p #said role="status" {} button type="button" data-close aria-label="Close the message" { "✕" } }
+                        div.said {
+                            p #said role="status" {}
+                            button type="button" data-close aria-label="Close the message" { "✕" }
+                        }
                     }
                 }
             }
@@ -156,8 +176,14 @@ fn outdated_warning(request: &PageRequest) -> Markup {
     let peers = peer_urls(request);
     html! {
         p.warning #outdated role="alert" hidden {
-            "Not connected. This page shows the state at " time {} ", and updates itself once the coordinator answers."
-            @if !peers.is_empty() { span #others { " Other coordinators: " @for url in peers { a href=(format!("{url}{ROOT}")) { (url) } " " } } }
+            "Not connected. This page shows the state at " time {}
+            ", and updates itself once the coordinator answers."
+            @if !peers.is_empty() {
+                span #others {
+                    " Other coordinators: "
+                    @for url in peers { a href=(format!("{url}{ROOT}")) { (url) } " " }
+                }
+            }
         }
     }
 }
@@ -202,7 +228,10 @@ pub fn sign_in_page(return_cookie: Option<Cookie<'static>>) -> HttpResponse {
         p.warning #not-done { "You were signed out, so nothing was done." }
         p { "On a machine that has the cluster's settings, run" }
         pre { "lote console" }
-        p { "and open the link that it prints. It is good once, for a minute, and returns to this page." }
+        p {
+            "and open the link that it prints. It is good once, for a minute, and returns to this \
+             page."
+        }
         p { a href=(link(&["help"])) { "The manual" } " needs no sign-in." }
     };
 
@@ -252,7 +281,9 @@ pub fn form(request: &PageRequest, action: &FormAction, content: &Markup) -> Mar
         @if request.visitor.may_act {
             form.deed method="post" action=(link(&["do"])) data-ask=[action.confirmation] {
                 input type="hidden" name="what" value=(action.kind);
-                @for (name, value) in action.targets { input type="hidden" name=(name) value=(value); }
+                @for (name, value) in action.targets {
+                    input type="hidden" name=(name) value=(value);
+                }
                 (content)
             }
         }

@@ -28,8 +28,9 @@ pub async fn page(request: &PageRequest) -> HtmlPage {
 
     let members = html! {
         h2 { "Coordinators" }
-        @if coordinators.is_empty() { p { "This one alone. " code { "lote init" } " makes a cluster of several." } }
-        @else {
+        @if coordinators.is_empty() {
+            p { "This one alone. " code { "lote init" } " makes a cluster of several." }
+        } @else {
             table {
                 thead { tr { th { "Name" } th { "Votes" } th { "Leads" } th { "Build" } th {} } }
                 tbody {
@@ -38,8 +39,17 @@ pub async fn page(request: &PageRequest) -> HtmlPage {
                             th scope="row" { (member.name) }
                             td { @if raft.voter { "yes" } @else { "no" } }
                             td { @if Some(raft.member) == status.replica.leader { "yes" } }
-                            td { @match &raft.software { Some(build) => { (build) } None => { (state("failed", "does not answer")) } } }
-                            td { @if is_operator && coordinators.len() > 1 { (remove_button(request, &member.name, &member.peer)) } }
+                            td {
+                                @match &raft.software {
+                                    Some(build) => { (build) }
+                                    None => { (state("failed", "does not answer")) }
+                                }
+                            }
+                            td {
+                                @if is_operator && coordinators.len() > 1 {
+                                    (remove_button(request, &member.name, &member.peer))
+                                }
+                            }
                         }
                     }
                 }
@@ -50,25 +60,68 @@ pub async fn page(request: &PageRequest) -> HtmlPage {
     let hosts = html! {
         h2 { "Workers" }
         table {
-            thead { tr { th { "Name" } th { "State" } th.number { "Cores" } th { "GPUs" } th { "Processor" } th { "Memory" } th { "Disk" } th.number { "Nodes" } th { "Build" } th {} } }
+            thead {
+                tr {
+                    th { "Name" }
+                    th { "State" }
+                    th.number { "Cores" }
+                    th { "GPUs" }
+                    th { "Processor" }
+                    th { "Memory" }
+                    th { "Disk" }
+                    th.number { "Nodes" }
+                    th { "Build" }
+                    th {}
+                }
+            }
             tbody {
                 @for host in &status.hosts {
-                    @let (name, host_state) = (host.name.as_str(), host.state.known().unwrap_or(MemberState::Unknown));
-                    @let class = match host_state { MemberState::Joined => "done", MemberState::Lost => "failed", MemberState::Unknown => "unknown", _ => "waiting" };
+                    @let (name, host_state) =
+                        (host.name.as_str(), host.state.known().unwrap_or(MemberState::Unknown));
+                    @let class = match host_state {
+                        MemberState::Joined => "done",
+                        MemberState::Lost => "failed",
+                        MemberState::Unknown => "unknown",
+                        _ => "waiting"
+                    };
                     tr {
                         th scope="row" { (name) }
-                        td { (state(class, host_state.as_str())) @if let Some(drain) = &host.drain { br; small { (drain.reason) " (" (drain.at) ")" } } }
+                        td {
+                            (state(class, host_state.as_str()))
+                            @if let Some(drain) = &host.drain {
+                                br; small { (drain.reason) " (" (drain.at) ")" }
+                            }
+                        }
                         td.number { (host.cores_text()) }
                         td { (describe_gpus(request, host).unwrap_or_default()) }
-                        @for cell in host.load.as_ref().map(render_load).unwrap_or_default() { td { (cell) } }
+                        @for cell in host.load.as_ref().map(render_load).unwrap_or_default() {
+                            td { (cell) }
+                        }
                         td.number { (host.nodes) }
                         td { (host.software) }
                         td {
                             @if is_operator {
                                 @let targets = [("peer", host.peer.as_str())];
-                                @if host_state == MemberState::Joined { (button(request, "Drain", &FormAction { kind: "host-drain", targets: &targets, confirmation: None })) }
-                                @if matches!(host_state, MemberState::Draining | MemberState::Drained) { (button(request, "Resume", &FormAction { kind: "host-resume", targets: &targets, confirmation: None })) }
-                                @if !coordinators.is_empty() { (remove_button(request, name, &host.peer)) }
+                                @if host_state == MemberState::Joined {
+                                    (button(request, "Drain", &FormAction {
+                                        kind: "host-drain",
+                                        targets: &targets,
+                                        confirmation: None
+                                    }))
+                                }
+                                @if matches!(
+                                    host_state,
+                                    MemberState::Draining | MemberState::Drained
+                                ) {
+                                    (button(request, "Resume", &FormAction {
+                                        kind: "host-resume",
+                                        targets: &targets,
+                                        confirmation: None
+                                    }))
+                                }
+                                @if !coordinators.is_empty() {
+                                    (remove_button(request, name, &host.peer))
+                                }
                             }
                         }
                     }
@@ -148,23 +201,45 @@ fn render_tokens(request: &PageRequest) -> Markup {
         h2 { "Who may join" }
         @if !tokens.is_empty() {
             table {
-                thead { tr { th { "Token" } th { "For a" } th.number { "Uses left" } th { "Until" } th { "Note" } th {} } }
+                thead {
+                    tr {
+                        th { "Token" }
+                        th { "For a" }
+                        th.number { "Uses left" }
+                        th { "Until" }
+                        th { "Note" }
+                        th {}
+                    }
+                }
                 tbody { @for token in &tokens { tr {
                     th scope="row" { (token.id) }
                     td { (token.admits()) }
                     td.number { (token.uses_left) }
                     td { (optional_timestamp(Timestamp::parse(token.expires.as_str()))) }
                     td { (token.note) }
-                    td { (button(request, "Revoke", &FormAction { kind: "token-revoke", targets: &[("token", token.id.as_str())], confirmation: None })) }
+                    td {
+                        (button(request, "Revoke", &FormAction {
+                            kind: "token-revoke",
+                            targets: &[("token", token.id.as_str())],
+                            confirmation: None
+                        }))
+                    }
                 } } }
             }
         }
-        (form(request, &FormAction { kind: "token-make", targets: &[], confirmation: None }, &html! {
-            label { "A token for " select name="role" { option { "worker" } option { "coordinator" } } }
-            label { "uses " input type="number" name="uses" min="1" max="10000" value="1"; }
-            label { "hours " input type="number" name="hours" min="1" max="8784" value="1"; }
-            button { "Create" }
-        }))
+        (form(
+            request,
+            &FormAction { kind: "token-make", targets: &[], confirmation: None },
+            &html! {
+                label {
+                    "A token for "
+                    select name="role" { option { "worker" } option { "coordinator" } }
+                }
+                label { "uses " input type="number" name="uses" min="1" max="10000" value="1"; }
+                label { "hours " input type="number" name="hours" min="1" max="8784" value="1"; }
+                button { "Create" }
+            }
+        ))
     }
 }
 
@@ -180,9 +255,18 @@ fn render_version(request: &PageRequest, version: &UpgradeStatus) -> Markup {
             @if !awaited.is_empty() { " It waits for " (awaited.join(", ")) "." }
             @if version.current.held_since.is_some() { " It is held: older builds can come back." }
         }
-        @if version.current.held_since.is_none() { (button(request, "Hold", &FormAction { kind: "upgrade-hold", targets: &[], confirmation: None })) }
-        @else {
-            (button(request, "Release …", &FormAction { kind: "upgrade-release", targets: &[], confirmation: Some("Let the version rise? Older builds cannot come back then.") }))
+        @if version.current.held_since.is_none() {
+            (button(request, "Hold", &FormAction {
+                kind: "upgrade-hold",
+                targets: &[],
+                confirmation: None
+            }))
+        } @else {
+            (button(request, "Release …", &FormAction {
+                kind: "upgrade-release",
+                targets: &[],
+                confirmation: Some("Let the version rise? Older builds cannot come back then.")
+            }))
         }
     }
 }

@@ -135,17 +135,29 @@ pub async fn page(request: &PageRequest, address: &PageUrl) -> HtmlPage {
         div.head {
             h1 { "Nodes" }
             p.note {
-                (counted(total as u64, "node")) " in " (counted(pools.len() as u64, "pool")) " · " (count(count_in_class("running"))) " busy · " (count(count_in_class("failed"))) " failed · "
+                (counted(total as u64, "node")) " in " (counted(pools.len() as u64, "pool"))
+                " · " (count(count_in_class("running"))) " busy · "
+                (count(count_in_class("failed"))) " failed · "
                 (count(count_in_class("unknown"))) " unknown"
             }
         }
         nav.chips aria-label="Which pool" {
-            a href=(address.with(&[("pool", ""), ("from", "")])) aria-current=[pool_filter.is_empty().then_some("true")] { "all" }
+            a href=(address.with(&[("pool", ""), ("from", "")]))
+                aria-current=[pool_filter.is_empty().then_some("true")]
+            {
+                "all"
+            }
             @for (_, id) in pools.iter().take(PAGE_SIZE) {
-                a href=(address.with(&[("pool", id), ("from", "")])) aria-current=[(pool_filter == id).then_some("true")] { (id) }
+                a href=(address.with(&[("pool", id), ("from", "")]))
+                    aria-current=[(pool_filter == id).then_some("true")]
+                {
+                    (id)
+                }
             }
         }
-        @if total == 0 { p { "No nodes. " code { "lote pool create mine --nodes 4" } " creates a pool." } }
+        @if total == 0 {
+            p { "No nodes. " code { "lote pool create mine --nodes 4" } " creates a pool." }
+        }
     };
 
     let map = html! {
@@ -153,10 +165,16 @@ pub async fn page(request: &PageRequest, address: &PageUrl) -> HtmlPage {
             nav.chips aria-label="What the map shows" {
                 "Map of "
                 @for (option, name, text) in MapColouring::ALL {
-                    a href=(address.with(&[("by", name)])) aria-current=[(option == colouring).then_some("true")] { (text) }
+                    a href=(address.with(&[("by", name)]))
+                        aria-current=[(option == colouring).then_some("true")]
+                    {
+                        (text)
+                    }
                 }
             }
-            canvas.map data-cells=(cells) height="60" role="img" aria-label="A square for each node, in the colour of its state; the table below has the same" {}
+            canvas.map data-cells=(cells) height="60" role="img"
+                aria-label="A square for each node, in the colour of its state; \
+                    the table below has the same" {}
         }
     };
 
@@ -168,7 +186,18 @@ pub async fn page(request: &PageRequest, address: &PageUrl) -> HtmlPage {
     let table = html! {
         @if total > 0 {
             table {
-                thead { tr { th { "Node" } th { "State" } th { "Pool" } th { "Machine" } th.number { "Running" } th.number { "Tasks run" } th.number { "Failed" } th { "Since" } } }
+                thead {
+                    tr {
+                        th { "Node" }
+                        th { "State" }
+                        th { "Pool" }
+                        th { "Machine" }
+                        th.number { "Running" }
+                        th.number { "Tasks run" }
+                        th.number { "Failed" }
+                        th { "Since" }
+                    }
+                }
                 tbody { @for row in &rows { (row) } }
             }
             (pagination_links(address, offset, total))
@@ -183,7 +212,9 @@ fn row(cluster: &Cluster, node: &NodeRecord) -> Markup {
     let running = cluster.node_load(node.key).running;
     html! {
         tr {
-            th scope="row" { a href=(link(&["nodes", pool, &node.id])) { (wording::node(&node.id)) } }
+            th scope="row" {
+                a href=(link(&["nodes", pool, &node.id])) { (wording::node(&node.id)) }
+            }
             td { (format::node_state(node.state)) }
             td { (pool) }
             td { @if let Some(host) = cluster.host(node.host) { (host.name) } }
@@ -202,10 +233,29 @@ fn pagination_links(address: &PageUrl, offset: usize, total: usize) -> Markup {
         @if offset > 0 || total > offset + PAGE_SIZE {
             nav.pages aria-label="More" {
                 @if offset > 0 {
-                    a rel="prev" href=(address.with(&[("from", &if previous_offset == 0 { String::new() } else { previous_offset.to_string() })])) { "Previous page" }
+                    a rel="prev"
+                        href=(address.with(&[(
+                            "from",
+                            &if previous_offset == 0 {
+                                String::new()
+                            } else {
+                                previous_offset.to_string()
+                            }
+                        )]))
+                    {
+                        "Previous page"
+                    }
                 }
-                span { (offset + 1) "–" (total.min(offset + PAGE_SIZE)) " of " (count(total as u64)) }
-                @if total > offset + PAGE_SIZE { a rel="next" href=(address.with(&[("from", &(offset + PAGE_SIZE).to_string())])) { "Next page" } }
+                span {
+                    (offset + 1) "–" (total.min(offset + PAGE_SIZE)) " of " (count(total as u64))
+                }
+                @if total > offset + PAGE_SIZE {
+                    a rel="next"
+                        href=(address.with(&[("from", &(offset + PAGE_SIZE).to_string())]))
+                    {
+                        "Next page"
+                    }
+                }
             }
         }
     }
@@ -255,19 +305,34 @@ fn detail_head(request: &PageRequest, details: &NodeDetails, pool: &str, name: &
         div.head {
             h1 title=(details.node) { (wording::node(&details.node)) }
             p.note {
-                (format::node_state(node_state)) " · pool " a href=(link(&["pools", pool])) { (pool) }
-                " · on " (details.host.as_deref().unwrap_or_default()) " · " (counted(details.tasks_run.into(), "task")) " run, " (details.tasks_succeeded) " succeeded"
+                (format::node_state(node_state))
+                " · pool " a href=(link(&["pools", pool])) { (pool) }
+                " · on " (details.host.as_deref().unwrap_or_default())
+                " · " (counted(details.tasks_run.into(), "task")) " run, "
+                (details.tasks_succeeded) " succeeded"
             }
             div.deeds {
-                @if node_state == NodeState::Deallocated { (button(request, "Start", &action("node-start", None))) }
-                @else if !details.leaving {
+                @if node_state == NodeState::Deallocated {
+                    (button(request, "Start", &action("node-start", None)))
+                } @else if !details.leaving {
                     @if is_enabled { (button(request, "Disable", &action("node-disable", None))) }
                     @else { (button(request, "Enable", &action("node-enable", None))) }
                 }
                 @if can_restart {
                     (button(request, "Reboot when idle", &action("node-reboot-idle", None)))
-                    (button(request, "Reboot now …", &action("node-reboot", Some("End its tasks, and restart the node?"))))
-                    (button(request, "Reimage …", &action("node-reimage", Some("End its tasks, and delete all files of the node?"))))
+                    (button(
+                        request,
+                        "Reboot now …",
+                        &action("node-reboot", Some("End its tasks, and restart the node?"))
+                    ))
+                    (button(
+                        request,
+                        "Reimage …",
+                        &action(
+                            "node-reimage",
+                            Some("End its tasks, and delete all files of the node?")
+                        )
+                    ))
                 }
             }
         }
@@ -282,14 +347,29 @@ fn running_tasks_section(request: &PageRequest, details: &NodeDetails) -> Markup
         @if holds.is_empty() { p { "None." } }
         @else {
             table {
-                thead { tr { th { "Task" } th.number { "Attempt" } th.number { "Slots" } th { "State" } } }
+                thead {
+                    tr {
+                        th { "Task" }
+                        th.number { "Attempt" }
+                        th.number { "Slots" }
+                        th { "State" }
+                    }
+                }
                 tbody {
                     @for held in holds {
-                        @let (job, task) = (held.job.as_deref().unwrap_or_default(), held.task.as_str());
+                        @let (job, task) =
+                            (held.job.as_deref().unwrap_or_default(), held.task.as_str());
                         tr {
-                            th scope="row" { a href=(link(&["jobs", job, task])) { (job) " › " (task_inputs::name_by_id(request, job, task)) } }
+                            th scope="row" {
+                                a href=(link(&["jobs", job, task])) {
+                                    (job) " › " (task_inputs::name_by_id(request, job, task))
+                                }
+                            }
                             td.number { (held.attempt) } td.number { (held.slots) }
-                            td { @if held.started { "runs" } @else { "will start" } @if let Some(ending) = &held.ending { ", " (ending) } }
+                            td {
+                                @if held.started { "runs" } @else { "will start" }
+                                @if let Some(ending) = &held.ending { ", " (ending) }
+                            }
                         }
                     }
                 }
@@ -305,14 +385,28 @@ fn recent_tasks_section(request: &PageRequest, node: &Value) -> Markup {
         @if !recent.is_empty() {
             h2 { "Recent tasks" }
             table {
-                thead { tr { th { "Task" } th { "State" } th { "Began" } th.number { "Exit code" } } }
+                thead {
+                    tr { th { "Task" } th { "State" } th { "Began" } th.number { "Exit code" } }
+                }
                 tbody {
                     @for recent in &recent {
-                        @let (job, task, info) = (text(&recent["jobId"]), text(&recent["taskId"]), &recent["executionInfo"]);
+                        @let (job, task, info) = (
+                            text(&recent["jobId"]),
+                            text(&recent["taskId"]),
+                            &recent["executionInfo"]
+                        );
                         tr {
-                            th scope="row" { a href=(link(&["jobs", job, task])) { (job) " › " (task_inputs::name_by_id(request, job, task)) } }
+                            th scope="row" {
+                                a href=(link(&["jobs", job, task])) {
+                                    (job) " › " (task_inputs::name_by_id(request, job, task))
+                                }
+                            }
                             td { (text(&recent["taskState"])) }
-                            td { (optional_timestamp(info["startTime"].as_str().and_then(Timestamp::parse))) }
+                            td {
+                                (optional_timestamp(
+                                    info["startTime"].as_str().and_then(Timestamp::parse)
+                                ))
+                            }
                             td.number { @if let Some(code) = info["exitCode"].as_i64() { (code) } }
                         }
                     }
@@ -332,10 +426,22 @@ fn start_task_section(details: &NodeDetails, pool: &str) -> Markup {
         div.log {
             div.head {
                 h2 { "Start task" }
-                button type="button" data-log=(file_url("startup/stderr.txt")) aria-pressed="true" { "stderr" }
-                button type="button" data-log=(file_url("startup/stdout.txt")) aria-pressed="false" { "stdout" }
+                button type="button"
+                    data-log=(file_url("startup/stderr.txt"))
+                    aria-pressed="true"
+                {
+                    "stderr"
+                }
+                button type="button"
+                    data-log=(file_url("startup/stdout.txt"))
+                    aria-pressed="false"
+                {
+                    "stdout"
+                }
                 label { "Find " input type="search" data-find; }
-                a data-whole href=(format!("{}?whole=yes", file_url("startup/stderr.txt"))) { "whole file" }
+                a data-whole href=(format!("{}?whole=yes", file_url("startup/stderr.txt"))) {
+                    "whole file"
+                }
             }
             p.note data-obstacle role="status" {}
             pre tabindex="0" aria-label="What the start task wrote" { "…" }

@@ -20,27 +20,54 @@ pub fn page(request: &PageRequest) -> HtmlPage {
         html! {
             div.head {
                 h1 { "Pools" }
-                @if request.visitor.may_act { div.deeds { a.button.main href=(link(&["new", "pool"])) { "New pool" } } }
+                @if request.visitor.may_act {
+                    div.deeds { a.button.main href=(link(&["new", "pool"])) { "New pool" } }
+                }
             }
-            @if pools.is_empty() { p { "None. " code { "lote pool create mine --nodes 4 --slots 4" } " makes one." } }
-            @else {
+            @if pools.is_empty() {
+                p { "None. " code { "lote pool create mine --nodes 4 --slots 4" } " makes one." }
+            } @else {
                 table {
-                    thead { tr { th { "Pool" } th { "State" } th.number { "Nodes" } th.number { "Target" } th.number { "Busy" } th.number { "Slots each" } th { "Size" } th {} } }
+                    thead {
+                        tr {
+                            th { "Pool" }
+                            th { "State" }
+                            th.number { "Nodes" }
+                            th.number { "Target" }
+                            th.number { "Busy" }
+                            th.number { "Slots each" }
+                            th { "Size" }
+                            th {}
+                        }
+                    }
                     tbody {
                         @for pool in pools {
                             @let counts = cluster.node_counts(pool.key);
-                            @let count_in_state = |state| counts.count(true, state) + counts.count(false, state);
+                            @let count_in_state =
+                                |state| counts.count(true, state) + counts.count(false, state);
                             tr {
-                                th scope="row" { a href=(link(&["pools", pool.id.as_str()])) { (pool.id) } }
+                                th scope="row" {
+                                    a href=(link(&["pools", pool.id.as_str()])) { (pool.id) }
+                                }
                                 td { (pool.allocation.as_str()) }
                                 td.number { (counts.total(true) + counts.total(false)) }
-                                td.number { (pool.spec.target_dedicated + pool.spec.target_low_priority) }
+                                td.number {
+                                    (pool.spec.target_dedicated + pool.spec.target_low_priority)
+                                }
                                 td.number { (count_in_state(NodeState::Running)) }
                                 td.number { (pool.spec.task_slots_per_node) }
                                 td { (wording::size(&pool.spec.vm_size)) }
                                 td {
-                                    @for error in pool.resize_errors.iter().take(1) { span.failed { (error.message) } }
-                                    @if cluster.nodes_failed(pool.key) > 0 { " " (state("failed", &format!("{} failed", counted(cluster.nodes_failed(pool.key) as u64, "node")))) }
+                                    @for error in pool.resize_errors.iter().take(1) {
+                                        span.failed { (error.message) }
+                                    }
+                                    @if cluster.nodes_failed(pool.key) > 0 {
+                                        " "
+                                        (state("failed", &format!(
+                                            "{} failed",
+                                            counted(cluster.nodes_failed(pool.key) as u64, "node")
+                                        )))
+                                    }
                                 }
                             }
                         }
@@ -70,15 +97,31 @@ pub async fn detail_page(request: &PageRequest, id: &str) -> Option<HtmlPage> {
     let head = html! {
         div.head {
             h1 { (id) }
-            p.note { (details.allocation.as_str()) " · " (nodes.len()) " of " (counted(details.target.into(), "node")) " · " (counted(pool["taskSlotsPerNode"].as_u64().unwrap_or(1), "slot")) " each · " (wording::size(text(&pool["vmSize"]))) }
-            div.deeds { (button(request, "Delete …", &FormAction { kind: "pool-delete", targets: &[("pool", id)], confirmation: Some("Delete the pool, and give its machines back?") })) }
+            p.note {
+                (details.allocation.as_str())
+                " · " (nodes.len()) " of " (counted(details.target.into(), "node"))
+                " · " (counted(pool["taskSlotsPerNode"].as_u64().unwrap_or(1), "slot")) " each · "
+                (wording::size(text(&pool["vmSize"])))
+            }
+            div.deeds {
+                (button(request, "Delete …", &FormAction {
+                    kind: "pool-delete",
+                    targets: &[("pool", id)],
+                    confirmation: Some("Delete the pool, and give its machines back?")
+                }))
+            }
         }
         @for error in &details.resize_errors { p.warning { (error) } }
         @if let Some(first) = failed.first() {
             p.warning {
-                "The start task failed on " (counted(failed.len() as u64, "node")) ". " a href=(link(&["nodes", id, first])) { "Its log on the first" }
+                "The start task failed on " (counted(failed.len() as u64, "node")) ". "
+                a href=(link(&["nodes", id, first])) { "Its log on the first" }
                 "; once the pool's start task is mended, reboot them. "
-                (button(request, "Reboot them", &FormAction { kind: "pool-reboot-failed", targets: &[("pool", id)], confirmation: None }))
+                (button(request, "Reboot them", &FormAction {
+                    kind: "pool-reboot-failed",
+                    targets: &[("pool", id)],
+                    confirmation: None
+                }))
             }
         }
     };
@@ -102,35 +145,68 @@ fn render_size(request: &PageRequest, id: &str, details: &PoolDetails, pool: &Va
     html! {
         h2 { "Size" }
         @if is_machine_pool {
-            p { "It has a node on each machine. " code { "lote host drain MACHINE" } " takes one out of service." }
+            p {
+                "It has a node on each machine. "
+                code { "lote host drain MACHINE" }
+                " takes one out of service."
+            }
         } @else if formula.is_empty() {
-            (form(request, &FormAction { kind: "pool-resize", targets: &targets, confirmation: None }, &html! {
-                label { "Nodes " input type="number" name="dedicated" min="0" max="10000" value=(pool["targetDedicatedNodes"]); }
-                label { "of low priority " input type="number" name="low" min="0" max="10000" value=(pool["targetLowPriorityNodes"]); }
-                button { "Resize" }
-            }))
+            (form(
+                request,
+                &FormAction { kind: "pool-resize", targets: &targets, confirmation: None },
+                &html! {
+                    label {
+                        "Nodes "
+                        input type="number" name="dedicated" min="0" max="10000"
+                            value=(pool["targetDedicatedNodes"]);
+                    }
+                    label {
+                        "of low priority "
+                        input type="number" name="low" min="0" max="10000"
+                            value=(pool["targetLowPriorityNodes"]);
+                    }
+                    button { "Resize" }
+                }
+            ))
         } @else {
             pre { (formula) }
             @if let Some(results) = &run.results { p.note { "Last: " (results) } }
             @if let Some(error) = &run.error { p.warning { (error) } }
-            (button(request, "Stop scaling", &FormAction { kind: "pool-fixed", targets: &targets, confirmation: None }))
+            (button(request, "Stop scaling", &FormAction {
+                kind: "pool-fixed",
+                targets: &targets,
+                confirmation: None
+            }))
         }
         @if request.visitor.may_act {
             details {
                 summary { "Start task" }
-                (form(request, &FormAction { kind: "pool-start", targets: &targets, confirmation: None }, &html! {
-                    label { "Command that prepares each node" textarea name="command" rows="2" { (text(&pool["startTask"]["commandLine"])) } }
-                    button { "Set" }
-                }))
+                (form(
+                    request,
+                    &FormAction { kind: "pool-start", targets: &targets, confirmation: None },
+                    &html! {
+                        label {
+                            "Command that prepares each node"
+                            textarea name="command" rows="2" {
+                                (text(&pool["startTask"]["commandLine"]))
+                            }
+                        }
+                        button { "Set" }
+                    }
+                ))
             }
         }
         @if request.visitor.may_act && !is_machine_pool {
             details {
                 summary { "Scale by a formula" }
-                (form(request, &FormAction { kind: "pool-formula", targets: &targets, confirmation: None }, &html! {
-                    label { "Formula" textarea name="formula" rows="4" { (formula) } }
-                    button { "Set" }
-                }))
+                (form(
+                    request,
+                    &FormAction { kind: "pool-formula", targets: &targets, confirmation: None },
+                    &html! {
+                        label { "Formula" textarea name="formula" rows="4" { (formula) } }
+                        button { "Set" }
+                    }
+                ))
             }
         }
     }
@@ -139,14 +215,36 @@ fn render_size(request: &PageRequest, id: &str, details: &PoolDetails, pool: &Va
 fn render_nodes(pool: &str, nodes: &[NodeSummary]) -> Markup {
     html! {
         h2 { "Nodes" }
-        @if nodes.len() > 100 { p.note { "The first 100; " a href=(format!("{}?pool={}", link(&["nodes"]), super::page_url::encode(pool))) { "all" } } }
+        @if nodes.len() > 100 {
+            p.note {
+                "The first 100; "
+                a href=(format!("{}?pool={}", link(&["nodes"]), super::page_url::encode(pool))) {
+                    "all"
+                }
+            }
+        }
         table {
-            thead { tr { th { "Node" } th { "State" } th { "Machine" } th.number { "Slots used" } th.number { "Slots" } } }
+            thead {
+                tr {
+                    th { "Node" }
+                    th { "State" }
+                    th { "Machine" }
+                    th.number { "Slots used" }
+                    th.number { "Slots" }
+                }
+            }
             tbody {
                 @for node in nodes.iter().take(100) {
                     tr {
-                        th scope="row" { a href=(link(&["nodes", pool, node.node.as_str()])) { (wording::node(&node.node)) } }
-                        td { (format::node_state(node.state.known().unwrap_or(NodeState::Unknown))) } td { (node.host.as_deref().unwrap_or_default()) }
+                        th scope="row" {
+                            a href=(link(&["nodes", pool, node.node.as_str()])) {
+                                (wording::node(&node.node))
+                            }
+                        }
+                        td {
+                            (format::node_state(node.state.known().unwrap_or(NodeState::Unknown)))
+                        }
+                        td { (node.host.as_deref().unwrap_or_default()) }
                         td.number { (node.running_slots) } td.number { (node.slots) }
                     }
                 }

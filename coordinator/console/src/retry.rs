@@ -66,7 +66,8 @@ pub fn render_command_hint(request: &PageRequest, arguments: &str) -> Markup {
     html! {
         @if request.visitor.may_act {
             p.instead {
-                "Its tasks run as their submitter, so retry from a terminal: " code { (command) } " "
+                "Its tasks run as their submitter, so retry from a terminal: "
+                code { (command) } " "
                 button type="button" data-copy=(command) { "Copy" }
             }
         }

@@ -50,11 +50,15 @@ pub async fn page(request: &PageRequest) -> HtmlPage {
     let html = html! {
         div.head {
             h1 { "Schedules" }
-            @if request.may_add() { div.deeds { a.button.main href=(link(&["new", "schedule"])) { "New schedule" } } }
+            @if request.may_add() {
+                div.deeds { a.button.main href=(link(&["new", "schedule"])) { "New schedule" } }
+            }
         }
         @match response {
             Err(error) => { p.warning { (error.text()) } }
-            Ok(response) => { (render_list(response["value"].as_array().map(Vec::as_slice).unwrap_or_default())) }
+            Ok(response) => {
+                (render_list(response["value"].as_array().map(Vec::as_slice).unwrap_or_default()))
+            }
         }
     };
     HtmlPage::new("Schedules", vec![("schedules", html)])
@@ -65,15 +69,31 @@ fn render_list(schedules: &[Value]) -> Markup {
         @if schedules.is_empty() { p { "None. A schedule creates jobs at set times." } }
         @else {
             table {
-                thead { tr { th { "Schedule" } th { "State" } th { "Pool" } th { "Every" } th { "Next job" } th { "Latest job" } } }
+                thead {
+                    tr {
+                        th { "Schedule" }
+                        th { "State" }
+                        th { "Pool" }
+                        th { "Every" }
+                        th { "Next job" }
+                        th { "Latest job" }
+                    }
+                }
                 tbody { @for schedule in schedules { tr {
                     @let (id, info) = (text(&schedule["id"]), &schedule["executionInfo"]);
                     th scope="row" { a href=(link(&["schedules", id])) { (id) } }
                     td { (render_status(schedule)) }
                     td { (text(&schedule["jobSpecification"]["poolInfo"]["poolId"])) }
-                    td { (format_interval(&schedule["schedule"]["recurrenceInterval"]).unwrap_or_default()) }
+                    td {
+                        (format_interval(&schedule["schedule"]["recurrenceInterval"])
+                            .unwrap_or_default())
+                    }
                     td { (render_time(&info["nextRunTime"])) }
-                    td { @if let Some(job) = info["recentJob"]["id"].as_str() { a href=(link(&["jobs", job])) { (job) } } }
+                    td {
+                        @if let Some(job) = info["recentJob"]["id"].as_str() {
+                            a href=(link(&["jobs", job])) { (job) }
+                        }
+                    }
                 } } }
             }
         }
@@ -109,19 +129,50 @@ pub async fn detail_page(request: &PageRequest, id: &str) -> Option<HtmlPage> {
             h1 { (id) }
             p.note {
                 (render_status(&schedule))
-                @if let Some(every) = format_interval(&times["recurrenceInterval"]) { " · every " (every) }
-                @if !info["nextRunTime"].is_null() { " · next job " (render_time(&info["nextRunTime"])) }
-                @if !times["doNotRunAfter"].is_null() { " · no jobs after " (render_time(&times["doNotRunAfter"])) }
-                @if let Some(window) = format_interval(&times["startWindow"]) { " · skips a job that is " (window) " late" }
+                @if let Some(every) = format_interval(&times["recurrenceInterval"]) {
+                    " · every " (every)
+                }
+                @if !info["nextRunTime"].is_null() {
+                    " · next job " (render_time(&info["nextRunTime"]))
+                }
+                @if !times["doNotRunAfter"].is_null() {
+                    " · no jobs after " (render_time(&times["doNotRunAfter"]))
+                }
+                @if let Some(window) = format_interval(&times["startWindow"]) {
+                    " · skips a job that is " (window) " late"
+                }
             }
             div.deeds {
-                @if schedule["state"] == "active" { (button(request, "Pause", &action("schedule-pause", None))) }
-                @if schedule["state"] == "disabled" { (button(request, "Resume", &action("schedule-resume", None))) }
-                @if !is_over { (button(request, "End …", &action("schedule-end", Some("End the schedule for ever, and its running job?")))) }
-                (button(request, "Delete …", &action("schedule-delete", Some("Delete the schedule with all of its jobs, their tasks and files?"))))
+                @if schedule["state"] == "active" {
+                    (button(request, "Pause", &action("schedule-pause", None)))
+                }
+                @if schedule["state"] == "disabled" {
+                    (button(request, "Resume", &action("schedule-resume", None)))
+                }
+                @if !is_over {
+                    (button(
+                        request,
+                        "End …",
+                        &action(
+                            "schedule-end",
+                            Some("End the schedule for ever, and its running job?")
+                        )
+                    ))
+                }
+                (button(
+                    request,
+                    "Delete …",
+                    &action(
+                        "schedule-delete",
+                        Some("Delete the schedule with all of its jobs, their tasks and files?")
+                    )
+                ))
             }
         }
-        @if !command.is_empty() { h2 { "Each job runs" } pre tabindex="0" { (SpecRedaction::for_visitor(request).redact(command)) } }
+        @if !command.is_empty() {
+            h2 { "Each job runs" }
+            pre tabindex="0" { (SpecRedaction::for_visitor(request).redact(command)) }
+        }
     };
 
     Some(HtmlPage::new(id, vec![("head", head), ("jobs", render_jobs(request, id).await)]))

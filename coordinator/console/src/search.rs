@@ -134,9 +134,15 @@ pub async fn page(request: &PageRequest, address: &PageUrl) -> HtmlPage {
 
     let html = html! {
         h1 { "Found for “" (address.get("q")) "”" }
-        @if hits.is_empty() { p { "Nothing has this name. A task of a certain job is found as JOB/TASK." } }
-        @else { ul { @for (text, url) in &hits { li { a href=(url) { (text) } } } } }
-        @if has_more { p.note { "Only the first " (HITS_MAX) " of each kind are listed. Type more of the name to find others." } }
+        @if hits.is_empty() {
+            p { "Nothing has this name. A task of a certain job is found as JOB/TASK." }
+        } @else { ul { @for (text, url) in &hits { li { a href=(url) { (text) } } } } }
+        @if has_more {
+            p.note {
+                "Only the first " (HITS_MAX)
+                " of each kind are listed. Type more of the name to find others."
+            }
+        }
     };
     HtmlPage::new("Find", vec![("found", html)])
 }

@@ -98,7 +98,12 @@ pub fn render(redaction: SpecRedaction, spec: &Value, names: &[&str]) -> Markup 
         Value::String(text) => text,
         other => serde_json::to_string_pretty(&other).unwrap_or_default(),
     };
-    html! { @for name in names.iter().filter(|name| !spec[**name].is_null()) { h3 { (name) } pre { (text(name)) } } }
+    html! {
+        @for name in names.iter().filter(|name| !spec[**name].is_null()) {
+            h3 { (name) }
+            pre { (text(name)) }
+        }
+    }
 }
 
 /// Whether a field of this name holds a secret.

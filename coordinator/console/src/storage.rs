@@ -33,7 +33,10 @@ pub async fn page(request: &PageRequest, address: &PageUrl) -> HtmlPage {
             )
         }
         container if !request.has_container_right(Right::Read, container) => {
-            let text = html! { h1 { (container) } p { "There is no such container, or it belongs to another person." } };
+            let text = html! {
+                h1 { (container) }
+                p { "There is no such container, or it belongs to another person." }
+            };
             HtmlPage::new(container, vec![("closed", text)])
         }
         container if !address.get("delete").is_empty() && request.visitor.may_act => {
@@ -54,7 +57,13 @@ pub async fn page(request: &PageRequest, address: &PageUrl) -> HtmlPage {
 }
 
 fn next_page_link(address: &PageUrl, next: Option<&String>) -> Markup {
-    html! { @if let Some(next) = next { nav.pages aria-label="More" { a rel="next" href=(address.with(&[("after", next)])) { "after" } } } }
+    html! {
+        @if let Some(next) = next {
+            nav.pages aria-label="More" {
+                a rel="next" href=(address.with(&[("after", next)])) { "after" }
+            }
+        }
+    }
 }
 
 fn render_containers(request: &PageRequest, address: &PageUrl) -> Markup {
@@ -64,16 +73,33 @@ fn render_containers(request: &PageRequest, address: &PageUrl) -> Markup {
     };
 
     let table = request.console.api.engine.read(|cluster| {
-        let page = cluster.blobs().list_containers(request.visitor.caller.account, "", address.get("after"), PAGE_SIZE);
+        let page = cluster.blobs().list_containers(
+            request.visitor.caller.account,
+            "",
+            address.get("after"),
+            PAGE_SIZE,
+        );
         html! {
             @if page.items.is_empty() { p { "No containers." } }
             @else {
                 table {
                     thead { tr { th { "Container" } th { "Changed" } } }
-                    tbody { @for container in page.items.iter().filter(|container| may_read(container)) { tr {
-                        th scope="row" { a href=(address.with(&[("container", &container.name), ("after", "")])) { (container.name) } }
-                        td { (timestamp(container.version.modified)) }
-                    } } }
+                    tbody {
+                        @for container in page.items.iter().filter(|container| may_read(container))
+                        {
+                            tr {
+                                th scope="row" {
+                                    a href=(
+                                        address.with(&[
+                                            ("container", &container.name),
+                                            ("after", "")
+                                        ])
+                                    ) { (container.name) }
+                                }
+                                td { (timestamp(container.version.modified)) }
+                            }
+                        }
+                    }
                 }
             }
             (next_page_link(address, page.next.as_ref()))
@@ -83,10 +109,14 @@ fn render_containers(request: &PageRequest, address: &PageUrl) -> Markup {
     html! {
         h1 { "Storage" }
         (table)
-        (form(request, &FormAction { kind: "container-make", targets: &[], confirmation: None }, &html! {
-            label { "New container " input name="name" required; }
-            button { "Create" }
-        }))
+        (form(
+            request,
+            &FormAction { kind: "container-make", targets: &[], confirmation: None },
+            &html! {
+                label { "New container " input name="name" required; }
+                button { "Create" }
+            }
+        ))
     }
 }
 
@@ -112,10 +142,18 @@ fn render_blobs(request: &PageRequest, address: &PageUrl, container: &str) -> Ma
     });
 
     html! {
-        h1 { a href=(link(&["storage"])) { "Storage" } " › " a href=(address.with(&[("below", ""), ("after", "")])) { (container) } }
+        h1 {
+            a href=(link(&["storage"])) { "Storage" }
+            " › "
+            a href=(address.with(&[("below", ""), ("after", "")])) { (container) }
+        }
         @if !prefix.is_empty() { p.note { "Below " (prefix) } }
         @else if request.visitor.may_act && table.is_some() {
-            p { a.danger href=(address.with(&[("delete", "ask"), ("after", "")])) { "Delete the container …" } }
+            p {
+                a.danger href=(address.with(&[("delete", "ask"), ("after", "")])) {
+                    "Delete the container …"
+                }
+            }
         }
         @match table {
             None => { p { "There is no such container." } }
@@ -135,9 +173,18 @@ async fn render_blob(request: &PageRequest, address: &PageUrl, container: &str) 
     });
     let location = ResultLocation::Container(container.to_owned());
     html! {
-        h1 { a href=(link(&["storage"])) { "Storage" } " › " a href=(address.with(&[("blob", "")])) { (container) } }
+        h1 {
+            a href=(link(&["storage"])) { "Storage" }
+            " › "
+            a href=(address.with(&[("blob", "")])) { (container) }
+        }
         @match length {
-            Some(length) => { (preview::render(request, &ResultFile::new(location, name.to_owned(), length)).await) }
+            Some(length) => {
+                (preview::render(
+                    request,
+                    &ResultFile::new(location, name.to_owned(), length)
+                ).await)
+            }
             None => { p { "There is no such blob." } }
         }
     }
@@ -170,7 +217,12 @@ fn render_rows(
     let delete_link = |name: &str| {
         let url = address.with(&[("delete", "ask"), ("name", name), ("after", "")]);
         let display_name = name.strip_prefix(prefix).unwrap_or(name);
-        html! { @if request.visitor.may_act { " " a.danger href=(url) aria-label=(format!("Delete {display_name} …")) { "Delete …" } } }
+        html! {
+            @if request.visitor.may_act {
+                " "
+                a.danger href=(url) aria-label=(format!("Delete {display_name} …")) { "Delete …" }
+            }
+        }
     };
 
     html! {
@@ -179,15 +231,28 @@ fn render_rows(
             tbody { @for item in items { tr {
                 @match item {
                     BlobListEntry::Prefix(name) => {
-                        th scope="row" { a href=(address.with(&[("below", name), ("after", "")])) { (name.strip_prefix(prefix).unwrap_or(name)) } }
+                        th scope="row" {
+                            a href=(address.with(&[("below", name), ("after", "")])) {
+                                (name.strip_prefix(prefix).unwrap_or(name))
+                            }
+                        }
                         td {} td {} td { (delete_link(name)) }
                     }
                     BlobListEntry::Blob(name, blob) => {
                         @let display_name = name.strip_prefix(prefix).unwrap_or(name);
-                        th scope="row" { a href=(address.with(&[("blob", name)])) { (display_name) } }
+                        th scope="row" {
+                            a href=(address.with(&[("blob", name)])) { (display_name) }
+                        }
                         td.number { (size(blob.content.length)) }
                         td { (timestamp(blob.version.modified)) }
-                        td { a href=(format!("{ROOT}/blob/{}/{}?whole=yes", encode(container), encode_path(name))) aria-label=(format!("Download {display_name}")) { "Download" } (delete_link(name)) }
+                        td {
+                            a href=(format!(
+                                "{ROOT}/blob/{}/{}?whole=yes",
+                                encode(container),
+                                encode_path(name)
+                            )) aria-label=(format!("Download {display_name}")) { "Download" }
+                            (delete_link(name))
+                        }
                     }
                 }
             } } }
@@ -215,7 +280,8 @@ fn render_copies(request: &PageRequest, status: &StorageStatus) -> Markup {
     html! {
         h2 { "Copies" }
         p {
-            (counted(status.files, "file")) ", " (size(status.file_bytes)) ", each on " (status.copies) " of "
+            (counted(status.files, "file")) ", " (size(status.file_bytes))
+            ", each on " (status.copies) " of "
             (counted(status.coordinators.len() as u64, "coordinator")) "."
         }
         @if problems.is_empty() {
@@ -227,7 +293,10 @@ fn render_copies(request: &PageRequest, status: &StorageStatus) -> Markup {
             thead { tr { th { "Coordinator" } th.number { "Holds" } th { "Last checked" } } }
             tbody { @for coordinator in &status.coordinators { tr {
                 th scope="row" { (coordinator.name.as_deref().unwrap_or("this one")) }
-                td.number { @if let Some(storage) = &coordinator.storage { (size(storage.bytes)) } @else { (state("failed", "does not answer")) } }
+                td.number {
+                    @if let Some(storage) = &coordinator.storage { (size(storage.bytes)) }
+                    @else { (state("failed", "does not answer")) }
+                }
                 td { @if let Some(at) = last_verified(coordinator) { (timestamp(at)) } }
             } } }
         }
@@ -236,7 +305,11 @@ fn render_copies(request: &PageRequest, status: &StorageStatus) -> Markup {
             (button(request, "Create missing copies", &action("storage-repair")))
             (button(request, "Free the space of deleted files", &action("storage-free")))
             (form(request, &action("storage-copies"), &html! {
-                label { "Copies of each file " input type="number" name="copies" min="1" max=(COPIES_MAX) value=[status.copies_wanted]; }
+                label {
+                    "Copies of each file "
+                    input type="number" name="copies" min="1" max=(COPIES_MAX)
+                        value=[status.copies_wanted];
+                }
                 button { "Set" }
             }))
         }

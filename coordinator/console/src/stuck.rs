@@ -118,29 +118,69 @@ pub async fn page(request: &PageRequest, address: &PageUrl) -> HtmlPage {
             nav.chips aria-label="For how long" {
                 "Running, but without output for"
                 @for (minutes, text) in SILENCE_THRESHOLDS {
-                    a href=(address.with(&[("for", &minutes.to_string())])) aria-current=[(minutes == threshold.0).then_some("true")] { (text) }
+                    a href=(address.with(&[("for", &minutes.to_string())]))
+                        aria-current=[(minutes == threshold.0).then_some("true")]
+                    {
+                        (text)
+                    }
                 }
             }
         }
-        @if total > CHECKED_TASKS_MAX { p.note { "Only the " (CHECKED_TASKS_MAX) " tasks that have run longest are checked, of " (count(total as u64)) "." } }
+        @if total > CHECKED_TASKS_MAX {
+            p.note {
+                "Only the " (CHECKED_TASKS_MAX) " tasks that have run longest are checked, of "
+                (count(total as u64)) "."
+            }
+        }
         @if total == 0 { p { "No tasks are running." } }
         @else if answered == 0 { p { "No machine answers." } }
-        @else if stuck.is_empty() { p { (format::state("done", "None: each running task has written something since.")) } }
-        @else {
+        @else if stuck.is_empty() {
+            p { (format::state("done", "None: each running task has written something since.")) }
+        } @else {
             table {
-                thead { tr { th { "Task" } th.number { "No output for" } th.number { "Runs for" } th.number { "Others took" } th {} th {} } }
+                thead {
+                    tr {
+                        th { "Task" }
+                        th.number { "No output for" }
+                        th.number { "Runs for" }
+                        th.number { "Others took" }
+                        th {}
+                        th {}
+                    }
+                }
                 tbody {
                     @for (ms, task) in stuck.into_iter().take(ROWS_MAX) {
                         @let request = &request.for_job(&task.job);
                         @let can_retry = Retryable::for_job(request, &task.job) == Retryable::All;
                         @let targets = [("job", task.job.as_str()), ("task", task.task.as_str())];
                         tr {
-                            th scope="row" { a href=(link(&["jobs", &task.job, &task.task])) { (task.job) " › " (task_inputs::name_by_id(request, &task.job, &task.task)) } }
+                            th scope="row" {
+                                a href=(link(&["jobs", &task.job, &task.task])) {
+                                    (task.job) " › "
+                                    (task_inputs::name_by_id(request, &task.job, &task.task))
+                                }
+                            }
                             td.number { (duration(ms / 1_000 * 1_000)) }
-                            td.number { (duration(now.0.saturating_sub(task.started.0) / 1_000 * 1_000)) }
+                            td.number {
+                                (duration(now.0.saturating_sub(task.started.0) / 1_000 * 1_000))
+                            }
                             td.number { @if task.average_ms > 0 { (duration(task.average_ms)) } }
-                            td { @if can_retry { (button(request, format::RETRY_RUNNING, &FormAction { kind: "task-again", targets: &targets, confirmation: Some(format::RETRY_CONFIRMATION) })) } }
-                            td { (button(request, format::CANCEL, &FormAction { kind: "task-end", targets: &targets, confirmation: Some("Cancel the task?") })) }
+                            td {
+                                @if can_retry {
+                                    (button(request, format::RETRY_RUNNING, &FormAction {
+                                        kind: "task-again",
+                                        targets: &targets,
+                                        confirmation: Some(format::RETRY_CONFIRMATION)
+                                    }))
+                                }
+                            }
+                            td {
+                                (button(request, format::CANCEL, &FormAction {
+                                    kind: "task-end",
+                                    targets: &targets,
+                                    confirmation: Some("Cancel the task?")
+                                }))
+                            }
                         }
                     }
                 }

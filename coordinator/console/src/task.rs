@@ -94,7 +94,10 @@ pub async fn page(
         ("attempts", attempts(&details.attempts)),
         (
             "log",
-            html! { (render_output_note(output_to)) (files::render_log(job, task, &name, is_running)) },
+            html! {
+                (render_output_note(output_to))
+                (files::render_log(job, task, &name, is_running))
+            },
         ),
         ("files", render_files(address, (job, task), &files)),
         ("made", render_settings(redaction, &spec)),
@@ -138,30 +141,53 @@ fn render_head(
 
     html! {
         div.head {
-            h1 { a href=(link(&["jobs", job])) { (job) } " › " (task_inputs::name_by_id(request, job, task)) }
-            p.note { (status) " · pool " a href=(link(&["pools", &details.pool])) { (details.pool) } }
+            h1 {
+                a href=(link(&["jobs", job])) { (job) }
+                " › " (task_inputs::name_by_id(request, job, task))
+            }
+            p.note {
+                (status) " · pool " a href=(link(&["pools", &details.pool])) { (details.pool) }
+            }
             div.deeds {
-                @if has_failed && retryable != Retryable::None { (main_button(request, format::RETRY, &action("task-again", None))) }
+                @if has_failed && retryable != Retryable::None {
+                    (main_button(request, format::RETRY, &action("task-again", None)))
+                }
                 @if !is_over && !is_job_over {
-                    @if retryable == Retryable::All { (button(request, format::RETRY_RUNNING, &action("task-again", Some(format::RETRY_CONFIRMATION)))) }
+                    @if retryable == Retryable::All {
+                        (button(
+                            request,
+                            format::RETRY_RUNNING,
+                            &action("task-again", Some(format::RETRY_CONFIRMATION))
+                        ))
+                    }
                     (button(request, format::CANCEL, &action("task-end", Some("Cancel the task?"))))
                 }
             }
         }
-        @if has_failed && retryable == Retryable::None { (retry::render_command_hint(request, &format!("{job} --tasks {task}"))) }
+        @if has_failed && retryable == Retryable::None {
+            (retry::render_command_hint(request, &format!("{job} --tasks {task}")))
+        }
         @if let Some(code) = exit_code { p.warning { "The task ended with exit code " (code) "." } }
-        @else if !failure.is_empty() { p.warning { (format::sentence(&redaction.redact(failure))) } }
+        @else if !failure.is_empty() {
+            p.warning { (format::sentence(&redaction.redact(failure))) }
+        }
         @if let Some(reason) = &details.waits_because {
             @if is_job_over { p.warning { "It never ran: " (format::sentence(reason)) "." } }
             @else { p.warning { "It waits: " (format::sentence(reason)) } }
         }
-        @if let Some(reason) = &details.waits_for_ever { p.warning { "It will never start: " (format::sentence(reason)) } }
+        @if let Some(reason) = &details.waits_for_ever {
+            p.warning { "It will never start: " (format::sentence(reason)) }
+        }
     }
 }
 
 /// Names the files that the task writes its output to instead of its log, if any.
 pub fn render_output_note(output_to: Option<OutputTo>) -> Markup {
-    html! { @if let Some(output_to) = output_to { p.note { "This task writes to files of its user: " (output_to.describe()) "." } } }
+    html! {
+        @if let Some(output_to) = output_to {
+            p.note { "This task writes to files of its user: " (output_to.describe()) "." }
+        }
+    }
 }
 
 /// Renders the current resource use of a running task.
@@ -193,7 +219,17 @@ fn attempts(attempts: &[AttemptDetails]) -> Markup {
         @if attempts.is_empty() { p { "None yet." } }
         @else {
             table {
-                thead { tr { th.number { "No." } th { "Node" } th { "Began" } th { "Ended" } th { "Outcome" } th.number { "Exit code" } th.number { "Peak memory" } } }
+                thead {
+                    tr {
+                        th.number { "No." }
+                        th { "Node" }
+                        th { "Began" }
+                        th { "Ended" }
+                        th { "Outcome" }
+                        th.number { "Exit code" }
+                        th.number { "Peak memory" }
+                    }
+                }
                 tbody {
                     @for attempt in attempts.iter().rev() {
                         tr {
@@ -208,7 +244,12 @@ fn attempts(attempts: &[AttemptDetails]) -> Markup {
                     }
                 }
             }
-            @if attempts.len() > 1 { p.note { "Each attempt begins in an empty folder. The log and the files are those of the latest." } }
+            @if attempts.len() > 1 {
+                p.note {
+                    "Each attempt begins in an empty folder. \
+                        The log and the files are those of the latest."
+                }
+            }
         }
     }
 }
@@ -228,12 +269,22 @@ fn render_files(
                 ul.files {
                     @for TaskFileEntry { name, length, .. } in files {
                         li {
-                            a href=(format!("{}#file", address.with(&[("file", name)]))) aria-current=[(selected == name).then_some("true")] { (name) }
+                            a href=(format!("{}#file", address.with(&[("file", name)])))
+                                aria-current=[(selected == name).then_some("true")]
+                            {
+                                (name)
+                            }
                             " " span.note { (size(*length)) }
                         }
                     }
                 }
-                @if *has_more { p.note { "There are more: " code { "lote job files " (job) " " (task) } " lists them." } }
+                @if *has_more {
+                    p.note {
+                        "There are more: "
+                        code { "lote job files " (job) " " (task) }
+                        " lists them."
+                    }
+                }
             }
         }
     }

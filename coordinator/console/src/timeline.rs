@@ -96,13 +96,20 @@ pub async fn page(request: &PageRequest, address: &PageUrl) -> Option<HtmlPage> 
         div.head {
             h1 { "Timeline" }
             p.note {
-                (counted(machines.len() as u64, "machine")) " · " (counted(total.cores.into(), "core"))
+                (counted(machines.len() as u64, "machine")) " · "
+                (counted(total.cores.into(), "core"))
                 @if total.gpus > 0 { " · " (counted(total.gpus.into(), "GPU")) }
-                @if let Some(pool) = &pool { " in pool " (pool) " · " a href=(link(&["timeline"])) { "All machines" } }
+                @if let Some(pool) = &pool {
+                    " in pool " (pool) " · " a href=(link(&["timeline"])) { "All machines" }
+                }
             }
             nav.chips aria-label="How far ahead" {
                 @for (ms, name) in SPANS {
-                    a href=(address.with(&[("ahead", name)])) aria-current=[(ms == scale.ahead_ms).then_some("true")] { (name) }
+                    a href=(address.with(&[("ahead", name)]))
+                        aria-current=[(ms == scale.ahead_ms).then_some("true")]
+                    {
+                        (name)
+                    }
                 }
             }
         }
@@ -110,7 +117,9 @@ pub async fn page(request: &PageRequest, address: &PageUrl) -> Option<HtmlPage> 
 
     let lanes = html! {
         @if rows.is_empty() { p { "No machines." } } @else { (draw::rows(&rows, scale)) }
-        @if rows.len() < machines.len() { p.note { "Machines " (count(from as u64 + 1)) " to " (count(to as u64)) "." } }
+        @if rows.len() < machines.len() {
+            p.note { "Machines " (count(from as u64 + 1)) " to " (count(to as u64)) "." }
+        }
         (pagination_links(address, (to < machines.len()).then(|| to.to_string())))
     };
 

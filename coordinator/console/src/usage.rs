@@ -82,7 +82,12 @@ pub async fn page(request: &PageRequest, address: &PageUrl) -> HtmlPage {
         div.head {
             h1 { "Usage" }
             p.note {
-                @if total > 0 { (count(busy)) " of " (counted(total, "slot")) @if total == 1 { " is busy" } @else { " are busy" } } @else { "No node takes tasks" }
+                @if total > 0 {
+                    (count(busy)) " of " (counted(total, "slot"))
+                    @if total == 1 { " is busy" } @else { " are busy" }
+                } @else {
+                    "No node takes tasks"
+                }
             }
         }
     };
@@ -90,11 +95,25 @@ pub async fn page(request: &PageRequest, address: &PageUrl) -> HtmlPage {
     let over_time = html! {
         nav.chips aria-label="How far back" {
             @for (option, name, text) in UsagePeriod::ALL {
-                a href=(address.with(&[("over", name)])) aria-current=[(option == period).then_some("true")] { (text) }
+                a href=(address.with(&[("over", name)]))
+                    aria-current=[(option == period).then_some("true")]
+                {
+                    (text)
+                }
             }
-            @if resource == ChartResource::Gpus || chart.as_ref().is_ok_and(|chart| chart.has_usage(ChartResource::Gpus)) {
-                a href=(address.with(&[("of", "")])) aria-current=[(resource == ChartResource::Cores).then_some("true")] { "cores" }
-                a href=(address.with(&[("of", "gpus")])) aria-current=[(resource == ChartResource::Gpus).then_some("true")] { "GPUs" }
+            @if resource == ChartResource::Gpus
+                || chart.as_ref().is_ok_and(|chart| chart.has_usage(ChartResource::Gpus))
+            {
+                a href=(address.with(&[("of", "")]))
+                    aria-current=[(resource == ChartResource::Cores).then_some("true")]
+                {
+                    "cores"
+                }
+                a href=(address.with(&[("of", "gpus")]))
+                    aria-current=[(resource == ChartResource::Gpus).then_some("true")]
+                {
+                    "GPUs"
+                }
             }
         }
         @match &chart {
@@ -111,13 +130,20 @@ fn render_chart(chart: &Chart, period: UsagePeriod, resource: ChartResource) -> 
     let unit = if resource == ChartResource::Gpus { "GPU" } else { "Core" };
     let is_by_day = matches!(period, UsagePeriod::Week | UsagePeriod::Month);
     html! {
-        (chart.draw(resource, &if is_by_day { format!("{unit} hours a day") } else { format!("{unit}s in use") }))
+        (chart.draw(
+            resource,
+            &if is_by_day { format!("{unit} hours a day") } else { format!("{unit}s in use") }
+        ))
         p.note {
             @if is_by_day {
-                "As " code { "lote usage" } " counts them: what tasks asked for, on the day on which they ended, by UTC."
+                "As " code { "lote usage" }
+                " counts them: what tasks asked for, on the day on which they ended, by UTC."
             } @else {
-                "The chart counts the resources that running tasks asked for; a slot counts as its share of the node."
-                @if let Some(since) = chart.since { " Nothing is known of the time before " (timestamp(since)) "." }
+                "The chart counts the resources that running tasks asked for; \
+                    a slot counts as its share of the node."
+                @if let Some(since) = chart.since {
+                    " Nothing is known of the time before " (timestamp(since)) "."
+                }
             }
         }
         (chart.render_user_table(resource, if is_by_day { "Hours" } else { "Now" }))

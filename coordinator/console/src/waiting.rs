@@ -79,7 +79,9 @@ impl<'a> PageForecast<'a> {
                 (_, Some(ms)) => { "in about " b { (duration(ms)) } }
                 _ => { "not known yet" }
             }
-            @if let Some(position) = position { span.note { " · number " (count(position.place)) " in the queue" } }
+            @if let Some(position) = position {
+                span.note { " · number " (count(position.place)) " in the queue" }
+            }
         }
     }
 
@@ -100,9 +102,15 @@ impl<'a> PageForecast<'a> {
                 .await;
         html! {
             p.start {
-                "Next start: " (engine.read(|cluster| self.render_start(cluster, run, positions.get(&run))))
-                @if let Some(explanation) = explanation { span.note { " · " (sentence(&explanation)) } }
-                " · " a href=(PageUrl::from_segments(&["timeline"]).with(&[("job", id.as_str())])) { "Timeline of its pool" }
+                "Next start: "
+                (engine.read(|cluster| self.render_start(cluster, run, positions.get(&run))))
+                @if let Some(explanation) = explanation {
+                    span.note { " · " (sentence(&explanation)) }
+                }
+                " · "
+                a href=(PageUrl::from_segments(&["timeline"]).with(&[("job", id.as_str())])) {
+                    "Timeline of its pool"
+                }
             }
         }
     }
@@ -154,10 +162,20 @@ impl<'a> PageForecast<'a> {
             @if rows.is_empty() { p { "Nothing waits." } }
             @else {
                 table {
-                    thead { tr { th { "Job" } th { "Owner" } th.number { "Tasks" } th { "Next start" } th { "Why it waits" } } }
+                    thead {
+                        tr {
+                            th { "Job" }
+                            th { "Owner" }
+                            th.number { "Tasks" }
+                            th { "Next start" }
+                            th { "Why it waits" }
+                        }
+                    }
                     tbody { @for row in &rows { (row) } }
                 }
-                @if next.is_some() { p.note { "Older jobs may wait too: see " a href=(link(&[])) { "all jobs" } "." } }
+                @if next.is_some() {
+                    p.note { "Older jobs may wait too: see " a href=(link(&[])) { "all jobs" } "." }
+                }
             }
         }
     }

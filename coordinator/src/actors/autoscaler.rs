@@ -22,7 +22,8 @@ pub async fn run(engine: Engine, mut stop: watch::Receiver<bool>) {
         if let Err(error) = run_round(&engine, &mut scaling).await {
             tracing::debug!(
                 %error,
-                "could not record task counts or autoscale results of pools; the next round continues"
+                "could not record task counts or autoscale results of pools; \
+                 the next round continues"
             );
         }
     }
@@ -47,12 +48,19 @@ async fn run_round(engine: &Engine, scaling: &mut AutoscalePoller) -> Result<(),
         // Evaluation can be slow and must not block other async tasks.
         let result = tokio::task::spawn_blocking(move || evaluation.run()).await;
         let Ok(Some(action)) = result else {
-            tracing::error!(%pool, "the pool's formula cannot be evaluated; its targets stay as they are");
+            tracing::error!(
+                %pool,
+                "the pool's formula cannot be evaluated; its targets stay as they are"
+            );
             continue;
         };
 
         if let Err(refusal) = engine.propose(CLUSTER, action).await? {
-            tracing::debug!(%refusal, %pool, "the cluster rejected the result of a pool's autoscale formula");
+            tracing::debug!(
+                %refusal,
+                %pool,
+                "the cluster rejected the result of a pool's autoscale formula"
+            );
         }
     }
     Ok(())

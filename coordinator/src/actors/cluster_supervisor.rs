@@ -175,7 +175,13 @@ impl ClusterSupervisor {
         }
 
         let wait_ms = group.record_restart(clock::monotonic_ms());
-        tracing::error!(pool = %pool, generation = group.generation, %reason, wait_ms, "a pool's actors failed and are restarted; its tasks keep running");
+        tracing::error!(
+            pool = %pool,
+            generation = group.generation,
+            %reason,
+            wait_ms,
+            "a pool's actors failed and are restarted; its tasks keep running"
+        );
         group.last_failure = Some(reason);
 
         ctx.run_later(Duration::from_millis(wait_ms), move |this, ctx| {

@@ -258,7 +258,11 @@ impl HostRegistry {
                                     "which hosts carry the nodes of pools"
                                 }
                             };
-                            tracing::warn!(what, %error, "could not record a change of hosts; trying again");
+                            tracing::warn!(
+                                what,
+                                %error,
+                                "could not record a change of hosts; trying again"
+                            );
                         }
                         tokio::time::sleep(TICK).await;
                     }

@@ -183,31 +183,32 @@ async fn run_handshake(
 ) -> Result<(HostKey, Box<Reconciliation>), Error> {
     let mut response = HandshakeResponse::Begin;
     loop {
-        response = match context
-            .engine
-            .read(|cluster| handshake.next(clock::wall(), cluster, response))
-        {
-            // Ping the host's old session to tell a duplicate machine from a reboot. Both have a
-            // new boot id, but after a reboot the old session does not answer.
-            HandshakeRequest::Probe { host, boot } => {
-                match context.registry.send(HostHello { host, session, boot }).await {
-                    Ok(Some(open)) => HandshakeResponse::IsCopied(open.is_alive().await),
-                    _ => HandshakeResponse::IsCopied(false),
+        response =
+            match context.engine.read(|cluster| handshake.next(clock::wall(), cluster, response)) {
+                // Ping the host's old session to tell a duplicate machine from a reboot. Both have
+                // a new boot id, but after a reboot the old session does not answer.
+                HandshakeRequest::Probe { host, boot } => {
+                    match context.registry.send(HostHello { host, session, boot }).await {
+                        Ok(Some(open)) => HandshakeResponse::IsCopied(open.is_alive().await),
+                        _ => HandshakeResponse::IsCopied(false),
+                    }
                 }
-            }
-            HandshakeRequest::CheckNewest { host } => HandshakeResponse::IsNewest(
-                context.registry.send(IsNewest { host, session }).await.unwrap_or(false),
-            ),
-            HandshakeRequest::Propose { account, action } => {
-                let reply = context.engine.propose(account, action).await?;
-                if let Err(refusal) = &reply {
-                    tracing::debug!(%refusal, "the cluster rejected a command of a host's handshake");
+                HandshakeRequest::CheckNewest { host } => HandshakeResponse::IsNewest(
+                    context.registry.send(IsNewest { host, session }).await.unwrap_or(false),
+                ),
+                HandshakeRequest::Propose { account, action } => {
+                    let reply = context.engine.propose(account, action).await?;
+                    if let Err(refusal) = &reply {
+                        tracing::debug!(
+                            %refusal,
+                            "the cluster rejected a command of a host's handshake"
+                        );
+                    }
+                    HandshakeResponse::Reply(reply)
                 }
-                HandshakeResponse::Reply(reply)
-            }
-            HandshakeRequest::Welcome { host, plan, .. } => return Ok((host, plan)),
-            HandshakeRequest::Reject(rejection) => return Err(rejection.into()),
-        };
+                HandshakeRequest::Welcome { host, plan, .. } => return Ok((host, plan)),
+                HandshakeRequest::Reject(rejection) => return Err(rejection.into()),
+            };
     }
 }
 
@@ -225,7 +226,11 @@ async fn welcome_and_run(
     if let Err(Error::Rejected(rejection @ (Rejection::Copied | Rejection::Refused(_)))) = &admitted
     {
         if *rejection == Rejection::Copied {
-            tracing::error!(%peer, name = %hello.name, "refused a second machine that has the identity of a connected host");
+            tracing::error!(
+                %peer,
+                name = %hello.name,
+                "refused a second machine that has the identity of a connected host"
+            );
         }
         // Send the reason, so that the host's operator can see it on that machine.
         stream.send(&HelloResponse::Refused(rejection.to_string())).await?;
@@ -285,7 +290,15 @@ async fn welcome_and_run(
     tracing::info!(%peer, host = %host, name = %hello.name, "host connected");
 
     let outcome = tokio::select! {
-        outcome = exchange_frames(context, &handle, session, (stream, &codec), messages, ended, frame_counter) => outcome,
+        outcome = exchange_frames(
+            context,
+            &handle,
+            session,
+            (stream, &codec),
+            messages,
+            ended,
+            frame_counter,
+        ) => outcome,
         // `send_member_lists` never returns.
         () = send_member_lists(context, members, &handle) => Err(Error::Ended),
     };
@@ -363,15 +376,18 @@ async fn write_frames(
             biased;
             control = controls.recv() => match control.ok_or(Error::Ended)? {
                 WriterControl::Ack(up_to) => acks.mark_durable(clock::monotonic_ms(), up_to),
-                WriterControl::Lease(lease) => send.send(&SessionFrame::<LeaderMessage>::Lease(lease)).await?,
+                WriterControl::Lease(lease) =>
+                    send.send(&SessionFrame::<LeaderMessage>::Lease(lease)).await?,
                 WriterControl::Acknowledged(up_to) => outbox.ack(up_to)?,
             },
             () = probe.notified() => {
                 let sent_ms = clock::monotonic_ms();
                 send.send(&SessionFrame::<LeaderMessage>::Ping { sent_ms }).await?;
             }
-            message = messages.recv() => codec.send(send, &mut outbox, message.ok_or(Error::Ended)?).await?,
-            () = tokio::time::sleep(Duration::from_millis(ack_in_ms.unwrap_or(0))), if ack_in_ms.is_some() => {}
+            message = messages.recv() =>
+                codec.send(send, &mut outbox, message.ok_or(Error::Ended)?).await?,
+            () = tokio::time::sleep(Duration::from_millis(ack_in_ms.unwrap_or(0))),
+                if ack_in_ms.is_some() => {}
         }
     }
 }

@@ -139,9 +139,15 @@ impl MessageBuilder {
     ) -> Option<LeaderMessage> {
         let batch = engine.read(|cluster| LaunchBatch::for_attempts(cluster, attempts));
         batch.into_message(node, |task| {
-            let spec = task.spec.clone().or_else(|| load_task_spec(engine, task.account, task.whole(), task.job));
+            let spec = task
+                .spec
+                .clone()
+                .or_else(|| load_task_spec(engine, task.account, task.whole(), task.job));
             let Some(mut spec) = spec else {
-                tracing::error!(task = %task.launch, "could not read the spec of a task; it stays assigned");
+                tracing::error!(
+                    task = %task.launch,
+                    "could not read the spec of a task; it stays assigned"
+                );
                 return None;
             };
 
@@ -150,14 +156,18 @@ impl MessageBuilder {
                 None => AttemptRole::Whole,
             };
 
-            if spec.is_person_optional && !engine.read(|cluster| users::runs_people(cluster, node)) {
+            if spec.is_person_optional && !engine.read(|cluster| users::runs_people(cluster, node))
+            {
                 spec.user_identity = UserIdentity::default();
             }
-            let Some(identity) = engine.read(|cluster| users::resolve(cluster, node, &spec.user_identity))
+            let Some(identity) =
+                engine.read(|cluster| users::resolve(cluster, node, &spec.user_identity))
             else {
                 tracing::warn!(
-                    task = %task.launch, %node,
-                    "this worker is too old to run tasks as the submitting user; the task waits until the worker is upgraded"
+                    task = %task.launch,
+                    %node,
+                    "this worker is too old to run tasks as the submitting user; \
+                     the task waits until the worker is upgraded"
                 );
                 return None;
             };
@@ -166,14 +176,19 @@ impl MessageBuilder {
             let (owner, containers) = engine.read(|cluster| {
                 (cluster.exact_owner(task.job), bearer::job_containers(cluster, task.job))
             });
-            let identity =
-                TaskIdentity { account: task.account, person: owner.as_ref(), containers: &containers };
+            let identity = TaskIdentity {
+                account: task.account,
+                person: owner.as_ref(),
+                containers: &containers,
+            };
             self.sign_auto_storage(engine, identity, &mut spec.resource_files);
             identity.sign(self, engine, &mut spec.resource_files, &mut spec.output_files);
 
             let task_packages = std::mem::take(&mut spec.packages);
-            let packages = engine.read(|cluster| packages::resolve(cluster, node, &task_packages, owner.as_ref()))?;
-            let url = |container: &str, blob: &str| self.blob_url(engine, task.account, container, blob);
+            let packages = engine
+                .read(|cluster| packages::resolve(cluster, node, &task_packages, owner.as_ref()))?;
+            let url =
+                |container: &str, blob: &str| self.blob_url(engine, task.account, container, blob);
             if let AttemptRole::Coordination { common, .. } = &mut part {
                 // The packages go to the front of the file list, so they count as common files.
                 *common = common.saturating_add(u32::try_from(packages.len()).unwrap_or(u32::MAX));
@@ -185,14 +200,17 @@ impl MessageBuilder {
             }
             if spec.process.is_some() {
                 let producer = Producer { node, attempt: task.launch };
-                engine.read(|cluster| crate::snapshots::add_to_spec(cluster, task.job, producer, part, &mut spec));
+                engine.read(|cluster| {
+                    crate::snapshots::add_to_spec(cluster, task.job, producer, part, &mut spec)
+                });
             }
 
             if let AttemptRole::Coordination { number, .. } = part {
                 // Drop the process settings: they apply to the task's main command, not to its
                 // coordination command.
                 let folder = spec.process.take().and_then(|process| process.folder);
-                if number > 0 && engine.read(|cluster| cluster.needs_folder_on_each_host(task.job)) {
+                if number > 0 && engine.read(|cluster| cluster.needs_folder_on_each_host(task.job))
+                {
                     spec.assignment.get_or_insert_default().needed_folder = folder;
                 }
             }

@@ -66,6 +66,8 @@ pub fn refuse(error: &Error) -> HttpResponse {
         message.extend(values);
     }
 
-    HttpResponse::build(status)
-        .json(json!({ "code": error.code.as_str(), "message": { "lang": "en-US", "value": message.trim() } }))
+    HttpResponse::build(status).json(json!({
+        "code": error.code.as_str(),
+        "message": { "lang": "en-US", "value": message.trim() },
+    }))
 }

@@ -119,7 +119,10 @@ impl CopiesStatus {
         };
 
         if let Err(error) = result {
-            tracing::info!(%error, "could not record whether all files have their copies; the next start checks again");
+            tracing::info!(
+                %error,
+                "could not record whether all files have their copies; the next start checks again"
+            );
         }
     }
 }

@@ -235,7 +235,11 @@ impl ChunkMaintenance {
             .zip(futures::future::join_all(peers.iter().map(|peer| forward(*peer))).await)
         {
             if let Err(error) = forwarded {
-                tracing::info!(%peer, %error, "could not tell a coordinator about the running backup");
+                tracing::info!(
+                    %peer,
+                    %error,
+                    "could not tell a coordinator about the running backup"
+                );
             }
         }
     }

@@ -182,14 +182,20 @@ impl SwarmService {
                     let source = source.map_or(PullSource::Coordinator, PullSource::Host);
                     match why {
                         SourceFault::Lying => {
-                            tracing::warn!(by = %peer, ?source, %content, "a host sent wrong bytes of a file to another")
+                            tracing::warn!(
+                                by = %peer,
+                                ?source,
+                                %content,
+                                "a host sent wrong bytes of a file to another"
+                            )
                         }
                         _ => tracing::debug!(
                             %peer,
                             ?source,
                             ?why,
                             %content,
-                            "a host could not download a file from a source; sending it a new list of sources"
+                            "a host could not download a file from a source; \
+                             sending it a new list of sources"
                         ),
                     }
 

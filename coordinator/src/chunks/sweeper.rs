@@ -36,14 +36,18 @@ pub async fn run_round(storage: &FileStorage, is_leader: impl Fn() -> bool) {
                 }
                 Ok(Ok(_)) => break,
                 Ok(Err(error)) => {
-                    tracing::warn!(%error, "could not sweep deleted blobs; the next sweep tries again");
+                    tracing::warn!(
+                        %error,
+                        "could not sweep deleted blobs; the next sweep tries again"
+                    );
                     break;
                 }
                 // The cluster is busy or has no quorum; the next round retries.
                 Err(error) => {
                     tracing::debug!(
                         %error,
-                        "the cluster did not confirm a sweep of deleted blobs; the next sweep tries again"
+                        "the cluster did not confirm a sweep of deleted blobs; \
+                         the next sweep tries again"
                     );
                     return;
                 }

@@ -191,15 +191,22 @@ mod tests {
 
     proptest::proptest! {
         #[test]
-        fn never_backwards_and_never_leaping(readings in proptest::collection::vec((0_u64..1_000_000, 0_u64..5_000), 1..50)) {
+        fn never_backwards_and_never_leaping(
+            readings in proptest::collection::vec((0_u64..1_000_000, 0_u64..5_000), 1..50),
+        ) {
             let mut clock = ClockCore::new(Timestamp(500));
             let (mut last, mut monotonic_ms) = (None, 0);
             for (wall, passed_ms) in readings {
                 monotonic_ms += passed_ms;
-                let stamp = clock.stamp(TimeReading { wall: Timestamp(wall), monotonic_us: monotonic_ms * 1_000 });
+                let stamp = clock.stamp(TimeReading {
+                    wall: Timestamp(wall),
+                    monotonic_us: monotonic_ms * 1_000,
+                });
                 proptest::prop_assert!(stamp.0 >= 500);
                 if let Some(last) = last {
-                    proptest::prop_assert!(stamp.0 >= last && stamp.0 <= last + passed_ms + 1_000 + 1);
+                    proptest::prop_assert!(
+                        stamp.0 >= last && stamp.0 <= last + passed_ms + 1_000 + 1
+                    );
                 }
                 last = Some(stamp.0);
             }

@@ -174,19 +174,27 @@ impl<C: RaftTypes> RaftDriver<C> {
                 changed = server_metrics.changed() => if changed.is_err() { break false },
                 changed = position.changed() => if changed.is_err() { break false },
                 _ = tick.tick(), if is_ticking => self.expire(),
-                Some(is_committed) = OptionFuture::from(self.takeover.as_mut().map(|(_, future)| future)) => {
+                Some(is_committed) = OptionFuture::from(
+                    self.takeover.as_mut().map(|(_, future)| future),
+                ) => {
                     self.on_takeover_result(is_committed, &metrics);
                 }
-                Some(result) = OptionFuture::from(self.batch_in_flight.as_mut().map(|batch| &mut batch.result)) => {
+                Some(result) = OptionFuture::from(
+                    self.batch_in_flight.as_mut().map(|batch| &mut batch.result),
+                ) => {
                     self.on_batch_result(result);
                 }
-                Some(index) = OptionFuture::from(self.read_in_flight.as_mut().map(|read| &mut read.result)) => {
+                Some(index) = OptionFuture::from(
+                    self.read_in_flight.as_mut().map(|read| &mut read.result),
+                ) => {
                     self.on_read_index(index);
                 }
                 // A non-leader rejects forwarded requests at once. They cannot starve this member's
                 // own callers, because each other member has at most one request of each kind in
                 // flight.
-                forwarded = self.parts.forwarded.recv(), if is_forwarding && (has_capacity || !is_leader) => {
+                forwarded = self.parts.forwarded.recv(),
+                    if is_forwarding && (has_capacity || !is_leader) =>
+                {
                     match forwarded {
                         Some(forwarded) => self.enqueue_forwarded(forwarded),
                         None => is_forwarding = false,

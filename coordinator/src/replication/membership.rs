@@ -477,7 +477,10 @@ mod tests {
             proptest::prop_assert_eq!(next_change(&inputs), None);
             proptest::prop_assert_eq!(inputs.voters.len(), round_down_to_odd(desired.len()));
             proptest::prop_assert!(inputs.voters.is_subset(&desired));
-            proptest::prop_assert_eq!(inputs.members.keys().copied().collect::<BTreeSet<_>>(), desired);
+            proptest::prop_assert_eq!(
+                inputs.members.keys().copied().collect::<BTreeSet<_>>(),
+                desired
+            );
         }
     }
 }

@@ -200,7 +200,12 @@ impl ProposalQueue {
     /// Fails the proposals that are bound to a term other than `leading_term`. `leading_term` is
     /// the term in which this member leads; `None` on a follower.
     pub fn fence(&mut self, leading_term: Option<u64>) {
-        let is_stale = |item: &QueuedProposal| matches!(item, QueuedProposal::Local { term, .. } if term.is_some() && *term != leading_term);
+        let is_stale = |item: &QueuedProposal| {
+            matches!(
+                item,
+                QueuedProposal::Local { term, .. } if term.is_some() && *term != leading_term
+            )
+        };
         if self.items.iter().any(is_stale) {
             self.items.iter_mut().filter(|item| is_stale(item)).for_each(QueuedProposal::give_up);
             self.retain(|item| !is_stale(item));

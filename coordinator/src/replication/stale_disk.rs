@@ -225,7 +225,10 @@ async fn poll_voters<C: RaftTypes>(
 
         let is_late = Instant::now() >= grace_deadline;
         if is_late && let Some(join) = join.take() {
-            tracing::warn!(missing = ?unanswered, "not all coordinators have confirmed this one's log; it joins without their answer");
+            tracing::warn!(
+                missing = ?unanswered,
+                "not all coordinators have confirmed this one's log; it joins without their answer"
+            );
             join();
         }
 

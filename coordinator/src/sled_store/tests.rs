@@ -480,9 +480,10 @@ fn a_row_that_vanished_behind_our_back_is_noticed() {
         raw.flush().unwrap();
         format!("{} pages with", raw.len() - 1)
     };
-    assert!(
-        matches!(SledStore::open(&path, CACHE_BYTES), Err(Error::Damaged(why)) if why.starts_with(&left))
-    );
+    assert!(matches!(
+        SledStore::open(&path, CACHE_BYTES),
+        Err(Error::Damaged(why)) if why.starts_with(&left)
+    ));
 }
 
 #[test]

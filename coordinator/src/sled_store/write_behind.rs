@@ -149,7 +149,10 @@ impl WriteBehindShared {
             match result {
                 Ok(()) => state.writing = Arc::default(),
                 Err(error) => {
-                    tracing::error!(%error, "could not write the stored state; this coordinator stops");
+                    tracing::error!(
+                        %error,
+                        "could not write the stored state; this coordinator stops"
+                    );
                     state.failure = Some(error);
                 }
             }
@@ -169,7 +172,10 @@ impl WriteBehindShared {
 
             let mut state = self.state.lock();
             if state.full.replace(error.clone()).is_none() {
-                tracing::error!(%error, "the disk is full; changes of the stored state wait in memory");
+                tracing::error!(
+                    %error,
+                    "the disk is full; changes of the stored state wait in memory"
+                );
             }
             // Wake the waiting callers, because they must not block on a full disk.
             self.written.notify_all();

@@ -48,7 +48,11 @@ pub async fn delete_unused(engine: &Engine, account: AccountId, person: &str) {
     if let Err(error) =
         proposed.buffer_unordered(CONCURRENT_PROPOSALS_MAX).try_collect::<()>().await
     {
-        tracing::debug!(%error, person, "could not delete unused snapshots; the next refused write tries again");
+        tracing::debug!(
+            %error,
+            person,
+            "could not delete unused snapshots; the next refused write tries again"
+        );
     }
 }
 

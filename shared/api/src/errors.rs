@@ -31,32 +31,42 @@ macro_rules! codes {
 codes! {
     MissingRequiredHeader 400 "A required HTTP header was not specified."
     MissingRequiredProperty 400 "A required property was not specified in the request body."
-    MissingRequiredQueryParameter 400 "A query parameter that's mandatory for this request is not specified."
+    MissingRequiredQueryParameter 400
+        "A query parameter that's mandatory for this request is not specified."
     UnsupportedProperty 400 "A property in the request body is not supported."
     UnsupportedRequestVersion 400 "The api-version of the request is not supported."
     InvalidHeaderValue 400 "The value for one of the HTTP headers is not in the correct format."
-    InvalidPropertyValue 400 "The value provided for one of the properties in the request body is invalid."
-    InvalidQueryParameterValue 400 "Value for one of the query parameters specified in the request URI is invalid."
-    OutOfRangeQueryParameterValue 400 "A query parameter specified in the request URI is outside the permissible range."
+    InvalidPropertyValue 400
+        "The value provided for one of the properties in the request body is invalid."
+    InvalidQueryParameterValue 400
+        "Value for one of the query parameters specified in the request URI is invalid."
+    OutOfRangeQueryParameterValue 400
+        "A query parameter specified in the request URI is outside the permissible range."
     InvalidUri 400 "The requested URI does not represent any resource on the server."
     InvalidRequestBody 400 "The specified Request Body is not syntactically valid."
-    InvalidAuthenticationInfo 400 "The authentication information was not provided in the correct format."
+    InvalidAuthenticationInfo 400
+        "The authentication information was not provided in the correct format."
     InvalidConstraintValue 400 "The value provided for one of the constraints is invalid."
     OutOfRangePriority 400 "The priority must be between -1000 and 1000."
     EmptyMetadataKey 400 "The name of a metadata item is empty."
-    InvalidMetadata 400 "The metadata specified is invalid. It has characters that are not permitted."
+    InvalidMetadata 400
+        "The metadata specified is invalid. It has characters that are not permitted."
     MetadataTooLarge 400 "The size of the specified metadata exceeds the maximum size permitted."
     MultipleConditionHeadersNotSupported 400 "Multiple condition headers are not supported."
     InvalidAutoScalingSettings 400 "The automatic scaling settings are invalid."
     AutoScalingFormulaSyntaxError 400 "The automatic scaling formula has a syntax error."
     AutoScaleFormulaTooLong 400 "The automatic scaling formula is too long."
-    AuthenticationFailed 403 "Server failed to authenticate the request. Make sure the value of Authorization header is formed correctly including the signature."
+    AuthenticationFailed 403
+        "Server failed to authenticate the request. \
+         Make sure the value of Authorization header is formed correctly \
+         including the signature."
     ResourceNotFound 404 "The specified resource does not exist."
     PoolNotFound 404 "The specified pool does not exist."
     NodeNotFound 404 "The specified node does not exist."
     NodeUserNotFound 404 "The specified node user does not exist."
     JobNotFound 404 "The specified job does not exist."
-    InsufficientAccountPermissions 403 "The account does not have sufficient permissions to execute this operation."
+    InsufficientAccountPermissions 403
+        "The account does not have sufficient permissions to execute this operation."
     CertificateNotFound 404 "The specified certificate does not exist."
     TaskNotFound 404 "The specified task does not exist."
     FileNotFound 404 "The specified file does not exist."
@@ -66,15 +76,20 @@ codes! {
     JobExists 409 "The specified job already exists."
     CertificateExists 409 "The specified certificate already exists."
     JobDependencyFailed 409 "A job that this one was to wait for did not end as it needs it."
-    CertificateStateActive 409 "The specified certificate is active, and its deletion has not failed."
+    CertificateStateActive 409
+        "The specified certificate is active, and its deletion has not failed."
     InvalidCertificateReferences 409 "A reference to a certificate cannot be satisfied."
     TaskExists 409 "The specified task already exists."
     PoolBeingDeleted 409 "The specified pool is being deleted."
     PoolBeingResized 409 "The specified pool is being resized."
-    OperationNotValidOnPool 409 "The specified operation is not valid on the pool in its current state."
-    OperationInvalidForCurrentState 409 "The specified operation is not valid for the current state of the resource."
-    OperationNotValidOnNode 409 "The specified operation is not valid on the node in its current state."
-    NodeAlreadyInTargetSchedulingState 409 "The specified node is already in the target scheduling state."
+    OperationNotValidOnPool 409
+        "The specified operation is not valid on the pool in its current state."
+    OperationInvalidForCurrentState 409
+        "The specified operation is not valid for the current state of the resource."
+    OperationNotValidOnNode 409
+        "The specified operation is not valid on the node in its current state."
+    NodeAlreadyInTargetSchedulingState 409
+        "The specified node is already in the target scheduling state."
     NodeBeingCreated 409 "The specified node is being created."
     NodeBeingStarted 409 "The specified node is being started."
     NodeBeingRebooted 409 "The specified node is being rebooted."
@@ -91,25 +106,34 @@ codes! {
     JobScheduleWithSameIdExists 409 "A job schedule with the specified id already exists."
     JobWithSameIdExists 409 "A job with the specified id already exists."
     ApplicationNotFound 404 "The specified application does not exist."
-    InvalidApplicationPackageReferences 409 "A reference to an application package cannot be satisfied."
+    InvalidApplicationPackageReferences 409
+        "A reference to an application package cannot be satisfied."
     JobPreparationTaskNotSpecified 409 "The specified job has no job preparation task."
     TaskIdSameAsJobPreparationTask 409 "The job's preparation task has the specified task id."
     TaskIdSameAsJobReleaseTask 409 "The job's release task has the specified task id."
-    TaskDependenciesNotSpecifiedOnJob 400 "The job does not use task dependencies; it has to be added with usesTaskDependencies = true."
-    TaskDependencyListTooLong 400 "The ids of the tasks that a task depends on are too long together."
+    TaskDependenciesNotSpecifiedOnJob 400
+        "The job does not use task dependencies; \
+         it has to be added with usesTaskDependencies = true."
+    TaskDependencyListTooLong 400
+        "The ids of the tasks that a task depends on are too long together."
     TaskDependencyRangesTooLong 400 "A task depends on too many ranges of tasks."
     TaskCompleted 409 "The specified task has already completed."
     TaskNotCompleted 409 "The specified task has not completed."
     TaskSucceeded 409 "The specified task has already succeeded."
-    TaskFilesUnavailable 409 "The task files are unavailable because the node where the task ran is unavailable."
+    TaskFilesUnavailable 409
+        "The task files are unavailable because the node where the task ran is unavailable."
     TaskFilesCleanedup 409 "The task files have been cleaned up."
     PoolQuotaReached 409 "The pool quota for the account has been reached."
-    ActiveJobAndScheduleQuotaReached 409 "The active job and job schedule quota for the account has been reached."
-    ConditionNotMet 412 "The condition specified in the conditional header(s) was not met for a write operation."
-    RequestBodyTooLarge 413 "The request body is too large and exceeds the maximum permissible limit."
+    ActiveJobAndScheduleQuotaReached 409
+        "The active job and job schedule quota for the account has been reached."
+    ConditionNotMet 412
+        "The condition specified in the conditional header(s) was not met for a write operation."
+    RequestBodyTooLarge 413
+        "The request body is too large and exceeds the maximum permissible limit."
     InvalidRange 416 "The range specified is invalid for the current size of the resource."
     InternalError 500 "Server encountered an internal error. Please try again after some time."
     NotImplemented 501 "The requested operation is not implemented by this service."
-    TooManyEnableAutoScaleRequests 503 "Automatic scaling of the pool was enabled or changed less than 30 seconds ago."
+    TooManyEnableAutoScaleRequests 503
+        "Automatic scaling of the pool was enabled or changed less than 30 seconds ago."
     ServerBusy 503 "Server is currently unable to receive requests. Please retry your request."
 }

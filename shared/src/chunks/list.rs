@@ -1,7 +1,7 @@
 //! List nodes: a file's chunk list cut into chunks of at most [`FAN_OUT`] entries. Pure.
 //!
 //! ```text
-//! node = [magic "LLN1"][depth u8][count u32][entries: id 32, length u64]      integers little-endian
+//! node = [magic "LLN1"][depth u8][count u32][entries: id 32, length u64]    integers little-endian
 //! ```
 //! At depth 1 entries name data chunks, above they name nodes of the depth below. Lengths are bytes
 //! of the file under the entry, so a range is found by skipping entries. A node is stored as a

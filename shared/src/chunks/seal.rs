@@ -1,8 +1,8 @@
 //! The trailer of a chunk file. Pure.
 //!
 //! ```text
-//! [data: length bytes][unit values: 32 × units, only if there is more than one unit][offset u64][length u32]
-//! [whole u8][version u8][0 u16][magic 8 bytes]          integers little-endian
+//! [data: length bytes][unit values: 32 × units, only if there is more than one unit]
+//! [offset u64][length u32][whole u8][version u8][0 u16][magic 8 bytes]      integers little-endian
 //! ```
 //!
 //! The trailer lets a reader verify a chunk file from its id alone: the unit hashes must combine to

@@ -207,7 +207,8 @@ impl ChunkStore {
                 tracing::debug!(
                     chunk = %id,
                     %error,
-                    "could not store a fetched copy of a missing or damaged chunk; the read uses it anyway"
+                    "could not store a fetched copy of a missing or damaged chunk; \
+                     the read uses it anyway"
                 );
             }
             return from_fetched(bytes, seal);
@@ -466,7 +467,8 @@ fn is_data_loss(error: &io::Error) -> bool {
 #[cfg(test)]
 thread_local! {
     /// An error that tests inject into this thread's reads of chunk files.
-    pub(super) static READ_FAULT: std::cell::Cell<Option<Errno>> = const { std::cell::Cell::new(None) };
+    pub(super) static READ_FAULT: std::cell::Cell<Option<Errno>> =
+        const { std::cell::Cell::new(None) };
 }
 
 /// Every read of a chunk file goes through this function.

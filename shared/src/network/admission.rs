@@ -79,7 +79,12 @@ fn admit(
         .ok_or_else(|| members.get_removed(peer).map_or(NOT_ALLOWED, |_| REMOVED))?;
     let role: PeerRole = member.role;
     if !protocol.may_open(role) {
-        tracing::warn!(%peer, %role, %protocol, "refused a stream that this peer's role may not open");
+        tracing::warn!(
+            %peer,
+            %role,
+            %protocol,
+            "refused a stream that this peer's role may not open"
+        );
         return Err(NOT_ALLOWED);
     }
 

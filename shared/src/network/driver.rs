@@ -68,7 +68,8 @@ impl NetworkDriver {
             tokio::select! {
                 () = self.stop.cancelled() => break,
                 () = self.shared.members.changed.notified() => self.close_non_members(),
-                Some(Ok((peer, addresses))) = self.resolving.join_next() => self.on_resolved(peer, addresses),
+                Some(Ok((peer, addresses))) = self.resolving.join_next() =>
+                    self.on_resolved(peer, addresses),
                 _ = check.tick() => self.close_silent(),
                 event = self.swarm.select_next_some() => self.on_swarm_event(event),
                 command = self.commands.recv() => match command {
@@ -262,7 +263,10 @@ impl NetworkDriver {
     /// Closes the connections of peers that are no longer members or whose role has changed.
     fn close_non_members(&mut self) {
         for (peer, connection) in self.swarm.behaviour_mut().streams.abandon_non_members() {
-            tracing::info!(%peer, "closed the connection to a peer that was removed or changed its role");
+            tracing::info!(
+                %peer,
+                "closed the connection to a peer that was removed or changed its role"
+            );
             self.swarm.close_connection(connection);
         }
     }

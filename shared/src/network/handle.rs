@@ -308,7 +308,11 @@ impl Network {
                 REMOVED => Err(OpenError::Removed),
                 NOT_SERVED => Err(OpenError::NotServed),
                 other => {
-                    tracing::warn!(%peer, answer = other, "a peer sent an unknown answer to a new stream");
+                    tracing::warn!(
+                        %peer,
+                        answer = other,
+                        "a peer sent an unknown answer to a new stream"
+                    );
                     Err(OpenError::NotServed)
                 }
             },

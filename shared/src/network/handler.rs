@@ -70,7 +70,11 @@ impl StreamHandler {
 
     fn on_inbound(&mut self, stream: Stream, protocol: Protocol) {
         if self.unanswered.len() >= UNANSWERED_MAX {
-            tracing::debug!(peer = %self.peer, %protocol, "too many streams at once; one was reset");
+            tracing::debug!(
+                peer = %self.peer,
+                %protocol,
+                "too many streams at once; one was reset"
+            );
             return;
         }
 

@@ -28,11 +28,15 @@ pub enum Error {
     #[error("cannot {action} the identity file `{}`: {source}", path.display())]
     Io { action: &'static str, path: PathBuf, source: io::Error },
     #[error(
-        "the identity file `{}` is damaged ({reason}); restore it, or remove it and join this machine again",
+        "the identity file `{}` is damaged ({reason}); \
+         restore it, or remove it and join this machine again",
         path.display()
     )]
     Damaged { path: PathBuf, reason: String },
-    #[error("the identity file `{}` can be read by others (mode {mode:o}); run chmod 600 on it", path.display())]
+    #[error(
+        "the identity file `{}` can be read by others (mode {mode:o}); run chmod 600 on it",
+        path.display()
+    )]
     Exposed { path: PathBuf, mode: u32 },
 }
 

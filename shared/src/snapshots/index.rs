@@ -237,7 +237,10 @@ impl TreeIndex {
                     && path.split(|byte| *byte == b'/').all(is_name)
                     && (entry.content.is_none() || folders.contains(split(path).0))
                     && entry.mode <= 0o777
-                    && !matches!(&entry.content, Some(EntryContent::Link { target }) if !is_text(target, PATH_MAX));
+                    && !matches!(
+                        &entry.content,
+                        Some(EntryContent::Link { target }) if !is_text(target, PATH_MAX)
+                    );
                 if !is_valid {
                     return Err(invalid(format!(
                         "a tree cannot have the entry {:?}",

@@ -44,8 +44,9 @@ fn probe_with_lease(file: &File) -> Option<bool> {
     }
 
     // SAFETY: a plain system call on an open descriptor, with a number as its argument.
-    let fcntl =
-        |command, number: libc::c_int| unsafe { libc::fcntl(file.as_raw_fd(), command, number) } == 0;
+    let fcntl = |command, number: libc::c_int| unsafe {
+        libc::fcntl(file.as_raw_fd(), command, number)
+    } == 0;
 
     // A writer that comes during the lease raises a signal here. SIGIO would end the process, and
     // SIGURG is ignored.

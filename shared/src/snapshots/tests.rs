@@ -121,13 +121,20 @@ fn edits(names: &'static [&'static str]) -> impl Strategy<Value = Vec<Edit>> {
 const NAMES: &[&str] = &["a", "a.b", "c"];
 
 proptest! {
-    #![proptest_config(ProptestConfig { rng_seed: RngSeed::Fixed(58), failure_persistence: None, ..ProptestConfig::default() })]
+    #![proptest_config(ProptestConfig {
+        rng_seed: RngSeed::Fixed(58),
+        failure_persistence: None,
+        ..ProptestConfig::default()
+    })]
 
     #[test]
     fn no_version_is_lost_and_nothing_outside_changes(
         first in edits(NAMES),
         of_user in edits(&["a", "a.b", "c", ".git"]),
-        tasks in prop::collection::vec((edits(&["a", "a", "a.b", "c", ".git", "lote-conflicts"]), any::<bool>(), 1..3), 1..4),
+        tasks in prop::collection::vec(
+            (edits(&["a", "a", "a.b", "c", ".git", "lote-conflicts"]), any::<bool>(), 1..3),
+            1..4,
+        ),
     ) {
         let place = tempfile::tempdir().unwrap();
         let (root, outside) = (place.path().join("folder"), place.path().join("outside"));
@@ -146,11 +153,19 @@ proptest! {
         }
         let now = read(&root);
         for (path, node) in user.iter().filter(|(_, node)| **node != Node::Folder) {
-            let is_superseded = base.get(path) == Some(node) && results.iter().any(|after| after.get(path) != Some(node));
+            let is_superseded = base.get(path) == Some(node)
+                && results.iter().any(|after| after.get(path) != Some(node));
             prop_assert!(is_superseded || now.get(path) == Some(node), "the user's {path}");
         }
-        for (path, node) in results.iter().flatten().filter(|(path, node)| **node != Node::Folder && base.get(*path) != Some(node)) {
-            prop_assert!(now.iter().any(|(at, found)| found == node && Path::new(at).ends_with(path)), "a task's {path}");
+        for (path, node) in results
+            .iter()
+            .flatten()
+            .filter(|(path, node)| **node != Node::Folder && base.get(*path) != Some(node))
+        {
+            prop_assert!(
+                now.iter().any(|(at, found)| found == node && Path::new(at).ends_with(path)),
+                "a task's {path}"
+            );
         }
         prop_assert!(!now.keys().any(|path| split(path.as_bytes()).1.starts_with(b".lote-")));
         prop_assert_eq!(read(&outside), others);

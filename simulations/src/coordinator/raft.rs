@@ -285,7 +285,10 @@ impl SimulatedRaft {
     /// If member `gone` was this follower's leader, allows an election without waiting for the
     /// timeout, and returns true.
     pub fn on_member_lost(&mut self, gone: u32) -> bool {
-        let was_leader = matches!(self.role, SimulatedRaftRole::Follower { leader: Some(leader), .. } if leader == gone);
+        let was_leader = matches!(
+            self.role,
+            SimulatedRaftRole::Follower { leader: Some(leader), .. } if leader == gone
+        );
         if was_leader {
             self.heard_ms = None;
         }

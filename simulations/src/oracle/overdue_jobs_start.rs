@@ -67,7 +67,8 @@ impl OverdueJobChecker {
 
         match self.0 {
             Some(StartGuarantee { since, deadline, .. }) if now > deadline => Err(format!(
-                "job `{}` has been the oldest overdue job since {since}, and was to start by {deadline}",
+                "job `{}` has been the oldest overdue job since {since}, \
+                 and was to start by {deadline}",
                 job.id
             )),
             _ => Ok(()),

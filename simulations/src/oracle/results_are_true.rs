@@ -64,8 +64,8 @@ impl ResultChecker {
         }
         if recorded_code.is_some() && recorded_code != actual_code {
             return Err(format!(
-                "task {key} has exit code {recorded_code:?}, but the process of {attempt} ended with \
-                 {actual_code:?}"
+                "task {key} has exit code {recorded_code:?}, \
+                 but the process of {attempt} ended with {actual_code:?}"
             ));
         }
         Ok(())

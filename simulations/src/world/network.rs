@@ -6,7 +6,8 @@
 //! session ends.
 //!
 //! ```text
-//!   close   the other side notices after all earlier messages; with a reset the last messages are lost
+//!   close   the other side notices after all earlier messages;
+//!           with a reset the last messages are lost
 //!   vanish  nothing is sent; the other side notices after `silence_ms`
 //!   cut     messages wait; they arrive late if the cut heals in time, else the receiver times out
 //! ```

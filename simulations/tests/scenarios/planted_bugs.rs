@@ -115,7 +115,8 @@ macro_rules! found {
         #[test]
         fn every_bug_has_its_test() {
             let tested = [$(Sabotage::$bug),*];
-            let forgotten: Vec<_> = Sabotage::ALL.iter().filter(|bug| !tested.contains(bug)).collect();
+            let forgotten: Vec<_> =
+                Sabotage::ALL.iter().filter(|bug| !tested.contains(bug)).collect();
             assert!(forgotten.is_empty(), "{forgotten:?}");
         }
     };
@@ -124,7 +125,8 @@ macro_rules! found {
 found! {
     a_host_loss_that_is_forgotten: ForgetHostLoss in 1..=20 by "everything_finishes";
     reports_that_are_not_fenced: SkipFence in 1..=20 by "one_live_attempt_per_task";
-    reports_acknowledged_before_they_are_durable: AcknowledgeBeforeDurable in 1..=10 by "no_acknowledged_write_lost";
+    reports_acknowledged_before_they_are_durable: AcknowledgeBeforeDurable in 1..=10
+        by "no_acknowledged_write_lost";
     an_inventory_compared_too_early: ReconcileTooEarly in 1556..=1755 by "everything_finishes";
     a_host_that_is_lost_while_it_joins: LoseWhoJoins in 1..=100 by "one_live_attempt_per_task";
     a_keeper_that_ignores_its_deadline: IgnoreDeadline in 1..=20 by "one_live_attempt_per_task";
@@ -133,11 +135,14 @@ found! {
     reports_that_are_not_said_again: ForgetReports in 1..=20 by "everything_finishes";
     reads_from_a_leader_that_was_replaced: ReadWithoutQuorum in 1..=100 by "reads_are_linearizable";
     reads_ahead_of_what_is_applied: ReadTooEarly in 1..=40 by "reads_are_linearizable";
-    a_new_leader_that_does_not_wait_for_leases: TrustNoLease in 1..=40 by "one_live_attempt_per_task";
+    a_new_leader_that_does_not_wait_for_leases: TrustNoLease in 1..=40
+        by "one_live_attempt_per_task";
     a_vote_after_the_disk_was_lost: VoteAfterLoss in 1..=20
-        by "replicas_identical_at_same_index" | "no_acknowledged_write_lost" | "reads_are_linearizable";
+        by "replicas_identical_at_same_index" | "no_acknowledged_write_lost"
+            | "reads_are_linearizable";
     entries_that_count_before_they_are_synced: StoredBeforeSynced in 1..=100
-        by "replicas_identical_at_same_index" | "no_acknowledged_write_lost" | "reads_are_linearizable";
+        by "replicas_identical_at_same_index" | "no_acknowledged_write_lost"
+            | "reads_are_linearizable";
     a_follower_that_leaves_out_an_entry: SkipEntry in 1..=5 by "replicas_identical_at_same_index";
     a_state_that_lacks_a_row: CutState in 1..=100
         by "replicas_identical_at_same_index" | "rows_load" | "reads_are_linearizable";

@@ -58,13 +58,17 @@ found! {
     a_vote_that_is_given_before_it_is_durable: VoteBeforeSync by seed 20
         and "members_go_on" | "replicas_identical_at_same_index" | "no_acknowledged_write_lost";
     a_vote_that_is_forgotten: ForgetVote by seed 5
-        and "members_go_on" | "replicas_identical_at_same_index" | "one_leader_per_term" | "no_acknowledged_write_lost";
+        and "members_go_on" | "replicas_identical_at_same_index" | "one_leader_per_term"
+            | "no_acknowledged_write_lost";
     an_entry_that_is_not_truncated: TruncateTooLittle by seed 5 and "members_go_on";
     a_log_that_loses_its_last_entry: LoseTail by seed 3 and "members_go_on";
     reads_from_a_leader_that_was_replaced: ReadWithoutQuorum by seed 9 and "reads_are_linearizable";
-    commands_that_are_not_recognised_when_they_are_sent_again: ApplyTwice by seed 5 and "applied_once";
+    commands_that_are_not_recognised_when_they_are_sent_again: ApplyTwice by seed 5
+        and "applied_once";
     a_position_that_is_stored_apart: PositionApart by seed 1 and "replicas_identical_at_same_index";
-    leases_of_a_leader_that_was_replaced: LeaseWithoutQuorum by seed 9 and "one_live_attempt_per_task";
-    a_new_leader_that_does_not_wait_for_leases: TrustNoLease by seed 5 and "one_live_attempt_per_task";
+    leases_of_a_leader_that_was_replaced: LeaseWithoutQuorum by seed 9
+        and "one_live_attempt_per_task";
+    a_new_leader_that_does_not_wait_for_leases: TrustNoLease by seed 5
+        and "one_live_attempt_per_task";
     a_keeper_that_ignores_its_deadline: IgnoreDeadline by seed 12 and "one_live_attempt_per_task";
 }

@@ -156,8 +156,8 @@ pub fn load_cuda_module() -> Result<(), MachineFault> {
             Err(error) => error.to_string(),
         };
     let message = format!(
-        "CUDA may not start, because `nvidia-modprobe -u -c=0` fails ({reason}); install it, or load \
-         nvidia_uvm and create {UVM_FILE} at boot"
+        "CUDA may not start, because `nvidia-modprobe -u -c=0` fails ({reason}); \
+         install it, or load nvidia_uvm and create {UVM_FILE} at boot"
     );
     Err(MachineFault::warning(FaultSubject::Gpus, &message))
 }

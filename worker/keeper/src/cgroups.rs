@@ -168,9 +168,12 @@ impl Cgroups {
             // accounting in the kernel.
             if let Err(error) = fs::write(path.join("memory.swap.max"), "0") {
                 static WARNED: std::sync::Once = std::sync::Once::new();
-                WARNED.call_once(
-                    || tracing::warn!(%error, "could not forbid swap; tasks above their memory may swap"),
-                );
+                WARNED.call_once(|| {
+                    tracing::warn!(
+                        %error,
+                        "could not forbid swap; tasks above their memory may swap"
+                    )
+                });
             }
         }
 

@@ -47,7 +47,11 @@ pub(super) fn with_affinity<T>(cores: &[u32], start: impl FnOnce() -> T) -> T {
     let previous = sched_getaffinity(None);
     // An offline core must not prevent a task from running.
     if let Err(error) = sched_setaffinity(None, &affinity_mask(cores)) {
-        tracing::warn!(%error, cores = format_list(cores), "could not bind a task to its cores; it may use all cores");
+        tracing::warn!(
+            %error,
+            cores = format_list(cores),
+            "could not bind a task to its cores; it may use all cores"
+        );
     }
 
     let started = start();

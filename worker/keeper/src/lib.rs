@@ -2,9 +2,10 @@
 //! upgrade of the worker.
 //!
 //! ```text
-//!  worker ──Unix socket── connection threads ─┐        ┌─ spawner threads
+//!  worker ──Unix socket── connection threads ─┐         ┌─ spawner threads
 //!  (may die, be paused,   reader │ writer     ├─ State ─┤
-//!   be upgraded)                              │ 1 lock  ├─ reaper = main thread: wait(), exits, orphans
+//!   be upgraded)                              │ 1 lock  ├─ reaper = main thread:
+//!                                             │         │    wait(), exits, orphans
 //!                                             └─────────┴─ warden: deadline, endings, idle exit
 //! ```
 //!

@@ -259,7 +259,12 @@ mod tests {
 
     #[test]
     fn what_is_held_is_counted_and_what_is_mapped_is_not() {
-        let status = b"Name:\tx: y\nVmRSS:\t  900 kB\nRssAnon:\t  500 kB\nRssFile:\t  300 kB\nRssShmem:\t  100 kB\nVmSwap:\t  24 kB\n";
+        let status = b"Name:\tx: y\n\
+                       VmRSS:\t  900 kB\n\
+                       RssAnon:\t  500 kB\n\
+                       RssFile:\t  300 kB\n\
+                       RssShmem:\t  100 kB\n\
+                       VmSwap:\t  24 kB\n";
         assert_eq!(sum_kib(status, &["RssAnon", "RssShmem", "VmSwap"]), Some(624));
         assert_eq!(sum_kib(status, &["Pss_Anon"]), None);
         let own = [std::process::id()];

@@ -35,7 +35,10 @@ pub fn raise_oom_score() {
         std::fs::read_to_string(path).ok().and_then(|text| text.trim().parse::<i32>().ok());
     let score = current.unwrap_or(0).max(0) + OOM_SCORE_ADJ;
     if let Err(error) = write_number(path, score.min(OOM_SCORE_ADJ_MAX)) {
-        tracing::warn!(%error, "could not write {path}; when memory runs out, the kernel may end services before tasks");
+        tracing::warn!(
+            %error,
+            "could not write {path}; when memory runs out, the kernel may end services before tasks"
+        );
     }
 }
 

@@ -54,9 +54,12 @@ pub fn list_processes() -> BTreeMap<u32, ProcessInfo> {
         Ok(entries) => entries,
         Err(error) => {
             static WARNED: std::sync::Once = std::sync::Once::new();
-            WARNED.call_once(
-                || tracing::warn!(%error, "could not list /proc; processes of tasks may escape their limits"),
-            );
+            WARNED.call_once(|| {
+                tracing::warn!(
+                    %error,
+                    "could not list /proc; processes of tasks may escape their limits"
+                )
+            });
             return processes;
         }
     };

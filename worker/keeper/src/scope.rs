@@ -35,7 +35,10 @@ pub fn is_machine_stopping() -> bool {
     match Command::new("systemctl").arg("is-system-running").output() {
         Ok(output) => output.stdout.trim_ascii() == b"stopping",
         Err(error) => {
-            tracing::warn!(%error, "could not ask systemd whether the machine shuts down; tasks keep running");
+            tracing::warn!(
+                %error,
+                "could not ask systemd whether the machine shuts down; tasks keep running"
+            );
             false
         }
     }

@@ -70,7 +70,10 @@ impl Drop for RootGuard {
             .and_then(|()| set_thread_groups(&self.groups));
         if let Err(error) = restored {
             // Abort, or this thread would run later work with the wrong permissions.
-            tracing::error!(%error, "a thread could not become root again; the worker stops, and its tasks keep running");
+            tracing::error!(
+                %error,
+                "a thread could not become root again; the worker stops, and its tasks keep running"
+            );
             std::process::abort();
         }
     }

@@ -678,7 +678,12 @@ impl Actor for AttemptActor {
             && let Some(&Assignment { restarts, cause: Some(cause), .. }) =
                 work.launch.spec.assignment.as_deref()
         {
-            tracing::info!(job = %work.job.job_id, task = %work.launch.spec.id, restarts, "a task starts again because {cause}");
+            tracing::info!(
+                job = %work.job.job_id,
+                task = %work.launch.spec.id,
+                restarts,
+                "a task starts again because {cause}"
+            );
         }
 
         match self.subject.identity() {

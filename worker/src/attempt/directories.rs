@@ -68,7 +68,11 @@ fn create(task: &TaskLayout) -> io::Result<()> {
 /// Empties an attempt's directory as far as possible.
 pub fn clear(task: &TaskLayout) {
     if let Err(error) = empty(&task.directory) {
-        tracing::debug!(directory = %task.directory.display(), %error, "could not empty a task's directory");
+        tracing::debug!(
+            directory = %task.directory.display(),
+            %error,
+            "could not empty a task's directory"
+        );
     }
 }
 

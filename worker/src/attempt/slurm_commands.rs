@@ -17,7 +17,10 @@ pub fn add_to_path(path: &mut String, data_dir: &Path, program: &Path) {
         Ok(links) if std::env::split_paths(path.as_str()).any(|folder| folder == links) => {}
         Ok(links) => *path = format!("{path}:{}", links.display()),
         Err(error) => {
-            tracing::warn!(%error, "could not make the links for Slurm's commands; a job may not find `srun`")
+            tracing::warn!(
+                %error,
+                "could not make the links for Slurm's commands; a job may not find `srun`"
+            )
         }
     }
 }

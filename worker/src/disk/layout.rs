@@ -3,7 +3,8 @@
 //! ```text
 //! <data dir>/keeper/                 socket, exit records
 //! <data dir>/nodes/<node id>/state   what the node knows about itself (`node::journal`)
-//! <data dir>/nodes/<node id>/root    AZ_BATCH_NODE_ROOT_DIR: applications fsmounts shared startup volatile workitems
+//! <data dir>/nodes/<node id>/root    AZ_BATCH_NODE_ROOT_DIR:
+//!                                    applications fsmounts shared startup volatile workitems
 //! ```
 //!
 //! For ownership and permissions, see [`crate::users::permissions`].

@@ -136,7 +136,11 @@ mod tests {
         let part =
             prop_oneof![4 => prop::sample::select(&NAMES[..]), 2 => Just(".."), 1 => Just(".")];
         let relative = prop::collection::vec(part, 1..5).prop_map(|parts| parts.join("/"));
-        prop_oneof![8 => relative, 1 => Just("/etc/hostname".to_owned()), 1 => Just("/proc/self/cwd".to_owned())]
+        prop_oneof![
+            8 => relative,
+            1 => Just("/etc/hostname".to_owned()),
+            1 => Just("/proc/self/cwd".to_owned()),
+        ]
     }
 
     proptest! {
@@ -168,14 +172,18 @@ mod tests {
             }
             let root = fs::File::open(&root).unwrap();
             let flags = if nofollow { OFlags::PATH | OFlags::NOFOLLOW } else { OFlags::PATH };
-            let node = |found: Result<OwnedFd>| found.map(|file| fstat(&file).map(|stat| (stat.st_dev, stat.st_ino)).unwrap());
+            let node = |found: Result<OwnedFd>|
+                found.map(|file| fstat(&file).map(|stat| (stat.st_dev, stat.st_ino)).unwrap());
             let how = ResolveFlags::BENEATH | ResolveFlags::NO_MAGICLINKS;
             for path in &asked {
                 let kernel = openat2(&root, path.as_str(), flags, Mode::empty(), how);
                 let walked = walk(root.as_fd(), Path::new(path), flags, true);
                 let (kernel, walked) = (node(kernel), node(walked));
                 // If several errors apply, the two methods may report different ones.
-                prop_assert!(kernel == walked || (kernel.is_err() && walked.is_err()), "{path}: {kernel:?} {walked:?}");
+                prop_assert!(
+                    kernel == walked || (kernel.is_err() && walked.is_err()),
+                    "{path}: {kernel:?} {walked:?}"
+                );
             }
         }
     }

@@ -46,7 +46,11 @@ impl PendingEpilogs {
             File::open(&self.folder)?.sync_all()
         };
         if let Err(error) = write() {
-            tracing::warn!(job = job.number, %error, "could not record a task's epilog; a restart may skip it");
+            tracing::warn!(
+                job = job.number,
+                %error,
+                "could not record a task's epilog; a restart may skip it"
+            );
         }
     }
 

@@ -30,7 +30,12 @@ impl Rebooter {
     /// Returns `None` if the worker could not tell one boot from the next.
     pub fn start(host: Arc<HostContext>, command: Option<String>) -> Option<Rebooter> {
         let boot = read_boot(command.is_some())
-            .inspect_err(|error| tracing::warn!(%error, "cannot read the machine's boot in /proc, so `lote host reboot` is refused"))
+            .inspect_err(|error| {
+                tracing::warn!(
+                    %error,
+                    "cannot read the machine's boot in /proc, so `lote host reboot` is refused"
+                )
+            })
             .ok()?;
 
         let rebooter = Rebooter { host, command, boot };

@@ -77,7 +77,10 @@ impl HostLoop {
             tokio::select! {
                 input = self.inputs.next() => {
                     if let Err(fault) = self.on_input(input).await {
-                        return tracing::error!(fault, "the worker failed while its tasks were ending");
+                        return tracing::error!(
+                            fault,
+                            "the worker failed while its tasks were ending"
+                        );
                     }
                 }
                 _ = poll.tick() => {

@@ -225,7 +225,11 @@ impl NodeActor {
                     if let Some(journal) = &mut self.journal
                         && let Err(error) = journal.append(notes)
                     {
-                        tracing::warn!(node = %self.context.grant.node_id, %error, "could not write the journal of a node");
+                        tracing::warn!(
+                            node = %self.context.grant.node_id,
+                            %error,
+                            "could not write the journal of a node"
+                        );
                     }
                 }
                 NodeEffect::MakeDirectories => self.make_directories(ctx),
@@ -397,7 +401,13 @@ impl NodeActor {
         self.removals.spawn_blocking(move || {
             for (directory, task) in directories {
                 if let Err(error) = packs.erase(&task) {
-                    tracing::warn!(node, task, %error, "could not delete a task's archived files; they stay until the node is removed");
+                    tracing::warn!(
+                        node,
+                        task,
+                        %error,
+                        "could not delete a task's archived files; \
+                         they stay until the node is removed"
+                    );
                 }
 
                 let Some(directory) = directory else { continue };
@@ -405,7 +415,11 @@ impl NodeActor {
                     kept_logs::keep(&directory, Path::new(&task), &node, folder);
                 }
                 if let Err(error) = remove_tree(&directory) {
-                    tracing::warn!(directory = %directory.display(), %error, "could not remove a task's directory; it stays until the node is removed");
+                    tracing::warn!(
+                        directory = %directory.display(),
+                        %error,
+                        "could not remove a task's directory; it stays until the node is removed"
+                    );
                 }
             }
         });
@@ -424,11 +438,22 @@ impl NodeActor {
         tokio::task::spawn_blocking(move || {
             for job in jobs {
                 if let Err(error) = packs.pack(&job, of_slurm.contains(&job)) {
-                    tracing::warn!(node, %job, %error, "could not archive a job's task directories; the remaining ones stay unpacked");
+                    tracing::warn!(
+                        node,
+                        %job,
+                        %error,
+                        "could not archive a job's task directories; \
+                         the remaining ones stay unpacked"
+                    );
                 }
             }
             if let Err(error) = packs.pack_small_jobs() {
-                tracing::warn!(node, %error, "could not archive the directories of small jobs; the remaining ones stay unpacked");
+                tracing::warn!(
+                    node,
+                    %error,
+                    "could not archive the directories of small jobs; \
+                     the remaining ones stay unpacked"
+                );
             }
         });
     }
@@ -460,7 +485,10 @@ impl NodeActor {
                 match removed {
                     Ok(Ok(())) => return,
                     _ if tries >= WIPE_TRIES_MAX => {
-                        tracing::error!(directory = %directory.display(), "could not remove a node's directory; remove it by hand");
+                        tracing::error!(
+                            directory = %directory.display(),
+                            "could not remove a node's directory; remove it by hand"
+                        );
                         return;
                     }
                     _ => tokio::time::sleep(WIPE_PAUSE).await,

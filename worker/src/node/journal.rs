@@ -87,17 +87,30 @@ impl NodeJournal {
             JournalEntry::Node { .. } => None,
         }));
 
-        let node_journal = rewrite(directory, saved_boot, boot, &grant, notes.clone()).unwrap_or_else(|error| {
-            // On a full disk the node keeps using the old file: without a journal, the node's ended
-            // tasks would run again.
-            tracing::warn!(path = %path.display(), %error, "could not rewrite the journal of the node; it keeps the old file");
-            let compacted_bytes = journal.length();
-            let directory = directory.to_owned();
-            let grant = grant.clone();
-            let this_boot = boot;
-            let boot = saved_boot;
-            NodeJournal { journal, directory, boot, this_boot, grant, compacted_bytes, unwritten: Vec::new() }
-        });
+        let node_journal = rewrite(directory, saved_boot, boot, &grant, notes.clone())
+            .unwrap_or_else(|error| {
+                // On a full disk the node keeps using the old file: without a journal, the node's
+                // ended tasks would run again.
+                tracing::warn!(
+                    path = %path.display(),
+                    %error,
+                    "could not rewrite the journal of the node; it keeps the old file"
+                );
+                let compacted_bytes = journal.length();
+                let directory = directory.to_owned();
+                let grant = grant.clone();
+                let this_boot = boot;
+                let boot = saved_boot;
+                NodeJournal {
+                    journal,
+                    directory,
+                    boot,
+                    this_boot,
+                    grant,
+                    compacted_bytes,
+                    unwritten: Vec::new(),
+                }
+            });
 
         Ok(Some((node_journal, SavedNode { grant, notes, same_boot })))
     }

@@ -2,8 +2,10 @@
 //!
 //! ```text
 //! grant ─► directories ─► start task ─► Ready ─► chunks: queue ─► slots ─► reports
-//!                 │            └─ failed: StartTaskFailed       revoke ─► end all ─► wipe ─► NodeGone
+//!                 │            └─ failed: StartTaskFailed
 //!                 └─ failed: Unusable
+//!
+//! revoke ─► end all ─► wipe ─► NodeGone
 //! ```
 //!
 //! The state machine owns the queue of prefetched tasks, the attempts that hold slots, the reports

@@ -18,7 +18,11 @@ use std::path::{Path, PathBuf};
 /// node's root.
 pub fn keep(directory: &Path, relative_path: &Path, node: &str, folder: &Path) {
     if let Err(error) = copy(directory, &folder.join(destination(relative_path, node))) {
-        tracing::warn!(task = %relative_path.display(), %error, "could not copy the logs of a task");
+        tracing::warn!(
+            task = %relative_path.display(),
+            %error,
+            "could not copy the logs of a task"
+        );
     }
 }
 

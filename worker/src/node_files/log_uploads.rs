@@ -71,12 +71,19 @@ impl LogUploads {
             let directory = &directory;
             let sent = log_paths.into_iter().map(|name| async move {
                 let sent = match open(node, &name).await {
-                    Ok(file) => uploads.send(container, directory, &name.to_string_lossy(), file).await,
+                    Ok(file) => {
+                        uploads.send(container, directory, &name.to_string_lossy(), file).await
+                    }
                     Err(error) => Err(TransferError::Read(error)),
                 };
                 if let Err(error) = sent {
                     let container = redact_url(container);
-                    tracing::warn!(log = %name.display(), container, %error, "could not upload a log");
+                    tracing::warn!(
+                        log = %name.display(),
+                        container,
+                        %error,
+                        "could not upload a log"
+                    );
                 }
             });
             stream::iter(sent).buffer_unordered(CONCURRENT_UPLOADS_MAX).collect::<()>().await;

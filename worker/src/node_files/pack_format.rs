@@ -2,7 +2,8 @@
 //! task.
 //!
 //! ```text
-//! slot   size u32 │ length of the task's id u8 │ id │ length of the body u32 │ check │ body │ zeros
+//! slot   size u32 │ length of the task's id u8 │ id │
+//!        length of the body u32 │ check │ body │ zeros
 //! ```
 //! A slot is changed and erased in place, which works on a full disk as well. An erased one keeps
 //! only its size.

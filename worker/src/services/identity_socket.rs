@@ -133,7 +133,8 @@ async fn serve(listener: UnixListener, service: SocketService) {
             if let Err(error) = result {
                 tracing::debug!(
                     %error,
-                    "could not answer a local user's request for a sign-in pass or proof of identity"
+                    "could not answer a local user's request for a sign-in pass or proof of \
+                     identity"
                 );
             }
         });

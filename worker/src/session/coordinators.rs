@@ -50,7 +50,10 @@ impl KnownCoordinators {
         configured: &[Coordinator],
     ) -> KnownCoordinators {
         let stored = read_file(&directory.join(FILE_NAME)).unwrap_or_else(|error| {
-            tracing::warn!(%error, "could not read the list of coordinators; using those given at the start");
+            tracing::warn!(
+                %error,
+                "could not read the list of coordinators; using those given at the start"
+            );
             Vec::new()
         });
 
@@ -111,7 +114,10 @@ impl KnownCoordinators {
             match write_file(&self.directory, &updated) {
                 Ok(()) => state.stored = updated,
                 Err(error) => {
-                    tracing::warn!(%error, "could not save the list of coordinators; a restart uses the older one")
+                    tracing::warn!(
+                        %error,
+                        "could not save the list of coordinators; a restart uses the older one"
+                    )
                 }
             }
         }

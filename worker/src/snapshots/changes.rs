@@ -263,7 +263,10 @@ impl StageChanges {
         for (path, layer_entry) in home.list(&TreeIndex::default(), |name| {
             is_bytecode_folder(name) || name.starts_with(b".")
         })? {
-            let is_mount_point = matches!(&layer_entry, LayerEntry::Upper(metadata) if !metadata.is_file() || metadata.mtime() == 0);
+            let is_mount_point = matches!(
+                &layer_entry,
+                LayerEntry::Upper(metadata) if !metadata.is_file() || metadata.mtime() == 0
+            );
             if !is_mount_point && !path.starts_with(b".") {
                 self.add_outside(&home, (b"", &path), layer_entry)?;
             }

@@ -95,8 +95,8 @@ fn overlay(
     let privilege_option = if is_real_root() { "redirect_dir=on" } else { "userxattr" };
     let volatile = if is_volatile { ",volatile" } else { "" };
     let options = format!(
-        "lowerdir={lower},upperdir={UPPER_PREFIX}{number},workdir=work{number},index=off,metacopy=off,\
-         {privilege_option}{volatile}"
+        "lowerdir={lower},upperdir={UPPER_PREFIX}{number},workdir=work{number},\
+         index=off,metacopy=off,{privilege_option}{volatile}"
     );
     Ok((c_path(options)?, c_path(format!("tree{number}"))?))
 }

@@ -45,7 +45,10 @@ impl SnapshotStore {
             recorded
         });
         if let Err(error) = setting_aside.await {
-            tracing::warn!(%error, "could not show a task's unsent files in its directory; the worker still keeps them");
+            tracing::warn!(
+                %error,
+                "could not show a task's unsent files in its directory; the worker still keeps them"
+            );
         }
         Err(message)
     }
@@ -140,7 +143,12 @@ impl SnapshotStore {
         let Some(layout) = Layout::all_for(record).into_iter().next() else { return false };
         let unpacked = self.unpack_layout(layout, retries).await;
         if let Err(error) = &unpacked {
-            tracing::warn!(%error, attempt = %record.producer.attempt, "could not fetch the snapshot of an interrupted task; its changed files come back as conflicts");
+            tracing::warn!(
+                %error,
+                attempt = %record.producer.attempt,
+                "could not fetch the snapshot of an interrupted task; \
+                 its changed files come back as conflicts"
+            );
         }
         unpacked.is_ok()
     }
@@ -189,7 +197,10 @@ impl SnapshotStore {
         let Some(ticket) = record.ticket.clone() else { return };
         let request = DataRequest::ResultUnsent { ticket, kind, reason: error_text(error) };
         if let Err(error) = self.store.tell_about_result(request).await {
-            tracing::debug!(%error, "could not report a task's unsent files; the next try reports them");
+            tracing::debug!(
+                %error,
+                "could not report a task's unsent files; the next try reports them"
+            );
         }
     }
 }

@@ -63,7 +63,12 @@ impl SnapshotStore {
             rand::random::<u32>()
         );
         if let Err(error) = fs::rename(stage, self.unsent.join(name)) {
-            tracing::warn!(%error, path = %stage.display(), "could not move a task's unsent files; they are stored after the worker's next start");
+            tracing::warn!(
+                %error,
+                path = %stage.display(),
+                "could not move a task's unsent files; \
+                 they are stored after the worker's next start"
+            );
         }
     }
 
@@ -114,7 +119,11 @@ impl SnapshotStore {
             let Err(error) = self.store_one(Stage(path.clone()), retries).await else { continue };
 
             if earlier.is_none() {
-                tracing::warn!(%error, path = %path.display(), "could not store the files of an ended task; they stay in this folder");
+                tracing::warn!(
+                    %error,
+                    path = %path.display(),
+                    "could not store the files of an ended task; they stay in this folder"
+                );
             }
             let pause = earlier.map_or(POLL_INTERVAL / 2, |(_, pause)| PAUSE_MAX.min(pause * 2));
             schedule.insert(path, (Instant::now() + pause.max(started.elapsed()), pause));
@@ -135,7 +144,10 @@ impl SnapshotStore {
                 .map_err(io::Error::other)?
                 .is_none()
             {
-                tracing::info!(attempt = %record.producer.attempt, "stored the files that an earlier attempt had left on this machine");
+                tracing::info!(
+                    attempt = %record.producer.attempt,
+                    "stored the files that an earlier attempt had left on this machine"
+                );
                 return Ok(());
             }
             blocking(move || stage.write_ending(StageEnding::StoredInPart)).await?;

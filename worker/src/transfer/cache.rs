@@ -104,7 +104,8 @@ pub(crate) async fn settle_periodically(cache: &ChunkStore) {
             if let Err(error) = rustix::process::setpriority_process(thread_id, SETTLE_NICE) {
                 tracing::debug!(
                     %error,
-                    "could not lower the priority of copying files into the cache; copying at normal priority"
+                    "could not lower the priority of copying files into the cache; \
+                     copying at normal priority"
                 );
             }
             sender.send(settle(&cache, is_due)).ok();

@@ -206,7 +206,10 @@ impl ClusterStore {
                 .fetch(*coordinator, &content, None)
                 .await
         {
-            tracing::info!(%error, "other hosts did not deliver a tree; fetching the rest from a coordinator");
+            tracing::info!(
+                %error,
+                "other hosts did not deliver a tree; fetching the rest from a coordinator"
+            );
         }
 
         if is_cached().await? {
@@ -295,7 +298,8 @@ impl ClusterStore {
         {
             tracing::debug!(
                 %error,
-                "could not look up a file from a container's listing; looking up each file separately"
+                "could not look up a file from a container's listing; \
+                 looking up each file separately"
             );
             files.iter_mut().for_each(|file| file.content = None);
             return files;
@@ -326,7 +330,10 @@ impl ClusterStore {
                 Err(error) => Err(error),
             };
             if let Err(error) = fetched {
-                tracing::info!(%error, "other hosts did not deliver all files; fetching the rest from a coordinator");
+                tracing::info!(
+                    %error,
+                    "other hosts did not deliver all files; fetching the rest from a coordinator"
+                );
             }
         }
 
@@ -436,7 +443,10 @@ impl ClusterStore {
 
         let fetched = permit.fetch(*coordinator, manifest, target).await;
         if let Err(error) = &fetched {
-            tracing::info!(%error, "other hosts did not deliver a file; fetching the rest from a coordinator");
+            tracing::info!(
+                %error,
+                "other hosts did not deliver a file; fetching the rest from a coordinator"
+            );
         }
         if matches!(fetched, Ok(true)) {
             let cache = self.cache.clone();
@@ -452,7 +462,8 @@ impl ClusterStore {
             Err(error) => {
                 tracing::debug!(
                     %error,
-                    "could not write a task's file during its download; writing it again from the cache"
+                    "could not write a task's file during its download; \
+                     writing it again from the cache"
                 );
                 Ok(false)
             }

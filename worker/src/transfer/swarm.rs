@@ -386,7 +386,10 @@ impl SwarmDownload<'_> {
         };
         self.report_progress().await;
         if let Err(error) = self.request_sources(&SwarmRequest::Failed { source, why }).await {
-            tracing::info!(%error, "could not get new sources for a file; keeping the current ones");
+            tracing::info!(
+                %error,
+                "could not get new sources for a file; keeping the current ones"
+            );
         }
         Ok(())
     }

@@ -167,8 +167,8 @@ impl StepDemand {
             let available =
                 shape.candidates.iter().map(|node| nodes[*node].gpus).min().unwrap_or(0);
             return Err(format!(
-                "Invalid generic resource (gres) specification: {requested} GPUs on a node where the \
-                 job has {available}"
+                "Invalid generic resource (gres) specification: \
+                 {requested} GPUs on a node where the job has {available}"
             ));
         }
         Ok(shape)

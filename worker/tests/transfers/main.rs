@@ -178,14 +178,14 @@ fn page(names: &[&str], next: &str) -> Answer {
     let blob = |name: &&str| {
         let length = if name.ends_with('/') { 0 } else { 5 };
         format!(
-            "<Blob><Name>{name}</Name><Properties><Content-Length>{length}</Content-Length></\
-             Properties></Blob>"
+            "<Blob><Name>{name}</Name>\
+             <Properties><Content-Length>{length}</Content-Length></Properties></Blob>"
         )
     };
     let blobs: String = names.iter().map(blob).collect();
     ok(format!(
-        "<EnumerationResults><Blobs>{blobs}</Blobs><NextMarker>{next}</NextMarker></\
-         EnumerationResults>"
+        "<EnumerationResults><Blobs>{blobs}</Blobs>\
+         <NextMarker>{next}</NextMarker></EnumerationResults>"
     ))
 }
 

@@ -182,14 +182,32 @@ mod tests {
 
     #[test]
     fn an_event_is_a_line() {
-        let event = json!({ "time": "noon", "operationName": "TaskFailEvent", "properties": {
-            "jobId": "j", "id": "t", "systemTaskVersion": 2, "nodeInfo": { "nodeId": "tvm-1" },
-            "executionInfo": { "exitCode": 3, "schedulingError": { "code": "FailureExitCode" } } } });
+        let event = json!({
+            "time": "noon",
+            "operationName": "TaskFailEvent",
+            "properties": {
+                "jobId": "j",
+                "id": "t",
+                "systemTaskVersion": 2,
+                "nodeInfo": { "nodeId": "tvm-1" },
+                "executionInfo": {
+                    "exitCode": 3,
+                    "schedulingError": { "code": "FailureExitCode" },
+                },
+            },
+        });
         let expected =
             "noon TaskFail           j/t attempt 2 on tvm-1, exit code 3, FailureExitCode";
         assert_eq!(format_event(&DiagnosticEvent::deserialize(&event).unwrap()), expected);
-        let entry = json!({ "time": "noon", "first": "dawn", "count": 2, "kind": "person", "by": "anna",
-            "action": "retry tasks", "object": "fit" });
+        let entry = json!({
+            "time": "noon",
+            "first": "dawn",
+            "count": 2,
+            "kind": "person",
+            "by": "anna",
+            "action": "retry tasks",
+            "object": "fit",
+        });
         assert_eq!(
             format_audit_entry(&AuditEntry::deserialize(&entry).unwrap()),
             "noon anna: retry tasks fit, 2 times since dawn"

@@ -24,7 +24,13 @@ const NOT_THE_LEADER: &str = "another coordinator leads and gives out its tasks;
 #[derive(Debug, clap::Args)]
 pub struct InspectArguments {
     /// Data folder of the cluster
-    #[arg(long, env = "LOTE_DATA_DIR", default_value = ".lote", value_parser = lote_client::data_dir::parser(), global = true)]
+    #[arg(
+        long,
+        env = "LOTE_DATA_DIR",
+        default_value = ".lote",
+        value_parser = lote_client::data_dir::parser(),
+        global = true
+    )]
     data_dir: PathBuf,
     #[arg(long, value_enum, default_value_t, global = true)]
     output: OutputFormat,
@@ -476,11 +482,27 @@ mod tests {
 
     #[test]
     fn a_waiting_task_tells_its_reason_and_its_attempts() {
-        let attempt = json!({ "attempt": 2, "node": "tvm-1", "started": "s", "ended": "e", "exitCode": 3, "peakMemory": "199 MiB",
-            "outcome": "ended by itself, retried" });
-        let found = json!({ "task": "t", "job": "j", "pool": "p", "state": "active", "stateChanged": "c",
-            "requiredSlots": 4, "waitsBecause": "needs 4 slots, largest free node has 2", "failure": null,
-            "attempts": [attempt], "attemptsGiven": 3 });
+        let attempt = json!({
+            "attempt": 2,
+            "node": "tvm-1",
+            "started": "s",
+            "ended": "e",
+            "exitCode": 3,
+            "peakMemory": "199 MiB",
+            "outcome": "ended by itself, retried",
+        });
+        let found = json!({
+            "task": "t",
+            "job": "j",
+            "pool": "p",
+            "state": "active",
+            "stateChanged": "c",
+            "requiredSlots": 4,
+            "waitsBecause": "needs 4 slots, largest free node has 2",
+            "failure": null,
+            "attempts": [attempt],
+            "attemptsGiven": 3,
+        });
         expect_test::expect![[r"
             task   t
             job    j

@@ -605,7 +605,11 @@ mod tests {
         let real =
             render_member_list(&[read(json!({ "free": "2 cores", "roomForNodes": "2 cores" }))]);
         assert!(!real.contains("shared") && !real.contains("lote up"), "{real}");
-        let worker = json!({ "free": "2 cores", "sharesMachine": true, "roomForNodes": "any size, up to 32 cores" });
+        let worker = json!({
+            "free": "2 cores",
+            "sharesMachine": true,
+            "roomForNodes": "any size, up to 32 cores",
+        });
         let of_up = render_member_list(&[read(worker)]);
         assert!(
             of_up.contains("2 cores (shared)") && of_up.contains("more cores than the machine"),
@@ -615,7 +619,13 @@ mod tests {
 
     #[test]
     fn machines_say_how_much_of_them_is_in_use() {
-        let load = json!({ "cpuPercent": 7, "memoryUsedMiB": 1, "memoryMiB": 4, "diskUsedMiB": 3, "diskMiB": 0 });
+        let load = json!({
+            "cpuPercent": 7,
+            "memoryUsedMiB": 1,
+            "memoryMiB": 4,
+            "diskUsedMiB": 3,
+            "diskMiB": 0,
+        });
         let members = [json!({ "name": "a", "load": load }), json!({ "name": "b" })].map(read);
         assert_eq!(format_load(members[0].public.load.as_ref()), ["7 %", "25 %", "-"]);
         let (columns, row) = member_table(&members);
@@ -628,9 +638,12 @@ mod tests {
     #[test]
     fn only_namesakes_have_their_ids_beside_them() {
         let member = |name: &str, role: &str, peer: &str| {
-            read(
-                json!({ "name": name, "role": role, "peer": peer, "free": "2 cores, 4 GiB of memory" }),
-            )
+            read(json!({
+                "name": name,
+                "role": role,
+                "peer": peer,
+                "free": "2 cores, 4 GiB of memory",
+            }))
         };
         let alone = [member("m", "coordinator", "p1"), member("m", "worker", "p2")];
         let (columns, row) = member_table(&alone);
@@ -644,11 +657,25 @@ mod tests {
 
     #[test]
     fn a_member_is_found_by_name_or_id_if_it_is_one() {
-        let found = json!({ "members": [
-            { "peer": "p1", "name": "a", "role": "worker", "state": "joined" },
-            { "peer": "p2", "name": "b", "role": "coordinator", "state": null, "admitted": "Monday" },
-            { "peer": "p3", "name": "b", "role": "worker", "state": "lost", "admitted": "Tuesday" },
-        ] });
+        let found = json!({
+            "members": [
+                { "peer": "p1", "name": "a", "role": "worker", "state": "joined" },
+                {
+                    "peer": "p2",
+                    "name": "b",
+                    "role": "coordinator",
+                    "state": null,
+                    "admitted": "Monday",
+                },
+                {
+                    "peer": "p3",
+                    "name": "b",
+                    "role": "worker",
+                    "state": "lost",
+                    "admitted": "Tuesday",
+                },
+            ],
+        });
         let found: Vec<MemberDetails> = MemberListing::deserialize(found).unwrap().members;
         let find = |wanted| find(&found, wanted, |peer| format!("lote host remove {peer}"));
         assert_eq!(find("a").unwrap(), "p1");

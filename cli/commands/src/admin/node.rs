@@ -88,7 +88,12 @@ pub enum NodeCommand {
     /// Azure.
     AllowReimage {
         /// Whether to allow reimaging
-        #[arg(action = clap::ArgAction::Set, value_parser = clap::builder::BoolishValueParser::new(), value_name = "yes|no", hide_possible_values = true)]
+        #[arg(
+            action = clap::ArgAction::Set,
+            value_parser = clap::builder::BoolishValueParser::new(),
+            value_name = "yes|no",
+            hide_possible_values = true
+        )]
         allow: bool,
         #[command(flatten)]
         common: ClientOptions,

@@ -23,7 +23,12 @@ const POLL_INTERVAL: Duration = Duration::from_secs(1);
 #[derive(Debug, clap::Args)]
 pub struct StatusArguments {
     /// Data folder of the cluster
-    #[arg(long, env = "LOTE_DATA_DIR", default_value = ".lote", value_parser = lote_client::data_dir::parser())]
+    #[arg(
+        long,
+        env = "LOTE_DATA_DIR",
+        default_value = ".lote",
+        value_parser = lote_client::data_dir::parser()
+    )]
     data_dir: PathBuf,
     #[arg(long, value_enum, default_value_t)]
     output: OutputFormat,
@@ -107,7 +112,8 @@ async fn wait_until_safe(data_dir: &Path, limit: Option<Seconds>) -> anyhow::Res
         Ok(status) => status,
         Err(_) => {
             bail!(
-                "after {seconds} s it is not safe yet to stop or replace a coordinator: {last_reason}"
+                "after {seconds} s it is not safe yet to stop or replace a coordinator: \
+                 {last_reason}"
             )
         }
     }
@@ -341,7 +347,17 @@ mod tests {
 
     #[test]
     fn only_of_a_silent_worker_it_is_said_for_how_long() {
-        let worker = |state| json!({ "name": "w", "state": state, "cores": 4, "nodes": 1, "software": "1", "silentMs": 40_000, "lostInMs": 14_000 });
+        let worker = |state| {
+            json!({
+                "name": "w",
+                "state": state,
+                "cores": 4,
+                "nodes": 1,
+                "software": "1",
+                "silentMs": 40_000,
+                "lostInMs": 14_000,
+            })
+        };
         let shown =
             render_workers(&read(json!({ "hosts": [worker("joined"), worker("unknown")] })));
         let lines: Vec<String> = shown

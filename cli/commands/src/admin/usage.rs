@@ -154,8 +154,13 @@ mod tests {
     #[test]
     fn a_line_says_what_was_asked_for_and_what_was_used() {
         let line = json!({
-            "person": "anna", "tasks": 12, "failures": 1, "coreSeconds": 36_000, "gpuSeconds": 5_400,
-            "cpuSeconds": 3_600, "peakMemoryMiB": 1_536,
+            "person": "anna",
+            "tasks": 12,
+            "failures": 1,
+            "coreSeconds": 36_000,
+            "gpuSeconds": 5_400,
+            "cpuSeconds": 3_600,
+            "peakMemoryMiB": 1_536,
         });
         let line: UsageLine = serde_json::from_value(line).unwrap();
         assert_eq!(table_row(&line), ["anna", "12", "1", "10.0", "1.5", "10 %", "1.5 GiB"]);
@@ -173,8 +178,8 @@ mod tests {
         write_csv(&mut written, UsageGrouping::Job.key_fields(), &[of_job]).unwrap();
         assert_eq!(
             String::from_utf8(written).unwrap(),
-            "job,person,pool,tasks,failures,coreSeconds,gpuSeconds,cpuSeconds,peakMemoryMiB\n\"a,\
-             b\",,p,1,0,0,0,0,0\n"
+            "job,person,pool,tasks,failures,coreSeconds,gpuSeconds,cpuSeconds,peakMemoryMiB\n\
+             \"a,b\",,p,1,0,0,0,0,0\n"
         );
     }
 }

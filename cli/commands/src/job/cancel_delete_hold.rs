@@ -280,8 +280,8 @@ async fn is_task(client: &Client, job: &str, argument: &str) -> anyhow::Result<b
 
     if !exists(client.get(&format!("/jobs/{}", encode_segment(argument))).await)? {
         bail!(
-            "`{argument}` is neither a task of the job `{job}` nor a job; `lote job tasks {job}` and \
-             `lote job list` show them"
+            "`{argument}` is neither a task of the job `{job}` nor a job; \
+             `lote job tasks {job}` and `lote job list` show them"
         );
     }
     Ok(false)

@@ -364,7 +364,13 @@ mod tests {
 
     #[test]
     fn a_job_says_how_it_stands() {
-        let job = |state: &str, reason: &str| json!({ "id": "j", "state": state, "executionInfo": { "poolId": "p", "terminateReason": reason } });
+        let job = |state: &str, reason: &str| {
+            json!({
+                "id": "j",
+                "state": state,
+                "executionInfo": { "poolId": "p", "terminateReason": reason },
+            })
+        };
         let counts = json!({ "active": 5, "running": 0, "succeeded": 2, "failed": 0 });
         let state =
             |job: &Value, awaits: &[String]| row(&summarize_job(job, &counts, awaits))[1].clone();
@@ -415,7 +421,13 @@ mod tests {
     async fn a_coordinator_of_an_earlier_build_is_asked_for_each_job() {
         let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
         let client = lote_client::testing::client_of(&listener).unwrap();
-        let made = |id: &str, second: u32| json!({ "id": id, "state": "active", "creationTime": format!("2026-12-22T18:46:{second}Z") });
+        let made = |id: &str, second: u32| {
+            json!({
+                "id": id,
+                "state": "active",
+                "creationTime": format!("2026-12-22T18:46:{second}Z"),
+            })
+        };
         let jobs = json!({ "value": [made("a", 10), made("b", 12), made("c", 11)] });
         let serve = async {
             while let Ok((mut connection, _)) = listener.accept().await {

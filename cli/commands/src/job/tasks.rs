@@ -215,7 +215,12 @@ mod tests {
     fn a_task_is_a_line() {
         let times =
             json!({ "startTime": "2026-12-22T18:46:35Z", "endTime": "2026-12-22T18:46:35.2Z" });
-        let mut failed = json!({ "id": "7", "state": "completed", "executionInfo": times, "nodeInfo": { "nodeId": "tvm-1" } });
+        let mut failed = json!({
+            "id": "7",
+            "state": "completed",
+            "executionInfo": times,
+            "nodeInfo": { "nodeId": "tvm-1" },
+        });
         failed["executionInfo"]["result"] = json!("failure");
         failed["executionInfo"]["exitCode"] = json!(1);
         failed["executionInfo"]["failureInfo"] = json!({ "code": "FailureExitCode" });

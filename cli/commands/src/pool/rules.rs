@@ -54,7 +54,13 @@ pub struct PoolSetArguments {
     /// Id of the pool
     pool: String,
     /// Jobs that name no pool go to this one; `--default=false` takes that back
-    #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true")]
+    #[arg(
+        long,
+        value_name = "BOOL",
+        num_args = 0..=1,
+        require_equals = true,
+        default_missing_value = "true"
+    )]
     default: Option<bool>,
     /// Time limit of new tasks that name none, e.g. 4h, or `none`
     #[arg(long, value_name = "TIME", value_parser = parse_time)]
@@ -70,7 +76,13 @@ pub struct PoolSetArguments {
     keep_cores_per_gpu: Option<RuleValue<u32>>,
     /// Let preemptible tasks exceed their owner's limits on cores, memory and GPUs; `--lend=false`
     /// takes that back
-    #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true")]
+    #[arg(
+        long,
+        value_name = "BOOL",
+        num_args = 0..=1,
+        require_equals = true,
+        default_missing_value = "true"
+    )]
     lend: Option<bool>,
     /// Values of Slurm's --qos that make a job preemptible, by commas, or `none`
     #[arg(long, value_name = "NAMES", value_delimiter = ',')]
@@ -92,7 +104,13 @@ pub struct PoolSetArguments {
     wait_for_machine: Option<RuleValue<u32>>,
     /// Give each task its own /tmp and /dev/shm, removed when it ends; needs workers that run as
     /// root
-    #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true")]
+    #[arg(
+        long,
+        value_name = "BOOL",
+        num_args = 0..=1,
+        require_equals = true,
+        default_missing_value = "true"
+    )]
     private_tmp: Option<bool>,
     #[command(flatten)]
     common: ClientOptions,

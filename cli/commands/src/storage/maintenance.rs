@@ -211,13 +211,37 @@ mod tests {
     fn the_state_of_things_in_words() {
         let idle =
             json!({ "running": false, "finished": "noon", "done": 3, "total": 3, "trouble": null });
-        let busy = json!({ "running": true, "finished": null, "done": 1, "total": 3, "trouble": "c3 is silent" });
-        let storage = json!({ "chunks": 3, "bytes": 2048, "collection": idle, "repair": busy, "verification": idle });
+        let busy = json!({
+            "running": true,
+            "finished": null,
+            "done": 1,
+            "total": 3,
+            "trouble": "c3 is silent",
+        });
+        let storage = json!({
+            "chunks": 3,
+            "bytes": 2048,
+            "collection": idle,
+            "repair": busy,
+            "verification": idle,
+        });
         let status = json!({
-            "files": 2, "fileBytes": 4096, "copies": 2, "copiesWanted": 3, "chunks": 3, "bytes": 1_572_864,
-            "unreferencedChunks": 0, "unreferencedBytes": 0, "underReplicated": 1, "lost": 0, "damaged": 0,
+            "files": 2,
+            "fileBytes": 4096,
+            "copies": 2,
+            "copiesWanted": 3,
+            "chunks": 3,
+            "bytes": 1_572_864,
+            "unreferencedChunks": 0,
+            "unreferencedBytes": 0,
+            "underReplicated": 1,
+            "lost": 0,
+            "damaged": 0,
             "deduplicationRatio": 1.5,
-            "coordinators": [{ "name": "c1", "storage": storage }, { "name": "c2", "storage": null }],
+            "coordinators": [
+                { "name": "c1", "storage": storage },
+                { "name": "c2", "storage": null },
+            ],
         });
         let text = render_status(&StorageStatus::deserialize(&status).unwrap());
         for expected in [

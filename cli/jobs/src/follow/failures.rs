@@ -177,7 +177,14 @@ mod tests {
     #[test]
     fn a_group_is_a_line() {
         let read = |group| serde_json::from_value::<FailureSummary>(group).unwrap();
-        let group = json!({ "group": 2, "count": 9, "exitCode": 137, "code": "FailureExitCode", "said": "", "tasks": ["3", "7"] });
+        let group = json!({
+            "group": 2,
+            "count": 9,
+            "exitCode": 137,
+            "code": "FailureExitCode",
+            "said": "",
+            "tasks": ["3", "7"],
+        });
         assert!(render_table(&[read(group)]).contains("3,7,…  137 (SIGKILL"));
         let late =
             json!({ "exitCode": 137, "code": "TaskEnded", "said": "The maximum execution time" });
@@ -185,7 +192,13 @@ mod tests {
         let listed =
             json!({ "group": 1, "count": 1, "tasks": ["2"], "names": { "2": "broken.txt" } });
         assert_eq!(row(&read(listed))[2], "2 (broken.txt)");
-        let never = json!({ "group": 1, "count": 1, "code": "CommandProgramNotFound", "said": "there is no `x`", "tasks": ["1"] });
+        let never = json!({
+            "group": 1,
+            "count": 1,
+            "code": "CommandProgramNotFound",
+            "said": "there is no `x`",
+            "tasks": ["1"],
+        });
         assert_eq!(row(&read(never))[2..4], ["1", "-"]);
     }
 }

@@ -87,7 +87,10 @@ async fn wait_and_report(
         counts = completion => counts?,
         _ = tokio::signal::ctrl_c() => {
             bar.finish_and_clear();
-            eprintln!("lote: the job runs on; `lote job wait {job}` follows it, `lote job cancel {job}` ends it");
+            eprintln!(
+                "lote: the job runs on; `lote job wait {job}` follows it, \
+                 `lote job cancel {job}` ends it"
+            );
             return Ok(WaitOutcome::Interrupted);
         }
     };
@@ -219,8 +222,8 @@ async fn poll_until_complete(
 
             bar.finish_and_clear();
             bail!(
-                "the job `{job}` is held, {completed} of its {total} tasks are completed; `lote job \
-                 release {job}` lets it continue"
+                "the job `{job}` is held, {completed} of its {total} tasks are completed; \
+                 `lote job release {job}` lets it continue"
             );
         }
 

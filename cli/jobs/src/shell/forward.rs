@@ -60,7 +60,12 @@ pub struct ForwardArguments {
     #[arg(long)]
     stdio: bool,
     /// Data folder of a running coordinator
-    #[arg(long, env = "LOTE_DATA_DIR", default_value = ".lote", value_parser = lote_client::data_dir::parser())]
+    #[arg(
+        long,
+        env = "LOTE_DATA_DIR",
+        default_value = ".lote",
+        value_parser = lote_client::data_dir::parser()
+    )]
     data_dir: PathBuf,
 }
 

@@ -241,9 +241,15 @@ mod tests {
         }
 
         #[test]
-        fn nothing_makes_it_panic(parts in proptest::collection::vec(proptest::sample::select(vec![
-            "A", "=", " ", "\n", "'", "\"", "\\", "#", "${", "}", ":-", "export ", "é", "\u{a0}", "$",
-        ]), 0..24)) {
+        fn nothing_makes_it_panic(
+            parts in proptest::collection::vec(
+                proptest::sample::select(vec![
+                    "A", "=", " ", "\n", "'", "\"", "\\", "#", "${", "}", ":-", "export ", "é",
+                    "\u{a0}", "$",
+                ]),
+                0..24,
+            )
+        ) {
             let _ = parse(&parts.concat(), |_| None);
         }
     }

@@ -225,7 +225,9 @@ mod tests {
     proptest::proptest! {
         /// `:::` multiplies the tasks, and `:::+` pairs its list with the one before it.
         #[test]
-        fn lists_lose_no_task(lists in proptest::collection::vec((1..4_usize, proptest::bool::ANY), 1..5)) {
+        fn lists_lose_no_task(
+            lists in proptest::collection::vec((1..4_usize, proptest::bool::ANY), 1..5)
+        ) {
             let (mut line, mut groups) = ("run".to_owned(), Vec::new());
             for (at, (length, pairs)) in lists.iter().enumerate() {
                 match groups.last_mut().filter(|_| *pairs) {
@@ -237,7 +239,9 @@ mod tests {
             }
             let tasks: std::collections::BTreeSet<String> = all(&line).into_iter().collect();
             proptest::prop_assert_eq!(tasks.len(), groups.iter().product::<usize>(), "{}", line);
-            proptest::prop_assert!(tasks.iter().all(|task| task.split('|').count() == 1 + lists.len()));
+            proptest::prop_assert!(
+                tasks.iter().all(|task| task.split('|').count() == 1 + lists.len())
+            );
         }
     }
 

@@ -175,15 +175,15 @@ impl OutputArguments {
             match &self.directive {
                 Some(directive) => {
                     eprintln!(
-                        "lote: `{directive}` is not followed, as tasks run as {task_users}; `lote job cat` \
-                         shows what they write, and --here has them run as you"
+                        "lote: `{directive}` is not followed, as tasks run as {task_users}; \
+                         `lote job cat` shows what they write, and --here has them run as you"
                     );
                     return Ok(None);
                 }
                 None => bail!(
-                    "--stdout and --stderr name files of yours, and tasks run as {task_users}; --here \
-                     has them run as you where workers allow it, and `lote job cat` shows what \
-                     others write"
+                    "--stdout and --stderr name files of yours, and tasks run as {task_users}; \
+                     --here has them run as you where workers allow it, \
+                     and `lote job cat` shows what others write"
                 ),
             }
         }

@@ -53,8 +53,8 @@ impl ResumedJob {
         let unmatched_count = matcher.unmatched.values().filter(|row| must_run(row)).count();
         if unmatched_count > 0 {
             eprintln!(
-                "lote: the job still counts {unmatched_count} task(s) that did not succeed and are not \
-                 among these commands"
+                "lote: the job still counts {unmatched_count} task(s) that did not succeed and are \
+                 not among these commands"
             );
         }
 

@@ -122,8 +122,8 @@ async fn explain_partial_failure(
     match error.downcast_ref::<UnconfirmedSubmission>() {
         Some(UnconfirmedSubmission { why: reason, .. }) if request.has_more => {
             anyhow!(
-                "the job `{id}` was not submitted whole: {reason}; if `lote job list` still has it, \
-                 `lote job delete {id}` removes it"
+                "the job `{id}` was not submitted whole: {reason}; \
+                 if `lote job list` still has it, `lote job delete {id}` removes it"
             )
         }
         None if request.continues => {

@@ -18,9 +18,12 @@ use std::process::ExitCode;
 pub use crate::released_paths::submit_shell::*;
 
 /// Enters the user's current folder if the machine has it, and starts the shell of the task's user.
-const START_SCRIPT: &str = "cd -- \"$1\" 2>/dev/null; SHELL=$(getent passwd \"$(id -u)\" | cut -d: -f7); \
-                     case \"$SHELL\" in */nologin|*/false|'') SHELL=$(command -v bash || echo \
-                     /bin/sh);; esac; export SHELL; exec \"$SHELL\" -i";
+const START_SCRIPT: &str = "\
+    cd -- \"$1\" 2>/dev/null; \
+    SHELL=$(getent passwd \"$(id -u)\" | cut -d: -f7); \
+    case \"$SHELL\" in */nologin|*/false|'') SHELL=$(command -v bash || echo /bin/sh);; esac; \
+    export SHELL; \
+    exec \"$SHELL\" -i";
 
 #[derive(Debug, clap::Args)]
 pub struct ShellArguments {

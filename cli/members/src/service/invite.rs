@@ -17,7 +17,12 @@ pub struct InviteArguments {
     #[arg(long)]
     trust: bool,
     /// Data folder of the running cluster
-    #[arg(long, env = "LOTE_DATA_DIR", default_value = data_dir::DEFAULT_DATA_DIR, value_parser = data_dir::parser())]
+    #[arg(
+        long,
+        env = "LOTE_DATA_DIR",
+        default_value = data_dir::DEFAULT_DATA_DIR,
+        value_parser = data_dir::parser()
+    )]
     data_dir: PathBuf,
 }
 

@@ -26,7 +26,8 @@ pub fn install(arguments: &InstallArguments) -> anyhow::Result<()> {
     let command_line = shell_words::join(&queue.up_command);
     ensure!(
         system::has_systemd(),
-        "systemd does not run on this machine; add this line with `crontab -e`:\n  @reboot {command_line}"
+        "systemd does not run on this machine; \
+         add this line with `crontab -e`:\n  @reboot {command_line}"
     );
 
     let dry_run = arguments.dry_run;

@@ -123,7 +123,8 @@ fn check_no_other_set_up() -> anyhow::Result<()> {
     ensure!(
         system::main_pid(UP_UNIT)?.is_none()
             && system::property(UP_UNIT, "UnitFileState")? != "enabled",
-        "{UP_UNIT} runs another cluster on this machine; first run `systemctl disable --now lote-up`"
+        "{UP_UNIT} runs another cluster on this machine; \
+         first run `systemctl disable --now lote-up`"
     );
 
     let worker_dir = layout::member_dir(MemberRole::Worker);

@@ -7,13 +7,16 @@ use maud::{DOCTYPE, Markup, PreEscaped, html};
 
 /// The number of columns of a chart.
 const CHART_COLUMNS: u64 = 400;
-const STYLE: &str = ":root{color-scheme:light dark}body{font:15px \
-                     system-ui,sans-serif;max-width:60rem;margin:2rem auto;padding:0 \
-                     1rem}svg{width:100%;height:10rem;border:1px solid \
-                     gray;fill:#3b82c4}.axis{display:flex;justify-content:\
-                     space-between}table{border-collapse:collapse;width:100%}td,th{padding:.2rem \
-                     .5rem;text-align:right}td:first-child,th:first-child{text-align:left}.\
-                     bar{background:#3b82c4;height:.8rem}.wide{width:25%}";
+const STYLE: &str = "\
+    :root{color-scheme:light dark}\
+    body{font:15px system-ui,sans-serif;max-width:60rem;margin:2rem auto;padding:0 1rem}\
+    svg{width:100%;height:10rem;border:1px solid gray;fill:#3b82c4}\
+    .axis{display:flex;justify-content:space-between}\
+    table{border-collapse:collapse;width:100%}\
+    td,th{padding:.2rem .5rem;text-align:right}\
+    td:first-child,th:first-child{text-align:left}\
+    .bar{background:#3b82c4;height:.8rem}\
+    .wide{width:25%}";
 
 /// The mean load in each chart column. Each period `(from, until, amount)` adds its amount to the
 /// load while it lasts.
@@ -35,7 +38,9 @@ fn render_chart(title: &str, span_ms: u64, values: &[f64], top: f64) -> Markup {
         values.iter().map(|value| format!("V{:.1}h1", 100.0 - 100.0 * value / top)).collect();
     html! {
         h2 { (title) ", from 0 to " (format!("{top:.0}")) }
-        svg viewBox={ "0 0 " (CHART_COLUMNS) " 100" } preserveAspectRatio="none" role="img" aria-label=(title) {
+        svg viewBox={ "0 0 " (CHART_COLUMNS) " 100" } preserveAspectRatio="none"
+            role="img" aria-label=(title)
+        {
             path d={ "M0 100" (outline) "V100Z" } {}
         }
         .axis { span { "start" } span { (duration(span_ms / 2)) } span { (duration(span_ms)) } }
@@ -47,7 +52,11 @@ fn render_table(heading: &str, groups: &[GroupStatistics]) -> Markup {
     let longest = groups.iter().map(|group| group.mean_wait_ms).max().unwrap_or(0).max(1);
     html! {
         table {
-            tr { th { (heading) } @for heading in HEADINGS { th { (heading) } } th.wide { "MEAN WAIT, COMPARED" } }
+            tr {
+                th { (heading) }
+                @for heading in HEADINGS { th { (heading) } }
+                th.wide { "MEAN WAIT, COMPARED" }
+            }
             @for group in groups {
                 tr {
                     @for cell in group.row() { td { (cell) } }
@@ -74,17 +83,42 @@ pub fn render(summary: &ReplaySummary, jobs: &[ReplayOutcome]) -> String {
     let page = html! {
         (DOCTYPE)
         html lang="en" {
-            head { meta charset="utf-8"; meta name="viewport" content="width=device-width"; title { "Replay of a job log" } style { (PreEscaped(STYLE)) } }
+            head {
+                meta charset="utf-8";
+                meta name="viewport" content="width=device-width";
+                title { "Replay of a job log" }
+                style { (PreEscaped(STYLE)) }
+            }
             body {
                 h1 { "Replay of a job log" }
                 @for sentence in summary.sentences() { p { (sentence) } }
-                (render_chart("Cores in use", span_ms, &in_use(|job| job.logged.resources.cores), summary.cores as f64))
-                @if summary.gpus > 0 { (render_chart("GPUs in use", span_ms, &in_use(|job| job.logged.resources.gpus), summary.gpus as f64)) }
-                (render_chart("Jobs waiting", span_ms, &waiting, waiting.iter().copied().fold(1.0, f64::max).ceil()))
+                (render_chart(
+                    "Cores in use",
+                    span_ms,
+                    &in_use(|job| job.logged.resources.cores),
+                    summary.cores as f64
+                ))
+                @if summary.gpus > 0 {
+                    (render_chart(
+                        "GPUs in use",
+                        span_ms,
+                        &in_use(|job| job.logged.resources.gpus),
+                        summary.gpus as f64
+                    ))
+                }
+                (render_chart(
+                    "Jobs waiting",
+                    span_ms,
+                    &waiting,
+                    waiting.iter().copied().fold(1.0, f64::max).ceil()
+                ))
                 h2 { "By size" }
                 (render_table("SIZE", &summary.by_size))
                 h2 { "By user" }
-                (render_table("USER", &summary.by_user[..summary.by_user.len().min(USERS_SHOWN_MAX)]))
+                (render_table(
+                    "USER",
+                    &summary.by_user[..summary.by_user.len().min(USERS_SHOWN_MAX)]
+                ))
                 @if let Some(more) = summary.omitted_users_note() { p { (more) } }
             }
         }

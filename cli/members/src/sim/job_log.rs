@@ -240,11 +240,13 @@ mod tests {
 
     #[test]
     fn the_output_of_sacct_is_read_without_its_steps() {
-        let text = "JobID|User|Submit|Elapsed|Timelimit|AllocTRES|\n7|anna|2026-01-01T08:00:\
-                    00|1-00:00:10|2-00:00:00|billing=4,cpu=4,gres/gpu:a100=1,gres/gpu=1,mem=1.5G,\
-                    node=1|\n7.batch||2026-01-01T08:00:00|1-00:00:10||cpu=4|\n\
-                    8_1|ben|2026-01-01T08:01:00|00:02:00|UNLIMITED|cpu=1|\n9|ben|2026-01-01T08:\
-                    02:00|00:00:00|Partition_Limit||\n";
+        let text = "\
+            JobID|User|Submit|Elapsed|Timelimit|AllocTRES|\n\
+            7|anna|2026-01-01T08:00:00|1-00:00:10|2-00:00:00|\
+                billing=4,cpu=4,gres/gpu:a100=1,gres/gpu=1,mem=1.5G,node=1|\n\
+            7.batch||2026-01-01T08:00:00|1-00:00:10||cpu=4|\n\
+            8_1|ben|2026-01-01T08:01:00|00:02:00|UNLIMITED|cpu=1|\n\
+            9|ben|2026-01-01T08:02:00|00:00:00|Partition_Limit||\n";
         let jobs = vec![
             LoggedJob { machines: Some(1), ..job("anna", 0, 86_410, Some(172_800), (4, 1_536, 1)) },
             LoggedJob { array: Some(8), ..job("ben", 60, 120, None, (1, 0, 0)) },

@@ -57,7 +57,11 @@ fn identity(row: &JobRow) -> Value {
         "account": field(row, "account"),
         "qos": field(row, "qos"),
         "wckey": { "wckey": field(row, "wckey"), "flags": [] },
-        "comment": { "administrator": "", "job": field(row, "comment"), "system": row.system_comment().unwrap_or_default() },
+        "comment": {
+            "administrator": "",
+            "job": field(row, "comment"),
+            "system": row.system_comment().unwrap_or_default(),
+        },
         "submit_line": row.job.slurm_options.command,
         "working_directory": row.job.slurm_options.work_dir,
     })
@@ -114,14 +118,23 @@ fn step(row: &JobRow, step: &JobStep) -> Value {
             .collect()
     } else {
         let mean_cpu = (CPU, step.cpu_ms.0 / u64::from(record.tasks.max(1)));
-        json!({ "max": tres(&[peak]), "min": [], "average": tres(&[mean_cpu]), "total": tres(&[cpu]) })
+        json!({
+            "max": tres(&[peak]),
+            "min": [],
+            "average": tres(&[mean_cpu]),
+            "total": tres(&[cpu]),
+        })
     };
 
     json!({
         "step": { "id": step.full_id(row), "name": record.name },
         "state": [step.state.long_name()],
         "exit_code": exit_code(step.exit),
-        "nodes": { "count": record.nodes, "range": record.hosts, "list": hostlist::expand(&record.hosts) },
+        "nodes": {
+            "count": record.nodes,
+            "range": record.hosts,
+            "list": hostlist::expand(&record.hosts),
+        },
         "tasks": { "count": record.tasks },
         "time": merge([times, durations(step.elapsed(row.now), step.cpu_ms)]),
         "tres": { "allocated": allocated, "requested": measured },
@@ -132,7 +145,14 @@ fn step(row: &JobRow, step: &JobStep) -> Value {
 fn tres(amounts: &[(TresKind, u64)]) -> Value {
     let amounts = amounts.iter().filter(|(_, count)| *count > 0);
     amounts
-        .map(|((kind, name, id), count)| json!({ "type": kind, "name": name, "id": id, "count": count }))
+        .map(|((kind, name, id), count)| {
+            json!({
+                "type": kind,
+                "name": name,
+                "id": id,
+                "count": count,
+            })
+        })
         .collect()
 }
 

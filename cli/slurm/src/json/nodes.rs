@@ -66,7 +66,9 @@ pub fn partition(partition: &Partition) -> Value {
         "accounts": { "allowed": "", "deny": "" },
         "groups": { "allowed": "" },
         "qos": { "allowed": "", "deny": "", "assigned": "" },
-        "defaults": { "time": optional(partition.default_time_s.map(|seconds| seconds.div_ceil(60))) },
+        "defaults": {
+            "time": optional(partition.default_time_s.map(|seconds| seconds.div_ceil(60))),
+        },
         "maximums": {
             "time": time_limit(partition.max_time_s),
             "nodes": if partition.takes_wide { infinite() } else { number(1) },
@@ -82,7 +84,10 @@ pub fn summary(host: &PartitionHost, partition: &Value) -> Value {
     let names =
         json!({ "nodes": [host.host], "hostnames": [host.host], "addresses": [host.address] });
     let load = json!({ "load": range(host.load_hundredths().unwrap_or(0)) });
-    let memory = json!({ "allocated": host.allocated().memory_mib, "free": range(optional(host.unused_memory_mib())) });
+    let memory = json!({
+        "allocated": host.allocated().memory_mib,
+        "free": range(optional(host.unused_memory_mib())),
+    });
 
     json!({
         "partition": partition,
@@ -95,7 +100,10 @@ pub fn summary(host: &PartitionHost, partition: &Value) -> Value {
         "disk": range(0),
         "weight": range(1),
         "memory": merge([range(host.memory_mib), memory]),
-        "features": { "total": text_or_empty(host.features()), "active": text_or_empty(host.features()) },
+        "features": {
+            "total": text_or_empty(host.features()),
+            "active": text_or_empty(host.features()),
+        },
         "gres": { "total": text_or_empty(host.gres()), "used": text_or_empty(host.gres_used()) },
         "reason": {
             "description": outage.map_or("", |outage| &outage.reason),
@@ -110,5 +118,10 @@ fn range(value: impl Into<Value>) -> Value {
 }
 
 fn tally(tally: AllocationTally) -> Value {
-    json!({ "allocated": tally.allocated, "idle": tally.idle, "other": tally.other, "total": tally.total() })
+    json!({
+        "allocated": tally.allocated,
+        "idle": tally.idle,
+        "other": tally.other,
+        "total": tally.total(),
+    })
 }

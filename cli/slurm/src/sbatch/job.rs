@@ -211,7 +211,8 @@ impl JobDraft {
             divisible.as_ref().and_then(shortfall).or_else(|| shortfall(&self.size))
         {
             let unavailable = failure(format!(
-                "Batch job submission failed: Requested node configuration is not available: {reason}"
+                "Batch job submission failed: Requested node configuration is not available: \
+                 {reason}"
             ));
             if !partition.is_some_and(|partition| partition.of_machines) {
                 return Err(unavailable);

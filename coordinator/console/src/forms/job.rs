@@ -267,7 +267,12 @@ pub fn command_fields(request: &PageRequest, values: &FormValues) -> Markup {
     };
     html! {
         (command.render(values))
-        (TextField { name: "pool", label: "Pool", choices: &pool_ids(request), ..TextField::default() }.render(values))
+        (TextField {
+            name: "pool",
+            label: "Pool",
+            choices: &pool_ids(request),
+            ..TextField::default()
+        }.render(values))
     }
 }
 
@@ -307,7 +312,13 @@ pub fn advanced_fields(values: &FormValues) -> Markup {
         (field("retries", "Retries", "Of a task that fails; -1: until it succeeds"))
         (field("time_limit", "Time limit of a task", "For example 90s, 10m or 1h30m"))
         (field("priority", "Priority", "-1000 to 1000; higher runs first"))
-        (TextField { name: "variables", label: "Variables", hint: "NAME=VALUE, one on each line", rows: Some(2), ..TextField::default() }.render(values))
+        (TextField {
+            name: "variables",
+            label: "Variables",
+            hint: "NAME=VALUE, one on each line",
+            rows: Some(2),
+            ..TextField::default()
+        }.render(values))
     }
 }
 
@@ -315,7 +326,12 @@ pub fn fields(request: &PageRequest, values: &FormValues) -> Markup {
     let field =
         |name, label, hint| TextField { name, label, hint, ..TextField::default() }.render(values);
     let choice = |value: &str, label: &str| {
-        html! { label { input type="radio" name="many" value=(value) checked[values.get("many") == value]; " " (label) } }
+        html! {
+            label {
+                input type="radio" name="many" value=(value) checked[values.get("many") == value];
+                " " (label)
+            }
+        }
     };
     let containers = readable_containers(request);
     let lines = TextField {
@@ -329,20 +345,58 @@ pub fn fields(request: &PageRequest, values: &FormValues) -> Markup {
     html! {
         (command_fields(request, values))
         @if !values.get("starts_like").is_empty() {
-            (field("starts_like", "Start like the job", "With its folder, standard input and script; a script gets the command's words after the first"))
+            (field(
+                "starts_like",
+                "Start like the job",
+                "With its folder, standard input and script; a script gets the command's words \
+                 after the first",
+            ))
         }
         fieldset.choices {
             legend { "Tasks" }
-            (choice("one", "One")) (choice("numbers", "One for each number")) (choice("lines", "One for each line"))
+            (choice("one", "One"))
+            (choice("numbers", "One for each number"))
+            (choice("lines", "One for each line"))
             (choice("files", "One for each file of a container"))
         }
-        div.of-numbers { (field("numbers", "Numbers", "For example 1-100 or 0-1000:10; {} in the command stands for the number")) }
+        div.of-numbers {
+            (field(
+                "numbers",
+                "Numbers",
+                "For example 1-100 or 0-1000:10; {} in the command stands for the number",
+            ))
+        }
         div.of-lines { (lines.render(values)) }
-        div.of-files { (TextField { name: "from", label: "Container", hint: "Or a folder of it, as in scenes/shot-12/; {} in the command stands for the file", choices: &containers, ..TextField::default() }.render(values)) }
-        (TextField { name: "inputs", label: "Input files", hint: "Storage containers whose files each task gets, e.g. tools, scenes/shot-12/", choices: &containers, ..TextField::default() }.render(values))
+        div.of-files {
+            (TextField {
+                name: "from",
+                label: "Container",
+                hint: "Or a folder of it, as in scenes/shot-12/; {} in the command stands for the \
+                       file",
+                choices: &containers,
+                ..TextField::default()
+            }.render(values))
+        }
+        (TextField {
+            name: "inputs",
+            label: "Input files",
+            hint: "Storage containers whose files each task gets, e.g. tools, scenes/shot-12/",
+            choices: &containers,
+            ..TextField::default()
+        }.render(values))
         div.row {
-            (field("store", "Results to keep", "Files that are stored when a task ends, e.g. out/*.png"))
-            (TextField { name: "store_in", label: "In the container", hint: "Below JOB/TASK/; your default container if empty", choices: &containers, ..TextField::default() }.render(values))
+            (field(
+                "store",
+                "Results to keep",
+                "Files that are stored when a task ends, e.g. out/*.png",
+            ))
+            (TextField {
+                name: "store_in",
+                label: "In the container",
+                hint: "Below JOB/TASK/; your default container if empty",
+                choices: &containers,
+                ..TextField::default()
+            }.render(values))
         }
         (size_fields(values))
         details open[has_advanced_input(values, &["id", "max_parallel"])] {

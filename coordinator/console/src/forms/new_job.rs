@@ -140,8 +140,8 @@ impl JobFormData {
                     && numbers.count() > INDIVIDUAL_TASKS_MAX
                 {
                     return Err(format!(
-                        "these are more than {INDIVIDUAL_TASKS_MAX} tasks; write them as one range, e.g. \
-                         1-200000"
+                        "these are more than {INDIVIDUAL_TASKS_MAX} tasks; write them as one \
+                         range, e.g. 1-200000"
                     ));
                 }
                 SubmissionTasks::Numbers {

@@ -24,7 +24,12 @@ pub fn fields(values: &FormValues) -> Markup {
     let field =
         |name, label, hint| TextField { name, label, hint, ..TextField::default() }.render(values);
     let choice = |value: &str, label: &str| {
-        html! { label { input type="radio" name="of" value=(value) checked[values.get("of") == value]; " " (label) } }
+        html! {
+            label {
+                input type="radio" name="of" value=(value) checked[values.get("of") == value];
+                " " (label)
+            }
+        }
     };
     let start = TextField {
         name: "start",
@@ -38,7 +43,8 @@ pub fn fields(values: &FormValues) -> Markup {
         (field("id", "Name", ""))
         fieldset.choices {
             legend { "Nodes" }
-            (choice("machines", "One on each machine, with all of its cores")) (choice("nodes", "So many, each with so many cores"))
+            (choice("machines", "One on each machine, with all of its cores"))
+            (choice("nodes", "So many, each with so many cores"))
         }
         div.row.of-nodes {
             (field("nodes", "Number of nodes", ""))

@@ -34,7 +34,12 @@ pub fn fields(request: &PageRequest, values: &FormValues) -> Markup {
         (job::size_fields(values))
         details open[job::has_advanced_input(values, &["window"])] {
             summary { "More" }
-            (field("window", "Skip if late", "Skip a job that could not start within this time, e.g. 5m, because the one before still ran"))
+            (field(
+                "window",
+                "Skip if late",
+                "Skip a job that could not start within this time, e.g. 5m, because the one before \
+                 still ran",
+            ))
             (job::advanced_fields(values))
         }
     }

@@ -164,7 +164,8 @@ pub async fn draw(console: &Console, job: JobKey) -> Markup {
         Some(boxes) => render(&boxes),
         None => html! {
             p {
-                "It has more steps than can be drawn; those whose names differ in digits alone are drawn as one. "
+                "It has more steps than can be drawn; those whose names differ in digits alone are \
+                 drawn as one. "
                 code { "lote inspect task JOB TASK" } " says what one of them waits for."
             }
         },
@@ -198,25 +199,49 @@ fn render(boxes: &BTreeMap<String, GraphBox>) -> Markup {
 
     let size = (columns * width, rows * ROW_HEIGHT);
     html! {
-        div.scrolled tabindex="0" role="group" aria-label="A drawing; the table below has the same" {
-            svg.drawing.long[size.0 > 1000] width=[(size.0 > 1000).then_some(size.0)] viewBox=(format!("0 0 {} {}", size.0.max(1000), size.1)) aria-hidden="true" {
-                @for ends in edges.filter_map(|(dependency, name)| coordinates(dependency).zip(coordinates(name))) { polyline points=(edge_points(ends)) {} }
+        div.scrolled tabindex="0" role="group"
+            aria-label="A drawing; the table below has the same"
+        {
+            svg.drawing.long[size.0 > 1000] width=[(size.0 > 1000).then_some(size.0)]
+                viewBox=(format!("0 0 {} {}", size.0.max(1000), size.1)) aria-hidden="true"
+            {
+                @for ends in edges
+                    .filter_map(|(dependency, name)| coordinates(dependency).zip(coordinates(name)))
+                {
+                    polyline points=(edge_points(ends)) {}
+                }
                 @for (name, graph_box) in boxes {
                     @if let Some((x, y)) = coordinates(name) {
-                        @let kind = if graph_box.failed > 0 { "failed" } else if graph_box.done == graph_box.tasks { "done" } else { "waiting" };
+                        @let kind = if graph_box.failed > 0 {
+                            "failed"
+                        } else if graph_box.done == graph_box.tasks {
+                            "done"
+                        } else {
+                            "waiting"
+                        };
                         rect.(kind) x=(x) y=(y) width=(box_width) height="28" rx="4" {}
-                        text x=(x + 8) y=(y + 18) { (name) @if graph_box.tasks > 1 { " × " (count(graph_box.tasks)) } }
+                        text x=(x + 8) y=(y + 18) {
+                            (name) @if graph_box.tasks > 1 { " × " (count(graph_box.tasks)) }
+                        }
                     }
                 }
             }
         }
         table {
-            thead { tr { th { "Tasks" } th.number { "How many" } th.number { "Done" } th.number { "Failed" } th { "After" } } }
+            thead { tr {
+                th { "Tasks" }
+                th.number { "How many" }
+                th.number { "Done" }
+                th.number { "Failed" }
+                th { "After" }
+            } }
             tbody {
                 @for (name, graph_box) in boxes {
                     tr {
                         th scope="row" { (name) }
-                        td.number { (count(graph_box.tasks)) } td.number { (count(graph_box.done)) } td.number { (count(graph_box.failed)) }
+                        td.number { (count(graph_box.tasks)) }
+                        td.number { (count(graph_box.done)) }
+                        td.number { (count(graph_box.failed)) }
                         td { (graph_box.depends_on.iter().cloned().collect::<Vec<_>>().join(", ")) }
                     }
                 }

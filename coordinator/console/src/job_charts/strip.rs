@@ -162,9 +162,15 @@ pub fn render_strip(console: &Console, job: &JobRecord, wording: JobWording) -> 
     let drawing = console.strips.0.lock().get(&job.key).and_then(|strip| strip.drawing.clone());
     let drawing = drawing.unwrap_or_default();
     html! {
-        svg.strip viewBox=(format!("0 0 {} 14", drawing.width.max(1))) preserveAspectRatio="none" role="img" aria-label=(summarise_counts(&job.counts, wording))
-            stroke-dasharray=[drawing.has_gaps.then_some("7 1")] {
-            @for (kind, path) in IMPORTANCE_ORDER.into_iter().zip(&drawing.paths).filter(|(_, path)| !path.is_empty()) {
+        svg.strip viewBox=(format!("0 0 {} 14", drawing.width.max(1))) preserveAspectRatio="none"
+            role="img" aria-label=(summarise_counts(&job.counts, wording))
+            stroke-dasharray=[drawing.has_gaps.then_some("7 1")]
+        {
+            @for (kind, path) in IMPORTANCE_ORDER
+                .into_iter()
+                .zip(&drawing.paths)
+                .filter(|(_, path)| !path.is_empty())
+            {
                 path.(kind.name()) d=(path) {}
             }
         }

@@ -98,22 +98,41 @@ pub async fn draw(request: &PageRequest, job: JobKey, now: Timestamp) -> Markup 
     html! {
         @if lanes.is_empty() { p { "None has run." } }
         @else {
-            svg.drawing viewBox=(format!("0 0 1000 {height}")) role="img" aria-label="A bar for each task, beside each other on each machine" {
+            svg.drawing viewBox=(format!("0 0 1000 {height}"))
+                role="img" aria-label="A bar for each task, beside each other on each machine"
+            {
                 @for (lane, (host, runs)) in lanes.iter().take(LANES_MAX).enumerate() {
                     text x="0" y=(lane * LANE_HEIGHT + 10) { (host) }
                     @for (run, task) in runs {
-                        rect.(run.kind.name()) x=(format!("{:.1}", x_at(run.started.0))) y=(lane * LANE_HEIGHT + 1)
-                            width=(format!("{:.1}", (x_at(end(run).0) - x_at(run.started.0)).max(1.0))) height=(LANE_HEIGHT - 3) {
-                            title { (task_inputs::name(request, run.task, task.as_str())) ", " (duration(end(run).0.saturating_sub(run.started.0))) }
+                        rect.(run.kind.name())
+                            x=(format!("{:.1}", x_at(run.started.0)))
+                            y=(lane * LANE_HEIGHT + 1)
+                            width=(format!(
+                                "{:.1}",
+                                (x_at(end(run).0) - x_at(run.started.0)).max(1.0),
+                            ))
+                            height=(LANE_HEIGHT - 3)
+                        {
+                            title {
+                                (task_inputs::name(request, run.task, task.as_str())) ", "
+                                (duration(end(run).0.saturating_sub(run.started.0)))
+                            }
                         }
                     }
                 }
             }
-            div.ticks.of-times { @for tick in 0..TICKS { span { (duration((until - from) * tick / TICKS)) } } }
+            div.ticks.of-times {
+                @for tick in 0..TICKS { span { (duration((until - from) * tick / TICKS)) } }
+            }
             p.note {
                 "The drawing covers " (duration(until - from)) "."
-                @if hidden > 0 { " It shows the latest " (count(TASKS_MAX as u64)) " of " (counted(total as u64, "task")) "." }
-                @if lanes.len() > LANES_MAX { " It shows " (LANES_MAX) " of " (lanes.len()) " lanes." }
+                @if hidden > 0 {
+                    " It shows the latest " (count(TASKS_MAX as u64))
+                    " of " (counted(total as u64, "task")) "."
+                }
+                @if lanes.len() > LANES_MAX {
+                    " It shows " (LANES_MAX) " of " (lanes.len()) " lanes."
+                }
             }
         }
     }

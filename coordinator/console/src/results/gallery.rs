@@ -212,7 +212,11 @@ fn file_page_url(file: &ResultFile) -> String {
 fn render_picture(file: &ResultFile, source_name: &str, is_input: bool) -> Markup {
     html! {
         figure {
-            a href=(file_page_url(file)) { img src=(format!("{}?show=yes", file.url())) alt=(format!("{} of {source_name}", file.name())) loading="lazy"; }
+            a href=(file_page_url(file)) {
+                img src=(format!("{}?show=yes", file.url()))
+                    alt=(format!("{} of {source_name}", file.name()))
+                    loading="lazy";
+            }
             figcaption { @if is_input { (source_name) br; } (file.name()) }
         }
     }
@@ -232,7 +236,9 @@ fn render_placeholder(
     };
     html! {
         figure {
-            a.gap href=(link(&["jobs", job.id.as_str(), &task.id])) { (state(task.kind.name(), text)) }
+            a.gap href=(link(&["jobs", job.id.as_str(), &task.id])) {
+                (state(task.kind.name(), text))
+            }
             figcaption { (task.name(request)) }
         }
     }
@@ -322,41 +328,87 @@ pub async fn render(request: &PageRequest, address: &PageUrl, job: JobKey) -> Ma
     html! {
         div.head {
             h2 { "Result files" }
-            @if !is_empty || next.is_some() { a.button href=(link(&["zip", job.id.as_str()])) { "Download all as a zip" } }
+            @if !is_empty || next.is_some() {
+                a.button href=(link(&["zip", job.id.as_str()])) { "Download all as a zip" }
+            }
         }
         @if !later_runs.is_empty() {
-            p { "These files are from the first run. Later runs have their own:"
-                @for run in &later_runs { " " a href=(PageUrl::from_segments(&["jobs", run.as_str()]).with(&[("view", "results")])) { (run) } } }
+            p {
+                "These files are from the first run. Later runs have their own:"
+                @for run in &later_runs {
+                    " "
+                    a href=(
+                        PageUrl::from_segments(&["jobs", run.as_str()]).with(&[("view", "results")])
+                    ) { (run) }
+                }
+            }
         }
         @if let Some(reason) = missing.first() {
-            p.warning { "Files of " (count(missing.len() as u64)) " of these tasks are missing. " (reason) }
+            p.warning {
+                "Files of " (count(missing.len() as u64)) " of these tasks are missing. " (reason)
+            }
         }
         @if is_empty && missing.is_empty() {
-            @if let Some(folder) = project_dir(request, first_task()) { p { "This job runs in " code { (folder) } ". The console does not list files there." } }
-            @else if is_over(&job) || tasks.iter().all(|task| task.run_span.is_some()) { p { "These tasks left no files in their working directories." } }
-            @else { p { "No files yet. The files of a task appear here when it has ended." } }
+            @if let Some(folder) = project_dir(request, first_task()) {
+                p {
+                    "This job runs in " code { (folder) } ". The console does not list files there."
+                }
+            } @else if is_over(&job) || tasks.iter().all(|task| task.run_span.is_some()) {
+                p { "These tasks left no files in their working directories." }
+            } @else { p { "No files yet. The files of a task appear here when it has ended." } }
         }
         @if has_pictures {
             div.sheet {
                 @for (task, gallery) in &galleries {
-                    @let pictures: Vec<&ResultFile> = gallery.iter().flat_map(|gallery| gallery.filter_files(true)).collect();
-                    @for listed in &pictures { (render_picture(listed, &task.name(request), task_inputs::for_task(request, task.key.0).is_some())) }
-                    @if pictures.is_empty() { (render_placeholder(request, &job, task, gallery.is_none() && task.run_span.is_some())) }
+                    @let pictures: Vec<&ResultFile> =
+                        gallery.iter().flat_map(|gallery| gallery.filter_files(true)).collect();
+                    @for listed in &pictures {
+                        (render_picture(
+                            listed,
+                            &task.name(request),
+                            task_inputs::for_task(request, task.key.0).is_some()
+                        ))
+                    }
+                    @if pictures.is_empty() {
+                        (render_placeholder(
+                            request,
+                            &job,
+                            task,
+                            gallery.is_none() && task.run_span.is_some()
+                        ))
+                    }
                 }
             }
         }
         @if has_others {
             h2 { "Other files" }
-            ul.files { @for (task, gallery) in listed() { @for listed in gallery.filter_files(false) { (render_other_file(listed, Some(&task.name(request)))) } } }
+            ul.files {
+                @for (task, gallery) in listed() {
+                    @for listed in gallery.filter_files(false) {
+                        (render_other_file(listed, Some(&task.name(request))))
+                    }
+                }
+            }
         }
         @if listed().any(|(_, gallery)| gallery.has_more) {
-            p.note { "This page shows " (FILES_PER_TASK_MAX) " files of each task. A task's page lists more, and the zip contains all." }
+            p.note {
+                "This page shows " (FILES_PER_TASK_MAX)
+                " files of each task. A task's page lists more, and the zip contains all."
+            }
         }
         @for (container, gallery) in &shared_galleries {
             h2 { "Stored by several tasks in " (container) }
-            div.sheet { @for listed in gallery.filter_files(true) { (render_picture(listed, container, false)) } }
-            ul.files { @for listed in gallery.filter_files(false) { (render_other_file(listed, None)) } }
-            @if gallery.has_more { p.note { "Only the first " (SHARED_FILES_MAX) " are shown; the zip contains all." } }
+            div.sheet {
+                @for listed in gallery.filter_files(true) {
+                    (render_picture(listed, container, false))
+                }
+            }
+            ul.files {
+                @for listed in gallery.filter_files(false) { (render_other_file(listed, None)) }
+            }
+            @if gallery.has_more {
+                p.note { "Only the first " (SHARED_FILES_MAX) " are shown; the zip contains all." }
+            }
         }
         (pagination_links(address, next.map(GalleryCursor::encode)))
     }

@@ -131,7 +131,11 @@ pub async fn render(request: &PageRequest, file: &ResultFile) -> Markup {
         Err(message) => html! { p.warning { (message) } },
         Ok(prefix) => match FileKind::detect(&prefix[..prefix.len().min(SNIFF_BYTES)]) {
             FileKind::Picture(_) => {
-                html! { a href=(format!("{url}?show=yes")) { img.whole src=(format!("{url}?show=yes")) alt=(file.name()); } }
+                html! {
+                    a href=(format!("{url}?show=yes")) {
+                        img.whole src=(format!("{url}?show=yes")) alt=(file.name());
+                    }
+                }
             }
             FileKind::Text => text(file, &String::from_utf8_lossy(&prefix)),
             FileKind::Other => html! { p { "It is neither a picture nor text." } },
@@ -139,7 +143,11 @@ pub async fn render(request: &PageRequest, file: &ResultFile) -> Markup {
     };
 
     html! {
-        div.head { h2 { (file.name()) } a.button href=(format!("{url}?whole=yes")) { "Download" } span.note { (size(file.length)) } }
+        div.head {
+            h2 { (file.name()) }
+            a.button href=(format!("{url}?whole=yes")) { "Download" }
+            span.note { (size(file.length)) }
+        }
         (content)
     }
 }
@@ -161,11 +169,17 @@ fn text(file: &ResultFile, text: &str) -> Markup {
             div.scrolled tabindex="0" role="group" aria-label=(file.name()) {
                 table.data {
                     thead { tr { @for cell in head.iter().take(COLUMNS_MAX) { th { (cell) } } } }
-                    tbody { @for row in rest.iter().take(ROWS_MAX) { tr { @for cell in row.iter().take(COLUMNS_MAX) { td { (cell) } } } } }
+                    tbody {
+                        @for row in rest.iter().take(ROWS_MAX) {
+                            tr { @for cell in row.iter().take(COLUMNS_MAX) { td { (cell) } } }
+                        }
+                    }
                 }
             }
         } @else { pre tabindex="0" { (text) } }
-        @if is_truncated || is_table_truncated { p.note { "This is its beginning; the download has all of it." } }
+        @if is_truncated || is_table_truncated {
+            p.note { "This is its beginning; the download has all of it." }
+        }
     }
 }
 

@@ -172,7 +172,11 @@ pub async fn serve(
     let (sender, receiver) = mpsc::channel(PREFETCHED_FILES);
     rt::spawn(async move {
         if let Err(error) = write_zip(&request, plan.files, &sender).await {
-            tracing::warn!(job = %job.id, %error, "could not finish the zip of a job's files; the download fails");
+            tracing::warn!(
+                job = %job.id,
+                %error,
+                "could not finish the zip of a job's files; the download fails"
+            );
             // Abort the response, so that the browser reports a failed download.
             let _ = sender.send(Err(error::ErrorInternalServerError(error))).await;
         }
@@ -196,16 +200,37 @@ fn confirmation_page(job: &JobRecord, plan: &ZipPlan) -> HttpResponse {
     let body = html! {
         h1 { "Files of " a href=(format!("{}?view=results", link(&["jobs", id]))) { (id) } }
         @if plan.is_too_large {
-            p { "There are too many for one zip. " code { "lote job collect " (id) " '*' --to FOLDER" } " downloads them." }
+            p {
+                "There are too many for one zip. "
+                code { "lote job collect " (id) " '*' --to FOLDER" }
+                " downloads them."
+            }
         } @else {
-            @if plan.running > 0 { p { "The zip does not contain the files of " (counted(plan.running, "running task")) "." } }
+            @if plan.running > 0 {
+                p {
+                    "The zip does not contain the files of "
+                    (counted(plan.running, "running task")) "."
+                }
+            }
             @if missing > 0 {
                 p.warning { "Files of " (counted(missing as u64, "task")) " are missing:" }
-                ul { @for (task, reason) in plan.missing.iter().take(MISSING_NAMES_MAX) { li { a href=(link(&["jobs", id, task])) { (task) } ": " (reason) } } }
-                @if missing > MISSING_NAMES_MAX { p { "And " (count((missing - MISSING_NAMES_MAX) as u64)) " more." } }
+                ul {
+                    @for (task, reason) in plan.missing.iter().take(MISSING_NAMES_MAX) {
+                        li { a href=(link(&["jobs", id, task])) { (task) } ": " (reason) }
+                    }
+                }
+                @if missing > MISSING_NAMES_MAX {
+                    p { "And " (count((missing - MISSING_NAMES_MAX) as u64)) " more." }
+                }
             }
             @if files == 0 { p { "There are no other files." } }
-            @else { p { a href=(format!("{}?without={missing}", link(&["zip", id]))) { "Download the other " (counted(files, "file")) ", " (size(bytes)) } } }
+            @else {
+                p {
+                    a href=(format!("{}?without={missing}", link(&["zip", id]))) {
+                        "Download the other " (counted(files, "file")) ", " (size(bytes))
+                    }
+                }
+            }
         }
     };
     layout::static_page("Files", &body)

@@ -153,15 +153,25 @@ pub fn rows(rows: &[TimelineRow], scale: Scale) -> Markup {
 
     html! {
         p.legend {
-            @for user in painter.owners.iter().chain(others) { span { span.swatch.(painter.color(user)) {} (user.name()) } }
+            @for user in painter.owners.iter().chain(others) {
+                span { span.swatch.(painter.color(user)) {} (user.name()) }
+            }
             span.note { span.key {} "until its time limit" }
             span.note { span.key.estimate {} "estimated" }
             span.note { span.key.reserved {} "reserved" }
         }
         svg.patterns aria-hidden="true" {
-            pattern #hatch width="7" height="7" patternUnits="userSpaceOnUse" patternTransform="rotate(45)" { line x1="3" x2="3" y2="7" {} }
+            pattern #hatch width="7" height="7" patternUnits="userSpaceOnUse"
+                patternTransform="rotate(45)"
+            {
+                line x1="3" x2="3" y2="7" {}
+            }
         }
-        div.ticks { span { "−" (age(step_ms)) } b { "now" } @for tick in 1..4 { span { "+" (age(step_ms * tick)) } } }
+        div.ticks {
+            span { "−" (age(step_ms)) }
+            b { "now" }
+            @for tick in 1..4 { span { "+" (age(step_ms * tick)) } }
+        }
         @for row in rows { (painter.row(row)) }
     }
 }
@@ -188,13 +198,25 @@ impl Painter {
     fn row(&self, row: &TimelineRow) -> Markup {
         html! {
             div.machine {
-                h2 { (row.name) @if let Some(inactive_state) = row.inactive_state { " " (state(if inactive_state == "lost" { "failed" } else { "waiting" }, inactive_state)) } }
-                @for band in (0..BANDS.len()).filter(|band| row.capacity[*band] > 0) { (self.band(row, band)) }
+                h2 {
+                    (row.name)
+                    @if let Some(inactive_state) = row.inactive_state {
+                        " "
+                        (state(
+                            if inactive_state == "lost" { "failed" } else { "waiting" },
+                            inactive_state
+                        ))
+                    }
+                }
+                @for band in (0..BANDS.len()).filter(|band| row.capacity[*band] > 0) {
+                    (self.band(row, band))
+                }
                 @if let Some(ReservationBar { holder, bar }) = &row.reserved {
                     p.note {
                         "Reserved for " a href=[holder.page_url()] { (holder.name()) }
                         @if let Some(bar) = bar {
-                            " from " (planned_time(bar.from)) " until " (planned_time(bar.until)) @if bar.is_estimate { " (estimated)" }
+                            " from " (planned_time(bar.from)) " until " (planned_time(bar.until))
+                            @if bar.is_estimate { " (estimated)" }
                         } @else { ", behind a task without a time limit" }
                     }
                 }
@@ -288,22 +310,36 @@ impl Painter {
         );
 
         html! {
-            a.(self.color(&block.holder.chart_user())).estimate[longest.is_estimate].reserved[block.is_reserved] href=[block.holder.page_url()] {
+            a.(self.color(&block.holder.chart_user()))
+                .estimate[longest.is_estimate]
+                .reserved[block.is_reserved]
+                href=[block.holder.page_url()]
+            {
                 title {
                     (name) ": "
                     @if block.is_reserved { "reserved" } @else {
-                        (counted(rectangles.len() as u64, "task")) @if longest.is_estimate { ", about " } @else { ", at most " } (time_left.trim_end_matches(" 0 s")) " left"
+                        (counted(rectangles.len() as u64, "task"))
+                        @if longest.is_estimate { ", about " } @else { ", at most " }
+                        (time_left.trim_end_matches(" 0 s")) " left"
                     }
                 }
-                svg y=(format!("{top:.1}")) height="100" viewBox="0 0 100 100" preserveAspectRatio="none" {
+                svg y=(format!("{top:.1}")) height="100" viewBox="0 0 100 100"
+                    preserveAspectRatio="none"
+                {
                     path d=(path) {}
                 }
                 @if block.is_reserved {
-                    rect x=(percent(rectangles[0].left)) y=(format!("{top:.1}")) width=(percent(rectangles[0].right - rectangles[0].left)) height=(format!("{height:.1}")) {}
+                    rect x=(percent(rectangles[0].left)) y=(format!("{top:.1}"))
+                        width=(percent(rectangles[0].right - rectangles[0].left))
+                        height=(format!("{height:.1}")) {}
                 }
                 @if height.round() >= LABEL_HEIGHT_MIN {
-                    svg x=(percent(label_from)) width=(percent((block.label_until - label_from).max(0.0))) {
-                        text x="6" y=(format!("{:.0}", top + height / 2.0 + 4.0)) { (name) @if rectangles.len() > 1 { " × " (rectangles.len()) } }
+                    svg x=(percent(label_from))
+                        width=(percent((block.label_until - label_from).max(0.0)))
+                    {
+                        text x="6" y=(format!("{:.0}", top + height / 2.0 + 4.0)) {
+                            (name) @if rectangles.len() > 1 { " × " (rectangles.len()) }
+                        }
                     }
                 }
             }

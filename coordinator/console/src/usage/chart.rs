@@ -188,12 +188,25 @@ impl Chart {
             @else {
                 figure.over-time {
                     figcaption { (caption) ", at most " b { (format_amount(max)) } }
-                    div.levels { @for tick in (1..=ticks).rev() { span { (format_amount(step * tick)) } } }
-                    svg viewBox=(format!("0 0 {} {HEIGHT}", columns.len())) preserveAspectRatio="none" role="img"
-                        aria-label=(format!("{caption}, by person; the table below has the numbers")) {
-                        @for (color, name, area) in &areas { path.(color) d=(area) { title { (name) } } }
+                    div.levels {
+                        @for tick in (1..=ticks).rev() { span { (format_amount(step * tick)) } }
                     }
-                    div.ticks { @for group in self.columns.chunks(self.columns_per_tick()) { span { (timestamp(group[0].from)) } } }
+                    svg viewBox=(format!("0 0 {} {HEIGHT}", columns.len()))
+                        preserveAspectRatio="none"
+                        role="img"
+                        aria-label=(format!(
+                            "{caption}, by person; the table below has the numbers"
+                        ))
+                    {
+                        @for (color, name, area) in &areas {
+                            path.(color) d=(area) { title { (name) } }
+                        }
+                    }
+                    div.ticks {
+                        @for group in self.columns.chunks(self.columns_per_tick()) {
+                            span { (timestamp(group[0].from)) }
+                        }
+                    }
                 }
                 details {
                     summary { "As a table" }
@@ -222,8 +235,12 @@ impl Chart {
                 tbody {
                     @for (times, group) in lines {
                         tr {
-                            th scope="row" { @if let Some(column) = times.first() { (timestamp(column.from)) } }
-                            @for rank in 0..people.len() { td.number { (format_amount(mean(group, rank))) } }
+                            th scope="row" {
+                                @if let Some(column) = times.first() { (timestamp(column.from)) }
+                            }
+                            @for rank in 0..people.len() {
+                                td.number { (format_amount(mean(group, rank))) }
+                            }
                         }
                     }
                 }
@@ -243,9 +260,13 @@ impl Chart {
                 table.who {
                     thead { tr { th { "Person" } th.number { (heading) } th {} } }
                     tbody {
-                        @for (rank, (user, sum)) in people.filter(|(_, (user, sum))| **user != ChartUser::Others || *sum > 0) {
+                        @for (rank, (user, sum)) in people
+                            .filter(|(_, (user, sum))| **user != ChartUser::Others || *sum > 0)
+                        {
                             tr {
-                                th scope="row" { span.swatch.(color(rank, top_users.len())) {} (user.name()) }
+                                th scope="row" {
+                                    span.swatch.(color(rank, top_users.len())) {} (user.name())
+                                }
                                 td.number { (format_amount(sum)) }
                                 td.wide { progress max=(max) value=(sum) aria-hidden="true" {} }
                             }

@@ -418,12 +418,13 @@ fn names_of_the_service_are_known_in_any_case_and_variables_are_not() {
 
 #[test]
 fn intervals_and_times_are_written_as_clients_read_them() {
-    let formula = "a = TimeInterval_Zero; b = 36 * TimeInterval_Hour; c = -1 * \
-                   TimeInterval_Millisecond; d = TimeInterval_Day; e = time(\"Wed, 17 Jan 2024 \
-                   11:55:00 GMT\"); f = time(\"2024-01-17\"); g = (e - f) / 2; h = 1 / 0; i = \
-                   -0.0;";
-    let expected = "a=PT0S;b=P1DT12H;c=-PT0.001S;d=P1D;e=2024-01-17T11:55:00.000Z;f=2024-01-17T00:\
-                    00:00.000Z;g=PT5H57M30S;h=Infinity;i=0";
+    let formula = "a = TimeInterval_Zero; b = 36 * TimeInterval_Hour; \
+                   c = -1 * TimeInterval_Millisecond; d = TimeInterval_Day; \
+                   e = time(\"Wed, 17 Jan 2024 11:55:00 GMT\"); f = time(\"2024-01-17\"); \
+                   g = (e - f) / 2; h = 1 / 0; i = -0.0;";
+    let expected = "a=PT0S;b=P1DT12H;c=-PT0.001S;d=P1D;\
+                    e=2024-01-17T11:55:00.000Z;f=2024-01-17T00:00:00.000Z;\
+                    g=PT5H57M30S;h=Infinity;i=0";
     let run = run(&A, formula);
     assert_eq!((run.error, run.results.split_once("requeue;").unwrap().1), (None, expected));
     assert!(super::tests::run(&A, "x = time(\"2024-01-17T11:55:00.123456789Z\")").error.is_some());
@@ -518,9 +519,11 @@ proptest! {
     /// result.
     #[test]
     fn any_text_is_answered(parts in proptest::collection::vec(proptest::sample::select(vec![
-        "x", "$x", "=", ";", "1", "2.5", "1e308", "(", ")", "[", "]", ",", "?", ":", "+", "-", "*", "/", "<", "==", "!",
-        "&&", "||", ".", "weekday", "GetSample", "$ActiveTasks", "$TargetDedicatedNodes", "avg", "val", "percentile",
-        "time", "TimeInterval_Year", "\"2024-01-17\"", "requeue", "vec", "é", "\"", "//", "\n", "std",
+        "x", "$x", "=", ";", "1", "2.5", "1e308", "(", ")", "[", "]", ",", "?", ":",
+        "+", "-", "*", "/", "<", "==", "!", "&&", "||", ".",
+        "weekday", "GetSample", "$ActiveTasks", "$TargetDedicatedNodes", "avg", "val", "percentile",
+        "time", "TimeInterval_Year", "\"2024-01-17\"", "requeue", "vec",
+        "é", "\"", "//", "\n", "std",
     ]), 0..60)) {
         let text = parts.concat();
         if let Ok(formula) = Formula::parse(&text) {

@@ -304,9 +304,11 @@ mod tests {
 
         let handshake = handshake(&w, node, &[]);
         let end = finish(&mut w, handshake, false, [true; 2]);
-        assert!(
-            matches!(end, HandshakeRequest::Welcome { plan: reconciliation, .. } if reconciliation.resend.is_empty())
-        );
+        assert!(matches!(
+            end,
+            HandshakeRequest::Welcome { plan: reconciliation, .. }
+                if reconciliation.resend.is_empty()
+        ));
         assert_eq!(w.record(task).place, TaskPlace::Ready);
     }
 

@@ -14,16 +14,19 @@
 //! | --- | --- |
 //! | `assign` | whether a task may go to a node |
 //! | `reports` | what a node's report of a start or an end changes |
-//! | `attempt_ends`, `exit_conditions` | whether a task is retried, and what its final end means for its job and its dependents |
+//! | `attempt_ends`, `exit_conditions` | retries, and what a final end does to job and dependents |
 //! | `recall`, `preemption` | how the state takes attempts back |
 //! | `node_loss` | what happens to the runs of a node that leaves, fails or is lost |
 //! | `disconnected` | what happens to the runs that outlive their host's lease |
 //! | `restarts` | why a task starts again, and whether it may |
-//! | `prepare_release`, `gangs` | the rules that only preparations and releases, or multi-node tasks, have |
+//! | `prepare_release` | the rules that only preparations and releases have |
+//! | `gangs` | the rules that only multi-node tasks have |
 //! | `divisions` | whether a task may start in unequal parts on several nodes |
 //! | `idle_gpus` | when a task that leaves its GPUs idle is ended |
 //! | `gang_ends` | whether the exit of a multi-node task counts |
-//! | `attempt_details`, `containers`, `earlier_attempts` | nothing: they store details of attempts for people to read |
+//!
+//! `attempt_details`, `containers` and `earlier_attempts` decide nothing: they store details of
+//! attempts for people to read.
 
 pub(super) mod assign;
 mod attempt_details;

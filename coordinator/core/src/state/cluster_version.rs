@@ -151,8 +151,9 @@ pub enum Unsupported {
     )]
     TooOld { cluster: ClusterVersion, software: String, supported: SupportedVersions },
     #[error(
-        "the cluster is at version {cluster}, and lote {software} supports {supported}: upgrade by way of a build that \
-         supports version {cluster} and version {} as well, and see `lote upgrade status` before the next step",
+        "the cluster is at version {cluster}, and lote {software} supports {supported}: \
+         upgrade by way of a build that supports version {cluster} and version {} as well, \
+         and see `lote upgrade status` before the next step",
         supported.oldest
     )]
     TooNew { cluster: ClusterVersion, software: String, supported: SupportedVersions },

@@ -100,7 +100,10 @@ mod tests {
 
     proptest! {
         #[test]
-        fn texts_and_numbers_come_back(texts in proptest::collection::vec("[ab]{0,40}", 0..6), number in any::<u64>()) {
+        fn texts_and_numbers_come_back(
+            texts in proptest::collection::vec("[ab]{0,40}", 0..6),
+            number in any::<u64>(),
+        ) {
             let mut out = Vec::new();
             let mut previous = "";
             for text in &texts {

@@ -303,12 +303,16 @@ mod tests {
             value,
             serde_json::json!({
                 "odata.metadata":
-                    "http://h:1/$metadata#Microsoft.Azure.Batch.Protocol.Entities.Container.errors/@Element",
+                    "http://h:1/$metadata#\
+                     Microsoft.Azure.Batch.Protocol.Entities.Container.errors/@Element",
                 "code": "InvalidPropertyValue",
                 "message": {
                     "lang": "en-US",
-                    "value": "The value provided for one of the properties in the request body is invalid.\
-                              \nvmSize: it is empty\nRequestId:1-2\nTime:1970-01-01T00:00:01Z"
+                    "value": "The value provided for one of the properties in the request body is \
+                              invalid.\n\
+                              vmSize: it is empty\n\
+                              RequestId:1-2\n\
+                              Time:1970-01-01T00:00:01Z"
                 },
                 "values": [
                     {"key": "PropertyName", "value": "vmSize"},

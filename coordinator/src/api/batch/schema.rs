@@ -337,15 +337,28 @@ mod tests {
     #[test]
     fn irons_out_what_clients_send() {
         let sent = json!({
-            "id": "p", "vmSize": "x", "displayName": null, "targetDedicatedNodes": "3",
-            "targetLowPriorityNodes": 2.0, "enableAutoScale": "False",
-            "taskSchedulingPolicy": {"nodeFillType": "Spread"}, "odata.type": "x",
-            "resizeTimeout": "PT20M00S", "resourceTags": {"a": "b"}, "metadata": [{"name": "n", "value": "v"}]
+            "id": "p",
+            "vmSize": "x",
+            "displayName": null,
+            "targetDedicatedNodes": "3",
+            "targetLowPriorityNodes": 2.0,
+            "enableAutoScale": "False",
+            "taskSchedulingPolicy": {"nodeFillType": "Spread"},
+            "odata.type": "x",
+            "resizeTimeout": "PT20M00S",
+            "resourceTags": {"a": "b"},
+            "metadata": [{"name": "n", "value": "v"}],
         });
         let expected = json!({
-            "id": "p", "vmSize": "x", "targetDedicatedNodes": 3, "targetLowPriorityNodes": 2,
-            "enableAutoScale": false, "taskSchedulingPolicy": {"nodeFillType": "spread"},
-            "resizeTimeout": "PT20M00S", "resourceTags": {"a": "b"}, "metadata": [{"name": "n", "value": "v"}]
+            "id": "p",
+            "vmSize": "x",
+            "targetDedicatedNodes": 3,
+            "targetLowPriorityNodes": 2,
+            "enableAutoScale": false,
+            "taskSchedulingPolicy": {"nodeFillType": "spread"},
+            "resizeTimeout": "PT20M00S",
+            "resourceTags": {"a": "b"},
+            "metadata": [{"name": "n", "value": "v"}],
         });
         assert_eq!(normalised(sent), expected);
     }

@@ -185,8 +185,16 @@ mod tests {
     proptest! {
         /// A blob's name may contain the multipart boundary.
         #[test]
-        fn any_path_comes_back(boundary in "[a-c-]{1,3}", path in "/[a-c/-]{0,30}", value in "[a-c -]{0,9}") {
-            let body = format!("--{boundary}\r\n\r\nDELETE {path} HTTP/1.1\r\nx: {value}\r\n\r\n--{boundary}--\r\n");
+        fn any_path_comes_back(
+            boundary in "[a-c-]{1,3}",
+            path in "/[a-c/-]{0,30}",
+            value in "[a-c -]{0,9}",
+        ) {
+            let body = format!(
+                "--{boundary}\r\n\r\n\
+                 DELETE {path} HTTP/1.1\r\nx: {value}\r\n\r\n\
+                 --{boundary}--\r\n"
+            );
             let parts = parse(&boundary, body.as_bytes()).unwrap();
             prop_assert_eq!((parts.len(), parts[0].path.as_str()), (1, path.as_str()));
             prop_assert_eq!(parts[0].headers.get("x").unwrap().as_bytes(), value.trim().as_bytes());

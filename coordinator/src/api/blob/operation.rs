@@ -139,8 +139,8 @@ impl BlobOperation {
                     Some("AppendBlob") if !shape.copy_source => Ok(BlobOperation::PutAppendBlob),
                     Some("PageBlob") => Err(Error::not_implemented("blob type PageBlob")),
                     Some(_) => {
-                        let reason = "x-ms-blob-type must be BlockBlob or AppendBlob, and BlockBlob with \
-                               a source.";
+                        let reason = "x-ms-blob-type must be BlockBlob or AppendBlob, and \
+                                      BlockBlob with a source.";
                         Err(Error::new(Code::InvalidHeaderValue).because(reason))
                     }
                     None if shape.copy_source && shape.is_synchronous => {

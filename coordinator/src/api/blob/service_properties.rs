@@ -205,17 +205,29 @@ mod tests {
 
     #[test]
     fn parts_read_back_as_written() {
-        let body = "<?xml version='1.0'?><StorageServiceProperties><Cors><CorsRule><AllowedOrigins>https://a.example</AllowedOrigins>\
-            <AllowedMethods>GET</AllowedMethods><MaxAgeInSeconds>5</MaxAgeInSeconds><ExposedHeaders>x-ms-meta-&lt;</ExposedHeaders>\
-            <AllowedHeaders /></CorsRule></Cors><DefaultServiceVersion>2020-10-02</DefaultServiceVersion></StorageServiceProperties>";
+        let body = "<?xml version='1.0'?><StorageServiceProperties>\
+            <Cors><CorsRule>\
+            <AllowedOrigins>https://a.example</AllowedOrigins>\
+            <AllowedMethods>GET</AllowedMethods>\
+            <MaxAgeInSeconds>5</MaxAgeInSeconds>\
+            <ExposedHeaders>x-ms-meta-&lt;</ExposedHeaders>\
+            <AllowedHeaders />\
+            </CorsRule></Cors>\
+            <DefaultServiceVersion>2020-10-02</DefaultServiceVersion>\
+            </StorageServiceProperties>";
         let given = Properties::parse(body.as_bytes()).unwrap();
         given.check().unwrap();
         let sections = given.sections().unwrap();
         let expected = [
             (
                 "Cors",
-                "<Cors><CorsRule><AllowedOrigins>https://a.example</AllowedOrigins><AllowedMethods>GET</AllowedMethods><AllowedHeaders/>\
-                <ExposedHeaders>x-ms-meta-&lt;</ExposedHeaders><MaxAgeInSeconds>5</MaxAgeInSeconds></CorsRule></Cors>",
+                "<Cors><CorsRule>\
+                 <AllowedOrigins>https://a.example</AllowedOrigins>\
+                 <AllowedMethods>GET</AllowedMethods>\
+                 <AllowedHeaders/>\
+                 <ExposedHeaders>x-ms-meta-&lt;</ExposedHeaders>\
+                 <MaxAgeInSeconds>5</MaxAgeInSeconds>\
+                 </CorsRule></Cors>",
             ),
             ("DefaultServiceVersion", "<DefaultServiceVersion>2020-10-02</DefaultServiceVersion>"),
         ];
@@ -227,8 +239,9 @@ mod tests {
         let rules = format!("<Cors>{}</Cors>", "<CorsRule/>".repeat(6));
         for (part, reason) in [
             (
-                "<DeleteRetentionPolicy><Enabled>true</Enabled><Days>5</Days></\
-                 DeleteRetentionPolicy>",
+                "<DeleteRetentionPolicy>\
+                 <Enabled>true</Enabled><Days>5</Days>\
+                 </DeleteRetentionPolicy>",
                 "soft delete",
             ),
             ("<StaticWebsite><Enabled>true</Enabled></StaticWebsite>", "static website"),

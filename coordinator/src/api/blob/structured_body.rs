@@ -340,7 +340,10 @@ mod tests {
 
     proptest! {
         #[test]
-        fn nonsense_is_refused_or_read(body in proptest::collection::vec(any::<u8>(), 0..200), cut in 1..50_usize) {
+        fn nonsense_is_refused_or_read(
+            body in proptest::collection::vec(any::<u8>(), 0..200),
+            cut in 1..50_usize,
+        ) {
             let _ = decode(&body, cut);
         }
     }

@@ -623,19 +623,34 @@ mod tests {
 
     proptest! {
         #[test]
-        fn policies_come_back(id in "[!-~é]([ -~é]{0,20}[!-~é])?", start in 0..9_999_999_999_999_u64, letters in "[racwdl]{0,6}") {
+        fn policies_come_back(
+            id in "[!-~é]([ -~é]{0,20}[!-~é])?",
+            start in 0..9_999_999_999_999_u64,
+            letters in "[racwdl]{0,6}",
+        ) {
             let permissions = Some(letters).filter(|letters| !letters.is_empty());
-            let policy = AccessPolicy { id, start: Some(Timestamp(start)), expiry: None, permissions };
-            prop_assert_eq!(parse_policies(&policies(std::slice::from_ref(&policy))).unwrap(), [policy]);
+            let policy =
+                AccessPolicy { id, start: Some(Timestamp(start)), expiry: None, permissions };
+            prop_assert_eq!(
+                parse_policies(&policies(std::slice::from_ref(&policy))).unwrap(),
+                [policy]
+            );
         }
 
         #[test]
         fn nothing_makes_it_panic(parts in proptest::collection::vec(proptest::sample::select(vec![
-            "<BlockList>", "</BlockList>", "<Latest>", "</Latest>", "<SignedIdentifiers>", "</SignedIdentifiers>", "<SignedIdentifier>",
-            "</SignedIdentifier>", "<Id>", "</Id>", "<AccessPolicy>", "<Start>", "a", "&amp;", "&#0;", "<![CDATA[x]]>", "<Latest/>", "é", "<",
+            "<BlockList>", "</BlockList>", "<Latest>", "</Latest>",
+            "<SignedIdentifiers>", "</SignedIdentifiers>",
+            "<SignedIdentifier>", "</SignedIdentifier>",
+            "<Id>", "</Id>", "<AccessPolicy>", "<Start>",
+            "a", "&amp;", "&#0;", "<![CDATA[x]]>", "<Latest/>", "é", "<",
         ]), 0..30)) {
             let body = parts.concat();
-            let _ = (parse_block_list(body.as_bytes()), parse_policies(body.as_bytes()), parse_key_info(body.as_bytes()));
+            let _ = (
+                parse_block_list(body.as_bytes()),
+                parse_policies(body.as_bytes()),
+                parse_key_info(body.as_bytes()),
+            );
         }
     }
 }

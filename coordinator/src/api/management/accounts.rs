@@ -19,7 +19,15 @@ pub fn subscriptions(
     context: &ManagementCall<'_>,
     path: &[String],
 ) -> Result<ManagementResponse, Error> {
-    let render_subscription = |id: &str| json!({ "id": format!("/subscriptions/{id}"), "subscriptionId": id, "tenantId": PLACEHOLDER_ID, "displayName": context.caller.name, "state": "Enabled" });
+    let render_subscription = |id: &str| {
+        json!({
+            "id": format!("/subscriptions/{id}"),
+            "subscriptionId": id,
+            "tenantId": PLACEHOLDER_ID,
+            "displayName": context.caller.name,
+            "state": "Enabled",
+        })
+    };
 
     match path {
         [_] => {
@@ -28,8 +36,11 @@ pub fn subscriptions(
         [_, id] => Ok(ManagementResponse::ok(render_subscription(id))),
         [_, subscription, groups, group] if groups.eq_ignore_ascii_case("resourcegroups") => {
             Ok(ManagementResponse::ok(json!({
-                "id": format!("/subscriptions/{subscription}/resourceGroups/{group}"), "name": group, "location": LOCATION,
-                "type": "Microsoft.Resources/resourceGroups", "properties": { "provisioningState": "Succeeded" },
+                "id": format!("/subscriptions/{subscription}/resourceGroups/{group}"),
+                "name": group,
+                "location": LOCATION,
+                "type": "Microsoft.Resources/resourceGroups",
+                "properties": { "provisioningState": "Succeeded" },
             })))
         }
         [_, subscription, providers, rest @ ..] if providers.eq_ignore_ascii_case("providers") => {
@@ -51,9 +62,19 @@ pub fn subscriptions(
 /// subscription may use it.
 pub fn provider(id: &str) -> Value {
     let resource_types = ["batchAccounts", "batchAccounts/pools", "batchAccounts/applications"];
-    let resource_types = resource_types
-        .map(|kind| json!({ "resourceType": kind, "locations": [LOCATION], "apiVersions": ["2024-07-01"] }));
-    json!({ "id": id, "namespace": "Microsoft.Batch", "registrationState": "Registered", "resourceTypes": resource_types })
+    let resource_types = resource_types.map(|kind| {
+        json!({
+            "resourceType": kind,
+            "locations": [LOCATION],
+            "apiVersions": ["2024-07-01"],
+        })
+    });
+    json!({
+        "id": id,
+        "namespace": "Microsoft.Batch",
+        "registrationState": "Registered",
+        "resourceTypes": resource_types,
+    })
 }
 
 pub fn render(context: &ManagementCall<'_>) -> Value {
@@ -69,13 +90,21 @@ pub fn render(context: &ManagementCall<'_>) -> Value {
     };
 
     json!({
-        "id": format!("{scope}/batchAccounts/{name}"), "name": name, "type": "Microsoft.Batch/batchAccounts",
-        "location": LOCATION, "identity": { "type": "None" }, "tags": {},
+        "id": format!("{scope}/batchAccounts/{name}"),
+        "name": name,
+        "type": "Microsoft.Batch/batchAccounts",
+        "location": LOCATION,
+        "identity": { "type": "None" },
+        "tags": {},
         "properties": {
-            "accountEndpoint": endpoint, "nodeManagementEndpoint": endpoint, "provisioningState": "Succeeded",
-            "poolAllocationMode": "BatchService", "publicNetworkAccess": "Enabled",
+            "accountEndpoint": endpoint,
+            "nodeManagementEndpoint": endpoint,
+            "provisioningState": "Succeeded",
+            "poolAllocationMode": "BatchService",
+            "publicNetworkAccess": "Enabled",
             "allowedAuthenticationModes": ["SharedKey", "AAD", "TaskAuthenticationToken"],
-            "poolQuota": POOLS_MAX, "activeJobAndJobScheduleQuota": context.api.engine.read(Cluster::jobs_active_max),
+            "poolQuota": POOLS_MAX,
+            "activeJobAndJobScheduleQuota": context.api.engine.read(Cluster::jobs_active_max),
             "dedicatedCoreQuotaPerVMFamilyEnforced": false,
         },
     })
@@ -96,9 +125,11 @@ pub fn keys(context: &ManagementCall<'_>) -> Result<ManagementResponse, Error> {
 
     let encoded_key =
         |index: usize| keys.get(index).or(keys.first()).map(|key| STANDARD.encode(key));
-    Ok(ManagementResponse::ok(
-        json!({ "accountName": context.caller.name, "primary": encoded_key(0), "secondary": encoded_key(1) }),
-    ))
+    Ok(ManagementResponse::ok(json!({
+        "accountName": context.caller.name,
+        "primary": encoded_key(0),
+        "secondary": encoded_key(1),
+    })))
 }
 
 /// Lists the VM sizes that have the same cores and memory as on Azure. Any other size name is
@@ -108,9 +139,14 @@ pub fn sizes() -> Value {
     let size_json = |name: &str| {
         let size_json = catalogue.size(name);
         let gib = size_json.memory_mib as f64 / 1024.0;
-        json!({ "name": name, "familyName": "", "capabilities": [
-            { "name": "vCPUs", "value": size_json.cores.to_string() }, { "name": "MemoryGB", "value": gib.to_string() },
-        ] })
+        json!({
+            "name": name,
+            "familyName": "",
+            "capabilities": [
+                { "name": "vCPUs", "value": size_json.cores.to_string() },
+                { "name": "MemoryGB", "value": gib.to_string() },
+            ],
+        })
     };
 
     let sizes: Vec<Value> = catalogue.names().map(size_json).collect();

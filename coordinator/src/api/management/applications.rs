@@ -200,10 +200,13 @@ fn resource_id(context: &ManagementCall<'_>, record: &ApplicationRecord) -> Stri
 
 fn render_application(context: &ManagementCall<'_>, record: &ApplicationRecord) -> Value {
     json!({
-        "id": resource_id(context, record), "name": record.id.as_str(), "type": "Microsoft.Batch/batchAccounts/applications",
+        "id": resource_id(context, record),
+        "name": record.id.as_str(),
+        "type": "Microsoft.Batch/batchAccounts/applications",
         "etag": format!("W/\"{}\"", record.version.etag_text()),
         "properties": {
-            "displayName": record.display_name, "allowUpdates": record.allow_updates,
+            "displayName": record.display_name,
+            "allowUpdates": record.allow_updates,
             "defaultVersion": record.default_version.as_ref().map(|version| version.as_str()),
         },
     })
@@ -217,12 +220,15 @@ fn render_package(
     let package = record.package(version);
     let expiry = Timestamp((context.api.clock)().plus_ms(UPLOAD_URL_LIFETIME_MS).0 / 1000 * 1000);
     json!({
-        "id": format!("{}/versions/{version}", resource_id(context, record)), "name": version.as_str(),
+        "id": format!("{}/versions/{version}", resource_id(context, record)),
+        "name": version.as_str(),
         "type": "Microsoft.Batch/batchAccounts/applications/versions",
         "properties": {
-            "state": if package.is_some() { "Active" } else { "Pending" }, "format": package.map(|_| "zip"),
+            "state": if package.is_some() { "Active" } else { "Pending" },
+            "format": package.map(|_| "zip"),
             "lastActivationTime": package.map(|package| package.activated.to_string()),
-            "storageUrl": storage_url(context, &blob_name(&record.id, version), expiry), "storageUrlExpiry": expiry.to_string(),
+            "storageUrl": storage_url(context, &blob_name(&record.id, version), expiry),
+            "storageUrlExpiry": expiry.to_string(),
         },
     })
 }

@@ -18,20 +18,39 @@ pub async fn get(
     let storage = storage_suffix(&storage, api.domain.as_deref());
 
     let authentication = json!({
-        "loginEndpoint": format!("{base}/adfs"), "audiences": [base, "https://management.azure.com/"],
-        "tenant": "adfs", "identityProvider": "ADFS",
+        "loginEndpoint": format!("{base}/adfs"),
+        "audiences": [base, "https://management.azure.com/"],
+        "tenant": "adfs",
+        "identityProvider": "ADFS",
     });
     let cloud = json!({
-        "name": "Lote", "resourceManager": base, "batch": "https://batch.core.windows.net/", "portal": base, "graph": base,
-        "graphAudience": base, "gallery": base, "microsoftGraphResourceId": base, "authentication": authentication,
-        "media": "", "sqlManagement": "", "vmImageAliasDoc": "",
-        "suffixes": { "storage": storage, "keyVaultDns": "", "sqlServerHostname": "", "acrLoginServer": "" },
+        "name": "Lote",
+        "resourceManager": base,
+        "batch": "https://batch.core.windows.net/",
+        "portal": base,
+        "graph": base,
+        "graphAudience": base,
+        "gallery": base,
+        "microsoftGraphResourceId": base,
+        "authentication": authentication,
+        "media": "",
+        "sqlManagement": "",
+        "vmImageAliasDoc": "",
+        "suffixes": {
+            "storage": storage,
+            "keyVaultDns": "",
+            "sqlServerHostname": "",
+            "acrLoginServer": "",
+        },
     });
 
     let version = query.get("api-version").map_or("", String::as_str);
     let body: Value = match version {
         "2015-01-01" => json!({
-            "galleryEndpoint": base, "graphEndpoint": base, "portalEndpoint": base, "authentication": authentication,
+            "galleryEndpoint": base,
+            "graphEndpoint": base,
+            "portalEndpoint": base,
+            "authentication": authentication,
         }),
         version if version < "2022" => json!([cloud]),
         _ => cloud,
@@ -51,8 +70,10 @@ fn storage_suffix(endpoint: &str, domain: Option<&str>) -> String {
 }
 
 pub async fn tenants() -> HttpResponse {
-    HttpResponse::Ok()
-        .json(json!({ "value": [{ "id": format!("/tenants/{PLACEHOLDER_ID}"), "tenantId": PLACEHOLDER_ID }] }))
+    HttpResponse::Ok().json(json!({ "value": [{
+        "id": format!("/tenants/{PLACEHOLDER_ID}"),
+        "tenantId": PLACEHOLDER_ID,
+    }] }))
 }
 
 #[cfg(test)]

@@ -284,11 +284,13 @@ pub fn from_batch(scope: &str, pool: &Value) -> Value {
 
     let scale = if pool["enableAutoScale"] == true {
         json!({ "autoScale": {
-            "formula": pool["autoScaleFormula"], "evaluationInterval": pool["autoScaleEvaluationInterval"],
+            "formula": pool["autoScaleFormula"],
+            "evaluationInterval": pool["autoScaleEvaluationInterval"],
         } })
     } else {
         json!({ "fixedScale": {
-            "targetDedicatedNodes": pool["targetDedicatedNodes"], "targetLowPriorityNodes": pool["targetLowPriorityNodes"],
+            "targetDedicatedNodes": pool["targetDedicatedNodes"],
+            "targetLowPriorityNodes": pool["targetLowPriorityNodes"],
             "resizeTimeout": pool["resizeTimeout"],
         } })
     };
@@ -298,7 +300,11 @@ pub fn from_batch(scope: &str, pool: &Value) -> Value {
         let error = run.get("error").map(render_error);
         set(
             "autoScaleRun",
-            json!({ "evaluationTime": run["timestamp"], "results": run["results"], "error": error }),
+            json!({
+                "evaluationTime": run["timestamp"],
+                "results": run["results"],
+                "error": error,
+            }),
         );
     }
 
@@ -308,8 +314,10 @@ pub fn from_batch(scope: &str, pool: &Value) -> Value {
         set(
             "resizeOperationStatus",
             json!({
-                "targetDedicatedNodes": pool["targetDedicatedNodes"], "targetLowPriorityNodes": pool["targetLowPriorityNodes"],
-                "resizeTimeout": pool["resizeTimeout"], "errors": errors,
+                "targetDedicatedNodes": pool["targetDedicatedNodes"],
+                "targetLowPriorityNodes": pool["targetLowPriorityNodes"],
+                "resizeTimeout": pool["resizeTimeout"],
+                "errors": errors,
             }),
         );
     }
@@ -397,11 +405,22 @@ mod tests {
     #[test]
     fn a_pool_survives_the_way_to_and_fro() {
         let batch = json!({
-            "id": "p", "eTag": "0x1", "state": "active", "allocationState": "steady", "vmSize": "s", "taskSlotsPerNode": 4,
-            "enableInterNodeCommunication": true, "enableAutoScale": false, "targetDedicatedNodes": 2,
-            "targetLowPriorityNodes": 0, "resizeTimeout": "PT15M",
+            "id": "p",
+            "eTag": "0x1",
+            "state": "active",
+            "allocationState": "steady",
+            "vmSize": "s",
+            "taskSlotsPerNode": 4,
+            "enableInterNodeCommunication": true,
+            "enableAutoScale": false,
+            "targetDedicatedNodes": 2,
+            "targetLowPriorityNodes": 0,
+            "resizeTimeout": "PT15M",
             "taskSchedulingPolicy": {"nodeFillType": "spread", "jobDefaultOrder": "none"},
-            "virtualMachineConfiguration": {"nodeAgentSKUId": "a", "imageReference": {"offer": "pool"}},
+            "virtualMachineConfiguration": {
+                "nodeAgentSKUId": "a",
+                "imageReference": {"offer": "pool"},
+            },
             "applicationPackageReferences": [{"applicationId": "app", "version": "1"}],
         });
         let shown = from_batch("/s/batchAccounts/lote", &batch);
@@ -424,25 +443,52 @@ mod tests {
     #[test]
     fn names_and_words_are_spelled_as_each_interface_does() {
         let here = json!({
-            "identity": { "type": "UserAssigned", "userAssignedIdentities": { "/subscriptions/s/me": {} } },
+            "identity": {
+                "type": "UserAssigned",
+                "userAssignedIdentities": { "/subscriptions/s/me": {} },
+            },
             "tags": { "Team": "None" },
             "properties": {
-                "deploymentConfiguration": { "virtualMachineConfiguration": {
-                    "nodeAgentSkuId": "a", "imageReference": { "id": "/images/i" },
-                    "extensions": [{ "name": "e", "publisher": "p", "type": "pool" }],
-                } },
-                "mountConfiguration": [{ "cifsMountConfiguration": { "userName": "task", "source": "//h/s", "relativeMountPath": "m" } }],
+                "deploymentConfiguration": {
+                    "virtualMachineConfiguration": {
+                        "nodeAgentSkuId": "a",
+                        "imageReference": { "id": "/images/i" },
+                        "extensions": [{ "name": "e", "publisher": "p", "type": "pool" }],
+                    },
+                },
+                "mountConfiguration": [{
+                    "cifsMountConfiguration": {
+                        "userName": "task",
+                        "source": "//h/s",
+                        "relativeMountPath": "m",
+                    },
+                }],
                 "networkConfiguration": {
-                    "subnetId": "/subnets/n", "dynamicVnetAssignmentScope": "none",
-                    "endpointConfiguration": { "inboundNatPools": [{
-                        "name": "ssh", "protocol": "TCP", "backendPort": 22, "frontendPortRangeStart": 4000, "frontendPortRangeEnd": 4100,
-                        "networkSecurityGroupRules": [{ "priority": 150, "access": "Allow", "sourceAddressPrefix": "*" }],
-                    }] },
+                    "subnetId": "/subnets/n",
+                    "dynamicVnetAssignmentScope": "none",
+                    "endpointConfiguration": {
+                        "inboundNatPools": [{
+                            "name": "ssh",
+                            "protocol": "TCP",
+                            "backendPort": 22,
+                            "frontendPortRangeStart": 4000,
+                            "frontendPortRangeEnd": 4100,
+                            "networkSecurityGroupRules": [{
+                                "priority": 150,
+                                "access": "Allow",
+                                "sourceAddressPrefix": "*",
+                            }],
+                        }],
+                    },
                     "publicIPAddressConfiguration": { "provision": "NoPublicIPAddresses" },
                 },
                 "startTask": { "commandLine": "echo Pool", "userIdentity": { "userName": "task" } },
                 "upgradePolicy": { "mode": "manual" },
-                "userAccounts": [{ "name": "task", "elevationLevel": "NonAdmin", "windowsUserConfiguration": { "loginMode": "Batch" } }],
+                "userAccounts": [{
+                    "name": "task",
+                    "elevationLevel": "NonAdmin",
+                    "windowsUserConfiguration": { "loginMode": "Batch" },
+                }],
             },
         });
         let batch = to_batch(&here).unwrap();

@@ -396,8 +396,8 @@ impl NewTimeLimit {
             if !self.may_end_tasks && self.limit.as_limit_ms().is_some_and(|ms| ms <= run_ms) {
                 let run_time = duration(run_ms);
                 return Err(invalid_state(format!(
-                    "Task `{}` has run for {run_time}, so this limit has already passed; `lote cancel` \
-                     ends a job.",
+                    "Task `{}` has run for {run_time}, so this limit has already passed; \
+                     `lote cancel` ends a job.",
                     task.id
                 )));
             }

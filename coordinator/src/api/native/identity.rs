@@ -54,11 +54,14 @@ async fn managed_identity_token(
 ) -> HttpResponse {
     let secret = request.headers().get(SECRET_HEADER).and_then(|secret| secret.to_str().ok());
     let Some((token, expires)) = secret.and_then(|secret| exchange(&api, secret)) else {
-        let reason = "X-IDENTITY-HEADER is no secret of this cluster, or not good any more; lote.env \
-                   has the one of today as IDENTITY_HEADER";
-        return HttpResponse::Unauthorized().json(
-            json!({ "statusCode": 401, "message": reason, "error": "invalid_client", "error_description": reason }),
-        );
+        let reason = "X-IDENTITY-HEADER is no secret of this cluster, or not good any more; \
+                      lote.env has the one of today as IDENTITY_HEADER";
+        return HttpResponse::Unauthorized().json(json!({
+            "statusCode": 401,
+            "message": reason,
+            "error": "invalid_client",
+            "error_description": reason,
+        }));
     };
 
     HttpResponse::Ok().json(json!({
@@ -120,7 +123,10 @@ async fn client_credentials_token(
 
     let expires_in = expires.saturating_sub((api.clock)().0 / 1000);
     HttpResponse::Ok().json(json!({
-        "token_type": "Bearer", "expires_in": expires_in, "ext_expires_in": expires_in, "access_token": token,
+        "token_type": "Bearer",
+        "expires_in": expires_in,
+        "ext_expires_in": expires_in,
+        "access_token": token,
     }))
 }
 

@@ -349,7 +349,12 @@ mod tests {
         assert_eq!(
             people[0],
             json!({
-                "person": null, "tasks": 8, "failures": 4, "coreSeconds": 6, "gpuSeconds": 4, "cpuSeconds": 3,
+                "person": null,
+                "tasks": 8,
+                "failures": 4,
+                "coreSeconds": 6,
+                "gpuSeconds": 4,
+                "cpuSeconds": 3,
                 "peakMemoryMiB": 11,
             })
         );

@@ -365,7 +365,10 @@ impl FilterParser<'_> {
     }
 
     fn take_keyword(&mut self, keyword: &str) -> bool {
-        let found = matches!(self.peek(), Some(FilterToken::Word(word)) if word.eq_ignore_ascii_case(keyword));
+        let found = matches!(
+            self.peek(),
+            Some(FilterToken::Word(word)) if word.eq_ignore_ascii_case(keyword)
+        );
         self.next += usize::from(found);
         found
     }
@@ -407,8 +410,11 @@ impl FilterParser<'_> {
             });
         }
 
-        let is_starts_with = matches!(self.peek(), Some(FilterToken::Word(word)) if word.eq_ignore_ascii_case("startswith"))
-            && matches!(self.tokens.get(self.next + 1), Some((FilterToken::Open, _)));
+        let is_starts_with =
+            matches!(
+                self.peek(),
+                Some(FilterToken::Word(word)) if word.eq_ignore_ascii_case("startswith")
+            ) && matches!(self.tokens.get(self.next + 1), Some((FilterToken::Open, _)));
         if is_starts_with { self.parse_starts_with() } else { self.parse_comparison() }
     }
 

@@ -57,7 +57,8 @@ mod tests {
         let link = next_link("http://h:1/jobs", &query, "job/é?");
         assert!(
             link.starts_with(
-                "http://h:1/jobs?api-version=1&$filter=state%20eq%20%27a%27&maxresults=2&$skiptoken="
+                "http://h:1/jobs?api-version=1&$filter=state%20eq%20%27a%27&maxresults=2&\
+                 $skiptoken="
             ),
             "{link}"
         );

@@ -17,7 +17,11 @@ pub fn as_released(engine: &Engine, job: &JobRecord) -> Option<JobSpec> {
     match engine.slurm_variables(job.key) {
         Ok(variables) => drop(spec.environment.splice(..0, variables)),
         Err(error) => {
-            tracing::warn!(job = %job.id, %error, "could not read the variables of a job; it is shown without them")
+            tracing::warn!(
+                job = %job.id,
+                %error,
+                "could not read the variables of a job; it is shown without them"
+            )
         }
     }
     Some(spec)

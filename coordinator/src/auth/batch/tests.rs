@@ -68,8 +68,8 @@ fn worked_examples() {
     );
     check(
         "GET",
-        "/jobs/job1/tasks?api-version=2025-06-01&timeOut=30&maxresults=10&$filter=state%20eq%20%\
-         27active%27&$select=id,state",
+        "/jobs/job1/tasks?api-version=2025-06-01&timeOut=30&maxresults=10&\
+         $filter=state%20eq%20%27active%27&$select=id,state",
         "iHDR/FHCq+P3N6hNWddNVX6Sa1zmZvG4tgxYWob7zi8=",
         &[],
     );

@@ -78,12 +78,12 @@ fn shared_key_signs_this_text() {
     let first = "x-ms-blob-type:BlockBlob\nx-ms-client-request-id:id\nx-ms-date:Tue, 15 Jul 2025 \
                  12:00:00 GMT\n";
     let collated = format!(
-        "{head}{first}x-ms-meta-a_b:2\nx-ms-meta-a1:1\nx-ms-meta-ab:spaced\nx-ms-version:\
-         2025-07-05\n{tail}"
+        "{head}{first}x-ms-meta-a_b:2\nx-ms-meta-a1:1\nx-ms-meta-ab:spaced\n\
+         x-ms-version:2025-07-05\n{tail}"
     );
     let bytes = format!(
-        "{head}{first}x-ms-meta-a1:1\nx-ms-meta-a_b:2\nx-ms-meta-ab:spaced\nx-ms-version:\
-         2025-07-05\n{tail}"
+        "{head}{first}x-ms-meta-a1:1\nx-ms-meta-a_b:2\nx-ms-meta-ab:spaced\n\
+         x-ms-version:2025-07-05\n{tail}"
     );
     assert_eq!(
         shared_key::string_to_sign(&request, shared_key::HeaderOrder::Collated, false),
@@ -377,9 +377,16 @@ proptest! {
         value in "[ -~]{0,12}",
     ) {
         let mut map = headers(&[("x-ms-date", DATE), ("x-ms-meta-a", &value)]);
-        let text = shared_key::string_to_sign(&request("GET", &path, &query, &map), shared_key::HeaderOrder::Collated, false);
+        let text = shared_key::string_to_sign(
+            &request("GET", &path, &query, &map),
+            shared_key::HeaderOrder::Collated,
+            false,
+        );
         let signature = format!("SharedKey acct:{}", encode_signature(&sign(&key(), &text)));
-        map.insert(HeaderName::from_static("authorization"), HeaderValue::from_str(&signature).unwrap());
+        map.insert(
+            HeaderName::from_static("authorization"),
+            HeaderValue::from_str(&signature).unwrap(),
+        );
         let signed = request("GET", &path, &query, &map);
         prop_assert_eq!(authorise(&signed, &[key()], None, now()), Ok(BlobAccess::Owner));
         prop_assert!(authorise(&signed, &[b"other".to_vec()], None, now()).is_err());

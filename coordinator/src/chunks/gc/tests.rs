@@ -150,7 +150,12 @@ proptest! {
     /// In any order of passes and folders, no chunk is removed that was referenced or reused within
     /// the grace period.
     #[test]
-    fn nothing_goes_that_was_needed_lately(steps in prop::collection::vec((1_u64..40_000, 0_u8..4, prop::bool::ANY, prop::bool::ANY), 1..60)) {
+    fn nothing_goes_that_was_needed_lately(
+        steps in prop::collection::vec(
+            (1_u64..40_000, 0_u8..4, prop::bool::ANY, prop::bool::ANY),
+            1..60,
+        ),
+    ) {
         let mut collector = Collector::new(GRACE);
         let mut now = DAY;
         let mut written = [0_u64; 4];
@@ -167,7 +172,10 @@ proptest! {
             }
             now += 1;
             let found: Vec<ScannedChunk> = (0..4_u8)
-                .map(|n| ScannedChunk { referenced: refers && n == which, ..chunk(n, written[usize::from(n)]) })
+                .map(|n| ScannedChunk {
+                    referenced: refers && n == which,
+                    ..chunk(n, written[usize::from(n)])
+                })
                 .collect();
             for gone in pass(&mut collector, now, None, &found) {
                 prop_assert!(now - needed[usize::from(gone)] >= GRACE);

@@ -72,7 +72,11 @@ pub async fn serve(mut incoming: IncomingStreams, maintenance: ChunkMaintenance)
         let maintenance = maintenance.clone();
         tokio::spawn(async move {
             if let Err(error) = serve_stream(stream, &maintenance).await {
-                tracing::debug!(%peer, %error, "could not answer another coordinator's storage request");
+                tracing::debug!(
+                    %peer,
+                    %error,
+                    "could not answer another coordinator's storage request"
+                );
             }
         });
     }

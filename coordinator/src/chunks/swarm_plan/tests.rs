@@ -151,18 +151,26 @@ proptest! {
 
     #[test]
     fn whoever_lives_gets_it(
-        hosts in prop::collection::vec((0_usize..300, prop::option::weighted(0.3, 0_usize..400)), 1..24)
+        hosts in prop::collection::vec(
+            (0_usize..300, prop::option::weighted(0.3, 0_usize..400)),
+            1..24,
+        ),
     ) {
         let (comes, dies): (Vec<_>, Vec<_>) = hosts.into_iter().unzip();
         play(&comes, &dies)?;
     }
 
     #[test]
-    fn the_coordinator_uploads_little_when_nobody_dies(comes in prop::collection::vec(0_usize..300, 1..24)) {
+    fn the_coordinator_uploads_little_when_nobody_dies(
+        comes in prop::collection::vec(0_usize..300, 1..24),
+    ) {
         let dies = vec![None; comes.len()];
         let (rounds, sent) = play(&comes, &dies)?;
         prop_assert!(sent <= LENGTH * 13 / 10, "{sent} of {LENGTH} with {comes:?}");
         let last = comes.iter().max().copied().unwrap_or(0);
-        prop_assert!(rounds <= last + LENGTH as usize + 2 * comes.len(), "{rounds} rounds with {comes:?}");
+        prop_assert!(
+            rounds <= last + LENGTH as usize + 2 * comes.len(),
+            "{rounds} rounds with {comes:?}"
+        );
     }
 }

@@ -1,14 +1,14 @@
 //! Builds a snapshot while entries are still being applied.
 //!
 //! ```text
-//! lote-raft (a task)          lote-apply                                   a thread for blocking work
-//! begin ────────────────────► freeze the rows at this position
-//!                             … entries, each keeping aside what it changes …
-//! next slice ───────────────► read a slice                       ┐
-//!                             … entries …                        │ until the last one
-//! write ──────────────────────────────────────────────────────► the file
-//! finish ─────────────────────────────────────────────────────► sync, name, flush the store
-//! end ──────────────────────► it is the current one
+//! lote-raft (a task)    lote-apply                                   a thread for blocking work
+//! begin ──────────────► freeze the rows at this position
+//!                       … entries, each keeping aside what it changes …
+//! next slice ─────────► read a slice                       ┐
+//!                       … entries …                        │ until the last one
+//! write ───────────────────────────────────────────────────────────► the file
+//! finish ──────────────────────────────────────────────────────────► sync, name, flush the store
+//! end ────────────────► it is the current one
 //! ```
 //! An entry waits for at most one slice (a batch of rows, see [`SLICE`]), and the apply thread
 //! never waits for the disk between entries. The saved old value of a changed row takes memory
@@ -164,7 +164,12 @@ pub async fn build<M: CommandMachine>(machine: &StateMachine<M>) -> Result<Curre
                 let pause =
                     PAUSE_MIN.saturating_mul(1 << failures.saturating_sub(1).min(6)).min(PAUSE_MAX);
                 let again_in_s = pause.as_secs();
-                tracing::warn!(%error, again_in_s, "could not write a snapshot; the old one and the log are kept, and it is tried again");
+                tracing::warn!(
+                    %error,
+                    again_in_s,
+                    "could not write a snapshot; \
+                     the old one and the log are kept, and it is tried again"
+                );
                 if !machine.pause(pause).await {
                     break;
                 }

@@ -66,7 +66,9 @@ proptest::proptest! {
     fn somebody_is_always_right(
         clocks in proptest::collection::vec((-20_000_i64..20_000, 0_u64..5_000), 1..8),
     ) {
-        let clocks = clocks.into_iter().map(|(ahead_ms, within_ms)| ClockOffset { ahead_ms, error_ms: within_ms });
+        let clocks = clocks
+            .into_iter()
+            .map(|(ahead_ms, within_ms)| ClockOffset { ahead_ms, error_ms: within_ms });
         let clocks: BTreeMap<MemberId, ClockOffset> = (1..).zip(clocks).collect();
         let off = offsets_from_median(&clocks, clocks.len());
         proptest::prop_assert!(off.values().any(|off| *off == 0), "{clocks:?} {off:?}");

@@ -1,7 +1,8 @@
 //! Creates a single-member cluster from the state that `lote recover` or `lote restore` produced.
 //!
 //! ```text
-//! recovering.new/raft/   being written           recovering/raft/   whole, about to be put in place
+//! recovering.new/raft/   being written
+//! recovering/raft/       whole, about to be put in place
 //! replaced/              what was there before; the latest only
 //! ```
 //! The new folder has a snapshot at the state's position, a log that begins after the snapshot, and

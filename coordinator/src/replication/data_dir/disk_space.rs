@@ -307,7 +307,12 @@ fn log_change(has_space: bool, free: u64, folder: &Path) {
     if has_space {
         tracing::warn!(free, %folder, "the disk has room again; this coordinator resumes");
     } else {
-        tracing::error!(free, %folder, "the disk is full; this coordinator neither leads nor accepts entries until there is room");
+        tracing::error!(
+            free,
+            %folder,
+            "the disk is full; this coordinator neither leads nor accepts entries until there \
+             is room"
+        );
     }
 }
 

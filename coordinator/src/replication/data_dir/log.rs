@@ -140,7 +140,10 @@ impl SharedLogState {
     fn fail(&self, error: &Error) {
         let mut failure = self.failure.lock();
         if failure.is_none() {
-            tracing::error!(%error, "could not write the log; this coordinator accepts no more entries");
+            tracing::error!(
+                %error,
+                "could not write the log; this coordinator accepts no more entries"
+            );
             *failure = Some(Error::Failed(error.to_string()));
         }
     }

@@ -48,8 +48,13 @@ impl<C: RaftTypes> RaftDriver<C> {
                 let raft = self.parts.raft.clone();
                 Box::pin(async move {
                     let written = raft.client_write(payload).await;
-                    let written =
-                        written.inspect_err(|error| tracing::debug!(%error, "could not commit a log entry; its proposers learn that the outcome is unknown"));
+                    let written = written.inspect_err(|error| {
+                        tracing::debug!(
+                            %error,
+                            "could not commit a log entry; \
+                             its proposers learn that the outcome is unknown"
+                        )
+                    });
                     written.ok().map(|response| (response.log_id.index, response.data))
                 })
             }

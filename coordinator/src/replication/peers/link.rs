@@ -104,7 +104,8 @@ async fn keep_open<Q, A>(
             %peer,
             %protocol,
             why,
-            "the link to another coordinator is down; waiting requests fail, and the next one reconnects"
+            "the link to another coordinator is down; \
+             waiting requests fail, and the next one reconnects"
         );
 
         *failure.lock() = why;

@@ -95,7 +95,11 @@ async fn handle_request<C: RaftTypes>(
 ) -> RaftResponse {
     let from = message.sender();
     if !peer_matches_member(&raft, peer, from) {
-        tracing::warn!(%peer, member = from, "ignored a message in which one coordinator claimed to be another");
+        tracing::warn!(
+            %peer,
+            member = from,
+            "ignored a message in which one coordinator claimed to be another"
+        );
         return RaftResponse::Refused(format!("peer `{peer}` is not member {from}"));
     }
 
@@ -153,7 +157,10 @@ async fn accept_snapshots<C: RaftTypes, M: CommandMachine>(
         }
 
         let Ok(permit) = permit.clone().try_acquire_owned() else {
-            tracing::debug!(%peer, "refused a snapshot because another one is still being received");
+            tracing::debug!(
+                %peer,
+                "refused a snapshot because another one is still being received"
+            );
             continue;
         };
 

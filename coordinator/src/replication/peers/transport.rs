@@ -103,7 +103,12 @@ impl PeerLinks {
                 match address.parse::<Multiaddr>() {
                     Ok(address) => self.network.add_address(peer, address),
                     Err(error) => {
-                        tracing::warn!(%peer, address, %error, "ignored an unreadable address of a coordinator")
+                        tracing::warn!(
+                            %peer,
+                            address,
+                            %error,
+                            "ignored an unreadable address of a coordinator"
+                        )
                     }
                 }
             }
@@ -323,7 +328,12 @@ impl<C: RaftTypes> RaftNetwork<C> for RaftConnection {
                 Err(StreamingError::Timeout(timeout))
             }
             Err(error) => {
-                tracing::warn!(member = self.target, snapshot = name, %error, "could not send a snapshot to a coordinator");
+                tracing::warn!(
+                    member = self.target,
+                    snapshot = name,
+                    %error,
+                    "could not send a snapshot to a coordinator"
+                );
                 Err(StreamingError::Unreachable(Unreachable::new(&error)))
             }
         }

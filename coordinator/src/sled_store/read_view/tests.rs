@@ -182,7 +182,8 @@ fn step() -> impl Strategy<Value = Step> {
     let value = prop::option::of(prop::collection::vec(any::<u8>(), 0..6));
     prop_oneof![
         3 => prop::collection::vec((key, value), 1..12).prop_map(Step::Write),
-        2 => (1_usize..8, 1_usize..40).prop_map(|(rows, bytes)| Step::Slice(RowSliceLimits { rows, bytes })),
+        2 => (1_usize..8, 1_usize..40)
+            .prop_map(|(rows, bytes)| Step::Slice(RowSliceLimits { rows, bytes })),
     ]
 }
 
@@ -228,6 +229,10 @@ proptest! {
         steps in prop::collection::vec(step(), 0..40),
     ) {
         let folder = tempfile::tempdir().unwrap();
-        run(Arc::new(SledStore::open(&folder.path().join("db"), 1024 * 1024).unwrap()), &first, &steps);
+        run(
+            Arc::new(SledStore::open(&folder.path().join("db"), 1024 * 1024).unwrap()),
+            &first,
+            &steps,
+        );
     }
 }

@@ -218,7 +218,9 @@ mod tests {
 
     proptest! {
         #[test]
-        fn what_was_read_is_written_and_read_again(text in "-?P([0-9.,]{1,9}[YMWD]){0,3}T?([0-9.,]{1,12}[HMS]){0,3}") {
+        fn what_was_read_is_written_and_read_again(
+            text in "-?P([0-9.,]{1,9}[YMWD]){0,3}T?([0-9.,]{1,12}[HMS]){0,3}",
+        ) {
             if let Some(span) = Span::parse(&text) {
                 prop_assert_eq!(Span::parse(&span.to_string()), Some(span), "{}", text);
             }

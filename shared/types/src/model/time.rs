@@ -116,7 +116,10 @@ mod tests {
         fn every_time_is_read_as_it_was_written(ms in 0..=Timestamp::MAX.0) {
             let time = Timestamp(ms);
             prop_assert_eq!(Timestamp::parse(&time.to_string()), Some(time));
-            prop_assert_eq!(Timestamp::parse(&time.to_http_date()), Some(Timestamp(ms / 1000 * 1000)));
+            prop_assert_eq!(
+                Timestamp::parse(&time.to_http_date()),
+                Some(Timestamp(ms / 1000 * 1000))
+            );
         }
     }
 }

@@ -132,7 +132,8 @@ impl FromStr for TaskNumbers {
     fn from_str(text: &str) -> Result<TaskNumbers, String> {
         if let Some((range, max_parallel)) = text.split_once('%') {
             return Err(format!(
-                "write `--array {range} --max-parallel {max_parallel}` for at most {max_parallel} at once"
+                "write `--array {range} --max-parallel {max_parallel}` \
+                 for at most {max_parallel} at once"
             ));
         }
 

@@ -239,7 +239,10 @@ mod tests {
         /// random inputs decode.
         #[test]
         fn any_bytes_are_refused_or_read_as_a_message_that_comes_back(
-            bytes in proptest::collection::vec(proptest::prop_oneof![4 => 0..4_u8, 1 => 0..=u8::MAX], 0..24),
+            bytes in proptest::collection::vec(
+                proptest::prop_oneof![4 => 0..4_u8, 1 => 0..=u8::MAX],
+                0..24,
+            ),
         ) {
             for length in 0..=bytes.len() {
                 let message = [&[FORMAT_BINCODE, 1], &bytes[..length]].concat();

@@ -4,7 +4,8 @@
 //! ```text
 //!   host                                              leader
 //!     │ Resume { session: S or none, durable }           │   first frame on every new stream
-//!     │─────────────────────────────────────────────────►│   S is mine? go on : draw a new id, start again
+//!     │─────────────────────────────────────────────────►│   S is mine? go on :
+//!     │                                                  │     draw a new id, start again
 //!     │                  Resume { session: S', durable } │
 //!     │◄─────────────────────────────────────────────────│
 //!     │ Hello ─► · ◄─ Welcome                            │   inventories, see `host`

@@ -9,7 +9,8 @@
 //! on.
 //!
 //! ```text
-//!  Pull ─►  [Waiting …] Chunk { length, trailer }  then for each unit of 64 KiB: [0 …] 1 and its bytes
+//!  Pull ─►  [Waiting …] Chunk { length, trailer }  then for each unit of 64 KiB:
+//!                                                    [0 …] 1 and its bytes
 //!                       Missing                    not here, and not on its way
 //! ```
 //! Frames are those of [`super::data`].

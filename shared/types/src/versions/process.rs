@@ -24,8 +24,11 @@ const SAVED_ASSIGNMENT: &str = "assignment";
 /// The shell expression for the host name. It falls back to `uname`, because workers before release
 /// 8974e15 do not set `LOTE_HOST`.
 const HOST_EXPRESSION: &str = "\"${LOTE_HOST:-$(uname -n)}\"";
-const ENTER_FOLDER: &str = "cd -- \"$LOTE_SUBMIT_DIR\" || { echo \"lote: this task runs as $(id -un \
-                     2>/dev/null || id -u), who cannot enter $LOTE_SUBMIT_DIR\" >&2; exit 126; }; ";
+const ENTER_FOLDER: &str = "\
+    cd -- \"$LOTE_SUBMIT_DIR\" || { \
+    echo \"lote: this task runs as $(id -un 2>/dev/null || id -u), \
+    who cannot enter $LOTE_SUBMIT_DIR\" >&2; \
+    exit 126; }; ";
 
 /// Replaces the task's process by a command line and variables with the same effect. Leaves other
 /// tasks as they are.

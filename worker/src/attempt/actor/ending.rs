@@ -105,7 +105,11 @@ impl AttemptActor {
             AttemptOutcome::Exited { exit_code: 0, .. } | AttemptOutcome::Killed { .. } => None,
             AttemptOutcome::Interrupted { exit_code, cause } => {
                 if let (Some(_), AttemptSubject::Task(work)) = (exit_code, &self.subject) {
-                    tracing::warn!(job = %work.job.job_id, task = %work.launch.spec.id, "ended a task because {cause}");
+                    tracing::warn!(
+                        job = %work.job.job_id,
+                        task = %work.launch.spec.id,
+                        "ended a task because {cause}"
+                    );
                 }
                 None
             }

@@ -112,7 +112,12 @@ impl GpuRuntime {
             // SAFETY: the types are those of hip_runtime_api.h, and `memory` outlives the calls.
             return unsafe {
                 call!(self, "hipSetDevice", index => c_int)?;
-                call!(self, "hipMalloc", &raw mut memory => *mut Pointer, ALLOCATED_BYTES => usize)?;
+                call!(
+                    self,
+                    "hipMalloc",
+                    &raw mut memory => *mut Pointer,
+                    ALLOCATED_BYTES => usize
+                )?;
                 call!(self, "hipFree", memory => Pointer)
             };
         }
@@ -123,7 +128,13 @@ impl GpuRuntime {
         // SAFETY: the types are those of cuda.h, and the variables outlive the calls.
         unsafe {
             call!(self, "cuDeviceGet", &raw mut device => *mut c_int, index => c_int)?;
-            call!(self, "cuCtxCreate_v2", &raw mut context => *mut Pointer, 0 => c_uint, device => c_int)?;
+            call!(
+                self,
+                "cuCtxCreate_v2",
+                &raw mut context => *mut Pointer,
+                0 => c_uint,
+                device => c_int
+            )?;
             call!(self, "cuMemAlloc_v2", &raw mut memory => *mut u64, ALLOCATED_BYTES => usize)?;
             call!(self, "cuCtxDestroy_v2", context => Pointer)
         }

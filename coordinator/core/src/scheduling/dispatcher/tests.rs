@@ -415,9 +415,10 @@ fn what_is_in_flight_is_not_upcoming_however_much_that_is() {
     rig.w.job("j", "p");
     let tasks = rig.w.tasks("j", 6);
     rig.ask_all(4);
-    assert!(
-        matches!(&rig.plan()[..], [DispatchDecision::Assign { tasks: given, .. }] if given[..] == tasks[..4])
-    );
+    assert!(matches!(
+        &rig.plan()[..],
+        [DispatchDecision::Assign { tasks: given, .. }] if given[..] == tasks[..4]
+    ));
     assert_eq!(rig.dispatcher.upcoming(&rig.w.cluster, 2), tasks[4..]);
 }
 

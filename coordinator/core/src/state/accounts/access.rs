@@ -111,7 +111,8 @@ impl Cluster {
                     || !token.name.bytes().all(is_name_byte)
                 {
                     return refuse(format!(
-                        "`{}` cannot name a token: 1 to {TOKEN_NAME_MAX} letters, digits, - _ and . do.",
+                        "`{}` cannot name a token: \
+                         1 to {TOKEN_NAME_MAX} letters, digits, - _ and . do.",
                         token.name
                     ));
                 }

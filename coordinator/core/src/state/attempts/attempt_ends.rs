@@ -392,8 +392,10 @@ impl Cluster {
         for key in tasks {
             let place = self.tasks.get(*key).map(|task| task.place);
             self.retry_chore_if_due(context, *key);
-            if matches!(place, Some(TaskPlace::Waiting { until }) if until <= context.now && until < Timestamp::MAX)
-            {
+            if matches!(
+                place,
+                Some(TaskPlace::Waiting { until }) if until <= context.now && until < Timestamp::MAX
+            ) {
                 self.change_task(context, *key, |task| task.place = TaskPlace::Ready);
             }
         }

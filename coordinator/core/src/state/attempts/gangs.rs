@@ -2,8 +2,10 @@
 //! (`task-execution.md` §13).
 //!
 //! ```text
-//! Ready ─► Preparing ─► Coordinating ──────────► Coordinating, launched ─► Running ─► …     the task
-//!            Held    ─► Assigned ─► Running ─► Coordinated ─────────────────────► Ending    each subtask
+//! the task:
+//! Ready ─► Preparing ─► Coordinating ──────────► Coordinating, launched ─► Running ─► …
+//! each subtask:
+//!            Held    ─► Assigned ─► Running ─► Coordinated ─────────────────────► Ending
 //! ```
 //!
 //! One command assigns N nodes to the task, all or none. The task has a *subtask* on each node,

@@ -320,7 +320,12 @@ impl Cluster {
         key: TaskKey,
     ) {
         let now = context.now;
-        let is_due = |chore: &&ChoreRecord| matches!(chore.place, ChorePlace::Waiting { until } if until <= now);
+        let is_due = |chore: &&ChoreRecord| {
+            matches!(
+                chore.place,
+                ChorePlace::Waiting { until } if until <= now
+            )
+        };
         let Some(chore) = self.chores.get(&key).filter(is_due) else { return };
 
         let identity = (chore.job, chore.node, chore.kind);

@@ -329,7 +329,10 @@ fn any_action() -> impl Strategy<Value = BlobAction> {
     let id = prop_oneof![4 => Just("AAAA"), 4 => Just("AAAB"), 1 => Just("AAAAAA==")];
     let condition = prop_oneof![
         6 => Just(Precondition::default()),
-        1 => Just(Precondition { if_none_match: Some(vec!["*".into()]), ..Precondition::default() }),
+        1 => Just(Precondition {
+            if_none_match: Some(vec!["*".into()]),
+            ..Precondition::default()
+        }),
         1 => Just(Precondition { if_match: Some(vec!["*".into()]), ..Precondition::default() }),
         1 => Just(Precondition { if_match: Some(vec!["0x5".into()]), ..Precondition::default() }),
     ];
@@ -458,7 +461,9 @@ fn an_append_is_fenced_by_what_it_was_composed_from() {
 
 proptest! {
     #[test]
-    fn rows_always_rebuild_the_same_state(actions in proptest::collection::vec(any_action(), 0..120)) {
+    fn rows_always_rebuild_the_same_state(
+        actions in proptest::collection::vec(any_action(), 0..120),
+    ) {
         let mut rig = Rig::default();
         for action in actions {
             let before = rig.rows.clone();
@@ -467,8 +472,11 @@ proptest! {
                 prop_assert_eq!(&before, &rig.rows);
             }
             prop_assert_eq!(&rig.reloaded(), &rig.blobs);
-            let containers = ["c", "d"].into_iter().filter_map(|name| rig.blobs.container(ACCOUNT, name).ok());
-            let lengths = containers.flat_map(|container| container.blobs.values()).map(|blob| blob.content.length);
+            let containers =
+                ["c", "d"].into_iter().filter_map(|name| rig.blobs.container(ACCOUNT, name).ok());
+            let lengths = containers
+                .flat_map(|container| container.blobs.values())
+                .map(|blob| blob.content.length);
             prop_assert_eq!(rig.blobs.bytes(), lengths.sum::<u64>());
         }
         for name in ["c", "d"] {

@@ -93,8 +93,8 @@ pub(super) fn check_hold(hold: &UserHold) -> Result<(), Refusal> {
     let invalid = |reason: String| Refusal::new(RefusalCode::InvalidPropertyValue).because(reason);
     if hold.except.len() > HOLD_EXCEPTIONS_MAX {
         return Err(invalid(format!(
-            "At most {HOLD_EXCEPTIONS_MAX} tasks can be held or released apart from their job; hold or \
-             release the whole job."
+            "At most {HOLD_EXCEPTIONS_MAX} tasks can be held or released apart from their job; \
+             hold or release the whole job."
         )));
     }
 

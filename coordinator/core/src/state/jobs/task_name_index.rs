@@ -373,7 +373,11 @@ mod tests {
     }
 
     proptest! {
-        #![proptest_config(ProptestConfig { cases: 24, failure_persistence: None, ..ProptestConfig::default() })]
+        #![proptest_config(ProptestConfig {
+            cases: 24,
+            failure_persistence: None,
+            ..ProptestConfig::default()
+        })]
 
         #[test]
         fn they_are_what_a_tree_is(
@@ -391,20 +395,38 @@ mod tests {
                 if is_there { names.insert(&name, task) } else { names.remove(&name) }
                 if is_there { tree.insert(name, task) } else { tree.remove(&name) };
             }
-            let new: Vec<_> = (first..).step_by(step).take(count).map(|n| (TaskId::of_number(n), TaskKey(n.into()))).collect();
+            let new: Vec<_> = (first..)
+                .step_by(step)
+                .take(count)
+                .map(|n| (TaskId::of_number(n), TaskKey(n.into())))
+                .collect();
             let mut duplicates = names.insert_new(new.clone());
             duplicates.sort();
-            let expected = new.iter().filter(|(id, _)| tree.contains_key(id)).map(|(_, task)| *task);
+            let expected =
+                new.iter().filter(|(id, _)| tree.contains_key(id)).map(|(_, task)| *task);
             prop_assert_eq!(duplicates, expected.collect::<Vec<_>>());
             for (id, task) in new {
                 prop_assert_eq!(names.get(&id), Some(*tree.entry(id).or_insert(task)));
             }
             let from = TaskId::of_number(from);
             let shown = |id: &TaskId, task: &TaskKey| (id.to_string(), *task);
-            prop_assert_eq!((names.len(), names.get(&from)), (tree.len(), tree.get(&from).copied()));
-            prop_assert!(names.iter().map(|(id, task)| shown(&id, &task)).eq(tree.iter().map(|(id, task)| shown(id, task))));
+            prop_assert_eq!(
+                (names.len(), names.get(&from)),
+                (tree.len(), tree.get(&from).copied())
+            );
+            prop_assert!(
+                names
+                    .iter()
+                    .map(|(id, task)| shown(&id, &task))
+                    .eq(tree.iter().map(|(id, task)| shown(id, task)))
+            );
             let behind = tree.range((Bound::Excluded(&from), Bound::Unbounded));
-            prop_assert!(names.after(Some(&from)).map(|(id, task)| shown(&id, &task)).eq(behind.map(|(id, task)| shown(id, task))));
+            prop_assert!(
+                names
+                    .after(Some(&from))
+                    .map(|(id, task)| shown(&id, &task))
+                    .eq(behind.map(|(id, task)| shown(id, task)))
+            );
         }
     }
 }

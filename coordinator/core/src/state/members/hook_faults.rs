@@ -4,13 +4,15 @@
 //! A failed prolog may be the fault of the machine or of the job's owner, who is over a quota, say.
 //! What happens next tells which:
 //!
-//! | the host is | then | and so |
-//! | --- | --- | --- |
-//! | in service | a prolog fails | the host is drained on suspicion |
-//! | under suspicion | that task starts elsewhere, or another user's prolog fails here | the drain lasts |
-//! | under suspicion | the same user's prolog fails on another host | that job is held, and both hosts return *on trial* |
-//! | on trial | a prolog passes | the trial of that user's hosts ends |
-//! | on trial | another user's prolog fails | the hosts get lasting drains, and the held jobs are released |
+//! - The host is in service. If a prolog fails, the host is drained on suspicion.
+//! - The host is under suspicion.
+//!   - If that task starts elsewhere, or another user's prolog fails here, the drain lasts.
+//!   - If the same user's prolog fails on another host, that job is held, and both hosts return
+//!     *on trial*.
+//! - The host is on trial.
+//!   - If a prolog passes, the trial of that user's hosts ends.
+//!   - If another user's prolog fails, the hosts get lasting drains, and the held jobs are
+//!     released.
 //!
 //! Failures count by user, as several jobs of one user would otherwise drain one host each. Only an
 //! operator ends a *lasting* drain, and a host with one has no record here.

@@ -7,7 +7,7 @@
 //! | the worker reports another boot | the host is resumed |
 //! | the reboot command fails | the host stays drained, as a fault |
 //! | an operator resumes or removes the host | the request ends |
-//! | an operator or a failed epilog drains the host before the reboot ends | that drain applies after the reboot |
+//! | an operator or a failed epilog drains the host meanwhile | that drain follows the reboot |
 
 use super::history::HostEvent;
 use super::planned_drain::PlannedDrain;

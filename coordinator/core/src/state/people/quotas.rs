@@ -142,8 +142,8 @@ impl Cluster {
         };
 
         Err(Refusal::new(code).because(format!(
-            "`{person}` would have {} {subject}, and the limit `{}` allows each person {}. {remedy}, \
-             or ask an operator.",
+            "`{person}` would have {} {subject}, and the limit `{}` allows each person {}. \
+             {remedy}, or ask an operator.",
             format_amount(total),
             quota.name(),
             format_amount(limit)

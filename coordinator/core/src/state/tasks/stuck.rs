@@ -45,8 +45,8 @@ impl fmt::Display for NeverStarts {
             NeverStarts::Blocked { on: dependency } => {
                 write!(
                     f,
-                    "it depends on {dependency}, which ended without satisfying it: only its reactivation \
-                     helps"
+                    "it depends on {dependency}, which ended without satisfying it: \
+                     only its reactivation helps"
                 )
             }
             NeverStarts::Taken { id } => write!(

@@ -283,7 +283,8 @@ mod tests {
                     tasks.insert(key, task);
                 } else if let Some(task) = tasks.get_mut(key) {
                     let result = TaskResult::Success;
-                    task.place = if op == 2 { TaskPlace::Ready } else { TaskPlace::Completed { result } };
+                    task.place =
+                        if op == 2 { TaskPlace::Ready } else { TaskPlace::Completed { result } };
                     task.version = version;
                     task.attempt.0 += 1;
                     tree.insert(key, task.clone());
@@ -298,7 +299,9 @@ mod tests {
                 }
             }
             prop_assert!(tasks.values().eq(tree.values()));
-            prop_assert!(tasks.iter_from(TaskKey(from)).eq(tree.range(TaskKey(from)..).map(|(_, task)| task)));
+            prop_assert!(
+                tasks.iter_from(TaskKey(from)).eq(tree.range(TaskKey(from)..).map(|(_, task)| task))
+            );
             let open = tree.values().filter(|task| task.place == TaskPlace::Ready);
             prop_assert!(tasks.unfinished(30).unwrap().eq(open));
         }

@@ -158,18 +158,26 @@ mod tests {
 
     proptest! {
         #[test]
-        fn it_is_what_a_tree_is(changes in proptest::collection::vec((0_u64..400, any::<bool>()), 0..300), from in 0_u64..400) {
+        fn it_is_what_a_tree_is(
+            changes in proptest::collection::vec((0_u64..400, any::<bool>()), 0..300),
+            from in 0_u64..400,
+        ) {
             let mut set = TaskBitSet::default();
             let mut tree = BTreeSet::new();
             for (task, is_there) in changes {
                 let task = TaskKey(task * 7);
                 if is_there { set.insert(task) } else { set.remove(task) }
                 if is_there { tree.insert(task) } else { tree.remove(&task) };
-                prop_assert_eq!((set.contains(task), set.len(), set.is_empty()), (is_there, tree.len(), tree.is_empty()));
+                prop_assert_eq!(
+                    (set.contains(task), set.len(), set.is_empty()),
+                    (is_there, tree.len(), tree.is_empty())
+                );
             }
             prop_assert_eq!((set.first(), set.iter().len()), (tree.first().copied(), tree.len()));
             prop_assert!(set.iter().eq(tree.iter().copied()));
-            prop_assert!(set.after(TaskKey(from * 7)).eq(tree.range(TaskKey(from * 7 + 1)..).copied()));
+            prop_assert!(
+                set.after(TaskKey(from * 7)).eq(tree.range(TaskKey(from * 7 + 1)..).copied())
+            );
             prop_assert_eq!(format!("{set:?}"), format!("{tree:?}"));
             prop_assert!(set == tree.into_iter().collect());
         }

@@ -263,7 +263,12 @@ fn the_directory_of_a_preparation_goes_after_its_retention_from_the_end_of_the_j
     w.take_events();
     w.ok(clean.clone());
     let preparation = prepared(&w, node).key;
-    let is_it = |event: &StateEvent| matches!(event, StateEvent::Clean { directory, .. } if directory.task == preparation);
+    let is_it = |event: &StateEvent| {
+        matches!(
+            event,
+            StateEvent::Clean { directory, .. } if directory.task == preparation
+        )
+    };
     assert!(w.take_events().iter().any(is_it));
     assert_eq!(w.cluster.deadlines().next(), None);
     assert_eq!(code(w.act(clean)), RefusalCode::Fenced, "once is enough");

@@ -279,7 +279,10 @@ impl StateAndModel {
             tasks: vec![TaskAdd { ties: ties.clone(), ..add }],
         });
         assert!(
-            matches!(&added, CommandOutcome::TasksAdded(all) if all.iter().all(|(_, result)| result.is_ok())),
+            matches!(
+                &added,
+                CommandOutcome::TasksAdded(all) if all.iter().all(|(_, result)| result.is_ok())
+            ),
             "{added:?}"
         );
         self.model

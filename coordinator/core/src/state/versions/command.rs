@@ -62,31 +62,74 @@ pub fn decode(bytes: &[u8]) -> Result<Command, codec::Error> {
 macro_rules! convert {
     ($action:expr, $from:ident => $to:ident, { $($arms:tt)* }) => {
         convert!(@ $action, $from => $to, { $($arms)* }
-            AccountAdd { name, keys } PoolResize { pool, condition, dedicated, low_priority, timeout, option }
-            PoolStopResize { pool, condition } PoolDelete { pool, condition } PoolSettled { pool, errors }
-            HostUnknown { host } HostLost { host } NodeGrant { pool, host, node_id, dedicated }
-            NodeRevoke { node, option } NodeGone { node } NodeReport { node, phase, start_task, errors }
-            JobDisable { job, condition, tasks } JobEnable { job, condition }
-            JobTerminate { job, condition, reason, force } JobDelete { job, condition, force } JobExpire { job }
-            JobCheckComplete { job } TaskPut { job, task, condition, max_wall_clock, retention, max_retry_count }
-            TaskTerminate { job, task, condition } TaskReactivate { job, task, condition }
-            TaskDelete { job, task, condition } Assign { node, tasks } Recalled { node, attempts }
-            Report { node, attempts } RetryDue { tasks } Continue { cursor } ClusterInit { settings }
-            TokenAdd { token, secret_hash, role, expires, uses, note } TokenRevoke { token } MemberRemove { peer }
-            CoordinatorFounded { admission, member } VersionRaise { to, witnesses } VersionHold {} VersionRelease {}
-            ScheduleCheck { schedule } CoordinatorLeave { peer } CoordinatorLeft { peer } HostDrain { peer, forced }
-            Output { producer, peer, put } ApplicationChange { application, change }
-            Preempt { node, priority, attempts } AssignGang { task, nodes } Coordinated { node, attempts }
-            NodeChange { pool, node, change } PreparationsRemove { job } ReimageAllow { is_allowed }
-            Evict { manager, victim } PoolAutoScale { pool, condition, change }
-            PoolScaled { pool, revision, run, targets, option } PoolsSampled { samples }
-            NodesRemove { pool, condition, nodes, timeout, option } NodeRebooted { node, asked }
-            NodePreempt { node } NodeReturn { node, host } AccountKeys { change } HostMaintain { peer, begins }
-            JobFollow { job, others } JobRequest { job, request } LimitSet { name, most }
-            AccessChange { change } AccountRemove { name } CertificateChange { change }
+            AccountAdd { name, keys }
+            PoolResize { pool, condition, dedicated, low_priority, timeout, option }
+            PoolStopResize { pool, condition }
+            PoolDelete { pool, condition }
+            PoolSettled { pool, errors }
+            HostUnknown { host }
+            HostLost { host }
+            NodeGrant { pool, host, node_id, dedicated }
+            NodeRevoke { node, option }
+            NodeGone { node }
+            NodeReport { node, phase, start_task, errors }
+            JobDisable { job, condition, tasks }
+            JobEnable { job, condition }
+            JobTerminate { job, condition, reason, force }
+            JobDelete { job, condition, force }
+            JobExpire { job }
+            JobCheckComplete { job }
+            TaskPut { job, task, condition, max_wall_clock, retention, max_retry_count }
+            TaskTerminate { job, task, condition }
+            TaskReactivate { job, task, condition }
+            TaskDelete { job, task, condition }
+            Assign { node, tasks }
+            Recalled { node, attempts }
+            Report { node, attempts }
+            RetryDue { tasks }
+            Continue { cursor }
+            ClusterInit { settings }
+            TokenAdd { token, secret_hash, role, expires, uses, note }
+            TokenRevoke { token }
+            MemberRemove { peer }
+            CoordinatorFounded { admission, member }
+            VersionRaise { to, witnesses }
+            VersionHold {}
+            VersionRelease {}
+            ScheduleCheck { schedule }
+            CoordinatorLeave { peer }
+            CoordinatorLeft { peer }
+            HostDrain { peer, forced }
+            Output { producer, peer, put }
+            ApplicationChange { application, change }
+            Preempt { node, priority, attempts }
+            AssignGang { task, nodes }
+            Coordinated { node, attempts }
+            NodeChange { pool, node, change }
+            PreparationsRemove { job }
+            ReimageAllow { is_allowed }
+            Evict { manager, victim }
+            PoolAutoScale { pool, condition, change }
+            PoolScaled { pool, revision, run, targets, option }
+            PoolsSampled { samples }
+            NodesRemove { pool, condition, nodes, timeout, option }
+            NodeRebooted { node, asked }
+            NodePreempt { node }
+            NodeReturn { node, host }
+            AccountKeys { change }
+            HostMaintain { peer, begins }
+            JobFollow { job, others }
+            JobRequest { job, request }
+            LimitSet { name, most }
+            AccessChange { change }
+            AccountRemove { name }
+            CertificateChange { change }
         )
     };
-    (@ $action:expr, $from:ident => $to:ident, { $($arms:tt)* } $($name:ident { $($member:ident),* })*) => {
+    (
+        @ $action:expr, $from:ident => $to:ident, { $($arms:tt)* }
+        $($name:ident { $($member:ident),* })*
+    ) => {
         match $action {
             $($from::$name { $($member),* } => $to::$name { $($member),* },)*
             $($arms)*
@@ -99,10 +142,18 @@ fn from_released(action: released::Action) -> Action {
     let add_tasks = |job, tasks: Vec<_>| Action::TasksAdd { job, tasks };
     convert!(action, Old => Action, {
         Old::Blob(action) => Action::Blob(action),
-        Old::Used { attempts } => Action::Facts { attempts: AttemptDetailList::Used(attempts).into() },
-        Old::Contained { attempts } => Action::Facts { attempts: AttemptDetailList::Contained(attempts).into() },
-        Old::Failed { attempts } => Action::Facts { attempts: AttemptDetailList::Said(attempts).into() },
-        Old::Peaked { attempts } => Action::Facts { attempts: AttemptDetailList::Peaked(attempts).into() },
+        Old::Used { attempts } => Action::Facts {
+            attempts: AttemptDetailList::Used(attempts).into(),
+        },
+        Old::Contained { attempts } => Action::Facts {
+            attempts: AttemptDetailList::Contained(attempts).into(),
+        },
+        Old::Failed { attempts } => Action::Facts {
+            attempts: AttemptDetailList::Said(attempts).into(),
+        },
+        Old::Peaked { attempts } => Action::Facts {
+            attempts: AttemptDetailList::Peaked(attempts).into(),
+        },
         Old::PoolAdd { spec } => Action::PoolAdd { spec: Box::new(spec.join(Vec::new())) },
         Old::PoolAddWith { spec, extras } => Action::PoolAdd { spec: Box::new(spec.join(extras)) },
         Old::PoolPatch { pool, condition, patch } => {
@@ -120,7 +171,9 @@ fn from_released(action: released::Action) -> Action {
             Action::JobPatch { job, condition, patch: Box::new(patch.join(Some(*auto_pool))) }
         }
         Old::ScheduleAdd { spec } => Action::ScheduleAdd { spec: Box::new(spec.join(Vec::new())) },
-        Old::ScheduleAddWith { spec, extras } => Action::ScheduleAdd { spec: Box::new(spec.join(extras)) },
+        Old::ScheduleAddWith { spec, extras } => Action::ScheduleAdd {
+            spec: Box::new(spec.join(extras)),
+        },
         Old::ScheduleChange { schedule, condition, change } => {
             Action::ScheduleChange { schedule, condition, change: change.into() }
         }
@@ -129,20 +182,40 @@ fn from_released(action: released::Action) -> Action {
             Action::ScheduleChange { schedule, condition, change }
         }
         Old::TasksAdd { job, tasks } => {
-            add_tasks(job, tasks.into_iter().map(|task| join(task, TaskDependencyRules::default(), Vec::new())).collect())
+            add_tasks(
+                job,
+                tasks
+                    .into_iter()
+                    .map(|task| join(task, TaskDependencyRules::default(), Vec::new()))
+                    .collect(),
+            )
         }
         Old::TiedTasksAdd { job, tasks } => {
-            add_tasks(job, tasks.into_iter().map(|(task, ties)| join(task, ties, Vec::new())).collect())
+            add_tasks(
+                job,
+                tasks.into_iter().map(|(task, ties)| join(task, ties, Vec::new())).collect(),
+            )
         }
         Old::TasksAddWith { job, tasks } => {
-            add_tasks(job, tasks.into_iter().map(|(task, ties, extras)| join(task, ties, extras)).collect())
+            add_tasks(
+                job,
+                tasks.into_iter().map(|(task, ties, extras)| join(task, ties, extras)).collect(),
+            )
         }
         Old::ArrayAdd { job, array } => Action::ArrayAdd { job, array: Box::new((*array).into()) },
         Old::HostJoined { peer, name, boot, capacity, address, software } => {
             Action::HostJoined { peer, name, boot, capacity, address, software, machine: None }
         }
         Old::HostPresented { peer, name, boot, capacity, address, software, machine } => {
-            Action::HostJoined { peer, name, boot, capacity, address, software, machine: Some(machine) }
+            Action::HostJoined {
+                peer,
+                name,
+                boot,
+                capacity,
+                address,
+                software,
+                machine: Some(machine),
+            }
         }
         Old::MemberAdmit { token, admission } => {
             Action::MemberAdmit { token, admission, replacing: ReplacementMode::AtOnce }
@@ -169,7 +242,12 @@ fn to_released(action: Action) -> Option<released::Action> {
         },
         Action::PoolPatch { pool, condition, patch } => match PoolPatch::split(*patch) {
             (patch, None) => Old::PoolPatch { pool, condition, patch: Box::new(patch) },
-            (patch, Some(packages)) => Old::PoolPatchWith { pool, condition, patch: Box::new(patch), packages },
+            (patch, Some(packages)) => Old::PoolPatchWith {
+                pool,
+                condition,
+                patch: Box::new(patch),
+                packages,
+            },
         },
         Action::JobAdd { spec } => match JobSpec::split(*spec) {
             (spec, extras) if extras.is_empty() => Old::JobAdd { spec: Box::new(spec) },
@@ -178,7 +256,12 @@ fn to_released(action: Action) -> Option<released::Action> {
         Action::JobPatch { job, condition, patch } => match JobPatch::split(*patch) {
             (patch, None) => Old::JobPatch { job, condition, patch: Box::new(patch) },
             (patch, Some(auto)) => {
-                Old::JobPatchWith { job, condition, patch: Box::new(patch), auto_pool: Box::new(auto) }
+                Old::JobPatchWith {
+                    job,
+                    condition,
+                    patch: Box::new(patch),
+                    auto_pool: Box::new(auto),
+                }
             }
         },
         Action::ScheduleAdd { spec } => match ScheduleSpec::split(*spec) {
@@ -188,14 +271,21 @@ fn to_released(action: Action) -> Option<released::Action> {
         Action::ScheduleChange { schedule, condition, change } => {
             let change = match change {
                 ScheduleOperation::Patch(patch) => match SchedulePatch::split(*patch) {
-                    (patch, extras) if extras.is_empty() => released::ScheduleChange::Patch(Box::new(patch)),
+                    (patch, extras) if extras.is_empty() =>
+                        released::ScheduleChange::Patch(Box::new(patch)),
                     (patch, extras) => {
-                        return Some(Old::SchedulePatchWith { schedule, condition, patch: Box::new(patch), extras });
+                        return Some(Old::SchedulePatchWith {
+                            schedule,
+                            condition,
+                            patch: Box::new(patch),
+                            extras,
+                        });
                     }
                 },
                 ScheduleOperation::Disable => released::ScheduleChange::Disable,
                 ScheduleOperation::Enable => released::ScheduleChange::Enable,
-                ScheduleOperation::Terminate { force } => released::ScheduleChange::Terminate { force },
+                ScheduleOperation::Terminate { force } =>
+                    released::ScheduleChange::Terminate { force },
                 ScheduleOperation::Delete => released::ScheduleChange::Delete,
                 ScheduleOperation::Discard => released::ScheduleChange::Discard,
             };
@@ -203,10 +293,12 @@ fn to_released(action: Action) -> Option<released::Action> {
         }
         Action::TasksAdd { job, tasks } => add_tasks(job, tasks),
         Action::ArrayAdd { job, array } => Old::ArrayAdd { job, array: Box::new((*array).into()) },
-        Action::HostJoined { peer, name, boot, capacity, address, software, machine } => match machine {
-            None => Old::HostJoined { peer, name, boot, capacity, address, software },
-            Some(machine) => Old::HostPresented { peer, name, boot, capacity, address, software, machine },
-        },
+        Action::HostJoined { peer, name, boot, capacity, address, software, machine } =>
+            match machine {
+                None => Old::HostJoined { peer, name, boot, capacity, address, software },
+                Some(machine) =>
+                    Old::HostPresented { peer, name, boot, capacity, address, software, machine },
+            },
         Action::MemberAdmit { token, admission, replacing } => match replacing {
             ReplacementMode::AtOnce => Old::MemberAdmit { token, admission },
             ReplacementMode::InTwoSteps => Old::MemberReplace { token, admission },

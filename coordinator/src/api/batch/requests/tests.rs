@@ -30,11 +30,17 @@ fn fault<T: std::fmt::Debug>(result: Result<T, Error>) -> (Code, String) {
 
 fn pool_body() -> Value {
     json!({
-        "id": "Pool-1", "vmSize": "Standard_A1_v2", "targetDedicatedNodes": 2,
+        "id": "Pool-1",
+        "vmSize": "Standard_A1_v2",
+        "targetDedicatedNodes": 2,
         "virtualMachineConfiguration": {
-            "imageReference": {"publisher": "canonical", "offer": "ubuntuserver", "sku": "18.04-lts"},
-            "nodeAgentSKUId": "batch.node.ubuntu 18.04"
-        }
+            "imageReference": {
+                "publisher": "canonical",
+                "offer": "ubuntuserver",
+                "sku": "18.04-lts",
+            },
+            "nodeAgentSKUId": "batch.node.ubuntu 18.04",
+        },
     })
 }
 
@@ -62,7 +68,10 @@ fn a_plain_pool_gets_every_default() {
 fn pools_are_refused_by_code_and_member() {
     let vm = |more: Value| {
         let base = pool_body()["virtualMachineConfiguration"].clone();
-        json!({"virtualMachineConfiguration": serde_json::from_slice::<Value>(&with(base, more)).unwrap()})
+        json!({
+            "virtualMachineConfiguration":
+                serde_json::from_slice::<Value>(&with(base, more)).unwrap(),
+        })
     };
     let table = [
         (json!({"id": null}), Code::MissingRequiredProperty, "id"),
@@ -94,9 +103,10 @@ fn pools_are_refused_by_code_and_member() {
             "virtualMachineConfiguration.imageReference.sku",
         ),
         (
-            vm(
-                json!({"containerConfiguration": {"type": "dockerCompatible", "containerRegistries": [{"username": "u"}]}}),
-            ),
+            vm(json!({"containerConfiguration": {
+                "type": "dockerCompatible",
+                "containerRegistries": [{"username": "u"}],
+            }})),
             Code::MissingRequiredProperty,
             "virtualMachineConfiguration.containerConfiguration.containerRegistries[0].password",
         ),
@@ -148,7 +158,10 @@ fn pools_are_refused_by_code_and_member() {
             "startTask",
         ),
         (
-            json!({"startTask": {"commandLine": "a", "userIdentity": {"username": "u", "autoUser": {}}}}),
+            json!({"startTask": {
+                "commandLine": "a",
+                "userIdentity": {"username": "u", "autoUser": {}},
+            }}),
             Code::InvalidPropertyValue,
             "startTask.userIdentity",
         ),
@@ -158,12 +171,20 @@ fn pools_are_refused_by_code_and_member() {
             "startTask.maxTaskRetryCount",
         ),
         (
-            json!({"userAccounts": [{"name": "u", "password": "p", "linuxUserConfiguration": {"uid": 1}}]}),
+            json!({"userAccounts": [{
+                "name": "u",
+                "password": "p",
+                "linuxUserConfiguration": {"uid": 1},
+            }]}),
             Code::InvalidPropertyValue,
             "userAccounts.linuxUserConfiguration",
         ),
         (
-            json!({"userAccounts": [{"name": "u", "password": "p", "linuxUserConfiguration": {"uid": -1, "gid": 1}}]}),
+            json!({"userAccounts": [{
+                "name": "u",
+                "password": "p",
+                "linuxUserConfiguration": {"uid": -1, "gid": 1},
+            }]}),
             Code::InvalidPropertyValue,
             "userAccounts.linuxUserConfiguration.uid",
         ),
@@ -180,15 +201,28 @@ fn pools_are_refused_by_code_and_member() {
 #[test]
 fn what_only_a_cloud_can_use_is_kept_without_secrets() {
     let more = json!({
-        "userAccounts": [{"name": "u", "password": "hush", "linuxUserConfiguration": {"sshPrivateKey": "hush"}}],
-        "mountConfiguration": [{"azureFileShareConfiguration": {
-            "accountName": "a", "azureFileUrl": "u", "accountKey": "hush", "relativeMountPath": "m"}}],
+        "userAccounts": [{
+            "name": "u",
+            "password": "hush",
+            "linuxUserConfiguration": {"sshPrivateKey": "hush"},
+        }],
+        "mountConfiguration": [{
+            "azureFileShareConfiguration": {
+                "accountName": "a",
+                "azureFileUrl": "u",
+                "accountKey": "hush",
+                "relativeMountPath": "m",
+            },
+        }],
         "upgradePolicy": {"mode": "Manual"},
         "resourceTags": {"k": "v"},
         "applicationPackageReferences": [],
         "certificateReferences": [],
         "enableAutoScale": false,
-        "networkConfiguration": {"subnetId": "/s", "endpointConfiguration": {"inboundNATPools": []}}
+        "networkConfiguration": {
+            "subnetId": "/s",
+            "endpointConfiguration": {"inboundNATPools": []},
+        },
     });
     let others = pool::add(&with(pool_body(), more)).unwrap().others;
     assert!(!others.as_str().contains("hush"), "{others:?}");
@@ -203,11 +237,18 @@ fn what_only_a_cloud_can_use_is_kept_without_secrets() {
 #[test]
 fn windows_images_are_taken_and_marked() {
     let windows = json!({"virtualMachineConfiguration": {
-        "imageReference": {"publisher": "MicrosoftWindowsServer", "offer": "WindowsServer", "sku": "2022-datacenter"},
-        "nodeAgentSKUId": "batch.node.windows amd64"
+        "imageReference": {
+            "publisher": "MicrosoftWindowsServer",
+            "offer": "WindowsServer",
+            "sku": "2022-datacenter",
+        },
+        "nodeAgentSKUId": "batch.node.windows amd64",
     }});
     assert!(!pool::add(&with(pool_body(), windows)).unwrap().image_servable);
-    let classic = json!({"virtualMachineConfiguration": null, "cloudServiceConfiguration": {"osFamily": "6"}});
+    let classic = json!({
+        "virtualMachineConfiguration": null,
+        "cloudServiceConfiguration": {"osFamily": "6"},
+    });
     assert!(!pool::add(&with(pool_body(), classic)).unwrap().image_servable);
     let older = json!({"maxTasksPerNode": "4"});
     assert_eq!(pool::add(&with(pool_body(), older)).unwrap().task_slots_per_node, 4);
@@ -266,7 +307,10 @@ fn jobs_are_refused_by_code_and_member() {
         (json!({"poolInfo": null}), Code::MissingRequiredProperty, "poolInfo"),
         (json!({"poolInfo": {}}), Code::InvalidPropertyValue, "poolInfo"),
         (
-            json!({"poolInfo": {"poolId": "p", "autoPoolSpecification": {"poolLifetimeOption": "job"}}}),
+            json!({"poolInfo": {
+                "poolId": "p",
+                "autoPoolSpecification": {"poolLifetimeOption": "job"},
+            }}),
             Code::InvalidPropertyValue,
             "poolInfo",
         ),
@@ -327,9 +371,15 @@ fn a_put_fills_in_what_a_patch_keeps() {
     assert_eq!((patch.max_parallel_tasks, patch.constraints, patch.metadata), (None, None, None));
     // A whole job, as a newer client reads it and sends it back.
     let whole = json!({
-        "id": "j", "url": "u", "eTag": "0x1", "state": "active", "creationTime": "2025-01-01T00:00:00Z",
-        "executionInfo": {"startTime": "2025-01-01T00:00:00Z"}, "poolInfo": {"poolId": "q"}, "priority": 7,
-        "jobManagerTask": {"id": "m", "commandLine": "x"}
+        "id": "j",
+        "url": "u",
+        "eTag": "0x1",
+        "state": "active",
+        "creationTime": "2025-01-01T00:00:00Z",
+        "executionInfo": {"startTime": "2025-01-01T00:00:00Z"},
+        "poolInfo": {"poolId": "q"},
+        "priority": 7,
+        "jobManagerTask": {"id": "m", "commandLine": "x"},
     });
     let put = job::put(whole.to_string().as_bytes()).unwrap();
     assert_eq!(put.priority, Some(7));
@@ -358,23 +408,36 @@ fn task_body() -> Value {
 fn tasks_with_files_and_constraints() {
     let more = json!({
         "requiredSlots": 2,
-        "constraints": {"maxWallClockTime": "PT1H", "retentionTime": "PT0S", "maxTaskRetryCount": 3},
+        "constraints": {
+            "maxWallClockTime": "PT1H",
+            "retentionTime": "PT0S",
+            "maxTaskRetryCount": 3,
+        },
         "environmentSettings": [{"name": "A", "value": "1"}, {"name": "B"}],
         "userIdentity": {"autoUser": {"scope": "Task", "elevationLevel": "Admin"}},
         "affinityInfo": {"affinityId": "TVM:tvm-1"},
         "resourceFiles": [
             {"httpUrl": "http://h/f", "filePath": "in/f", "fileMode": "0755"},
             {"storageContainerUrl": "http://h/c?sas", "blobPrefix": "p/", "filePath": "d"},
-            {"autoStorageContainerName": "c"}
+            {"autoStorageContainerName": "c"},
         ],
         "outputFiles": [{
             "filePattern": "../std*.txt",
-            "destination": {"container": {"containerUrl": "http://h/c?sas", "path": "t1",
-                "uploadHeaders": [{"name": "x-ms-blob-content-type", "value": "text/plain"},
-                                  {"name": "X-ms-meta-Run", "value": "7"}]}},
-            "uploadOptions": {"uploadCondition": "TaskSuccess"}
+            "destination": {
+                "container": {
+                    "containerUrl": "http://h/c?sas",
+                    "path": "t1",
+                    "uploadHeaders": [
+                        {"name": "x-ms-blob-content-type", "value": "text/plain"},
+                        {"name": "X-ms-meta-Run", "value": "7"},
+                    ],
+                },
+            },
+            "uploadOptions": {"uploadCondition": "TaskSuccess"},
         }],
-        "dependsOn": {"taskIds": []}, "exitConditions": {}, "applicationPackageReferences": []
+        "dependsOn": {"taskIds": []},
+        "exitConditions": {},
+        "applicationPackageReferences": [],
     });
     let add = task::add(&with(task_body(), more)).unwrap();
     assert!(add.ties.is_empty());
@@ -396,7 +459,12 @@ fn tasks_with_files_and_constraints() {
 #[test]
 fn tasks_are_refused_by_code_and_member() {
     let file = |file: Value| json!({"resourceFiles": [file]});
-    let output = |container: Value| json!({"outputFiles": [{"filePattern": "x", "destination": {"container": container}}]});
+    let output = |container: Value| {
+        json!({"outputFiles": [{
+            "filePattern": "x",
+            "destination": {"container": container},
+        }]})
+    };
     let table = [
         (json!({"id": null}), Code::MissingRequiredProperty, "id"),
         (json!({"commandLine": null}), Code::MissingRequiredProperty, "commandLine"),
@@ -468,7 +536,9 @@ fn tasks_are_refused_by_code_and_member() {
             "dependsOn.taskIds",
         ),
         (
-            json!({"dependsOn": {"taskIdRanges": [{"start": 1, "end": 2}, {"start": 3, "end": 2}]}}),
+            json!({"dependsOn": {
+                "taskIdRanges": [{"start": 1, "end": 2}, {"start": 3, "end": 2}],
+            }}),
             Code::InvalidPropertyValue,
             "dependsOn.taskIdRanges[1].start",
         ),
@@ -483,7 +553,9 @@ fn tasks_are_refused_by_code_and_member() {
             "exitConditions.exitCodes[0].exitOptions",
         ),
         (
-            json!({"exitConditions": {"exitCodeRanges": [{"start": 2, "end": 1, "exitOptions": {}}]}}),
+            json!({"exitConditions": {
+                "exitCodeRanges": [{"start": 2, "end": 1, "exitOptions": {}}],
+            }}),
             Code::InvalidPropertyValue,
             "exitConditions.exitCodeRanges[0].start",
         ),
@@ -498,7 +570,10 @@ fn tasks_are_refused_by_code_and_member() {
             "multiInstanceSettings.coordinationCommandLine",
         ),
         (
-            json!({"multiInstanceSettings": {"coordinationCommandLine": "x", "numberOfInstances": 0}}),
+            json!({"multiInstanceSettings": {
+                "coordinationCommandLine": "x",
+                "numberOfInstances": 0,
+            }}),
             Code::InvalidPropertyValue,
             "multiInstanceSettings.numberOfInstances",
         ),
@@ -534,7 +609,14 @@ fn a_collection_fails_whole_or_by_item() {
         {"id": "a", "commandLine": "x"},
         {"id": "b c", "commandLine": "x"},
         {"id": "d"},
-        {"id": "e", "commandLine": "x", "containerSettings": {"imageName": "x", "registry": {"identityReference": {"resourceId": "r"}}}},
+        {
+            "id": "e",
+            "commandLine": "x",
+            "containerSettings": {
+                "imageName": "x",
+                "registry": {"identityReference": {"resourceId": "r"}},
+            },
+        },
     ])))
     .unwrap();
     let codes: Vec<_> = items
@@ -585,7 +667,9 @@ fn task_updates() {
 proptest::proptest! {
     /// Arbitrary bytes are accepted or refused, and never cause a panic.
     #[test]
-    fn no_body_makes_it_panic(bytes in proptest::collection::vec(proptest::prelude::any::<u8>(), 0..200)) {
+    fn no_body_makes_it_panic(
+        bytes in proptest::collection::vec(proptest::prelude::any::<u8>(), 0..200),
+    ) {
         let _ = (pool::add(&bytes), job::add(&bytes), task::add(&bytes), task::collection(&bytes));
     }
 }

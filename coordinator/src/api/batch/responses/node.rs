@@ -78,8 +78,12 @@ fn endpoint_configuration(
     let requested = network["endpointConfiguration"]["inboundNATPools"].as_array();
     let endpoint = |name: &str, protocol: &Value, port: &Value| {
         json!({
-            "name": format!("{name}.0"), "protocol": protocol, "publicIPAddress": address, "publicFQDN": address,
-            "frontendPort": port, "backendPort": port,
+            "name": format!("{name}.0"),
+            "protocol": protocol,
+            "publicIPAddress": address,
+            "publicFQDN": address,
+            "frontendPort": port,
+            "backendPort": port,
         })
     };
 

@@ -159,7 +159,11 @@ impl FileLocation {
                 Error::new(Code::InvalidUri).because("The path leaves the files of the node.")
             }
             FileError::Io(why) | FileError::Refused(why) => {
-                tracing::warn!(node = %self.node, %why, "a node could not read a file; the request fails");
+                tracing::warn!(
+                    node = %self.node,
+                    %why,
+                    "a node could not read a file; the request fails"
+                );
                 Error::new(Code::InternalError).because("The node could not read the file.")
             }
             // A file request never involves a login.

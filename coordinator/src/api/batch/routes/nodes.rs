@@ -153,8 +153,11 @@ async fn requested_extensions(call: &BatchCall<'_>) -> Result<Vec<Value>, Error>
 
     let as_not_run = |extension: Value| {
         let status = json!({
-            "code": "ProvisioningState/failed", "level": "Error", "displayStatus": "Not run",
-            "message": "Extensions of virtual machines do not run here; have the machine or the pool's start task do what this one does.",
+            "code": "ProvisioningState/failed",
+            "level": "Error",
+            "displayStatus": "Not run",
+            "message": "Extensions of virtual machines do not run here; have the machine or the \
+                        pool's start task do what this one does.",
         });
         let view = json!({ "name": extension["name"], "statuses": [status] });
         json!({ "provisioningState": "Failed", "vmExtension": extension, "instanceView": view })

@@ -253,7 +253,11 @@ fn read_usage(call: &BatchCall, task: &mut BatchTaskView) -> Result<(), Error> {
         match codec::decode::<Usage>(ROW_VERSION, &row, codec::LIMIT_DEFAULT) {
             Ok(usage) => task.stats.used.add(&usage),
             Err(error) => {
-                tracing::error!(%error, task = %task.record.key, "could not read the usage of a task; its statistics are left out")
+                tracing::error!(
+                    %error,
+                    task = %task.record.key,
+                    "could not read the usage of a task; its statistics are left out"
+                )
             }
         }
     }

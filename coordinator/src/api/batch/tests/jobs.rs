@@ -13,9 +13,13 @@ use serde_json::{Value, json};
 async fn a_job_is_read_back_as_the_model_says() {
     let server = Server::new();
     let body = json!({
-        "id": "Job-1", "displayName": "d", "poolInfo": {"poolId": "later"}, "priority": 5,
-        "commonEnvironmentSettings": [{"name": "A", "value": "1"}], "metadata": [{"name": "n", "value": "v"}],
-        "networkConfiguration": {"subnetId": "/subscriptions/x", "skipWithdrawFromVNet": "true"}
+        "id": "Job-1",
+        "displayName": "d",
+        "poolInfo": {"poolId": "later"},
+        "priority": 5,
+        "commonEnvironmentSettings": [{"name": "A", "value": "1"}],
+        "metadata": [{"name": "n", "value": "v"}],
+        "networkConfiguration": {"subnetId": "/subscriptions/x", "skipWithdrawFromVNet": "true"},
     });
     let made = server.post("/jobs", body).await.expect(201);
     let got = server.get("/jobs/JOB-1").await.expect(200);
@@ -23,14 +27,23 @@ async fn a_job_is_read_back_as_the_model_says() {
     let job = got.json();
     conforms("BatchJob", &job);
     let expected = json!({
-        "odata.metadata": "http://batch.test:1/$metadata#jobs/@Element", "id": "Job-1", "displayName": "d",
-        "url": "http://batch.test:1/jobs/Job-1", "state": "active", "priority": 5, "maxParallelTasks": -1,
-        "allowTaskPreemption": false, "usesTaskDependencies": false,
+        "odata.metadata": "http://batch.test:1/$metadata#jobs/@Element",
+        "id": "Job-1",
+        "displayName": "d",
+        "url": "http://batch.test:1/jobs/Job-1",
+        "state": "active",
+        "priority": 5,
+        "maxParallelTasks": -1,
+        "allowTaskPreemption": false,
+        "usesTaskDependencies": false,
         "constraints": {"maxWallClockTime": "P10675199DT2H48M5.4775807S", "maxTaskRetryCount": 0},
-        "onAllTasksComplete": "noaction", "onTaskFailure": "noaction", "poolInfo": {"poolId": "later"},
-        "commonEnvironmentSettings": [{"name": "A", "value": "1"}], "metadata": [{"name": "n", "value": "v"}],
+        "onAllTasksComplete": "noaction",
+        "onTaskFailure": "noaction",
+        "poolInfo": {"poolId": "later"},
+        "commonEnvironmentSettings": [{"name": "A", "value": "1"}],
+        "metadata": [{"name": "n", "value": "v"}],
         "networkConfiguration": {"subnetId": "/subscriptions/x", "skipWithdrawFromVNet": true},
-        "executionInfo": {"startTime": job["creationTime"], "poolId": "later"}
+        "executionInfo": {"startTime": job["creationTime"], "poolId": "later"},
     });
     for (name, value) in expected.as_object().unwrap() {
         assert_eq!(&job[name], value, "{name}");
@@ -53,8 +66,10 @@ async fn a_job_with_secrets_in_its_pool_is_put_back_as_it_was_read() {
         "containerConfiguration": {"type": "dockerCompatible", "containerRegistries": [registry]}
     });
     let pool = json!({
-        "vmSize": "standard_a1_v2", "targetDedicatedNodes": 1, "virtualMachineConfiguration": machine,
-        "userAccounts": [{"name": "someone", "password": "p"}]
+        "vmSize": "standard_a1_v2",
+        "targetDedicatedNodes": 1,
+        "virtualMachineConfiguration": machine,
+        "userAccounts": [{"name": "someone", "password": "p"}],
     });
     let auto = json!({"poolLifetimeOption": "job", "keepAlive": false, "pool": pool});
     let body = json!({"id": "j", "poolInfo": {"autoPoolSpecification": auto}});

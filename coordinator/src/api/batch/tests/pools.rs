@@ -6,17 +6,25 @@ use serde_json::{Value, json};
 
 pub fn pool_body(id: &str) -> Value {
     json!({
-        "id": id, "vmSize": "STANDARD_D2s_v3", "targetDedicatedNodes": "0", "displayName": "Pool é",
+        "id": id,
+        "vmSize": "STANDARD_D2s_v3",
+        "targetDedicatedNodes": "0",
+        "displayName": "Pool é",
         "virtualMachineConfiguration": {
-            "imageReference": {"publisher": "canonical", "offer": "ubuntuserver", "sku": "18.04-lts"},
+            "imageReference": {
+                "publisher": "canonical",
+                "offer": "ubuntuserver",
+                "sku": "18.04-lts",
+            },
             "nodeAgentSKUId": "batch.node.ubuntu 18.04",
-            "dataDisks": [{"lun": 0, "diskSizeGB": 5, "caching": "ReadOnly"}]
+            "dataDisks": [{"lun": 0, "diskSizeGB": 5, "caching": "ReadOnly"}],
         },
         "startTask": {
-            "commandLine": "echo", "resourceFiles": [{"httpUrl": "http://h/f", "filePath": "f"}],
-            "environmentSettings": [{"name": "A", "value": "1"}]
+            "commandLine": "echo",
+            "resourceFiles": [{"httpUrl": "http://h/f", "filePath": "f"}],
+            "environmentSettings": [{"name": "A", "value": "1"}],
         },
-        "metadata": [{"name": "n", "value": "v"}]
+        "metadata": [{"name": "n", "value": "v"}],
     })
 }
 
@@ -34,12 +42,23 @@ async fn a_pool_is_read_back_as_the_model_says() {
     conforms("BatchPool", &pool);
     assert_eq!(pool["odata.metadata"], "http://batch.test:1/$metadata#pools/@Element");
     let expected = json!({
-        "id": "P-1", "displayName": "Pool é", "url": "http://batch.test:1/pools/P-1", "eTag": made.header("etag"),
-        "state": "active", "allocationState": "steady", "vmSize": "STANDARD_D2s_v3", "resizeTimeout": "PT15M",
-        "currentDedicatedNodes": 0, "currentLowPriorityNodes": 0, "targetDedicatedNodes": 0,
-        "targetLowPriorityNodes": 0, "enableAutoScale": false, "enableInterNodeCommunication": false,
-        "taskSlotsPerNode": 1, "taskSchedulingPolicy": {"nodeFillType": "spread", "jobDefaultOrder": "none"},
-        "metadata": [{"name": "n", "value": "v"}]
+        "id": "P-1",
+        "displayName": "Pool é",
+        "url": "http://batch.test:1/pools/P-1",
+        "eTag": made.header("etag"),
+        "state": "active",
+        "allocationState": "steady",
+        "vmSize": "STANDARD_D2s_v3",
+        "resizeTimeout": "PT15M",
+        "currentDedicatedNodes": 0,
+        "currentLowPriorityNodes": 0,
+        "targetDedicatedNodes": 0,
+        "targetLowPriorityNodes": 0,
+        "enableAutoScale": false,
+        "enableInterNodeCommunication": false,
+        "taskSlotsPerNode": 1,
+        "taskSchedulingPolicy": {"nodeFillType": "spread", "jobDefaultOrder": "none"},
+        "metadata": [{"name": "n", "value": "v"}],
     });
     for (name, value) in expected.as_object().unwrap() {
         assert_eq!(&pool[name], value, "{name}");
@@ -130,7 +149,12 @@ async fn a_pool_is_resized_replaced_and_deleted() {
     server.post("/pools/p/resize", json!({"targetDedicatedNodes": "2"})).await.expect(202);
     let pool = server.get("/pools/p?$select=id,allocationState,targetDedicatedNodes").await.json();
     let metadata = "http://batch.test:1/$metadata#pools/@Element";
-    let expected = json!({"odata.metadata": metadata, "id": "p", "allocationState": "resizing", "targetDedicatedNodes": 2});
+    let expected = json!({
+        "odata.metadata": metadata,
+        "id": "p",
+        "allocationState": "resizing",
+        "targetDedicatedNodes": 2,
+    });
     assert_eq!(pool, expected);
     server
         .post("/pools/p/resize", json!({"targetDedicatedNodes": 3}))

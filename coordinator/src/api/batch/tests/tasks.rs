@@ -17,16 +17,26 @@ async fn with_job() -> Server {
 async fn a_task_is_read_back_as_the_model_says() {
     let server = with_job().await;
     let body = json!({
-        "id": "T1", "commandLine": "/bin/sh -c 'echo \"é\"'", "displayName": "d",
+        "id": "T1",
+        "commandLine": "/bin/sh -c 'echo \"é\"'",
+        "displayName": "d",
         "resourceFiles": [
             {"httpUrl": "http://h/f?sig=x", "filePath": "f"},
-            {"storageContainerUrl": "http://h/c?sig=x", "blobPrefix": "p", "fileMode": "755"}
+            {"storageContainerUrl": "http://h/c?sig=x", "blobPrefix": "p", "fileMode": "755"},
         ],
-        "outputFiles": [{"filePattern": "*.txt", "uploadOptions": {"uploadCondition": "TaskCompletion"},
-            "destination": {"container": {"containerUrl": "http://h/c", "path": "d",
-                "uploadHeaders": [{"name": "x-ms-blob-content-type", "value": "a/b"}]}}}],
+        "outputFiles": [{
+            "filePattern": "*.txt",
+            "uploadOptions": {"uploadCondition": "TaskCompletion"},
+            "destination": {
+                "container": {
+                    "containerUrl": "http://h/c",
+                    "path": "d",
+                    "uploadHeaders": [{"name": "x-ms-blob-content-type", "value": "a/b"}],
+                },
+            },
+        }],
         "environmentSettings": [{"name": "A", "value": "1"}],
-        "affinityInfo": {"affinityId": "somewhere"}
+        "affinityInfo": {"affinityId": "somewhere"},
     });
     let made = server.post("/jobs/job/tasks", body).await.expect(201);
     assert_eq!(made.header("location"), "http://batch.test:1/jobs/job/tasks/T1");
@@ -35,16 +45,25 @@ async fn a_task_is_read_back_as_the_model_says() {
     let task = got.json();
     conforms("BatchTask", &task);
     let expected = json!({
-        "odata.metadata": "http://batch.test:1/$metadata#tasks/@Element", "id": "T1", "displayName": "d",
-        "url": "http://batch.test:1/jobs/Job/tasks/T1", "commandLine": "/bin/sh -c 'echo \"é\"'",
-        "state": "active", "requiredSlots": 1, "nodeInfo": {}, "affinityInfo": {"affinityId": "somewhere"},
+        "odata.metadata": "http://batch.test:1/$metadata#tasks/@Element",
+        "id": "T1",
+        "displayName": "d",
+        "url": "http://batch.test:1/jobs/Job/tasks/T1",
+        "commandLine": "/bin/sh -c 'echo \"é\"'",
+        "state": "active",
+        "requiredSlots": 1,
+        "nodeInfo": {},
+        "affinityInfo": {"affinityId": "somewhere"},
         "executionInfo": {"retryCount": 0, "requeueCount": 0},
         "constraints": {
-            "maxWallClockTime": "P10675199DT2H48M5.4775807S", "retentionTime": "P7D", "maxTaskRetryCount": 0},
+            "maxWallClockTime": "P10675199DT2H48M5.4775807S",
+            "retentionTime": "P7D",
+            "maxTaskRetryCount": 0,
+        },
         "userIdentity": {"autoUser": {"scope": "pool", "elevationLevel": "nonadmin"}},
         "resourceFiles": [
             {"httpUrl": "http://h/f?sig=x", "filePath": "f", "fileMode": "0770"},
-            {"storageContainerUrl": "http://h/c?sig=x", "blobPrefix": "p", "fileMode": "0755"}
+            {"storageContainerUrl": "http://h/c?sig=x", "blobPrefix": "p", "fileMode": "0755"},
         ],
     });
     for (name, value) in expected.as_object().unwrap() {

@@ -7,8 +7,9 @@ const ACL: &str = "/acct/cont?restype=container&comp=acl";
 fn identifiers(policies: &[(&str, &str)]) -> String {
     let one = |(id, policy): &(&str, &str)| {
         format!(
-            "<SignedIdentifier><Id>{id}</Id><AccessPolicy>{policy}</AccessPolicy></\
-             SignedIdentifier>"
+            "<SignedIdentifier>\
+             <Id>{id}</Id><AccessPolicy>{policy}</AccessPolicy>\
+             </SignedIdentifier>"
         )
     };
     let all: String = policies.iter().map(one).collect();

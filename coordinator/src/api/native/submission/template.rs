@@ -298,24 +298,55 @@ mod tests {
         let hosts = json!({ "names": ["a"], "except": [], "labels": ["fast"] });
         let variables = json!([{ "name": "A", "value": "b" }]);
         let (job, task) = build_with(json!({
-            "name": "fit", "priority": 3, "maxParallel": 2, "deadlineS": 600, "share": true, "keep": true,
-            "hosts": hosts, "environment": variables, "sent": "files", "inputs": ["files/a"],
-            "slots": 2, "retries": -1, "timeLimitS": 90, "outputTimeS": 60, "image": "alpine",
+            "name": "fit",
+            "priority": 3,
+            "maxParallel": 2,
+            "deadlineS": 600,
+            "share": true,
+            "keep": true,
+            "hosts": hosts,
+            "environment": variables,
+            "sent": "files",
+            "inputs": ["files/a"],
+            "slots": 2,
+            "retries": -1,
+            "timeLimitS": 90,
+            "outputTimeS": 60,
+            "image": "alpine",
             "store": { "url": "http://h/c?s", "patterns": ["*.png"] },
         }))
         .unwrap();
 
         let azure_job = json!({
-            "id": "j", "poolInfo": { "poolId": "p" }, "displayName": "fit", "priority": 3, "maxParallelTasks": 2,
-            "constraints": { "maxWallClockTime": "PT10M" }, "share": true, "keep": true, "hosts": hosts,
-            "commonEnvironmentSettings": variables, "metadata": [{ "name": FILES_METADATA, "value": "files" }],
+            "id": "j",
+            "poolInfo": { "poolId": "p" },
+            "displayName": "fit",
+            "priority": 3,
+            "maxParallelTasks": 2,
+            "constraints": { "maxWallClockTime": "PT10M" },
+            "share": true,
+            "keep": true,
+            "hosts": hosts,
+            "commonEnvironmentSettings": variables,
+            "metadata": [{ "name": FILES_METADATA, "value": "files" }],
         });
         assert_eq!(Ok(job), requests::job::add(azure_job.to_string().as_bytes()));
 
         let azure_task = json!({
-            "id": "1", "commandLine": "echo 'a b'", "requiredSlots": 2, "containerSettings": { "imageName": "alpine" },
-            "constraints": { "maxTaskRetryCount": -1, "maxWallClockTime": "PT90S", "retentionTime": "PT1M" },
-            "resourceFiles": [{ "autoStorageContainerName": "files", "blobPrefix": "a", "fileMode": "0755" }],
+            "id": "1",
+            "commandLine": "echo 'a b'",
+            "requiredSlots": 2,
+            "containerSettings": { "imageName": "alpine" },
+            "constraints": {
+                "maxTaskRetryCount": -1,
+                "maxWallClockTime": "PT90S",
+                "retentionTime": "PT1M",
+            },
+            "resourceFiles": [{
+                "autoStorageContainerName": "files",
+                "blobPrefix": "a",
+                "fileMode": "0755",
+            }],
             "outputFiles": [{
                 "filePattern": "*.png",
                 "destination": { "container": { "containerUrl": "http://h/c?s", "path": "j/{}/" } },

@@ -185,24 +185,38 @@ proptest! {
     }
 
     #[test]
-    fn no_near_filter_makes_it_panic(pieces in proptest::collection::vec(piece(), 0..24), glue in "[ ]?") {
-        let _ = ODataFilter::parse(&pieces.join(&glue), &FIELDS).map(|filter| filter.matches(&member));
+    fn no_near_filter_makes_it_panic(
+        pieces in proptest::collection::vec(piece(), 0..24),
+        glue in "[ ]?",
+    ) {
+        let _ = ODataFilter::parse(&pieces.join(&glue), &FIELDS)
+            .map(|filter| filter.matches(&member));
     }
 
     /// A filter can match any string once its quotes are doubled.
     #[test]
     fn quoted_texts_come_back(text in "[^\u{0}]{0,40}") {
-        let filter = ODataFilter::parse(&format!("startswith(name,'{}')", text.replace('\'', "''")), &FIELDS).unwrap();
+        let filter = ODataFilter::parse(
+            &format!("startswith(name,'{}')", text.replace('\'', "''")),
+            &FIELDS,
+        )
+        .unwrap();
         prop_assert_eq!(filter.only_prefix("name"), Some(text.as_str()));
     }
 
     #[test]
     fn comparisons_agree_with_numbers(a in -50_i64..50, b in -50_i64..50) {
         let member = |_: &str| FilterValue::Number(a);
-        for (word, expected) in
-            [("eq", a == b), ("ne", a != b), ("gt", a > b), ("ge", a >= b), ("lt", a < b), ("le", a <= b)]
-        {
-            let filter = ODataFilter::parse(&format!("executionInfo/exitCode {word} {b}"), &FIELDS).unwrap();
+        for (word, expected) in [
+            ("eq", a == b),
+            ("ne", a != b),
+            ("gt", a > b),
+            ("ge", a >= b),
+            ("lt", a < b),
+            ("le", a <= b),
+        ] {
+            let filter =
+                ODataFilter::parse(&format!("executionInfo/exitCode {word} {b}"), &FIELDS).unwrap();
             prop_assert_eq!(filter.matches(&member), expected);
         }
     }

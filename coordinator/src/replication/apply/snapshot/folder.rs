@@ -56,7 +56,11 @@ impl Snapshots {
                 let position = match verify(&SnapshotFile { path: path.clone() }) {
                     Ok(position) => position,
                     Err(Error::Damaged { path, why }) => {
-                        tracing::warn!(path = %path.display(), why, "setting a damaged snapshot aside");
+                        tracing::warn!(
+                            path = %path.display(),
+                            why,
+                            "setting a damaged snapshot aside"
+                        );
                         fs::rename(&path, path.with_extension("damaged")).map_err(io_error)?;
                         continue;
                     }
@@ -106,7 +110,10 @@ impl Snapshots {
         let Some((_, path)) = self.current.take_if(|(applied, _)| applied.id < purged) else {
             return Ok(());
         };
-        tracing::warn!(snapshot = %path.display(), "a snapshot is older than the log and is removed");
+        tracing::warn!(
+            snapshot = %path.display(),
+            "a snapshot is older than the log and is removed"
+        );
         fs::remove_file(&path).map_err(|source| Error::io(&path, source))
     }
 

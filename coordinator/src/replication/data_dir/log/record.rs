@@ -1,7 +1,8 @@
 //! The log's record types and their encoding.
 //!
 //! ```text
-//! length u32 │ crc32c u32 │ chain 16 bytes │ kind u8 │ body        (little-endian; length and crc cover chain…body)
+//! length u32 │ crc32c u32 │ chain 16 bytes │ kind u8 │ body
+//! (little-endian; length and crc cover chain…body)
 //! ```
 //! The chain value of a record is the hash over everything before it; the next one is
 //! `blake3(chain ++ kind ++ body)`, cut to 16 bytes. A record that was swapped, repeated or left

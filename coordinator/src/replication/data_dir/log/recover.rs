@@ -189,7 +189,13 @@ impl SegmentReplay {
                 return Err(damaged(end, &flaw));
             }
 
-            tracing::warn!(file = name, from = end, to = size, %flaw, "removing an incomplete end of the log, which was never acknowledged");
+            tracing::warn!(
+                file = name,
+                from = end,
+                to = size,
+                %flaw,
+                "removing an incomplete end of the log, which was never acknowledged"
+            );
             file.truncate(end)
                 .and_then(|()| file.sync())
                 .map_err(|error| io_error(&name, "cut the tail of", error))?;

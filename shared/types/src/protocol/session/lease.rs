@@ -329,11 +329,14 @@ mod tests {
             speeds in prop::array::uniform3(970_u64..=1_030),
             // For each ping: its real time, the network delays of the ping and its answer, and the
             // age of the quorum.
-            pings in prop::collection::vec((0_u64..300_000, 0_u64..20_000, 0_u64..20_000, 0_u64..30_000), 1..12),
+            pings in prop::collection::vec(
+                (0_u64..300_000, 0_u64..20_000, 0_u64..20_000, 0_u64..30_000),
+                1..12,
+            ),
             elected_at in 0_u64..300_000,
         ) {
-            let [host_clock, old_clock, new_clock] =
-                speeds.map(|per_mille| move |real_ms: u64| 10_000_000 + real_ms * per_mille / 1_000);
+            let [host_clock, old_clock, new_clock] = speeds
+                .map(|per_mille| move |real_ms: u64| 10_000_000 + real_ms * per_mille / 1_000);
             let host = HostKey(1);
             let mut clock = LeaseClock::new();
             let mut old = LeaseTable::new(0, lease_ms);
@@ -355,8 +358,14 @@ mod tests {
             // it as lost.
             for at in (0..600_000).step_by(97) {
                 let stopped = deadline_by_old.is_none_or(|deadline| host_clock(at) >= deadline);
-                prop_assert!(stopped || !new.lost(new_clock(at)).contains(&host), "new leader at {at}");
-                prop_assert!(stopped || !old.lost(old_clock(at)).contains(&host), "old leader at {at}");
+                prop_assert!(
+                    stopped || !new.lost(new_clock(at)).contains(&host),
+                    "new leader at {at}"
+                );
+                prop_assert!(
+                    stopped || !old.lost(old_clock(at)).contains(&host),
+                    "old leader at {at}"
+                );
             }
         }
     }

@@ -405,7 +405,11 @@ proptest! {
         prop_assert_eq!(&leader.heard, &(0..host.said).collect::<Vec<_>>());
         prop_assert_eq!(&host.heard, &(0..leader.said).collect::<Vec<_>>());
         prop_assert!(host.session.outbox.is_empty() && leader.session.outbox.is_empty());
-        prop_assert_eq!((host.restarts, leader.restarts), (1, 1), "breaks alone never end a session");
+        prop_assert_eq!(
+            (host.restarts, leader.restarts),
+            (1, 1),
+            "breaks alone never end a session"
+        );
     }
 
     /// Every host message takes effect despite leader changes, and at most once under each leader.
@@ -427,7 +431,11 @@ proptest! {
         world.step(Step::Break);
         world.come_to_rest();
         let World { host, leader, mut durable_before, .. } = world;
-        prop_assert!(leader.heard.is_sorted_by(|a, b| a < b), "once and in order: {:?}", leader.heard);
+        prop_assert!(
+            leader.heard.is_sorted_by(|a, b| a < b),
+            "once and in order: {:?}",
+            leader.heard
+        );
         durable_before.extend(leader.made_durable);
         let mut effects = durable_before.clone();
         effects.sort_unstable();

@@ -13,9 +13,9 @@ pub const PROCESS_ID: &str = "SLURM_TASK_PID";
 pub const TMPDIR: &str = "/tmp";
 /// The prefixes, after `SLURM_`, of the variables that describe a job or a step. Other variables,
 /// such as `SLURM_TMPDIR`, belong to the user.
-const JOB_VARIABLE_PREFIXES: &str = "ARRAY_ CLUSTER_NAME CPUS_ DISTRIBUTION GPUS GTIDS JOB LAUNCH_ LOCALID \
-                       MEM_PER_ NNODES NODE NPROCS NTASKS OVERCOMMIT PROCID RESTART_COUNT SRUN_ \
-                       STEP SUBMIT_ TASK";
+const JOB_VARIABLE_PREFIXES: &str = "\
+    ARRAY_ CLUSTER_NAME CPUS_ DISTRIBUTION GPUS GTIDS JOB LAUNCH_ LOCALID MEM_PER_ NNODES NODE \
+    NPROCS NTASKS OVERCOMMIT PROCID RESTART_COUNT SRUN_ STEP SUBMIT_ TASK";
 /// The name prefix of the variables that one `srun` passes to another `srun`.
 pub const SRUN_VARIABLE_PREFIX: &str = "LOTE_STEP_";
 /// The time limit that is reported for a job without one: a year, as in Slurm.

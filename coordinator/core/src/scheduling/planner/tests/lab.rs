@@ -327,7 +327,12 @@ impl Lab {
                         continue;
                     }
                     let outcome = self.w.ok(decision.command(&self.w.cluster).unwrap().1);
-                    let accepted = |count: usize| matches!(&outcome, crate::state::CommandOutcome::Assigned(given) if given.len() == count);
+                    let accepted = |count: usize| {
+                        matches!(
+                            &outcome,
+                            crate::state::CommandOutcome::Assigned(given) if given.len() == count
+                        )
+                    };
                     match decision {
                         DispatchDecision::Assign { node, tasks } => {
                             assert!(accepted(tasks.len()), "the state refused some of {tasks:?}");

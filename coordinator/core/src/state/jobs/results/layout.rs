@@ -5,7 +5,7 @@
 //! | --- | --- |
 //! | `result/NAME` | the result's tree, with its facts and the outcome of its delivery |
 //! | `waiting/NAME` | nothing; it exists until the files are in the submitter's folder |
-//! | `noted/NAME` | a delivery that differs from a run in a shared folder; it stays as long as the job |
+//! | `noted/NAME` | a delivery unlike a run in a shared folder; it stays as long as the job |
 //! | `unsent/JOB/TASK/ATTEMPT-PART-` | why a worker still has the attempt's files |
 //! | `deleted/JOB/` | nothing; its age is the time since the job was found deleted |
 //!

@@ -8,30 +8,45 @@ use serde_json::{Value, json};
 
 fn pool() -> Value {
     json!({
-        "vmSize": "standard_a1_v2", "targetDedicatedNodes": 2, "taskSlotsPerNode": 4,
+        "vmSize": "standard_a1_v2",
+        "targetDedicatedNodes": 2,
+        "taskSlotsPerNode": 4,
         "virtualMachineConfiguration": {
-            "imageReference": {"publisher": "canonical", "offer": "ubuntuserver", "sku": "18.04-lts"},
-            "nodeAgentSKUId": "batch.node.ubuntu 18.04"
+            "imageReference": {
+                "publisher": "canonical",
+                "offer": "ubuntuserver",
+                "sku": "18.04-lts",
+            },
+            "nodeAgentSKUId": "batch.node.ubuntu 18.04",
         },
         "applicationPackageReferences": [{"applicationId": "app", "version": "1.0"}],
-        "startTask": {"commandLine": "/bin/true"}, "metadata": [{"name": "a", "value": "b"}]
+        "startTask": {"commandLine": "/bin/true"},
+        "metadata": [{"name": "a", "value": "b"}],
     })
 }
 
 fn whole() -> Value {
     json!({
         "id": "j",
-        "poolInfo": {"autoPoolSpecification": {
-            "autoPoolIdPrefix": "pre", "poolLifetimeOption": "Job", "keepAlive": true, "pool": pool()
-        }},
+        "poolInfo": {
+            "autoPoolSpecification": {
+                "autoPoolIdPrefix": "pre",
+                "poolLifetimeOption": "Job",
+                "keepAlive": true,
+                "pool": pool(),
+            },
+        },
         "jobManagerTask": {
-            "id": "m", "commandLine": "x", "killJobOnCompletion": false, "requiredSlots": 3,
+            "id": "m",
+            "commandLine": "x",
+            "killJobOnCompletion": false,
+            "requiredSlots": 3,
             "authenticationTokenSettings": {"access": ["Job"]},
             "applicationPackageReferences": [{"applicationId": "app"}],
-            "constraints": {"maxTaskRetryCount": 2, "retentionTime": "PT1H"}
+            "constraints": {"maxTaskRetryCount": 2, "retentionTime": "PT1H"},
         },
         "jobPreparationTask": {"commandLine": "p", "constraints": {"maxTaskRetryCount": -1}},
-        "jobReleaseTask": {"id": "r", "commandLine": "q", "maxWallClockTime": "PT5M"}
+        "jobReleaseTask": {"id": "r", "commandLine": "q", "maxWallClockTime": "PT5M"},
     })
 }
 
