@@ -58,7 +58,7 @@ pub struct JoinConfig {
 
 impl std::fmt::Debug for JoinConfig {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("Joinable")
+        f.debug_struct("JoinConfig")
             .field("settings", &self.settings)
             .field("name", &self.name)
             .finish()

@@ -1,5 +1,5 @@
 //! Files of nodes over the network: each operation is one substream to the node's host
-//! (`shared::protocol::files`).
+//! (`lote_types::protocol::files`).
 //!
 //! Any coordinator can answer. Without a connection to the host, it relays through the leader,
 //! which has the host's session ([`serve`]). Bytes are streamed at the pace of the slowest reader,

@@ -1,5 +1,5 @@
 //! Tunnels to running tasks: their terminals, and ports of their machines
-//! (`shared::protocol::tunnel`).
+//! (`lote_types::protocol::tunnel`).
 //!
 //! As with files of nodes, a coordinator that has no connection to the host asks the leader, which
 //! passes on all bytes.

@@ -126,7 +126,7 @@ pub struct WorkerConfig {
     pub discover: bool,
     /// The host's network identity; if `None`, it is stored in `<data dir>/identity`.
     pub identity: Option<PeerIdentity>,
-    /// Identifies this machine; see [`lote_shared::machine`].
+    /// Identifies this machine; see [`lote_shared::machine_id`].
     pub machine: String,
     /// The time between SIGTERM and SIGKILL when a task is ended.
     pub grace: Duration,

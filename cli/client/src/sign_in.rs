@@ -1,5 +1,5 @@
 //! A pass is a user's sign-in credential, which gives access to a cluster without its `lote.env`. A
-//! pass comes from `lote login`, or from a worker on this machine (`lote_shared::pass`).
+//! pass comes from `lote login`, or from a worker on this machine (`lote_shared::sign_in`).
 //!
 //! Both kinds list the coordinators' endpoints, and are stored in files that only their owner can
 //! read.

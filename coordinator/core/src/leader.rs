@@ -10,7 +10,7 @@
 //! * [`scaling`]: when pools are sampled and their formulas evaluated.
 //!
 //! Nothing here is stored: the next leader rebuilds it from the replicated state. The actors of
-//! `lote_coordinator::pools` carry the effects out, and the simulator drives the same code.
+//! `lote_coordinator::actors` carry the effects out, and the simulator drives the same code.
 
 pub mod due_commands;
 pub mod handshake;

@@ -1,5 +1,5 @@
 //! Scheduling: which task runs on which node, and which node on which host. No I/O; the actors of
-//! `lote_coordinator::pools` drive it.
+//! `lote_coordinator::actors` drive it.
 //!
 //! * [`Dispatcher`], one per pool: assigns ready tasks, in chunks, to the slots that nodes ask for.
 //! * `planner`: tells the dispatchers where tasks that claim cores, memory or GPUs start, and

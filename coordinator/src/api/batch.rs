@@ -79,7 +79,7 @@ pub struct BatchApi {
     /// Whether this is a single-machine cluster (`lote up`), which no other machine can join.
     pub is_alone: bool,
     /// The domain under which accounts have their own host names, as configured in
-    /// [`Front`](crate::join::PublicEndpoints).
+    /// [`PublicEndpoints`](crate::join::PublicEndpoints).
     pub domain: Option<String>,
 }
 

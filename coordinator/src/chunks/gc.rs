@@ -171,7 +171,7 @@ impl Collector {
 
         let min_age_ms = match pace {
             // Keep chunks younger than the grace period, in case a writer forgot to protect its
-            // chunks with a `Hold`.
+            // chunks with a `ChunkHold`.
             Pace::Usual => self.grace_ms,
             Pace::Soon => 0,
         };

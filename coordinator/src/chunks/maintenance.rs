@@ -136,7 +136,9 @@ fn retry_pause(elapsed: Duration, passes_without_progress: u32) -> Duration {
 
 impl std::fmt::Debug for ChunkMaintenance {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("Upkeep").field("settings", &self.inner.settings).finish_non_exhaustive()
+        f.debug_struct("ChunkMaintenance")
+            .field("settings", &self.inner.settings)
+            .finish_non_exhaustive()
     }
 }
 

@@ -73,7 +73,7 @@ pub struct ReplicaClient {
 
 impl fmt::Debug for ReplicaClient {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Replicas").field("others", &(self.peers)()).finish_non_exhaustive()
+        f.debug_struct("ReplicaClient").field("others", &(self.peers)()).finish_non_exhaustive()
     }
 }
 

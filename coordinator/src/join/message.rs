@@ -63,7 +63,7 @@ pub struct AccountCredentials {
 
 impl std::fmt::Debug for AccountCredentials {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("Account").field("name", &self.name).finish_non_exhaustive()
+        f.debug_struct("AccountCredentials").field("name", &self.name).finish_non_exhaustive()
     }
 }
 

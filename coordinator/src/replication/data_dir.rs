@@ -179,7 +179,7 @@ pub struct StateFolders {
     folder: PathBuf,
     disks: Arc<dyn Disks>,
     current: Option<String>,
-    /// The folder that [`Home::fresh`] created and that is not current yet.
+    /// The folder that [`StoreFactory::fresh`] created and that is not current yet.
     fresh: Option<String>,
     /// The previous state folder, which this process may still have open.
     replaced: Option<String>,

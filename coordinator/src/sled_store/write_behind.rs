@@ -70,7 +70,7 @@ pub struct WriteBehindStore {
 
 impl fmt::Debug for WriteBehindStore {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("BehindStore").field("inner", &self.inner).finish_non_exhaustive()
+        f.debug_struct("WriteBehindStore").field("inner", &self.inner).finish_non_exhaustive()
     }
 }
 

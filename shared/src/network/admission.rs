@@ -49,7 +49,7 @@ impl Acceptors {
         Some(receiver)
     }
 
-    /// Ends all queues: every [`super::Incoming`] yields its queued streams and then `None`.
+    /// Ends all queues: every [`super::IncomingStreams`] yields its queued streams and then `None`.
     pub(super) fn close(&self) {
         for acceptor in &self.0 {
             acceptor.lock().take();

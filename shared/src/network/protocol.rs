@@ -135,8 +135,8 @@ impl Protocol {
         }
     }
 
-    /// The capacity of the queue behind [`super::Incoming::next`]. While it is full, new streams
-    /// are refused as busy.
+    /// The capacity of the queue behind [`super::IncomingStreams::next`]. While it is full, new
+    /// streams are refused as busy.
     pub(super) const fn accept_queue_max(self) -> usize {
         match self {
             Protocol::Session | Protocol::Tunnel => 256,

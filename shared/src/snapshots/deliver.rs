@@ -1,8 +1,8 @@
-//! Delivers one result to a folder: carries out its [plan](super::plan) in a safe order, keeps the
+//! Delivers one result to a folder: carries out its [plan](super::delivery_plan) in a safe order, keeps the
 //! ledger, and reports. Pure.
 //!
 //! The same code changes the user's folder ([`super::write_back`]) and the folder that a later task
-//! starts with ([`super::memory`]), so both get the same versions. Delivering a result twice loses
+//! starts with ([`super::in_memory`]), so both get the same versions. Delivering a result twice loses
 //! nothing, so an interrupted delivery is simply repeated.
 
 use super::WITH_FOLDERS;

@@ -2,7 +2,7 @@
 //! it has applied the term's first entry, and thus all earlier ones, and drops it on losing
 //! leadership. The tree's proposals enter the log in that term or not at all.
 //!
-//! This module replaces the actors of `lote_coordinator::pools`. The same cores
+//! This module replaces the actors of `lote_coordinator::actors`. The same cores
 //! ([`lote_core::leader`]) make the decisions; this module carries out their effects, with
 //! the delays that mailboxes, threads and the disk would cause. [`super::sessions`] handles the
 //! connections.

@@ -18,7 +18,7 @@
 //! Coordinators exchange datagrams (`letters` in the settings). Each datagram may be delayed,
 //! duplicated or lost independently.
 //!
-//! The network schedules no events itself. Its methods return each [`Arrival`] or [`Notice`] with a
+//! The network schedules no events itself. Its methods return each [`PacketArrival`] or [`DisconnectNotice`] with a
 //! time, for the caller to schedule.
 
 use super::random::RandomStream;

@@ -4,7 +4,8 @@
 
 use libfuzzer_sys::fuzz_target;
 use lote_core::autoscale::{
-    Formula, Inputs, LENGTH_MAX, Run, SAMPLE_EVERY_MS, Sampled, Samples, Targets,
+    Formula, FormulaInputs, FormulaOutcome, LENGTH_MAX, SAMPLE_INTERVAL_MS, SampleSource,
+    SampledMetric, Targets,
 };
 use lote_fuzz::{bounded, within};
 use lote_types::model::Timestamp;
@@ -15,18 +16,18 @@ const NOW: Timestamp = Timestamp(1_705_492_800_000);
 /// A history with this number of samples for every variable.
 struct History(u64);
 
-impl Samples for History {
-    fn of(&self, _: Sampled) -> Vec<(Timestamp, f64)> {
+impl SampleSource for History {
+    fn of(&self, _: SampledMetric) -> Vec<(Timestamp, f64)> {
         (1..=self.0)
             .rev()
-            .map(|k| (Timestamp(NOW.0 - SAMPLE_EVERY_MS * k), (k % 7) as f64))
+            .map(|k| (Timestamp(NOW.0 - SAMPLE_INTERVAL_MS * k), (k % 7) as f64))
             .collect()
     }
 }
 
-fn run(formula: &Formula, samples: &History) -> Run {
+fn run(formula: &Formula, samples: &History) -> FormulaOutcome {
     let targets = Targets { dedicated: 3, low_priority: 1 };
-    let inputs = Inputs { now: NOW, targets, samples, seed: 7 };
+    let inputs = FormulaInputs { now: NOW, targets, samples, seed: 7 };
     let run = within(Duration::from_millis(500), 128 << 20, || formula.evaluate(&inputs));
     assert!(run.error.is_none() || run.targets == targets);
     run

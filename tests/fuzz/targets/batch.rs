@@ -2,13 +2,13 @@
 #![no_main]
 
 use libfuzzer_sys::fuzz_target;
-use lote_coordinator::api::blob::multipart::{Part, boundary, parse};
+use lote_coordinator::api::blob::multipart::{Subrequest, parse, parse_boundary};
 use lote_fuzz::bounded;
 
 // The input is one line with the content type, followed by the body.
 fuzz_target!(|data: &str| {
     let Some((content_type, body)) = data.split_once('\n') else { return };
-    let Some(boundary) = boundary(content_type) else { return };
+    let Some(boundary) = parse_boundary(content_type) else { return };
     let Ok(parts) = bounded(data.len(), || parse(&boundary, body.as_bytes())) else { return };
     assert!((1..=256).contains(&parts.len()));
     // Header names are written in lower case, so none of them can collide with this boundary.
@@ -25,9 +25,9 @@ fuzz_target!(|data: &str| {
     }
     written += &format!("--{boundary}--");
     let again = parse(boundary, written.as_bytes()).expect("what was written can be read");
-    let plain = |parts: &[Part]| -> Vec<_> {
-        let plain = |part: &Part| {
-            let Part { content_id, method, path, query, .. } = part;
+    let plain = |parts: &[Subrequest]| -> Vec<_> {
+        let plain = |part: &Subrequest| {
+            let Subrequest { content_id, method, path, query, .. } = part;
             (content_id.clone(), method.clone(), path.clone(), query.clone(), headers(part))
         };
         parts.iter().map(plain).collect()
@@ -35,7 +35,7 @@ fuzz_target!(|data: &str| {
     assert_eq!(plain(&again), plain(&parts));
 });
 
-fn headers(part: &Part) -> Vec<(String, String)> {
+fn headers(part: &Subrequest) -> Vec<(String, String)> {
     let text = |value: &[u8]| String::from_utf8(value.to_vec()).expect("the body was text");
     let mut headers: Vec<_> = part
         .headers

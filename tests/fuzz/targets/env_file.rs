@@ -2,13 +2,13 @@
 #![no_main]
 
 use libfuzzer_sys::fuzz_target;
-use lote_client::text;
+use lote_client::text_encoding;
 use lote_fuzz::bounded;
 use lote_jobs::submit::env_file;
 
 fuzz_target!(|data: &[u8]| {
     let here = |name: &str| (name == "HOME").then(|| "/home/ann".to_owned());
-    let read = |data: &[u8]| env_file::read(&text::decoded(data)?, here);
+    let read = |data: &[u8]| env_file::parse(&text_encoding::decode(data)?, here);
     let Ok(found) = bounded(data.len(), || read(data)) else { return };
     let mut written = String::new();
     for (name, value) in &found {

@@ -3,41 +3,63 @@
 #![no_main]
 
 use libfuzzer_sys::fuzz_target;
-use lote_coordinator::api::odata::{Field, Filter, Kind, Operators, Value};
+use lote_coordinator::api::odata::{
+    FilterField, FilterFieldKind, FilterOperators, FilterValue, ODataFilter,
+};
 use lote_fuzz::bounded;
 use lote_types::model::Timestamp;
 
-const FIELDS: [Field; 6] = [
-    Field { path: "id", kind: Kind::Text, operators: Operators::OrderedAndPrefix },
-    Field { path: "state", kind: Kind::Text, operators: Operators::Equality },
-    Field { path: "creationTime", kind: Kind::Time, operators: Operators::Ordered },
-    Field { path: "a/exitCode", kind: Kind::Number, operators: Operators::Ordered },
-    Field { path: "scales", kind: Kind::Boolean, operators: Operators::Equality },
-    Field { path: "name", kind: Kind::Text, operators: Operators::Prefix },
+const FIELDS: [FilterField; 6] = [
+    FilterField {
+        path: "id",
+        kind: FilterFieldKind::Text,
+        operators: FilterOperators::OrderedAndPrefix,
+    },
+    FilterField {
+        path: "state",
+        kind: FilterFieldKind::Text,
+        operators: FilterOperators::Equality,
+    },
+    FilterField {
+        path: "creationTime",
+        kind: FilterFieldKind::Time,
+        operators: FilterOperators::Ordered,
+    },
+    FilterField {
+        path: "a/exitCode",
+        kind: FilterFieldKind::Number,
+        operators: FilterOperators::Ordered,
+    },
+    FilterField {
+        path: "scales",
+        kind: FilterFieldKind::Boolean,
+        operators: FilterOperators::Equality,
+    },
+    FilterField { path: "name", kind: FilterFieldKind::Text, operators: FilterOperators::Prefix },
 ];
 
-type Member = fn(&str) -> Value<'static>;
+type Member = fn(&str) -> FilterValue<'static>;
 
 const MEMBERS: [Member; 3] = [
     |path| match path {
-        "id" => Value::Text("Task-7"),
-        "state" => Value::Text("active"),
-        "creationTime" => Value::Time(Timestamp(1_735_732_800_000)),
-        "a/exitCode" => Value::Number(3),
-        "scales" => Value::Boolean(false),
-        _ => Value::Text("wd/out'1.txt"),
+        "id" => FilterValue::Text("Task-7"),
+        "state" => FilterValue::Text("active"),
+        "creationTime" => FilterValue::Time(Timestamp(1_735_732_800_000)),
+        "a/exitCode" => FilterValue::Number(3),
+        "scales" => FilterValue::Boolean(false),
+        _ => FilterValue::Text("wd/out'1.txt"),
     },
     |path| match path {
-        "id" | "state" | "name" => Value::Text(""),
-        "creationTime" => Value::Time(Timestamp(0)),
-        "a/exitCode" => Value::Number(-1),
-        _ => Value::Boolean(true),
+        "id" | "state" | "name" => FilterValue::Text(""),
+        "creationTime" => FilterValue::Time(Timestamp(0)),
+        "a/exitCode" => FilterValue::Number(-1),
+        _ => FilterValue::Boolean(true),
     },
-    |_| Value::Absent,
+    |_| FilterValue::Absent,
 ];
 
 fuzz_target!(|text: &str| {
-    let filter = bounded(text.len(), || Filter::parse(text, &FIELDS));
+    let filter = bounded(text.len(), || ODataFilter::parse(text, &FIELDS));
     for member in MEMBERS {
         let plain = Plain { rest: text, member, depth: 0 }.all();
         match &filter {
@@ -49,7 +71,7 @@ fuzz_target!(|text: &str| {
                 let passes = bounded(text.len(), || filter.matches(&member));
                 assert_eq!(plain, Some(passes));
                 for path in ["id", "state"] {
-                    let Value::Text(value) = member(path) else { continue };
+                    let FilterValue::Text(value) = member(path) else { continue };
                     let pinned = filter.pinned(path);
                     assert!(
                         !passes
@@ -149,42 +171,49 @@ impl<'a> Plain<'a> {
             self.mark(',')?;
             let prefix = self.quoted()?.to_ascii_lowercase();
             self.mark(')')?;
-            return Some(
-                matches!((self.member)(path), Value::Text(text) if text.to_ascii_lowercase().starts_with(&prefix)),
-            );
+            let FilterValue::Text(text) = (self.member)(path) else { return Some(false) };
+            return Some(text.to_ascii_lowercase().starts_with(&prefix));
         }
         let field = FIELDS.iter().find(|field| field.path == word)?;
         let operator = self.word().to_ascii_lowercase();
         let allowed: &[&str] = match field.operators {
-            Operators::Equality => &["eq", "ne"],
-            Operators::Prefix => &[],
+            FilterOperators::Equality => &["eq", "ne"],
+            FilterOperators::Prefix => &[],
             _ => &["eq", "ne", "lt", "le", "gt", "ge"],
         };
         let operator = allowed.iter().find(|known| **known == operator)?;
         let value = (self.member)(word);
         let order = match field.kind {
-            Kind::Text => {
+            FilterFieldKind::Text => {
                 let wanted = self.quoted()?.to_ascii_lowercase();
-                if let Value::Text(text) = value {
+                if let FilterValue::Text(text) = value {
                     Some(text.to_ascii_lowercase().cmp(&wanted))
                 } else {
                     None
                 }
             }
-            Kind::Time => {
+            FilterFieldKind::Time => {
                 self.word().eq_ignore_ascii_case("datetime").then_some(())?;
                 self.rest.starts_with('\'').then_some(())?;
                 let wanted = Timestamp::parse(&self.quoted()?)?;
                 assert_eq!(Timestamp::parse(&wanted.to_string()), Some(wanted));
-                if let Value::Time(time) = value { Some(time.cmp(&wanted)) } else { None }
+                if let FilterValue::Time(time) = value { Some(time.cmp(&wanted)) } else { None }
             }
-            Kind::Number => {
+            FilterFieldKind::Number => {
                 let wanted: i64 = self.word().parse().ok()?;
-                if let Value::Number(number) = value { Some(number.cmp(&wanted)) } else { None }
+                if let FilterValue::Number(number) = value {
+                    Some(number.cmp(&wanted))
+                } else {
+                    None
+                }
             }
-            Kind::Boolean => {
+            FilterFieldKind::Boolean => {
                 let wanted: bool = self.word().to_ascii_lowercase().parse().ok()?;
-                if let Value::Boolean(truth) = value { Some(truth.cmp(&wanted)) } else { None }
+                if let FilterValue::Boolean(truth) = value {
+                    Some(truth.cmp(&wanted))
+                } else {
+                    None
+                }
             }
         };
         Some(match (*operator, order) {

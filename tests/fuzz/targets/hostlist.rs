@@ -2,7 +2,7 @@
 #![no_main]
 
 use libfuzzer_sys::fuzz_target;
-use lote_types::typed::hostlist::{expand, fold};
+use lote_types::parse::hostlist::{expand, fold};
 
 fuzz_target!(|text: &str| {
     if let Some(names) = expand(text) {

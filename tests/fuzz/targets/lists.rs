@@ -4,7 +4,7 @@
 
 use libfuzzer_sys::fuzz_target;
 use lote_fuzz::bounded;
-use lote_jobs::submit::lists::of_words;
+use lote_jobs::submit::lists::from_command;
 
 fuzz_target!(|text: &str| {
     let words: Vec<String> = text.split(' ').map(str::to_owned).collect();
@@ -37,7 +37,7 @@ fuzz_target!(|text: &str| {
             return;
         }
     }
-    let read = bounded(text.len() * most, || of_words(&words));
+    let read = bounded(text.len() * most, || from_command(&words));
     let Ok(Some(list)) = read else {
         let is_empty =
             marks.iter().any(|at| words.get(at + 1).is_none_or(|word| word.starts_with(":::")));

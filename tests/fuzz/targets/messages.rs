@@ -5,28 +5,30 @@
 use libfuzzer_sys::fuzz_target;
 use lote_fuzz::bounded;
 use lote_types::protocol::codec::{LIMIT_DEFAULT, decode, encode};
-use lote_types::protocol::host::{Answer, Frame, Greeting, HostMessage, LeaderMessage};
-use lote_types::protocol::{condition, data, files, members, storage, swarm};
+use lote_types::protocol::host::{
+    Greeting, HelloResponse, HostMessage, LeaderMessage, SessionFrame,
+};
+use lote_types::protocol::{coordinator_health, data, files, members, storage, swarm};
 use lote_types::versions::host as released;
 use serde::{Serialize, de::DeserializeOwned};
 
 const READERS: [fn(&[u8]); 16] = [
     message::<Greeting>,
-    message::<Answer>,
-    message::<Frame<LeaderMessage>>,
-    message::<Frame<HostMessage>>,
-    message::<Frame<released::LeaderMessage>>,
-    message::<Frame<released::HostMessage>>,
-    message::<data::Request>,
-    message::<data::Response>,
-    message::<files::Request>,
-    message::<files::Response>,
+    message::<HelloResponse>,
+    message::<SessionFrame<LeaderMessage>>,
+    message::<SessionFrame<HostMessage>>,
+    message::<SessionFrame<released::LeaderMessage>>,
+    message::<SessionFrame<released::HostMessage>>,
+    message::<data::DataRequest>,
+    message::<data::DataResponse>,
+    message::<files::NodeFileRequest>,
+    message::<files::NodeFileResponse>,
     message::<members::Member>,
-    message::<condition::Condition>,
-    message::<storage::Request>,
-    message::<storage::Response>,
-    message::<swarm::Request>,
-    message::<swarm::Response>,
+    message::<coordinator_health::CoordinatorCondition>,
+    message::<storage::StorageRequest>,
+    message::<storage::StorageResponse>,
+    message::<swarm::SwarmRequest>,
+    message::<swarm::SwarmResponse>,
 ];
 
 fuzz_target!(|input: &[u8]| {

@@ -5,10 +5,11 @@
 use bytes::Bytes;
 use libfuzzer_sys::fuzz_target;
 use lote_coordinator::replication::{Payload, log::record};
-use lote_core::state::version::NEWEST;
+use lote_core::state::cluster_version::NEWEST;
 use lote_core::state::{Cluster, Command};
 use lote_fuzz::bounded;
-use lote_shared::chunks::{ChunkId, list::Node, seal::Seal, tree::Position};
+use lote_shared::chunks::{list::ChunkListNode, seal::Seal};
+use lote_types::content::{ChunkId, ChunkPosition};
 
 const READERS: [fn(&[u8]); 6] = [command, payload, record_of_log, node, seal, row];
 
@@ -47,14 +48,14 @@ fn record_of_log(bytes: &[u8]) {
     frame.extend(crc32c::crc32c(&content).to_le_bytes());
     frame.extend(content);
     let frame = Bytes::from(frame);
-    let mut chain = record::Chain::default();
+    let mut chain = record::ChainHash::default();
     let Ok((found, size)) = bounded(bytes.len(), || record::decode(&frame, &mut chain)) else {
         return;
     };
     assert_eq!(size, frame.len());
     let mut written = Vec::new();
-    record::encode(&found, &mut record::Chain::default(), &mut written);
-    let again = record::decode(&written.into(), &mut record::Chain::default());
+    record::encode(&found, &mut record::ChainHash::default(), &mut written);
+    let again = record::decode(&written.into(), &mut record::ChainHash::default());
     assert_eq!(again.expect("what was written can be read").0, found);
 }
 
@@ -64,7 +65,7 @@ fn node(bytes: &[u8]) {
         lengths.map(|entry| u64::from_le_bytes(*entry.last_chunk().expect("it is longer")));
     let length = lengths.fold(0, u64::wrapping_add);
     let depth = bytes.get(4).copied().unwrap_or_default();
-    if let Ok(node) = bounded(bytes.len(), || Node::decode(bytes, depth, length)) {
+    if let Ok(node) = bounded(bytes.len(), || ChunkListNode::decode(bytes, depth, length)) {
         assert_eq!(node.encode(), bytes);
     }
 }
@@ -72,7 +73,7 @@ fn node(bytes: &[u8]) {
 fn seal(bytes: &[u8]) {
     let Some((id, tail)) = bytes.split_first_chunk() else { return };
     let _ = bounded(bytes.len(), || Seal::decode(ChunkId(*id), tail, tail.len() as u64));
-    for position in [Position::Whole, Position::Part { offset: 1 << 22 }] {
+    for position in [ChunkPosition::Whole, ChunkPosition::Part { offset: 1 << 22 }] {
         let (id, seal) = Seal::of(tail, position);
         let file = [tail, &seal.encode()].concat();
         assert_eq!(Seal::decode(id, &file, file.len() as u64), Ok(seal));

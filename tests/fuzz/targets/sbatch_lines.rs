@@ -2,17 +2,17 @@
 #![no_main]
 
 use libfuzzer_sys::fuzz_target;
-use lote_jobs::submit::slurm::{directives, foreign_directive};
-use lote_types::typed::duration::slurm_seconds;
+use lote_jobs::submit::slurm::{find_foreign_directive, parse_directives};
+use lote_types::parse::duration::slurm_seconds;
 
 fuzz_target!(|text: &str| {
-    let found = directives(&format!("\n{text}"));
-    assert_eq!(directives(&format!("  # remark\n{text}")), found);
+    let found = parse_directives(&format!("\n{text}"));
+    assert_eq!(parse_directives(&format!("  # remark\n{text}")), found);
     for directive in found {
         assert!(
             text.lines().nth(directive.line - 2).is_some_and(|line| line.starts_with("#SBATCH"))
         );
         slurm_seconds(&directive.value);
     }
-    foreign_directive(text);
+    find_foreign_directive(text);
 });

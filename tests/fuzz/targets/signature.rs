@@ -5,7 +5,7 @@
 use actix_web::http::header::HeaderMap;
 use libfuzzer_sys::fuzz_target;
 use lote_coordinator::auth::blob::{
-    Access, Denied, Request, authorise, delegation, query_pairs_literal,
+    BlobAccess, BlobSignedRequest, Denied, authorise, delegation, query_pairs_literal,
 };
 use lote_coordinator::auth::{encode_signature, sign};
 use lote_fuzz::bounded;
@@ -21,7 +21,7 @@ fuzz_target!(|text: &str| {
     let ask = |query: &str, container: &str| {
         let (account, blob, peer) = ("acct", Some("in/x y"), "10.0.0.5".parse().ok());
         let container = Some(container);
-        let request = Request {
+        let request = BlobSignedRequest {
             method: "GET",
             path: "/",
             query,
@@ -50,15 +50,18 @@ fuzz_target!(|text: &str| {
     let Some(signed) = signed.and_then(|text| text.strip_suffix('`')) else { return };
     let parts = ["skoid", "sktid", "skt", "ske", "sks", "skv"].map(|name| value(name).to_owned());
     let is_delegated = pairs.iter().any(|(name, _)| name == "skoid");
-    let key = if is_delegated { delegation::key(KEY, &parts).to_vec() } else { KEY.to_vec() };
+    let key =
+        if is_delegated { delegation::derive_key(KEY, &parts).to_vec() } else { KEY.to_vec() };
     let signature = with("sig", &encode_signature(&sign(&key, signed)));
     let grant = match ask(&signature, container) {
         Err(Denied::Failed(why)) => {
             return assert!(!why.starts_with("the signature does not"), "{why}");
         }
         Err(_) => return,
-        Ok(Access::Owner | Access::Container) => panic!("a signature gives no more than it names"),
-        Ok(Access::Signature(grant)) => grant,
+        Ok(BlobAccess::Owner | BlobAccess::Container) => {
+            panic!("a signature gives no more than it names")
+        }
+        Ok(BlobAccess::Signature(grant)) => grant,
     };
     assert_eq!(grant.permissions, value("sp"));
     assert!(Timestamp::parse(value("se")).is_some_and(|end| end > NOW));

@@ -5,7 +5,7 @@
 use bytes::Bytes;
 use crc64fast_nvme::Digest;
 use libfuzzer_sys::fuzz_target;
-use lote_coordinator::api::blob::structured::{Decoder, Encoder};
+use lote_coordinator::api::blob::structured_body::{Decoder, Encoder};
 use lote_fuzz::bounded;
 
 fn decoded(body: &[u8], cut: usize) -> Option<Vec<u8>> {

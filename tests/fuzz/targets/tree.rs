@@ -2,8 +2,8 @@
 #![no_main]
 
 use libfuzzer_sys::fuzz_target;
-use lote_shared::folders::archive;
-use lote_shared::folders::index::{Entry, Index, as_path, split};
+use lote_shared::snapshots::archive;
+use lote_shared::snapshots::index::{TreeEntry, TreeIndex, as_path, split};
 use std::io::{Cursor, sink};
 use std::path::Component;
 
@@ -12,8 +12,8 @@ fuzz_target!(|bytes: &[u8]| {
     if let Ok((index, _)) = archive::open(&mut tree) {
         index.with_offsets().for_each(|item| _ = archive::extract(&mut tree, item, &mut sink()));
     }
-    let Ok(index) = Index::decode(bytes) else { return };
-    assert_eq!(Index::decode(&index.encode().unwrap()).unwrap(), index);
+    let Ok(index) = TreeIndex::decode(bytes) else { return };
+    assert_eq!(TreeIndex::decode(&index.encode().unwrap()).unwrap(), index);
     for entry in &index.entries {
         let (folder, _) = split(&entry.path);
         assert!(as_path(&entry.path).components().all(|part| matches!(part, Component::Normal(_))));
@@ -21,7 +21,7 @@ fuzz_target!(|bytes: &[u8]| {
         assert!(
             entry.content.is_none()
                 || folder.is_empty()
-                || index.get(folder).is_some_and(Entry::is_folder)
+                || index.get(folder).is_some_and(TreeEntry::is_folder)
         );
     }
 });

@@ -1,4 +1,4 @@
-//! Probes the machine's GPUs. The probe runs in a child process ([`super::reader`]).
+//! Probes the machine's GPUs. The probe runs in a child process ([`reader`]).
 
 pub mod amd;
 mod nvidia;

@@ -101,8 +101,9 @@ pub fn reap(id: u32) -> Option<ReapedChild> {
 }
 
 impl ReapedChild {
-    /// Returns the JSON properties for [`Event::Result`](super::wire::KeeperEvent::Result). Add new
-    /// measurements here: the cluster stores them, and `lote inspect task` shows them by name.
+    /// Returns the JSON properties for [`KeeperEvent::Result`](super::wire::KeeperEvent::Result).
+    /// Add new measurements here: the cluster stores them, and `lote inspect task` shows them by
+    /// name.
     pub fn result_properties(&self) -> String {
         let signal = libc::WIFSIGNALED(self.status).then(|| libc::WTERMSIG(self.status));
         let properties = signal

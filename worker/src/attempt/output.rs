@@ -1,9 +1,9 @@
 //! Redirects a task's output to files that belong to the task's user.
 //!
-//! A task with a `Process` opens its files itself (the keeper's `setup`). The files of `outputTo`,
-//! from the Azure Batch API, are opened twice. The worker opens them first with the user's rights,
-//! so that it can report why they cannot be opened. Then a wrapper shell opens them, because the
-//! keeper creates files only in the task's directory.
+//! A task with `ProcessSettings` opens its files itself (the keeper's `setup`). The files of
+//! `outputTo`, from the Azure Batch API, are opened twice. The worker opens them first with the
+//! user's rights, so that it can report why they cannot be opened. Then a wrapper shell opens them,
+//! because the keeper creates files only in the task's directory.
 
 use crate::users::TaskUser;
 use crate::users::output_files::{as_user, open_user_path};

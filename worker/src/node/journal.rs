@@ -2,7 +2,7 @@
 //! the worker.
 //!
 //! The first record holds the node's configuration from the leader (grant) and the boot id of the
-//! host at that time; [`Note`] records follow. Opening the file compacts it to the records that
+//! host at that time; [`JournalRecord`] entries follow. Opening the file compacts it to the records that
 //! still apply.
 
 use super::retention::DirectoryName;

@@ -3,7 +3,7 @@
 //!
 //! One kind of socket takes the hash of a request and answers with a proof of the caller's identity
 //! (`lote_shared::voucher`). The other kind requests an access token for the caller from a
-//! coordinator (`lote_shared::pass`).
+//! coordinator (`lote_shared::sign_in`).
 
 use crate::machine::clock::HostClock;
 use crate::session::coordinators::KnownCoordinators;

@@ -139,7 +139,7 @@ impl HostSwarm {
         self.acquire_from(&self.file_permits, content).await
     }
 
-    /// Like [`Swarm::acquire_permit`], for a bundle of small files. Bundles have their own slots,
+    /// Like [`HostSwarm::acquire_permit`], for a bundle of small files. Bundles have their own slots,
     /// so large files do not delay them.
     pub async fn acquire_bundle_permit(
         &self,

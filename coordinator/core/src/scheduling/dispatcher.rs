@@ -185,7 +185,7 @@ struct PreferredNodes<'a> {
     /// The node that the task requests, or on which it ran before.
     affinity: Option<NodeKey>,
     /// Nodes whose hosts hold most of the task's input, at most
-    /// [`near::RANKED_NODES_MAX`](super::near::RANKED_NODES_MAX).
+    /// [`RANKED_NODES_MAX`](super::locality_rank::RANKED_NODES_MAX).
     near: &'a [NodeKey],
 }
 
@@ -257,7 +257,8 @@ impl Dispatcher {
         self.dirty_nodes.insert(node);
     }
 
-    /// Marks a node for a recheck after its load fell or its state changed (`Event::NodeFreed`).
+    /// Marks a node for a recheck after its load fell or its state changed
+    /// (`StateEvent::NodeFreed`).
     pub fn on_node_changed(&mut self, node: NodeKey) {
         self.dirty_nodes.insert(node);
     }

@@ -33,9 +33,9 @@ use std::sync::Arc;
 #[doc(hidden)]
 pub use crate::released_paths::state_people::*;
 
-/// Name of the job property (in [`Others`]) that holds the owner's user name.
+/// Name of the job property (in `ExtraProperties`) that holds the owner's user name.
 pub const OWNER_PROPERTY: &str = JobSpec::OWNER;
-/// Name of the job property (in `Others`) that lets other users read the job.
+/// Name of the job property (in `ExtraProperties`) that lets other users read the job.
 pub const SHARE_PROPERTY: &str = "share";
 
 /// The user name of a job's owner; `None`: the account itself.

@@ -42,7 +42,7 @@ pub struct CoordinatorStores {
 
 impl std::fmt::Debug for CoordinatorStores {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("Stores").finish_non_exhaustive()
+        f.debug_struct("CoordinatorStores").finish_non_exhaustive()
     }
 }
 

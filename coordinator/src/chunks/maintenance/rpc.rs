@@ -16,7 +16,7 @@ pub struct PeerConnection {
 
 impl std::fmt::Debug for PeerConnection {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("Asked").finish_non_exhaustive()
+        f.debug_struct("PeerConnection").finish_non_exhaustive()
     }
 }
 

@@ -227,7 +227,7 @@ pub struct RaftLog {
 
 impl std::fmt::Debug for RaftLog {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("Log").field("state", &self.state()).finish_non_exhaustive()
+        f.debug_struct("RaftLog").field("state", &self.state()).finish_non_exhaustive()
     }
 }
 

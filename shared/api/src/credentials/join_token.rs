@@ -33,7 +33,7 @@ pub struct JoinToken {
 /// Omits the secret, to keep it out of logs.
 impl std::fmt::Debug for JoinToken {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("Token")
+        f.debug_struct("JoinToken")
             .field("id", &self.id)
             .field("role", &self.role)
             .finish_non_exhaustive()

@@ -1,10 +1,10 @@
 //! File, log and login requests that coordinators send to a host about one of its nodes, through a
 //! substream of the host's connection.
 //!
-//! The caller writes one [`Request`] frame; the host answers with one [`Response`] frame, and for a
-//! read with the announced number of raw bytes after it. Paths are relative to the node's root,
-//! `/`-separated, and are checked again by the host: nothing outside the root is ever opened, links
-//! that leave it are not followed.
+//! The caller writes one [`NodeFileRequest`] frame; the host answers with one [`NodeFileResponse`]
+//! frame, and for a read with the announced number of raw bytes after it. Paths are relative to the
+//! node's root, `/`-separated, and are checked again by the host: nothing outside the root is ever
+//! opened, links that leave it are not followed.
 
 use super::folder;
 use crate::model::{AttemptRef, HostKey, LiveUsage, NodeKey, SignalTarget, TaskKey, Timestamp};

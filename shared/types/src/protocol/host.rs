@@ -69,7 +69,8 @@ pub struct Hello {
     pub nodes: Vec<NodeKey>,
     /// Every attempt the host holds: queued, running, or ended and not yet acknowledged.
     pub attempts: Vec<(NodeKey, AttemptRef)>,
-    /// Identifies the machine (`lote_shared::machine::hash`), so that a copied identity is noticed.
+    /// Identifies the machine (`lote_shared::machine_id::hash`), so that a copied identity is
+    /// noticed.
     pub machine: String,
 }
 
@@ -397,9 +398,9 @@ pub enum SessionFrame<M> {
     Ack { up_to: u64 },
     /// Sent by the leader in answer to a `Ping`.
     Lease(LeaseRenewal),
-    /// Sent by the host every third of a lease; the leader answers with a [`Lease`]. A ping from
-    /// the leader asks the host to ping at once, so that the leader can distinguish a live host
-    /// from a replaced host.
+    /// Sent by the host every third of a lease; the leader answers with a [`LeaseRenewal`]. A ping
+    /// from the leader asks the host to ping at once, so that the leader can distinguish a live
+    /// host from a replaced host.
     Ping { sent_ms: u64 },
 }
 

@@ -1,8 +1,8 @@
 //! A worker's request to a coordinator on behalf of a user who connected to the worker's local
 //! socket: one frame each way on a stream of `Protocol::People`.
 //!
-//! The request and the answer are JSON (`lote_shared::pass`), which the worker passes on unread. So
-//! clients and coordinators can add fields without a worker upgrade.
+//! The request and the answer are JSON (`lote_shared::sign_in`), which the worker passes on unread.
+//! So clients and coordinators can add fields without a worker upgrade.
 
 use serde::{Deserialize, Serialize};
 

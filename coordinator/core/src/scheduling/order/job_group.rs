@@ -1,4 +1,4 @@
-//! Hands the jobs of one group to the [`Order`](super::Order) one at a time, and leaves out those
+//! Hands the jobs of one group to the [`super::QueueOrder`] one at a time, and leaves out those
 //! that cannot start.
 
 use crate::state::people::estimates::RunTimeRank;

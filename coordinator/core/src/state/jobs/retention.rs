@@ -11,7 +11,7 @@ use lote_types::model::{AccountId, JobState, Timestamp};
 #[doc(hidden)]
 pub use crate::released_paths::state_jobs_retention::*;
 
-/// Name of the job property (in [`ExtraProperties`](lote_types::model::Others)) that exempts the
+/// Name of the job property (in [`lote_types::model::ExtraProperties`]) that exempts the
 /// job from automatic deletion.
 pub const KEEP: &str = "keep";
 /// Minimum retention time, in milliseconds: users must be able to see how their jobs ended.

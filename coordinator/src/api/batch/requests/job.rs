@@ -11,7 +11,7 @@ use lote_types::model::{
 };
 use lote_types::spec::{AutoPool, JobPatch, JobSpec, PoolLifetime};
 
-/// Job properties stored as raw JSON ([`Others`](lote_types::model::Others)). The owner is not
+/// Job properties stored as raw JSON (`ExtraProperties`). The owner is not
 /// listed: it is derived from the caller.
 const EXTRA_PROPERTIES: [&str; 5] = ["networkConfiguration", "share", "keep", "hosts", "enableAt"];
 const TERMINATE_REASON_MAX: usize = 1_024;

@@ -22,7 +22,7 @@ const USER_NAME_MAX: usize = 20;
 const NAT_POOLS_MAX: usize = 5;
 const MOUNTS_MAX: usize = 10;
 
-/// Pool properties stored as raw JSON ([`Others`](lote_types::model::Others)) and returned by GET,
+/// Pool properties stored as raw JSON (`ExtraProperties`) and returned by GET,
 /// even if Lote does not use them (`batch-wire.md` §13).
 const EXTRA_PROPERTIES: [&str; 12] = [
     "certificateReferences",
