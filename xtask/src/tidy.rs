@@ -63,6 +63,7 @@ pub fn check() -> Result<()> {
         check_module_docs,
         check_no_doctests,
         check_pure_cores,
+        check_cores_exist,
         check_named_tests,
         check_citations,
         check_dependencies,
@@ -157,13 +158,7 @@ fn check_pure_cores(files: &[SourceFile]) -> Vec<String> {
         CORES.iter().any(|core| file.path.starts_with(core)) && !file.path.ends_with("tests.rs")
     };
 
-    let is_missing = |core: &&str| !files.iter().any(|file| file.path.starts_with(core));
-    let mut complaints: Vec<String> = CORES
-        .into_iter()
-        .filter(is_missing)
-        .map(|core| format!("{core}: no such core; correct the list in xtask/src/tidy.rs"))
-        .collect();
-
+    let mut complaints = Vec::new();
     for file in rust_files(files).filter(in_core) {
         for (line, text) in production_lines(file) {
             let text = text.split("//").next().unwrap_or_default();
@@ -174,6 +169,15 @@ fn check_pure_cores(files: &[SourceFile]) -> Vec<String> {
         }
     }
     complaints
+}
+
+/// A core that has moved would otherwise escape [`check_pure_cores`] unnoticed.
+fn check_cores_exist(files: &[SourceFile]) -> Vec<String> {
+    CORES
+        .into_iter()
+        .filter(|core| !files.iter().any(|file| file.path.starts_with(core)))
+        .map(|core| format!("{core}: no such core; correct the list in xtask/src/tidy.rs"))
+        .collect()
 }
 
 /// Every test that `docs/development/tested.md` names as evidence must exist.
@@ -299,7 +303,7 @@ mod tests {
         let long = "//! Long.\n".to_owned() + &"\n".repeat(LINES_MAX);
         let left = format!("//! Left.\nfn f() {{ {}) }}\n", DEBUG_LEFTOVERS[0]);
         let core = "//! Core.\nuse std::time::Instant; // why\n// Instant in a comment is \
-                    fine.\n#[cfg(test)]\nHashMap";
+                    fine.\n#[cfg(test)]\nmod tests {\nHashMap";
         let cargo =
             "[workspace.dependencies]\nused = \"1\"\nunused = \"1\"\n[profile.dev]\nx = 1\n";
         let files = [
@@ -341,6 +345,8 @@ mod tests {
             found(check_pure_cores),
             "coordinator/core/src/state/x.rs:2: a core mentions `Instant`"
         );
+        assert!(found(check_cores_exist).starts_with("coordinator/core/src/leader: no such core"));
+        assert!(!found(check_cores_exist).contains("coordinator/core/src/state"));
         assert_eq!(
             found(check_named_tests),
             "docs/development/tested.md: there is no test `test_unknown`"

@@ -76,7 +76,7 @@ mod tests {
     #[test]
     fn a_name_with_spaces_and_parentheses_does_not_shift_the_fields() {
         let line = "42 (a) b (c) S 7 8 9 0 -1 4194304 1 0 0 0 3 4 5 6 20 0 2 0 12345 100 10 \
-                    18446744073709551615 0 0 0 0 0 0 0 16384 0 0 0 17 1 0 0";
+                    18446744073709551615 0 0 0 0 0 0 0 0 16384 0 0 0 17 1 0 0";
         let expected = ProcessStat {
             has_exited: false,
             parent: 7,
