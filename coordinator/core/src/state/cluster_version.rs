@@ -55,6 +55,8 @@ impl ClusterVersion {
     /// notifications of schedules; surveys, histories and reboots of machines; join tokens that
     /// grant trust; the time of the last backup.
     pub const V12: ClusterVersion = ClusterVersion(12);
+    /// Adds: a limit on the failed tasks of a job.
+    pub const V13: ClusterVersion = ClusterVersion(13);
     /// The version of the simulated [next build](play_next_build). Tests recognise it by its
     /// behaviour: ETags go up by two, and it has one extra command.
     #[cfg(debug_assertions)]
@@ -70,7 +72,7 @@ impl fmt::Display for ClusterVersion {
 /// The oldest version that this build supports.
 pub const OLDEST: ClusterVersion = ClusterVersion::V8;
 /// The newest version that this build supports.
-pub const NEWEST: ClusterVersion = ClusterVersion::V12;
+pub const NEWEST: ClusterVersion = ClusterVersion::V13;
 
 static IS_NEXT_BUILD: AtomicBool = AtomicBool::new(false);
 
