@@ -134,12 +134,18 @@ fn apply_modifier(value: &str, modifier: &str) -> String {
         "." => without_extension(value),
         "/" => base_name(value),
         "/." => without_extension(&base_name(value)),
-        "//" => match value.trim_end_matches('/').rsplit_once('/') {
-            Some(("", _)) => "/".to_owned(),
-            Some((folder, _)) => folder.to_owned(),
-            None => ".".to_owned(),
-        },
+        "//" => parent_folder(value).to_owned(),
         _ => value.to_owned(),
+    }
+}
+
+/// The folder of a path, as `dirname` prints it.
+fn parent_folder(path: &str) -> &str {
+    let without_name = path.trim_end_matches('/').trim_end_matches(|letter| letter != '/');
+    match without_name.trim_end_matches('/') {
+        "" if path.starts_with('/') => "/",
+        "" => ".",
+        folder => folder,
     }
 }
 

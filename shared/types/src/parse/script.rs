@@ -1,6 +1,10 @@
 //! Scripts that run once for each value of a list. Values are passed literally, so the shell never
 //! interprets them.
 
+mod arithmetic;
+
+pub use arithmetic::EvaluatedPlaceholder;
+
 use super::{lists, shell};
 
 /// A line of shell with placeholders.
@@ -27,6 +31,14 @@ impl<'a> ShellLine<'a> {
         let runs = self.0.chunk_by(|one, next| one.is_operator("<") && next.is_operator("<"));
         let after_operator = runs.skip_while(|run| run.len() != 2).flatten();
         after_operator.skip_while(|token| token.text != "\n").any(|token| token.is_placeholder)
+    }
+
+    /// Whether the line has a pipe outside of brackets, which hides the failure of the command
+    /// before it.
+    pub fn has_pipe(&self) -> bool {
+        let is_bar = |token: &ShellToken<'_>| token.is_operator("|") && !token.is_nested;
+        let mut runs = self.0.chunk_by(|one, next| one.is_operator("|>") && is_bar(next));
+        runs.any(|run| matches!(run, [only] if is_bar(only)))
     }
 
     /// Fills in the values of the task `number`, so that the shell takes each as text.
@@ -294,6 +306,16 @@ mod tests {
             [("cat <<E\n{}\nE", true), ("cat <<E >{}\nE", false), ("cat <<<a\nx {}", false)]
         {
             assert_eq!(ShellLine::parse(line).has_placeholder_in_document(), expected, "{line}");
+        }
+    }
+
+    #[test]
+    fn a_pipe_is_a_single_bar_without_quotes() {
+        for line in ["a | b", "a 2>&1|b", "a |& b", "a || b | c"] {
+            assert!(ShellLine::parse(line).has_pipe(), "{line}");
+        }
+        for line in ["a || b", "a '|' \"|\" \\|", "a >| b", "a $(b | c)", "a # b | c"] {
+            assert!(!ShellLine::parse(line).has_pipe(), "{line}");
         }
     }
 
