@@ -1,5 +1,6 @@
 //! Requests about jobs that several commands make.
 
+pub mod python_calls;
 pub mod reference;
 pub mod retry;
 pub mod runs;
@@ -10,6 +11,7 @@ use crate::options::plain_sentence;
 use crate::{Client, encode_segment};
 use lote_api::change_resources::{self, ChangedNeeds, NeedsChange};
 use lote_api::inspect::JobDetails;
+use serde_json::Value;
 
 #[doc(hidden)]
 pub use crate::released_paths::jobs::*;
@@ -18,6 +20,12 @@ pub async fn details(client: &Client, job: &str) -> anyhow::Result<JobDetails> {
     Ok(serde_json::from_value(
         client.get(&format!("/lote/inspect/jobs/{}", encode_segment(job))).await?,
     )?)
+}
+
+/// Returns a job's first task as the Batch API shows it, or `null` if the job has no task.
+pub async fn first_task(client: &Client, job: &str) -> anyhow::Result<Value> {
+    let path = format!("/jobs/{}/tasks?maxresults=1", encode_segment(job));
+    Ok(client.list(&path, 1).await?.pop().unwrap_or_default())
 }
 
 /// Returns the reason why the job's first waiting tasks wait, if it is known.

@@ -64,6 +64,14 @@ pub fn exports_all(data_dir: &Path) -> anyhow::Result<bool> {
     Ok(PersonalQueue::read(data_dir)?.is_some_and(|queue| queue.exports_all))
 }
 
+/// Whether this user has run `lote up --detach --no-export-all` for this folder.
+pub fn has_turned_off_export(data_dir: &Path) -> anyhow::Result<bool> {
+    if !is_own(data_dir) {
+        return Ok(false);
+    }
+    Ok(PersonalQueue::read(data_dir)?.is_some_and(|queue| !queue.exports_all))
+}
+
 /// The error for a personal queue that is down; `None` for the folder of any other cluster.
 pub(crate) fn down_message(data_dir: &Path) -> Option<String> {
     let is_queue = is_personal(data_dir) && !data_dir::is_member(data_dir);

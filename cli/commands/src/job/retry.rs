@@ -5,8 +5,8 @@
 use super::set::NewResourceOptions;
 use anyhow::ensure;
 use lote_api::retry::{RetryRequest, RetryResponse, RetrySelection};
-use lote_client::jobs::reference;
 use lote_client::jobs::retry::{plan, run};
+use lote_client::jobs::{python_calls, reference};
 use lote_client::options::{ClientOptions, client};
 use lote_client::{Client, encode_segment, hints};
 use lote_jobs::sent_files::origin_record::{CollectRecord, FileChanges};
@@ -80,6 +80,13 @@ pub async fn main(arguments: &RetryArguments) -> anyhow::Result<ExitCode> {
         )?;
         return Ok(ExitCode::SUCCESS);
     }
+
+    ensure!(
+        !python_calls::is_executor_job(&client, name).await,
+        "job {name} cannot be retried, because its calls exist only while their program waits for \
+         them; {}",
+        python_calls::RETRY_ADVICE
+    );
 
     let RetryResponse { job, tasks, waiting_again, .. } = if plan.parts.is_empty() {
         retry_with_changed_files(&client, request, &plan).await?

@@ -4,7 +4,7 @@ use anyhow::{Context, ensure};
 use lote_api::change_resources::{GpuRequest, NeedsChange, TaskNeeds};
 use lote_api::pools::may_idle_path;
 use lote_api::retry::JobRuns;
-use lote_client::jobs::{change_resources, reference, runs};
+use lote_client::jobs::{change_resources, first_task, reference, runs};
 use lote_client::options::{ClientOptions, client};
 use lote_client::{Client, encode_segment, error_code, personal_queue};
 use lote_shared::clock;
@@ -14,6 +14,7 @@ use lote_types::model::Timestamp;
 use lote_types::parse::MemorySize;
 use lote_types::parse::duration::Seconds;
 use serde_json::{Map, Value, json};
+use std::collections::BTreeSet;
 
 #[doc(hidden)]
 pub use crate::released_paths::job_set::*;
@@ -104,11 +105,18 @@ pub async fn main(arguments: &JobSetArguments) -> anyhow::Result<()> {
     let client = client(&arguments.common)?;
     let job = reference::resolve_exact(&client, &arguments.job).await?;
     let runs = runs::fetch(&client, &job).await?;
-    if arguments.share == Some(true) && personal_queue::exports_all(&arguments.common.data_dir)? {
-        personal_queue::warn_about_exported_variables("--share", "the other users of the cluster");
-    }
 
     let mut notes = Vec::new();
+    if arguments.share == Some(true) {
+        if personal_queue::exports_all(&arguments.common.data_dir)? {
+            personal_queue::warn_about_exported_variables(
+                "--share",
+                "the other users of the cluster",
+            );
+        } else {
+            notes.extend(warning_about_variables(&client, &job, &runs).await?);
+        }
+    }
     if let Some(limit) = arguments.time_limit {
         notes.extend(check_deadline(&client, &job, &runs, limit).await?);
     }
@@ -139,6 +147,40 @@ pub async fn main(arguments: &JobSetArguments) -> anyhow::Result<()> {
 
 fn run_ids<'a>(job: &'a str, runs: &'a JobRuns) -> impl Iterator<Item = &'a str> {
     [job].into_iter().chain(runs.retries.iter().map(String::as_str))
+}
+
+/// Returns a warning if sharing the job shows variables of its submitter to other users.
+async fn warning_about_variables(
+    client: &Client,
+    job: &str,
+    runs: &JobRuns,
+) -> anyhow::Result<Option<String>> {
+    let mut names = BTreeSet::new();
+    for run in run_ids(job, runs) {
+        // The variables are stored with the tasks if these run as a person, else with the job.
+        let details = client.get(&format!("/jobs/{}", encode_segment(run))).await?;
+        let task = first_task(client, run).await?;
+        names.extend(private_variables(&details["commonEnvironmentSettings"]));
+        names.extend(private_variables(&task["environmentSettings"]));
+    }
+
+    if names.is_empty() {
+        return Ok(None);
+    }
+    Ok(Some(format!(
+        "warning: job {job} stores {} of its submitter's variables, which may include passwords \
+         and tokens. With --share, the other users of the cluster can read them; `lote job set \
+         {job} --share false` hides them again",
+        names.len()
+    )))
+}
+
+/// The names in a list of variables, without those that Lote sets or copies for every job.
+fn private_variables(settings: &Value) -> Vec<String> {
+    let settings = settings.as_array().into_iter().flatten();
+    let names = settings.filter_map(|setting| setting["name"].as_str());
+    let is_private = |name: &&str| !["HOME", "PATH"].contains(name) && !name.starts_with("LOTE_");
+    names.filter(is_private).map(str::to_owned).collect()
 }
 
 /// Refuses a `--time-limit` that would end a run at once. Otherwise returns a note on what the

@@ -1,8 +1,8 @@
 //! Shows why tasks failed, with their last output. The cluster groups equal failures.
 
 use lote_api::jobs::{FailedTasks, FailureGroupList, FailureSummary};
-use lote_client::jobs::reference;
 use lote_client::jobs::runs::LatestRuns;
+use lote_client::jobs::{python_calls, reference};
 use lote_client::options::{ClientOptions, client, plain_failure};
 use lote_client::{Client, encode_segment, error_code};
 use lote_terminal::output::{self, cell, one_line, table};
@@ -165,7 +165,11 @@ pub async fn show(common: &ClientOptions, job: &str) -> anyhow::Result<()> {
 
     output::print_list(common.output, "groups", &groups, &HEADINGS, row)?;
     if !groups.is_empty() && common.output == output::OutputFormat::Text {
-        println!("`lote job retry {job} --group N` runs those of one again");
+        if python_calls::is_executor_job(&client, job).await {
+            println!("{}", python_calls::RETRY_ADVICE);
+        } else {
+            println!("`lote job retry {job} --group N` runs those of one again");
+        }
     }
     Ok(())
 }

@@ -8,7 +8,7 @@ use lote_api::inspect::JobDetails;
 use lote_api::jobs::{JobSummary, ReportedTaskCounts};
 use lote_api::retry::JobRuns;
 use lote_api::states::Reported;
-use lote_client::jobs::{details, waiting_reason};
+use lote_client::jobs::{details, python_calls, waiting_reason};
 use lote_client::options::print_json_value;
 use lote_client::{Client, api_error, encode_segment, error_code, hints};
 use lote_terminal::output::OutputFormat;
@@ -121,6 +121,8 @@ async fn wait_and_report(
                     "tasks of an earlier job failed; `lote job retry` of the first job that failed \
                      runs those tasks and then these"
                         .to_owned()
+                } else if python_calls::is_executor_job(client, job).await {
+                    python_calls::RETRY_ADVICE.to_owned()
                 } else {
                     format!(
                         "`lote job cat {job} TASK --stderr` shows what one wrote, `lote inspect \

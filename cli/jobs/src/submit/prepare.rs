@@ -62,8 +62,14 @@ impl SubmitDestination {
             _ => arguments.place.clone(),
         };
 
+        let data_dir = &arguments.common.data_dir;
+        let exports_all = if place.prefers_export_all() {
+            !personal_queue::has_turned_off_export(data_dir)?
+        } else {
+            personal_queue::exports_all(data_dir)?
+        };
         // The variables of this machine would replace the `PATH` of an image.
-        if arguments.image.is_none() && personal_queue::exports_all(&arguments.common.data_dir)? {
+        if arguments.image.is_none() && exports_all {
             let is_implied = place.export_all_by_default();
             if is_implied && arguments.share {
                 personal_queue::warn_about_exported_variables(

@@ -32,7 +32,11 @@ pub struct PlaceArguments {
     /// Do not copy all variables, although your personal queue does so by default
     #[arg(long, conflicts_with = "export_all")]
     no_export_all: bool,
-    /// Whether `export_all` is the default of a personal queue, and was not typed.
+    /// Make --export-all the default on any cluster, unless a personal queue has turned it off;
+    /// for `lote.Executor`
+    #[arg(long, hide = true)]
+    prefer_export_all: bool,
+    /// Whether `export_all` is a default, and was not typed.
     #[arg(skip)]
     is_export_implied: bool,
     /// Set for `sbatch`, which prints no extra notes because programs parse its output.
@@ -74,6 +78,10 @@ impl PlaceArguments {
         self.is_export_implied = !(self.export_all || self.no_export_all || self.is_sbatch);
         self.export_all |= self.is_export_implied;
         self.is_export_implied
+    }
+
+    pub(super) fn prefers_export_all(&self) -> bool {
+        self.prefer_export_all
     }
 
     pub(super) fn export_nothing_by_default(&mut self) {
