@@ -73,13 +73,17 @@ fn the_manual_has_all_sizes() {
         ("tasks that are added by one request", number(task::COLLECTION_MAX as u64)),
         ("tasks of an array (`--array`)", number(state::ARRAY_MAX.into())),
         ("tasks of lists (`:::`)", number(size_limits::LIST_TASKS_MAX as u64)),
+        (
+            "lines of `--each` or `--table`, without the header",
+            number(size_limits::LIST_ROWS_MAX as u64),
+        ),
         ("a script of `sbatch`", format!("{} MiB", size_limits::SCRIPT_BYTES_MAX / MIB)),
         (
             "standard input of a submission, also for `--each -`",
             format!("{} MiB", size_limits::INPUT_BYTES_MAX / MIB),
         ),
         (
-            "a file of `--each`, `::::` or `--env-file`",
+            "a file of `--each`, `--table`, `::::` or `--env-file`",
             format!("{} MiB", number(size_limits::LIST_FILE_BYTES_MAX / MIB)),
         ),
         (

@@ -7,6 +7,7 @@
 //! part is retried with its own specs.
 
 mod copy;
+mod corrected_rows;
 mod notification;
 mod task_selection;
 
@@ -193,6 +194,7 @@ impl Retrier<'_> {
             total.tasks += retried.tasks;
             total.runs_as_person |= retried.runs_as_person;
             total.has_text |= retried.has_text;
+            total.tables.extend(retried.tables);
             total.warnings.extend(retried.warnings);
             if only_part.is_some() {
                 total.job = retried.job;
@@ -233,11 +235,13 @@ impl Retrier<'_> {
     ) -> Result<RetryResponse, Error> {
         let id = self.new_id(original);
         let selected = TasksToRetry::select(&self.api.engine, original, job.key, scope).await?;
-        let retried = RetryResponse {
+        let mut retried = RetryResponse {
             job: job.id.to_string(),
             tasks: selected.tasks.len() as u64,
             runs_as_person: !selected.people.is_empty(),
             has_text: selected.has_text,
+            tables: selected.tables.clone(),
+            warnings: selected.corrected_rows.warning(&original.id).into_iter().collect(),
             ..RetryResponse::default()
         };
         if self.request.dry_run || selected.tasks.is_empty() {
@@ -254,6 +258,7 @@ impl Retrier<'_> {
             && self.request.snapshot.is_none()
             && self.request.needs.is_empty()
             && !self.request.is_held
+            && selected.corrected_rows.sources.is_empty()
             && selected.people.iter().all(|(stored, _)| is_caller(stored));
         if self.is_same_job && is_unchanged && selected.can_be_reactivated {
             self.reactivate(job, &selected).await?;
@@ -269,11 +274,11 @@ impl Retrier<'_> {
         let size_warnings = |cluster: &Cluster| {
             Some(submission::warnings(cluster, cluster.job_by_id(job.account, &id)?.key))
         };
-        let mut warnings = self.api.engine.read(size_warnings).unwrap_or_default();
+        retried.warnings.extend(self.api.engine.read(size_warnings).unwrap_or_default());
         if let Err(error) = self.notify_again(job, &id).await {
-            warnings.push(format!("the retry sends no notification. {}", error.text()));
+            retried.warnings.push(format!("the retry sends no notification. {}", error.text()));
         }
-        Ok(RetryResponse { job: id.to_string(), warnings, ..retried })
+        Ok(RetryResponse { job: id.to_string(), ..retried })
     }
 
     fn new_id(&self, job: &JobRecord) -> Result<JobId, Error> {
@@ -402,6 +407,7 @@ impl Retrier<'_> {
         let mut still_skipped = BTreeMap::new();
         while let Some(other) = queue.pop_front() {
             for (first, run) in self.skipped_dependents(job, other) {
+                let scope = RetryScope::Skipped { run: &run, cause: job };
                 let result = match revived.len() {
                     _ if revived.contains(&first.key) => continue,
                     DEPENDENTS_MAX => {
@@ -414,18 +420,18 @@ impl Retrier<'_> {
                     {
                         Err("It may lack some of its tasks; submit it again.".to_owned())
                     }
-                    _ => retrier.run(&first, RetryScope::Skipped(&run)).await.map_err(|error| {
-                        match error.code {
-                            Code::JobDependencyFailed => {
-                                format!("It also needs a job that has failed ({}).", error.detail)
-                            }
-                            _ => error.text(),
+                    _ => retrier.run(&first, scope).await.map_err(|error| match error.code {
+                        Code::JobDependencyFailed => {
+                            format!("It also needs a job that has failed ({}).", error.detail)
                         }
+                        _ => error.text(),
                     }),
                 };
 
                 match result {
-                    Ok(RetryResponse { tasks: 0, .. }) => {}
+                    Ok(RetryResponse { tasks: 0, warnings, .. }) => {
+                        retried.warnings.extend(warnings)
+                    }
                     Ok(RetryResponse { warnings, .. }) => {
                         retried.warnings.extend(warnings);
                         still_skipped.remove(&first.id);

@@ -5,7 +5,9 @@ use crate::states::Reported;
 use lote_types::model::JobState;
 use lote_types::spec::process::FileSums;
 use lote_types::spec::snapshot::Snapshot;
+use lote_types::spec::table_row::TableVersion;
 use serde::{Deserialize, Serialize};
+use std::collections::BTreeSet;
 
 #[doc(hidden)]
 pub use crate::released_paths::retry::*;
@@ -82,6 +84,9 @@ pub struct RetryResponse {
     /// Whether some tasks have their script or input embedded in their spec. The retry then uses
     /// the original text.
     pub has_text: bool,
+    /// The tables from whose rows the tasks were made.
+    #[serde(skip_serializing_if = "BTreeSet::is_empty")]
+    pub tables: BTreeSet<TableVersion>,
     /// The jobs that were skipped because this job failed, and that wait for it again.
     pub waiting_again: Vec<String>,
     /// The dependent jobs that stay skipped, each with the reason.

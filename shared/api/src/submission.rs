@@ -265,7 +265,9 @@ fn split_list(mut first: u64, all_entries: Vec<SweepEntry>) -> Vec<SubmissionTas
         let word_sizes = entry.command.iter().chain([&entry.name]).map(|word| word.len() + 3);
         let paths =
             entry.output.iter().flat_map(|output| output.stdout.iter().chain(&output.stderr));
-        let size = word_sizes.chain(paths.map(|path| path.len() + 40)).sum::<usize>() + 20;
+        let row_size = entry.table_row.as_ref().map_or(0, |row| row.size_bytes());
+        let size =
+            word_sizes.chain(paths.map(|path| path.len() + 40)).sum::<usize>() + row_size + 20;
 
         let count = entries.len() as u64;
         if count == SINGLE_TASKS_MAX || (count > 0 && bytes + size > LIST_BYTES_MAX) {
@@ -345,6 +347,7 @@ mod tests {
             command: vec!["x".repeat(500)],
             name: number.to_string(),
             output: None,
+            table_row: None,
         };
         let mut next = 1;
         for request in

@@ -1,6 +1,7 @@
 //! The tasks of a job with their inputs and results: the answer of `/lote/jobs/{job}/table`.
 
 use lote_types::model::TaskState;
+use lote_types::spec::table_row::RowKey;
 use serde::{Deserialize, Serialize};
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -32,6 +33,9 @@ pub struct TaskRow {
     pub machine: Option<String>,
     /// Whether the task's output is redirected to the user's own files.
     pub is_redirected: bool,
+    /// Identifies the task's row, if it comes from a table in which its first cell was unique.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub row_key: Option<RowKey>,
 }
 
 impl TaskRow {

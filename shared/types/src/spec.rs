@@ -57,6 +57,7 @@ mod schedule;
 pub mod slurm;
 pub mod snapshot;
 mod start;
+pub mod table_row;
 mod task;
 
 pub use job::{AutoPool, JobSpec, ManagerTask, PoolLifetime, PreparationTask, ReleaseTask};

@@ -164,6 +164,7 @@ impl Sweep {
             command: [shell, &[line.fill(values, number)]].concat(),
             name: values.join(" "),
             output: None,
+            table_row: None,
         };
         Ok((1..).zip(&self.list.entries).map(entry).collect())
     }

@@ -55,7 +55,8 @@ impl ClusterVersion {
     /// notifications of schedules; surveys, histories and reboots of machines; join tokens that
     /// grant trust; the time of the last backup.
     pub const V12: ClusterVersion = ClusterVersion(12);
-    /// Adds: a limit on the failed tasks of a job.
+    /// Adds: a limit on the failed tasks of a job; the table rows of tasks; dependencies on tasks
+    /// that `--resume` has added.
     pub const V13: ClusterVersion = ClusterVersion(13);
     /// The version of the simulated [next build](play_next_build). Tests recognise it by its
     /// behaviour: ETags go up by two, and it has one extra command.
@@ -272,6 +273,12 @@ impl Action {
 
     fn own_since(&self) -> ClusterVersion {
         match self {
+            Action::TasksAdd { tasks, .. } if has_table_row(tasks) => ClusterVersion::V13,
+            Action::JobsMake { jobs } | Action::JobsCheck { jobs }
+                if jobs.iter().any(|job| has_table_row(job.tasks.specs())) =>
+            {
+                ClusterVersion::V13
+            }
             Action::HostHook { .. }
             | Action::HostBoot { .. }
             | Action::HostReboot { .. }
@@ -452,6 +459,10 @@ fn needs_v12(job: &JobSpec) -> bool {
 
 fn has_process(tasks: &[TaskAdd]) -> bool {
     tasks.iter().any(|task| task.spec.process.is_some())
+}
+
+fn has_table_row(tasks: &[TaskAdd]) -> bool {
+    tasks.iter().any(|task| task.spec.table_row.is_some())
 }
 
 fn has_new_demand(job: &JobSpec) -> bool {

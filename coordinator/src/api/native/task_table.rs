@@ -97,8 +97,10 @@ fn build_page(
         let entry = spec.environment.into_iter().rfind(|setting| setting.name == ENTRY_VARIABLE);
         row.input = spec.display_name.map(|name| entry.map_or(name, |entry| entry.value));
         row.command = spec.command_line;
+        row.row_key = spec.table_row.and_then(|table_row| table_row.key());
 
         bytes += row.command.len() + row.input_or_id().len();
+        bytes += row.row_key.as_ref().map_or(0, |key| key.path.len() + key.first_cell.len());
         page.tasks.push(row);
     }
 

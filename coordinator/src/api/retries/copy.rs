@@ -1,8 +1,8 @@
 //! Builds the specs of a retry by cloning the stored specs, so this file names only the fields that
 //! differ.
 
-use super::Retrier;
 use super::task_selection::{CopyUnit, RetryScope, TasksToRetry};
+use super::{Retrier, corrected_rows};
 use crate::api::batch::access;
 use crate::api::batch::errors::{Code, Error};
 use crate::api::native::submission::{COMMAND_BYTES_MAX, TASKS_PER_COMMAND, estimate_size};
@@ -78,7 +78,7 @@ impl<'a> SpecCopier<'a> {
         if let Some(old) = spec.snapshot.take() {
             spec.snapshot = Some(Box::new(self.snapshot(*old, &spec)?));
         }
-        if let RetryScope::Skipped(_) = scope {
+        if let RetryScope::Skipped { .. } = scope {
             self.forget_outcomes(&mut spec);
         }
         if let Some(files) = &request.files {
@@ -129,7 +129,7 @@ impl<'a> SpecCopier<'a> {
         };
 
         match scope {
-            RetryScope::Skipped(run) => {
+            RetryScope::Skipped { run, .. } => {
                 let start = run.spec.start.as_deref()?;
                 // If any one dependency is enough (`after_any`), drop the dependencies on deleted
                 // jobs.
@@ -243,6 +243,11 @@ impl<'a> SpecCopier<'a> {
         task.ties.depends_on = self.ids.filter_dependencies(&task.ties.depends_on);
         // Remove the terminal setting: no terminal is connected to a retry.
         task.spec.others.set(Terminal::MEMBER, Value::Null);
+
+        if let Some(source) = self.selected.corrected_rows.sources.get(&key) {
+            let source = api.engine.task_spec(self.old.account, *source)?;
+            corrected_rows::take_up_row(&mut task.spec, source.ok_or(Code::TaskNotFound)?);
+        }
 
         if let UserIdentity::Person(stored) = &task.spec.user_identity {
             // `check_authors` skips tasks with `is_person_optional`, so such a task must not run as

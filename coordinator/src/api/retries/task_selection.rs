@@ -1,6 +1,7 @@
 //! Finds the tasks to retry, and the users they ran as. A job may have a million tasks, so the
 //! state is read in short batches.
 
+use super::corrected_rows::CorrectedRows;
 use crate::api::batch::errors::{Code, Error};
 use crate::engine::Engine;
 use lote_api::retry::RetrySelection;
@@ -10,6 +11,7 @@ use lote_types::model::{
     FailureInfo, JobKey, Person, TaskConstraints, TaskId, TaskKey, TaskResult, TaskState,
     UserIdentity,
 };
+use lote_types::spec::table_row::TableVersion;
 use lote_types::spec::{DependencyEvent, TaskSpec};
 use lote_types::versions::process::TEXT_VARIABLE;
 use std::collections::BTreeSet;
@@ -22,14 +24,19 @@ const ARRAY_THRESHOLD: usize = 100;
 /// Maximum number of commands shown per person.
 const SHOWN_COMMANDS_MAX: usize = 10;
 /// Number of specs to read before yielding to other requests.
-const READ_BATCH_SIZE: usize = 200;
+pub(super) const READ_BATCH_SIZE: usize = 200;
+/// Maximum number of tables that are reported. Each run of a job normally has one.
+const TABLES_MAX: usize = 100;
 
 #[derive(Debug, Clone, Copy)]
 pub(super) enum RetryScope<'a> {
     Requested(&'a RetrySelection),
-    /// Selects the tasks of this run (the job's latest) that were skipped because a dependency
-    /// failed.
-    Skipped(&'a JobRecord),
+    /// Selects the tasks of `run` (the job's latest) that were skipped because a dependency failed.
+    /// `cause` is the job that the user has retried or resumed.
+    Skipped {
+        run: &'a JobRecord,
+        cause: &'a JobRecord,
+    },
     /// Selects every task, even one that still runs.
     All,
 }
@@ -80,6 +87,8 @@ pub(super) struct TasksToRetry {
     pub can_be_reactivated: bool,
     pub people: Vec<(Person, CommandSample)>,
     pub has_text: bool,
+    pub tables: BTreeSet<TableVersion>,
+    pub corrected_rows: CorrectedRows,
 }
 
 impl TasksToRetry {
@@ -99,9 +108,16 @@ impl TasksToRetry {
         tasks.sort_unstable_by_key(|task| task.key);
         tasks.dedup_by_key(|task| task.key);
 
+        let corrected_rows = match scope {
+            RetryScope::Skipped { cause, .. } => CorrectedRows::find(engine, cause, &tasks).await?,
+            RetryScope::Requested(_) | RetryScope::All => CorrectedRows::default(),
+        };
+        tasks.retain(|task| !corrected_rows.outdated.contains_key(&task.key));
+
         let units = group_into_units(&tasks);
         let can_be_reactivated = tasks.iter().all(|task| task.can_be_reactivated);
-        let mut selected = TasksToRetry { tasks, can_be_reactivated, ..TasksToRetry::default() };
+        let mut selected =
+            TasksToRetry { tasks, can_be_reactivated, corrected_rows, ..TasksToRetry::default() };
         for batch in units.chunks(READ_BATCH_SIZE) {
             for CopyUnit::One(task) | CopyUnit::Array(task, _) in batch {
                 selected.inspect_spec(
@@ -125,6 +141,12 @@ impl TasksToRetry {
         let text =
             spec.process.as_ref().and_then(|process| process.text.as_ref()).or_else(in_variable);
         self.has_text |= text.is_some();
+
+        if let Some(row) = &spec.table_row
+            && self.tables.len() < TABLES_MAX
+        {
+            self.tables.insert(TableVersion::clone(&row.table));
+        }
 
         let UserIdentity::Person(person) = &spec.user_identity else { return };
         if spec.is_person_optional {
@@ -175,7 +197,7 @@ fn task_to_retry(cluster: &Cluster, task: &TaskRecord) -> TaskToRetry {
 }
 
 /// Returns the task with this id from the latest part of the job that contains it.
-fn submitted_task<'a>(
+pub(super) fn submitted_task<'a>(
     cluster: &'a Cluster,
     job: &JobRecord,
     id: &TaskId,
@@ -232,8 +254,8 @@ async fn find_matching(
             }
             RetryScope::All => true,
             RetryScope::Requested(_) => has_failed(task) || never_ran,
-            RetryScope::Skipped(run) if never_ran => run.is_skipped() && task.job == run.key,
-            RetryScope::Skipped(run) => {
+            RetryScope::Skipped { run, .. } if never_ran => run.is_skipped() && task.job == run.key,
+            RetryScope::Skipped { run, .. } => {
                 // Leave out a task whose matching task in a dependency is still failed: the
                 // dependent task would be skipped again at once.
                 let mut per_task = run

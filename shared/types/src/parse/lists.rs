@@ -3,6 +3,7 @@
 //! Every placeholder is filled here: in commands, in lines of shell and in paths.
 
 use crate::model::OutputTo;
+use crate::spec::table_row::TableRow;
 use serde::{Deserialize, Serialize};
 
 /// A command template, and the list of values to run it with.
@@ -23,6 +24,9 @@ pub struct SweepEntry {
     /// The task's own output files, in place of the job's.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub output: Option<Box<OutputTo>>,
+    /// The entry's row, if it comes from the file of `--table`. An older coordinator ignores it.
+    #[serde(default, rename = "tableRow", skip_serializing_if = "Option::is_none")]
+    pub table_row: Option<Box<TableRow>>,
 }
 
 impl SweepList {
@@ -49,7 +53,7 @@ impl SweepList {
                     .chain(appended.iter().cloned())
                     .collect()
             };
-            SweepEntry { command, name, output: None }
+            SweepEntry { command, name, output: None, table_row: None }
         })
     }
 }

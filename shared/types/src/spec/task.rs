@@ -2,6 +2,7 @@
 
 use super::is_default;
 use super::process::ProcessSettings;
+use super::table_row::TableRow;
 use crate::model::{
     Assignment, Container, EnvironmentSetting, ExtraProperties, OutputFile, OutputTo,
     PackageReference, ResourceFile, TaskId, UserIdentity,
@@ -52,6 +53,9 @@ pub struct TaskSpec {
     /// Identifies the node that the task prefers; empty for no preference.
     #[serde(default, skip_serializing_if = "is_default")]
     pub affinity_id: String,
+    /// The row of `--table` from which the task was made. Since cluster version 13.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub table_row: Option<Box<TableRow>>,
     /// Properties stored as raw JSON. Includes the container, multi-instance, package and token
     /// settings as GET responses show them.
     #[serde(default, skip_serializing_if = "is_default")]
@@ -78,6 +82,7 @@ impl TaskSpec {
             is_person_optional: false,
             has_token: false,
             affinity_id: String::new(),
+            table_row: None,
             others: ExtraProperties::default(),
         }
     }

@@ -233,7 +233,13 @@ impl Cluster {
 
             if let Some(task) = task {
                 TaskId::new(task.as_str()).map_err(|error| invalid(error.to_string()))?;
-                self.check_tasks_exist(key, std::slice::from_ref(task))?;
+
+                // A task that `--resume` has added exists only in a later run of the job.
+                let is_in_any_run =
+                    self.version() >= ClusterVersion::V13 && self.latest_task(key, task).is_some();
+                if !is_in_any_run {
+                    self.check_tasks_exist(key, std::slice::from_ref(task))?;
+                }
             }
 
             let dependency = JobDependency::new(DependencyTarget::Id(id), *until);

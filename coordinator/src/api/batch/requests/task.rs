@@ -124,6 +124,7 @@ fn parse_task(mut task: ValidatedObject) -> Result<TaskAdd, Error> {
             user_identity: user_identity(&mut task)?,
             has_token,
             affinity_id: affinity.unwrap_or_default(),
+            table_row: None,
             others: ExtraProperties::new(echoed),
         },
     })

@@ -50,6 +50,8 @@ pub struct SubmissionSpecs<'a> {
     pub notification: Option<JobWithTasks>,
     /// Converts a task's spec to the stored format of the current cluster version.
     pub convert: fn(&mut TaskSpec),
+    /// Whether the cluster version can store the table row of each task.
+    pub stores_table_rows: bool,
 }
 
 impl<'a> SubmissionSpecs<'a> {
@@ -75,6 +77,7 @@ impl<'a> SubmissionSpecs<'a> {
             task,
             notification,
             convert: spec_converter(submission),
+            stores_table_rows: false,
         })
     }
 
@@ -199,6 +202,9 @@ impl<'a> SubmissionSpecs<'a> {
                     );
                     task.spec.display_name =
                         Some(entry.name.chars().take(NAME_CHARS_MAX).collect());
+                    if self.stores_table_rows {
+                        task.spec.table_row.clone_from(&entry.table_row);
+                    }
                     task
                 }))
             }
