@@ -99,4 +99,20 @@ mod tests {
             assert_eq!(parse(wrong, now), None, "{wrong}");
         }
     }
+
+    #[test]
+    fn a_date_without_a_year_is_the_last_or_the_next_one() {
+        let now = parse("2027-06-15T12:00", 0).unwrap();
+        for (text, past, future) in [
+            ("1230", "2026-12-30", "2027-12-30"),
+            ("0615", "2027-06-15", "2027-06-15"),
+            ("01/05", "2027-01-05", "2028-01-05"),
+            ("06.20", "2027-06-20", "2027-06-20"),
+            ("010526", "2026-01-05", "2026-01-05"),
+        ] {
+            assert_eq!(parse(text, now), parse(past, now), "{text}");
+            assert_eq!(parse_future(text, now), parse(future, now), "{text}");
+        }
+        assert_eq!(parse("1330", now), None);
+    }
 }

@@ -1,9 +1,24 @@
 //! Parses points in time as Slurm's commands take them, in the local time zone.
 
-use chrono::{DateTime, Duration, Local, NaiveDate, NaiveDateTime, NaiveTime, TimeZone};
+use chrono::{DateTime, Datelike, Duration, Local, NaiveDate, NaiveDateTime, NaiveTime, TimeZone};
+
+/// The formats of a date whose year may be left out, each with the text before the year.
+const SHORT_DATE_FORMATS: [(&str, &str); 3] =
+    [("%m/%d/%y", "/"), ("%m.%d.%y", "."), ("%m%d%y", "")];
+
+/// Where to look for a date without a year.
+#[derive(Debug, Clone, Copy)]
+enum Direction {
+    Past,
+    Future,
+}
 
 /// Parses a time in the syntax of `--starttime` into milliseconds since 1970.
 pub fn parse(text: &str, now: u64) -> Option<u64> {
+    parse_towards(text, now, Direction::Past)
+}
+
+fn parse_towards(text: &str, now: u64, direction: Direction) -> Option<u64> {
     let now = to_local(now)?;
     let midnight = NaiveTime::default();
     let lower = text.trim().to_lowercase();
@@ -19,7 +34,7 @@ pub fn parse(text: &str, now: u64) -> Option<u64> {
         "today" | "midnight" => now.date_naive().and_time(midnight),
         "tomorrow" => now.date_naive().succ_opt()?.and_time(midnight),
         "noon" => now.date_naive().and_hms_opt(12, 0, 0)?,
-        _ => parse_date_and_time(text.trim(), now.date_naive())?,
+        _ => parse_date_and_time(text.trim(), now.date_naive(), direction)?,
     };
 
     // A time is ambiguous when daylight saving ends; take the earlier one.
@@ -27,29 +42,26 @@ pub fn parse(text: &str, now: u64) -> Option<u64> {
     u64::try_from(at.timestamp_millis()).ok()
 }
 
-/// Like [`parse`], but a time of day that has already passed means tomorrow, as for `--begin`.
+/// Like [`parse`], but a time of day that has already passed means tomorrow, and such a date
+/// next year, as for `--begin`.
 pub fn parse_future(text: &str, now: u64) -> Option<u64> {
     const DAY_MS: u64 = 86_400_000;
     let is_time_of_day = ["midnight", "noon"].contains(&text.to_lowercase().as_str())
         || (text.contains(':') && !text.contains(['T', '/', '-']));
-    match parse(text, now)? {
+    match parse_towards(text, now, Direction::Future)? {
         at if at < now && is_time_of_day => parse(text, now + DAY_MS),
         at => Some(at),
     }
 }
 
-fn parse_date_and_time(text: &str, today: NaiveDate) -> Option<NaiveDateTime> {
+fn parse_date_and_time(
+    text: &str,
+    today: NaiveDate,
+    direction: Direction,
+) -> Option<NaiveDateTime> {
     let parse_time = |text: &str| {
         let formats = ["%H:%M:%S", "%H:%M"];
         formats.iter().find_map(|format| NaiveTime::parse_from_str(text, format).ok())
-    };
-
-    let parse_date = |text: &str| {
-        let year = today.format("%Y");
-        let formats = ["%Y-%m-%d", "%m/%d/%y", "%m%d%y"];
-        let with_year =
-            formats.iter().find_map(|format| NaiveDate::parse_from_str(text, format).ok());
-        with_year.or_else(|| NaiveDate::parse_from_str(&format!("{year}/{text}"), "%Y/%m/%d").ok())
     };
 
     if let Ok(seconds) = text.parse::<i64>()
@@ -66,8 +78,31 @@ fn parse_date_and_time(text: &str, today: NaiveDate) -> Option<NaiveDateTime> {
         None if text.contains(':') => (None, Some(text)),
         None => (Some(text), None),
     };
-    let day = day.map_or(Some(today), parse_date)?;
+    let day = day.map_or(Some(today), |day| parse_date(day, today, direction))?;
     Some(day.and_time(time.map_or(Some(NaiveTime::default()), parse_time)?))
+}
+
+fn parse_date(text: &str, today: NaiveDate, direction: Direction) -> Option<NaiveDate> {
+    let short_formats = SHORT_DATE_FORMATS.iter().map(|(format, _)| *format);
+    let mut formats = std::iter::once("%Y-%m-%d").chain(short_formats);
+    if let Some(date) = formats.find_map(|format| NaiveDate::parse_from_str(text, format).ok()) {
+        return Some(date);
+    }
+
+    // Without separators, only `MMDD` tells the month from the day.
+    let year = today.format("%y");
+    let date = SHORT_DATE_FORMATS
+        .iter()
+        .filter(|(_, separator)| !separator.is_empty() || text.len() == "MMDD".len())
+        .find_map(|(format, separator)| {
+            NaiveDate::parse_from_str(&format!("{text}{separator}{year}"), format).ok()
+        })?;
+
+    match direction {
+        Direction::Past if date.month() > today.month() => date.with_year(today.year() - 1),
+        Direction::Future if date < today => date.with_year(today.year() + 1),
+        _ => Some(date),
+    }
 }
 
 /// Parses a time offset: `-2days`, `+1hour`, or `-30` (seconds).
