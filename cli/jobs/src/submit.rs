@@ -2,6 +2,7 @@
 //! of a job.
 
 mod column_names;
+mod command_source;
 pub mod default_pool;
 mod dry_run;
 pub mod env_file;
@@ -27,6 +28,7 @@ mod sweep_checks;
 pub mod table;
 mod task_command;
 mod task_set;
+mod typed_options;
 pub mod workdir_and_env;
 
 use crate::sent_files::{FileOptions, collect, origin_record};
@@ -34,7 +36,7 @@ use crate::{follow, local_time, snapshot};
 use anyhow::{bail, ensure};
 use lote_client::jobs::reference;
 use lote_client::options::{ClientOptions, client, print_json_value};
-use lote_client::{Client, error_code, hints, secret_arguments};
+use lote_client::{Client, error_code, hints};
 use lote_shared::clock;
 use lote_terminal::output::OutputFormat;
 use lote_types::model::Terminal;
@@ -48,10 +50,10 @@ use serde_json::json;
 use slurm::JobRequest;
 use slurm_settings::SlurmSettings;
 use start_conditions::AfterSpec;
-use std::io::IsTerminal;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 use task_set::TasksToSubmit;
+use typed_options::OptionsWithBraces;
 use workdir_and_env::PlaceArguments;
 
 #[doc(hidden)]
@@ -63,6 +65,9 @@ const ID_PREFIX_MAX: usize = 48;
 
 #[derive(Debug, Default, clap::Args)]
 pub struct SubmitArguments {
+    // This field is the first, because clap removes each value that it stores in a field.
+    #[command(flatten)]
+    options_with_braces: OptionsWithBraces,
     /// Pool that runs the job; it may be created later [default: the default pool, or else the
     /// oldest]
     #[arg(long)]
@@ -204,7 +209,8 @@ pub struct SubmitArguments {
     pub common: ClientOptions,
     /// Command and arguments, run without a shell; Lote's options come before it. Without a
     /// command, standard input is the script. Each argument after `:::` becomes a task, as in GNU
-    /// parallel: `gzip ::: *.txt`, `convert {} {.}.png ::: *.jpg`
+    /// parallel: `gzip ::: *.txt`, `convert {} {.}.png ::: *.jpg`. `:::: FILE` alone runs each line
+    /// of the file with bash
     #[arg(trailing_var_arg = true)]
     command: Vec<String>,
 }
@@ -215,16 +221,7 @@ pub async fn submit(mut arguments: SubmitArguments) -> anyhow::Result<ExitCode> 
         "--collect needs --wait; later, `lote job collect JOB PATTERN` brings files here"
     );
 
-    if let Some(program) = arguments.program()
-        && !(arguments.stdin || arguments.no_stdin || arguments.reads_list_from_stdin())
-        && stdin::is_unsent(program, arguments.command.len())
-    {
-        eprintln!(
-            "lote: standard input is not sent to `{program}`; --stdin sends it, and without a \
-             command it is the script itself"
-        );
-    }
-
+    arguments.check_unread_input()?;
     arguments.take_input()?;
     script_options::apply_directives(&mut arguments)?;
     if arguments.dry_run {
@@ -305,32 +302,7 @@ impl SubmitArguments {
     }
 
     fn reads_list_from_stdin(&self) -> bool {
-        self.list_file() == Some(Path::new(lists::STDIN))
-            || self
-                .command
-                .windows(2)
-                .any(|pair| pair[0].starts_with("::::") && pair[1] == lists::STDIN)
-    }
-
-    /// What the job runs, for messages; `None` for a script from standard input.
-    fn program(&self) -> Option<&String> {
-        self.shell.as_ref().or(self.command.first())
-    }
-
-    /// Puts the shell and the line of `--shell` before the command's lists.
-    fn add_shell(&mut self) -> anyhow::Result<()> {
-        let Some(line) = &self.shell else { return Ok(()) };
-        if let Some(word) = self.command.first().filter(|word| !lists::is_list_separator(word)) {
-            bail!(
-                "--shell takes the whole line as one argument, but `{word}` follows it; put the \
-                 line in single quotes"
-            );
-        }
-
-        // Many images have no bash.
-        let shell = if self.image.is_some() { "/bin/sh" } else { "bash" };
-        self.command.splice(..0, [shell, "-c", line].map(str::to_owned));
-        Ok(())
+        self.list_file() == Some(Path::new(lists::STDIN)) || lists::names_stdin(&self.command)
     }
 
     fn job_name(&self) -> Option<&str> {
@@ -350,31 +322,6 @@ impl SubmitArguments {
             && let Some(id) = &mut self.id
         {
             *id = reference::resolve_exact(client, id).await?;
-        }
-        Ok(())
-    }
-
-    /// Reads standard input if it is the script or the command's input. First re-executes the
-    /// program if the arguments contain a secret.
-    fn take_input(&mut self) -> anyhow::Result<()> {
-        if self.notify.as_deref().is_some_and(notify::is_url) {
-            secret_arguments::hide_argument("--notify", notify::VARIABLE, self.command.len())?;
-        }
-        self.add_shell()?;
-
-        if self.command.is_empty() {
-            ensure!(
-                !std::io::stdin().is_terminal(),
-                "there is nothing to run: end with a command, or give a script by standard input"
-            );
-            let script = stdin::read()?;
-            ensure!(
-                !script.is_empty(),
-                "there is nothing to run: the script that came by standard input is empty"
-            );
-            self.input = Some(script);
-        } else if self.stdin {
-            self.input = Some(stdin::read()?).filter(|input| !input.is_empty());
         }
         Ok(())
     }

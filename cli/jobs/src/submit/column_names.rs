@@ -7,6 +7,8 @@ use lote_types::parse::lists::placeholders;
 /// The endings that select a part of a path. The empty one is first, because a name may itself end
 /// in a dot.
 const MODIFIERS: [&str; 5] = ["", "/.", "//", "/", "."];
+/// From this length on, a name with two typos is still recognised.
+const LONG_NAME_BYTES: usize = 8;
 
 /// The texts in braces, including the braces, with their positions. `${name}` belongs to a shell.
 pub fn find_braced(text: &str) -> impl Iterator<Item = (usize, &str)> {
@@ -49,6 +51,30 @@ fn find_columns(braced: &str, names: &[String]) -> Option<(Vec<usize>, &'static 
         }
         (!columns.is_empty()).then_some((columns, modifier))
     })
+}
+
+/// The name that a text in braces most likely misspells, as `{Sample.Nmae}` and `{read1}` do, or
+/// that it extends by a modifier that does not exist, as `{reads/..}` does.
+pub fn find_similar<'a>(braced: &str, names: &'a [String]) -> Option<&'a str> {
+    let inside = braced.trim_matches(['{', '}']);
+    let typed = letters_and_digits(inside.split(['/', '%', '#']).next()?);
+    if !typed.contains(char::is_alphabetic) || inside.contains(['"', '$']) {
+        return None;
+    }
+
+    let typos_max = if typed.len() < LONG_NAME_BYTES { 1 } else { 2 };
+    let count_typos = |name: &String| {
+        let known = letters_and_digits(name);
+        let is_comparable = known.len().abs_diff(typed.len()) <= typos_max;
+        is_comparable.then(|| strsim::osa_distance(&typed, &known))
+    };
+    let candidates = names.iter().filter_map(|name| Some((count_typos(name)?, name.as_str())));
+    let (typos, name) = candidates.min()?;
+    (typos <= typos_max && typos < typed.len()).then_some(name)
+}
+
+fn letters_and_digits(name: &str) -> String {
+    name.chars().filter(|letter| letter.is_alphanumeric()).flat_map(char::to_lowercase).collect()
 }
 
 pub fn count_known(template: &str, names: &[String]) -> usize {
@@ -94,4 +120,28 @@ pub fn replace_names_with_numbers(template: &str, names: &[String]) -> String {
         }
     }
     result + &template[copied..]
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_near_miss_names_its_column() {
+        let names = ["Sample.Name", "read_1", "read_2", "size (MB)", "n"].map(str::to_owned);
+        for (braced, expected) in [
+            ("{Sample.Nmae}", Some("Sample.Name")),
+            ("{ sample name }", Some("Sample.Name")),
+            ("{read2}", Some("read_2")),
+            ("{read_1/..}", Some("read_1")),
+            ("{read_1%.gz}", Some("read_1")),
+            ("{size(MB)/.}", Some("size (MB)")),
+            ("{print}", None),
+            ("{x}", None),
+            ("{1,2}", None),
+            ("{\"n\": 1}", None),
+        ] {
+            assert_eq!(find_similar(braced, &names), expected, "{braced}");
+        }
+    }
 }

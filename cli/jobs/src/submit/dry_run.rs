@@ -1,5 +1,6 @@
 //! `--dry-run`: prints the command of each task, as a shell would read it.
 
+use super::command_source::CommandSource;
 use super::resume::ResumedJob;
 use super::{SubmitArguments, TasksToSubmit};
 use lote_api::submission::SubmissionTasks;
@@ -61,15 +62,13 @@ fn command_line(
     argv: &[String],
     output: &OutputTo,
 ) -> String {
-    let mut line = match argv.last() {
-        _ if arguments.command.is_empty() => {
+    let mut line = match (arguments.command_source(), argv.last()) {
+        (CommandSource::Script, _) => {
             shell::quote_for_shell(&[&[SCRIPT_FILE.to_owned()], argv].concat())
         }
-        Some(script) if arguments.shell.is_some() && output.paths().next().is_none() => {
-            script.clone()
-        }
-        Some(script) if arguments.shell.is_some() => format!("( {script} )"),
-        _ => shell::quote_for_shell(argv),
+        (CommandSource::Words, _) | (_, None) => shell::quote_for_shell(argv),
+        (_, Some(script)) if output.paths().next().is_none() => script.clone(),
+        (_, Some(script)) => format!("( {script} )"),
     };
 
     let arrow = if output.append { ">>" } else { ">" };

@@ -82,11 +82,26 @@ fn read_text(file: &Path) -> anyhow::Result<String> {
     text_encoding::decode(&bytes).with_context(|| format!("reading {}{hint}", display_name(file)))
 }
 
-fn read_lines(file: &Path) -> anyhow::Result<Vec<String>> {
+/// All lines of a file, including the empty ones.
+pub(super) fn read_lines(file: &Path) -> anyhow::Result<Vec<String>> {
     let text = read_text(file)?;
-    let lines: Vec<String> =
-        text.lines().filter(|line| !line.trim().is_empty()).map(str::to_owned).collect();
-    ensure!(!lines.is_empty(), "{} has no lines", file.display());
+    ensure!(!text.trim().is_empty(), "{} has no lines", display_name(file));
+    Ok(text.lines().map(str::to_owned).collect())
+}
+
+/// The lines of a file that are not empty.
+fn read_values(file: &Path) -> anyhow::Result<Vec<String>> {
+    let mut lines = read_lines(file)?;
+    let line_count = lines.len();
+    lines.retain(|line| !line.trim().is_empty());
+
+    if lines.len() < line_count {
+        eprintln!(
+            "lote: {}: {} empty line(s) are skipped; `::: ''` gives a task an empty value",
+            display_name(file),
+            line_count - lines.len()
+        );
+    }
     Ok(lines)
 }
 
@@ -126,11 +141,17 @@ pub(super) fn has_lists(command: &[String]) -> bool {
     split_lists(command).is_some()
 }
 
+/// Whether standard input is among the files after a `::::`.
+pub(super) fn names_stdin(command: &[String]) -> bool {
+    let mut lists = command.chunk_by(|_, next| !is_list_separator(next));
+    lists.any(|list| list[0].starts_with("::::") && list.iter().any(|word| word == STDIN))
+}
+
 /// Reads the lists after `:::` (words) and `::::` (files with one value per line). A list with a
 /// `+` is paired with the list just before it; all other lists are combined in every possible way.
 /// `None`: the command has no list.
 pub fn from_command(command: &[String]) -> anyhow::Result<Option<SweepList>> {
-    from_command_with(command, read_lines)
+    from_command_with(command, read_values)
 }
 
 /// Like [`from_command`], with another way to read the files after `::::`.
@@ -262,6 +283,7 @@ mod tests {
             ("x ::: a b :::+ 1 2 3 ::: y z", &["x|a|1|y", "x|a|1|z", "x|b|2|y", "x|b|2|z"]),
             ("x :::+ a b", &["x|a", "x|b"]),
             ("x {-1} {0} ::: a ::: b", &["x|b|"]),
+            ("x {//} ::: a//b / //a a/b/", &["x|a", "x|/", "x|/", "x|a"]),
             ("x {.} {/} {//} ::: .rc d/ a.", &["x||.rc|.", "x|d/||.", "x|a|a.|."]),
         ] {
             assert_eq!(all(line), expected, "{line}");

@@ -176,6 +176,17 @@ pub fn is_unsent(program: &str, word_count: usize) -> bool {
     }
 }
 
+/// Whether `lote` has been given input, which may still be on its way.
+pub(super) fn has_waiting_data() -> bool {
+    let has_bytes = || rustix::io::ioctl_fionread(std::io::stdin()).is_ok_and(|count| count > 0);
+    match detect() {
+        StdinOwnership::Own => !is_ready_soon() || has_bytes(),
+        StdinOwnership::Offered => is_ready_soon() && has_bytes(),
+        StdinOwnership::OfScript => has_bytes(),
+        StdinOwnership::None => false,
+    }
+}
+
 /// Whether standard input delivers data or end-of-file within a short time.
 pub fn is_ready_soon() -> bool {
     let input = std::io::stdin();

@@ -4,20 +4,27 @@
 //! Most findings are warnings, because braces also occur in code, and because the command lines of
 //! earlier releases must still run.
 
+mod placeholders;
+mod shell_syntax;
+
 use super::SubmitArguments;
-use super::column_names::{find_braced, is_built_in, looks_like_name, used_columns};
+use super::column_names::used_columns;
+use super::command_source::CommandSource;
+use super::slurm::parse_directives;
 use super::task_set::Sweep;
 use anyhow::ensure;
 use lote_types::model::OutputTo;
 use lote_types::parse::lists::{fill, fill_path, fill_plain};
 use lote_types::parse::script::ShellLine;
+use shell_syntax::find_shell_script;
 use std::collections::BTreeSet;
 
-const SHELLS: [&str; 5] = ["bash", "dash", "ksh", "sh", "zsh"];
-
 pub fn check_list(arguments: &SubmitArguments, sweep: &Sweep) -> anyhow::Result<Vec<String>> {
-    let mut warnings = Vec::from_iter(check_placeholders(arguments, sweep)?);
+    let mut warnings = placeholders::check_list(arguments, sweep)?;
     warnings.extend(check_columns(arguments, sweep)?);
+    warnings.extend(shell_syntax::check_list(arguments, &sweep.list));
+    warnings.extend(check_parallel_habits(arguments, sweep));
+    warnings.extend(check_directives(arguments));
 
     let tasks = || (1..).zip(&sweep.list.entries);
     let mut outputs = replaced_outputs(&sweep.output);
@@ -26,51 +33,20 @@ pub fn check_list(arguments: &SubmitArguments, sweep: &Sweep) -> anyhow::Result<
     });
     warnings.extend(shared.map(|path| shared_output_warning(&path)));
 
-    let Some(script) = find_shell_script(&sweep.list.command) else { return Ok(warnings) };
-    let line = ShellLine::parse(script);
-    // With `sh -c {}`, the values are meant as commands.
-    if arguments.shell.is_none()
-        && script != "{}"
-        && let Some(value) = tasks().find_map(|(_, values)| line.unsafe_value(values))
-    {
-        warnings.push(format!(
-            "the shell will split or interpret the value `{value}`; use --shell 'LINE' in place \
-             of `sh -c`, which quotes each value"
-        ));
-    }
-
-    let fill_file_name = |path: &str, number, values: &[String]| {
-        if sweep.list.is_plain {
-            fill_plain(path, &values.join(" "))
-        } else {
-            fill(path, values, number).join(" ")
-        }
-    };
-    let mut files = replaced_files(arguments, script).into_iter();
-    let shared = files.find_map(|path| {
-        find_duplicate(tasks().map(|(number, values)| fill_file_name(&path, number, values)))
-    });
+    let shared = find_shared_redirection(arguments, sweep);
     warnings.extend(shared.map(|path| shared_redirection_warning(&path)));
     Ok(warnings)
 }
 
 /// Checks a range or a single task.
-pub fn check_without_list(arguments: &SubmitArguments) -> Vec<String> {
-    let output = arguments.output.templates();
-    let command = if arguments.array.is_some() { &arguments.command[..] } else { &[] };
-
-    let in_command = in_braces(command.iter().map(String::as_str))
-        .filter(|text| is_built_in(text) || is_parallel_placeholder(text));
-    let literal = in_command.chain(in_braces(output.paths())).find(|text| *text != "{}");
-    let mut warnings = Vec::from_iter(literal.map(|text| {
-        format!(
-            "`{text}` is not replaced; without a list of inputs, the only placeholder is `{{}}`"
-        )
-    }));
+pub fn check_without_list(arguments: &SubmitArguments, is_input_piped: bool) -> Vec<String> {
+    let mut warnings = placeholders::check_without_list(arguments, is_input_piped);
+    warnings.extend(shell_syntax::check_range(arguments));
 
     if arguments.array.as_ref().is_some_and(|numbers| numbers.count() > 1) {
+        let output = arguments.output.templates();
         warnings.extend(replaced_outputs(&output).next().map(shared_output_warning));
-        let files = find_shell_script(command)
+        let files = find_shell_script(&arguments.command)
             .map(|script| replaced_files(arguments, script))
             .unwrap_or_default();
         warnings.extend(
@@ -83,57 +59,90 @@ pub fn check_without_list(arguments: &SubmitArguments) -> Vec<String> {
     warnings
 }
 
-fn in_braces<'a>(texts: impl Iterator<Item = &'a str>) -> impl Iterator<Item = &'a str> {
-    texts.flat_map(find_braced).map(|(_, text)| text)
+/// The hint for a line of shell whose pipe would hide a crash.
+pub fn pipefail_hint(arguments: &SubmitArguments, sweep: Option<&Sweep>) -> Option<String> {
+    let hides_failure = |line: &String| {
+        line.contains('|') && !line.contains("pipefail") && ShellLine::parse(line).has_pipe()
+    };
+    let is_needed = match arguments.command_source() {
+        CommandSource::ShellLine => arguments.shell.iter().any(hides_failure),
+        CommandSource::InputLines => sweep?.list.entries.iter().flatten().any(hides_failure),
+        CommandSource::Words | CommandSource::Script => false,
+    };
+
+    let condition = if arguments.image.is_some() { ", if the image's `sh` has that" } else { "" };
+    is_needed.then(|| {
+        format!(
+            "a task succeeds even if a command before `|` fails; to notice such a failure, begin \
+             the line with `set -o pipefail;`{condition}"
+        )
+    })
 }
 
-/// Whether this is a placeholder of GNU parallel that Lote lacks.
-fn is_parallel_placeholder(text: &str) -> bool {
-    ["{%}", "{##}", "{..}", "{/..}"].contains(&text) || text.ends_with("=}")
+/// Finds arguments that Lote accepts, but reads differently from GNU parallel.
+fn check_parallel_habits(arguments: &SubmitArguments, sweep: &Sweep) -> Option<String> {
+    if arguments.command_source() == CommandSource::Words {
+        let program = arguments.command.first()?;
+        if arguments.no_stdin && program.parse::<u32>().is_ok() {
+            return Some(format!(
+                "`{program}` is taken for the name of a program; -n takes no number, and a task \
+                 gets one value of each list"
+            ));
+        }
+        if arguments.header.is_some() && program == ":" {
+            return Some(
+                "`:` is taken for the name of a program; leave it out, and use --table FILE for \
+                 columns with names"
+                    .to_owned(),
+            );
+        }
+    }
+
+    // Among several values, one with a line break is more likely a file's name.
+    let is_from_arguments = !arguments.null && arguments.list_file().is_none();
+    let is_one_text = matches!(&sweep.list.entries[..], [only] if only.concat().contains('\n'));
+    (is_from_arguments && is_one_text).then(|| {
+        "the value after `:::` has several lines, and makes a single task; `:::: FILE` makes a \
+         task of each line"
+            .to_owned()
+    })
 }
 
-fn check_placeholders(
-    arguments: &SubmitArguments,
-    sweep: &Sweep,
-) -> anyhow::Result<Option<String>> {
-    let in_command = || in_braces(sweep.list.command.iter().map(String::as_str));
-    if let Some(text) = in_command()
-        .chain(in_braces(sweep.output.paths()))
-        .find(|text| is_parallel_placeholder(text))
-    {
-        let alternative = if text == "{%}" {
-            "--gpus 1 gives each task a GPU, and LOTE_SLOT has its slot"
+/// The directives of a script are read only if nothing follows the options.
+fn check_directives(arguments: &SubmitArguments) -> Option<String> {
+    if arguments.command_source() != CommandSource::Script || arguments.command.is_empty() {
+        return None;
+    }
+
+    let script = String::from_utf8_lossy(arguments.input.as_ref()?);
+    (!parse_directives(&script).is_empty()).then(|| {
+        "the #SBATCH lines of a script from --stdin are ignored; name the script's file as the \
+         command"
+            .to_owned()
+    })
+}
+
+/// Finds a file that the `>` of several tasks replaces.
+fn find_shared_redirection(arguments: &SubmitArguments, sweep: &Sweep) -> Option<String> {
+    let entries = &sweep.list.entries;
+    if arguments.command_source() == CommandSource::InputLines {
+        let lines = entries.iter().map(|values| values.join(" "));
+        let files = lines.flat_map(|line| BTreeSet::from_iter(replaced_files(arguments, &line)));
+        return find_duplicate(files);
+    }
+
+    let fill_file_name = |path: &str, number, values: &[String]| {
+        if sweep.list.is_plain {
+            fill_plain(path, &values.join(" "))
         } else {
-            "compute it with --shell"
-        };
-        return Ok(Some(format!("`{text}` is not replaced; {alternative}")));
-    }
-
-    let has_columns =
-        arguments.table.is_some() || arguments.colsep.is_some() || arguments.header.is_some();
-    let in_path = in_braces(sweep.output.paths()).find(|text| !is_built_in(text));
-    let Some(text) =
-        in_path.or_else(|| in_command().find(|text| has_columns && looks_like_name(text)))
-    else {
-        return Ok(None);
+            fill(path, values, number).join(" ")
+        }
     };
-
-    if arguments.table.is_none() {
-        return Ok(Some(format!(
-            "`{text}` is not replaced; --table FILE fills in columns by their names"
-        )));
-    }
-
-    let columns = if sweep.names.is_empty() {
-        "no header".to_owned()
-    } else {
-        format!("`{}`", sweep.names.join("`, `"))
-    };
-    ensure!(
-        in_path.is_none() && in_command().any(is_built_in),
-        "there is no column `{text}`; the table has {columns}"
-    );
-    Ok(Some(format!("`{text}` is not replaced; the table has {columns}")))
+    let script = find_shell_script(&sweep.list.command)?;
+    replaced_files(arguments, script).into_iter().find_map(|path| {
+        let tasks = (1..).zip(entries);
+        find_duplicate(tasks.map(|(number, values)| fill_file_name(&path, number, values)))
+    })
 }
 
 fn check_columns(arguments: &SubmitArguments, sweep: &Sweep) -> anyhow::Result<Option<String>> {
@@ -152,15 +161,6 @@ fn check_columns(arguments: &SubmitArguments, sweep: &Sweep) -> anyhow::Result<O
         }
     }
     Ok(None)
-}
-
-/// The script of a command such as `sh -c SCRIPT` or `nice bash -ec SCRIPT`.
-fn find_shell_script(command: &[String]) -> Option<&str> {
-    let is_shell = |word: &str| SHELLS.contains(&word.rsplit('/').next().unwrap_or(word));
-    let takes_script =
-        |word: &str| word.starts_with('-') && !word.starts_with("--") && word.contains('c');
-    let words = command.iter().map(String::as_str);
-    words.skip_while(|word| !is_shell(word)).skip_while(|word| !takes_script(word)).nth(1)
 }
 
 fn is_device(path: &str) -> bool {

@@ -5,9 +5,12 @@ use super::workdir_and_env::PlaceArguments;
 use crate::script::find_script;
 use crate::sent_files::FileSet;
 use crate::sent_files::collect::matches_pattern;
+use anyhow::Context;
 use lote_client::text_encoding;
 use lote_types::parse::shell;
-use lote_types::spec::process::{INPUT_FILE, ProcessSettings, ProgramKind, SCRIPT_FILE};
+use lote_types::spec::process::{
+    FUNCTION_PREFIX, INPUT_FILE, ProcessSettings, ProgramKind, SCRIPT_FILE,
+};
 use std::path::{Component, Path};
 
 /// Maximum total size of the files that are sent just because the command line names them. Larger
@@ -33,7 +36,7 @@ impl CommandWithFiles {
     ) -> anyhow::Result<CommandWithFiles> {
         let mut files = FileSet::from_options(&arguments.files)?;
         let Some(program) = command.first() else {
-            return Ok(CommandWithFiles::for_script(arguments, files));
+            return CommandWithFiles::for_script(arguments, files);
         };
 
         if command.len() == 1
@@ -44,6 +47,16 @@ impl CommandWithFiles {
                 "lote: `{program}` is taken for the name of a program; for a line of shell write: \
                  --shell {}",
                 shell::quote_for_shell(command)
+            );
+        }
+
+        if arguments.is_sweep()
+            && std::env::var_os(format!("{FUNCTION_PREFIX}{program}%%")).is_some()
+        {
+            eprintln!(
+                "lote: `{program}` is taken for the name of a program; to call your shell's \
+                 function, write: --export-all --shell {}",
+                shell::quote_for_shell(&[command.join(" ")])
             );
         }
 
@@ -72,8 +85,11 @@ impl CommandWithFiles {
     }
 
     /// The command of a job whose script is sent along as text.
-    fn for_script(arguments: &SubmitArguments, mut files: FileSet) -> CommandWithFiles {
-        let script = arguments.input.clone().unwrap_or_default();
+    fn for_script(
+        arguments: &SubmitArguments,
+        mut files: FileSet,
+    ) -> anyhow::Result<CommandWithFiles> {
+        let script = arguments.input.clone().context("there is no command and no script to run")?;
         let (script, command) = match &arguments.batch {
             // `sbatch` has decoded its file, and the text of `--wrap` stays as it was typed.
             Some(slurm) => (script, slurm.command.clone()),
@@ -86,7 +102,7 @@ impl CommandWithFiles {
         if let Some(input) = arguments.batch.as_ref().and_then(|slurm| slurm.input.clone()) {
             files.add_text(INPUT_FILE, input);
         }
-        CommandWithFiles { start, command, files }
+        Ok(CommandWithFiles { start, command, files })
     }
 
     /// Protects the inputs of tasks that run as a person against tampering. A short script or input

@@ -1,8 +1,9 @@
 //! Turns a command and its range, lists or table into the tasks of a job.
 
+use super::command_source::{CommandSource, is_empty_command};
 use super::lists::{self, SweepList};
 use super::table::Header;
-use super::{SubmitArguments, column_names, sweep_checks};
+use super::{SubmitArguments, column_names, stdin, sweep_checks};
 use anyhow::{bail, ensure};
 use clap::Args;
 use lote_api::submission::SubmissionTasks;
@@ -10,6 +11,7 @@ use lote_terminal::output::one_line;
 use lote_types::model::OutputTo;
 use lote_types::parse::lists::{SweepEntry, fill_path, placeholders};
 use lote_types::parse::script::ShellLine;
+use std::io::IsTerminal;
 
 /// The tasks of a job, and the command that they share.
 pub(super) struct TasksToSubmit {
@@ -33,14 +35,18 @@ impl TasksToSubmit {
 
         if let Some(sweep) = Sweep::read(arguments)? {
             print_warnings(&sweep_checks::check_list(arguments, &sweep)?);
-            let entries = sweep.entries(arguments.shell.is_some())?;
+            print_pipefail_hint(arguments, Some(&sweep));
+            let entries = sweep.entries(arguments.command_source())?;
             return Ok(TasksToSubmit {
                 tasks: SubmissionTasks::List { first: 1, entries },
                 command: sweep.list.command,
             });
         }
 
-        print_warnings(&sweep_checks::check_without_list(arguments));
+        let is_input_piped = stdin::detect() != stdin::StdinOwnership::None;
+        print_warnings(&sweep_checks::check_without_list(arguments, is_input_piped));
+        print_pipefail_hint(arguments, None);
+
         let tasks = match &arguments.array {
             Some(numbers) => SubmissionTasks::Numbers {
                 ranges: numbers.ranges().to_vec(),
@@ -58,6 +64,38 @@ fn print_warnings(warnings: &[String]) {
     }
 }
 
+/// The line does what a shell does, so the hint is left out of the logs of scripts.
+fn print_pipefail_hint(arguments: &SubmitArguments, sweep: Option<&Sweep>) {
+    if std::io::stderr().is_terminal()
+        && let Some(hint) = sweep_checks::pipefail_hint(arguments, sweep)
+    {
+        eprintln!("lote: hint: {hint}");
+    }
+}
+
+/// Reads the lists of a command line without a command, and drops the inputs that would run
+/// nothing.
+fn read_input_lines(arguments: &SubmitArguments) -> anyhow::Result<Option<SweepList>> {
+    let read = if arguments.null { lists::read_null_terminated } else { lists::read_lines };
+    let Some(mut list) = lists::from_command_with(&arguments.command, read)? else {
+        return Ok(None);
+    };
+
+    let input_count = list.entries.len();
+    list.entries.retain(|values| !is_empty_command(&values.join(" ")));
+    ensure!(
+        !list.entries.is_empty(),
+        "there is nothing to run: the list has no command before it, and each of its inputs is \
+         empty or a comment"
+    );
+
+    let skipped_count = input_count - list.entries.len();
+    if skipped_count > 0 {
+        eprintln!("lote: {skipped_count} input(s) are empty or comments, and are skipped");
+    }
+    Ok(Some(SweepList { command: arguments.shell_command("{}"), ..list }))
+}
+
 /// Refuses `:::` lists that would not be read as the user means them.
 fn check_lists(arguments: &SubmitArguments) -> anyhow::Result<()> {
     if !lists::has_lists(&arguments.command) {
@@ -65,7 +103,10 @@ fn check_lists(arguments: &SubmitArguments) -> anyhow::Result<()> {
     }
 
     // With the options of earlier releases alone, such a `:::` is an ordinary argument.
-    if arguments.shell.is_some() || arguments.table.is_some() || arguments.null {
+    if arguments.command_source() != CommandSource::Words
+        || arguments.table.is_some()
+        || arguments.null
+    {
         ensure!(
             arguments.array.is_none() && arguments.list_file().is_none(),
             "`:::` cannot be combined with --array, --each or --table; several `:::` lists give \
@@ -127,6 +168,9 @@ impl Sweep {
             }
             Some(file) => Some(lists::read_each_file(file, separator, header, command)?),
             None if arguments.array.is_some() => None,
+            None if arguments.command_source() == CommandSource::InputLines => {
+                read_input_lines(arguments)?
+            }
             None if arguments.null => {
                 lists::from_command_with(command, lists::read_null_terminated)?
             }
@@ -135,9 +179,14 @@ impl Sweep {
         Ok(list.map(|list| Sweep { list, output, names: Vec::new() }))
     }
 
-    fn entries(&self, is_shell: bool) -> anyhow::Result<Vec<SweepEntry>> {
-        let mut entries = match self.list.command.split_last() {
-            Some((line, shell)) if is_shell => self.shell_line_entries(shell, line)?,
+    fn entries(&self, source: CommandSource) -> anyhow::Result<Vec<SweepEntry>> {
+        let mut entries = match (source, self.list.command.split_last()) {
+            (CommandSource::ShellLine, Some((line, shell))) => {
+                self.shell_line_entries(shell, line)?
+            }
+            (CommandSource::InputLines, Some((_, shell))) => {
+                self.entries_in_shell(shell, |values, _| values.join(" "))
+            }
             _ => self.list.entries().collect(),
         };
 
@@ -160,13 +209,22 @@ impl Sweep {
              `value={{}};`, and write $value there"
         );
 
+        Ok(self.entries_in_shell(shell, |values, number| line.fill(values, number)))
+    }
+
+    /// `line` returns the line of shell for the values and the number of a task.
+    fn entries_in_shell(
+        &self,
+        shell: &[String],
+        line: impl Fn(&[String], usize) -> String,
+    ) -> Vec<SweepEntry> {
         let entry = |(number, values): (usize, &Vec<String>)| SweepEntry {
-            command: [shell, &[line.fill(values, number)]].concat(),
+            command: [shell, &[line(values, number)]].concat(),
             name: values.join(" "),
             output: None,
             table_row: None,
         };
-        Ok((1..).zip(&self.list.entries).map(entry).collect())
+        (1..).zip(&self.list.entries).map(entry).collect()
     }
 
     fn task_output(&self, values: &[String], number: usize) -> anyhow::Result<OutputTo> {
