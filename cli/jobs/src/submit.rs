@@ -7,6 +7,7 @@ pub mod default_pool;
 mod dry_run;
 pub mod env_file;
 pub mod getopt;
+mod list_file;
 pub mod lists;
 pub mod notify;
 pub mod output;
@@ -26,6 +27,7 @@ pub mod stdin;
 mod store_option;
 mod sweep_checks;
 pub mod table;
+pub mod table_rows;
 mod task_command;
 mod task_set;
 mod typed_options;
@@ -338,7 +340,7 @@ pub async fn create_job(
     if let Some(job) = arguments.id.as_ref()
         && arguments.resume
     {
-        resumed = ResumedJob::find(client, job, &mut task_set).await?;
+        resumed = ResumedJob::find(client, job, &arguments.after, &mut task_set).await?;
         if task_set.tasks.count() == 0 {
             return Ok((job.clone(), 0));
         }
@@ -356,6 +358,9 @@ pub async fn create_job(
 
     let PreparedJob { mut submission, origin, person } =
         PreparedJob::build(client, arguments, task_set, &destination).await?;
+    if let Some(resumed) = &resumed {
+        submission.start.after.extend_from_slice(resumed.dependencies());
+    }
     if destination.place.is_here() {
         snapshot::choose_placement(client, &arguments.snapshot, person.as_ref(), &mut submission)
             .await?;

@@ -10,6 +10,7 @@ use lote_client::jobs::{python_calls, reference};
 use lote_client::options::{ClientOptions, client};
 use lote_client::{Client, encode_segment, hints};
 use lote_jobs::sent_files::origin_record::{CollectRecord, FileChanges};
+use lote_jobs::submit::table_rows;
 use lote_jobs::{follow, sent_files};
 use lote_terminal::output;
 use lote_types::parse::duration::Seconds;
@@ -87,6 +88,14 @@ pub async fn main(arguments: &RetryArguments) -> anyhow::Result<ExitCode> {
          them; {}",
         python_calls::RETRY_ADVICE
     );
+
+    for table in table_rows::changed_tables(&plan.tables) {
+        eprintln!(
+            "lote: the table {} has changed since the submission, but a retry runs the old rows; \
+             to run the changed rows, submit the job again with `--id {name} --resume`",
+            output::one_line(table)
+        );
+    }
 
     let RetryResponse { job, tasks, waiting_again, .. } = if plan.parts.is_empty() {
         retry_with_changed_files(&client, request, &plan).await?

@@ -18,7 +18,8 @@ pub async fn print(arguments: &SubmitArguments) -> anyhow::Result<ExitCode> {
     let mut task_set = TasksToSubmit::from_arguments(arguments)?;
     let resumed = match &arguments.id {
         Some(job) if arguments.resume => {
-            ResumedJob::find(&client(&arguments.common)?, job, &mut task_set).await?
+            ResumedJob::find(&client(&arguments.common)?, job, &arguments.after, &mut task_set)
+                .await?
         }
         _ => None,
     };

@@ -1,13 +1,15 @@
 //! The inputs of a list of tasks: the lines of `--each`, the rows of `--table`, or the arguments
 //! after `:::`, by the rules of GNU parallel.
 
-use super::stdin;
+pub(super) use super::list_file::STDIN;
+use super::list_file::{ListFormat, check_row_count, display_name, read_bytes, read_text};
 use super::table::{self, Header, InputTable};
+use super::table_rows;
 use anyhow::{Context, ensure};
-use lote_api::size_limits::{LIST_FILE_BYTES_MAX, LIST_TASKS_MAX};
-use lote_client::text_encoding;
+use lote_api::size_limits::{LIST_ROWS_MAX, LIST_TASKS_MAX};
 use lote_terminal::output::one_line;
 pub use lote_types::parse::lists::SweepList;
+use lote_types::spec::table_row::TableVersion;
 use std::ffi::OsStr;
 use std::path::Path;
 
@@ -18,8 +20,6 @@ pub use crate::released_paths::submit_lists::*;
 const VALUES_MAX: usize = 20_000_000;
 /// GNU parallel has its own `:::` lists, so its command line is passed on unchanged.
 const PARALLEL: &str = "parallel";
-/// The file name that means standard input.
-pub(super) const STDIN: &str = "-";
 const WORKBOOK_EXTENSIONS: [&str; 3] = ["xlsx", "ods", "numbers"];
 
 /// The lines of a file; `-` is standard input. With a separator they have columns.
@@ -29,7 +29,7 @@ pub fn read_each_file(
     header: Header,
     command: &[String],
 ) -> anyhow::Result<SweepList> {
-    let text = read_text(file).context("--each")?;
+    let text = read_text(file, header.known_lines()).context("--each")?;
     let option = format!("--each {}", file.display());
     let (list, warnings) =
         table::parse(&text, separator, header, command).context(option.clone())?;
@@ -46,7 +46,7 @@ pub(super) fn read_table_file(
     separator: Option<&str>,
     header: Option<Header>,
     templates: &[&str],
-) -> anyhow::Result<InputTable> {
+) -> anyhow::Result<(InputTable, Option<TableVersion>)> {
     let option = format!("--table {}", file.display());
     let is_workbook = |extension: &OsStr| {
         WORKBOOK_EXTENSIONS.iter().any(|known| extension.eq_ignore_ascii_case(known))
@@ -56,35 +56,20 @@ pub(super) fn read_table_file(
         "{option}: this is a workbook; save its sheet as CSV"
     );
 
-    let text = read_text(file).context("--table")?;
+    let header_lines = header.unwrap_or(Header::Present).known_lines();
+    let text = read_text(file, header_lines).context("--table")?;
     let sheet = InputTable::parse(&text, separator, header, templates).context(option.clone())?;
     for warning in &sheet.warnings {
         eprintln!("lote: {option}: {}", one_line(warning));
     }
-    Ok(sheet)
-}
-
-fn read_bytes(file: &Path) -> anyhow::Result<Vec<u8>> {
-    if file == Path::new(STDIN) {
-        stdin::read()
-    } else {
-        text_encoding::read_bytes(file, LIST_FILE_BYTES_MAX)
-    }
-}
-
-fn display_name(file: &Path) -> String {
-    if file == Path::new(STDIN) { "standard input".to_owned() } else { file.display().to_string() }
-}
-
-fn read_text(file: &Path) -> anyhow::Result<String> {
-    let bytes = read_bytes(file)?;
-    let hint = if bytes.ends_with(&[0]) { " (the output of `find -print0` needs -0)" } else { "" };
-    text_encoding::decode(&bytes).with_context(|| format!("reading {}{hint}", display_name(file)))
+    Ok((sheet, table_rows::version_of(file, &text)))
 }
 
 /// All lines of a file, including the empty ones.
 pub(super) fn read_lines(file: &Path) -> anyhow::Result<Vec<String>> {
-    let text = read_text(file)?;
+    let text = read_text(file, 0)?;
+    // Empty lines were not counted while reading, but they take memory here.
+    check_row_count(&display_name(file), text.lines().count(), LIST_ROWS_MAX)?;
     ensure!(!text.trim().is_empty(), "{} has no lines", display_name(file));
     Ok(text.lines().map(str::to_owned).collect())
 }
@@ -107,7 +92,7 @@ fn read_values(file: &Path) -> anyhow::Result<Vec<String>> {
 
 /// The values of a file for `-0`. They stay exactly as they are.
 pub(super) fn read_null_terminated(file: &Path) -> anyhow::Result<Vec<String>> {
-    let bytes = read_bytes(file)?;
+    let bytes = read_bytes(file, ListFormat::NullTerminated)?;
     ensure!(
         bytes.contains(&0) || !bytes.ends_with(b"\n"),
         "-0: {} has lines and no NUL; use `find -print0`, or --each without -0",

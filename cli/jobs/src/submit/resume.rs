@@ -1,23 +1,33 @@
 //! `--resume`: compares a submission's commands with the job's existing tasks, and keeps only the
 //! commands that still have to run.
 
+mod earlier_stages;
+#[cfg(test)]
+mod tests;
+
 use super::TasksToSubmit;
+use super::start_conditions::AfterSpec;
 use anyhow::{Context, ensure};
+use earlier_stages::EarlierStage;
 use lote_api::submission::{NextRun, ResumeTarget, Submission, SubmissionTasks};
 use lote_api::tasks::{TaskRow, TaskStatus};
 use lote_client::jobs::runs;
 use lote_client::{Client, encode_segment, error_code};
+use lote_terminal::output::one_line;
 use lote_types::parse::lists::{SweepEntry, fill_plain};
 use lote_types::parse::numbers::NumberRange;
 use lote_types::parse::shell;
+use lote_types::spec::JobDependency;
 use lote_types::spec::process::SCRIPT_FILE;
-use std::collections::{BTreeMap, VecDeque};
+use lote_types::spec::table_row::RowKey;
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 /// An additional run of an existing job.
 #[derive(Debug)]
 pub(super) struct ResumedJob {
     run: NextRun,
     resume: ResumeTarget,
+    dependencies: Vec<JobDependency>,
 }
 
 impl ResumedJob {
@@ -25,6 +35,7 @@ impl ResumedJob {
     pub(super) async fn find(
         client: &Client,
         job: &str,
+        after: &[AfterSpec],
         task_set: &mut TasksToSubmit,
     ) -> anyhow::Result<Option<ResumedJob>> {
         // Get the new run's id before listing the tasks, so that a concurrent run that the list
@@ -37,8 +48,12 @@ impl ResumedJob {
         };
 
         let rows = runs::fetch_task_rows(client, job).await?;
+        let has_table = list_entries(task_set).iter().any(|entry| entry.table_row.is_some());
+        let stages =
+            if has_table { EarlierStage::fetch_all(client, after).await? } else { Vec::new() };
+
         let total = task_set.tasks.count();
-        let mut matcher = TaskMatcher::new(&rows);
+        let mut matcher = TaskMatcher::new(&rows, &stages);
         let ids = matcher
             .retain_pending(task_set)
             .with_context(|| format!("resuming the job `{job}`"))?;
@@ -50,15 +65,20 @@ impl ResumedJob {
             total - done - remaining
         );
 
-        let unmatched_count = matcher.unmatched.values().filter(|row| must_run(row)).count();
-        if unmatched_count > 0 {
-            eprintln!(
-                "lote: the job still counts {unmatched_count} task(s) that did not succeed and are \
-                 not among these commands"
-            );
+        for note in matcher.notes(has_table) {
+            eprintln!("lote: {}", one_line(&note));
         }
 
-        Ok(Some(ResumedJob { run, resume: ResumeTarget { job: job.to_owned(), ids } }))
+        let entries = list_entries(task_set);
+        let dependencies =
+            stages.iter().flat_map(|stage| stage.dependencies(entries, &ids)).collect();
+        let resume = ResumeTarget { job: job.to_owned(), ids };
+        Ok(Some(ResumedJob { run, resume, dependencies }))
+    }
+
+    /// What the run has to wait for besides the jobs of `--after`.
+    pub(super) fn dependencies(&self) -> &[JobDependency] {
+        &self.dependencies
     }
 
     /// The id of each remaining task of a list.
@@ -68,6 +88,13 @@ impl ResumedJob {
 
     pub(super) fn apply(self, submission: &mut Submission) {
         (submission.id, submission.resumes) = (self.run.id, Some(self.resume));
+    }
+}
+
+fn list_entries(task_set: &TasksToSubmit) -> &[SweepEntry] {
+    match &task_set.tasks {
+        SubmissionTasks::List { entries, .. } => entries,
+        SubmissionTasks::One | SubmissionTasks::Numbers { .. } => &[],
     }
 }
 
@@ -82,18 +109,72 @@ fn command_words(row: &TaskRow) -> Vec<String> {
 /// Matches commands against the job's existing tasks. Pure.
 struct TaskMatcher<'a> {
     rows: &'a [TaskRow],
+    stages: &'a [EarlierStage],
     unmatched: BTreeMap<&'a str, &'a TaskRow>,
+    /// The tasks that were made from each row of a table, in any of its versions.
+    by_row_key: BTreeMap<&'a RowKey, Vec<&'a TaskRow>>,
     /// The number of commands that have succeeded.
     done: u64,
+    /// Each failed task that a changed row replaces, with the new row.
+    replaced: Vec<(&'a TaskRow, String)>,
+    /// The tasks that stay although their rows have changed, because they have not failed.
+    kept: Vec<&'a TaskRow>,
 }
 
 impl<'a> TaskMatcher<'a> {
-    fn new(rows: &'a [TaskRow]) -> TaskMatcher<'a> {
+    fn new(rows: &'a [TaskRow], stages: &'a [EarlierStage]) -> TaskMatcher<'a> {
+        let mut by_row_key: BTreeMap<&RowKey, Vec<&TaskRow>> = BTreeMap::new();
+        for row in rows {
+            if let Some(key) = &row.row_key {
+                by_row_key.entry(key).or_default().push(row);
+            }
+        }
+
         TaskMatcher {
             rows,
+            stages,
             unmatched: rows.iter().map(|row| (row.id.as_str(), row)).collect(),
+            by_row_key,
             done: 0,
+            replaced: Vec::new(),
+            kept: Vec::new(),
         }
+    }
+
+    /// Tells the user about changed rows, and about failed tasks that nothing replaces.
+    fn notes(&self, has_table: bool) -> Vec<String> {
+        let mut notes = Vec::new();
+        for (task, new_row) in &self.replaced {
+            let old_row = task.input_or_id();
+            notes.push(format!("task {}: the row `{new_row}` replaces `{old_row}`", task.id));
+        }
+
+        if let Some(first) = self.kept.first() {
+            notes.push(format!(
+                "{} changed row(s) run as new tasks, because only a failed task is replaced; task \
+                 {} (`{}`) is {}",
+                self.kept.len(),
+                first.id,
+                first.input_or_id(),
+                first.status.word()
+            ));
+        }
+
+        let unmatched_count = self.unmatched.values().filter(|row| must_run(row)).count();
+        if unmatched_count > 0 {
+            notes.push(format!(
+                "the job still counts {unmatched_count} task(s) that did not succeed and are not \
+                 among these commands"
+            ));
+        }
+        if unmatched_count > 0 && has_table {
+            notes.push(
+                "a changed row replaces a failed one only if the table has the same path, and the \
+                 row's first cell is unchanged and unique in both versions"
+                    .to_owned(),
+            );
+        }
+        notes
     }
 
     /// Keeps only the tasks that have to run. Returns their ids if the tasks come from a list of
@@ -167,8 +248,8 @@ impl<'a> TaskMatcher<'a> {
             }
         }
 
-        let mut highest_id =
-            self.rows.iter().filter_map(|row| row.id.parse::<u64>().ok()).max().unwrap_or(0);
+        let mut used_ids: BTreeSet<u64> =
+            self.rows.iter().filter_map(|row| row.id.parse().ok()).collect();
         let mut ids = Vec::new();
         entries.retain(|entry| {
             let key = (entry.name.clone(), [script, &entry.command].concat());
@@ -179,14 +260,46 @@ impl<'a> TaskMatcher<'a> {
 
             // A corrected command replaces the failed task with the same input, so that the job can
             // succeed.
-            let replaced = failed.get_mut(entry.name.as_str()).and_then(VecDeque::pop_front);
-            let id =
-                replaced.and_then(|row| self.unmatched.remove(row.id.as_str())?.id.parse().ok());
-            highest_id += u64::from(id.is_none());
-            ids.push(id.unwrap_or(highest_id));
+            let same_input = failed.get_mut(entry.name.as_str()).and_then(VecDeque::pop_front);
+            let replaced = same_input
+                .and_then(|row| self.unmatched.remove(row.id.as_str()))
+                .or_else(|| self.replace_earlier_row(entry));
+
+            let id = replaced.and_then(|row| row.id.parse().ok());
+            let id = id.unwrap_or_else(|| self.new_id(entry, &used_ids));
+            used_ids.insert(id);
+            ids.push(id);
             true
         });
         ids
+    }
+
+    /// Returns the failed task of an earlier version of the entry's row, if there is exactly one.
+    fn replace_earlier_row(&mut self, entry: &SweepEntry) -> Option<&'a TaskRow> {
+        let key = entry.table_row.as_ref()?.key()?;
+        let tasks = self.by_row_key.get(&key)?;
+        let failed: Vec<&TaskRow> = tasks.iter().copied().filter(|task| must_run(task)).collect();
+
+        match failed[..] {
+            [task] => {
+                self.unmatched.remove(task.id.as_str())?;
+                self.replaced.push((task, entry.name.clone()));
+                Some(task)
+            }
+            [] => {
+                let latest = tasks.last().copied();
+                self.kept.extend(latest.filter(|task| task.input_or_id() != entry.name));
+                None
+            }
+            _ => None,
+        }
+    }
+
+    /// The id of the entry's row in an earlier stage if that id is free, or else the next id.
+    fn new_id(&self, entry: &SweepEntry, used_ids: &BTreeSet<u64>) -> u64 {
+        let earlier_id = self.stages.iter().find_map(|stage| stage.id_of(entry));
+        let next_id = used_ids.last().map_or(1, |highest| highest + 1);
+        earlier_id.filter(|id| !used_ids.contains(id)).unwrap_or(next_id)
     }
 }
 

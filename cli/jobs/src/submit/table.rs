@@ -1,6 +1,7 @@
 //! Reads the text of `--each` as lines, or with `--colsep` as a table, and checks it against the
 //! command's placeholders. Pure.
 
+mod comments;
 mod detect_layout;
 
 pub(super) use detect_layout::InputTable;
@@ -30,7 +31,18 @@ pub enum Header {
     Lines(usize),
 }
 
-#[derive(Debug)]
+impl Header {
+    /// The number of lines that are known to be no rows before the file is parsed.
+    pub(super) fn known_lines(self) -> usize {
+        match self {
+            Header::Absent => 0,
+            Header::Present => 1,
+            Header::Lines(lines) => lines,
+        }
+    }
+}
+
+#[derive(Debug, Clone)]
 struct InputRow {
     line: u64,
     cells: Vec<String>,
@@ -66,6 +78,7 @@ pub fn parse(
         Some(separator) => split_rows(text, separator)?,
         None => (1..)
             .zip(text.lines())
+            .filter(|(_, text)| !text.is_empty())
             .map(|(line, text)| InputRow {
                 line,
                 cells: vec![text.to_owned()],

@@ -3,7 +3,7 @@
 use super::command_source::{CommandSource, is_empty_command};
 use super::lists::{self, SweepList};
 use super::table::Header;
-use super::{SubmitArguments, column_names, stdin, sweep_checks};
+use super::{SubmitArguments, column_names, stdin, sweep_checks, table_rows};
 use anyhow::{bail, ensure};
 use clap::Args;
 use lote_api::submission::SubmissionTasks;
@@ -11,6 +11,7 @@ use lote_terminal::output::one_line;
 use lote_types::model::OutputTo;
 use lote_types::parse::lists::{SweepEntry, fill_path, placeholders};
 use lote_types::parse::script::ShellLine;
+use lote_types::spec::table_row::TableVersion;
 use std::io::IsTerminal;
 
 /// The tasks of a job, and the command that they share.
@@ -26,6 +27,8 @@ pub(super) struct Sweep {
     pub output: OutputTo,
     /// The header of `--table`.
     pub names: Vec<String>,
+    /// The file of `--table`, unless it is a pipe.
+    pub table: Option<TableVersion>,
 }
 
 impl TasksToSubmit {
@@ -33,10 +36,11 @@ impl TasksToSubmit {
     pub fn from_arguments(arguments: &SubmitArguments) -> anyhow::Result<TasksToSubmit> {
         check_lists(arguments)?;
 
-        if let Some(sweep) = Sweep::read(arguments)? {
+        if let Some(mut sweep) = Sweep::read(arguments)? {
             print_warnings(&sweep_checks::check_list(arguments, &sweep)?);
             print_pipefail_hint(arguments, Some(&sweep));
-            let entries = sweep.entries(arguments.command_source())?;
+            let mut entries = sweep.entries(arguments.command_source())?;
+            sweep.move_rows_into(&mut entries, arguments)?;
             return Ok(TasksToSubmit {
                 tasks: SubmissionTasks::List { first: 1, entries },
                 command: sweep.list.command,
@@ -143,7 +147,7 @@ impl Sweep {
         if let Some(file) = &arguments.table {
             let templates: Vec<&str> =
                 command.iter().map(String::as_str).chain(output.paths()).collect();
-            let sheet = lists::read_table_file(file, separator, header, &templates)?;
+            let (sheet, table) = lists::read_table_file(file, separator, header, &templates)?;
             let command = command
                 .iter()
                 .map(|word| column_names::replace_names_with_numbers(word, &sheet.names))
@@ -154,6 +158,7 @@ impl Sweep {
                 list: SweepList { command, ..with_values(sheet.rows) },
                 output,
                 names: sheet.names,
+                table,
             }));
         }
 
@@ -176,7 +181,7 @@ impl Sweep {
             }
             None => lists::from_command(command)?,
         };
-        Ok(list.map(|list| Sweep { list, output, names: Vec::new() }))
+        Ok(list.map(|list| Sweep { list, output, names: Vec::new(), table: None }))
     }
 
     fn entries(&self, source: CommandSource) -> anyhow::Result<Vec<SweepEntry>> {
@@ -196,6 +201,28 @@ impl Sweep {
             }
         }
         Ok(entries)
+    }
+
+    /// Moves each row of a table into the entry that was made from it.
+    fn move_rows_into(
+        &mut self,
+        entries: &mut [SweepEntry],
+        arguments: &SubmitArguments,
+    ) -> anyhow::Result<()> {
+        let Some(table) = self.table.take() else { return Ok(()) };
+        let width = self.list.entries[0].len();
+
+        // Fill in a marked row to see which columns the templates use.
+        let rows = std::mem::replace(&mut self.list.entries, vec![table_rows::marked_row(width)]);
+        let marked = self.entries(arguments.command_source())?;
+        let mut used_columns = table_rows::marked_columns(&marked[0]);
+        // The cluster fills the whole row into `--input`.
+        if arguments.files.inputs.iter().any(|input| input.contains("{}")) {
+            used_columns.extend(0..width);
+        }
+
+        table_rows::attach(entries, rows, table, used_columns);
+        Ok(())
     }
 
     fn shell_line_entries(&self, shell: &[String], given: &str) -> anyhow::Result<Vec<SweepEntry>> {

@@ -3,6 +3,7 @@
 //! The best evidence is a row with the names that the command uses. Without it, the shape of the
 //! rows decides, or the user is asked.
 
+use super::comments::{begins_with_hash, has_comment_prefix, skip_comments};
 use super::{
     Header, InputRow, SAMPLE_LINES, check_values, count_titles, split_rows, split_with_sentinel,
     starts_with_names, suggest_separator, unescape_separator,
@@ -62,6 +63,9 @@ impl InputTable {
         let names: Vec<String> =
             header.iter().flat_map(|row| &row.cells).map(|name| name.trim().to_owned()).collect();
 
+        warnings.extend(skip_comments(&mut rows, header.as_ref(), separator));
+        ensure!(!rows.is_empty(), "all rows of the table are commented out with `#`");
+
         let first = header.as_ref().filter(|row| row.cells.len() > 1).unwrap_or(&rows[0]);
         if let Some(row) = rows.iter().find(|row| row.filled_width() > first.cells.len()) {
             bail!(
@@ -120,7 +124,8 @@ fn find_separator(text: &str, templates: &[&str]) -> &'static str {
         let mut rows = split_with_sentinel(&sample, separator).unwrap_or_default();
         rows.retain(|row| row.filled_width() > 0);
         let count_same_width = |reference: &InputRow| {
-            rows.iter().filter(|row| row.cells.len() == reference.cells.len()).count()
+            let data = rows.iter().filter(|row| !has_comment_prefix(row, separator));
+            data.filter(|row| row.cells.len() == reference.cells.len()).count()
         };
 
         match find_named_row(&rows, templates) {
@@ -128,6 +133,7 @@ fn find_separator(text: &str, templates: &[&str]) -> &'static str {
             None => (
                 0,
                 rows.iter()
+                    .filter(|row| !has_comment_prefix(row, separator))
                     .filter(|row| row.cells.len() > 1)
                     .map(count_same_width)
                     .max()
@@ -156,6 +162,14 @@ fn find_named_row(rows: &[InputRow], templates: &[&str]) -> Option<usize> {
         .map(|(index, _)| index)
 }
 
+/// Leaves out the rows that begin with `#` below the first row that may be the header, because
+/// comments have any shape.
+fn without_later_hash_rows(rows: &[InputRow]) -> Vec<InputRow> {
+    let first_wide = rows.iter().position(|row| row.filled_width() > 1).unwrap_or(0);
+    let (top, below) = rows.split_at(first_wide + 1);
+    top.iter().chain(below.iter().filter(|row| !begins_with_hash(row))).cloned().collect()
+}
+
 /// The number of rows above the data. A guess adds a warning, because a wrong one would lose or add
 /// a task.
 fn count_header_rows(
@@ -180,6 +194,7 @@ fn count_header_rows(
         return Ok(index + 1);
     }
 
+    let rows = &without_later_hash_rows(rows);
     let titles = count_titles(rows);
     let first = &rows[titles];
     if header.is_some() || starts_with_names(&rows[titles..]) {

@@ -1,0 +1,112 @@
+//! Finds the rows of a `--table` that are commented out. Pure.
+//!
+//! A value may begin with `#` too, as a colour or a sample's number does. So only the rows that
+//! can hardly be data are skipped, and the others run with a warning.
+
+use super::InputRow;
+
+/// The beginnings of rows that are never data. QIIME 2 writes the types of columns after `#q2:`.
+const COMMENT_PREFIXES: [&str; 2] = ["# ", "#q2:"];
+
+pub(super) fn begins_with_hash(row: &InputRow) -> bool {
+    row.cells[0].starts_with('#')
+}
+
+/// Whether the row is a comment, whatever the table's width is.
+pub(super) fn has_comment_prefix(row: &InputRow, separator: &str) -> bool {
+    // With `--colsep ' '`, the prefix spans two cells.
+    let begins_with = |prefix: &&str| row.cells.join(separator).starts_with(prefix);
+    begins_with_hash(row) && COMMENT_PREFIXES.iter().any(begins_with)
+}
+
+/// Removes the comments from the rows below the header, and returns the messages for the user.
+pub(super) fn skip_comments(
+    rows: &mut Vec<InputRow>,
+    header: Option<&InputRow>,
+    separator: &str,
+) -> Vec<String> {
+    let header = header.filter(|row| row.cells.len() > 1);
+    let reference = header.or_else(|| rows.iter().find(|row| !begins_with_hash(row)));
+    let width = reference.map_or(0, InputRow::filled_width);
+
+    let is_comment = |row: &mut InputRow| {
+        has_comment_prefix(row, separator) || (begins_with_hash(row) && row.cells.len() < width)
+    };
+    let comments: Vec<InputRow> = rows.extract_if(.., is_comment).collect();
+
+    let mut messages = Vec::new();
+    if let Some(first) = comments.first() {
+        messages.push(format!(
+            "skipped {} row(s) that begin with `#`; the first is {}",
+            comments.len(),
+            first.describe()
+        ));
+    }
+
+    let spans_lines = |row: &&InputRow| row.cells.iter().any(|cell| cell.contains('\n'));
+    if let Some(row) = comments.iter().find(spans_lines) {
+        messages.push(format!(
+            "the comment in line {} has a quote that continues on later lines, which are skipped \
+             too",
+            row.line
+        ));
+    }
+
+    let mut doubtful = rows.iter().filter(|row| begins_with_hash(row));
+    if let Some(first) = doubtful.next() {
+        messages.push(format!(
+            "{} row(s) begin with `#`, but run as tasks; the first is {}. To skip a row, write a \
+             space after its `#`",
+            1 + doubtful.count(),
+            first.describe()
+        ));
+    }
+    messages
+}
+
+#[cfg(test)]
+mod tests {
+    use crate::submit::table::{Header, InputTable};
+
+    /// The first cells of the rows that run, and all messages.
+    fn parse(text: &str, header: Option<Header>, template: &str) -> (String, String) {
+        let table = InputTable::parse(text, None, header, &[template]).unwrap();
+        let first_cells: Vec<&str> = table.rows.iter().map(|row| row[0].as_str()).collect();
+        (first_cells.join(" "), table.warnings.join("\n"))
+    }
+
+    #[test]
+    fn comments_are_skipped_and_other_rows_with_a_hash_run() {
+        for (text, template, running, message) in [
+            ("id,file\n# b,2\na,1\n# c,3\n", "{id}", "a", "skipped 2 row(s)"),
+            ("id\tage\n#q2:types\tnumeric\na\t1\n", "{id}", "a", "the first is line 2"),
+            ("id,file\n#controls\n#\na,1\n", "{id}", "a", "skipped 2 row(s)"),
+            ("id,file\n# one, two, three\na,1\n", "{id}", "a", "skipped 1 row(s)"),
+            ("id,file\n\"# one, two\",\na,1\n", "{id}", "a", "skipped 1 row(s)"),
+            ("id,file\n# b,\"2\nc,3\"\na,1\n", "{id}", "a", "which are skipped too"),
+            ("id,file\n#b,2\na,1\n", "{id}", "#b a", "1 row(s) begin with `#`, but run"),
+            ("id,file,,\n#b,2\n", "{id}", "#b", "but run as tasks"),
+            ("colour\n#ff0000\n# blue\n", "{colour}", "#ff0000", "but run as tasks"),
+            ("#id,file\na,1\n", "{file}", "a", ""),
+            ("id,file\na,#1\n", "{id}", "a", ""),
+            // Comments do not mislead the guesses of the separator and of the header.
+            ("Runs\nrate\tseed\n# a,b\n# c,d\n# e,f\n0.1\t7\n", "{1}", "0.1", "skipped 3 row(s)"),
+        ] {
+            let (first_cells, messages) = parse(text, None, template);
+            assert_eq!(first_cells, running, "{text:?}");
+            assert!(messages.contains(message), "{text:?}: {messages}");
+            assert_eq!(messages.is_empty(), message.is_empty(), "{text:?}: {messages}");
+        }
+    }
+
+    #[test]
+    fn a_table_without_a_header_has_comments_too() {
+        assert_eq!(parse("#note\na,1\n# b,2\n", Some(Header::Lines(0)), "{1}").0, "a");
+    }
+
+    #[test]
+    fn a_table_of_comments_is_refused() {
+        let error = InputTable::parse("id,file\n# a,1\n", None, None, &["{id}"]).unwrap_err();
+        assert!(error.to_string().contains("commented out"), "{error}");
+    }
+}
