@@ -123,17 +123,27 @@ impl ApiError {
         })
     }
 
+    /// The kind of resource that a request below `/lote/inspect` asked for.
+    fn inspected_kind(&self) -> Option<&str> {
+        self.path.strip_prefix("/lote/inspect/")?.split('/').next()
+    }
+
+    /// The error's code. `/lote/inspect` has one code for everything that is missing, so this
+    /// gives the code that other routes have for the resource.
+    pub(super) fn specific_code(&self) -> &str {
+        match (self.status, self.inspected_kind()) {
+            (404, Some("jobs")) => "JobNotFound",
+            (404, Some("tasks")) => "TaskNotFound",
+            (404, Some("pools")) => "PoolNotFound",
+            (404, Some("nodes")) => "NodeNotFound",
+            _ => &self.code,
+        }
+    }
+
     /// Suggests a next step, if there is one that any user can take.
     pub fn next_step(&self) -> Option<String> {
-        let inspected =
-            self.path.strip_prefix("/lote/inspect/").and_then(|path| path.split('/').next());
-        let code = match inspected {
-            Some("jobs") => "JobNotFound",
-            Some("tasks") => "TaskNotFound",
-            Some("pools") => "PoolNotFound",
-            Some("nodes") => "NodeNotFound",
-            _ => &self.code,
-        };
+        let inspected = self.inspected_kind();
+        let code = self.specific_code();
 
         // The name as it appears in a suggested command.
         let name = |kind: &str, placeholder: &str| match self.resource_name(kind) {
@@ -142,7 +152,8 @@ impl ApiError {
         };
 
         Some(match code {
-            "InvalidUri" if self.path.starts_with("/lote/") => {
+            // A coordinator refuses a request with a member that its build does not know.
+            "InvalidUri" | "InvalidRequestBody" if self.path.starts_with("/lote/") => {
                 "the cluster may be older than this command; `lote upgrade status` shows its builds"
                     .to_owned()
             }

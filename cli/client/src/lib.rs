@@ -11,6 +11,7 @@ mod blobs;
 mod coordinators;
 pub mod data_dir;
 pub mod env_file;
+pub mod error_report;
 pub mod hints;
 pub mod interrupts;
 pub mod jobs;
@@ -40,10 +41,12 @@ use lote_api::credentials::sign;
 use serde::de::DeserializeOwned;
 
 use crate::data_dir::CA_FILE;
+use crate::error_report::command_error;
 use anyhow::{Context, bail, ensure};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
+use lote_api::command_codes::CommandCode;
 use lote_shared::sign_in::CoordinatorUrls;
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use reqwest::{Method, RequestBuilder, Response};
@@ -185,7 +188,7 @@ impl Client {
             Ok(client) => match personal_queue::down_message(data_dir) {
                 // A power cut leaves `lote.env` behind.
                 Some(message) if !sign_in::accepts_connections(&client.batch_endpoint) => {
-                    bail!(message)
+                    return Err(command_error(CommandCode::ClusterUnreachable, message));
                 }
                 _ => return Ok(client),
             },
@@ -205,7 +208,8 @@ impl Client {
         let env = std::env::vars_os().filter_map(|(name, value)| {
             Some((name.into_string().ok()?, value.into_string().ok()?))
         });
-        is_named_in_env.then(|| Client::from_env(&env.collect()).ok()).flatten().ok_or(error)
+        let client = is_named_in_env.then(|| Client::from_env(&env.collect()).ok()).flatten();
+        client.ok_or_else(|| command_error(CommandCode::ClusterNotFound, format!("{error:#}")))
     }
 
     /// Creates a client from a pass. `interfaces` names a reachable coordinator, which is asked

@@ -4,6 +4,7 @@
 use crate::{Client, data_dir};
 use lote_api::wording;
 use lote_terminal::output::{OutputFormat, one_line};
+use lote_types::model::EndCause;
 use serde_json::Value;
 use std::io::IsTerminal;
 use std::path::PathBuf;
@@ -44,7 +45,12 @@ pub fn plain_sentence(text: &str) -> String {
 
 /// The code of a task's failure; in a terminal, plain words for it.
 pub fn plain_failure(code: &str, message: &str) -> String {
-    one_line(choose_wording(wording::failure(code, message), code))
+    plain_failure_with_cause(code, None, message)
+}
+
+/// Like [`plain_failure`], for an answer that may name why the cluster ended the task.
+pub fn plain_failure_with_cause(code: &str, cause: Option<EndCause>, message: &str) -> String {
+    one_line(choose_wording(wording::failure_with_cause(code, cause, message), code))
 }
 
 pub fn print_json_value(value: &Value) -> anyhow::Result<()> {

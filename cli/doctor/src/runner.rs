@@ -13,7 +13,7 @@ use lote_api::submission::Submission;
 use lote_client::person::VouchedSubmitter;
 use lote_client::{Client, api_error, error_code, is_transient, outage_retry};
 use lote_jobs::submit::send;
-use lote_types::model::{HostChoice, Resources, SignalTarget, TaskResources};
+use lote_types::model::{EndCause, HostChoice, Resources, SignalTarget, TaskResources};
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 use std::cell::Cell;
@@ -355,7 +355,7 @@ fn explain_failure(execution: &Value, errors: &str) -> ProbeError {
     match (failure["code"].as_str(), execution["exitCode"].as_i64()) {
         (Some("TaskOverMemory"), _) => ProbeError::OverMemory,
         (Some("TaskEnded"), _)
-            if lote_api::wording::failure("TaskEnded", &message) == "time limit" =>
+            if EndCause::from_failure("TaskEnded", &message) == Some(EndCause::TimeLimit) =>
         {
             ProbeError::Failed("it hung until its time limit".to_owned())
         }

@@ -36,6 +36,7 @@ pub mod workdir_and_env;
 use crate::sent_files::{FileOptions, collect, origin_record};
 use crate::{follow, local_time, snapshot};
 use anyhow::{bail, ensure};
+use clap::builder::TypedValueParser;
 use lote_client::jobs::reference;
 use lote_client::options::{ClientOptions, client, print_json_value};
 use lote_client::{Client, error_code, hints};
@@ -52,6 +53,7 @@ use serde_json::json;
 use slurm::JobRequest;
 use slurm_settings::SlurmSettings;
 use start_conditions::AfterSpec;
+use std::num::NonZeroU32;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 use task_set::TasksToSubmit;
@@ -130,6 +132,11 @@ pub struct SubmitArguments {
     #[arg(long, default_value_t = 0, allow_negative_numbers = true)]
     #[arg(value_parser = clap::value_parser!(i32).range(-1..))]
     retries: i32,
+    /// Cancel the rest of the job when this many tasks have failed, each after its --retries;
+    /// `lote job retry` runs the rest later
+    #[arg(long, value_name = "N")]
+    #[arg(value_parser = clap::value_parser!(u32).range(1..).try_map(NonZeroU32::try_from))]
+    max_failures: Option<NonZeroU32>,
     /// End tasks that run longer, e.g. 90s, 10m, 1h30m or 01:30:00 [default: the pool's, or no
     /// limit]
     #[arg(long)]
@@ -380,10 +387,7 @@ pub async fn create_job(
     if !arguments.wait
         && submission.snapshot.as_ref().is_some_and(|snapshot| snapshot.courier.is_none())
     {
-        eprintln!(
-            "lote: no worker on this machine writes as you; `lote job wait {id}` or `lote job \
-             pull {id}` brings the results back"
-        );
+        snapshot::pull::note_pull_needed(&id).print_as_note(arguments.common.output);
     }
 
     let run_id = submission.id.clone();

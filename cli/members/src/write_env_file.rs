@@ -2,6 +2,7 @@
 
 use crate::locked_data_dir::LockedDataDir;
 use anyhow::bail;
+use lote_api::status::LOCAL_FAULT_HEADER;
 use lote_client::data_dir::EmbeddedAccount;
 use lote_client::env_file::{ClientEndpoints, client_variables};
 use lote_client::tls::http_client;
@@ -46,13 +47,15 @@ pub async fn write_when_ready(
 /// ready.
 async fn wait_until_ready(http: &reqwest::Client, url: &str) -> Option<String> {
     let mut unreachable = None;
-    let mut response_text = String::new();
+    let mut local_fault = None;
     let polling = async {
         loop {
             match http.get(url).send().await {
                 Ok(response) if !response.status().is_server_error() => return,
                 Ok(response) => {
-                    (unreachable, response_text) = (None, response.text().await.unwrap_or_default())
+                    let is_local = response.headers().contains_key(LOCAL_FAULT_HEADER);
+                    unreachable = None;
+                    local_fault = if is_local { response.text().await.ok() } else { None };
                 }
                 Err(error) => unreachable = Some(error),
             }
@@ -64,13 +67,13 @@ async fn wait_until_ready(http: &reqwest::Client, url: &str) -> Option<String> {
         return None;
     }
 
-    Some(match unreachable {
+    Some(match (unreachable, local_fault) {
         // The problem is local, so starting other coordinators would not help.
-        None if response_text.contains("of this coordinator") => response_text.trim().to_owned(),
-        None => "it answers once a majority of the coordinators runs and finds each other; if all \
-                 have moved, tell each by --peer where the others are"
+        (None, Some(fault)) => fault.trim().to_owned(),
+        (None, None) => "it answers once a majority of the coordinators runs and finds each \
+                         other; if all have moved, tell each by --peer where the others are"
             .to_owned(),
-        Some(error) => format!(
+        (Some(error), _) => format!(
             "this machine cannot reach itself there ({:#}); --advertise takes a name or address \
              of it, without a port, and --domain needs its DNS records",
             anyhow::Error::from(error)

@@ -82,11 +82,14 @@ const OPTION_GROUPS: [(&str, &[&str]); 9] = [
     ),
     ("Start", &["after", "after_any", "begin", "hold", "priority", "preemptible"]),
     ("Machines", &["pool", "host", "not_host", "label"]),
-    ("Failures", &["retries", "retry_memory", "signal", "if_cut_off", "no_requeue"]),
+    (
+        "Failures",
+        &["retries", "max_failures", "retry_memory", "signal", "if_cut_off", "no_requeue"],
+    ),
 ];
 
 /// Options that `lote schedule create` does not support.
-const HIDDEN_IN_SCHEDULE: [&str; 23] = [
+const HIDDEN_IN_SCHEDULE: [&str; 24] = [
     "after_any",
     "hold",
     "begin",
@@ -105,6 +108,7 @@ const HIDDEN_IN_SCHEDULE: [&str; 23] = [
     "null",
     "dry_run",
     "max_parallel",
+    "max_failures",
     "patterns",
     "store_in",
     "collect",
@@ -113,8 +117,18 @@ const HIDDEN_IN_SCHEDULE: [&str; 23] = [
 ];
 
 /// Options that `lote run` refuses or implies.
-const HIDDEN_IN_RUN: [&str; 9] =
-    ["resume", "array", "each", "table", "null", "colsep", "header", "max_parallel", "wait"];
+const HIDDEN_IN_RUN: [&str; 10] = [
+    "resume",
+    "array",
+    "each",
+    "table",
+    "null",
+    "colsep",
+    "header",
+    "max_parallel",
+    "max_failures",
+    "wait",
+];
 
 /// Options that make no sense for `lote shell`.
 const HIDDEN_IN_SHELL: [&str; 6] = ["dry_run", "image", "collect", "stdin", "no_stdin", "retries"];

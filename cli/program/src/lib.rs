@@ -1,13 +1,13 @@
 //! The command line of `lote`: parses the arguments, runs the command that they name, and prints
 //! its error.
 
+mod failure;
 mod help;
 mod released_paths;
 
 use anyhow::Context;
 use clap::{CommandFactory, FromArgMatches, Parser, Subcommand};
 use help::{completion, docs};
-use lote_client::api_error::{self, ApiError};
 use lote_commands::admin::{
     account, events, fairshare, inspect, limit, members, node, person, status, upgrade, usage,
 };
@@ -19,10 +19,10 @@ use lote_members::{
 };
 use lote_shared::manual::Manual;
 use lote_shared::open_files;
+use lote_terminal::output::OutputFormat;
 use lote_terminal::{broken_pipe, log};
 use lote_types::build_name;
 use std::ffi::OsString;
-use std::io::IsTerminal;
 use std::path::PathBuf;
 use std::process::ExitCode;
 
@@ -202,14 +202,14 @@ impl LoteCommand {
     }
 }
 
-fn parse() -> LoteArguments {
-    let argv: Vec<_> = std::env::args_os().collect();
+fn parse(argv: &[OsString]) -> Result<(LoteArguments, OutputFormat), clap::Error> {
     // Laying out the help of all commands is slow, and only help and errors need it.
-    let parsed = help::parser()
-        .try_get_matches_from(&argv)
-        .or_else(|_| help::command_for_arguments(&argv).try_get_matches_from(&argv))
-        .and_then(|mut matches| LoteArguments::from_arg_matches_mut(&mut matches));
-    parsed.unwrap_or_else(|error| error.exit())
+    let mut matches = help::parser()
+        .try_get_matches_from(argv)
+        .or_else(|_| help::command_for_arguments(argv).try_get_matches_from(argv))?;
+
+    let output = failure::output_format(&matches);
+    Ok((LoteArguments::from_arg_matches_mut(&mut matches)?, output))
 }
 
 /// Runs a command of a crate that depends on this one. Returns `None` if the first word names no
@@ -234,7 +234,10 @@ pub fn main(build: &'static str, manual: ManualFiles, slurm: ExternalSubcommands
         return code;
     }
 
-    let arguments = parse();
+    let (arguments, output) = match parse(&argv) {
+        Ok(parsed) => parsed,
+        Err(error) => return ExitCode::from(failure::print_usage_error(&error, &argv)),
+    };
     Manual::new(manual()).install();
 
     if let Err(error) = start_logging(&arguments) {
@@ -259,7 +262,7 @@ pub fn main(build: &'static str, manual: ManualFiles, slurm: ExternalSubcommands
         // The reader closed the pipe early, as `head` does.
         Err(error) if !is_server && is_broken_pipe(&error) => ExitCode::SUCCESS,
         Err(error) => {
-            print_error(&error);
+            failure::print_error(&error, output);
             ExitCode::FAILURE
         }
     }
@@ -365,16 +368,4 @@ fn run_command(command: LoteCommand, slurm: ExternalSubcommands) -> anyhow::Resu
 fn is_broken_pipe(error: &anyhow::Error) -> bool {
     let io_error = error.downcast_ref::<std::io::Error>();
     io_error.is_some_and(|error| error.kind() == std::io::ErrorKind::BrokenPipe)
-}
-
-/// Prints the error of a command, and where to look or what to do next.
-fn print_error(error: &anyhow::Error) {
-    let text = api_error::format_error(error);
-    eprintln!("lote: {text}");
-    if std::io::stderr().is_terminal() && Manual::installed().explains(&text) {
-        eprintln!("lote: `lote docs troubleshooting` explains this");
-    }
-    if let Some(hint) = error.downcast_ref::<ApiError>().and_then(ApiError::next_step) {
-        eprintln!("lote: {hint}");
-    }
 }

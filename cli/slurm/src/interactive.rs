@@ -121,15 +121,7 @@ fn build_allocation(mut invocation: SlurmInvocation) -> Result<InteractiveAlloca
 impl InteractiveAllocation {
     pub fn run(self) -> Result<ExitCode, EarlyExit> {
         let command = self.command;
-        invocation::block_on(self.submit()).map_err(|early_exit| match early_exit {
-            EarlyExit::Failed(reason) => {
-                EarlyExit::Failed(reason.replace("sbatch: ", &format!("{command}: ")).replace(
-                    "Batch job submission failed: Unable to allocate",
-                    "Unable to allocate",
-                ))
-            }
-            early_exit => early_exit,
-        })
+        invocation::block_on(self.submit()).map_err(|early_exit| early_exit.attribute_to(command))
     }
 
     async fn submit(self) -> Result<ExitCode, EarlyExit> {

@@ -31,6 +31,19 @@ pub enum EarlyExit {
     Printed(String),
     /// The command fails with this message on standard error.
     Failed(String),
+    /// The job cannot be submitted for this reason. `sbatch`, `salloc` and `srun` share these
+    /// failures, and each prints them after its own name.
+    NotSubmitted(String),
+}
+
+impl EarlyExit {
+    /// Puts the name of the command before each line of the reason why a job was not submitted.
+    pub fn attribute_to(self, command: &str) -> EarlyExit {
+        let EarlyExit::NotSubmitted(reason) = self else { return self };
+        let lines: Vec<String> =
+            reason.lines().map(|line| format!("{command}: error: {line}")).collect();
+        EarlyExit::Failed(lines.join("\n"))
+    }
 }
 
 impl From<anyhow::Error> for EarlyExit {
@@ -229,7 +242,7 @@ pub fn block_on<T>(future: impl Future<Output = Result<T, EarlyExit>>) -> Result
 pub fn finish(result: Result<String, EarlyExit>) -> ExitCode {
     let text = match result {
         Ok(text) | Err(EarlyExit::Printed(text)) => text,
-        Err(EarlyExit::Failed(reason)) => {
+        Err(EarlyExit::Failed(reason) | EarlyExit::NotSubmitted(reason)) => {
             eprintln!("{reason}");
             return ExitCode::FAILURE;
         }

@@ -16,6 +16,7 @@ use crate::state::SlurmState;
 use lote_api::job_filter::JobQuery;
 use lote_client::{Client, error_code};
 use lote_jobs::submit;
+use lote_jobs::submit::run::NotStartedInTime;
 use lote_jobs::submit::send::UnconfirmedSubmission;
 use lote_jobs::submit::slurm::{OPTIONS, find_foreign_directive};
 use std::process::ExitCode;
@@ -34,14 +35,12 @@ pub fn main(arguments: &[String]) -> ExitCode {
     };
     match invocation::block_on(run(invocation)) {
         Ok(code) => ExitCode::from(code),
-        Err(early_exit) => invocation::finish(Err(early_exit)),
+        Err(early_exit) => invocation::finish(Err(early_exit.attribute_to(COMMAND.name))),
     }
 }
 
 pub fn failure(reason: impl std::fmt::Display) -> EarlyExit {
-    let lines =
-        reason.to_string().lines().map(|line| format!("sbatch: error: {line}")).collect::<Vec<_>>();
-    EarlyExit::Failed(lines.join("\n"))
+    EarlyExit::NotSubmitted(reason.to_string())
 }
 
 pub fn submission_failure(error: &anyhow::Error) -> EarlyExit {
@@ -50,6 +49,10 @@ pub fn submission_failure(error: &anyhow::Error) -> EarlyExit {
             "It is not known whether the job was submitted: {reason}\nLook with `squeue --me` and \
              `sacct` before you submit it again"
         ));
+    }
+
+    if error.is::<NotStartedInTime>() {
+        return failure(error);
     }
 
     match error_code(error) {

@@ -633,7 +633,10 @@ mod tests {
     fn said(arguments: &[&str]) -> String {
         let arguments: Vec<String> = arguments.iter().map(|word| (*word).to_owned()).collect();
         match COMMAND.parse(&arguments, false).and_then(|invocation| run(&invocation)) {
-            Ok(text) | Err(EarlyExit::Printed(text) | EarlyExit::Failed(text)) => text,
+            Ok(text)
+            | Err(
+                EarlyExit::Printed(text) | EarlyExit::Failed(text) | EarlyExit::NotSubmitted(text),
+            ) => text,
         }
     }
 

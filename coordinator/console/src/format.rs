@@ -4,7 +4,9 @@ use lote_api::wording;
 use lote_coordinator::api::native::inspect::machine_name;
 use lote_coordinator::api::native::jobs::JobStatus;
 use lote_core::state::{Cluster, JobTaskCounts, TaskPlace, TaskRecord};
-use lote_types::model::{FailureInfo, NodeKey, NodeState, TaskResult, TaskState, Timestamp};
+use lote_types::model::{
+    EndCause, FailureInfo, NodeKey, NodeState, TaskResult, TaskState, Timestamp,
+};
 use maud::{Markup, html};
 
 /// The label of the button that retries tasks without confirmation.
@@ -157,10 +159,8 @@ impl DisplayState {
     }
 
     pub fn from_task(task: &TaskRecord) -> DisplayState {
-        // A task that hit its time limit has the same failure code, so compare the whole failure.
-        let is_cancelled = task.failure.as_deref().is_some_and(|failure| {
-            failure.code == "TaskEnded" && *failure == FailureInfo::ended_by_user()
-        });
+        let is_cancelled =
+            task.failure.as_deref().and_then(FailureInfo::end_cause) == Some(EndCause::Cancelled);
 
         match (task.place, task.state()) {
             (TaskPlace::Completed { result: TaskResult::Failure }, _) if is_cancelled => {

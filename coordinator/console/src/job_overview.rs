@@ -26,9 +26,15 @@ pub fn read(request: &PageRequest, job: JobKey) -> JobOverview {
 pub fn render(job_overview: &JobOverview, has_one_task: bool) -> Markup {
     let mut job_overview = job_overview.clone();
     if !has_one_task {
-        let JobOverview { command, folder, resources, time_limit_ms, .. } = job_overview;
-        job_overview =
-            JobOverview { command, folder, resources, time_limit_ms, ..JobOverview::default() };
+        job_overview = JobOverview {
+            command: job_overview.command,
+            folder: job_overview.folder,
+            resources: job_overview.resources,
+            time_limit_ms: job_overview.time_limit_ms,
+            max_failures: job_overview.max_failures,
+            has_reached_max_failures: job_overview.has_reached_max_failures,
+            ..JobOverview::default()
+        };
     }
 
     html! {

@@ -4,10 +4,32 @@
 use super::batch::requests::{pool, task};
 use super::{batch, blob};
 use expect_test::expect_file;
+use lote_api::command_codes::CommandCode;
 use lote_api::size_limits;
 use lote_core::state;
 use lote_core::state::members;
 use lote_core::state::people::quotas::Quota;
+
+const COMMAND_CODES_INTRODUCTION: &str = r#"
+## The `lote` command
+
+With `--output json`, a command follows each error on standard error with one line of JSON:
+
+```json
+{"error":{"code":"JobNotFound","message":"there is no job `fit` (JobNotFound)"}}
+```
+
+Compare the `code`, because messages may change. A command that goes on with other jobs after an
+error adds the member `job`. A note that has a code comes as `{"note":{…}}`. If the answer on
+standard output says what is wrong, such as the failed tasks of `lote job wait`, the exit code is 1
+and there is no error line.
+
+An error that the cluster reports keeps its code, usually one of those above. The command's own
+codes are:
+
+| code | |
+| --- | --- |
+"#;
 
 #[test]
 fn the_manual_has_all_errors() {
@@ -33,6 +55,10 @@ fn the_manual_has_all_errors() {
             code.status().as_u16(),
             code.sentence()
         ));
+    }
+    page.push_str(COMMAND_CODES_INTRODUCTION);
+    for code in CommandCode::ALL {
+        page.push_str(&format!("| `{}` | {} |\n", code.as_str(), code.meaning()));
     }
     expect_file!["../../../docs/reference/errors.md"].assert_eq(&page);
 }

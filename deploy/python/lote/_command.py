@@ -14,6 +14,8 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import IO, Any
 
+from ._messages import RESULTS_NEED_PULL, Messages, read_messages
+
 _TAIL_BYTES = 2_000
 #: Only a slow command, such as a large upload, is worth interrupting.
 _CHECK_EVERY_S = 3
@@ -21,6 +23,9 @@ _CHECK_EVERY_S = 3
 
 class LoteError(RuntimeError):
     """What `lote` said when it did not do what it was asked for."""
+
+    #: The error's stable code, such as `JobNotFound`; None if `lote` reported none.
+    code: str | None = None
 
 
 def program() -> str:
@@ -60,10 +65,10 @@ class Command:
     def submit(self, words: list[str], is_wanted: Callable[[], bool] = lambda: True) -> str:
         """Returns the output of `lote job submit`, and passes its notes on to the user."""
         with tempfile.TemporaryFile() as output:
-            for note in self._run(["submit", *words], output, is_wanted).splitlines():
+            for note in self._run(["submit", "--output=json", *words], output, is_wanted).notes:
                 # The executor follows the advice to fetch results itself.
-                if "`lote job pull" not in note:
-                    self.warn(note.removeprefix("lote: "))
+                if note.code != RESULTS_NEED_PULL:
+                    self.warn(note.text)
             output.seek(0)
             return output.read().decode(errors="replace")
 
@@ -71,7 +76,7 @@ class Command:
         """Returns the end of a task's standard error."""
         with tempfile.TemporaryFile() as output:
             try:
-                notes = self._run(["cat", job, task, "--stderr"], output)
+                notes = self._run(["cat", job, task, "--stderr"], output).text
             except LoteError as error:
                 return f"its output cannot be read: {error}"
             output.seek(max(0, output.seek(0, os.SEEK_END) - _TAIL_BYTES))
@@ -84,7 +89,7 @@ class Command:
             self._warned.add(subject)
             logging.getLogger("lote").warning("lote: %s", text)
 
-    def _run(self, words: list[str], output: IO[bytes], is_wanted: Callable[[], bool] = lambda: True) -> str:
+    def _run(self, words: list[str], output: IO[bytes], is_wanted: Callable[[], bool] = lambda: True) -> Messages:
         """Returns the command's standard error. Interrupts the command when it is no longer wanted."""
         with subprocess.Popen(
             [self._program, "job", *words],
@@ -98,12 +103,16 @@ class Command:
         ) as process:
             while True:
                 try:
-                    notes = process.communicate(timeout=_CHECK_EVERY_S)[1].decode(errors="replace").strip()
+                    stderr = process.communicate(timeout=_CHECK_EVERY_S)[1].decode(errors="replace")
                     break
                 except subprocess.TimeoutExpired:
                     if not is_wanted():
                         process.terminate()
 
+        messages = read_messages(stderr)
         if process.returncode:
-            raise LoteError(notes.removeprefix("lote: ") or f"`lote job {words[0]}` ended with {process.returncode}")
-        return notes
+            reason = messages.text.removeprefix("lote: ")
+            error = LoteError(reason or f"`lote job {words[0]}` ended with {process.returncode}")
+            error.code = messages.error_code
+            raise error
+        return messages

@@ -1,6 +1,7 @@
 //! The answers of `/lote/events` and `/lote/audit`. Times are in RFC 3339.
 
 use crate::states::{AgentKind, Reported};
+use lote_types::model::EndCause;
 use serde::{Deserialize, Serialize};
 
 #[doc(hidden)]
@@ -86,6 +87,9 @@ pub struct EventExecution {
 pub struct EventFailure {
     pub category: String,
     pub code: String,
+    /// Set with the code `TaskEnded`. Older coordinators do not send it.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub end_cause: Option<EndCause>,
     pub message: String,
 }
 

@@ -34,6 +34,12 @@ pub struct JobOverview {
     /// The exit code of the job's only task, or of the task that failed last.
     pub exit_code: Option<i32>,
     pub last_error: Option<String>,
+    /// The job's `--max-failures`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub max_failures: Option<u32>,
+    /// Whether that limit has cancelled tasks that no retry has taken up.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub has_reached_max_failures: bool,
 }
 
 impl JobOverview {
@@ -50,6 +56,11 @@ impl JobOverview {
         }
     }
 
+    fn max_failures_text(&self) -> Option<String> {
+        let suffix = if self.has_reached_max_failures { " (reached)" } else { "" };
+        self.max_failures.map(|max| format!("{max}{suffix}"))
+    }
+
     /// The known facts besides the name, each with its label.
     pub fn facts(&self) -> Vec<(&'static str, String)> {
         let fields = [
@@ -60,6 +71,7 @@ impl JobOverview {
             ("run time", self.run_ms.map(duration)),
             ("time limit", self.time_limit_ms.map(duration)),
             ("time left", self.time_left_ms.map(duration)),
+            ("max failures", self.max_failures_text()),
             ("exit code", self.exit_code.map(|code| code.to_string())),
             ("last error", self.last_error.clone()),
         ];

@@ -3,7 +3,7 @@
 use crate::job_overview::JobOverview;
 use crate::states::Reported;
 use crate::views::JobStatus;
-use lote_types::model::JobState;
+use lote_types::model::{EndCause, JobState};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 
@@ -115,6 +115,9 @@ pub struct FailureSummary {
     pub count: u64,
     pub exit_code: Option<i32>,
     pub code: String,
+    /// Set with the code `TaskEnded`. Older coordinators do not send it.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub end_cause: Option<EndCause>,
     /// The tasks' last output.
     pub said: String,
     /// The ids of the first tasks.

@@ -5,6 +5,7 @@ pub mod accounts;
 pub mod applications;
 pub mod azure_pool;
 pub mod change_resources;
+pub mod command_codes;
 pub mod credentials;
 pub mod errors;
 pub mod events;

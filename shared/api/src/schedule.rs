@@ -44,6 +44,7 @@ pub enum UnschedulableOption {
     Snapshot,
     Wait,
     OfOtherCommands,
+    MaxFailures,
 }
 
 impl UnschedulableOption {
@@ -57,6 +58,7 @@ impl UnschedulableOption {
                 UnschedulableOption::SeveralTasks,
             ),
             (job.max_parallel.is_some(), UnschedulableOption::MaxParallel),
+            (job.max_failures.is_some(), UnschedulableOption::MaxFailures),
             (job.start.clone().for_spec().is_some(), UnschedulableOption::StartConditions),
             (
                 job.request.as_ref().is_some_and(|demand| demand.is_preemptible),
@@ -84,6 +86,7 @@ impl std::fmt::Display for UnschedulableOption {
             }
             UnschedulableOption::SeveralTasks => ("several tasks", ONE_COMMAND),
             UnschedulableOption::MaxParallel => ("--max-parallel", ONE_COMMAND),
+            UnschedulableOption::MaxFailures => ("--max-failures", ONE_COMMAND),
             UnschedulableOption::StartConditions => {
                 ("--after, --begin and --hold", "the schedule's own times start its jobs")
             }

@@ -12,6 +12,9 @@ use std::collections::BTreeMap;
 pub use crate::released_paths::status::*;
 
 pub const PATH: &str = "/lote/status";
+/// `/readyz` sends this header if a fault of the coordinator's own machine keeps it from serving.
+/// The value is `diskFull` or `clockWrong`.
+pub const LOCAL_FAULT_HEADER: &str = "lote-local-fault";
 /// `lote backup` posts to this path once its backup is complete.
 pub const BACKUP_TAKEN_PATH: &str = "/lote/backup/taken";
 

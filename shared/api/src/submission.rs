@@ -9,6 +9,7 @@ use lote_types::spec::StartConditions;
 use lote_types::spec::process::ProcessSettings;
 use lote_types::spec::snapshot::Snapshot;
 use serde::{Deserialize, Serialize};
+use std::num::NonZeroU32;
 
 #[doc(hidden)]
 pub use crate::released_paths::submission::*;
@@ -85,6 +86,9 @@ pub struct Submission {
     pub warning: Option<WarnBefore>,
     /// The maximum number of retries per task; −1 retries a task until it succeeds.
     pub retries: i32,
+    /// The rest of the job is cancelled when this many tasks have failed.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub max_failures: Option<NonZeroU32>,
     /// How running tasks react when their worker's lease expires. If `None`, the default depends on
     /// the pool's rule, and on how and by whom the job is submitted.
     pub if_cut_off: Option<IfCutOff>,

@@ -1,7 +1,7 @@
 //! Plain words for the names of Azure's interface, in terminals and the console. Programs get the
 //! original names.
 
-use lote_types::model::FailureInfo;
+use lote_types::model::EndCause;
 use lote_types::model::size_catalogue::Catalogue;
 
 /// The short name of a node, which is unique in its pool: `node-3` for
@@ -29,15 +29,29 @@ pub fn size(name: &str) -> String {
 
 /// Says why a task failed, given the code and the message of its failure.
 pub fn failure<'a>(code: &'a str, message: &str) -> &'a str {
-    match code {
-        "TaskEnded" if message == FailureInfo::wall_clock().message => "time limit",
-        "TaskEnded" if message == FailureInfo::ended_by_user().message => "cancelled",
-        "TaskEnded" if message == FailureInfo::idle().message => "idle GPUs",
-        "TaskEnded" => "ended",
-        "TaskOverMemory" => "out of memory",
-        "FailureExitCode" => "error",
-        other => other,
+    failure_with_cause(code, None, message)
+}
+
+/// Like [`failure`], for an answer that may name the cause. The message counts only if it does
+/// not, as in the answers of older coordinators.
+pub fn failure_with_cause<'a>(code: &'a str, cause: Option<EndCause>, message: &str) -> &'a str {
+    match (cause.or_else(|| EndCause::from_failure(code, message)), code) {
+        (Some(EndCause::TimeLimit), _) => "time limit",
+        (Some(EndCause::Cancelled), _) => "cancelled",
+        (Some(EndCause::IdleGpus), _) => "idle GPUs",
+        (Some(EndCause::Other), _) => "ended",
+        (None, "TaskOverMemory") => "out of memory",
+        (None, "FailureExitCode") => "error",
+        (None, other) => other,
     }
+}
+
+/// Says that a job has reached its `--max-failures`, and how to run the rest.
+pub fn failure_limit_reached(job: &str) -> String {
+    format!(
+        "the job `{job}` reached its --max-failures, so its running tasks were cancelled and no \
+         others started; `lote job retry {job}` runs all tasks that have not succeeded"
+    )
 }
 
 /// Rewords one of the cluster's own sentences, such as a reason for waiting.
@@ -60,6 +74,25 @@ pub fn sentence(text: &str) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use lote_types::model::FailureInfo;
+
+    #[test]
+    fn the_reported_cause_counts_and_released_messages_stand_in_for_it() {
+        let cause = Some(EndCause::TimeLimit);
+        assert_eq!(failure_with_cause("TaskEnded", cause, "epoch 7"), "time limit");
+
+        for (released_message, words) in [
+            ("The maximum execution time configured on the task was exceeded", "time limit"),
+            ("Task Was Ended by User Request", "cancelled"),
+            (
+                "The task was ended because it left its GPUs idle while another job waited",
+                "idle GPUs",
+            ),
+            ("epoch 7", "ended"),
+        ] {
+            assert_eq!(failure_with_cause("TaskEnded", None, released_message), words);
+        }
+    }
 
     #[test]
     fn only_the_names_of_azure_change() {

@@ -84,7 +84,7 @@ pub use resources::{GPU_MODEL_LABEL, Grant, MACHINE_LABEL, Machine, Mib, Resourc
 pub use schedule::{Recurrence, ScheduleState};
 pub use signals::{ENDING_SIGNAL_PROPERTY, SignalTarget, WarnBefore, signal_number};
 pub use task::{
-    AttemptOutcome, EnvironmentSetting, FailureCategory, FailureInfo, MetadataItem,
+    AttemptOutcome, EndCause, EnvironmentSetting, FailureCategory, FailureInfo, MetadataItem,
     TaskConstraints, TaskResult, TaskState, may_retry, task_directory,
 };
 pub use task_resources::{TaskResources, is_gpu_type};

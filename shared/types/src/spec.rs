@@ -60,7 +60,9 @@ mod start;
 pub mod table_row;
 mod task;
 
-pub use job::{AutoPool, JobSpec, ManagerTask, PoolLifetime, PreparationTask, ReleaseTask};
+pub use job::{
+    AutoPool, FailureLimit, JobSpec, ManagerTask, PoolLifetime, PreparationTask, ReleaseTask,
+};
 pub use patch::{JobPatch, PoolPatch, PoolRulesPatch, SchedulePatch};
 pub use pool::{AutoScale, PoolSpec, StartTask};
 pub use schedule::ScheduleSpec;

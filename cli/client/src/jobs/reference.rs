@@ -1,8 +1,10 @@
 //! How a command line names a job: by its id, as `@17` by its number, or as `@last`. No id contains
 //! `@`.
 
+use crate::error_report::cluster_error;
 use crate::{Client, encode_segment, error_code};
-use anyhow::{Context, bail};
+use anyhow::bail;
+use lote_api::errors::Code;
 use lote_api::job_filter::{QueueFilter, TaskDetail};
 use lote_api::jobs::NewestJobs;
 use lote_types::model::{JobId, NOTIFY_METADATA};
@@ -27,8 +29,10 @@ pub async fn resolve_lenient(client: &Client, argument: &str) -> anyhow::Result<
 pub async fn resolve_exact(client: &Client, argument: &str) -> anyhow::Result<String> {
     if let Some(reference) = argument.strip_prefix('@') {
         let found = find(client, reference).await?;
-        return found
-            .with_context(|| format!("there is no job {argument}; `lote queue` shows the jobs"));
+        return found.ok_or_else(|| {
+            let message = format!("there is no job {argument}; `lote queue` shows the jobs");
+            cluster_error(Code::JobNotFound, message)
+        });
     }
 
     if let Some(id) = guess_reference(client, argument).await {

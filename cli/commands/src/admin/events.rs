@@ -3,7 +3,7 @@
 use lote_api::events::{AuditEntries, AuditEntry, DiagnosticEvent, EventPage};
 use lote_api::states::AgentKind;
 use lote_client::jobs::reference;
-use lote_client::options::{ClientOptions, client, plain_failure, plain_sentence};
+use lote_client::options::{ClientOptions, client, plain_failure_with_cause, plain_sentence};
 use lote_client::{Client, is_transient};
 use lote_terminal::output::{OutputFormat, one_line, or_dash};
 use serde::Deserialize;
@@ -170,7 +170,8 @@ fn format_event(event: &DiagnosticEvent) -> String {
         line.push_str(&format!(", exit code {code}"));
     }
     if let Some(Some(failure)) = &task.execution_info.scheduling_error {
-        line.push_str(&format!(", {}", plain_failure(&failure.code, &failure.message)));
+        let reason = plain_failure_with_cause(&failure.code, failure.end_cause, &failure.message);
+        line.push_str(&format!(", {reason}"));
     }
     one_line(&line)
 }

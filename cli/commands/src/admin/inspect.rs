@@ -7,6 +7,7 @@ use lote_api::jobs::JobSummary;
 use lote_api::nodes::{ActorGroup, NodeDetails, NodeSummary, PoolDetails};
 use lote_api::resource_usage::{JobUse, MachineUse};
 use lote_api::tasks::TaskStatus;
+use lote_api::wording;
 use lote_client::jobs::{details, reference, runs};
 use lote_client::options::{ClientOptions, plain_sentence, stdout_is_terminal};
 use lote_client::{Client, api_error, encode_segment, error_code};
@@ -133,6 +134,9 @@ async fn print_job(client: &Client, id: &str, output: OutputFormat) -> anyhow::R
         }
         _ => [render_job_counts(&job), render_waiting_tasks(&job, active_in_run)].concat(),
     };
+    if overview.is_some_and(|overview| overview.has_reached_max_failures) {
+        lines.push(one_line(&wording::failure_limit_reached(&job.job)));
+    }
     lines.extend(render_job_notes(&job, JobUse::deserialize(&usage).ok()));
     println!("{}", lines.join("\n"));
     Ok(())

@@ -6,6 +6,7 @@ use anyhow::{Context, bail};
 use futures::{StreamExt, stream};
 use lote_api::jobs::{JobSummary, LISTED_JOBS_MAX, RELEASE_RESTORED_PATH, ReleasedJobs};
 use lote_api::views::JobStatus;
+use lote_client::error_report::CodedMessage;
 use lote_client::jobs::reference;
 use lote_client::jobs::runs::LatestRuns;
 use lote_client::options::{ClientOptions, client};
@@ -252,6 +253,7 @@ async fn apply_to_each(
                     "JobNotFound" => eprintln!("lote: there is no job {job}"),
                     _ => eprintln!("lote: job {job}: {}", api_error::format_error(&error)),
                 }
+                CodedMessage::from_error(&error).about_job(&job).report_as_error(output);
             }
         }
     }
@@ -307,17 +309,22 @@ async fn cancel_tasks(
     let mut ended = Vec::new();
     let mut exit_code = ExitCode::SUCCESS;
     while let Some((task, result)) = results.next().await {
-        match result.as_ref().err().map(error_code) {
-            None => ended.push(task),
-            Some("TaskCompleted") => {
+        let Err(error) = result else {
+            ended.push(task);
+            continue;
+        };
+
+        match error_code(&error) {
+            "TaskCompleted" => {
                 ended.push(task);
                 eprintln!("lote: task {task} had ended already");
             }
-            Some("TaskNotFound") => {
+            "TaskNotFound" => {
                 exit_code = ExitCode::FAILURE;
                 eprintln!("lote: job {job} has no task {task}");
+                CodedMessage::from_error(&error).about_job(job).report_as_error(output);
             }
-            Some(_) => drop(result.with_context(|| format!("ending task {task}"))?),
+            _ => return Err(error).context(format!("ending task {task}")),
         }
     }
 

@@ -1,8 +1,10 @@
 //! `lote job signal`: sends a signal to the running tasks of a job.
 
-use anyhow::{Context, ensure};
+use anyhow::ensure;
+use lote_api::errors::Code;
 use lote_api::job_filter::{QueueFilter, TaskDetail};
 use lote_api::running_tasks;
+use lote_client::error_report::cluster_error;
 use lote_client::jobs::reference;
 use lote_client::jobs::signal::{parse, send};
 use lote_client::options::{ClientOptions, client};
@@ -38,8 +40,10 @@ pub async fn main(arguments: &JobSignalArguments) -> anyhow::Result<()> {
     let query =
         QueueFilter { ids: vec![id.clone()], ..QueueFilter::default() }.with(TaskDetail::Open);
     let job = client.jobs_once_started(query, |_, _| true).await?.into_jobs().next();
-    let job =
-        job.with_context(|| format!("there is no job `{id}`; `lote job list` shows the jobs"))?;
+    let job = job.ok_or_else(|| {
+        let message = format!("there is no job `{id}`; `lote job list` shows the jobs");
+        cluster_error(Code::JobNotFound, message)
+    })?;
 
     let running = job.tasks.iter().filter(|task| task.state == TaskState::Running);
     let tasks: Vec<_> =

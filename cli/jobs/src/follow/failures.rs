@@ -3,7 +3,7 @@
 use lote_api::jobs::{FailedTasks, FailureGroupList, FailureSummary};
 use lote_client::jobs::runs::LatestRuns;
 use lote_client::jobs::{python_calls, reference};
-use lote_client::options::{ClientOptions, client, plain_failure};
+use lote_client::options::{ClientOptions, client, plain_failure_with_cause};
 use lote_client::{Client, encode_segment, error_code};
 use lote_terminal::output::{self, cell, one_line, table};
 use serde_json::{Value, json};
@@ -116,7 +116,7 @@ fn row(group: &FailureSummary) -> Vec<String> {
         group.group.to_string(),
         one_line(&tasks),
         format_exit_code(group.exit_code, &group.code),
-        plain_failure(&group.code, &group.said),
+        plain_failure_with_cause(&group.code, group.end_cause, &group.said),
         one_line(&group.said),
     ]
 }

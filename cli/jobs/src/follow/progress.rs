@@ -2,17 +2,21 @@
 
 use super::{failures, usage_summary};
 use crate::snapshot::pull;
-use anyhow::{Context, bail, ensure};
+use anyhow::{Context, ensure};
 use indicatif::{ProgressBar, ProgressStyle};
+use lote_api::command_codes::CommandCode;
 use lote_api::inspect::JobDetails;
 use lote_api::jobs::{JobSummary, ReportedTaskCounts};
 use lote_api::retry::JobRuns;
 use lote_api::states::Reported;
+use lote_api::wording;
+use lote_client::error_report::{CodedMessage, command_error};
 use lote_client::jobs::{details, python_calls, waiting_reason};
 use lote_client::options::print_json_value;
 use lote_client::{Client, api_error, encode_segment, error_code, hints};
 use lote_terminal::output::OutputFormat;
 use lote_types::model::JobState;
+use lote_types::spec::FailureLimit;
 use serde::Deserialize;
 use serde_json::{Value, json};
 use std::process::ExitCode;
@@ -60,6 +64,7 @@ pub async fn wait_for_all(
             Ok(WaitOutcome::Interrupted) => return Ok(ExitCode::from(INTERRUPTED_EXIT_CODE)),
             Err(error) => {
                 eprintln!("lote: job {job}: {}", api_error::format_error(&error));
+                CodedMessage::from_error(&error).about_job(job).report_as_error(output);
                 code = ExitCode::FAILURE;
             }
         }
@@ -76,15 +81,15 @@ async fn wait_and_report(
     bar.set_style(ProgressStyle::with_template("{bar:40} {pos}/{len} tasks completed{msg}")?);
 
     let completion = async {
-        let counts = poll_until_complete(client, job, &bar).await;
+        let ended = poll_until_complete(client, job, &bar).await;
         // Pull the results even if the job was cancelled; skip them only after a transient error.
-        if !counts.as_ref().is_err_and(lote_client::is_transient) {
+        if !ended.as_ref().is_err_and(lote_client::is_transient) {
             pull::pull_and_report(client, job, false).await?;
         }
-        counts
+        ended
     };
-    let counts = tokio::select! {
-        counts = completion => counts?,
+    let CompletedJob { counts, has_reached_max_failures } = tokio::select! {
+        ended = completion => ended?,
         _ = tokio::signal::ctrl_c() => {
             bar.finish_and_clear();
             eprintln!(
@@ -109,7 +114,12 @@ async fn wait_and_report(
             )?
         }
         OutputFormat::Text => {
-            println!("job {job}: {} succeeded, {failed} failed", counts.succeeded);
+            let not_run = if counts.active > 0 {
+                format!(", {} not run", counts.active)
+            } else {
+                String::new()
+            };
+            println!("job {job}: {} succeeded, {failed} failed{not_run}", counts.succeeded);
             usage_summary::print(client, job).await;
 
             if !groups.is_empty() {
@@ -135,7 +145,17 @@ async fn wait_and_report(
         }
     }
 
+    if has_reached_max_failures {
+        let message = wording::failure_limit_reached(job);
+        return Err(command_error(CommandCode::MaxFailuresReached, message));
+    }
     Ok(if failed > 0 { WaitOutcome::Failed } else { WaitOutcome::Succeeded })
+}
+
+/// A job that has run all of its tasks, or as many as its `--max-failures` allows.
+struct CompletedJob {
+    counts: ReportedTaskCounts,
+    has_reached_max_failures: bool,
 }
 
 /// The progress of a job, including its retries.
@@ -181,12 +201,12 @@ async fn fetch_progress(client: &Client, job: &str) -> anyhow::Result<JobProgres
     })
 }
 
-/// Shows a job's progress until all of its tasks are completed, and returns their counts.
+/// Shows a job's progress until it is completed.
 async fn poll_until_complete(
     client: &Client,
     job: &str,
     bar: &ProgressBar,
-) -> anyhow::Result<ReportedTaskCounts> {
+) -> anyhow::Result<CompletedJob> {
     let mut idle_polls = 0;
     let mut pause = FIRST_POLL_INTERVAL / 2;
     let mut last_reason = String::new();
@@ -203,7 +223,10 @@ async fn poll_until_complete(
             failed => format!(", {} running, {failed} failed", counts.running),
         });
 
-        if completed == total {
+        let has_reached_max_failures =
+            terminate_reason.as_deref() == Some(FailureLimit::TERMINATE_REASON);
+        let is_stopped = has_reached_max_failures && counts.running == 0;
+        if completed == total || is_stopped {
             bar.finish_and_clear();
             // Deleting a job removes its waiting tasks first, so a job that is being deleted can
             // look complete.
@@ -212,7 +235,7 @@ async fn poll_until_complete(
                 !current.is_ok_and(|current| current["state"] == "deleting"),
                 "the job `{job}` is being deleted"
             );
-            return Ok(counts);
+            return Ok(CompletedJob { counts, has_reached_max_failures });
         }
 
         if state == JobState::Disabled && !starts_automatically(client, &run).await {
@@ -223,25 +246,34 @@ async fn poll_until_complete(
             }
 
             bar.finish_and_clear();
-            bail!(
+            let message = format!(
                 "the job `{job}` is held, {completed} of its {total} tasks are completed; \
                  `lote job release {job}` lets it continue"
             );
+            return Err(command_error(CommandCode::JobHeld, message));
         }
 
-        if matches!(
+        let has_ended = matches!(
             state.known(),
             Some(JobState::Completed | JobState::Terminating | JobState::Deleting)
-        ) {
+        );
+        if has_ended && !has_reached_max_failures {
             bar.finish_and_clear();
-            let outcome = match terminate_reason.as_deref() {
-                Some("JobDependencyFailed") => skip_reason(client, &run).await,
-                Some("UserTerminate") => "was cancelled".to_owned(),
-                Some("MaxWallClockTimeExpiry") => "has reached its time limit".to_owned(),
-                Some(reason) => format!("is {state} ({reason})"),
-                None => format!("is {state}"),
+            let (code, outcome) = match terminate_reason.as_deref() {
+                Some("JobDependencyFailed") => {
+                    (CommandCode::JobSkipped, skip_reason(client, &run).await)
+                }
+                Some("UserTerminate") => (CommandCode::JobCancelled, "was cancelled".to_owned()),
+                Some("MaxWallClockTimeExpiry") => {
+                    (CommandCode::JobTimedOut, "has reached its time limit".to_owned())
+                }
+                Some(reason) => (CommandCode::JobEnded, format!("is {state} ({reason})")),
+                None => (CommandCode::JobEnded, format!("is {state}")),
             };
-            bail!("the job `{job}` {outcome}, {completed} of its {total} tasks are completed");
+            let message = format!(
+                "the job `{job}` {outcome}, {completed} of its {total} tasks are completed"
+            );
+            return Err(command_error(code, message));
         }
 
         let has_moved = bar.position() != completed;

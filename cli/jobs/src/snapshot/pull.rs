@@ -5,9 +5,11 @@
 //! worker. A second writer could restore a file that the user has deleted in between.
 
 use super::{display_path, is_callers_folder, stored_snapshot};
-use anyhow::{Context, bail, ensure};
+use anyhow::{Context, ensure};
+use lote_api::command_codes::CommandCode;
 use lote_api::folder::{FolderResults, FolderTaskResult, deleted_results_path, results_path};
 use lote_client::api_error::UNKNOWN_ROUTE_CODES;
+use lote_client::error_report::{CodedMessage, command_error};
 use lote_client::jobs::reference;
 use lote_client::options::{ClientOptions, client};
 use lote_client::{Client, encode_segment, error_code, error_status};
@@ -59,11 +61,14 @@ pub async fn main(
     let run = RunResults::list_including_deleted(&client, job).await?;
     let job = &run.id.clone();
 
-    ensure!(
-        !run.listing.runs.is_empty(),
-        "the folder of job `{job}` did not come along; `lote job collect` fetches files from \
-         tasks' own folders"
-    );
+    if run.listing.runs.is_empty() {
+        // The Python module of release 5a9d32bd looks for "did not come along".
+        let message = format!(
+            "the folder of job `{job}` did not come along; `lote job collect` fetches files from \
+             tasks' own folders"
+        );
+        return Err(command_error(CommandCode::NoSnapshot, message));
+    }
 
     if *discard {
         run.discard(&client).await?;
@@ -117,9 +122,21 @@ pub async fn pull_and_report(client: &Client, job: &str, is_quiet: bool) -> anyh
     ensure_complete(job, missing)
 }
 
+/// The note for a submitter whose folder no worker writes to.
+pub fn note_pull_needed(job: &str) -> CodedMessage<'static> {
+    let message = format!(
+        "no worker on this machine writes as you; `lote job wait {job}` or `lote job pull {job}` \
+         brings the results back"
+    );
+    CodedMessage::new(CommandCode::ResultsNeedPull, message)
+}
+
 fn ensure_complete(job: &str, missing: Option<String>) -> anyhow::Result<()> {
     match missing {
-        Some(reason) => bail!("results of job `{job}` are missing: {}", one_line(&reason)),
+        Some(reason) => {
+            let message = format!("results of job `{job}` are missing: {}", one_line(&reason));
+            Err(command_error(CommandCode::ResultsMissing, message))
+        }
         None => Ok(()),
     }
 }
@@ -342,4 +359,16 @@ impl RunResults {
 fn is_hidden_or_missing(error: &anyhow::Error) -> bool {
     matches!(error_status(error), Some(403 | 404))
         || UNKNOWN_ROUTE_CODES.contains(&error_code(error))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_python_module_of_5a9d32bd_recognises_the_note_to_pull() {
+        let note = note_pull_needed("fit");
+        assert_eq!(note.code, "ResultsNeedPull");
+        assert!(note.message.contains("`lote job pull") && !note.message.contains('\n'));
+    }
 }

@@ -204,6 +204,7 @@ impl PreparedJob {
             time_limit_s: arguments.time_limit.map(|Seconds(seconds)| seconds),
             warning: arguments.output.warning(has_time_limit)?.cloned(),
             retries: arguments.retries,
+            max_failures: arguments.max_failures,
             notification: notification.transpose().context("--notify")?,
             if_cut_off: arguments.if_cut_off,
             no_requeue: arguments.no_requeue,

@@ -14,13 +14,31 @@ use lote_client::interrupts::Interrupts;
 use lote_client::options::client;
 use lote_shared::clock;
 use serde_json::Value;
+use std::fmt;
 use std::ops::ControlFlow;
 use std::path::Path;
 use std::pin::pin;
 use std::process::ExitCode;
+use std::time::Duration;
 
 #[doc(hidden)]
 pub use crate::released_paths::submit_run::*;
+
+/// The error for a job that did not start within the time of Slurm's `--immediate`.
+#[derive(Debug)]
+pub struct NotStartedInTime(Duration);
+
+impl std::error::Error for NotStartedInTime {}
+
+impl fmt::Display for NotStartedInTime {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(
+            f,
+            "Unable to allocate resources: the job cannot start within {} s (--immediate)",
+            self.0.as_secs()
+        )
+    }
+}
 
 pub async fn main(mut arguments: SubmitArguments) -> anyhow::Result<ExitCode> {
     ensure!(
@@ -117,10 +135,7 @@ pub async fn submit_and_await_start(
                 .any(|job| !job.waiting.is_empty() && job.starting.is_empty())
         {
             cancel_job(client, &job).await?;
-            bail!(
-                "Unable to allocate resources: the job cannot start within {} s (--immediate)",
-                patience.as_secs()
-            );
+            bail!(NotStartedInTime(patience));
         }
 
         if arguments.terminal.is_some() || arguments.batch.is_some() {

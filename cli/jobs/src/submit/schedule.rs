@@ -69,6 +69,7 @@ fn find_unsupported_option(arguments: &SubmitArguments) -> Option<UnschedulableO
         (arguments.id.is_some(), UnschedulableOption::Id),
         (arguments.is_sweep(), UnschedulableOption::SeveralTasks),
         (arguments.max_parallel.is_some(), UnschedulableOption::MaxParallel),
+        (arguments.max_failures.is_some(), UnschedulableOption::MaxFailures),
         (has_start_conditions, UnschedulableOption::StartConditions),
         (
             arguments.wants.request().is_some_and(|request| request.is_preemptible),

@@ -1,6 +1,8 @@
 //! When a submitted job may start: `--after`, `--hold` and `--begin`.
 
 use anyhow::{anyhow, ensure};
+use lote_api::errors::Code;
+use lote_client::error_report::cluster_error;
 use lote_client::{api_error, error_code};
 use lote_terminal::output::cell;
 use lote_types::model::{JobId, TaskId, Timestamp};
@@ -88,7 +90,8 @@ pub fn from_arguments(
 pub fn explain_refusal(error: anyhow::Error, dependencies: &[AfterSpec]) -> anyhow::Error {
     match error_code(&error) {
         DEPENDENCY_FAILED_CODE => {
-            anyhow!(refusal_message(dependencies, api_error::error_detail(&error)))
+            let message = refusal_message(dependencies, api_error::error_detail(&error));
+            cluster_error(Code::JobDependencyFailed, message)
         }
         _ => error,
     }

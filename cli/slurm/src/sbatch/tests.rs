@@ -11,8 +11,8 @@ fn ordered(
     script: &str,
     variables: &[(&str, &str)],
 ) -> Result<(SlurmJobOptions, SubmitArguments), String> {
-    let said = |end| match end {
-        EarlyExit::Printed(text) | EarlyExit::Failed(text) => text,
+    let said = |end: EarlyExit| match end.attribute_to(COMMAND.name) {
+        EarlyExit::Printed(text) | EarlyExit::Failed(text) | EarlyExit::NotSubmitted(text) => text,
     };
     let words: Vec<String> = words.split_whitespace().map(str::to_owned).collect();
     let call = COMMAND.parse(&words, true).map_err(said)?;

@@ -169,6 +169,7 @@ fn job_fits_form(job: &JobSpec) -> bool {
         && job.preparation.is_none()
         && job.release.is_none()
         && !job.uses_task_dependencies
+        && job.failure_limit.is_none()
         && !extra_properties.contains_key("hosts")
         && !extra_properties.contains_key("networkConfiguration")
 }

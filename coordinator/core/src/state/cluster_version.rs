@@ -273,6 +273,12 @@ impl Action {
 
     fn own_since(&self) -> ClusterVersion {
         match self {
+            Action::JobAdd { spec } if needs_v13(spec) => ClusterVersion::V13,
+            Action::JobsMake { jobs } | Action::JobsCheck { jobs }
+                if jobs.iter().any(|job| needs_v13(&job.spec)) =>
+            {
+                ClusterVersion::V13
+            }
             Action::TasksAdd { tasks, .. } if has_table_row(tasks) => ClusterVersion::V13,
             Action::JobsMake { jobs } | Action::JobsCheck { jobs }
                 if jobs.iter().any(|job| has_table_row(job.tasks.specs())) =>
@@ -455,6 +461,10 @@ fn needs_v11(job: &JobSpec) -> bool {
 
 fn needs_v12(job: &JobSpec) -> bool {
     job.is_interactive || job.request.as_ref().is_some_and(|demand| demand.ranks.is_some())
+}
+
+fn needs_v13(job: &JobSpec) -> bool {
+    job.failure_limit.is_some()
 }
 
 fn has_process(tasks: &[TaskAdd]) -> bool {

@@ -9,6 +9,7 @@ mod cluster_holds;
 mod create;
 pub(super) mod element_numbers;
 mod eligible;
+mod failure_limit;
 pub(super) mod failures;
 pub(super) mod gates;
 pub(super) mod hosts_and_begin;
@@ -45,7 +46,7 @@ use lote_types::model::{
     AccountId, AllTasksAction, DisableTasks, ExitJobAction, JobId, JobKey, JobState, ScheduleId,
     ScheduleKey, TaskFailureAction, Timestamp,
 };
-use lote_types::spec::{JobSpec, StartConditions};
+use lote_types::spec::{FailureLimit, JobSpec, StartConditions};
 use std::sync::Arc;
 
 /// Maximum number of jobs per account that are neither completed nor being deleted.
@@ -105,6 +106,7 @@ impl JobRecord {
             REASON_WALL_CLOCK,
             REASON_ALL_COMPLETE,
             REASON_TASK_FAILED,
+            FailureLimit::TERMINATE_REASON,
             managers::REASON_MANAGER,
             schedules::REASON_SCHEDULE,
         ];
@@ -601,7 +603,7 @@ impl Cluster {
 
     /// Makes the follow-up changes after a job or its tasks changed.
     pub(super) fn settle_job(&mut self, context: &mut ApplyContext, key: JobKey) {
-        if self.settle_start(context, key) {
+        if self.settle_start(context, key) || self.settle_failure_limit(context, key) {
             return;
         }
 

@@ -265,6 +265,7 @@ impl Cluster {
         let took_ms = TaskTimes::for_task(task).took_ms;
         self.record_past_time(context, key, took_ms);
         self.remove_from_failure_group(context, (context.account, job, key));
+        self.uncount_failure(context, key);
 
         let version = self.next_version(context);
         let now = context.now;

@@ -255,6 +255,7 @@ fn failure(render_failure: &FailureInfo) -> EventFailure {
     EventFailure {
         category: category.to_owned(),
         code: render_failure.code.clone(),
+        end_cause: render_failure.end_cause(),
         message: render_failure.message.clone(),
     }
 }

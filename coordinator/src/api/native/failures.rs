@@ -36,15 +36,18 @@ pub fn service(config: &mut web::ServiceConfig) {
 fn summarize_failures(cluster: &Cluster, job: JobKey) -> FailureGroupList {
     let failed = cluster.job(job).map_or(0, |job| cluster.latest_counts(job).failed);
     let summaries = cluster.failure_groups(job).map(|(number, group, count)| {
-        let tasks =
-            cluster.tasks_in_failure_group(job, number, TaskKey::default()).take(EXAMPLE_TASKS_MAX);
+        let tasks: Vec<_> = cluster
+            .tasks_in_failure_group(job, number, TaskKey::default())
+            .take(EXAMPLE_TASKS_MAX)
+            .collect();
         FailureSummary {
             group: number,
             count,
             exit_code: group.exit_code,
             code: group.code.clone(),
+            end_cause: tasks.first().and_then(|task| task.failure.as_ref()?.end_cause()),
             said: group.line.clone(),
-            tasks: tasks.map(|task| task.id.as_str().to_owned()).collect(),
+            tasks: tasks.iter().map(|task| task.id.as_str().to_owned()).collect(),
             names: None,
         }
     });

@@ -193,17 +193,33 @@ async fn is_current(sources: &StatusSources) -> bool {
         )
 }
 
+/// A fault of this coordinator's own machine that keeps it from serving clients.
+pub(super) struct LocalFault {
+    /// The value of [`lote_api::status::LOCAL_FAULT_HEADER`].
+    pub code: &'static str,
+    pub description: String,
+}
+
+pub(super) fn local_fault(sources: &StatusSources) -> Option<LocalFault> {
+    let own = CoordinatorReports::now(sources).own;
+    if let Some(full) = own.full {
+        return Some(LocalFault { code: "diskFull", description: full.to_string() });
+    }
+
+    refuses_clients(own.clock_off_ms).then(|| LocalFault {
+        code: "clockWrong",
+        description: "the clock of this coordinator is wrong, and it refuses clients".to_owned(),
+    })
+}
+
 /// The reason why this coordinator should get no client traffic, if any. Applies to both leaders
 /// and followers.
 pub fn unready_reason(sources: &StatusSources) -> Option<String> {
-    let reports = CoordinatorReports::now(sources);
-    if let Some(full) = reports.own.full {
-        return Some(full.to_string());
-    }
-    if refuses_clients(reports.own.clock_off_ms) {
-        return Some("the clock of this coordinator is wrong, and it refuses clients".to_owned());
+    if let Some(fault) = local_fault(sources) {
+        return Some(fault.description);
     }
 
+    let reports = CoordinatorReports::now(sources);
     let coordinators = sources.engine.read(|cluster| reports.coordinators(cluster));
     let is_full = |coordinator: &CoordinatorHealth| {
         coordinator.condition.as_ref().is_some_and(|condition| condition.full.is_some())

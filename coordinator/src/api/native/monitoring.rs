@@ -6,6 +6,7 @@ use super::{health, status};
 use crate::engine::Engine;
 use crate::leadership::Leadership;
 use actix_web::{HttpResponse, web};
+use lote_api::status::LOCAL_FAULT_HEADER;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::watch;
@@ -43,10 +44,14 @@ async fn readyz(
     monitoring: web::Data<Monitoring>,
     sources: Option<web::Data<status::StatusSources>>,
 ) -> HttpResponse {
-    if let Some(reason) = sources.and_then(|sources| health::unready_reason(&sources)) {
-        return HttpResponse::ServiceUnavailable()
-            .content_type("text/plain")
-            .body(format!("{reason}\n"));
+    if let Some(sources) = &sources
+        && let Some(reason) = health::unready_reason(sources)
+    {
+        let mut response = HttpResponse::ServiceUnavailable();
+        if let Some(fault) = health::local_fault(sources) {
+            response.insert_header((LOCAL_FAULT_HEADER, fault.code));
+        }
+        return response.content_type("text/plain").body(format!("{reason}\n"));
     }
 
     let Leadership { term, leader, is_ours } = monitoring.leadership.borrow().clone();

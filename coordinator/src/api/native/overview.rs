@@ -12,8 +12,8 @@ use actix_web::{HttpResponse, web};
 use lote_api::job_overview::{JobOverview, path};
 use lote_api::wording;
 use lote_core::state::{Cluster, JobRecord, TaskRecord};
-use lote_types::model::{FailureInfo, JobKey, TaskKey, TaskState, Timestamp};
-use lote_types::spec::TaskSpec;
+use lote_types::model::{EndCause, FailureInfo, JobKey, TaskKey, TaskState, Timestamp};
+use lote_types::spec::{FailureLimit, TaskSpec};
 use std::collections::BTreeSet;
 
 #[doc(hidden)]
@@ -103,10 +103,14 @@ fn command_text(spec: &TaskSpec) -> String {
 
 fn public_overview(cluster: &Cluster, job: &JobRecord, now: Timestamp) -> JobOverview {
     let run = cluster.current_run(job);
+    let has_reached_max_failures = cluster.with_retries(job).terminate_reason.as_deref()
+        == Some(FailureLimit::TERMINATE_REASON);
     let mut overview = JobOverview {
         resources: run.spec.request.as_ref().map(|request| request.resources).unwrap_or_default(),
         time_limit_ms: time_limit_ms(cluster, job),
         machines: machine_names(cluster, run),
+        max_failures: run.spec.failure_limit.map(|limit| limit.max.get()),
+        has_reached_max_failures,
         ..JobOverview::default()
     };
 
@@ -191,17 +195,17 @@ fn machine_names(cluster: &Cluster, run: &JobRecord) -> Vec<String> {
 }
 
 fn last_failed<'a>(cluster: &'a Cluster, job: &JobRecord) -> Option<&'a TaskRecord> {
-    let cancelled = FailureInfo::ended_by_user();
+    let is_cancelled = |task: &TaskRecord| {
+        task.failure.as_deref().and_then(FailureInfo::end_cause) == Some(EndCause::Cancelled)
+    };
     let failed = cluster.runs(job.key).rev().flat_map(|run| cluster.latest_failures(run.key, None));
-    failed
-        .take(EXAMINED_MAX)
-        .find(|task| !cluster.is_superseded(task) && task.failure.as_deref() != Some(&cancelled))
+    failed.take(EXAMINED_MAX).find(|task| !cluster.is_superseded(task) && !is_cancelled(task))
 }
 
 /// The last output of a task that exited with an error, and otherwise the reason why it failed.
 fn last_error(cluster: &Cluster, job: &JobRecord, task: &TaskRecord) -> Option<String> {
     let failure = task.failure.as_deref()?;
-    if failure.message == FailureInfo::wall_clock().message {
+    if failure.end_cause() == Some(EndCause::TimeLimit) {
         return Some("the task reached its time limit".to_owned());
     }
     if failure.code != "FailureExitCode" {

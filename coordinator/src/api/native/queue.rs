@@ -24,8 +24,8 @@ use lote_core::state::{
     AwaitedEnd, Cluster, JobRecord, StartObstacle, TaskPlace, TaskRecord, keys,
 };
 use lote_types::model::{
-    AccountId, Attempt, ENDING_SIGNAL_PROPERTY, ExtraProperties, FailureInfo, JobKey, TaskId,
-    TaskKey, TaskState, Usage,
+    AccountId, Attempt, ENDING_SIGNAL_PROPERTY, EndCause, ExtraProperties, FailureInfo, JobKey,
+    TaskId, TaskKey, TaskState, Usage,
 };
 use lote_types::spec::slurm::steps::ReportedSteps;
 use serde::Deserialize;
@@ -402,9 +402,7 @@ fn failure_cause(failure: &FailureInfo) -> FailureCause {
     match failure.code.as_str() {
         "FailureExitCode" => FailureCause::ExitCode,
         "TaskOverMemory" => FailureCause::Memory,
-        "TaskEnded" if failure.message == FailureInfo::wall_clock().message => {
-            FailureCause::WallClock
-        }
+        "TaskEnded" if failure.end_cause() == Some(EndCause::TimeLimit) => FailureCause::WallClock,
         "TaskEnded" | FailureInfo::SKIPPED => FailureCause::Ended,
         "MaxInternalRetryCountReached" | FailureInfo::INTERRUPTED => FailureCause::Host,
         _ => FailureCause::Start,

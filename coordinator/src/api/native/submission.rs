@@ -95,6 +95,9 @@ pub async fn submit(
     let principal = api.engine.read(|cluster| caller.who(cluster));
     let version = api.engine.version();
     let person = effective_person(submission, person, version);
+    if submission.max_failures.is_some() && version < ClusterVersion::V13 {
+        return Err(versions::upgrade_required("--max-failures", version));
+    }
 
     let mut specs = SubmissionSpecs::new(submission, &principal, person)?;
     specs.job.is_interactive = submission.terminal.is_some() && version >= ClusterVersion::V12;

@@ -15,8 +15,8 @@ use lote_types::model::{
 };
 use lote_types::spec::snapshot::Snapshot;
 use lote_types::spec::{
-    DependencyEvent, DependencyTarget, IfNever, JobDependency, JobSpec, StartConditions, TaskSpec,
-    UserHold,
+    DependencyEvent, DependencyTarget, FailureLimit, IfNever, JobDependency, JobSpec,
+    StartConditions, TaskSpec, UserHold,
 };
 use serde_json::Value;
 use std::collections::BTreeSet;
@@ -50,6 +50,7 @@ impl<'a> SpecCopier<'a> {
             start: self.start_conditions(scope),
             is_partial: false,
             is_resumed: false,
+            failure_limit: self.old.spec.failure_limit.map(|limit| FailureLimit::new(limit.max)),
             retry_of: is_part.then(|| self.old.first_run()),
             ..(*self.old.spec).clone()
         };

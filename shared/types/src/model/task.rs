@@ -118,7 +118,47 @@ pub struct FailureInfo {
     pub details: Vec<(String, String)>,
 }
 
+/// Why the cluster ended a task. Azure's interface has the one code `TaskEnded` for all causes.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub enum EndCause {
+    TimeLimit,
+    Cancelled,
+    IdleGpus,
+    /// Any other cause, including one that only a later build knows.
+    #[serde(other)]
+    Other,
+}
+
+// Stored failures and Azure's interface tell the causes apart by these messages alone, so they
+// never change.
+const TIME_LIMIT_MESSAGE: &str = "The maximum execution time configured on the task was exceeded";
+const CANCELLED_MESSAGE: &str = "Task Was Ended by User Request";
+const IDLE_GPUS_MESSAGE: &str =
+    "The task was ended because it left its GPUs idle while another job waited";
+
+impl EndCause {
+    /// Reads the cause from a failure in Azure's form; `None` unless the code is `TaskEnded`.
+    pub fn from_failure(code: &str, message: &str) -> Option<EndCause> {
+        if code != "TaskEnded" {
+            return None;
+        }
+
+        Some(match message {
+            TIME_LIMIT_MESSAGE => EndCause::TimeLimit,
+            CANCELLED_MESSAGE => EndCause::Cancelled,
+            IDLE_GPUS_MESSAGE => EndCause::IdleGpus,
+            _ => EndCause::Other,
+        })
+    }
+}
+
 impl FailureInfo {
+    /// Why the cluster ended the task; `None` if the task failed in another way.
+    pub fn end_cause(&self) -> Option<EndCause> {
+        EndCause::from_failure(&self.code, &self.message)
+    }
+
     /// Removes the message and the details, for users who may not read the task: the text can name
     /// its files and programs.
     #[must_use]
@@ -163,15 +203,12 @@ impl FailureInfo {
 
     /// The task was ended at a user's request.
     pub fn ended_by_user() -> FailureInfo {
-        FailureInfo::user("TaskEnded", "Task Was Ended by User Request")
+        FailureInfo::user("TaskEnded", CANCELLED_MESSAGE)
     }
 
     /// The task was ended by its pool's rule for idle GPUs.
     pub fn idle() -> FailureInfo {
-        FailureInfo::user(
-            "TaskEnded",
-            "The task was ended because it left its GPUs idle while another job waited",
-        )
+        FailureInfo::user("TaskEnded", IDLE_GPUS_MESSAGE)
     }
 
     /// Whether the task ended for good to make room for another job.
@@ -195,8 +232,7 @@ impl FailureInfo {
 
     /// The task exceeded its wall-clock time limit.
     pub fn wall_clock() -> FailureInfo {
-        let message = "The maximum execution time configured on the task was exceeded";
-        FailureInfo::user("TaskEnded", message).with("Message", message)
+        FailureInfo::user("TaskEnded", TIME_LIMIT_MESSAGE).with("Message", TIME_LIMIT_MESSAGE)
     }
 }
 

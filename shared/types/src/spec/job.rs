@@ -9,6 +9,7 @@ use crate::model::{
     MetadataItem, Owner, PoolId, Span, TaskConstraints, TaskFailureAction, TaskResources,
 };
 use serde::{Deserialize, Serialize};
+use std::num::NonZeroU32;
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(remote = "Self", rename_all = "camelCase")]
@@ -88,6 +89,9 @@ pub struct JobSpec {
     /// version 12.
     #[serde(default, skip_serializing_if = "is_default")]
     pub may_idle: bool,
+    /// The limit of `--max-failures`. Since cluster version 13.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub failure_limit: Option<FailureLimit>,
     #[serde(default, skip_serializing_if = "is_default")]
     pub faults: FaultRules,
     /// The owner's user id, if an earlier user had the same name ([`Owner::later_id`]). Read it
@@ -146,10 +150,33 @@ impl JobSpec {
             is_partial: false,
             is_interactive: false,
             may_idle: false,
+            failure_limit: None,
             faults: FaultRules::default(),
             later_owner_id: None,
             others: ExtraProperties::default(),
         }
+    }
+}
+
+/// The number of failed tasks at which the cluster cancels the rest of a job.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub struct FailureLimit {
+    pub max: NonZeroU32,
+    /// The failed tasks of this run that count towards the limit. The cluster keeps this number.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub counted: u32,
+}
+
+impl FailureLimit {
+    /// The terminate reason of a job that has reached its limit.
+    pub const TERMINATE_REASON: &str = "MaxFailuresReached";
+
+    pub fn new(max: NonZeroU32) -> FailureLimit {
+        FailureLimit { max, counted: 0 }
+    }
+
+    pub fn is_reached(self) -> bool {
+        self.counted >= self.max.get()
     }
 }
 

@@ -366,6 +366,7 @@ impl Cluster {
         self.emit_task_event(context, key, TaskEventKind::Complete);
         if result == TaskResult::Failure {
             self.emit_task_event(context, key, TaskEventKind::Fail);
+            self.count_failure(context, key);
         }
 
         let ties = self.jobs.get(&job).and_then(|job| job.dependencies.ties(key));

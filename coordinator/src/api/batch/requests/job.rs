@@ -62,6 +62,7 @@ pub fn spec(job: &mut ValidatedObject, id: JobId) -> Result<JobSpec, Error> {
         is_interactive: false,
         notification: None,
         may_idle: false,
+        failure_limit: None,
         manager,
         preparation,
         release,

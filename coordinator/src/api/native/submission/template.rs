@@ -16,7 +16,7 @@ use lote_types::model::{
 use lote_types::parse::shell;
 use lote_types::spec::process::ProcessSettings;
 use lote_types::spec::slurm::GATHER_COMMAND;
-use lote_types::spec::{JobSpec, MultiInstance, TaskSpec};
+use lote_types::spec::{FailureLimit, JobSpec, MultiInstance, TaskSpec};
 use serde_json::json;
 
 /// Maximum size of the variables in bytes, because no log command can hold more.
@@ -132,6 +132,7 @@ fn job_spec(submission: &Submission) -> Result<JobSpec, Error> {
         slurm: submission.process.slurm.clone(),
         start: submission.start.clone().for_spec(),
         worker_protocol: worker_protocol(submission),
+        failure_limit: submission.max_failures.map(FailureLimit::new),
         ..JobSpec::new(id, pool)
     };
     job.constraints.max_wall_clock =

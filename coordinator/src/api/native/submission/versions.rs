@@ -19,7 +19,7 @@ use lote_types::versions::process::to_shell_line;
 /// output file in its command line.
 const SLURM_ARRAY_MAX: u64 = 10_000;
 
-fn upgrade_required(feature: &str, version: ClusterVersion) -> Error {
+pub(super) fn upgrade_required(feature: &str, version: ClusterVersion) -> Error {
     Error::new(Code::InvalidPropertyValue).because(format!(
         "{feature} needs a newer cluster version than {version}; `lote upgrade status` shows what \
          keeps the cluster there."

@@ -1,0 +1,60 @@
+//! Reports why a command failed: in words, and with `--output json` also by a code.
+
+use clap::ArgMatches;
+use lote_api::command_codes::CommandCode;
+use lote_client::api_error::ApiError;
+use lote_client::error_report::CodedMessage;
+use lote_jobs::submit::send::UnconfirmedSubmission;
+use lote_shared::manual::Manual;
+use lote_terminal::output::OutputFormat;
+use std::ffi::OsString;
+use std::io::IsTerminal;
+
+/// The `--output` of the command, which may belong to any level of subcommands.
+pub fn output_format(matches: &ArgMatches) -> OutputFormat {
+    let mut levels = std::iter::successors(Some(matches), |level| Some(level.subcommand()?.1));
+    let format =
+        levels.find_map(|level| level.try_get_one::<OutputFormat>("output").ok().flatten());
+    format.copied().unwrap_or_default()
+}
+
+/// The `--output` of a command line that cannot be parsed.
+fn guess_output_format(argv: &[OsString]) -> OutputFormat {
+    let options = argv.split(|word| word == "--").next().unwrap_or_default();
+    let asks_for_json = options.iter().any(|word| word == "--output=json")
+        || options.windows(2).any(|pair| pair == ["--output", "json"]);
+    if asks_for_json { OutputFormat::Json } else { OutputFormat::Text }
+}
+
+/// Prints the help or the error that parsing `argv` has led to, and returns the exit code.
+pub fn print_usage_error(error: &clap::Error, argv: &[OsString]) -> u8 {
+    // A reader that closes the pipe early is not an error.
+    let _ = error.print();
+
+    if error.use_stderr() {
+        let text = error.to_string();
+        let first_paragraph = text.split("\n\n").next().unwrap_or_default();
+        let message = first_paragraph.trim_start_matches("error: ").to_owned();
+        CodedMessage::new(CommandCode::InvalidArguments, message)
+            .report_as_error(guess_output_format(argv));
+    }
+    u8::try_from(error.exit_code()).unwrap_or(u8::MAX)
+}
+
+/// Prints the error of a command, and where to look or what to do next.
+pub fn print_error(error: &anyhow::Error, output: OutputFormat) {
+    let mut report = CodedMessage::from_error(error);
+    if error.is::<UnconfirmedSubmission>() {
+        report.code = CommandCode::SubmissionUnconfirmed.as_str();
+    }
+
+    eprintln!("lote: {}", report.message);
+    if std::io::stderr().is_terminal() && Manual::installed().explains(&report.message) {
+        eprintln!("lote: `lote docs troubleshooting` explains this");
+    }
+    if let Some(hint) = error.downcast_ref::<ApiError>().and_then(ApiError::next_step) {
+        eprintln!("lote: {hint}");
+    }
+
+    report.report_as_error(output);
+}

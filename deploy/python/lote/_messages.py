@@ -1,0 +1,67 @@
+"""Reads what `lote … --output json` writes to standard error: text for people, and lines of JSON with codes.
+
+A `lote` of release 5a9d32bd or earlier writes no codes, so they are inferred from its sentences.
+"""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Mapping
+from dataclasses import dataclass
+
+JOB_NOT_FOUND = "JobNotFound"
+NO_SNAPSHOT = "NoSnapshot"
+RESULTS_NEED_PULL = "ResultsNeedPull"
+
+_RELEASED_ERRORS = {"there is no job": JOB_NOT_FOUND, "did not come along": NO_SNAPSHOT}
+_RELEASED_NOTES = {"`lote job pull": RESULTS_NEED_PULL}
+
+
+@dataclass(frozen=True)
+class Note:
+    text: str
+    code: str | None
+
+
+@dataclass(frozen=True)
+class Messages:
+    #: Standard error without the lines of JSON.
+    text: str
+    #: The same text, line by line.
+    notes: list[Note]
+    #: The code of the last error. It has a meaning only if the command has failed.
+    error_code: str | None
+
+
+def read_messages(stderr: str) -> Messages:
+    lines = []
+    error_code = None
+    note_codes = {}
+    for line in stderr.strip().splitlines():
+        match _parse_report(line):
+            case {"error": {"code": str(code)}}:
+                error_code = code
+            case {"note": {"code": str(code), "message": str(message)}}:
+                note_codes[message] = code
+            case _:
+                lines.append(line)
+
+    notes = []
+    for line in lines:
+        note = line.removeprefix("lote: ")
+        notes.append(Note(note, note_codes.get(note) if note_codes else _infer_code(note, _RELEASED_NOTES)))
+
+    text = "\n".join(lines).strip()
+    return Messages(text, notes, error_code or _infer_code(text, _RELEASED_ERRORS))
+
+
+def _parse_report(line: str) -> object:
+    """Returns None for a line that is not JSON."""
+    try:
+        return json.loads(line)
+    except ValueError:
+        return None
+
+
+def _infer_code(text: str, codes_by_phrase: Mapping[str, str]) -> str | None:
+    return next((code for phrase, code in codes_by_phrase.items() if phrase in text), None)
