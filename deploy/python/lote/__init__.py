@@ -7,6 +7,16 @@ with lote.up() as cluster:
     os.environ.update(cluster.env)  # what a program for Azure Batch and Blob storage reads
 """
 
+import sys
+
+# This file has to parse on old versions, which the other modules do not.
+if sys.version_info < (3, 10):  # noqa: UP036
+    raise ImportError(
+        "the module `lote` needs Python 3.10 or later, but this is Python "
+        + sys.version.split()[0]
+        + "; create an environment with a newer Python, for example with `uv venv --python 3.12` or conda"
+    )
+
 from ._cluster import Cluster, up
 from ._command import LoteError, program
 from ._executor import Executor

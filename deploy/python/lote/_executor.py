@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import concurrent.futures
 import importlib.util
+import inspect
+import logging
 import os
 import time
 from collections import deque
@@ -15,11 +17,12 @@ from pickle import PicklingError
 from types import TracebackType
 from typing import Any, ParamSpec, TypeVar
 
+from . import _differences
 from ._command import Command, LoteError
 from ._driver import Driver
 from ._job import Call, Job
 from ._options import JobOptions, Option
-from ._pickles import inputs_of, name_of, split
+from ._pickles import Pickled, inputs_of, name_of, split
 
 P = ParamSpec("P")
 T = TypeVar("T")
@@ -38,16 +41,23 @@ class Executor(concurrent.futures.Executor):
         if importlib.util.find_spec("cloudpickle") is None:
             raise LoteError("lote.Executor needs another package: run `pip install cloudpickle`")
 
-        command = Command(data_dir)
-        self._driver = Driver(partial(Job, command, JobOptions(command, options), name=name))
+        self._command = Command(data_dir)
+        self._driver = Driver(partial(Job, self._command, JobOptions(self._command, options), name=name))
+        #: The variables at the executor's creation, until its first call.
+        self._variables: dict[str, str] | None = dict(os.environ)
 
     def submit(self, fn: Callable[P, T], /, *args: P.args, **kwargs: P.kwargs) -> Future[T]:
         """Pickles the call at once. The calls of 50 ms make one job."""
+        self._check_surroundings()
+
         call = Call(name_of(fn))
         try:
             # One pickle keeps the objects that the function shares with its arguments identical.
             whole = split((fn, args, kwargs), call.name, inputs_of(fn, args, kwargs))
-            call.pickles = [split((call.name, _run_call), call.name, ()), whole]
+            call.carry(_split_function(call.name, _run_call, ()), whole)
+            # Another callable object may hold a whole call with its arguments, as joblib's batches do.
+            is_bound = isinstance(fn, partial) or inspect.isroutine(fn)
+            self._warn(_differences.of_call(call.name, whole, fn if is_bound else None))
         except PicklingError as error:
             call.fail(error)
 
@@ -67,7 +77,9 @@ class Executor(concurrent.futures.Executor):
             raise ValueError("chunksize and buffersize must be at least 1")
         deadline = None if timeout is None else time.monotonic() + timeout
 
-        calls = _chunks(fn, zip(*iterables, strict=False), chunksize)
+        self._check_surroundings()
+
+        calls = self._chunks(fn, zip(*iterables, strict=False), chunksize)
         first = list(islice(calls, buffersize))
         self._driver.add(first, gathers=False)
         return self._results(deque(call.future for call in first), calls, deadline)
@@ -110,22 +122,44 @@ class Executor(concurrent.futures.Executor):
             # Ctrl-C, which asyncio turns into its `CancelledError`.
             self.terminate()
 
+    def _chunks(self, function: Callable[..., object], rows: Iterator[tuple[Any, ...]], size: int) -> Iterator[Call]:
+        name = name_of(function)
 
-def _chunks(function: Callable[..., object], rows: Iterator[tuple[Any, ...]], size: int) -> Iterator[Call]:
-    name = name_of(function)
-    # A closure can hold a whole data set, so it is pickled once.
-    shared = cache(lambda: split((name, partial(_run_chunk, function)), name, inputs_of(function, (), {})))
+        # A closure can hold a whole data set, so it is pickled once.
+        @cache
+        def shared() -> Pickled:
+            pickled = _split_function(name, partial(_run_chunk, function), inputs_of(function, (), {}))
+            self._warn(_differences.of_call(name, pickled, function))
+            return pickled
 
-    while chunk := list(islice(rows, size)):
-        call = Call(name)
-        try:
-            suspects = (suspect for row in chunk for suspect in inputs_of(None, row, {}))
-            call.pickles = [shared(), split(chunk, name, suspects)]
-        except PicklingError as error:
-            call.fail(error)
-            # The map's iterator ends at this error, so nobody could read later results.
-            rows = iter(())
-        yield call
+        while chunk := list(islice(rows, size)):
+            call = Call(name)
+            try:
+                suspects = (suspect for row in chunk for suspect in inputs_of(None, row, {}))
+                arguments = split(chunk, name, suspects, known=shared().definitions)
+                call.carry(shared(), arguments)
+                self._warn(_differences.of_call(name, arguments, None))
+            except PicklingError as error:
+                call.fail(error)
+                # The map's iterator ends at this error, so nobody could read later results.
+                rows = iter(())
+            yield call
+
+    def _check_surroundings(self) -> None:
+        """A process pool starts its processes at its first call, so it sees the changes until then."""
+        variables = self._variables
+        self._variables = None
+        if variables is not None:
+            self._warn(_differences.of_surroundings(self._command.folder, variables))
+
+    def _warn(self, warnings: Iterable[str]) -> None:
+        for warning in warnings:
+            self._command.warn(warning)
+
+
+def _split_function(name: str, function: Callable[[Any], object], suspects: Iterable[tuple[str, object]]) -> Pickled:
+    """Pickles the function that a task applies to its other pickle, and the settings for it."""
+    return split((name, logging.getLogger().level, function), name, suspects)
 
 
 def _run_call(call: tuple[Callable[..., T], tuple[Any, ...], dict[str, Any]]) -> T:

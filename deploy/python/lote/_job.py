@@ -14,7 +14,7 @@ from typing import Any
 from ._command import Command, LoteError
 from ._files import PREFIX, CallFiles
 from ._options import JobOptions
-from ._pickles import Part, load_exception
+from ._pickles import Part, Pickled, load_exception, script_spares
 
 #: `lote job tasks` lists no more.
 TASKS_MAX = 10_000
@@ -39,9 +39,15 @@ class Call:
         self.future: Future[Any] = Future()
         #: The function and its arguments, until they are written.
         self.pickles: list[list[Part]] = []
+        #: Keeps alive the classes and functions to which the outcome may refer.
+        self._definitions: list[list[object]] = []
         #: Whether the task has to end even if it runs. A future that runs cannot be cancelled.
         self.is_aborted = False
         self._has_started = False
+
+    def carry(self, function: Pickled, arguments: Pickled) -> None:
+        self.pickles = [function.parts, arguments.parts]
+        self._definitions = [function.definitions, arguments.definitions]
 
     def is_wanted(self) -> bool:
         return not (self.is_aborted or self.future.cancelled())
@@ -70,6 +76,8 @@ class Job:
         #: The calls whose tasks have not ended, by task id.
         self._open = {str(number): call for number, call in enumerate(calls, 1)}
         self._cancelled: set[str] = set()
+        #: Keeps alive the script's spares, to which an outcome may refer.
+        self._spare_definitions: list[object] = []
         self._is_submitted = False
         self._counts: list[int] = []
         self.changed_at = time.monotonic()
@@ -100,7 +108,8 @@ class Job:
         self._open.clear()
 
     def _submit(self) -> None:
-        manifest = self._files.create([call.pickles for call in self._open.values()])
+        spares, self._spare_definitions = script_spares()
+        manifest = self._files.create([[[spares], *call.pickles] for call in self._open.values()])
         for call in self._open.values():
             call.pickles = []
 

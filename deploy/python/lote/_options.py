@@ -5,6 +5,7 @@ from __future__ import annotations
 import math
 import os
 from collections.abc import Mapping, Sequence
+from contextlib import suppress
 from datetime import timedelta
 
 from ._command import Command, LoteError
@@ -12,12 +13,18 @@ from ._command import Command, LoteError
 Value = str | int | os.PathLike[str] | timedelta
 Option = Value | Sequence[Value] | Mapping[str, Value] | None
 
+_PREFER_EXPORT_ALL = "--prefer-export-all"
+_NO_EXPORT_ALL = "--no-export-all"
+
 _REFUSED = {
     "`submit` and `map` make the tasks": "array each colsep header table null shell stdin",
     "an executor makes many jobs; `name` names them": "id resume",
     "calls run in your folder; `with_` takes other folders along": "here cwd image file folder input",
     "futures deliver the results": "wait collect output dry_run help",
     "the cluster decides how many calls run; `max_parallel` limits each job": "max_workers",
+    "each call has a process of its own; do the set-up in the function": (
+        "initializer initargs max_tasks_per_child mp_context"
+    ),
 }
 
 
@@ -32,17 +39,42 @@ class JobOptions:
                     raise TypeError(f"lote.Executor takes no `{keyword}`: {reason}")
             self._words += _words("--" + keyword.rstrip("_").replace("_", "-"), value)
 
-        try:
-            usage = command.submit([*self._words, "--help"])
-        except LoteError as error:
-            complaint = str(error).removeprefix("error: ").splitlines()[0]
-            raise ValueError(f"lote.Executor takes the options of `lote job submit`: {complaint}") from None
+        # An older `lote` lacks the option. The probe then fails like one with a wrong keyword.
+        usage = None
+        if _prefers_export_all(keywords):
+            with suppress(LoteError):
+                usage = command.submit([*self._words, _PREFER_EXPORT_ALL, "--help"])
+                self._words.append(_PREFER_EXPORT_ALL)
+        if usage is None:
+            usage = self._checked_usage(command)
+            if _prefers_export_all(keywords):
+                command.warn(
+                    "the program `lote` is older than this module, so outside a personal queue calls do not get your "
+                    "variables. Upgrade it, or pass `export_all=True` or `export_all=False`"
+                )
+
+        # A personal queue exports by default. Releases that lack the option have no such queue.
+        if keywords.get("export_all") is False and not keywords.get("no_export_all") and _NO_EXPORT_ALL in usage:
+            self._words.append(_NO_EXPORT_ALL)
         # Release 7732dae lacks the option, and shows the name only as a part of the job's id.
         self._takes_name = "--name " in usage
 
     def words(self, job: str, name: str) -> list[str]:
         naming = [f"--name={name}"] if self._takes_name else []
         return [f"--id={job}", *naming, *self._words]
+
+    def _checked_usage(self, command: Command) -> str:
+        """Lets the command parse the options, and returns its help."""
+        try:
+            return command.submit([*self._words, "--help"])
+        except LoteError as error:
+            complaint = str(error).removeprefix("error: ").splitlines()[0]
+            raise ValueError(f"lote.Executor takes the options of `lote job submit`: {complaint}") from None
+
+
+def _prefers_export_all(keywords: Mapping[str, Option]) -> bool:
+    """Whether calls get all variables by default. Other users could read those of a shared job."""
+    return keywords.get("export_all") is None and not keywords.get("no_export_all") and not keywords.get("share")
 
 
 def _words(option: str, value: Option) -> list[str]:

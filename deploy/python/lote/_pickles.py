@@ -5,13 +5,16 @@ from __future__ import annotations
 import functools
 import hashlib
 import inspect
+import io
 import pickle
 import traceback
 import weakref
-from collections.abc import Callable, Iterable, Iterator, Mapping
+from collections.abc import Iterable, Iterator, Mapping
 from contextlib import suppress
 from dataclasses import dataclass
+from types import FunctionType
 
+from . import _generators, _script
 from ._command import LoteError
 
 #: An array of this size becomes a part of its own, which all calls that use the array share.
@@ -35,16 +38,23 @@ def part_of(content: bytes | memoryview) -> Part:
     return _parts.get(digest) or _parts.setdefault(digest, Part(digest, bytes(content)))
 
 
-def dumps(value: object, keeps_inline: Callable[[pickle.PickleBuffer], bool] | None = None) -> bytes:
-    # `lote.up()` works without this package.
-    import cloudpickle
+@dataclass
+class Pickled:
+    """A value on its way to a task, and what it contains."""
 
-    pickled: bytes = cloudpickle.dumps(value, protocol=5, buffer_callback=keeps_inline)
-    return pickled
+    #: The pickle, followed by its large arrays.
+    parts: list[Part]
+    #: The classes and functions to which an outcome may refer. They have to exist until it is loaded.
+    definitions: list[object]
+    copied_functions: list[FunctionType]
+    imported_functions: list[FunctionType]
+    copied_generators: list[object]
 
 
-def split(value: object, name: str, suspects: Iterable[tuple[str, object]]) -> list[Part]:
-    """Returns a value's pickle, followed by its large arrays. An error names the first suspect that is at fault."""
+def split(value: object, name: str, suspects: Iterable[tuple[str, object]], known: Iterable[object] = ()) -> Pickled:
+    """`known` has the definitions of the call's earlier pickles. An error names the first suspect that is at fault."""
+    from ._pickler import CallPickler
+
     arrays = []
 
     def keeps_inline(buffer: pickle.PickleBuffer) -> bool:
@@ -53,11 +63,50 @@ def split(value: object, name: str, suspects: Iterable[tuple[str, object]]) -> l
         arrays.append(part_of(buffer.raw()))
         return False
 
+    file = io.BytesIO()
+    pickler = CallPickler(file, known, keeps_inline)
     try:
-        return [part_of(dumps(value, keeps_inline)), *arrays]
+        pickler.dump(value)
     except Exception as error:
         culprit = next((label for label, suspect in suspects if not _can_pickle(suspect)), "a call")
         raise pickle.PicklingError(f"{culprit} of `{name}` cannot be sent: {error}") from error
+
+    return Pickled(
+        [part_of(file.getvalue()), *arrays],
+        pickler.definitions,
+        pickler.copied_functions,
+        pickler.imported_functions,
+        pickler.copied_generators,
+    )
+
+
+def script_spares() -> tuple[Part, list[object]]:
+    """Returns the pickle of the script's spares, and the definitions in them."""
+    from ._pickler import pickle_spares
+
+    spares, definitions = pickle_spares()
+    return part_of(pickle.dumps(spares)), definitions
+
+
+def generators_in(value: object) -> list[object]:
+    """Returns the random generators whose state a pickle of this value copies."""
+    from ._pickler import CallPickler
+
+    pickler = CallPickler(io.BytesIO(), keeps_inline=lambda _: False)
+    pickler.dump(value)
+
+    # NumPy's generators keep their state in another one, which the user has not named.
+    inner = {id(getattr(generator, "_bit_generator", None)) for generator in pickler.copied_generators}
+    return [found for found in pickler.copied_generators if _generators.has_own_state(found) and id(found) not in inner]
+
+
+def dumps(outcome: object) -> bytes:
+    """Pickles a result or an exception for the caller."""
+    from ._pickler import Pickler
+
+    file = io.BytesIO()
+    Pickler(file, _script.received).dump(outcome)
+    return file.getvalue()
 
 
 def _can_pickle(value: object) -> bool:

@@ -2,11 +2,13 @@
 
 from __future__ import annotations
 
+import logging
 import pickle
 import sys
 import traceback
 from pathlib import Path
 
+from . import _generators, _inner_pools, _script, _shared_memory
 from ._files import PREFIX, CallFiles
 from ._job import RAISED_EXIT_CODE
 from ._pickles import dump_exception, dumps
@@ -35,15 +37,29 @@ def main(folder: str, manifest: str, task: str) -> None:
 
 
 def _call(pickles: list[list[bytearray]]) -> bytes:
-    (name, function), arguments = (pickle.loads(parts[0], buffers=parts[1:]) for parts in pickles)
+    _script.replace_main(pickle.loads(pickles.pop(0)[0]))
+    _inner_pools.prepare()
+    (name, log_level, function), arguments = (_script.load(parts[0], parts[1:]) for parts in pickles)
     # The pickles count towards the task's memory.
     pickles.clear()
 
+    # Loading has imported the user's modules, which may have set seeds and levels.
+    _generators.reseed_global_ones()
+    _set_log_level(log_level)
+
     result = function(arguments)
+    _shared_memory.refuse_writes(name)
     try:
         return dumps(result)
     except Exception as error:
         raise pickle.PicklingError(f"the result of `{name}` cannot be sent: {error}") from error
+
+
+def _set_log_level(level: int) -> None:
+    """Adds no handler, because the function's own `logging.basicConfig` would then do nothing."""
+    logging.getLogger().setLevel(level)
+    if logging.lastResort is not None:
+        logging.lastResort.setLevel(min(level, logging.WARNING))
 
 
 if __name__ == "__main__":

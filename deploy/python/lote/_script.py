@@ -1,0 +1,125 @@
+"""The caller's script, as a task sees it.
+
+A task does not run the script, so the script's classes and functions travel by value. The task puts them into a
+fresh module `__main__`, where `pickle` looks for them by name. Those that a call does not refer to are *spares*,
+which are loaded only if something asks the module for them.
+
+Each such definition has a token, by which a result refers to it. Loading a copy of a class would overwrite the
+methods of the caller's own class.
+"""
+
+from __future__ import annotations
+
+import pickle
+import secrets
+import sys
+import threading
+import weakref
+from collections.abc import Callable, Mapping, Sequence
+from importlib.machinery import ModuleSpec
+from types import ModuleType
+from typing import Any
+
+from ._command import LoteError
+
+#: The pickle of each class and function of the script, or the reason why it has none.
+Spares = Mapping[str, bytes | str]
+
+_definitions: weakref.WeakValueDictionary[str, Any] = weakref.WeakValueDictionary()
+_tokens: weakref.WeakKeyDictionary[Any, str] = weakref.WeakKeyDictionary()
+_loading = threading.RLock()
+
+#: The definitions that this task has got from its caller.
+received: list[object] = []
+
+
+def variables() -> dict[str, Any]:
+    """Returns the global variables of the script."""
+    return vars(sys.modules["__main__"])
+
+
+def top_level_name(value: object) -> str | None:
+    """Returns the name under which `pickle` finds a class or function of the script, if it has one."""
+    name = getattr(value, "__qualname__", "")
+    is_found = getattr(value, "__module__", None) == "__main__" and variables().get(name) is value
+    return name if is_found else None
+
+
+def token_of(definition: object) -> str:
+    """The token is valid for as long as the definition exists."""
+    token = _tokens.setdefault(definition, secrets.token_hex(8))
+    _definitions[token] = definition
+    return token
+
+
+def replace_main(spares: Spares) -> None:
+    """Gives this task an empty `__main__`, which loads spares on demand."""
+
+    def load_spare(name: str) -> object:
+        spare = spares.get(name)
+        if spare is None:
+            raise AttributeError(f"module '__main__' has no attribute {name!r}")
+        if isinstance(spare, str):
+            raise LoteError(
+                f"`{name}` of your script was not sent with this call, because {spare}. "
+                "Refer to it in the called function, or move it into a module"
+            )
+        return load(spare)
+
+    main = ModuleType("__main__")
+    vars(main).update(__getattr__=load_spare, __spec__=ModuleSpec("__main__", None))
+    sys.modules["__main__"] = main
+
+
+def load(content: bytes | bytearray, buffers: Sequence[bytearray] = ()) -> Any:
+    """Loads a pickle from the caller. Each pickle brings global variables, and the first copy of each stays."""
+    with _loading:
+        earlier = dict(variables())
+        try:
+            return pickle.loads(content, buffers=buffers)
+        finally:
+            for name, value in earlier.items():
+                if not name.startswith("__"):
+                    variables()[name] = value
+
+
+# Pickles call the following functions when they are loaded.
+
+
+def by_token(token: str) -> object:
+    return _definitions[token]
+
+
+def by_name(name: str) -> object:
+    return getattr(sys.modules["__main__"], name)
+
+
+def sentinel(name: str) -> object:
+    """A global `object()` has only its identity, which all pickles of a call have to share."""
+    return variables().setdefault(name, object())
+
+
+def function_globals(module_attributes: Mapping[str, Any]) -> dict[str, Any]:
+    """Returns the globals for the script's functions."""
+    variables().update(module_attributes)
+
+    # With a spec of this name, `multiprocessing` does not run the script in the processes that it spawns.
+    package = module_attributes.get("__package__")
+    variables()["__spec__"] = ModuleSpec(f"{package}.__main__" if package else "__main__", None)
+    return variables()
+
+
+def define(token: str, qualname: str, is_top_level: bool, create: Callable[..., Any], args: tuple[Any, ...]) -> object:
+    """Creates a class or function, still without its content, so that this content can refer to it."""
+    definition = _definitions.get(token)
+    if definition is None:
+        definition = create(*args)
+        # cloudpickle drops the outer part of a nested class's name.
+        definition.__qualname__ = qualname
+        _definitions[token] = definition
+        _tokens[definition] = token
+        received.append(definition)
+
+    if is_top_level:
+        variables().setdefault(qualname, definition)
+    return definition
