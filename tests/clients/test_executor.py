@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import ast
 import json
 import os
 import pickle
@@ -17,7 +18,7 @@ import lote
 import pytest
 from executor_project import cluster_for_calls, enter_project
 from harness.promises import NOTHING_IS_LOST, RIGHTS_ARE_KEPT, promise
-from lote_cluster import wait_for
+from lote_cluster import binary, wait_for
 from programs.called import Diverged, DivergedAt, after, echo, new_lock, throw
 
 pytestmark = pytest.mark.once
@@ -69,6 +70,44 @@ def test_keywords_are_the_options_of_job_submit():
         lote.Executor(max_workers=2)
     with lote.Executor(data_dir="nowhere") as pool, pytest.raises(lote.LoteError, match="nowhere"):
         pool.submit(abs, 1).result()
+
+
+def job_command(*words: str) -> subprocess.CompletedProcess:
+    return subprocess.run([binary(), "job", *words], capture_output=True, text=True, check=False)
+
+
+def test_calls_get_the_callers_variables_unless_told_otherwise(monkeypatch):
+    def seed_and_job(**options):
+        with lote.Executor(**options) as pool:
+            return pool.submit(lambda: (os.getenv("SEED"), os.environ["AZ_BATCH_JOB_ID"])).result()
+
+    monkeypatch.setenv("SEED", "7")
+    seed, job = seed_and_job()
+    assert seed == "7"
+    assert "With --share" in job_command("set", job, "--share", "true").stderr
+
+    with promise(RIGHTS_ARE_KEPT):
+        for options in ({"export_all": False}, {"no_export_all": True}, {"share": True}):
+            assert seed_and_job(**options)[0] is None, options
+
+
+def test_a_failed_call_is_not_retried_by_a_command(cluster):
+    with lote.Executor(name="not-to-retry") as pool:
+        pool.submit(divmod, 1, 0)
+    job = await_job(cluster, "not-to-retry")
+
+    for verb in ("failures", "wait"):
+        advice = job_command(verb, job).stdout
+        assert "submit it again from Python" in advice and "job retry" not in advice
+    retry = job_command("retry", job)
+    assert retry.returncode != 0 and "submit it again from Python" in retry.stderr
+
+
+def test_an_old_python_is_told_so():
+    ast.parse(Path(lote.__file__).read_text(), feature_version=(3, 7))
+    program = "import sys; sys.version_info = (3, 9, 0); import lote"
+    done = subprocess.run([sys.executable, "-c", program], capture_output=True, text=True, check=False)
+    assert "ImportError: the module `lote` needs Python 3.10 or later" in done.stderr
 
 
 def test_a_buffered_map_reads_only_so_far_ahead():

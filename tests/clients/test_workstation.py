@@ -125,6 +125,8 @@ def test_variables_come_along_unless_they_are_turned_off(ann):
 
     ann("lote up --detach --no-export-all; lote down; lote up --detach")
     assert [seed(), seed("--export-all")] == ["", "7"]
+    # `lote.Executor` passes this option.
+    assert seed("--prefer-export-all") == ""
 
 
 def test_the_queue_never_stands_in_for_another_cluster(ann):

@@ -1,0 +1,84 @@
+"""Each program prints the same with a process pool and with Lote, or is refused or warned of with a remedy that works."""
+
+from __future__ import annotations
+
+import subprocess
+import sys
+from pathlib import Path
+from textwrap import dedent, indent
+
+import pytest
+from executor_programs import PROGRAMS, Program
+from executor_project import cluster_for_calls, enter_project
+
+pytestmark = pytest.mark.once
+cluster = pytest.fixture(cluster_for_calls, scope="module", name="cluster")
+
+#: One process, so that the pool's result does not depend on which process gets a call.
+PROCESS_POOL = """
+import concurrent.futures, functools, multiprocessing
+multiprocessing.set_start_method("fork", force=True)
+Executor = functools.partial(concurrent.futures.ProcessPoolExecutor, 1)
+"""
+LOTE = "from lote import Executor"
+#: A part of each kind of warning about a difference.
+WARNINGS = ("random generator", "only the global variables", "the command line", "at its creation")
+#: Every change is tested with these, and the long run with all.
+ONE_OF_EACH_KIND = (
+    "random-imported-function",
+    "numpy-global-generator",
+    "load-an-object-of-a-class-that-the-call-does-not-name",
+    "cached-functions",
+    "result-leaves-its-class-alone",
+    "inner-spawn",
+    "memmap-that-is-written",
+    "log-level",
+)
+
+
+def run(program: Program, executor: str, folder: Path, *, is_remedied: bool = False) -> subprocess.CompletedProcess:
+    block = indent(dedent(program.main), " " * 8)
+    main = f"if __name__ == '__main__':\n    with Executor({program.keywords}) as pool:\n{block}"
+    files = {"script.py": f"{executor}\n{dedent(program.top)}\n{main}\n", "helper.py": program.helper}
+
+    folder.mkdir()
+    for name, text in files.items():
+        if is_remedied:
+            for old, new in program.remedy.items():
+                text = text.replace(old, new)
+        (folder / name).write_text(text)
+    return subprocess.run(
+        [sys.executable, "script.py"], cwd=folder, capture_output=True, text=True, timeout=100, check=False
+    )
+
+
+def check(program: Program, folder: Path) -> None:
+    expected = run(program, PROCESS_POOL, folder / "pool")
+    assert expected.returncode == 0 and expected.stdout, expected.stderr
+
+    found = run(program, LOTE, folder / "lote")
+    if program.refusal:
+        assert found.returncode != 0 and program.refusal in found.stderr, found.stdout + found.stderr
+    elif program.warning:
+        assert found.returncode == 0 and program.warning in found.stderr, found.stdout + found.stderr
+
+    if program.refusal or program.warning:
+        expected = run(program, PROCESS_POOL, folder / "pool-remedied", is_remedied=True)
+        found = run(program, LOTE, folder / "lote-remedied", is_remedied=True)
+    assert (found.returncode, found.stdout) == (0, expected.stdout), found.stderr
+    assert not [warning for warning in WARNINGS if warning in found.stderr]
+
+
+@pytest.fixture(autouse=True)
+def project(cluster, tmp_path, monkeypatch):
+    enter_project(cluster, tmp_path, monkeypatch)
+
+
+@pytest.mark.parametrize("name", ONE_OF_EACH_KIND)
+def test_one_program_of_each_kind(tmp_path, name):
+    check(PROGRAMS[name], tmp_path)
+
+
+@pytest.mark.parametrize("name", [name for name in PROGRAMS if name not in ONE_OF_EACH_KIND])
+def test_the_other_programs(tmp_path, name):
+    check(PROGRAMS[name], tmp_path)
