@@ -1,5 +1,6 @@
 """A user's programs for `test_executor_across_machines.py`: `python function_calls.py NAME [WORD…]`. Each checks its own results."""
 
+import json
 import os
 import socket
 import subprocess
@@ -85,6 +86,33 @@ def search():
         far = grid.fit(*data).cv_results_
     assert list(far["mean_test_score"]) == list(near["mean_test_score"])
     assert list(far["mean_test_is_far"]) == [1, 1]
+
+
+def forest():
+    import lote.joblib
+    from sklearn import datasets, ensemble, model_selection
+
+    def tasks_that_built_trees(name):
+        jobs = json.loads(subprocess.check_output(["lote", "job", "list", "--name", name, "--output", "json"]))["jobs"]
+        return sum(job["succeeded"] for job in jobs) - fit_count
+
+    def scores():
+        search.fit(*data)
+        return list(search.cv_results_["mean_test_score"]), search.predict_proba(data[0]).round(9).tolist()
+
+    data = datasets.load_digits(return_X_y=True)
+    trees = ensemble.RandomForestClassifier(n_estimators=100, random_state=0)
+    search = model_selection.GridSearchCV(trees, {"max_depth": [1, 8]}, cv=2)
+    fit_count = 4
+    local_scores = scores()
+
+    with lote.joblib.backend(label="fast", name="on-the-cluster"):
+        assert scores() == local_scores
+    assert 0 < tasks_that_built_trees("on-the-cluster") <= 20
+
+    with lote.joblib.backend(label="fast", name="with-local-threads", local_threads=True):
+        assert scores() == local_scores
+    assert tasks_that_built_trees("with-local-threads") == 0
 
 
 def notebook():

@@ -170,6 +170,10 @@ def test_scikit_learn_a_notebook_and_200_mb(site, full_environment, place):
         project.run(program)
 
 
+def test_the_final_fit_of_a_forest_makes_few_tasks(person, full_environment):
+    person.project("apart", full_environment).run("forest")
+
+
 def test_the_worked_page(person, full_environment):
     project = person.project("apart", full_environment)
     enter = f"cd {project.path}; PATH={project.path.parent}/env/bin:$PATH"

@@ -121,8 +121,9 @@ pub const LONG_CLIENT_TESTS: &[&str] = &[
     "test_resources.py::test_two_thousand_frames",
     "test_restart.py::test_kill_in_the_middle_of_a_job",
     "test_fair_share.py",
-    // This test runs dozens of Python programs, each up to four times.
+    // These tests run dozens of Python programs, each up to four times.
     "test_executor_comparison.py::test_the_other_programs",
+    "test_joblib_comparison.py",
     // These tests wait for leases, grace periods or time limits.
     "test_clock.py",
     "test_coordinators.py::test_of_a_coordinator_and_its_copy_only_one_runs",
