@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import csv
+import pty
 import re
 import shlex
 import shutil
@@ -11,7 +12,7 @@ from datetime import datetime, timedelta, timezone
 from pathlib import Path
 
 import pytest
-from lote_cluster import Cluster
+from lote_cluster import Cluster, binary
 from typed import typed
 
 pytestmark = pytest.mark.once
@@ -86,6 +87,8 @@ def test_the_same_files_as_with_gnu_parallel(lote, tmp_path, ours, theirs):
         ("0.1,7\n", "{2}", "7", "taken as data"),
         ("id,file\n1\n", "{file}", "''", "no value for `{file}`"),
         ("id,file\n1,a\n", "{id} {fiel}", "1 '{fiel}'", "`{fiel}` is not replaced"),
+        ("id,Run.Name\n1,a\n", "{id} {Run.Nmae}", "1 '{Run.Nmae}'", "the closest is `{Run.Name}`"),
+        ("id,file\n1,a\n", "{id} ${file}", "1 '${file}'", "write `{file}` for the column"),
         ("id,file\n1,a\n", "{fiel}", None, "the table has `id`, `file`"),
         ("red,cat\nblue,dog\n", "{1}", None, "give --header=0 if it is data"),
         ("id,rate\n1,0,5\n", "{rate}", None, "has 3 columns, but line 1 has 2"),
@@ -116,6 +119,19 @@ def test_tables_as_people_save_them(lote, text, words, printed, said):
         ("--shell 'x ${1} | y' ::: 'a b' ::: c", "x ${1} | y 'a b' c", ""),
         ("--shell 'x {.}' --each s.csv", "x sample,reads", "looks like a header"),
         ("--notify http://127.0.0.1:9/ x --notify y -- z", "x --notify y -- z", ""),
+        ("--table s.csv --env S={sample} x {reads}", "x a", "as in --shell 'S={sample} COMMAND'"),
+        ("--name run-{1} x ::: a", "x a", "`{1}` is not replaced in --name"),
+        ("--array 1-2 --input 'in/{}' --env 'O={\"a\": {}}' x {}", "x 1", ""),
+        ("x {.}", "x '{.}'", "the job has no list of inputs"),
+        ("find . -exec x {} +", "find . -exec x {} +", ""),
+        ("--shell '[[ {} -gt 1 ]]' ::: 2 a", "[[ 2 -gt 1 ]]", "evaluates the value `a`"),
+        ("--shell 'x $(({} + 9))' --array 08-10", "x $((08 + 9))", "write `10#{}`"),
+        ("--shell 'x $((10#{} + 9))' --array 08-10", "x $((10#08 + 9))", ""),
+        ("--shell 'sh -c \"x {}\"' ::: 'a;b'", "value_1='a;b'; sh -c \"x ${value_1}\"", "the inner shell"),
+        ("::: 'x > log' 'y > log'", "x > log", "several tasks write to `log`"),
+        ("--shell ' '", None, "there is nothing to run"),
+        ("--stdin ::: a", None, "there is nothing to run"),
+        ("--array 1-2 ::: a", None, "cannot be combined"),
         ("--shell x y", None, "put the line in single quotes"),
         ("x ::: a --wait", None, "put options before the command"),
         ("-0 --each s.csv x", None, "has lines and no NUL"),
@@ -127,6 +143,30 @@ def test_a_mistake_is_named(lote, tmp_path, line, first, said):
     code, commands, note = lote("submit", "--dry-run", *shlex.split(line))
     assert (code, commands.splitlines()[:1]) == ((1, []) if first is None else (0, [first])), note
     assert said in note and bool(said) == bool(note), note
+
+
+def test_a_script_from_standard_input_gets_the_values_as_arguments(lote, tmp_path):
+    script = 'touch "$1.out"; echo {}\n'
+    code, _, said = lote("submit", "--wait", ":::", "a", input=script)
+    assert code == 1 and "--stdin" in said and "-n" in said
+
+    code, _, said = lote("submit", "--wait", "--stdin", ":::", "a", "b", input=script)
+    assert code == 0 and "`{}` is not replaced in a script" in said
+    assert sorted(files_in(tmp_path)) == ["a.out", "b.out"]
+
+
+@pytest.mark.parametrize(
+    ("words", "is_hinted"),
+    [(["--shell", "x | tee log"], True), ([":::", "x", "y | z"], True), (["--shell", "set -o pipefail; x | y"], False)],
+)
+def test_a_terminal_gets_the_hint_about_pipefail(lote, words, is_hinted):
+    assert lote("submit", "--dry-run", *words)[2] == ""
+
+    ours, theirs = pty.openpty()
+    with open(ours, "rb", buffering=0) as screen, open(theirs, "wb", buffering=0) as terminal:
+        command = [binary(), "submit", "--dry-run", *words]
+        subprocess.run(command, stdin=subprocess.DEVNULL, stdout=terminal, stderr=terminal, check=True)
+        assert (b"lote: hint:" in screen.readline()) == is_hinted
 
 
 def test_each_task_keeps_its_output_file_in_a_retry_and_a_resume(lote, tmp_path):

@@ -150,18 +150,19 @@ fn find_shell_syntax(command: &[String]) -> Option<&str> {
 
         // Programs interpret the values of their options, as in `--include '*.c'` or `-c CODE`.
         let is_of_option = previous.starts_with('-') || word.starts_with('-');
-        let is_expanded = (has_variable(word) || word.contains('*'))
-            && !is_of_option
-            && !has_program(before, &PROGRAMS_WITH_PATTERNS);
+        let is_interpreted = is_of_option || has_program(before, &PROGRAMS_WITH_PATTERNS);
 
-        ((is_operator && !is_pattern) || is_expanded).then_some(word)
+        let is_syntax = (is_operator && !is_pattern) || (has_shell_syntax(word) && !is_interpreted);
+        is_syntax.then_some(word)
     })
 }
 
-/// Whether a word has `$NAME`, `${NAME}` or `$(COMMAND)`.
-fn has_variable(word: &str) -> bool {
+/// Whether a word has `$NAME`, `$(COMMAND)`, a pattern, or an operator next to other text.
+fn has_shell_syntax(word: &str) -> bool {
     let is_start = |letter: char| letter.is_ascii_alphabetic() || "({".contains(letter);
-    word.split('$').skip(1).any(|rest| rest.starts_with(is_start))
+    let has_variable = word.split('$').skip(1).any(|rest| rest.starts_with(is_start));
+    let has_operator = word.ends_with(';') || word.split(' ').any(|part| OPERATORS.contains(&part));
+    has_variable || has_operator || word.contains('*')
 }
 
 #[cfg(test)]
@@ -177,6 +178,7 @@ mod tests {
             ("awk '{print $NF}' {} >> all", Some(">>")),
             ("cp {} $HOME/in", Some("$HOME/in")),
             ("cat {}/*.txt", Some("{}/*.txt")),
+            ("echo {}; echo b", Some("{};")),
             ("grep -c '>' {}", None),
             ("nice sed 's/a*/$b/' {}", None),
             ("cut -d '|' -f 1 {}", None),
