@@ -92,9 +92,12 @@ def forest():
     import lote.joblib
     from sklearn import datasets, ensemble, model_selection
 
+    def ask(*words):
+        return json.loads(subprocess.check_output(["lote", "job", *words, "--output", "json"]))
+
     def tasks_that_built_trees(name):
-        jobs = json.loads(subprocess.check_output(["lote", "job", "list", "--name", name, "--output", "json"]))["jobs"]
-        return sum(job["succeeded"] for job in jobs) - fit_count
+        jobs = ask("list", "--name", name)["jobs"]
+        return sum(len(ask("tasks", job["id"])["tasks"]) for job in jobs) - fit_count
 
     def scores():
         search.fit(*data)

@@ -14,7 +14,7 @@ import os
 from collections.abc import Callable, Mapping
 from concurrent.futures import Future, wait
 from contextlib import AbstractContextManager
-from typing import Any
+from typing import Any, NoReturn
 
 import joblib
 from joblib.parallel import FallbackToBackend, ParallelBackendBase, ThreadingBackend, get_active_backend
@@ -115,6 +115,10 @@ class _BlockBackend(_ClusterBackend):
             )
 
         raise FallbackToBackend(LoteBackend(self, _THREADS_PATIENCE_S if prefer == "threads" else _PATIENCE_S))
+
+    def apply_async(self, func: Any, callback: _Callback) -> NoReturn:
+        """Before joblib 1.5, every backend has to define this method."""
+        raise AssertionError("`configure` has handed the `Parallel` to another backend")
 
     def _warn(self, text: str) -> None:
         self.executor._command.warn(text)
