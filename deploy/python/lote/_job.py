@@ -13,6 +13,7 @@ from typing import Any
 
 from ._command import Command, LoteError
 from ._files import PREFIX, CallFiles
+from ._messages import JOB_NOT_FOUND, NO_SNAPSHOT
 from ._options import JobOptions
 from ._pickles import Part, Pickled, load_exception, script_spares
 
@@ -125,7 +126,7 @@ class Job:
         try:
             self._look()
         except LoteError as error:
-            if "there is no job" in str(error):
+            if error.code == JOB_NOT_FOUND:
                 self._fail_all(TaskError(f"job {self._id} was deleted"))
             elif self._is_wanted():
                 self._command.warn(f"still waiting for job {self._id}: {error}")
@@ -183,7 +184,7 @@ class Job:
         try:
             delivery = self._command.job("pull", self._id)
         except LoteError as error:
-            if "did not come along" in str(error):
+            if error.code == NO_SNAPSHOT:
                 return
             raise
 
