@@ -46,6 +46,7 @@ def test_a_failing_command_adds_one_line_with_a_code_and_changes_nothing_else(lo
         (["job", "pull", held_job], "NoSnapshot"),
         (["job", "wait", held_job], "JobHeld"),
         (["job", "list", "--data-dir", "nowhere"], "ClusterNotFound"),
+        (["job", "list", "--data-dir", "."], "ClusterUnreachable"),
         (["job", "list", "--no-such-option"], "InvalidArguments"),
         (["job", "set", held_job], "Failed"),
     ]:

@@ -209,7 +209,12 @@ impl Client {
             Some((name.into_string().ok()?, value.into_string().ok()?))
         });
         let client = is_named_in_env.then(|| Client::from_env(&env.collect()).ok()).flatten();
-        client.ok_or_else(|| command_error(CommandCode::ClusterNotFound, format!("{error:#}")))
+        let code = if data_dir.is_dir() {
+            CommandCode::ClusterUnreachable
+        } else {
+            CommandCode::ClusterNotFound
+        };
+        client.ok_or_else(|| command_error(code, format!("{error:#}")))
     }
 
     /// Creates a client from a pass. `interfaces` names a reachable coordinator, which is asked

@@ -225,7 +225,8 @@ async fn poll_until_complete(
 
         let has_reached_max_failures =
             terminate_reason.as_deref() == Some(FailureLimit::TERMINATE_REASON);
-        let is_stopped = has_reached_max_failures && counts.running == 0;
+        // The counts are final only when the machines have returned the tasks that they held.
+        let is_stopped = has_reached_max_failures && state != JobState::Terminating;
         if completed == total || is_stopped {
             bar.finish_and_clear();
             // Deleting a job removes its waiting tasks first, so a job that is being deleted can
