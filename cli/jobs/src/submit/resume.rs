@@ -168,11 +168,13 @@ impl<'a> TaskMatcher<'a> {
             ));
         }
         if unmatched_count > 0 && has_table {
-            notes.push(
-                "a changed row replaces a failed one only if the table has the same path, and the \
-                 row's first cell is unchanged and unique in both versions"
-                    .to_owned(),
-            );
+            let mut rule = "a changed row replaces a failed one only if the table has the same \
+                            path, and the row's first cell is unchanged and unique in both versions"
+                .to_owned();
+            if self.by_row_key.is_empty() {
+                rule += "; jobs from before cluster version 13 have no record of either";
+            }
+            notes.push(rule);
         }
         notes
     }
