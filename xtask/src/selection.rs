@@ -111,6 +111,8 @@ pub const LONG_CLIENT_TESTS: &[&str] = &[
     "test_slurm.py::test_parsl",
     "test_slurm.py::test_snakemake",
     "test_slurm.py::test_submitit",
+    // These tests run a hundred command lines, each with two programs.
+    "test_gnu_parallel.py",
     // These tests boot a kernel under qemu.
     "test_kernel_limits.py",
     crate::clients::REAL_LAB,
