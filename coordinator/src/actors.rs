@@ -12,7 +12,7 @@
 //!
 //! Actors hold only data that can be rebuilt from the replicated state; data that must survive is
 //! proposed to the engine. actix does not restart an actor after a panic, so the supervisor does.
-//! Each handler, timer and `started` of a group runs under [`guard`]. After an error, a panic or a
+//! Each handler, timer and `started` of a group runs under [`panic_guard`]. After an error, a panic or a
 //! missed progress check, the supervisor drops the group's actors (one generation) and builds new
 //! ones. Sessions propose their hosts' reports directly, not through the groups, so running tasks
 //! never notice a restart.
@@ -21,20 +21,20 @@ pub mod autoscaler;
 mod cluster_supervisor;
 mod deadlines;
 pub mod faults;
-pub mod guard;
 pub mod host_registry;
 pub mod host_session;
-pub mod identities;
 pub mod input_locator;
 pub mod job_retention;
 mod leader_actors;
 pub mod message_builder;
-mod mounts;
 mod packages;
+pub mod panic_guard;
 mod pool_actor;
+mod pool_mounts;
 mod session_codec;
+pub mod signed_urls;
+mod task_users;
 mod term_actors;
-mod users;
 
 pub use cluster_supervisor::PoolActorStatus;
 pub use leader_actors::{LeaderActors, LeaderDependencies};

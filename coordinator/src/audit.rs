@@ -6,7 +6,7 @@
 //! job's or container's entry.
 
 use crate::auth::bearer::TokenAudience;
-use lote_core::state::access::AccessChange;
+use lote_core::state::access_tokens::AccessChange;
 use lote_core::state::audit::{AuditActor, AuditedChange};
 use lote_core::state::blobs::BlobAction;
 use lote_core::state::command::{NodeChange, ScheduleOperation};

@@ -6,9 +6,9 @@ pub mod batch;
 pub mod bearer;
 pub mod blob;
 mod jwt;
-pub mod person;
+pub mod person_token;
 pub mod rights;
-pub mod token;
+pub mod task_token;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;

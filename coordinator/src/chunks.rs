@@ -1,6 +1,6 @@
 //! File content on coordinators: its storage, distribution and garbage collection.
 //!
-//! * [`storage`] joins records and chunks; [`backend`] is its view of the state.
+//! * [`storage`] joins records and chunks; [`state_backend`] is its view of the state.
 //! * [`blob_address`] finds the account, container and blob that a URL names.
 //! * [`copies_status`] tracks whether files have their copies, as far as repair has checked.
 //! * [`peer_coordinators`] lists the coordinators that keep chunks, and the ones that are leaving.
@@ -13,7 +13,6 @@
 //! Apart from the status file of [`copies_status`], nothing here survives a crash, and nothing
 //! needs to: chunks are on the disk, records in the state.
 
-pub mod backend;
 pub mod blob_address;
 pub mod container_rights;
 pub mod copies_status;
@@ -25,6 +24,7 @@ pub mod quota;
 pub mod references;
 pub mod repair;
 pub mod replicas;
+pub mod state_backend;
 pub mod storage;
 pub mod swarm;
 pub mod swarm_plan;

@@ -4,7 +4,7 @@
 //! Each change replaces the whole list, and every [`MemberDirectory`] sees the newest list.
 
 use lote_shared::network::{Network, PeerId, PeerRole};
-use lote_shared::protocol::members::{self, Member};
+use lote_shared::protocol_io::members::{self, Member};
 use std::sync::Arc;
 use tokio::sync::watch;
 

@@ -22,6 +22,7 @@ pub mod chunks;
 pub mod clock;
 pub mod discovery;
 pub mod engine;
+pub mod folder_snapshots;
 pub mod health_exchange;
 pub mod hold_after_restore;
 mod http_server;
@@ -35,10 +36,9 @@ pub mod replication;
 pub mod service;
 pub mod sign_in;
 pub mod sled_store;
-pub mod snapshots;
 mod status_command;
 pub mod tunnels;
-pub mod versions;
+pub mod version_upgrade;
 
 #[doc(hidden)]
 pub use crate::released_paths::root::*;

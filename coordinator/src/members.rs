@@ -20,7 +20,7 @@ use lote_core::state::{
     MembershipCode, Refusal, RefusalCode, ReplacementMode, Reply, StateEvent, keys,
 };
 use lote_shared::network::{Network, PeerId, PeerRole};
-use lote_shared::protocol::members::Member;
+use lote_shared::protocol_io::members::Member;
 use lote_types::model::MemberRole;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Weak};

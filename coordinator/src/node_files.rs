@@ -8,20 +8,20 @@
 //! A request for a disconnected host fails at once: the cluster state records that the host is
 //! disconnected, and opening a stream has its own timeout.
 
-pub mod interface;
+pub mod host_requests;
 mod open_tunnels;
 
 pub use open_tunnels::OpenTunnels;
 
-use crate::actors::identities::TaskIdentity;
 use crate::actors::message_builder::MessageBuilder;
+use crate::actors::signed_urls::TaskIdentity;
 use crate::auth::bearer;
 use crate::engine::Engine;
 use crate::leadership::Leadership;
 use async_trait::async_trait;
 use bytes::Bytes;
 use futures::StreamExt;
-use interface::{LogUploadRequest, NodeFileAccess, NodeFileContent, NodeFileListRequest};
+use host_requests::{LogUploadRequest, NodeFileAccess, NodeFileContent, NodeFileListRequest};
 use lote_core::state::HostState;
 use lote_shared::network::{
     IncomingStreams, Network, PeerId, PeerStream, PeerStreamError, Protocol,
@@ -38,6 +38,9 @@ use std::time::Duration;
 use tokio::io::{AsyncReadExt, AsyncWriteExt, BufReader};
 use tokio::sync::{Semaphore, watch};
 use tokio_util::io::ReaderStream;
+
+#[doc(hidden)]
+pub use crate::released_paths::node_files::*;
 
 /// Timeout for opening a stream to the leader. Together with [`OPEN_TIMEOUT`], it lets the API
 /// report unavailable files within 2 s (`ARCHITECTURE.md`, hosts and leases).

@@ -3,6 +3,7 @@
 //! Each module here has the former names of one module of this crate, which imports them hidden.
 
 pub mod root {
+    pub use crate::version_upgrade as versions;
     pub use lote_api::websocket_fragments as fragments;
     pub use lote_core::{autoscale, leader, scheduling, state};
     pub use lote_shared::manual;
@@ -11,6 +12,7 @@ pub mod root {
         pub use crate::health_exchange::{OwnHealth as Own, fetch as ask};
     }
     pub mod data {
+        pub use crate::chunks::state_backend as backend;
         pub use crate::chunks::*;
         pub mod address {
             pub use crate::chunks::blob_address::*;
@@ -87,7 +89,7 @@ pub mod root {
         };
     }
     pub mod folders {
-        pub use crate::snapshots::run as keep;
+        pub use crate::folder_snapshots::run as keep;
     }
     pub mod passes {
         pub use crate::sign_in::*;
@@ -105,8 +107,8 @@ pub mod root {
             pub use crate::actors::faults::*;
         }
         pub mod guard {
-            pub use crate::actors::guard::*;
-            pub use crate::actors::guard::{PanicGuard as Guard, catch_panic as contain};
+            pub use crate::actors::panic_guard::*;
+            pub use crate::actors::panic_guard::{PanicGuard as Guard, catch_panic as contain};
         }
         pub mod host_registry {
             pub use crate::actors::host_registry::*;
@@ -115,7 +117,7 @@ pub mod root {
             };
         }
         pub mod identities {
-            pub use crate::actors::identities::TaskIdentity as Identity;
+            pub use crate::actors::signed_urls::TaskIdentity as Identity;
         }
         pub mod old_jobs {
             pub use crate::actors::job_retention::find_expired as outdated;
@@ -157,6 +159,10 @@ pub mod api {
 }
 
 pub mod api_batch {
+    pub use crate::api::batch::http_response as response;
+    pub use crate::api::batch::json_writer as json;
+    pub use crate::api::batch::record_copies as views;
+    pub use crate::api::batch::request_context as call;
     pub use crate::api::batch::{
         BatchCaller as Caller, GuardedRoutes as Pages, RouteAccess as For, base_url as base,
     };
@@ -191,7 +197,9 @@ pub mod api_batch_access {
 }
 
 pub mod api_batch_call {
-    pub use crate::api::batch::call::{BatchCall as Call, parse_preconditions as condition};
+    pub use crate::api::batch::request_context::{
+        BatchCall as Call, parse_preconditions as condition,
+    };
 }
 
 pub mod api_batch_errors {
@@ -199,7 +207,7 @@ pub mod api_batch_errors {
 }
 
 pub mod api_batch_json {
-    pub use crate::api::batch::json::ObjectWriter as Object;
+    pub use crate::api::batch::json_writer::ObjectWriter as Object;
 }
 
 pub mod api_batch_lookup {
@@ -250,7 +258,7 @@ pub mod api_batch_requests_task {
 }
 
 pub mod api_batch_response {
-    pub use crate::api::batch::response::{
+    pub use crate::api::batch::http_response::{
         BatchResponder as Stamp, BatchResponse as Answer, BatchResponseBody as Body,
     };
 }
@@ -260,7 +268,7 @@ pub mod api_batch_schema {
 }
 
 pub mod api_batch_views {
-    pub use crate::api::batch::views::{
+    pub use crate::api::batch::record_copies::{
         BatchJobView as JobView, BatchPoolView as PoolView, BatchStats as Stats,
         BatchTaskView as TaskView, PrepareReleaseView as ChoreView, RecentTaskView as RecentView,
     };
@@ -283,11 +291,18 @@ pub mod api_blob_multipart {
 }
 
 pub mod api_native {
+    pub use crate::api::native::account_keys as account;
+    pub use crate::api::native::azure_sign_in as identity;
+    pub use crate::api::native::chunk_status as storage;
+    pub use crate::api::native::download_links as links;
+    pub use crate::api::native::host_show_and_reboot as hosts;
+    pub use crate::api::native::job_overview as overview;
     pub use crate::api::native::monitoring::{Monitoring as Ops, service};
+    pub use crate::api::native::task_resources as resources;
     pub use crate::api::native::{
         PrometheusMetrics as Metrics, change_resources as needs, folder_probe as look,
-        people_admin as roster, results_container as results, slurm_options as labels,
-        snapshots as folders, start_conditions as start, vouched_tasks as people,
+        folder_snapshots as folders, people_admin as roster, results_container as results,
+        slurm_options as labels, start_conditions as start, vouched_tasks as people,
     };
     pub use crate::api::versions::{job_dependencies as following, submit};
     pub mod measured {
@@ -334,7 +349,7 @@ pub mod api_native_members {
 }
 
 pub mod api_native_overview {
-    pub use crate::api::native::overview::{display_name as name, job_overview as of_job};
+    pub use crate::api::native::job_overview::{display_name as name, job_overview as of_job};
 }
 
 pub mod api_native_pool_rules {
@@ -346,7 +361,7 @@ pub mod api_native_status {
 }
 
 pub mod api_native_storage {
-    pub use crate::api::native::storage::{
+    pub use crate::api::native::chunk_status::{
         CoordinatorStores as Stores, start_on_all_coordinators as begin_everywhere,
         storage_status as shown,
     };
@@ -395,6 +410,8 @@ pub mod audit {
 }
 
 pub mod auth {
+    pub use crate::auth::person_token as person;
+    pub use crate::auth::task_token as token;
     pub use lote_api::credentials::is_valid_signature as verifies;
 }
 
@@ -474,7 +491,7 @@ pub mod members {
 }
 
 pub mod node_files_interface {
-    pub use crate::node_files::interface::{
+    pub use crate::node_files::host_requests::{
         LogUploadRequest as Logs, NodeFileAccess as NodeFiles, NodeFileContent as Content,
         NodeFileListRequest as Listing,
     };
@@ -547,17 +564,17 @@ pub mod service {
 }
 
 pub mod versions {
-    pub use crate::versions::{VersionTracker as Versions, is_responsive as answers};
+    pub use crate::version_upgrade::{VersionTracker as Versions, is_responsive as answers};
 }
 
 /// The former names of methods.
 mod methods {
     use crate::actors::faults::Faults;
-    use crate::actors::guard::ActorStep;
     use crate::actors::input_locator::InputLocator;
-    use crate::api::batch::call::BatchCall;
+    use crate::actors::panic_guard::ActorStep;
     use crate::api::batch::operations::Operation;
     use crate::api::batch::operations::OwnedResource;
+    use crate::api::batch::request_context::BatchCall;
     use crate::api::batch::requests::ValidatedObject;
     use crate::api::native::health::ProblemKind;
     use crate::api::native::submission::specs::SubmissionSpecs;
@@ -582,13 +599,13 @@ mod methods {
     use crate::replication::data_dir::log::RaftLog;
     use crate::replication::data_dir::log::disk::LogDisk;
     use crate::replication::log::ManualWriter;
-    use crate::versions::CoordinatorBuild;
-    use crate::versions::VersionTracker;
+    use crate::version_upgrade::CoordinatorBuild;
+    use crate::version_upgrade::VersionTracker;
     use lote_api::errors::Code;
     use lote_api::submission::Submission;
     use lote_core::scheduling::locality::TaskInputs;
     use lote_core::state::Cluster;
-    use lote_core::state::access::AccessToken;
+    use lote_core::state::access_tokens::AccessToken;
     use lote_core::state::cluster_version::UpgradePlan;
     use lote_shared::chunks::store::ChunkStore;
     use lote_shared::network::PeerStream;
@@ -838,4 +855,8 @@ mod methods {
             Self::new(submission, who, person)
         }
     }
+}
+
+pub mod node_files {
+    pub use crate::node_files::host_requests as interface;
 }

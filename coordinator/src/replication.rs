@@ -25,10 +25,10 @@ mod clock;
 mod clock_skew;
 pub mod data_dir;
 mod driver;
+mod entry_payload;
 mod failover;
 pub mod member_thread;
 pub mod membership;
-mod payload;
 mod peers;
 mod pending_replies;
 mod proposal_queue;
@@ -42,7 +42,7 @@ pub use crate::released_paths::replication::*;
 #[cfg(test)]
 mod tests;
 
-pub use apply::applied::Applied;
+pub use apply::applied_position::Applied;
 pub use apply::applier::{
     AppliedPosition, Applier, ApplierStatus, MemoryStoreFactory, StoreFactory,
 };
@@ -57,7 +57,7 @@ pub use data_dir::disks::{Disks, MachineDisks};
 pub use data_dir::log_store::LogStore;
 pub use data_dir::{log, opening, recover};
 pub use driver::{DriverParts, NO_LEADER_TIMEOUT, RaftDriver};
-pub use payload::Payload;
+pub use entry_payload::Payload;
 pub use peers::forward::{EngineRequest, EngineResponse, ForwardedRequest};
 pub use peers::transport::{PeerLinks, RaftTransport};
 pub use replica::{MemberStatus, RaftRole, Replica, ReplicaStatus};

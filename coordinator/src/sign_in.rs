@@ -3,11 +3,11 @@
 //! it.
 
 use crate::auth::bearer::signed_token;
-use crate::auth::person::PersonToken;
+use crate::auth::person_token::PersonToken;
 use crate::engine::Engine;
 use crate::{audit, clock};
 use lote_api::people::EndedLogins;
-use lote_core::state::access::{AccessChange, AccessToken, OsUser, Rights};
+use lote_core::state::access_tokens::{AccessChange, AccessToken, OsUser, Rights};
 use lote_core::state::audit::AuditActor;
 use lote_core::state::people::roster::{PersonChange, removed_user_message};
 use lote_core::state::{Action, Cluster, ClusterVersion, keys};

@@ -5,10 +5,10 @@
 mod memory;
 mod read_view;
 mod reopening;
+mod replaceable;
 mod row_page;
 mod rows;
 mod sled;
-mod switch;
 mod write_behind;
 
 #[cfg(test)]
@@ -17,9 +17,9 @@ mod tests;
 pub use memory::MemoryStore;
 pub use read_view::{ReadView, Row, RowSliceLimits};
 pub use reopening::ReopeningStore;
+pub use replaceable::SwitchStore;
 pub use rows::{StoreRows, rows};
 pub use sled::SledStore;
-pub use switch::SwitchStore;
 pub use write_behind::WriteBehindStore;
 
 use std::fmt::Debug;

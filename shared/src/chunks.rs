@@ -22,12 +22,12 @@
 //!
 //! * [`hash_tree`]: computes and combines hashes; [`manifest`]: the type `Manifest`. Both come from
 //!   `lote-types`.
-//! * [`seal`]: the trailer that makes a chunk file verifiable alone. Pure.
-//! * [`list`]: list nodes and the builder that cuts a long list into them. Pure.
+//! * [`file_trailer`]: the trailer that makes a chunk file verifiable alone. Pure.
+//! * [`chunk_lists`]: list nodes and the builder that cuts a long list into them. Pure.
 //! * [`store`]: [`ChunkStore`], the folder on disk, and the group commit of new chunks.
 //! * [`write`]: cutting a stream of bytes into chunks; [`read`]: verified ranges and the walk over
 //!   a manifest;
-//!   [`compose`]: one manifest from many; [`check`]: verifies a peer's manifest.
+//!   [`compose`]: one manifest from many; [`verify_manifest`]: verifies a peer's manifest.
 //! * [`fetch`]: the calling side of `protocol::data`; [`swarm`]: both sides of `protocol::swarm`,
 //!   over [`in_flight`], the chunks in transit.
 //! * [`borrowed`]: chunks that a cache reads from a task's file until it has copied them.
@@ -38,15 +38,15 @@
 //! `damaged/`.
 
 pub mod borrowed;
-pub mod check;
+pub mod chunk_lists;
 pub mod compose;
 pub mod fetch;
+pub mod file_trailer;
 pub mod in_flight;
-pub mod list;
 pub mod read;
-pub mod seal;
 pub mod store;
 pub mod swarm;
+pub mod verify_manifest;
 pub mod write;
 
 pub use lote_types::content::{

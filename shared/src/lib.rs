@@ -26,7 +26,7 @@ pub mod manual;
 pub mod network;
 pub mod open_files;
 pub mod package_zip;
-pub mod protocol;
+pub mod protocol_io;
 mod released_paths;
 pub mod sign_in;
 pub mod snapshots;

@@ -36,9 +36,9 @@ pub mod identity;
 mod idle_timeout;
 pub mod memory;
 mod muxer;
-mod protocol;
 pub mod rate_limit;
 mod stream;
+mod stream_protocols;
 
 #[doc(hidden)]
 pub use crate::released_paths::network::*;
@@ -54,8 +54,8 @@ pub use handshake_limit::address_group;
 pub use identity::PeerIdentity;
 pub use idle_timeout::IdleTimeoutStream;
 pub use libp2p::{Multiaddr, PeerId};
-pub use protocol::{PeerRole, Protocol};
 pub use stream::{PeerStream, PeerStreamError, ReceiveHalf, SendHalf};
+pub use stream_protocols::{PeerRole, Protocol};
 
 use libp2p::multiaddr::Protocol as MultiaddrProtocol;
 use parking_lot::Mutex;

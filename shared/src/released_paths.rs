@@ -3,6 +3,7 @@
 //! Each module here has the former names of one module of this crate, which imports them hidden.
 
 pub mod root {
+    pub use crate::protocol_io as protocol;
     pub use crate::{ca_bundle as trust, machine_id as machine};
     pub use lote_types::{build_name as software, format as words, model, spec, typed, versions};
     pub mod folders {
@@ -31,8 +32,8 @@ pub mod root {
             };
         }
         pub mod ledger {
-            pub use crate::snapshots::ledger::DeliveryLedger as Ledger;
-            pub use crate::snapshots::ledger::*;
+            pub use crate::snapshots::delivery_ledger::DeliveryLedger as Ledger;
+            pub use crate::snapshots::delivery_ledger::*;
         }
         pub mod memory {
             pub use crate::snapshots::in_memory::*;
@@ -73,7 +74,10 @@ pub mod blob_list {
 }
 
 pub mod chunks {
+    pub use crate::chunks::chunk_lists as list;
+    pub use crate::chunks::file_trailer as seal;
     pub use crate::chunks::read::{ChunkSpan as Piece, ChunkWalk as Walk};
+    pub use crate::chunks::verify_manifest as check;
     pub use crate::chunks::write::{AsyncFileWriter as Upload, ByteObserver as Tap};
     pub use lote_types::content::hash_tree::ChunkPosition as Position;
     pub use lote_types::content::manifest::ChunkLayout as Tree;
@@ -100,7 +104,7 @@ pub mod chunks_fetch {
 }
 
 pub mod chunks_list {
-    pub use crate::chunks::list::{
+    pub use crate::chunks::chunk_lists::{
         ChunkListBuilder as Builder, ChunkListEntry as Entry, ChunkListNode as Node,
     };
 }
@@ -177,13 +181,13 @@ pub mod open_files {
 
 pub mod protocol {
     pub use lote_types::protocol::{
-        build, codec, condition, delivery, files, folder, host, people, results, session, storage,
-        swarm, tunnel,
+        build_report as build, codec, condition, delivery, files, folder, host, people, results,
+        session, storage, swarm, tunnel,
     };
 }
 
 pub mod protocol_data {
-    pub use crate::protocol::data::DataStreamError as StreamError;
+    pub use crate::protocol_io::data::DataStreamError as StreamError;
 }
 
 pub mod voucher {
@@ -201,7 +205,7 @@ mod methods {
     use crate::chunks::store::RemoteChunkSource;
     use crate::manual::Manual;
     use lote_types::content::hash_tree::ChunkId;
-    use lote_types::protocol::data::DataRequest;
+    use lote_types::protocol::content_transfer::DataRequest;
     use std::sync::Arc;
     use tokio::io::AsyncRead;
     use tokio::io::AsyncWrite;

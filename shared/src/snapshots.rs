@@ -3,17 +3,17 @@
 //!
 //! * [`index`] lists a tree's entries, and [`archive`] reads and writes the blob.
 //! * [`conflict_rule`] judges one path, [`delivery_plan`] a whole result, and [`deliver`] orders
-//!   the changes. They ask the [`ledger`] what Lote wrote before.
+//!   the changes. They ask the [`delivery_ledger`] what Lote wrote before.
 //! * [`write_back`] is the user's folder as their destination, and [`in_memory`] the folder with
 //!   which a later task starts.
 
 pub mod archive;
 pub mod conflict_rule;
 pub mod deliver;
+pub mod delivery_ledger;
 pub mod delivery_plan;
 pub mod in_memory;
 pub mod index;
-pub mod ledger;
 pub mod open_writers;
 pub mod sync_patterns;
 pub mod write_back;

@@ -12,7 +12,7 @@ use lote_simulations::{
     raft as members, run, run_with,
 };
 use lote_terminal::output::{OutputFormat, table};
-use lote_terminal::sim::{ScenarioArguments, SimCommand};
+use lote_terminal::sim_arguments::{ScenarioArguments, SimCommand};
 use lote_types::parse::duration::Seconds;
 use serde_json::{Value, json};
 use std::fmt::Debug;
@@ -90,7 +90,7 @@ pub fn main(command: SimCommand) -> anyhow::Result<ExitCode> {
         SimCommand::Bugs { seeds } => Ok(print_bug_table(seeds)),
         SimCommand::Raft(arguments) => raft::main(&arguments),
         SimCommand::List => {
-            println!("{}", lote_terminal::scenarios::list());
+            println!("{}", lote_terminal::sim_scenarios::list());
             Ok(ExitCode::SUCCESS)
         }
     }

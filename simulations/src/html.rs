@@ -3,7 +3,7 @@
 
 use crate::report::SimulationReport;
 use crate::scenario::Scenario;
-use crate::series::{ClusterSample, FaultMark};
+use crate::time_series::{ClusterSample, FaultMark};
 use std::collections::BTreeMap;
 use std::fmt::Write;
 

@@ -2,8 +2,8 @@
 
 use crate::coordinator::SimulatedCoordinator;
 use crate::faults::{FaultKind, InjectedFault};
-use crate::series::FaultMark;
 use crate::simulation::{Simulation, SimulationEvent, World};
+use crate::time_series::FaultMark;
 use crate::world::{MachineId, NetworkPath, TraceSource};
 use std::cmp::Reverse;
 

@@ -18,20 +18,20 @@
 
 pub mod client;
 pub mod coordinator;
+mod dense_map;
 pub mod faults;
 pub mod host;
 pub mod html;
 mod inject_fault;
-mod links;
-mod numbered;
+mod link_bandwidth;
 pub mod oracle;
 pub mod planted_bugs;
 pub mod raft;
 mod released_paths;
 pub mod report;
 pub mod scenario;
-pub mod series;
 mod simulation;
+pub mod time_series;
 mod workload;
 pub mod world;
 

@@ -3,7 +3,7 @@
 mod command;
 
 use clap::{Parser, Subcommand};
-use lote_terminal::{broken_pipe, log, sim};
+use lote_terminal::{broken_pipe, log, sim_arguments};
 use std::process::ExitCode;
 
 /// Use mimalloc, as `lote` does: the state machine makes many small, short-lived allocations.
@@ -25,7 +25,7 @@ enum SimulatorCommand {
     /// The simulator: the same cores that run a cluster, in a world of virtual time, faults and
     /// seeds.
     #[command(subcommand)]
-    Sim(sim::SimCommand),
+    Sim(sim_arguments::SimCommand),
 }
 
 fn main() -> ExitCode {

@@ -14,24 +14,24 @@
 //! Everything runs on one tokio thread with a paused clock ([`runtime`]), so a simulated hour takes
 //! only as long as its events, and a seed always gives the same run. The simulator's other tier
 //! only models the durable log and leader changes; here they are real. That tier runs many hosts
-//! and their tasks; this one has a single host with its lease ([`lease_holder`]). [`world`] holds
-//! the invariants, and [`bug`] holds planted bugs that show that the invariants detect faults.
+//! and their tasks; this one has a single host with its lease ([`host_leases`]). [`world`] holds
+//! the invariants, and [`planted_bugs`] holds planted bugs that show that the invariants detect faults.
 
-pub mod bug;
 mod client;
 mod cluster;
 mod disks;
-mod lease_holder;
+mod host_leases;
 mod member;
 mod network_conditions;
+pub mod planted_bugs;
 mod runtime;
 mod world;
 
-pub use bug::Bug;
+pub use planted_bugs::Bug;
 
 use self::client::RaftClients;
 use self::cluster::RaftCluster;
-use self::lease_holder::LeaseHolder;
+use self::host_leases::LeaseHolder;
 use self::member::RaftEnvironment;
 use self::network_conditions::NetworkConditions;
 use self::world::RaftWorld;

@@ -6,6 +6,7 @@ pub mod root {
     pub use crate::SimulationOptions as Options;
     pub use crate::oracle::OracleViolation as Violation;
     pub use crate::report::SimulationReport as Report;
+    pub use crate::time_series as series;
     pub mod sabotage {
         pub use crate::planted_bugs::*;
         pub use crate::planted_bugs::{
@@ -50,11 +51,12 @@ pub mod oracle {
 }
 
 pub mod raft {
+    pub use crate::raft::planted_bugs as bug;
     pub use crate::raft::{RaftCounts as Counts, RaftOptions as Options, RaftReport as Report};
 }
 
 pub mod raft_bug {
-    pub use crate::raft::bug::SimulatedLogStore as Adapter;
+    pub use crate::raft::planted_bugs::SimulatedLogStore as Adapter;
 }
 
 pub mod report {
@@ -66,7 +68,7 @@ pub mod scenario {
 }
 
 pub mod series {
-    pub use crate::series::{ClusterSample as Sample, FaultMark as Mark};
+    pub use crate::time_series::{ClusterSample as Sample, FaultMark as Mark};
 }
 
 pub mod world {
@@ -85,8 +87,8 @@ mod methods {
     use crate::coordinator::SimulatedCoordinator;
     use crate::host::SimulatedHost;
     use crate::oracle::Oracle;
-    use crate::series::Percentiles;
     use crate::simulation::World;
+    use crate::time_series::Percentiles;
     use crate::world::DisconnectNotice;
     use crate::world::MachineId;
     use crate::world::SimulatedNetwork;

@@ -1,7 +1,7 @@
 //! The report of a simulation run.
 
 use crate::oracle::OracleViolation;
-use crate::series::Series;
+use crate::time_series::Series;
 use crate::world::{TraceHash, TraceLine};
 use serde::Serialize;
 use std::fmt;

@@ -14,7 +14,7 @@ use lote_types::protocol::host::{PROTOCOL, PROTOCOL_LABEL};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 
-pub use lote_terminal::scenarios::BUILT_IN;
+pub use lote_terminal::sim_scenarios::BUILT_IN;
 
 #[doc(hidden)]
 pub use crate::released_paths::scenario::*;

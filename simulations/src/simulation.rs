@@ -6,12 +6,12 @@ use crate::client::{self, SimulatedClients};
 use crate::coordinator::{self, PeerMessage, SharedClusterState, SimulatedCoordinator};
 use crate::faults::{self, InjectedFault};
 use crate::host::{self, SimulatedHost};
-use crate::links::{PieceArrival, SimulatedLinks};
+use crate::link_bandwidth::{PieceArrival, SimulatedLinks};
 use crate::oracle::Oracle;
 use crate::planted_bugs::Sabotage;
 use crate::report::{Counts, SimulationReport};
 use crate::scenario::Scenario;
-use crate::series::Series;
+use crate::time_series::Series;
 use crate::world::{
     DisconnectNotice, EventQueue, MachineId, NetworkPath, NetworkSessionId, NetworkSettings,
     PacketArrival, Random, RandomStream, Scheduled, Side, SimulatedNetwork, Trace, TraceSource,

@@ -6,7 +6,7 @@ use lote_shared::network::{
     Multiaddr, Network, NetworkConfig, PeerId, PeerIdentity, PeerRole, Protocol, ReceiveHalf,
     SendHalf,
 };
-use lote_shared::protocol::members::{self, Member};
+use lote_shared::protocol_io::members::{self, Member};
 use lote_types::model::{AttemptOutcome, AttemptRef, BootId, HostCapacity, NodeKey, Timestamp};
 use lote_types::protocol::host::{
     AttemptEnd, AttemptReport, Greeting, Hello, HelloResponse, HostMessage, LeaderMessage,

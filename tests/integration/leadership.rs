@@ -10,7 +10,7 @@ use lote_coordinator::leadership::{LeaderInfo, Leadership};
 use lote_coordinator::service::{Coordinator, CoordinatorConfig, TestOverrides};
 use lote_core::state::{Action, HostState, ReplacementMode, testing};
 use lote_shared::network::{IncomingStreams, PeerId, PeerIdentity, PeerRole, Protocol};
-use lote_shared::protocol::members::member;
+use lote_shared::protocol_io::members::member;
 use lote_types::model::{AccountId, AttemptRef, JobId, NodeKey, TaskId, TaskState, Timestamp};
 use lote_types::protocol::files;
 use lote_types::protocol::files::{

@@ -5,7 +5,7 @@
 use crate::fake_host::FakeHost;
 use lote_coordinator::actors::PoolActorStatus;
 use lote_coordinator::actors::faults::{ActorFault, Faults};
-use lote_coordinator::actors::guard::ActorStep;
+use lote_coordinator::actors::panic_guard::ActorStep;
 use lote_coordinator::engine::Engine;
 use lote_coordinator::service::{Coordinator, CoordinatorConfig};
 use lote_core::state::{Action, Precondition, testing};

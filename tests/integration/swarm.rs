@@ -8,7 +8,7 @@ use lote_shared::chunks::{
 use lote_shared::network::{
     Multiaddr, Network, NetworkConfig, PeerId, PeerIdentity, PeerRole, PeerStream, Protocol,
 };
-use lote_shared::protocol::data;
+use lote_shared::protocol_io::data;
 use lote_types::protocol::swarm::{SwarmRequest, SwarmResponse, UNIT_FOLLOWS};
 use lote_worker::transfer::swarm::{Bundle, HostSwarm, Rates};
 use std::collections::BTreeMap;

@@ -22,28 +22,28 @@
 //! * `coordination`: the coordination command of a task that runs on several nodes.
 //! * `slurm_commands`, `notices`: `srun` and the other commands for a Slurm job, and the
 //!   notifications at its end.
-//! * [`idle`]: decides whether the attempt leaves its GPUs idle; pure.
+//! * [`idle_gpus`]: decides whether the attempt leaves its GPUs idle; pure.
 //! * `diagnose`, `failure_line`: examine a failed attempt, and find the error in its output.
 
 pub mod actor;
 pub mod assigned;
 pub mod container;
-mod coordination;
+mod coordination_command;
 mod diagnose;
 pub mod directories;
 pub mod environment;
 mod failure_line;
 pub mod fetch;
-pub mod idle;
-mod keys;
+pub mod idle_gpus;
+mod keeper_keys;
 pub(crate) mod mounts;
-mod notices;
 pub(crate) mod output;
 pub mod packages;
 mod process;
 mod registry_auth;
 mod sent_files;
 mod slurm_commands;
+mod slurm_notices;
 pub mod state_machine;
 mod unpack;
 pub mod upload;

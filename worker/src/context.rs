@@ -20,7 +20,7 @@ use lote_keeper::wire::KeeperRequest;
 use lote_shared::ca_bundle;
 use lote_types::model::{BootId, PortRange};
 use lote_types::protocol::host::NodeGrant;
-use lote_types::spec::snapshot::MOUNTS_LABEL;
+use lote_types::spec::folder_snapshot::MOUNTS_LABEL;
 use std::collections::BTreeMap;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::{Path, PathBuf};

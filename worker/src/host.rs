@@ -20,12 +20,12 @@
 //! * `health_report`, `load`: report the machine's faults and its load to the leader.
 //! * `reboot`: reboots the machine on the leader's order.
 
+pub(crate) mod capability_labels;
 mod config;
 mod generation;
 pub(crate) mod health_report;
-mod inputs;
+mod input_channels;
 mod keeper_upgrade;
-pub(crate) mod labels;
 pub(crate) mod load;
 mod reboot;
 pub(crate) mod startup;
@@ -47,7 +47,7 @@ use crate::terminals::Terminals;
 use crate::transfer::cluster_store::ClusterStore;
 use actix::{Actor, Addr};
 use futures::future::OptionFuture;
-use inputs::{HostInput, HostInputs};
+use input_channels::{HostInput, HostInputs};
 use keeper_upgrade::{KeeperUpgrade, OldKeeper};
 use lote_keeper::wire::{self, AttemptExit, KeeperEvent, KeeperRequest};
 use lote_shared::network::Network;
@@ -268,7 +268,7 @@ impl HostLoop {
                         path = %path.display(),
                         "removing a directory that belongs to no node"
                     );
-                    let _ = lote_keeper::removal::remove_tree(&path);
+                    let _ = lote_keeper::remove_tree::remove_tree(&path);
                 }
                 Err(error) => {
                     tracing::warn!(
@@ -571,7 +571,7 @@ impl HostLoop {
 
         // Remove any existing directory: it is a leftover, since no node of this host has this id.
         let directory = self.context.node_directory(&grant.node_id);
-        let journal = lote_keeper::removal::remove_tree(&directory)
+        let journal = lote_keeper::remove_tree::remove_tree(&directory)
             .and_then(|()| NodeJournal::create(&directory, self.context.boot, &grant));
         let journal = journal
             .map_err(|error| tracing::error!(%error, "could not write the journal of a node"))

@@ -48,7 +48,7 @@ pub mod users;
 pub use session::Coordinator;
 
 use futures::future::BoxFuture;
-use host::{Control, Supervisor, labels, startup};
+use host::{Control, Supervisor, capability_labels, startup};
 use lote_shared::chunks;
 use lote_shared::network::{self, Multiaddr, Network, PeerId, PeerIdentity};
 use lote_shared::voucher::SOCKETS_FOLDER;
@@ -195,13 +195,13 @@ impl Worker {
         config.task_users = Some(users);
 
         let disk_bytes = startup::disk_size_bytes(&config.data_dir)?;
-        node::reclaim::clear_unfinished(&config.data_dir);
+        node::free_disk_space::clear_unfinished(&config.data_dir);
         if config.reserved_disk_bytes == 0 {
             config.reserved_disk_bytes = (disk_bytes / 10).min(RESERVED_DISK_MAX);
         }
 
         // What the leader learns about this host.
-        let labels = labels::built_in(&config, users)?;
+        let labels = capability_labels::built_in(&config, users)?;
         config.capacity.labels.extend(labels);
 
         // The host's identity, with which it vouches for this machine's users. If all tasks run as

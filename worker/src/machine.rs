@@ -16,8 +16,8 @@ pub(crate) use gpus::VISIBLE_GPUS;
 use cores::Cores;
 use gpu_choice::GpuChoice;
 use gpus::GpuAllocator;
-use lote_keeper::scope::memory_limit_mib;
 use lote_keeper::sys::boottime_ms;
+use lote_keeper::systemd_scope::memory_limit_mib;
 use lote_types::model::{
     EnvironmentSetting, FaultSubject, MachineFault, NodeKey, Resources, TaskKey,
 };
@@ -137,7 +137,7 @@ impl MachineResources {
     /// Starts the thread that reads the GPUs, and waits for its first probe.
     fn watch_gpus(&self, stated: Option<u32>) -> io::Result<()> {
         self.gpus().update(
-            lote_gpus::reader::failed_probe(&io::ErrorKind::TimedOut.into()),
+            lote_gpus::reader_process::failed_probe(&io::ErrorKind::TimedOut.into()),
             boottime_ms(),
         );
 
@@ -153,7 +153,7 @@ impl MachineResources {
         };
         std::thread::Builder::new()
             .name("gpus".into())
-            .spawn(move || lote_gpus::reader::watch(stated.unwrap_or(0), on_probe))?;
+            .spawn(move || lote_gpus::reader_process::watch(stated.unwrap_or(0), on_probe))?;
 
         // After a timeout, the fault from above stands until the probe's result arrives.
         let _ = first_probe.recv_timeout(FIRST_PROBE_TIMEOUT);

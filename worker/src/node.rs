@@ -6,9 +6,9 @@
 //! * [`journal`]: the state that survives a restart of the worker.
 
 pub mod actor;
+pub mod free_disk_space;
 pub mod journal;
 pub mod prefetch;
-pub mod reclaim;
 pub mod retention;
 pub mod start_task;
 pub mod state_machine;

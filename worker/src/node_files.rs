@@ -15,7 +15,7 @@ pub mod node_log;
 mod pack_format;
 mod packing;
 mod packs;
-pub(crate) mod signals;
+pub(crate) mod task_signals;
 
 pub use packs::Packs;
 
@@ -23,7 +23,7 @@ use crate::disk::layout::NODE_DIRECTORIES;
 use crate::disk::safe_open::open_beneath;
 use crate::users::permissions::{self, acting_as};
 use listing::{FileListQuery, Listings};
-use lote_keeper::removal;
+use lote_keeper::remove_tree;
 use lote_shared::file_names;
 use lote_types::model::{NodeKey, Timestamp};
 use lote_types::protocol::files::{Error, NodeFileOperation, NodeFileProperties, NodeFileResponse};
@@ -327,13 +327,13 @@ impl NodeRoot {
         if let Some(name) = node_directory {
             let directory =
                 self.open(name, OFlags::RDONLY | OFlags::DIRECTORY | OFlags::NOFOLLOW)?;
-            return removal::ensure_empty(directory.as_fd(), recursive).map_err(map_errno);
+            return remove_tree::ensure_empty(directory.as_fd(), recursive).map_err(map_errno);
         }
 
         match unlinkat(&parent, name, AtFlags::REMOVEDIR) {
             Err(Errno::NOTEMPTY | Errno::EXIST) if recursive => {
                 let name = CString::new(name.as_bytes()).map_err(|_| Error::NotFound)?;
-                removal::remove_in(parent.as_fd(), &name).map_err(map_errno)
+                remove_tree::remove_in(parent.as_fd(), &name).map_err(map_errno)
             }
             other => other.map_err(map_errno),
         }

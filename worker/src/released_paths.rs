@@ -4,11 +4,11 @@
 
 pub mod root {
     pub use crate::machine::address;
-    pub use crate::node::reclaim;
+    pub use crate::node::free_disk_space as reclaim;
     pub use crate::node_files::{kept_logs, log_uploads as logs};
     pub use crate::services::{logins, tunnel};
     pub use lote_keeper as keeper;
-    pub use lote_keeper::removal;
+    pub use lote_keeper::remove_tree as removal;
     pub mod cache {
         pub use crate::snapshots::cache_limit::maintain as keep;
         pub use crate::transfer::cache::*;
@@ -30,8 +30,10 @@ pub mod root {
         pub use crate::snapshots::SnapshotStore as Folders;
         pub use crate::snapshots::*;
         pub mod stage {
-            pub use crate::snapshots::stage::*;
-            pub use crate::snapshots::stage::{HOME_FOLDER as HOME, UPPER_PREFIX as UPPER};
+            pub use crate::snapshots::staging_folder::*;
+            pub use crate::snapshots::staging_folder::{
+                HOME_FOLDER as HOME, UPPER_PREFIX as UPPER,
+            };
         }
     }
     pub mod layout {
@@ -60,6 +62,7 @@ pub mod root {
 }
 
 pub mod attempt {
+    pub use crate::attempt::idle_gpus as idle;
     pub mod http {
         pub use crate::transfer::http::HttpLimits as Limits;
         pub use crate::transfer::http::*;
@@ -117,9 +120,10 @@ pub mod machine {
     pub use crate::machine::{
         MachineResources as Machine, ReservationHolder as Holder, ResourceReservation as Seat,
     };
-    pub use lote_gpus::reader::read_gpus;
+    pub use lote_gpus::reader_process::read_gpus;
     pub use lote_gpus::{
-        AMD_GPUS, Card, GPU_UUIDS, GPUS, GpuProbe as GpuLook, GpuReading as Reading, reader,
+        AMD_GPUS, Card, GPU_UUIDS, GPUS, GpuProbe as GpuLook, GpuReading as Reading,
+        reader_process as reader,
     };
 }
 
@@ -180,7 +184,7 @@ mod methods {
     use crate::attempt::actor::AttemptDone;
     use crate::attempt::actor::AttemptProgress;
     use crate::attempt::actor::AttemptRecipients;
-    use crate::attempt::idle::IdleWatch;
+    use crate::attempt::idle_gpus::IdleWatch;
     use crate::attempt::state_machine::ProcessEnd;
     use crate::machine::MachineResources;
     use crate::machine::ReservationHolder;

@@ -10,10 +10,10 @@ pub mod tunnel;
 use crate::attempt::actor::{AttemptName, key};
 use crate::machine::MachineResources;
 use crate::node_files::log_uploads::LogUploads;
-use crate::node_files::{ServedNodes, signals};
+use crate::node_files::{ServedNodes, task_signals};
 use crate::snapshots::requests::FolderRequests;
 use logins::Logins;
-use lote_keeper::measure::{self, MeasuredUsage};
+use lote_keeper::measure_usage::{self, MeasuredUsage};
 use lote_shared::network::{IncomingStreams, PeerStream};
 use lote_types::model::LiveUsage;
 use lote_types::protocol::files::{Error, NodeFileOperation, NodeFileRequest, NodeFileResponse};
@@ -113,9 +113,10 @@ impl Services {
                     .collect();
 
                 let keeper = self.keeper.clone();
-                let measured =
-                    tokio::task::spawn_blocking(move || measure::request_usage(&keeper, &keys))
-                        .await;
+                let measured = tokio::task::spawn_blocking(move || {
+                    measure_usage::request_usage(&keeper, &keys)
+                })
+                .await;
                 let MeasuredUsage { cpu_percent, memory_mib, cpu_ms, peak_kib } = measured
                     .map_err(|error| Error::Io(error.to_string()))?
                     .map_err(Error::Refused)?;
@@ -135,7 +136,7 @@ impl Services {
             NodeFileOperation::Signal { attempt, directory, signal, to } => {
                 let key = key(request.node, AttemptName::Task(attempt));
                 let sent = tokio::task::spawn_blocking(move || {
-                    signals::send(&node, (key, &directory), signal, to)
+                    task_signals::send(&node, (key, &directory), signal, to)
                 });
                 Ok((
                     NodeFileResponse::Signalled(

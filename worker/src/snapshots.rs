@@ -14,31 +14,31 @@
 
 pub mod cache_limit;
 mod changes;
-mod layer;
-mod layout;
 mod live_output;
+mod lower_layer;
 mod mount_plan;
 mod mounting;
 mod periodic_sync;
 pub mod requests;
-mod saving;
-pub mod stage;
+pub mod staging_folder;
+mod store_changes;
 #[cfg(test)]
 mod tests;
-mod unsent;
+mod unsent_results;
+mod upper_layer;
 
 use crate::transfer::cluster_store::ClusterStore;
 use crate::transfer::{Retries, retrying};
 use crate::users::TaskUser;
 use changes::BaseFiles;
 use futures::{StreamExt, TryStreamExt, stream};
-use layout::Layout;
 use lote_keeper::mounts::NamespacePlan;
-use lote_keeper::removal::remove_tree;
+use lote_keeper::remove_tree::remove_tree;
 use lote_shared::keyed_lock::KeyedLock;
 use lote_shared::snapshots::is_python_environment;
+use lower_layer::Layout;
 use parking_lot::Mutex;
-use stage::{Stage, StageRecord};
+use staging_folder::{Stage, StageRecord};
 use std::collections::BTreeSet;
 use std::fs::{self, Permissions};
 use std::io;
@@ -67,7 +67,7 @@ pub struct SnapshotStore {
     /// Locked while an attempt claims its unpacked snapshots (layouts), and while a layout is
     /// evicted.
     claims: Mutex<()>,
-    schedule: tokio::sync::Mutex<unsent::UnsentSchedule>,
+    schedule: tokio::sync::Mutex<unsent_results::UnsentSchedule>,
     /// How long the next hello may wait for unsent files to be stored.
     hello_delay: Mutex<Option<Duration>>,
 }
@@ -204,7 +204,7 @@ impl SnapshotStore {
     /// The positions of the environments among these unpacked trees. Blocking.
     fn environments_among(&self, keys: &[String]) -> Vec<usize> {
         let files = |number: usize| {
-            self.root.join(LAYOUTS_FOLDER).join(&keys[number]).join(layout::FILES_FOLDER)
+            self.root.join(LAYOUTS_FOLDER).join(&keys[number]).join(lower_layer::FILES_FOLDER)
         };
         (1..keys.len()).filter(|number| is_python_environment(&files(*number))).collect()
     }
@@ -292,7 +292,7 @@ impl SnapshotStore {
             .collect();
 
         let mut layouts: Vec<_> = paths_in(&self.root.join(LAYOUTS_FOLDER))
-            .map(|path| (used.contains(&path), layout::usage(&path), path))
+            .map(|path| (used.contains(&path), lower_layer::usage(&path), path))
             .collect();
         layouts.sort();
 

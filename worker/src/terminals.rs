@@ -1,18 +1,18 @@
 //! The terminals of this host's tasks, and their viewers: the connections that show them to people.
 //!
 //! The keeper holds the descriptors, so tasks do not notice a restart of the worker. Without a
-//! viewer the program in a terminal keeps running, and its last output is kept ([`screen`]). With
+//! viewer the program in a terminal keeps running, and its last output is kept ([`output_buffer`]). With
 //! viewers, the slowest viewer throttles the output.
 
-mod screen;
+mod output_buffer;
 
 use lote_keeper::sys;
 use lote_keeper::terminals::{request_terminal, resize};
 use lote_types::model::TerminalSize;
 use lote_types::protocol::tunnel::BLOCK_MAX;
+use output_buffer::Screen;
 use parking_lot::Mutex;
 use rustix::fs::{OFlags, fcntl_getfl, fcntl_setfl};
-use screen::Screen;
 use std::collections::BTreeMap;
 use std::io;
 use std::os::fd::OwnedFd;

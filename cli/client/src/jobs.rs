@@ -2,11 +2,11 @@
 
 pub mod reference;
 pub mod retry;
-pub mod runs;
 pub mod signal;
-pub mod start;
+pub mod start_conditions;
+pub mod with_retries;
 
-use crate::options::plain_sentence;
+use crate::common_options::plain_sentence;
 use crate::{Client, encode_segment};
 use lote_api::change_resources::{self, ChangedNeeds, NeedsChange};
 use lote_api::inspect::JobDetails;
@@ -37,5 +37,5 @@ pub async fn change_resources(
             &serde_json::to_value(change)?,
         )
         .await;
-    Ok(serde_json::from_slice(&response.map_err(crate::queue::explain_older_coordinator)?)?)
+    Ok(serde_json::from_slice(&response.map_err(crate::filtered_jobs::explain_older_coordinator)?)?)
 }

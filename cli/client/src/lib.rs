@@ -7,23 +7,23 @@
 //! a request, and whether the request is repeated.
 
 pub mod api_error;
+pub mod async_runtime;
 mod blobs;
+pub mod common_options;
 mod coordinators;
 pub mod data_dir;
 pub mod env_file;
+mod filtered_jobs;
 pub mod hints;
 pub mod interrupts;
 pub mod jobs;
 pub mod local_worker;
 pub mod members;
-pub mod options;
 pub mod outage_retry;
-pub mod person;
 pub mod personal_queue;
 pub mod private_file;
-mod queue;
 mod released_paths;
-pub mod runtime;
+pub mod run_as_submitter;
 pub mod secret_arguments;
 pub mod secrets;
 pub mod sign_in;

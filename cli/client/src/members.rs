@@ -1,7 +1,7 @@
 //! Finds a cluster's members by their names, and drains and reboots workers.
 
 use crate::api_error::UNKNOWN_ROUTE_CODES;
-use crate::options::{ClientOptions, client};
+use crate::common_options::{ClientOptions, client};
 use crate::{Client, error_code};
 use anyhow::{Context, bail};
 use lote_api::hosts::{HostDetails, RebootRequest, reboot_path};

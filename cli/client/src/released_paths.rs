@@ -3,6 +3,9 @@
 //! Each module here has the former names of one module of this crate, which imports them hidden.
 
 pub mod root {
+    pub use crate::async_runtime as runtime;
+    pub use crate::common_options as options;
+    pub use crate::run_as_submitter as person;
     pub use crate::{
         BlobFingerprint as Listed, UnansweredKind as Silence, batch_error_message as message_of,
         encode_path as path, encode_segment as part, error_code as code_of,
@@ -65,6 +68,8 @@ pub mod env_file {
 }
 
 pub mod jobs {
+    pub use crate::jobs::start_conditions as start;
+    pub use crate::jobs::with_retries as runs;
     pub use crate::jobs::{change_resources as change_needs, waiting_reason as why_it_waits};
 }
 
@@ -73,14 +78,14 @@ pub mod jobs_reference {
 }
 
 pub mod jobs_runs {
-    pub use crate::jobs::runs::{
+    pub use crate::jobs::with_retries::{
         LatestRuns as Latest, compare_task_ids as by_number, fetch as of, fetch_task_rows as rows,
         find_latest_run as of_task,
     };
 }
 
 pub mod jobs_start {
-    pub use crate::jobs::start::describe_release as released;
+    pub use crate::jobs::start_conditions::describe_release as released;
 }
 
 pub mod members {
@@ -91,13 +96,13 @@ pub mod members {
 }
 
 pub mod options {
-    pub use crate::options::{
+    pub use crate::common_options::{
         choose_wording as reworded, print_json_value as show, stdout_is_terminal as is_for_a_person,
     };
 }
 
 pub mod person {
-    pub use crate::person::VouchedSubmitter as Person;
+    pub use crate::run_as_submitter::VouchedSubmitter as Person;
 }
 
 pub mod private_file {
@@ -105,7 +110,7 @@ pub mod private_file {
 }
 
 pub mod runtime {
-    pub use crate::runtime::block_on_current_thread as block_on_one;
+    pub use crate::async_runtime::block_on_current_thread as block_on_one;
 }
 
 pub mod secrets {
@@ -125,8 +130,8 @@ pub mod tls {
 mod methods {
     use crate::Client;
     use crate::api_error::ApiError;
-    use crate::jobs::runs::LatestRuns;
-    use crate::person::VouchedSubmitter;
+    use crate::jobs::with_retries::LatestRuns;
+    use crate::run_as_submitter::VouchedSubmitter;
     use serde_json::Value;
     use std::path::Path;
 

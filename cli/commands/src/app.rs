@@ -2,7 +2,7 @@
 
 use anyhow::{Context, ensure};
 use lote_api::applications::ApplicationList;
-use lote_client::options::{ClientOptions, client, print_json_value};
+use lote_client::common_options::{ClientOptions, client, print_json_value};
 use lote_client::{Client, error_code};
 use lote_terminal::output::{OutputFormat, one_line, print_result, table};
 use lote_types::model::application::{APPLICATIONS_CONTAINER, blob_name};
@@ -86,7 +86,7 @@ pub enum PackageCommand {
 }
 
 pub fn main(command: AppCommand) -> anyhow::Result<ExitCode> {
-    lote_client::runtime::block_on(async move {
+    lote_client::async_runtime::block_on(async move {
         match command {
             AppCommand::Package(PackageCommand::Add { name, version, zip, default, common }) => {
                 let client = client(&common)?;

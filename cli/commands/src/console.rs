@@ -2,7 +2,7 @@
 
 use anyhow::Context;
 use lote_api::accounts::ConsoleLink;
-use lote_client::options::{ClientOptions, client};
+use lote_client::common_options::{ClientOptions, client};
 use lote_terminal::output::{one_line, print_result};
 use serde_json::json;
 use std::io::Write;
@@ -28,7 +28,7 @@ pub struct ConsoleArguments {
 }
 
 pub fn main(arguments: &ConsoleArguments) -> anyhow::Result<ExitCode> {
-    lote_client::runtime::block_on(async {
+    lote_client::async_runtime::block_on(async {
         let client = client(&arguments.common)?;
         let response =
             client.post("/lote/console", &json!({ "readOnly": arguments.read_only })).await?;

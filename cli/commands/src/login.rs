@@ -4,7 +4,7 @@ use anyhow::{Context, bail, ensure};
 use lote_api::accounts::CallerIdentity;
 use lote_api::people::EndedLogins;
 use lote_client::Client;
-use lote_client::options::{ClientOptions, choose_wording, client};
+use lote_client::common_options::{ClientOptions, choose_wording, client};
 use lote_client::sign_in::{self, PassSource};
 use lote_shared::sign_in::{Pass, PassRequest, RESPONSE_BYTES_MAX};
 use lote_shared::user_database::UserDatabase;
@@ -62,9 +62,9 @@ pub fn login(arguments: LoginArguments) -> anyhow::Result<ExitCode> {
     }
 
     let pass = match person {
-        Some(person) => {
-            lote_client::runtime::block_on(issue_login_as_operator(&common, &person, expires.0))??
-        }
+        Some(person) => lote_client::async_runtime::block_on(issue_login_as_operator(
+            &common, &person, expires.0,
+        ))??,
         None => request_from_local_workers(&PassRequest::Login {
             account: sign_in::chosen_account(),
             seconds: expires.0,
@@ -106,7 +106,7 @@ fn login_from_stdin(common: &ClientOptions) -> anyhow::Result<ExitCode> {
     let (renewing_pass, interfaces) = sign_in::use_login(pass.clone())?;
     let client = Client::from_pass(renewing_pass, interfaces)?;
     // Check that the cluster accepts the login before saving it.
-    lote_client::runtime::block_on(async move { client.get("/lote/whoami").await })??;
+    lote_client::async_runtime::block_on(async move { client.get("/lote/whoami").await })??;
     let file = sign_in::save_login(&pass)?;
 
     let report =
@@ -195,7 +195,7 @@ pub fn logout(arguments: &LogoutArguments) -> anyhow::Result<ExitCode> {
 pub fn whoami(arguments: &WhoamiArguments) -> anyhow::Result<ExitCode> {
     let common = &arguments.common;
     let client = client(common)?;
-    let mut report = lote_client::runtime::block_on(client.get("/lote/whoami"))??;
+    let mut report = lote_client::async_runtime::block_on(client.get("/lote/whoami"))??;
     let caller = CallerIdentity::deserialize(&report)?;
 
     let endpoint = client.batch_endpoint.clone();

@@ -7,7 +7,7 @@ use anyhow::{Context, bail, ensure};
 use indicatif::{ProgressBar, ProgressStyle};
 use lote_api::azure_pool::{self, vm_configuration};
 use lote_api::wording;
-use lote_client::options::{ClientOptions, client};
+use lote_client::common_options::{ClientOptions, client};
 use lote_client::{Client, data_dir, encode_segment, error_code, hints};
 use lote_jobs::local_pool::{HERE_METADATA_KEY, local_cores, pool_definition};
 use lote_terminal::output::{self, OutputFormat, cell, print_result};
@@ -151,7 +151,7 @@ pub struct PoolCreateArguments {
 }
 
 pub fn main(command: PoolCommand) -> anyhow::Result<ExitCode> {
-    lote_client::runtime::block_on(async move {
+    lote_client::async_runtime::block_on(async move {
         match command {
             PoolCommand::Create(arguments) => self::create(&arguments).await?,
             PoolCommand::Set(arguments) => rules::main(arguments).await?,
@@ -177,7 +177,8 @@ pub fn main(command: PoolCommand) -> anyhow::Result<ExitCode> {
                     deleted => drop(deleted?),
                 }
 
-                let state = lote_client::options::choose_wording("being deleted", "given up");
+                let state =
+                    lote_client::common_options::choose_wording("being deleted", "given up");
                 print_result(
                     common.output,
                     &json!({ "deleting": pool }),
@@ -437,7 +438,7 @@ async fn list(common: &ClientOptions) -> anyhow::Result<()> {
             cell(&pool["state"]),
             current_and_target(pool, "Dedicated"),
             current_and_target(pool, "LowPriority"),
-            lote_client::options::choose_wording(wording::size(&size), size),
+            lote_client::common_options::choose_wording(wording::size(&size), size),
             match pool["vmSize"] == WHOLE_MACHINE {
                 true => "by cores".to_owned(),
                 false => cell(&pool["taskSlotsPerNode"]),

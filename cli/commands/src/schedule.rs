@@ -3,9 +3,9 @@
 use crate::times::{self, FutureTime};
 use anyhow::{Context, ensure};
 use lote_api::job_filter::{QueueFilter, TaskDetail};
+use lote_api::job_views::JobStatus;
 use lote_api::schedule::{ScheduleSubmission, ScheduleTimes};
-use lote_api::views::JobStatus;
-use lote_client::options::{ClientOptions, choose_wording, client, print_json_value};
+use lote_client::common_options::{ClientOptions, choose_wording, client, print_json_value};
 use lote_client::{Client, encode_segment};
 use lote_jobs::submit::{self, SubmitArguments};
 use lote_jobs::{local_time, sent_files};
@@ -130,7 +130,7 @@ impl ScheduleTimeOptions {
 }
 
 pub fn main(command: ScheduleCommand) -> anyhow::Result<ExitCode> {
-    lote_client::runtime::block_on(async move {
+    lote_client::async_runtime::block_on(async move {
         match command {
             ScheduleCommand::Create(arguments) => self::create(*arguments).await?,
             ScheduleCommand::List { common } => list(&common).await?,

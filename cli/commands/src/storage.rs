@@ -6,7 +6,7 @@ mod files;
 mod location;
 mod maintenance;
 
-use lote_client::options::{ClientOptions, client};
+use lote_client::common_options::{ClientOptions, client};
 use lote_types::model::file::COPIES_MAX;
 use lote_types::parse::duration::Seconds;
 use maintenance::StorageOperation;
@@ -146,5 +146,5 @@ async fn run(command: &StorageCommand) -> anyhow::Result<ExitCode> {
 }
 
 pub fn main(command: StorageCommand) -> anyhow::Result<ExitCode> {
-    lote_client::runtime::block_on(run(&command))?
+    lote_client::async_runtime::block_on(run(&command))?
 }

@@ -3,20 +3,20 @@
 //! Machines are checked at the same time, but each runs only one task of the doctor at once. So one
 //! free core is enough.
 
-mod folder;
 mod gpu;
-mod limits;
+mod machine_setup;
+mod memory_limit;
 mod mpi;
 mod network;
-mod people;
-mod services;
+mod shared_folder;
+mod user_ids;
 
 use crate::DoctorArguments;
 use crate::machines::{CheckedMachine, PoolPlacement};
+use crate::probe_jobs::{ProbeError, ProbeIdentity, ProbeJob, ProbeRunner};
 use crate::probes::Probe;
-use crate::probes::system::SystemProbeResult;
+use crate::probes::machine_survey::SystemProbeResult;
 use crate::report::{CheckOutcome, DoctorCheck, Finding, Topic};
-use crate::runner::{ProbeError, ProbeIdentity, ProbeJob, ProbeRunner};
 use futures::future::join_all;
 use lote_shared::clock;
 use serde::de::DeserializeOwned;
@@ -98,7 +98,7 @@ async fn compare_machines(targets: &[CheckTarget<'_>], arguments: &DoctorArgumen
             network::check(targets).await;
         }
         if arguments.includes(Topic::People) {
-            people::check(targets).await;
+            user_ids::check(targets).await;
         }
         if arguments.includes(Topic::Mpi) {
             mpi::check(targets).await;
@@ -106,7 +106,7 @@ async fn compare_machines(targets: &[CheckTarget<'_>], arguments: &DoctorArgumen
     };
     let without_tasks = async {
         if arguments.includes(Topic::Folder) {
-            folder::check_sharing(targets).await;
+            shared_folder::check_sharing(targets).await;
         }
     };
 
@@ -122,16 +122,16 @@ async fn check_machine(target: &CheckTarget<'_>, arguments: &DoctorArguments) {
     }
 
     if arguments.includes(Topic::Services) {
-        services::check(target).await;
+        machine_setup::check(target).await;
     }
     if let Some(mail) = &arguments.mail {
-        target.record(DoctorCheck::Mail, services::send_mail(target, mail).await);
+        target.record(DoctorCheck::Mail, machine_setup::send_mail(target, mail).await);
     }
     if arguments.includes(Topic::Limits) {
-        target.record(DoctorCheck::MemoryLimit, limits::check(target).await);
+        target.record(DoctorCheck::MemoryLimit, memory_limit::check(target).await);
     }
     if arguments.includes(Topic::Folder) {
-        target.record(DoctorCheck::Snapshot, folder::check_snapshot(target).await);
+        target.record(DoctorCheck::Snapshot, shared_folder::check_snapshot(target).await);
     }
 
     // GPUs come last, because a driver in trouble can take all the remaining time.

@@ -10,19 +10,19 @@
 
 mod checks;
 mod machines;
+mod probe_jobs;
 pub mod probes;
 mod released_paths;
 mod report;
-mod runner;
 
 use anyhow::anyhow;
+use lote_client::async_runtime::block_on_current_thread;
+use lote_client::common_options::{ClientOptions, client};
 use lote_client::interrupts::Interrupts;
-use lote_client::options::{ClientOptions, client};
-use lote_client::runtime::block_on_current_thread;
 use lote_terminal::output;
 use lote_types::spec::slurm::mail::{Mail, MailEvent};
+use probe_jobs::ProbeRunner;
 use report::{DoctorReport, Topic};
-use runner::ProbeRunner;
 use std::io::IsTerminal;
 use std::pin::pin;
 use std::process::ExitCode;

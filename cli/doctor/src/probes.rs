@@ -4,17 +4,17 @@
 //! A probe gets its request as an argument, and prints each answer as a marked line of JSON. Each
 //! probe has a task of its own, so a library that crashes or hangs spoils only one check.
 
-pub(crate) mod folder;
 pub(crate) mod gpu;
-pub(crate) mod limits;
+pub(crate) mod machine_survey;
+pub(crate) mod memory_limit;
 pub(crate) mod mpi;
 pub(crate) mod network;
-pub(crate) mod people;
-pub(crate) mod services;
-pub(crate) mod system;
+pub(crate) mod snapshot_round_trip;
+pub(crate) mod systemd;
+pub(crate) mod user_ids;
 
 use anyhow::{Context, anyhow};
-use lote_client::runtime::block_on_current_thread;
+use lote_client::async_runtime::block_on_current_thread;
 use serde::{Deserialize, Serialize};
 use std::io::Write;
 use std::process::{ExitCode, Output};
@@ -54,13 +54,13 @@ impl Probe {
 
     async fn run(self) -> anyhow::Result<()> {
         match self {
-            Probe::System => print_answer(&system::probe()),
-            Probe::People => print_answer(&people::probe()),
-            Probe::Services => print_answer(&services::probe().await),
+            Probe::System => print_answer(&machine_survey::probe()),
+            Probe::People => print_answer(&user_ids::probe()),
+            Probe::Services => print_answer(&systemd::probe().await),
             Probe::Mpi => print_answer(&mpi::probe()),
             Probe::Gpus => print_answer(&gpu::probe()),
-            Probe::Memory => limits::exceed_memory().await,
-            Probe::Folder => folder::change(),
+            Probe::Memory => memory_limit::exceed_memory().await,
+            Probe::Folder => snapshot_round_trip::change(),
             Probe::Addresses => print_answer(&network::probe_addresses().await),
             Probe::Connections(meeting) => network::run_connection_test(meeting).await,
         }

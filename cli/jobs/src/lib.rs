@@ -7,11 +7,11 @@
 //! * [`sent_files`]: the files that a job takes along by name, and those that it collects.
 //! * [`snapshot`]: snapshots of the user's folder, and their results.
 
+mod find_script;
 pub mod follow;
 pub mod local_pool;
 pub mod local_time;
 mod released_paths;
-mod script;
 pub mod sent_files;
 pub mod shell;
 pub mod snapshot;

@@ -38,8 +38,8 @@ pub mod root {
             };
         }
         pub mod trial {
-            pub use crate::snapshot::trial::probe_folder as look_at;
-            pub use crate::snapshot::trial::*;
+            pub use crate::snapshot::doctor_folder::probe_folder as look_at;
+            pub use crate::snapshot::doctor_folder::*;
         }
         pub mod upload {
             pub use crate::snapshot::upload::{

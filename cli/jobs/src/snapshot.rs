@@ -2,30 +2,29 @@
 //! else in a snapshot (`docs/folder.md`).
 
 mod base_python;
+pub mod doctor_folder;
 mod hash_cache;
 mod ignore_rules;
-mod listing;
 mod placement;
 mod probe_hosts;
 pub mod pull;
 mod python_environments;
 pub mod scan;
 mod stored_snapshot;
-pub mod trial;
+mod take_snapshot;
 pub mod upload;
 mod warnings;
 
 use anyhow::{Context, anyhow, bail, ensure};
 use clap::ValueEnum;
-use listing::SnapshotListing;
-use lote_api::folder::{FolderProbeResults, HostProbeResult};
 use lote_api::submission::{Submission, SubmissionTasks};
+use lote_api::submitter_folder::{FolderProbeResults, HostProbeResult};
 use lote_client::Client;
-use lote_client::person::VouchedSubmitter;
+use lote_client::run_as_submitter::VouchedSubmitter;
 use lote_shared::snapshots::sync_patterns::SyncPatterns;
 use lote_terminal::output::plain;
 use lote_types::protocol::folder::FolderVisibility;
-use lote_types::spec::snapshot::{SNAPSHOT_VARIABLE, SameFolder, Snapshot};
+use lote_types::spec::folder_snapshot::{SNAPSHOT_VARIABLE, SameFolder, Snapshot};
 use placement::{
     FolderPlacement, JobRequirements, SnapshotPolicy, choose_without_snapshot, has_folder,
     is_silent, lacks_folder,
@@ -34,6 +33,7 @@ use std::fs;
 use std::io::IsTerminal;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
+use take_snapshot::SnapshotListing;
 
 const LISTED_NAMES_MAX: usize = 3;
 

@@ -20,9 +20,9 @@ use lote_client::{Client, error_code, is_transient};
 use lote_coordinator::hold_after_restore;
 use lote_coordinator::replication::recover::{read_snapshot, restore as restore_state};
 use lote_core::state::{Cluster, ClusterVersion};
-use lote_keeper::removal::remove_tree;
+use lote_keeper::remove_tree::remove_tree;
+use lote_shared::chunks::file_trailer::{self, Seal};
 use lote_shared::chunks::read::references;
-use lote_shared::chunks::seal::{self, Seal};
 use lote_shared::chunks::{self, ChunkId, ChunkStore, Manifest};
 use lote_shared::clock;
 use lote_terminal::output::OutputFormat;
@@ -328,7 +328,7 @@ async fn fetch_chunk(client: &Client, store: &ChunkStore, id: ChunkId) -> anyhow
         }
     };
 
-    let tail = &bytes[bytes.len().saturating_sub(seal::MAX)..];
+    let tail = &bytes[bytes.len().saturating_sub(file_trailer::MAX)..];
     let damaged = |reason: &str| anyhow::anyhow!("chunk {id} arrived damaged: {reason}");
     let seal = Seal::decode(id, tail, bytes.len() as u64).map_err(damaged)?;
     let is_intact = |index: usize| {

@@ -10,7 +10,7 @@ mod processes;
 mod word_count;
 mod workflow;
 
-use crate::signals::StopSignals;
+use crate::stop_signals::StopSignals;
 use crate::temp_data_dir::TempDataDir;
 use anyhow::{Context, anyhow};
 use cluster::{COORDINATORS, DemoCluster, WORKERS};

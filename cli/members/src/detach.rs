@@ -164,7 +164,7 @@ fn print_banner(data_dir: &Path, settings: &UpSettings) -> anyhow::Result<()> {
     println!("  lote down             stops Lote");
     if settings.join.is_some() {
         let env = read_env(&data_dir.join(ENV_FILE))?;
-        lote_client::runtime::block_on(allow_join::print_invitation(&env))?;
+        lote_client::async_runtime::block_on(allow_join::print_invitation(&env))?;
     }
     Ok(())
 }

@@ -2,10 +2,10 @@
 //! folder, so it helps even when the disk is too full to start the cluster.
 
 use anyhow::Context;
-use lote_client::options::print_json_value;
+use lote_client::common_options::print_json_value;
 use lote_shared::large_files::{self, LargeFile};
 use lote_terminal::output::{OutputFormat, TableColumn, table};
-use lote_worker::node::reclaim;
+use lote_worker::node::free_disk_space;
 use serde_json::json;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
@@ -55,7 +55,7 @@ pub fn main(command: DiskCommand) -> anyhow::Result<ExitCode> {
         DiskCommand::Show { folder, output } => show_largest(&folder.data_dir, output)?,
         DiskCommand::Remove { paths, folder } => {
             for path in paths {
-                reclaim::remove(&folder.data_dir, &path)
+                free_disk_space::remove(&folder.data_dir, &path)
                     .with_context(|| format!("removing {}", path.display()))?;
                 println!("{} is removed", path.display());
             }

@@ -38,7 +38,7 @@ pub fn main(arguments: DownArguments) -> anyhow::Result<ExitCode> {
         return Ok(ExitCode::SUCCESS);
     };
 
-    lote_client::runtime::block_on(async {
+    lote_client::async_runtime::block_on(async {
         if !arguments.force {
             let running = count_running_tasks(&data_dir).await;
             let running = running

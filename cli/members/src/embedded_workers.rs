@@ -5,7 +5,7 @@
 use super::locked_data_dir::LockedDataDir;
 use super::member_settings::{CoordinatorSettings, WorkerArguments};
 use super::saved_membership::{SavedCoordinator, SavedWorker};
-use super::signals::StopSignals;
+use super::stop_signals::StopSignals;
 use super::{up, worker};
 use actix_rt::task::JoinHandle;
 use clap::{Args, FromArgMatches};

@@ -24,7 +24,7 @@ pub mod root {
         };
     }
     pub mod stop {
-        pub use crate::signals::{StopSignal as Stop, StopSignals as Signals};
+        pub use crate::stop_signals::{StopSignal as Stop, StopSignals as Signals};
     }
     pub mod temporary {
         pub use crate::temp_data_dir::TempDataDir as Temporary;

@@ -19,7 +19,7 @@ use lote_coordinator::members;
 use lote_core::state::ClusterSettings;
 use lote_shared::clock;
 pub use lote_shared::machine_id::name as machine_name;
-use lote_shared::protocol::members as protocol;
+use lote_shared::protocol_io::members as protocol;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use std::fs;

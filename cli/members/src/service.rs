@@ -4,25 +4,25 @@
 //! `--dry-run` only prints them. Each run starts from what it finds, so a second run completes an
 //! interrupted one. For other users, see `personal_queue`.
 
+mod check_and_join;
 mod environment_file;
 mod execute;
+mod install_paths;
 mod invite;
-mod layout;
+mod machine_survey;
 mod personal_queue;
 mod plan;
-mod prepare;
-mod process;
-mod survey;
-mod system;
+mod running_members;
+mod system_tools;
 
 use crate::member_settings::{CoordinatorArguments, WorkerArguments};
 use anyhow::ensure;
 use lote_client::secret_arguments;
 use lote_coordinator::join::token::JoinToken;
+use machine_survey::Survey;
 use plan::{InstallRequest, InstallStep};
 use std::path::Path;
 use std::process::ExitCode;
-use survey::Survey;
 
 #[doc(hidden)]
 pub use crate::released_paths::service::*;
@@ -76,8 +76,8 @@ pub fn main(command: ServiceCommand) -> anyhow::Result<ExitCode> {
         ServiceCommand::Uninstall { dry_run } if is_root => uninstall(dry_run),
         ServiceCommand::Uninstall { dry_run } => personal_queue::uninstall(dry_run),
         ServiceCommand::Invite(arguments) => invite::main(&arguments),
-        ServiceCommand::PrepareCoordinator(arguments) => prepare::coordinator(*arguments),
-        ServiceCommand::PrepareWorker(arguments) => prepare::worker(*arguments),
+        ServiceCommand::PrepareCoordinator(arguments) => check_and_join::coordinator(*arguments),
+        ServiceCommand::PrepareWorker(arguments) => check_and_join::worker(*arguments),
     }?;
     Ok(ExitCode::SUCCESS)
 }
@@ -99,7 +99,7 @@ fn install(arguments: InstallArguments) -> anyhow::Result<()> {
         );
     }
 
-    let _lock = system::lock()?;
+    let _lock = system_tools::lock()?;
     let survey = Survey::collect()?;
     let request =
         InstallRequest { token, advertise: arguments.advertise, links_slurm: !arguments.no_slurm };
@@ -125,14 +125,14 @@ fn install(arguments: InstallArguments) -> anyhow::Result<()> {
 }
 
 fn uninstall(dry_run: bool) -> anyhow::Result<()> {
-    let _lock = system::lock()?;
-    run_steps(&plan::uninstall(&survey::Installation::find()?), dry_run)?;
+    let _lock = system_tools::lock()?;
+    run_steps(&plan::uninstall(&machine_survey::Installation::find()?), dry_run)?;
     println!(
         "The program, its settings, the user {}, {} and {} stay. `lote service install` starts \
          Lote again.",
-        layout::USER,
-        layout::DATA_ROOT,
-        layout::BACKUP_DIR
+        install_paths::USER,
+        install_paths::DATA_ROOT,
+        install_paths::BACKUP_DIR
     );
     Ok(())
 }

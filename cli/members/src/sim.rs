@@ -9,7 +9,7 @@ mod sacct;
 mod summary;
 
 use anyhow::{Context, ensure};
-use lote_terminal::sim::SimCommand;
+use lote_terminal::sim_arguments::SimCommand;
 use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
 use std::process::{Command, ExitCode};
@@ -22,7 +22,7 @@ pub fn main(command: SimCommand) -> anyhow::Result<ExitCode> {
             replay::main(Path::new(&what.scenario), &log, &what_if)
         }
         SimCommand::List => {
-            println!("{}", lote_terminal::scenarios::list());
+            println!("{}", lote_terminal::sim_scenarios::list());
             Ok(ExitCode::SUCCESS)
         }
         _ => exec_simulator(),

@@ -4,7 +4,7 @@
 //! a folder by its unlocked marker file, and removes it.
 
 use anyhow::{Context, anyhow, bail};
-use lote_keeper::removal::remove_tree;
+use lote_keeper::remove_tree::remove_tree;
 use rustix::fs::{FlockOperation, flock};
 use std::fs::{self, File, OpenOptions};
 use std::io;

@@ -64,7 +64,7 @@ pub fn main(arguments: UpArguments) -> anyhow::Result<ExitCode> {
         let mut cluster = EmbeddedCluster::start(&settings).await?;
         // Listen for signals before announcing the start, because a script may send a signal at
         // once.
-        let mut signals = crate::signals::StopSignals::listen()?;
+        let mut signals = crate::stop_signals::StopSignals::listen()?;
         // Outlive a closed terminal. The signal is caught and not ignored, because child processes
         // would inherit that.
         let _hangups = signal(SignalKind::hangup())?;
@@ -145,7 +145,7 @@ impl EmbeddedCluster {
 
         // Delete half-unpacked packages first: they may have filled the disk, and the coordinator
         // cannot start on a full disk.
-        lote_worker::node::reclaim::clear_unfinished(folder.path());
+        lote_worker::node::free_disk_space::clear_unfinished(folder.path());
 
         let machine = SharedMachine::detect(settings, &folder)?;
         let workers = workers::prepare(settings, &folder)?;

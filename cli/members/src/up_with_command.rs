@@ -3,7 +3,7 @@
 //!
 //! `lote` prints nothing of its own, and exits with the command's exit code.
 
-use crate::signals::{StopSignal, StopSignals};
+use crate::stop_signals::{StopSignal, StopSignals};
 use crate::temp_data_dir::TempDataDir;
 use crate::up::{EmbeddedCluster, worker_data_dir};
 use crate::up_settings::UpArguments;

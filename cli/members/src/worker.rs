@@ -9,14 +9,14 @@ use crate::discover;
 use crate::locked_data_dir::LockedDataDir;
 use crate::member_settings::{WorkerArguments, WorkerSettings};
 use crate::saved_membership::{self, SavedWorker};
-use crate::signals::{StopSignal, StopSignals};
+use crate::stop_signals::{StopSignal, StopSignals};
 use anyhow::{Context, anyhow, bail, ensure};
 use lote_client::secret_arguments;
 
 use lote_coordinator::join::client::JoiningMember;
 use lote_coordinator::join::message::{ListedMember, check_name};
 use lote_coordinator::join::token::JoinToken;
-use lote_keeper::scope::is_machine_stopping;
+use lote_keeper::systemd_scope::is_machine_stopping;
 use lote_shared::network::{Multiaddr, PeerId, PeerIdentity, multiaddr};
 use lote_types::model::{HostCapacity, MemberRole};
 use lote_worker::machine::address::AnnouncedAddress;

@@ -1,13 +1,13 @@
 //! Lays out `--help`: commands grouped by purpose, options under headings with the general ones
 //! last, and examples.
 
-pub mod completion;
-pub mod docs;
 #[cfg(test)]
-mod manual;
+mod command_reference;
+pub mod docs_command;
+pub mod name_completion;
 #[cfg(test)]
-mod released;
-mod short;
+mod released_commands;
+mod short_help;
 
 use clap::builder::{StyledStr, Styles};
 use clap::{Arg, ArgAction, Command, CommandFactory};
@@ -221,7 +221,11 @@ pub fn command() -> Command {
 /// Like [`command`], with the short help if the arguments ask for it.
 pub fn command_for_arguments(arguments: &[OsString]) -> Command {
     let help_flag = arguments.iter().find(|word| *word == "-h" || *word == "--help");
-    if help_flag.is_some_and(|word| word == "-h") { short::apply(command()) } else { command() }
+    if help_flag.is_some_and(|word| word == "-h") {
+        short_help::apply(command())
+    } else {
+        command()
+    }
 }
 
 /// Adds the help layout to a command. `path` is the command's name without `lote`.

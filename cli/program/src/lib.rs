@@ -6,7 +6,7 @@ mod released_paths;
 
 use anyhow::Context;
 use clap::{CommandFactory, FromArgMatches, Parser, Subcommand};
-use help::{completion, docs};
+use help::{docs_command, name_completion};
 use lote_client::api_error::{self, ApiError};
 use lote_commands::admin::{
     account, events, fairshare, inspect, limit, members, node, person, status, upgrade, usage,
@@ -28,7 +28,7 @@ use std::process::ExitCode;
 
 #[doc(hidden)]
 pub use {
-    crate::released_paths::root::*, lote_client::runtime::block_on, lote_commands::job,
+    crate::released_paths::root::*, lote_client::async_runtime::block_on, lote_commands::job,
     lote_jobs::submit,
 };
 
@@ -151,9 +151,9 @@ enum LoteCommand {
     Recover(recover::RecoverArguments),
     /// Simulate clusters of any size, with faults, in virtual time.
     #[command(subcommand)]
-    Sim(lote_terminal::sim::SimCommand),
+    Sim(lote_terminal::sim_arguments::SimCommand),
     /// Read the manual, or search it.
-    Docs(docs::DocsArguments),
+    Docs(docs_command::DocsArguments),
     /// Print a completion script for a shell.
     Completion {
         /// The shell: `source <(lote completion bash)`
@@ -173,7 +173,7 @@ enum LoteCommand {
     },
     /// Print the completions of a word; the scripts of `completion` call this.
     #[command(hide = true)]
-    Names(completion::NamesArguments),
+    Names(name_completion::NamesArguments),
     /// One check of `lote doctor`; runs as a task.
     #[command(hide = true, name = lote_doctor::probes::COMMAND)]
     DoctorProbe { request: String },
@@ -272,8 +272,8 @@ fn run_worker_helper(argv: &[OsString]) -> Option<ExitCode> {
         // A worker starts this process for a user's files. It must stay free of threads and of the
         // worker's log.
         lote_worker::users::user_process::serve().is_ok()
-    } else if word == lote_gpus::reader::COMMAND {
-        lote_gpus::reader::serve().is_ok()
+    } else if word == lote_gpus::reader_process::COMMAND {
+        lote_gpus::reader_process::serve().is_ok()
     } else {
         return None;
     };
@@ -335,11 +335,11 @@ fn run_command(command: LoteCommand, slurm: ExternalSubcommands) -> anyhow::Resu
         LoteCommand::Events(events) => events::main(events),
         LoteCommand::Inspect(inspect) => inspect::main(inspect),
         LoteCommand::Sim(command) => sim::main(command),
-        LoteCommand::Docs(docs) => docs::main(&docs),
+        LoteCommand::Docs(docs) => docs_command::main(&docs),
         LoteCommand::Completion { shell } => {
             let mut script = Vec::new();
             clap_complete::generate(shell, &mut help::command(), "lote", &mut script);
-            print!("{}{}", String::from_utf8_lossy(&script), completion::script(shell));
+            print!("{}{}", String::from_utf8_lossy(&script), name_completion::script(shell));
             Ok(ExitCode::SUCCESS)
         }
         LoteCommand::Slurm { words: argv } => slurm(&argv).with_context(|| {
@@ -350,7 +350,8 @@ fn run_command(command: LoteCommand, slurm: ExternalSubcommands) -> anyhow::Resu
         }),
         // Errors are not shown during shell completion.
         LoteCommand::Names(names) => {
-            block_on(completion::main(LoteArguments::command(), names)).map(|_| ExitCode::SUCCESS)
+            block_on(name_completion::main(LoteArguments::command(), names))
+                .map(|_| ExitCode::SUCCESS)
         }
         LoteCommand::Manual { folder } => std::fs::create_dir_all(&folder)
             .and_then(|()| clap_mangen::generate_to(help::command(), &folder))

@@ -3,7 +3,7 @@
 use crate::sbatch::{self, JobDraft};
 use crate::selection::JobSelection;
 use crate::srun;
-use lote_steps::layout::JobNode;
+use lote_steps::placement::JobNode;
 use lote_steps::request::StepRequest;
 
 /// Reads the words as ids of jobs, and as the options of `sbatch` and of `srun`.

@@ -222,7 +222,8 @@ pub fn client() -> anyhow::Result<Client> {
 
 /// Runs a command's async requests to completion.
 pub fn block_on<T>(future: impl Future<Output = Result<T, EarlyExit>>) -> Result<T, EarlyExit> {
-    lote_client::runtime::block_on_current_thread(future).unwrap_or_else(|error| Err(error.into()))
+    lote_client::async_runtime::block_on_current_thread(future)
+        .unwrap_or_else(|error| Err(error.into()))
 }
 
 /// Prints a command's output or error, and returns its exit code.

@@ -1,8 +1,8 @@
 //! Converts the cluster's job records into the rows that Slurm's commands print. Pure.
 
 use crate::hostlist;
-use crate::state::{SlurmState, StateReason};
-use lote_api::views::{JobList, JobView, WaitCause, WaitingTasks};
+use crate::job_states::{SlurmState, StateReason};
+use lote_api::job_views::{JobList, JobView, WaitCause, WaitingTasks};
 use lote_client::encode_segment;
 use lote_types::model::{JobState, Resources};
 use lote_types::spec::slurm::SlurmJobOptions;
@@ -10,7 +10,7 @@ use lote_types::spec::slurm::steps::StepExit;
 use std::ops::Deref;
 use std::rc::Rc;
 
-pub use lote_api::views::TaskView as Task;
+pub use lote_api::job_views::TaskView as Task;
 
 /// The jobs that a query has found, in the order of their numbers.
 #[derive(Debug)]

@@ -3,37 +3,37 @@
 //!
 //! `lote` runs them if it is started by one of their names, or as `lote slurm NAME`.
 
+mod accounting_table;
 mod array_elements;
 mod columns;
 #[cfg(feature = "fuzzing")]
 pub mod fuzzing;
-mod install;
+mod install_links;
 mod interactive;
 mod invocation;
 mod job_rows;
+mod job_states;
 mod job_wrapper;
 mod json;
-#[cfg(test)]
-mod manual;
 mod node;
 mod partitions;
 #[cfg(test)]
-mod released;
+mod reference_docs;
+#[cfg(test)]
+mod released_options;
 mod released_paths;
 mod reports;
 mod sacct;
 mod sbatch;
 mod scancel;
 mod scontrol;
+mod scontrol_update;
 mod selection;
 mod sinfo;
 mod squeue;
 mod srun;
-mod state;
 mod steps;
-mod table;
 mod times;
-mod update;
 mod user;
 
 #[cfg(feature = "fuzzing")]
@@ -65,7 +65,7 @@ pub fn main(arguments: &[OsString]) -> Option<ExitCode> {
     }
 
     Some(match Path::new(name).file_name()?.to_str()? {
-        "install" => install::main(&arguments),
+        "install" => install_links::main(&arguments),
         "sacct" => sacct::main(&arguments),
         "salloc" => interactive::salloc(&arguments),
         "sbatch" => sbatch::main(&arguments),

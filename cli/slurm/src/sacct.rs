@@ -1,13 +1,13 @@
 //! `sacct`: the history of jobs. There is no accounting database, so it shows only the jobs that
 //! the cluster still keeps.
 
+use crate::accounting_table::{self, AccountingTable, ColumnWidths};
 use crate::invocation::{self, SlurmCommand, SlurmInvocation};
 use crate::job_rows::JobRow;
+use crate::job_states::SlurmState;
 use crate::selection::JobSelection;
 use crate::squeue::{ValueStyle, features, tres, uid};
-use crate::state::SlurmState;
 use crate::steps::{self, JobStep};
-use crate::table::{self, AccountingTable, ColumnWidths};
 use crate::{json, times, user};
 use anyhow::Context;
 use lote_api::job_filter::TaskDetail;
@@ -168,7 +168,7 @@ pub fn main(arguments: &[String]) -> ExitCode {
 
 async fn list(invocation: SlurmInvocation) -> anyhow::Result<String> {
     if invocation.has("helpformat") {
-        return Ok(table::list_column_names(COLUMNS));
+        return Ok(accounting_table::list_column_names(COLUMNS));
     }
 
     let mut table = new_table(&invocation)?;
@@ -431,6 +431,6 @@ mod tests {
             COMMAND.parse(&arguments, false),
             Err(invocation::EarlyExit::Failed(why)) if why.contains("invalid option -- '1'")
         ));
-        assert!(table::list_column_names(COLUMNS).contains("JobIDRaw"));
+        assert!(accounting_table::list_column_names(COLUMNS).contains("JobIDRaw"));
     }
 }

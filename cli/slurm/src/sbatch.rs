@@ -1,18 +1,18 @@
 //! `sbatch`: submits a script that runs as the caller, with the caller's environment.
 
-mod job;
+mod fit_to_partition;
 mod option_sources;
 mod script;
 
 #[cfg(any(test, feature = "fuzzing"))]
-pub use job::JobDraft;
-pub use job::{SubmitMode, prepare};
+pub use fit_to_partition::JobDraft;
+pub use fit_to_partition::{SubmitMode, prepare};
 pub use option_sources::merge_options;
 pub use script::JobScript;
 
 use crate::invocation::{self, EarlyExit, SlurmCommand, SlurmInvocation};
+use crate::job_states::SlurmState;
 use crate::squeue::fetch_jobs;
-use crate::state::SlurmState;
 use lote_api::job_filter::JobQuery;
 use lote_client::{Client, error_code};
 use lote_jobs::submit;

@@ -2,14 +2,14 @@
 
 use crate::invocation::{self, SlurmCommand, SlurmInvocation};
 use crate::job_rows::{JobRow, RowScope};
+use crate::job_states::SlurmState;
 use crate::selection::{JobSelection, StepId};
-use crate::state::SlurmState;
 use crate::user;
 use anyhow::{anyhow, bail, ensure};
 use lote_api::job_filter::{QueueFilter, TaskDetail};
 use lote_api::running_tasks::SignalRequest;
-use lote_client::jobs::runs::LatestRuns;
 use lote_client::jobs::signal;
+use lote_client::jobs::with_retries::LatestRuns;
 use lote_client::{Client, encode_segment, error_code};
 use lote_jobs::submit::getopt::ValueKind::{Nothing, Value};
 use lote_jobs::submit::getopt::{OptionSpec, ignored, refused, works};

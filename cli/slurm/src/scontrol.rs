@@ -2,18 +2,18 @@
 
 mod nodes;
 
+use crate::accounting_table::MemoryUnits;
 use crate::invocation::{self, EarlyExit, SlurmCommand, SlurmInvocation};
 use crate::job_rows::{JobRow, RowScope};
 use crate::selection::{JobSelection, split_ids};
 use crate::squeue::{
     MIN_JOB_AGE_MS, ValueStyle, features, fetch_jobs, field_value, includes_task, tres, uid,
 };
-use crate::table::MemoryUnits;
 use crate::times::{self, TimeFormat};
-use crate::{VERSION, array_elements, hostlist, json, partitions, steps, update};
+use crate::{VERSION, array_elements, hostlist, json, partitions, scontrol_update, steps};
 use lote_api::job_filter::{JobQuery, TaskDetail};
 use lote_api::retry::{RetryRequest, RetrySelection};
-use lote_client::jobs::runs::LatestRuns;
+use lote_client::jobs::with_retries::LatestRuns;
 use lote_client::{Client, encode_segment, error_code, jobs};
 use lote_jobs::submit::getopt::ValueKind::{Maybe, Nothing, Value};
 use lote_jobs::submit::getopt::{OptionSpec, ignored, refused, works};
@@ -66,7 +66,7 @@ pub const SUBCOMMANDS: &[(&str, &str)] = &[
     ("release N", "lifts the hold; a begin time and dependencies stay"),
     ("requeue N", "starts a job, or a task of an array, again; also after its end"),
     ("requeuehold N", "the same, but the job then waits for `release`"),
-    ("update JobId=N NAME=VALUE…", update::UPDATABLE_FIELDS),
+    ("update JobId=N NAME=VALUE…", scontrol_update::UPDATABLE_FIELDS),
     (
         "update NodeName=LIST State=DRAIN Reason=TEXT",
         "drains hosts; `State=RESUME` takes that back",
@@ -204,7 +204,7 @@ fn run(invocation: &SlurmInvocation) -> Result<String, EarlyExit> {
             invocation::block_on(hold_release_or_requeue(verb, ids))
         }
         ["update", changes @ ..] if !changes.is_empty() => invocation::block_on(async {
-            update::update(&connect().await?, changes).await.map(|()| String::new())
+            scontrol_update::update(&connect().await?, changes).await.map(|()| String::new())
         }),
         [verb, ..] if SUBCOMMANDS.iter().any(|(word, _)| word.split(' ').next() == Some(*verb)) => {
             Err(failure(format!("too few arguments for keyword:{verb}")))
@@ -559,8 +559,12 @@ async fn hold_release_or_requeue(verb: &str, ids: Vec<String>) -> Result<String,
         };
         let is_held = verb == "requeuehold";
         if is_held {
-            match jobs::start::change(&client, &first.job.id, &StartChange::Hold(tasks.clone()))
-                .await
+            match jobs::start_conditions::change(
+                &client,
+                &first.job.id,
+                &StartChange::Hold(tasks.clone()),
+            )
+            .await
             {
                 // The retry below holds the tasks of a run that has ended.
                 Err(error) if NEEDS_RETRY_CODES.contains(&error_code(&error)) => {}
@@ -618,7 +622,9 @@ async fn hold_release_or_requeue(verb: &str, ids: Vec<String>) -> Result<String,
                 } else {
                     StartChange::Hold(tasks)
                 };
-                jobs::start::change(&client, &first.job.id, &change).await.map_err(to_failure)?;
+                jobs::start_conditions::change(&client, &first.job.id, &change)
+                    .await
+                    .map_err(to_failure)?;
             }
         }
     }

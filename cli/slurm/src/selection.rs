@@ -2,11 +2,11 @@
 
 use crate::invocation::SlurmInvocation;
 use crate::job_rows::{FetchedJobs, JobRow, RowScope};
-use crate::state::SlurmState;
+use crate::job_states::SlurmState;
 use crate::{array_elements, hostlist};
 use anyhow::{Context, anyhow};
 use lote_api::job_filter::{QueueFilter, TaskDetail};
-use lote_api::views::JobView;
+use lote_api::job_views::JobView;
 use lote_client::Client;
 use lote_jobs::submit::slurm::dependency::parse_job_and_index;
 use lote_steps::environment::variable;

@@ -2,12 +2,12 @@
 
 mod step_table;
 
+use crate::accounting_table::MemoryUnits;
 use crate::columns::{self, FormatPiece};
 use crate::invocation::{self, EarlyExit, SlurmCommand, SlurmInvocation};
 use crate::job_rows::{FetchedJobs, JobRow};
+use crate::job_states::SlurmState;
 use crate::selection::{JobSelection, admits};
-use crate::state::SlurmState;
-use crate::table::MemoryUnits;
 use crate::times::{self, TimeFormat};
 use crate::{json, node, steps, user};
 use lote_api::job_filter::{JobQuery, TaskDetail};

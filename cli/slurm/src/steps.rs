@@ -1,10 +1,10 @@
 //! The steps of jobs as `sacct` and `squeue --steps` show them: from the job's machine while the
 //! job runs, and from the cluster after the job has ended.
 
+use crate::accounting_table::MemoryUnits;
 use crate::job_rows::JobRow;
+use crate::job_states::SlurmState;
 use crate::selection::{JobSelection, StepId};
-use crate::state::SlurmState;
-use crate::table::MemoryUnits;
 use futures::{StreamExt, stream};
 use lote_client::{Client, encode_segment, error_code};
 use lote_types::spec::slurm::steps;

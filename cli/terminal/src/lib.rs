@@ -3,15 +3,15 @@
 //! * [`output`]: tables for people, JSON for programs.
 //! * [`log`]: logging to standard error.
 //! * [`broken_pipe`]: handles a closed standard output.
-//! * [`scenarios`]: the built-in scenarios of the simulator.
-//! * [`sim`]: the arguments of `lote sim`.
+//! * [`sim_scenarios`]: the built-in scenarios of the simulator.
+//! * [`sim_arguments`]: the arguments of `lote sim`.
 
 pub mod broken_pipe;
 pub mod log;
 pub mod output;
 mod released_paths;
-pub mod scenarios;
-pub mod sim;
+pub mod sim_arguments;
+pub mod sim_scenarios;
 
 #[doc(hidden)]
 pub use crate::released_paths::root::*;

@@ -3,6 +3,7 @@
 //! Each module here has the former names of one module of this crate, which imports them hidden.
 
 pub mod root {
+    pub use crate::sim_arguments as sim;
     pub use lote_shared::tty;
     pub use lote_types::parse::duration;
     pub mod reader {
@@ -22,7 +23,7 @@ pub mod output {
 }
 
 pub mod sim {
-    pub use crate::sim::{
+    pub use crate::sim_arguments::{
         LogReplayArguments as LogReplay, RaftArguments as Raft, ScenarioArguments as What,
         SimCommand as Sim,
     };

@@ -6,7 +6,7 @@ use super::layout::{self, HtmlPage};
 use super::page_url::link;
 use super::retry::retry_tasks;
 use super::{
-    PageRequest, ROOT, admin_actions, deletion, job_resources, schedules, task_selection,
+    PageRequest, ROOT, admin_actions, delete_files, job_resources, schedules, task_selection,
     with_security_headers,
 };
 use actix_web::http::{StatusCode, header};
@@ -176,7 +176,7 @@ async fn perform_action(
         "pool-delete" => delete_pool(request, pool).await,
 
         "container-make" => create_container(request, form).await,
-        "blobs-delete" => deletion::delete_files(request, form).await,
+        "blobs-delete" => delete_files::delete_files(request, form).await,
         action if action.starts_with("schedule-") => schedules::perform_action(request, form).await,
         _ => admin_actions::perform(request, form).await,
     }

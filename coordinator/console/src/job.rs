@@ -9,13 +9,13 @@ use super::jobs::{blocked_reason, estimate_time_left, is_over, job_wording, rend
 use super::layout::{FormAction, HtmlPage, button, form, main_button};
 use super::page_url::{PageUrl, encode, link};
 use super::retry::{self, Retryable};
-use super::waiting::PageForecast;
+use super::wait_reasons::PageForecast;
 use super::{
     PageRequest, job_charts, job_failures, job_resources, job_tabs, job_tasks, results,
     retried_tasks,
 };
 use lote_coordinator::api::native::inspect::results_report;
-use lote_coordinator::api::native::overview;
+use lote_coordinator::api::native::job_overview::display_name;
 use lote_coordinator::auth::rights::Right;
 use lote_core::state::{Cluster, JobRecord};
 use lote_types::model::{JobId, JobState};
@@ -151,7 +151,7 @@ impl JobPageContext<'_> {
 
         let first_run =
             self.cluster.job(job.key).and_then(|job| self.cluster.job(job.spec.retry_of?));
-        let name = overview::display_name(self.cluster, &request.visitor.caller, job);
+        let name = display_name(self.cluster, &request.visitor.caller, job);
         let is_deleting = job.state == JobState::Deleting;
 
         let tab = |view: &str, text: &str| {

@@ -2,9 +2,9 @@
 
 use super::page_url::link;
 use super::specs::SpecRedaction;
-use super::{PageRequest, files, task};
+use super::{PageRequest, task, task_files};
 use lote_api::job_overview::JobOverview;
-use lote_coordinator::api::native::{overview, resource_usage};
+use lote_coordinator::api::native::{job_overview, resource_usage};
 use lote_types::model::{JobKey, TaskKey, TaskState};
 use maud::{Markup, html};
 
@@ -12,7 +12,7 @@ use maud::{Markup, html};
 /// been deleted.
 pub fn read(request: &PageRequest, job: JobKey) -> JobOverview {
     let mut job_overview =
-        overview::job_overview(&request.console.api.engine, &request.visitor.caller, job)
+        job_overview::job_overview(&request.console.api.engine, &request.visitor.caller, job)
             .unwrap_or_default();
     let redaction = SpecRedaction::for_job(request, job);
     for text in [&mut job_overview.command, &mut job_overview.last_error].into_iter().flatten() {
@@ -56,7 +56,7 @@ impl OnlyTask {
     pub fn for_job(request: &PageRequest, job: JobKey) -> Option<OnlyTask> {
         request.console.api.engine.read(|cluster| {
             let job = cluster.job(job)?;
-            let task = overview::only_task(cluster, job)?;
+            let task = job_overview::only_task(cluster, job)?;
             Some(OnlyTask {
                 key: task.key,
                 run: cluster.job(task.job)?.id.to_string(),
@@ -82,7 +82,7 @@ impl OnlyTask {
         let log = html! {
             (task::render_output_note(output_to))
             @if self.has_started {
-                (files::render_log(&self.run, &self.id, "Log", self.state == TaskState::Running))
+                (task_files::render_log(&self.run, &self.id, "Log", self.state == TaskState::Running))
             }
             p {
                 a href=(link(&["jobs", &self.run, &self.id])) {

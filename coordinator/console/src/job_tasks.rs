@@ -4,8 +4,8 @@ use super::format::{self, DisplayState, count, optional_timestamp, state};
 use super::jobs::{is_over, job_wording, pagination_links};
 use super::page_url::{PageUrl, link};
 use super::retry::Retryable;
-use super::sweep::{self, SortKey, TaskInput};
-use super::{PageRequest, files, job_failures, retried_tasks, task_inputs};
+use super::sweep_columns::{self, SortKey, TaskInput};
+use super::{PageRequest, job_failures, retried_tasks, task_files, task_inputs};
 use lote_coordinator::api::batch::lookup::{ListSlice, collect_slice};
 use lote_coordinator::clock::monotonic;
 use lote_coordinator::engine::ReadBudget;
@@ -299,7 +299,8 @@ pub async fn render(
     };
 
     let inputs: Vec<_> = tasks.iter().map(|task| task_inputs::for_task(request, *task)).collect();
-    let columns = sweep::columns(&inputs.iter().filter_map(Option::as_deref).collect::<Vec<_>>());
+    let columns =
+        sweep_columns::columns(&inputs.iter().filter_map(Option::as_deref).collect::<Vec<_>>());
 
     let picked = engine.read(|cluster| {
         let requested =
@@ -454,7 +455,7 @@ impl TaskTable<'_> {
                 @if let Some(host) = self.host(task) { " · " (host) }
                 " · " a href=(self.task_url(task)) { "all about it" }
             }
-            (files::render_log(
+            (task_files::render_log(
                 self.run_id(task),
                 task.id.as_str(),
                 name,

@@ -3,7 +3,7 @@
 use super::format::{self, DisplayState, JobWording, count, timestamp};
 use super::layout::HtmlPage;
 use super::page_url::{PageUrl, link};
-use super::waiting::PageForecast;
+use super::wait_reasons::PageForecast;
 use super::{PageRequest, alerts, job_charts, job_overview, retried_tasks};
 use lote_api::job_overview::JobOverview;
 use lote_coordinator::api::batch::BatchCaller;

@@ -12,11 +12,10 @@
 mod actions;
 mod admin_actions;
 mod alerts;
-mod deletion;
-mod files;
+mod cluster_page;
+mod delete_files;
 mod format;
 mod forms;
-mod help;
 mod job;
 mod job_charts;
 mod job_failures;
@@ -26,8 +25,8 @@ mod job_tabs;
 mod job_tasks;
 mod jobs;
 mod layout;
-mod live;
-mod machines;
+mod live_updates;
+mod manual_pages;
 mod nodes;
 mod page_url;
 mod pools;
@@ -39,15 +38,16 @@ mod search;
 mod sign_in;
 mod specs;
 mod storage;
-mod stuck;
-mod sweep;
+mod stuck_tasks;
+mod sweep_columns;
 mod task;
+mod task_files;
 mod task_inputs;
 mod task_selection;
 mod timeline;
 mod upload;
 mod usage;
-mod waiting;
+mod wait_reasons;
 
 use actix_web::error::InternalError;
 use actix_web::http::Method;
@@ -56,12 +56,12 @@ use actix_web::{FromRequest, HttpRequest, HttpResponse, HttpResponseBuilder, dev
 use futures::future::LocalBoxFuture;
 use job_charts::{DrawingCache, StripCache};
 use layout::HtmlPage;
-use live::LiveUpdates;
+use live_updates::LiveUpdates;
 use lote_coordinator::api::batch::access::{self, AccessProperties};
-use lote_coordinator::api::batch::call::Query;
 use lote_coordinator::api::batch::errors::{Code, Error};
+use lote_coordinator::api::batch::http_response::{BatchResponse, BatchResponseBody};
 use lote_coordinator::api::batch::operations::Operation;
-use lote_coordinator::api::batch::response::{BatchResponse, BatchResponseBody};
+use lote_coordinator::api::batch::request_context::Query;
 use lote_coordinator::api::batch::{self, BatchApi, BatchCaller, GuardedRoutes, RouteAccess};
 use lote_coordinator::api::blob::BlobApi;
 use lote_coordinator::api::console_tokens::ROOT;
@@ -70,7 +70,7 @@ use lote_coordinator::auth::blob::is_closed_to;
 use lote_coordinator::auth::rights::{ResourceRef, Right};
 use lote_coordinator::chunks::container_rights;
 use lote_coordinator::service::{ConfigureRoutes, ConsoleSources};
-use lote_core::state::access::Rights;
+use lote_core::state::access_tokens::Rights;
 use page_url::PageUrl;
 use serde_json::Value;
 use sign_in::SignedInUser;
@@ -117,7 +117,7 @@ fn register(config: &mut web::ServiceConfig, console: Console) {
     config
         .app_data(web::Data::new(console))
         .page(RouteAccess::May(Right::Add), Method::POST, "/lote/console", sign_in::create_link)
-        .configure(help::service)
+        .configure(manual_pages::service)
         .route("/lote/ui/in", web::get().to(sign_in::handle_sign_in))
         .route("/lote/ui/out", web::post().to(sign_in::handle_sign_out))
         .route("/lote/ui/do", web::post().to(actions::handle_action))
@@ -125,9 +125,12 @@ fn register(config: &mut web::ServiceConfig, console: Console) {
         .route("/lote/ui/map/{job}", web::get().to(job_charts::serve_grid))
         .route("/lote/ui/map/{job}/{number}", web::get().to(job_charts::redirect_to_task))
         .route("/lote/ui/map/{job}/name/{task}", web::get().to(task_inputs::serve))
-        .route("/lote/ui/file/{job}/{task}/{path:.*}", web::get().to(files::serve_task_file))
-        .route("/lote/ui/node-file/{pool}/{node}/{path:.*}", web::get().to(files::serve_node_file))
-        .route("/lote/ui/blob/{container}/{path:.*}", web::get().to(files::serve_blob))
+        .route("/lote/ui/file/{job}/{task}/{path:.*}", web::get().to(task_files::serve_task_file))
+        .route(
+            "/lote/ui/node-file/{pool}/{node}/{path:.*}",
+            web::get().to(task_files::serve_node_file),
+        )
+        .route("/lote/ui/blob/{container}/{path:.*}", web::get().to(task_files::serve_blob))
         .route("/lote/ui/blob/{container}/{path:.*}", web::put().to(upload::receive))
         .route("/lote/ui/zip/{job}", web::get().to(results::zip::serve))
         .route(CATCH_ALL_ROUTE, web::post().to(forms::submit))
@@ -309,7 +312,7 @@ fn with_security_headers(mut response: HttpResponseBuilder) -> HttpResponseBuild
 
 async fn serve_page(request: PageRequest) -> HttpResponse {
     if request.wants_event_stream() {
-        return live::stream_updates(request);
+        return live_updates::stream_updates(request);
     }
     match render_page(&request).await {
         Some(page) => layout::respond(&request, HttpResponse::Ok(), &page),
@@ -331,7 +334,7 @@ async fn render_page(request: &PageRequest) -> Option<HtmlPage> {
         ["schedules", id] => schedules::detail_page(request, id).await,
         ["new", form_name] => forms::page(request, &address, form_name),
         // `silent` is the page's old name, kept for saved links.
-        ["stuck" | "silent"] => Some(stuck::page(request, &address).await),
+        ["stuck" | "silent"] => Some(stuck_tasks::page(request, &address).await),
         ["nodes"] => Some(nodes::page(request, &address).await),
         ["nodes", pool, node] => nodes::detail_page(request, pool, node).await,
         ["pools"] => Some(pools::page(request)),
@@ -339,7 +342,7 @@ async fn render_page(request: &PageRequest) -> Option<HtmlPage> {
         ["timeline"] => timeline::page(request, &address).await,
         ["usage"] => Some(usage::page(request, &address).await),
         ["storage"] => Some(storage::page(request, &address).await),
-        ["cluster"] => Some(machines::page(request).await),
+        ["cluster"] => Some(cluster_page::page(request).await),
         ["find"] => Some(search::page(request, &address).await),
         _ => None,
     }

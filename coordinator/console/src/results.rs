@@ -11,17 +11,17 @@ pub mod gallery;
 pub mod preview;
 pub mod zip;
 
-use super::files::{self, TaskFileEntry};
 use super::page_url::{encode, encode_path};
+use super::task_files::{self, TaskFileEntry};
 use super::{PageRequest, ROOT};
 use actix_web::http::header::{HeaderMap, HeaderName, HeaderValue};
 use bytes::Bytes;
 use futures::stream::BoxStream;
 use futures::{StreamExt, TryStreamExt};
-use lote_coordinator::api::batch::call::Query;
 use lote_coordinator::api::batch::errors::{Code, Error};
+use lote_coordinator::api::batch::http_response::BatchResponseBody;
 use lote_coordinator::api::batch::operations::Operation;
-use lote_coordinator::api::batch::response::BatchResponseBody;
+use lote_coordinator::api::batch::request_context::Query;
 use lote_coordinator::auth::rights::Right;
 use lote_core::state::TaskRecord;
 use lote_core::state::blobs::BlobListEntry;
@@ -206,15 +206,16 @@ impl<'a> ResultFinder<'a> {
         run_span: RunSpan,
         limit: usize,
     ) -> Result<TaskResults, Error> {
-        let listed = match files::list(self.request, (self.job, task), WORKING_DIR, limit).await {
-            // The list is also empty if the task's whole folder is gone, so check for that.
-            Ok((files, _)) if files.is_empty() => {
-                files::list(self.request, (self.job, task), "", 1)
-                    .await
-                    .map(|_| (Vec::new(), false))
-            }
-            listed => listed,
-        };
+        let listed =
+            match task_files::list(self.request, (self.job, task), WORKING_DIR, limit).await {
+                // The list is also empty if the task's whole folder is gone, so check for that.
+                Ok((files, _)) if files.is_empty() => {
+                    task_files::list(self.request, (self.job, task), "", 1)
+                        .await
+                        .map(|_| (Vec::new(), false))
+                }
+                listed => listed,
+            };
 
         match listed {
             Ok((files, _)) if files.is_empty() => Ok(TaskResults::default()),

@@ -5,7 +5,7 @@ use super::nodes::for_each_node;
 use super::page_url::{PageUrl, link};
 use super::{PageRequest, task_inputs};
 use lote_api::wording;
-use lote_coordinator::api::native::overview;
+use lote_coordinator::api::native::job_overview;
 use lote_core::state::{Cluster, JobRecord};
 use lote_types::model::{JobId, PoolKey, TaskId};
 use maud::html;
@@ -34,7 +34,8 @@ fn is_match(request: &PageRequest, cluster: &Cluster, job: &JobRecord, query: &s
     let matches_query = |text: &str| text.to_lowercase().contains(query);
     // The check of rights is slow, so it comes only after the name has matched.
     let has_name = cluster.job_name(job.key).is_some_and(matches_query)
-        && overview::display_name(cluster, &request.visitor.caller, job).is_some_and(matches_query);
+        && job_overview::display_name(cluster, &request.visitor.caller, job)
+            .is_some_and(matches_query);
     has_name
         || matches_query(job.id.as_str())
         || cluster.owner(job.key).is_some_and(matches_query)

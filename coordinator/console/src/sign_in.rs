@@ -19,7 +19,7 @@ use lote_coordinator::api::is_secure;
 use lote_coordinator::api::native::refuse;
 use lote_coordinator::auth::bearer::{Bearer, TokenAudience};
 use lote_coordinator::auth::percent_decode;
-use lote_core::state::access::Rights;
+use lote_core::state::access_tokens::Rights;
 use serde::Deserialize;
 
 const MINUTE_MS: u64 = 60_000;

@@ -4,9 +4,9 @@ use super::format::{counted, state, timestamp};
 use super::layout::{FormAction, HtmlPage, button, form};
 use super::page_url::{PageUrl, encode, encode_path, link};
 use super::results::{ResultFile, ResultLocation, preview};
-use super::{PageRequest, ROOT, deletion};
+use super::{PageRequest, ROOT, delete_files};
 use lote_api::storage::{CoordinatorStorage, StorageStatus};
-use lote_coordinator::api::native::storage::{CoordinatorStores, storage_status};
+use lote_coordinator::api::native::chunk_status::{CoordinatorStores, storage_status};
 use lote_coordinator::auth::rights::Right;
 use lote_coordinator::chunks::container_rights;
 use lote_core::state::blobs::{BlobContainer, BlobListEntry, COPIES_MAX};
@@ -40,7 +40,7 @@ pub async fn page(request: &PageRequest, address: &PageUrl) -> HtmlPage {
             HtmlPage::new(container, vec![("closed", text)])
         }
         container if !address.get("delete").is_empty() && request.visitor.may_act => {
-            deletion::page(request, address, container).await
+            delete_files::page(request, address, container).await
         }
         container if address.get("blob").is_empty() => {
             let upload = render_upload_form(request, container, address.get("below"));

@@ -1,6 +1,5 @@
 //! The task page: why the task waits or how it ended, its log and files, and its settings.
 
-use super::files::{self, TaskFileEntry};
 use super::format::{self, DisplayState, state};
 use super::jobs::is_over;
 use super::layout::{FormAction, HtmlPage, button, main_button};
@@ -8,6 +7,7 @@ use super::page_url::{PageUrl, link};
 use super::results::{ResultFile, ResultLocation, preview};
 use super::retry::{self, Retryable};
 use super::specs::{self, SpecRedaction};
+use super::task_files::{self, TaskFileEntry};
 use super::{PageRequest, task_inputs};
 use lote_api::inspect::{AttemptDetails, TaskDetails};
 use lote_api::resource_usage::MachineUse;
@@ -62,7 +62,7 @@ pub async fn page(
     let details =
         task_details(&request.console.status, &request.visitor.caller, job, task).await.ok()??;
     let spec = request.perform(Operation::TaskGet, &[job, task], &Value::Null).await.ok()?;
-    let files = files::list(request, (job, task), "", FILES_MAX).await;
+    let files = task_files::list(request, (job, task), "", FILES_MAX).await;
     let is_running = details.state == TaskState::Running;
     let (key, kind, state_label) = request.console.api.engine.read(|cluster| {
         let job = cluster.job_by_id(account, &JobId::new(job).ok()?)?;
@@ -96,7 +96,7 @@ pub async fn page(
             "log",
             html! {
                 (render_output_note(output_to))
-                (files::render_log(job, task, &name, is_running))
+                (task_files::render_log(job, task, &name, is_running))
             },
         ),
         ("files", render_files(address, (job, task), &files)),

@@ -5,7 +5,7 @@
 //! not call them inside `Engine::read`.
 
 use super::specs::SpecRedaction;
-use super::sweep::TaskInput;
+use super::sweep_columns::TaskInput;
 use super::{PageRequest, retried_tasks, with_security_headers};
 use actix_web::{HttpResponse, web};
 use lote_types::model::{JobId, TaskId, TaskKey};

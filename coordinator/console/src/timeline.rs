@@ -11,7 +11,7 @@ use super::format::{count, counted, natural_key};
 use super::jobs::pagination_links;
 use super::layout::HtmlPage;
 use super::page_url::{PageUrl, link};
-use super::waiting::PageForecast;
+use super::wait_reasons::PageForecast;
 use draw::{Bar, JobLabel, ReservationBar, SPANS, Scale, TimelineRow};
 use lote_api::states::MemberState;
 use lote_coordinator::api::native::status::host_state;

@@ -8,7 +8,7 @@ pub use past::PastUsageCache;
 use super::format::{count, counted, timestamp};
 use super::layout::HtmlPage;
 use super::page_url::PageUrl;
-use super::waiting::PageForecast;
+use super::wait_reasons::PageForecast;
 use super::{PageRequest, nodes};
 use chart::{Chart, ChartResource};
 use lote_types::model::{AccountId, NodeState};

@@ -4,7 +4,7 @@
 //! * [`Hosts`]: sessions, leases, messages to hosts, and the allocation of nodes.
 //! * [`handshake`]: the steps from a host's `Hello` to its `Welcome`.
 //! * [`reconcile`]: which attempts a reconnecting host keeps, gets again, or has lost.
-//! * [`reports`]: the commands that follow from a host's messages.
+//! * [`host_messages`]: the commands that follow from a host's messages.
 //! * [`PoolScheduler`]: dispatches a pool's tasks to its nodes.
 //! * [`due_commands`]: deadlines, retries, and the steps of long operations.
 //! * [`scaling`]: when pools are sampled and their formulas evaluated.
@@ -14,10 +14,10 @@
 
 pub mod due_commands;
 pub mod handshake;
+pub mod host_messages;
 mod hosts;
 mod pool_scheduler;
 pub mod reconcile;
-pub mod reports;
 pub mod scaling;
 
 pub use hosts::{HostSessionStatus, Hosts, HostsEffect, HostsProposal, WelcomedHost};

@@ -10,6 +10,7 @@ pub mod autoscale {
 }
 
 pub mod leader {
+    pub use crate::leader::host_messages as reports;
     pub use crate::leader::{
         HostsEffect as Effect, HostsProposal as Proposal, LeaderTime as Now, NextAction as Plan,
         PoolScheduler as Group, reconcile as returning,
@@ -27,7 +28,7 @@ pub mod leader_handshake {
 }
 
 pub mod leader_reports {
-    pub use crate::leader::reports::translate as meaning;
+    pub use crate::leader::host_messages::translate as meaning;
 }
 
 pub mod leader_scaling {
@@ -37,6 +38,7 @@ pub mod leader_scaling {
 }
 
 pub mod scheduling {
+    pub use crate::scheduling::job_log_replay as replay;
     pub use crate::scheduling::{
         ASSIGN_BATCH_MAX as CHUNK_MAX, AllocatorDecision as Allocation,
         DispatchDecision as Decision, TaskReservation as Reservation,
@@ -61,12 +63,14 @@ pub mod scheduling_locality {
 }
 
 pub mod scheduling_replay {
-    pub use crate::scheduling::replay::{NotRunReason as LeftOut, ReplayPolicy as Policy};
+    pub use crate::scheduling::job_log_replay::{NotRunReason as LeftOut, ReplayPolicy as Policy};
 }
 
 pub mod state {
+    pub use crate::state::access_tokens as access;
     pub use crate::state::command::Precondition as Condition;
     pub use crate::state::members::ReplacementMode as Replacing;
+    pub use crate::state::planner_view as planning;
     pub use crate::state::reply::CommandOutcome as Outcome;
     pub use crate::state::{
         AdmissionRequest as Admission, AwaitedEnd as Ending, CoordinatorEndpoints as Endpoints,
@@ -93,7 +97,7 @@ pub mod state {
 }
 
 pub mod state_accounts_access {
-    pub use crate::state::access::OsUser as User;
+    pub use crate::state::access_tokens::OsUser as User;
 }
 
 pub mod state_accounts_audit {
@@ -156,6 +160,9 @@ pub mod state_members {
 }
 
 pub mod state_people {
+    pub use crate::state::people::run_time_estimates as estimates;
+    pub use crate::state::people::usage_ledger as ledger;
+    pub use crate::state::people::usage_samples as samples;
     pub use crate::state::people::{
         HeldAmounts as Work, OWNER_PROPERTY as OWNER, SHARE_PROPERTY as SHARE, fair_share as turns,
     };
@@ -172,13 +179,13 @@ pub mod state_people {
 }
 
 pub mod state_people_estimates {
-    pub use crate::state::people::estimates::{
+    pub use crate::state::people::run_time_estimates::{
         EstimateBasis as Basis, RunTimeEstimate as Estimate, RunTimeRank as Length,
     };
 }
 
 pub mod state_people_ledger {
-    pub use crate::state::people::ledger::{
+    pub use crate::state::people::usage_ledger::{
         RETENTION_DAYS as KEPT_DAYS, UsageLedgerEntry as Entry, UsageLedgerPage as Page,
     };
 }
@@ -192,7 +199,7 @@ pub mod state_people_roster {
 }
 
 pub mod state_people_samples {
-    pub use crate::state::people::samples::{
+    pub use crate::state::people::usage_samples::{
         RETENTION_MINUTES as KEPT_MINUTES, UsageSample as Sample,
     };
 }
@@ -255,17 +262,17 @@ mod methods {
     use crate::state::SubtaskRecord;
     use crate::state::TaskRecord;
     use crate::state::TokenRecord;
-    use crate::state::access::OsUser;
+    use crate::state::access_tokens::OsUser;
     use crate::state::cluster_version::ClusterVersion;
     use crate::state::invariants::InvariantChecker;
     use crate::state::invariants::InvariantViolation;
     use crate::state::people::HeldAmounts;
     use crate::state::people::Person;
-    use crate::state::people::estimates::RunTimeEstimate;
-    use crate::state::people::estimates::RunTimeRank;
     use crate::state::people::recent_usage::FairShareRules;
-    use crate::state::people::samples::UsageByMinute;
-    use crate::state::planning::WaitingTask;
+    use crate::state::people::run_time_estimates::RunTimeEstimate;
+    use crate::state::people::run_time_estimates::RunTimeRank;
+    use crate::state::people::usage_samples::UsageByMinute;
+    use crate::state::planner_view::WaitingTask;
     use crate::state::query::ReadyPool;
     use crate::state::results::StoredResult;
     use lote_types::model::BootReport;

@@ -3,7 +3,7 @@
 //!
 //! * [`Dispatcher`], one per pool: assigns ready tasks, in chunks, to the slots that nodes ask for.
 //! * `planner`: tells the dispatchers where tasks that claim cores, memory or GPUs start, and
-//!   reserves machines for those that wait. [`Forecast`] is its plan as users see it; [`replay`]
+//!   reserves machines for those that wait. [`Forecast`] is its plan as users see it; [`job_log_replay`]
 //!   runs it on a job log.
 //! * `order`: which job is served next; `victims`: which running tasks give way. The planner and
 //!   the dispatchers share both.
@@ -23,13 +23,13 @@ mod allocator;
 mod dispatcher;
 mod footprint;
 mod gang_member;
+pub mod job_log_replay;
 mod launch_batch;
 pub mod locality;
 pub mod locality_rank;
 mod order;
 mod planner;
-pub mod replay;
-mod victims;
+mod preemption_victims;
 
 pub use allocator::idle_capacity::{GIVES_WAY_METADATA, any_pool_awaits_first_node};
 pub use allocator::machine_pools::cores_of;

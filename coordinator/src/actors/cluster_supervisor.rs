@@ -8,9 +8,9 @@
 //! killed, so the supervisor abandons that arbiter and moves all its groups to a new one.
 
 use super::faults::Faults;
-use super::guard::{ActorStep, GroupFailed, PanicGuard, signal};
 use super::host_registry::{AttachGroup, Reallocate, Recall};
 use super::input_locator::InputLocator;
+use super::panic_guard::{ActorStep, GroupFailed, PanicGuard, signal};
 use super::pool_actor::{
     DispatcherStatus, PoolActor, PoolActorDependencies, PoolNotification, ProgressCheck,
     StopPoolActor,

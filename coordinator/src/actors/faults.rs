@@ -3,7 +3,7 @@
 //!
 //! Empty in production: [`Faults::trigger`] then costs one relaxed load.
 
-use super::guard::ActorStep;
+use super::panic_guard::ActorStep;
 use lote_types::model::PoolKey;
 use parking_lot::Mutex;
 use std::collections::BTreeMap;

@@ -5,12 +5,12 @@
 //! Data that tasks share is sent once. A resource file that names a container of the account's own
 //! storage gets a URL with a SAS here, so nodes never hold an account key.
 
-use super::identities::TaskIdentity;
-use super::{mounts, packages, users};
+use super::signed_urls::TaskIdentity;
+use super::{packages, pool_mounts, task_users};
 use crate::auth::bearer;
 use crate::auth::blob::sas::{self, ContainerSas};
 use crate::auth::rights::Right;
-use crate::auth::token::{self, JobToken};
+use crate::auth::task_token::{self, JobToken};
 use crate::engine::Engine;
 use crate::join::PublicEndpoints;
 use lote_core::scheduling::{Catalogue, LaunchBatch, cores_of};
@@ -156,12 +156,13 @@ impl MessageBuilder {
                 None => AttemptRole::Whole,
             };
 
-            if spec.is_person_optional && !engine.read(|cluster| users::runs_people(cluster, node))
+            if spec.is_person_optional
+                && !engine.read(|cluster| task_users::runs_people(cluster, node))
             {
                 spec.user_identity = UserIdentity::default();
             }
             let Some(identity) =
-                engine.read(|cluster| users::resolve(cluster, node, &spec.user_identity))
+                engine.read(|cluster| task_users::resolve(cluster, node, &spec.user_identity))
             else {
                 tracing::warn!(
                     task = %task.launch,
@@ -201,7 +202,9 @@ impl MessageBuilder {
             if spec.process.is_some() {
                 let producer = Producer { node, attempt: task.launch };
                 engine.read(|cluster| {
-                    crate::snapshots::add_to_spec(cluster, task.job, producer, part, &mut spec)
+                    crate::folder_snapshots::add_to_spec(
+                        cluster, task.job, producer, part, &mut spec,
+                    )
                 });
             }
 
@@ -233,7 +236,7 @@ impl MessageBuilder {
             let start_task = pool.spec.start_task.clone();
             let start_task =
                 if cluster.host(node.host).is_some_and(|host| !is_first_release(&host.capacity)) {
-                    mounts::add_to_start_task(&pool.spec.others, start_task)
+                    pool_mounts::add_to_start_task(&pool.spec.others, start_task)
                 } else {
                     start_task
                 };
@@ -253,7 +256,7 @@ impl MessageBuilder {
                 engine.read(|cluster| add_registries(cluster, node, container));
             }
             if let Some(identity) =
-                engine.read(|cluster| users::resolve(cluster, node, &start.user_identity))
+                engine.read(|cluster| task_users::resolve(cluster, node, &start.user_identity))
             {
                 start.user_identity = identity;
             }
@@ -429,9 +432,9 @@ fn load_task_spec(
         let key = engine.read(|cluster| cluster.account(account)?.keys.first().cloned())?;
         let token = JobToken { account, job, attempt }.sign(&key);
         if has_token {
-            spec.environment.retain(|setting| setting.name != token::VARIABLE);
+            spec.environment.retain(|setting| setting.name != task_token::VARIABLE);
             spec.environment.push(EnvironmentSetting {
-                name: token::VARIABLE.to_owned(),
+                name: task_token::VARIABLE.to_owned(),
                 value: token.clone(),
             });
         }

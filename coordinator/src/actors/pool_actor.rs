@@ -6,9 +6,9 @@
 //! reaches the node even if this group stops in between.
 
 use super::faults::Faults;
-use super::guard::{ActorStep, PanicGuard};
 use super::host_registry::{AttachGroup, Reallocate, Recall};
 use super::input_locator::InputLocator;
+use super::panic_guard::{ActorStep, PanicGuard};
 use crate::clock;
 use crate::engine::{Engine, Unavailable};
 use actix::{

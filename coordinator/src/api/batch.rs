@@ -12,22 +12,22 @@
 //! was not may have been applied all the same, and every write can be repeated safely.
 
 pub mod access;
-pub mod call;
 pub mod errors;
+pub mod http_response;
 pub mod identity_reference;
-pub mod json;
+pub mod json_writer;
 pub mod lookup;
 mod old_api_versions;
 pub mod operations;
+pub mod record_copies;
+pub mod request_context;
 pub mod requests;
-pub mod response;
 pub mod responses;
 mod route_access;
 mod routes;
 pub mod schema;
-pub mod views;
 
-pub use crate::node_files::interface as files;
+pub use crate::node_files::host_requests as files;
 pub use route_access::{GuardedRoutes, RouteAccess, SignedJson, is_revoked};
 
 use super::is_secure;
@@ -40,15 +40,15 @@ use access::AccessProperties;
 use actix_web::http::header::HeaderMap;
 use actix_web::{HttpRequest, HttpResponse, dev, web};
 use bytes::{Bytes, BytesMut};
-use call::{BatchCall, Query, VERSIONS};
 use errors::{Code, Error};
 use files::NodeFileAccess;
 use futures::StreamExt;
-use lote_core::state::access::Rights;
+use http_response::BatchResponse;
+use lote_core::state::access_tokens::Rights;
 use lote_core::state::audit::AuditActor;
 use lote_types::model::{AccountId, JobId, JobKey, Owner, Timestamp};
 use operations::{Operation, OwnedResource, RouteMatch};
-use response::BatchResponse;
+use request_context::{BatchCall, Query, VERSIONS};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -128,7 +128,8 @@ async fn handle(
         drain(&mut payload).await;
     }
 
-    let stamp = response::BatchResponder { base: &base, request: &request, now: (api.clock)() };
+    let stamp =
+        http_response::BatchResponder { base: &base, request: &request, now: (api.clock)() };
     let response = match result {
         Ok(answer) => stamp.answer(answer),
         Err(error) => stamp.refuse(&error),

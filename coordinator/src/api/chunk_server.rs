@@ -1,4 +1,4 @@
-//! The server side of `/lote/data/1` (`lote_shared::protocol::data`).
+//! The server side of `/lote/data/1` (`lote_shared::protocol_io::data`).
 //!
 //! Each stream is served by one call of [`serve_stream`], which holds at most one chunk in memory.
 //! Received chunks wait on disk for the commit; if the stream breaks, garbage collection removes
@@ -14,13 +14,13 @@ use crate::api::blob::BlobApi;
 use crate::api::blob::operation::BlobOperation;
 use lote_core::state::blobs::{BlobAction, BlobListEntry, Headers};
 use lote_core::state::{CommandOutcome, Precondition, RefusalCode, blobs};
-use lote_shared::chunks::check::check;
 use lote_shared::chunks::fetch::{self, receive_chunk};
-use lote_shared::chunks::seal::Seal;
+use lote_shared::chunks::file_trailer::Seal;
 use lote_shared::chunks::store::{ChunkHold, ChunkWriteGroup};
+use lote_shared::chunks::verify_manifest::check;
 use lote_shared::chunks::{self, ChunkId, Manifest};
 use lote_shared::network::PeerId;
-use lote_shared::protocol::data::{
+use lote_shared::protocol_io::data::{
     self, BlobHeaders, DataRequest, DataResponse, DataStreamError, Error, HAVE_MAX, LIST_MAX,
     ResolvedBlob,
 };

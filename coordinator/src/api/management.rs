@@ -16,15 +16,15 @@ mod endpoints;
 mod mapping;
 mod pools;
 
-use super::batch::call::Query;
 use super::batch::errors::{Code, Error};
+use super::batch::http_response::{BatchResponse, BatchResponseBody};
 use super::batch::operations::Operation;
-use super::batch::response::{BatchResponse, BatchResponseBody};
+use super::batch::request_context::Query;
 use super::batch::{self, BatchApi, BatchCaller};
 use actix_web::http::header::HeaderMap;
 use actix_web::http::{Method, StatusCode};
 use actix_web::{HttpRequest, HttpResponse, web};
-use lote_core::state::access::Rights;
+use lote_core::state::access_tokens::Rights;
 use serde_json::{Value, json};
 
 /// Registers the routes; call this before registering any catch-all route.

@@ -97,7 +97,7 @@ fn the_manual_has_all_sizes() {
         ("coordinators", number(members::COORDINATORS_MAX as u64)),
         ("coordinators and workers", number(members::MEMBERS_MAX as u64)),
         ("join tokens", number(members::TOKENS_MAX as u64)),
-        ("access tokens of an account", number(state::access::TOKENS_MAX as u64)),
+        ("access tokens of an account", number(state::access_tokens::TOKENS_MAX as u64)),
         ("certificates of an account", number(state::certificates::CERTIFICATES_MAX as u64)),
         (
             "a blob that is written by one request",
@@ -105,7 +105,10 @@ fn the_manual_has_all_sizes() {
         ),
         ("a block", format!("{} MiB", number(blob::blocks::BLOCK_MAX / MIB))),
         ("blocks of a blob", number(blob::xml::BLOCKS_MAX as u64)),
-        ("metadata of a blob or container", format!("{} KiB", blob::call::METADATA_MAX / 1024)),
+        (
+            "metadata of a blob or container",
+            format!("{} KiB", blob::request_context::METADATA_MAX / 1024),
+        ),
         ("waiting blocks of all uploads of a blob", number(state::blobs::STAGED_MAX as u64)),
     ];
     let mut page = "# Sizes\n\nWritten by `cargo xtask docs`. Lote refuses a request that exceeds \

@@ -13,7 +13,7 @@ mod task_selection;
 use super::batch::access::{self, AccessProperties};
 use super::batch::errors::{Code, Error};
 use super::batch::{BatchApi, BatchCaller, lookup};
-use super::native::snapshots;
+use super::native::folder_snapshots;
 use super::native::submission::{self, JobWriter};
 use crate::auth::rights::{Principal, ResourceRef, Right};
 use copy::SpecCopier;
@@ -130,7 +130,7 @@ pub async fn retry(
 
     let mut request = request.clone();
     if let Some(snapshot) = &mut request.snapshot {
-        *snapshot = snapshots::accept(api, caller, snapshot, person).await?;
+        *snapshot = folder_snapshots::accept(api, caller, snapshot, person).await?;
     }
     let request = &request;
 

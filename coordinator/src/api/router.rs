@@ -2,10 +2,10 @@
 
 use super::batch::{self, BatchApi};
 use super::native::{
-    account, applications, arrays, audit, backup, events, failures, identity, inspect, jobs, links,
-    logins, members, monitoring, nodes, partitions, people_admin, pool_rules, queue,
-    resource_usage, resources, results_container, retention, retry, signals, slurm_options,
-    start_conditions, status, storage, submission, tunnels, upgrade, usage, vouched_tasks,
+    account_keys, applications, arrays, audit, azure_sign_in, backup, chunk_status, download_links,
+    events, failures, inspect, jobs, logins, members, monitoring, nodes, partitions, people_admin,
+    pool_rules, queue, resource_usage, results_container, retention, retry, signals, slurm_options,
+    start_conditions, status, submission, task_resources, tunnels, upgrade, usage, vouched_tasks,
 };
 use super::versions::{job_dependencies, submit};
 use super::{management, native, versions};
@@ -31,7 +31,7 @@ pub struct RouteState {
     pub passes: PassIssuer,
     pub hosts: Arc<HostFiles>,
     pub task_events: events::TaskEventBuffer,
-    pub stores: storage::CoordinatorStores,
+    pub stores: chunk_status::CoordinatorStores,
 }
 
 impl RouteState {
@@ -41,10 +41,10 @@ impl RouteState {
         inspect::service(config);
         backup::service(config, self.sources.clone());
         members::service(config, self.admin.clone());
-        native::hosts::service(config);
+        native::host_show_and_reboot::service(config);
         upgrade::service(config);
-        account::service(config);
-        identity::service(config);
+        account_keys::service(config);
+        azure_sign_in::service(config);
         applications::service(config);
         nodes::service(config);
         jobs::service(config);
@@ -58,8 +58,8 @@ impl RouteState {
         start_conditions::service(config);
         slurm_options::service(config);
         native::change_resources::service(config);
-        native::overview::service(config);
-        resources::service(config);
+        native::job_overview::service(config);
+        task_resources::service(config);
         usage::service(config);
         retention::service(config);
         failures::service(config);
@@ -69,15 +69,15 @@ impl RouteState {
         native::task_table::service(config);
         signals::service(config);
         native::folder_probe::service(config);
-        native::snapshots::service(config, self.sources.chunks.clone());
+        native::folder_snapshots::service(config, self.sources.chunks.clone());
         logins::service(config, self.passes.clone());
         submission::service(config);
         submit::service(config);
         tunnels::service(config, Arc::clone(&self.hosts));
         events::service(config, self.task_events.clone());
         audit::service(config);
-        storage::service(config, self.stores.clone());
-        links::service(config);
+        chunk_status::service(config, self.stores.clone());
+        download_links::service(config);
         results_container::service(config);
 
         if let Some(console) = &self.console {

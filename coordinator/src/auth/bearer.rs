@@ -1,6 +1,6 @@
 //! Authentication by bearer token. The caller is a task with a token for its job ([`JobToken`]), a
 //! person whose machine has confirmed their identity ([`PersonToken`]), or a program with an access
-//! token of the account ([`lote_core::state::access`]).
+//! token of the account ([`lote_core::state::access_tokens`]).
 //!
 //! Programs that use `DefaultAzureCredential` do not send their configured token with requests.
 //! They exchange it for a token that is valid for up to a day ([`exchange`]), and send the new
@@ -9,11 +9,11 @@
 //! Console sign-in links and session cookies also hold access tokens. These tokens are recognized
 //! by their names ([`TokenAudience`]) and are valid only for the console.
 
-use super::person::PersonToken;
-use super::token::JobToken;
+use super::person_token::PersonToken;
+use super::task_token::JobToken;
 use super::{is_valid_signature, jwt};
 use lote_core::state::Cluster;
-use lote_core::state::access::{AccessToken, Rights};
+use lote_core::state::access_tokens::{AccessToken, Rights};
 use lote_core::state::audit::AuditActor;
 use lote_types::model::{AccountId, JobKey, MetadataItem, Owner, Timestamp};
 
@@ -284,7 +284,7 @@ pub fn exchange(text: &str, cluster: &Cluster, now: Timestamp) -> Option<(String
 mod tests {
     use super::*;
     use lote_core::state::Action;
-    use lote_core::state::access::{AccessChange, AccessToken};
+    use lote_core::state::access_tokens::{AccessChange, AccessToken};
     use lote_core::state::testing::World;
 
     #[test]

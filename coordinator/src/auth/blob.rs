@@ -13,7 +13,7 @@ pub mod shared_key;
 use super::bearer::Bearer;
 use super::{DateError, check_date, query_pairs};
 use actix_web::http::header::HeaderMap;
-use lote_core::state::access::Rights;
+use lote_core::state::access_tokens::Rights;
 use lote_core::state::blobs::AccessPolicy;
 use lote_core::state::blobs::owners::SNAPSHOTS;
 use lote_types::model::{AccountId, Timestamp};

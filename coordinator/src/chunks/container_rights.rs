@@ -1,7 +1,7 @@
 //! Applies the access rules ([`crate::auth::rights`]) to stored containers, for requests and for
 //! the files of tasks.
 
-use super::backend::Backend;
+use super::state_backend::Backend;
 use crate::auth::rights::{Principal, Right, SHARE_CONTAINER, is_allowed};
 use lote_core::state::blobs::{BlobCatalog, BlobContainer};
 use lote_types::model::{AccountId, Owner};

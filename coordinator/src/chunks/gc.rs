@@ -249,6 +249,6 @@ impl Collector {
 }
 
 #[cfg(test)]
-mod crashes;
+mod crash_tests;
 #[cfg(test)]
 mod tests;

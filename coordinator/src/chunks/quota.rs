@@ -12,7 +12,7 @@ mod distinct_chunks;
 
 use crate::clock;
 use crate::engine::Engine;
-use crate::snapshots::free_quota;
+use crate::folder_snapshots::free_quota;
 use distinct_chunks::DistinctChunks;
 use lote_core::state::Refusal;
 use lote_core::state::blobs::BlobAction;

@@ -1,7 +1,7 @@
 //! Visits every chunk that the cluster state refers to, including chunks that hold chunk lists.
 //! Reads the blob records in batches.
 
-use crate::chunks::backend::Backend;
+use crate::chunks::state_backend::Backend;
 use lote_core::state::blobs::{ManifestCursor, ReferencedContent};
 use lote_shared::chunks::{self, ChunkId, ChunkStore, read};
 use std::sync::Arc;

@@ -11,7 +11,7 @@
 
 use super::peer_coordinators::{PeerCoordinators, PeerCoordinatorsFn};
 use lote_shared::chunks::fetch::{self, DataClient};
-use lote_shared::chunks::seal::Seal;
+use lote_shared::chunks::file_trailer::Seal;
 use lote_shared::chunks::store::RemoteChunkSource;
 use lote_shared::chunks::{ChunkId, ChunkStore, Manifest};
 use lote_shared::network::{IdleTimeoutStream, Network, OpenError, PeerId, Protocol};

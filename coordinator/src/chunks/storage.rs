@@ -1,9 +1,9 @@
 //! The storage of files: their records, their chunks, and the copies on other coordinators.
 
-use super::backend::Backend;
 use super::peer_coordinators::PeerCoordinators;
 use super::quota::{QuotaReservation, StorageQuota};
 use super::replicas::{self, ReplicaClient};
+use super::state_backend::Backend;
 use crate::engine::{Engine, Unavailable};
 use lote_core::state::Reply;
 use lote_core::state::blobs::{BlobAction, COPIES_DEFAULT};

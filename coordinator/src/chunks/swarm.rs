@@ -12,7 +12,7 @@ use lote_shared::chunks::swarm::serve_pulls;
 use lote_shared::chunks::{ChunkId, ChunkStore};
 use lote_shared::network::rate_limit::RateLimiter;
 use lote_shared::network::{ConnectionEvent, IncomingStreams, Network, PeerId, PeerStream};
-use lote_shared::protocol::data::{self, DataStreamError};
+use lote_shared::protocol_io::data::{self, DataStreamError};
 use lote_types::protocol::swarm as wire;
 use lote_types::protocol::swarm::{
     ADDRESS_MAX, ADDRESSES_MAX, SOURCES_MAX, SourceFault, SwarmRequest, SwarmResponse,

@@ -11,7 +11,7 @@
 //! The log and the vote are the source of truth. A state folder that cannot be trusted, or ends
 //! before the log's first entry, is moved aside and rebuilt from snapshot and log.
 
-pub(super) mod blocking;
+pub(super) mod blocking_thread;
 pub(super) mod bootstrap;
 pub(super) mod compaction;
 pub(super) mod disk_space;
@@ -25,7 +25,7 @@ use self::disks::Disks;
 use self::log::EntryId;
 use self::log::disk::{create_folder, sync_folder};
 use super::Error;
-use super::apply::applied::Applied;
+use super::apply::applied_position::Applied;
 use super::apply::applier::{self, StoreFactory};
 use super::apply::snapshot::{self, Snapshots};
 use super::types::MemberId;

@@ -1,7 +1,7 @@
 //! The communication between coordinators: messages, streams and their handlers.
 
 pub(super) mod forward;
-pub(super) mod link;
+pub(super) mod request_stream;
 pub(super) mod serve;
 pub(super) mod snapshot_transfer;
 pub(super) mod transport;

@@ -5,7 +5,7 @@
 
 use super::apply::snapshot::SnapshotFile;
 use super::data_dir::log::{self, EntryId};
-use super::payload::Payload;
+use super::entry_payload::Payload;
 use bytes::{BufMut, BytesMut};
 use lote_core::state::{Reply, command};
 use lote_types::protocol::codec;

@@ -24,7 +24,7 @@ use crate::join::HttpsConfig;
 use crate::leadership::Leadership;
 use crate::replication::{self, Replica, ReplicationConfig, UploadSpaceCheck};
 use crate::sign_in::{self, PassIssuer};
-use crate::versions::{self, VersionTracker};
+use crate::version_upgrade::{self, VersionTracker};
 use lote_core::state::CoordinatorEndpoints;
 use lote_shared::network::{Network, Protocol};
 use lote_shared::sign_in::CoordinatorUrls;
@@ -171,7 +171,7 @@ fn serve_build(context: &StartContext) -> Result<VersionTracker, Error> {
     let StartContext { network, engine, background, .. } = context;
 
     let tracker = VersionTracker::new(engine.clone(), network.clone());
-    let serving = versions::serve(network.accept(Protocol::Build)?);
+    let serving = version_upgrade::serve(network.accept(Protocol::Build)?);
     background.spawn("telling others the build", serving);
     Ok(tracker)
 }

@@ -2,11 +2,11 @@
 //!
 //! A coordinator refuses unknown fields, since an ignored condition would select too many jobs.
 
-use crate::views::JobStatus;
+use crate::job_views::JobStatus;
 use serde::{Deserialize, Serialize};
 
 /// Lists jobs. Takes a `GET` with a [`JobQuery`] as JSON in the parameter `query`, and returns a
-/// [`JobPage`](crate::views::JobPage).
+/// [`JobPage`](crate::job_views::JobPage).
 pub const JOBS_PATH: &str = "/lote/queue/jobs";
 /// Cancels jobs. Takes a `POST` with a [`CancelRequest`], and returns [`CancelResponse`].
 pub const CANCEL_PATH: &str = "/lote/queue/cancel";

@@ -1,8 +1,8 @@
 //! Job lists, failure groups and the retention of jobs. Times are in RFC 3339.
 
 use crate::job_overview::JobOverview;
+use crate::job_views::JobStatus;
 use crate::states::Reported;
-use crate::views::JobStatus;
 use lote_types::model::JobState;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;

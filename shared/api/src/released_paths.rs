@@ -3,6 +3,8 @@
 //! Each module here has the former names of one module of this crate, which imports them hidden.
 
 pub mod root {
+    pub use crate::job_views as views;
+    pub use crate::submitter_folder as folder;
     pub use crate::{
         change_resources as needs, job_overview as overview, resource_usage as measured,
         size_limits as sizes, websocket_fragments as fragments,
@@ -51,7 +53,7 @@ pub mod events {
 }
 
 pub mod folder {
-    pub use crate::folder::{
+    pub use crate::submitter_folder::{
         FolderProbe as Look, FolderProbeResults as Sights, FolderResults as Results,
         FolderTaskResult as TaskResult, HostProbeResult as HostSight, PROBE_PATH as LOOK_PATH,
         WAIT_FOR_ALL_QUERY as PATIENT_QUERY,
@@ -131,13 +133,13 @@ pub mod usage {
 /// The former names of methods.
 mod methods {
     use crate::credentials::access_token::AccessTokenClaims;
+    use crate::job_views::JobStatus;
     use crate::jobs::JobStatusInputs;
     use crate::jobs::JobSummary;
     use crate::partitions::Partitions;
     use crate::schedule::UnschedulableOption;
     use crate::submission::Submission;
     use crate::tasks::TaskStatus;
-    use crate::views::JobStatus;
     use lote_types::model::task::TaskState;
 
     #[doc(hidden)]

@@ -3,8 +3,8 @@
 use crate::change_resources::TaskNeeds;
 use crate::states::Reported;
 use lote_types::model::JobState;
+use lote_types::spec::folder_snapshot::Snapshot;
 use lote_types::spec::process::FileSums;
-use lote_types::spec::snapshot::Snapshot;
 use serde::{Deserialize, Serialize};
 
 #[doc(hidden)]

@@ -6,8 +6,8 @@ use lote_types::model::{
 use lote_types::parse::lists::SweepEntry;
 use lote_types::parse::numbers::NumberRange;
 use lote_types::spec::StartConditions;
+use lote_types::spec::folder_snapshot::Snapshot;
 use lote_types::spec::process::ProcessSettings;
-use lote_types::spec::snapshot::Snapshot;
 use serde::{Deserialize, Serialize};
 
 #[doc(hidden)]

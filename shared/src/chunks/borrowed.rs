@@ -5,8 +5,8 @@
 //! The task may change its file, so each read is verified, and a modified chunk is dropped from the
 //! cache. Borrowed chunks are forgotten after a crash.
 
+use super::file_trailer::Seal;
 use super::hash_tree::ChunkId;
-use super::seal::Seal;
 use super::store::read_units;
 use super::{ChunkSpan, ChunkStore, Error};
 use bytes::Bytes;

@@ -5,8 +5,8 @@
 //! (`docs/development/decisions/0003-blob-extents.md`). If that would leave many small chunks, the
 //! bytes are rewritten, which also gives the file its plain BLAKE3 hash.
 
+use super::chunk_lists::{ChunkListBuilder, ChunkListEntry};
 use super::hash_tree::{ChunkPosition, UNIT};
-use super::list::{ChunkListBuilder, ChunkListEntry};
 use super::manifest::{ChunkLayout, Manifest};
 use super::read::ChunkWalk;
 use super::write::FileWriter;

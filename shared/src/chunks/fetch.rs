@@ -4,13 +4,13 @@
 //! stored; a mismatch is an error, and the chunk is discarded. Chunks already in the store are
 //! skipped, so an interrupted fetch resumes.
 
+use super::chunk_lists::ChunkListNode;
+use super::file_trailer::{self, Seal};
 use super::hash_tree::{CHUNK, ChunkId, UNIT};
-use super::list::ChunkListNode;
 use super::manifest::Manifest;
-use super::seal::{self, Seal};
 use super::store::ChunkWriteGroup;
 use super::{ChunkSpan, ChunkStore, read};
-use crate::protocol::data::{self, BlobHeaders, DataRequest, DataResponse, DataStreamError};
+use crate::protocol_io::data::{self, BlobHeaders, DataRequest, DataResponse, DataStreamError};
 use lote_types::model::Producer;
 use lote_types::protocol::codec;
 use std::collections::VecDeque;
@@ -399,7 +399,7 @@ pub(super) fn decode_announced_seal(
 ) -> Result<Seal, Error> {
     let wrong_chunk = |why| Error::WrongChunk { id, why };
     let length = length as usize;
-    if length > CHUNK || trailer.len() > seal::MAX {
+    if length > CHUNK || trailer.len() > file_trailer::MAX {
         return Err(wrong_chunk("longer than a chunk"));
     }
 

@@ -9,8 +9,8 @@
 //! The latest chunks stay in memory after they are stored, so that a peer or file writer just
 //! behind need not read and verify them again.
 
+use super::file_trailer::Seal;
 use super::hash_tree::ChunkId;
-use super::seal::Seal;
 use bytes::Bytes;
 use parking_lot::Mutex;
 use std::collections::{BTreeMap, VecDeque};

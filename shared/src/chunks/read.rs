@@ -1,7 +1,7 @@
 //! Walking a manifest and reading verified ranges of a file.
 
+use super::chunk_lists::ChunkListNode;
 use super::hash_tree::ChunkId;
-use super::list::ChunkListNode;
 use super::manifest::Manifest;
 use super::{ChunkStore, Error};
 use bytes::Bytes;

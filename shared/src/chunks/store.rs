@@ -11,8 +11,8 @@
 //! stored chunks.
 
 use super::borrowed::BorrowedChunks;
+use super::file_trailer::{self, Seal};
 use super::hash_tree::{ChunkId, ChunkPosition, UNIT};
-use super::seal::{self, Seal};
 use super::{CHUNK, Error};
 use crate::sparse::SparseWriter;
 use parking_lot::Mutex;
@@ -285,7 +285,7 @@ impl ChunkStore {
 
     fn read_seal(&self, id: ChunkId, file: &File) -> Result<Seal, Error> {
         let file_length = file.metadata().map_err(Error::io("reading a chunk"))?.len();
-        let tail_length = file_length.min(seal::MAX as u64);
+        let tail_length = file_length.min(file_trailer::MAX as u64);
         let mut tail = vec![0; tail_length as usize];
         read_at(file, &mut tail, file_length - tail_length)
             .map_err(Error::io("reading a chunk"))?;
@@ -488,7 +488,7 @@ fn read_file(path: &Path) -> io::Result<Vec<u8>> {
 }
 
 fn is_intact(id: ChunkId, file: &[u8]) -> bool {
-    let tail = &file[file.len() - file.len().min(seal::MAX)..];
+    let tail = &file[file.len() - file.len().min(file_trailer::MAX)..];
     let Ok(seal) = Seal::decode(id, tail, file.len() as u64) else { return false };
     (0..seal.units.len()).all(|index| seal.check_unit(index, &file[seal.unit_range(index)]))
 }
@@ -589,7 +589,8 @@ impl ChunkWriteGroup {
         units: &[impl AsRef<[u8]>],
     ) -> Result<(), Error> {
         if let (true, Some(reservation)) = (self.durable, &self.store.reservation) {
-            let allowed = reservation.ask((seal.length + seal::trailer_length(seal.length)) as u64);
+            let allowed =
+                reservation.ask((seal.length + file_trailer::trailer_length(seal.length)) as u64);
             allowed.inspect_err(|_| self.store.inner.refused.notify_one())?;
         }
 
@@ -641,7 +642,7 @@ impl ChunkWriteGroup {
 
         let _guard = self.store.inner.rename_lock.lock();
         let Ok(file) = File::open(self.store.path(id)) else { return false };
-        let expected = (seal.length + seal::trailer_length(seal.length)) as u64;
+        let expected = (seal.length + file_trailer::trailer_length(seal.length)) as u64;
         file.metadata().is_ok_and(|metadata| metadata.len() == expected)
             && file.set_modified(SystemTime::now()).is_ok()
     }

@@ -6,7 +6,7 @@ use super::fetch::{Error, decode_announced_seal};
 use super::hash_tree::ChunkId;
 use super::in_flight::{InFlightChunks, PartialChunk};
 use crate::network::rate_limit::RateLimiter;
-use crate::protocol::data::{self, DataStreamError};
+use crate::protocol_io::data::{self, DataStreamError};
 use bytes::{Bytes, BytesMut};
 use lote_types::protocol::codec;
 use lote_types::protocol::swarm::{

@@ -164,7 +164,7 @@ fn a_flipped_bit_is_an_error_is_moved_aside_and_heals_by_writing_again() {
 struct Other(ChunkStore);
 
 impl store::RemoteChunkSource for Other {
-    fn fetch(&self, id: ChunkId) -> Option<(Vec<u8>, seal::Seal)> {
+    fn fetch(&self, id: ChunkId) -> Option<(Vec<u8>, file_trailer::Seal)> {
         let fault = store::READ_FAULT.take();
         let found = self.0.read(id).ok();
         store::READ_FAULT.set(fault);
@@ -381,9 +381,12 @@ async fn a_stream_over_a_damaged_chunk_ends_with_an_error() {
 #[test]
 fn stored_forms_have_these_bytes() {
     let hex = |bytes: &[u8]| bytes.iter().map(|byte| format!("{byte:02x}")).collect::<String>();
-    let (id, seal) = seal::Seal::of(b"lote", ChunkPosition::Part { offset: 3 * CHUNK as u64 });
-    let node =
-        list::ChunkListNode { depth: 1, entries: vec![list::ChunkListEntry { id, length: 4 }] };
+    let (id, seal) =
+        file_trailer::Seal::of(b"lote", ChunkPosition::Part { offset: 3 * CHUNK as u64 });
+    let node = chunk_lists::ChunkListNode {
+        depth: 1,
+        entries: vec![chunk_lists::ChunkListEntry { id, length: 4 }],
+    };
     let found = [id.to_string(), hex(&seal.encode()), hex(&node.encode())];
     expect_test::expect![[r#"
         af48b9d16ceaace9e823f909a4f6b7cd1775aecd883d4e9085bb0d1d079a8728

@@ -4,8 +4,8 @@
 //! chunk before it is hashed and written on another thread, so a slow disk slows the sender down
 //! and an upload holds about three chunks.
 
+use super::chunk_lists::{ChunkListBuilder, ChunkListEntry};
 use super::hash_tree::{CHUNK, ChunkId, ChunkPosition, HashFold};
-use super::list::{ChunkListBuilder, ChunkListEntry};
 use super::manifest::{ChunkLayout, Manifest};
 use super::store::ChunkWriteGroup;
 use super::{ChunkStore, Error};

@@ -6,8 +6,8 @@
 //! before the answer is sent: a stream answered with `ACCEPTED` is always delivered.
 
 use super::allow_list::AllowList;
-use super::protocol::{PeerRole, Protocol};
 use super::stream::{PeerStream, StreamOrigin};
+use super::stream_protocols::{PeerRole, Protocol};
 use super::transport::StreamTransport;
 use libp2p::PeerId;
 use parking_lot::Mutex;

@@ -4,7 +4,7 @@
 //! stream. Replacing the list acts at once: streams of a member that left, or whose role changed,
 //! fail from that moment, whether or not the connection below them can still be closed cleanly.
 
-use super::protocol::{PeerRole, Protocol};
+use super::stream_protocols::{PeerRole, Protocol};
 use libp2p::PeerId;
 use parking_lot::RwLock;
 use std::collections::BTreeMap;

@@ -1,6 +1,6 @@
 //! The errors that the network returns to callers.
 
-use super::protocol::Protocol;
+use super::stream_protocols::Protocol;
 use libp2p::{Multiaddr, PeerId};
 
 /// Why the network could not be started or used.

@@ -7,7 +7,7 @@
 use super::NetworkShared;
 use super::admission::answer_inbound;
 use super::error::OpenError;
-use super::protocol::Protocol;
+use super::stream_protocols::Protocol;
 use super::transport::StreamTransport;
 use futures::StreamExt as _;
 use futures::future::BoxFuture;

@@ -12,7 +12,7 @@
 //! Every function here is cancel-safe (`select!`): a half-read frame stays in the buffer for the
 //! next [`ReceiveHalf::receive`], a half-written one is finished by the next write.
 
-use super::protocol::Protocol;
+use super::stream_protocols::Protocol;
 use super::transport::StreamTransport;
 use bytes::{Buf as _, BytesMut};
 use libp2p::PeerId;

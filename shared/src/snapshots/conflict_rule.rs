@@ -10,8 +10,8 @@
 //! | as an earlier job delivered it, and this task succeeded or the file is its output | the same |
 //! | anything else | is kept aside |
 
+use super::delivery_ledger::DeliveryRecord;
 use super::index::{EntryContent, TreeEntry};
-use super::ledger::DeliveryRecord;
 use lote_types::protocol::delivery::Remark;
 use lote_types::protocol::results::{ResultKind, ResultOrigin};
 

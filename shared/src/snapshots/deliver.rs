@@ -7,9 +7,9 @@
 
 use super::WITH_FOLDERS;
 use super::conflict_rule::{DeliveryVerdict, ModeChange, PathState};
+use super::delivery_ledger::{DeliveredVersion, DeliveryLedger, DeliveryRecord};
 use super::delivery_plan::{DeliveryPlan, PlannedChange, is_protected, plan};
 use super::index::{TreeEntry, TreeIndex, join};
-use super::ledger::{DeliveredVersion, DeliveryLedger, DeliveryRecord};
 use lote_types::model::Timestamp;
 use lote_types::protocol::delivery::{Delivery, Remark};
 use lote_types::protocol::results::{ResultKind, ResultOrigin};

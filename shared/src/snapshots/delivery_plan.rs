@@ -3,8 +3,8 @@
 
 use super::conflict_rule::{DeliveryVerdict, ModeChange, PathCase, PathState};
 use super::deliver::{ArrivingResult, DestinationFolder};
+use super::delivery_ledger::{DeliveredVersion, DeliveryLedger, DeliveryRecord};
 use super::index::{EntryContent, TreeEntry, parents, split};
-use super::ledger::{DeliveredVersion, DeliveryLedger, DeliveryRecord};
 use super::{PRIVATE_NAMES, is_conflicts_folder};
 use lote_types::protocol::delivery::Remark;
 use lote_types::protocol::results::ResultKind;

@@ -3,8 +3,8 @@
 
 use super::conflict_rule::{ExistingEntry, ModeChange, PathState, WriteAccess};
 use super::deliver::{ArrivingResult, DestinationFolder, EntryWithOffset, FileGrowth, deliver};
+use super::delivery_ledger::{DeliveredVersion, DeliveryLedger, DeliveryRecord};
 use super::index::{EntryContent, TreeEntry, TreeIndex, join, split};
-use super::ledger::{DeliveredVersion, DeliveryLedger, DeliveryRecord};
 use lote_types::model::Timestamp;
 use lote_types::protocol::results::{ResultKind, ResultOrigin};
 use std::collections::{BTreeMap, BTreeSet};

@@ -5,26 +5,26 @@
 
 mod conflict_folder;
 mod conflict_notice;
-mod disk;
+mod destination;
 mod draft;
+mod folder_descriptor;
 mod ledger_file;
 mod permissions;
-mod root;
 
 pub use draft::DRAFT_PREFIX;
+pub use folder_descriptor::folder_identity;
 pub use ledger_file::LedgerCache;
 pub use permissions::has_acl;
-pub use root::folder_identity;
 
 use super::archive;
 use super::deliver::{ArrivingResult, deliver};
 use super::index::TreeIndex;
 use conflict_folder::ConflictFolder;
-use disk::DiskFolder;
+use destination::DiskFolder;
+use folder_descriptor::RootFolder;
 use ledger_file::LockedLedger;
 use lote_types::protocol::delivery::{Delivery, Remark};
 use lote_types::protocol::results::{DeliveryTarget, ResultKind, ResultOrigin};
-use root::RootFolder;
 use std::io::{self, Read, Seek};
 use std::path::Path;
 

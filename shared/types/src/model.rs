@@ -7,12 +7,11 @@
 
 pub mod application;
 mod attempt_details;
-mod boot;
 pub mod container;
 mod dependency;
 pub mod duration;
 mod extra_properties;
-mod faults;
+mod fault_policy;
 pub mod file;
 mod host_choice;
 mod host_health;
@@ -20,7 +19,8 @@ mod host_survey;
 mod idle_gpus;
 pub mod ids;
 pub mod job;
-mod load;
+mod machine_boot;
+mod machine_load;
 pub mod member;
 pub mod node;
 mod output_redirection;
@@ -42,9 +42,6 @@ mod user;
 
 pub use application::{PackageReference, package_directory};
 pub use attempt_details::ReportedAttemptDetails;
-pub use boot::{
-    BootReport, KernelBootId, MachineBoot, REBOOT_PROTOCOL, REBOOT_TIMEOUT_MS, RebootOrder,
-};
 pub use container::{
     CONTAINERS_LABEL, Container, ContainerSettings, Mount, MountSource, NO_RUNTIME, Registry,
 };
@@ -54,7 +51,7 @@ pub use dependency::{
 };
 pub use duration::Span;
 pub use extra_properties::ExtraProperties;
-pub use faults::{
+pub use fault_policy::{
     Assignment, FAULTS_PROTOCOL, FaultRules, HOOKS_PROTOCOL, HookReport, IfCutOff,
     InaccessibleResource, RestartCause, SHUTDOWN_PROTOCOL, SetupFailure, TASK_HOOK_TIMEOUT_MS,
     VisibleGpus,
@@ -69,7 +66,10 @@ pub use job::{
     AFTER_VARIABLE, AllTasksAction, AwaitedJob, DisableTasks, FILES_METADATA, JobConstraints,
     JobEnd, JobState, NOTIFY_METADATA, NOTIFY_SUFFIX, TaskFailureAction,
 };
-pub use load::{MachineLoad, SpaceUsage};
+pub use machine_boot::{
+    BootReport, KernelBootId, MachineBoot, REBOOT_PROTOCOL, REBOOT_TIMEOUT_MS, RebootOrder,
+};
+pub use machine_load::{MachineLoad, SpaceUsage};
 pub use member::{MemberRole, TokenId};
 pub use node::{
     HostCapacity, NodeError, NodeState, SchedulingState, StartTaskInfo, StartTaskState,

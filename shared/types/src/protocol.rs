@@ -1,6 +1,6 @@
 //! The messages between hosts and coordinators, and their limits.
 //!
-//! * [`build`]: which build a coordinator is, and what it supports.
+//! * [`build_report`]: which build a coordinator is, and what it supports.
 //! * [`coordinator_health`]: a coordinator's health, and the state of file replication.
 //! * [`codec`]: bincode with a format byte, a schema version and a size limit. The only entry point
 //!   to bincode.
@@ -8,16 +8,16 @@
 //! * [`members`]: the member list that members exchange.
 //! * [`local_sign_in`]: a worker's requests on behalf of the users of its machine.
 //! * [`session`]: numbering, acknowledgement and resend of those messages; a pure state machine.
-//! * [`data`]: content of our own storage, chunk by chunk.
+//! * [`content_transfer`]: content of our own storage, chunk by chunk.
 //! * [`swarm`]: content from host to host, and the plan of who pulls from whom.
 //! * [`storage`]: which chunks a coordinator keeps, and how its upkeep of them is doing.
 //! * [`files`]: reading a node's files through a substream.
 //! * [`tunnel`]: bytes to and from a running task: its terminal, or a port of its machine.
 
-pub mod build;
+pub mod build_report;
 pub mod codec;
+pub mod content_transfer;
 pub mod coordinator_health;
-pub mod data;
 pub mod delivery;
 pub mod files;
 pub mod folder;

@@ -88,6 +88,8 @@ pub mod model_pool {
 }
 
 pub mod protocol {
+    pub use crate::protocol::build_report as build;
+    pub use crate::protocol::content_transfer as data;
     pub mod condition {
         pub use crate::protocol::coordinator_health::*;
         pub use crate::protocol::coordinator_health::{
@@ -102,7 +104,7 @@ pub mod protocol {
 }
 
 pub mod protocol_build {
-    pub use crate::protocol::build::BuildReport as Build;
+    pub use crate::protocol::build_report::BuildReport as Build;
 }
 
 pub mod protocol_codec {
@@ -110,7 +112,7 @@ pub mod protocol_codec {
 }
 
 pub mod protocol_data {
-    pub use crate::protocol::data::{
+    pub use crate::protocol::content_transfer::{
         DataRequest as Request, DataResponse as Response, ResolvedBlob as Blob,
     };
 }
@@ -186,8 +188,8 @@ pub mod spec {
         DependencyEvent as Until, DependencyTarget as OtherJob, UserHold as Hold,
     };
     pub mod folder {
-        pub use crate::spec::snapshot::*;
-        pub use crate::spec::snapshot::{
+        pub use crate::spec::folder_snapshot::*;
+        pub use crate::spec::folder_snapshot::{
             AwaitedResults as Awaited, MountedSnapshot as Mounted, SnapshotContents as Contents,
             is_sendable_folder as may_travel,
         };

@@ -49,21 +49,21 @@ macro_rules! stored_as_text {
     };
 }
 
+pub mod folder_snapshot;
 mod job;
 mod patch;
 mod pool;
 pub mod process;
 mod schedule;
 pub mod slurm;
-pub mod snapshot;
-mod start;
+mod start_conditions;
 mod task;
 
 pub use job::{AutoPool, JobSpec, ManagerTask, PoolLifetime, PreparationTask, ReleaseTask};
 pub use patch::{JobPatch, PoolPatch, PoolRulesPatch, SchedulePatch};
 pub use pool::{AutoScale, PoolSpec, StartTask};
 pub use schedule::ScheduleSpec;
-pub use start::{
+pub use start_conditions::{
     ClusterHold, DependencyEvent, DependencyTarget, IfNever, JobDependency, StartChange,
     StartConditions, UserHold,
 };

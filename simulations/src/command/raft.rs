@@ -5,7 +5,7 @@ use super::find_bug;
 use anyhow::Result;
 use indicatif::{ProgressBar, ProgressStyle};
 use lote_simulations::raft::{Bug, RaftCounts, RaftOptions, RaftReport, run_with};
-use lote_terminal::sim::RaftArguments;
+use lote_terminal::sim_arguments::RaftArguments;
 use std::process::ExitCode;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::mpsc;

@@ -10,7 +10,7 @@
 use super::sessions::HostConnection;
 use super::shared_state::AppliedEntry;
 use super::{CoordinatorTimer, SimulatedCoordinator, client_requests, launch_batch};
-use crate::links::FILE;
+use crate::link_bandwidth::FILE;
 use crate::planted_bugs::Sabotage;
 use crate::simulation::World;
 use crate::workload::find_job;

@@ -12,7 +12,7 @@
 
 use super::RETAINED_ENTRIES;
 use super::raft::{LogPosition, SimulatedLogEntry};
-use crate::numbered::get_or_grow;
+use crate::dense_map::get_or_grow;
 use crate::planted_bugs::{Sabotage, alter_command};
 use crate::scenario::Scenario;
 use lote_core::state::keys::RowKey;

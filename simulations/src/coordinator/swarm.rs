@@ -2,7 +2,7 @@
 //! the distribution plan, so a new leader starts with an empty one.
 
 use super::SimulatedCoordinator;
-use crate::links::FILE;
+use crate::link_bandwidth::FILE;
 use crate::planted_bugs::Sabotage;
 use crate::simulation::{Packet, World};
 use crate::world::{NetworkSessionId, Side, peer};

@@ -6,7 +6,7 @@
 //! recovers from the keeper (processes, exits, contexts) and the node journals.
 
 mod download;
-mod idling;
+mod idle_gpus;
 
 use self::download::SimulatedDownload;
 use super::keeper::KeeperExit;
@@ -25,7 +25,7 @@ use lote_types::protocol::session::{
     AcceptOutcome, DelayedAcks, LeaseClock, Session, SessionLimits, SessionResume,
 };
 use lote_worker::attempt::assigned::AssignedAttempt;
-use lote_worker::attempt::idle::IdleWatch;
+use lote_worker::attempt::idle_gpus::IdleWatch;
 use lote_worker::attempt::state_machine::{
     self, AttemptEvent, AttemptMachine, AttemptSettings, ProcessEnd,
 };

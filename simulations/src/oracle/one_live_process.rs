@@ -5,7 +5,7 @@
 //! killed the process if the lease has expired. Tasks that outlive the lease have their own rule,
 //! `restarts_are_allowed`.
 
-use crate::numbered::get_or_grow;
+use crate::dense_map::get_or_grow;
 use lote_types::model::{Attempt, AttemptRef, TaskKey};
 use smallvec::SmallVec;
 

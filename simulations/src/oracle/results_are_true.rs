@@ -1,7 +1,7 @@
 //! Checks that a completed task stays completed, and that its result is the real outcome of its
 //! latest attempt.
 
-use crate::numbered::get_or_grow;
+use crate::dense_map::get_or_grow;
 use lote_core::state::{TaskPlace, TaskRecord};
 use lote_types::model::{Attempt, AttemptRef, TaskKey, TaskResult};
 use smallvec::SmallVec;

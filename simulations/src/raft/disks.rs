@@ -4,7 +4,7 @@
 //! A member's other files (its number, snapshots, the name of the current state) are real. They are
 //! replaced atomically, so the simulation does not test them.
 
-use super::bug::{self, Bug};
+use super::planted_bugs::{self, Bug};
 use super::runtime::RaftProcess;
 use crate::world::RandomStream;
 use lote_coordinator::replication::data_dir::CoordinatorDataDir;
@@ -88,7 +88,7 @@ impl Disks for MountedDisks {
         // Call this only to create the folder, which other files need. The log itself uses the
         // simulated disk.
         data_dir.log_disk()?;
-        let disk = bug::disk(self.bug, self.hardware.lock().log.clone());
+        let disk = planted_bugs::disk(self.bug, self.hardware.lock().log.clone());
         let (log, writer) = RaftLog::open_manual(disk, options)?;
         self.hardware.lock().writer = Some(writer.clone());
 

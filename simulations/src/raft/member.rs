@@ -2,10 +2,10 @@
 //! runs [`member_thread::run_member`] like production's `lote-raft` thread, but without a thread of
 //! its own.
 
-use super::bug::{self, Bug, SimulatedLogStore};
 use super::disks::{DiskHardware, MountedDisks};
-use super::lease_holder::{LeaseGranter, LeaseHolder};
+use super::host_leases::{LeaseGranter, LeaseHolder};
 use super::network_conditions::NetworkConditions;
+use super::planted_bugs::{self, Bug, SimulatedLogStore};
 use super::runtime::{RaftProcess, TypeConfig};
 use super::world::RaftWorld;
 use crate::world::{RandomStream, TraceSource, peer};
@@ -375,7 +375,7 @@ impl CommandMachine for ObservedStateMachine {
             writes
         };
 
-        let commands = bug::commands(self.environment.bug, stamp.index, commands);
+        let commands = planted_bugs::commands(self.environment.bug, stamp.index, commands);
         let replies = self.inner.apply(stamp, &commands, &mut observe_position)?;
 
         if commands.iter().any(|command| matches!(command.action, Action::HostLost { .. })) {

@@ -8,7 +8,7 @@ use lote_types::protocol::codec::{LIMIT_DEFAULT, decode, encode};
 use lote_types::protocol::host::{
     Greeting, HelloResponse, HostMessage, LeaderMessage, SessionFrame,
 };
-use lote_types::protocol::{coordinator_health, data, files, members, storage, swarm};
+use lote_types::protocol::{coordinator_health, content_transfer, files, members, storage, swarm};
 use lote_types::versions::host as released;
 use serde::{Serialize, de::DeserializeOwned};
 
@@ -19,8 +19,8 @@ const READERS: [fn(&[u8]); 16] = [
     message::<SessionFrame<HostMessage>>,
     message::<SessionFrame<released::LeaderMessage>>,
     message::<SessionFrame<released::HostMessage>>,
-    message::<data::DataRequest>,
-    message::<data::DataResponse>,
+    message::<content_transfer::DataRequest>,
+    message::<content_transfer::DataResponse>,
     message::<files::NodeFileRequest>,
     message::<files::NodeFileResponse>,
     message::<members::Member>,

@@ -8,7 +8,7 @@ use lote_coordinator::replication::{Payload, log::record};
 use lote_core::state::cluster_version::NEWEST;
 use lote_core::state::{Cluster, Command};
 use lote_fuzz::bounded;
-use lote_shared::chunks::{list::ChunkListNode, seal::Seal};
+use lote_shared::chunks::{chunk_lists::ChunkListNode, file_trailer::Seal};
 use lote_types::content::{ChunkId, ChunkPosition};
 
 const READERS: [fn(&[u8]); 6] = [command, payload, record_of_log, node, seal, row];

@@ -1,8 +1,8 @@
-//! Probes the machine's GPUs. The probe runs in a child process ([`reader`]).
+//! Probes the machine's GPUs. The probe runs in a child process ([`reader_process`]).
 
 pub mod amd;
 mod nvidia;
-pub mod reader;
+pub mod reader_process;
 
 use lote_types::model::MachineFault;
 use rustix::fs::{Mode, stat};

@@ -14,7 +14,7 @@
 
 use super::process::ProcessSpec;
 use super::wire::CgroupSupport;
-use super::{cores, devices};
+use super::{core_pinning, device_filter};
 use parking_lot::Mutex;
 use rustix::process::{Pid, Signal, kill_process};
 use std::collections::BTreeMap;
@@ -99,15 +99,15 @@ impl Cgroups {
                 has_controllers: is_root && enable_controllers(&parent).is_ok(),
                 filters_devices: false,
             },
-            all_cores: cores::allowed(),
+            all_cores: core_pinning::allowed(),
             processes_max: processes_max(),
         };
 
         if is_root {
             let probe = cgroups.create(0);
             cgroups.support.has_controllers &= probe.is_ok();
-            cgroups.support.filters_devices =
-                probe.is_ok_and(|cgroup| devices::deny(cgroup.directory.as_fd(), &[]).is_ok());
+            cgroups.support.filters_devices = probe
+                .is_ok_and(|cgroup| device_filter::deny(cgroup.directory.as_fd(), &[]).is_ok());
             let _ = fs::remove_dir(cgroups.path(0));
             cgroups.close();
         }
@@ -124,7 +124,7 @@ impl Cgroups {
         if self.support.has_controllers {
             fs::write(self.directory.join("cgroup.subtree_control"), CONTROLLERS)?;
             fs::write(path.join("pids.max"), self.processes_max.to_string())?;
-            fs::write(path.join("cpuset.cpus"), cores::format_list(&self.all_cores))?;
+            fs::write(path.join("cpuset.cpus"), core_pinning::format_list(&self.all_cores))?;
         }
 
         Ok(Cgroup {
@@ -178,14 +178,15 @@ impl Cgroups {
         }
 
         if !denied.is_empty() {
-            devices::deny(directory.as_fd(), denied)?;
+            device_filter::deny(directory.as_fd(), denied)?;
         }
         Ok(Some(directory))
     }
 
     fn set_cores(&self, cgroup: &mut Cgroup, cores: &[u32]) -> io::Result<()> {
         if self.support.has_controllers && cgroup.cores != cores {
-            let list = cores::format_list(if cores.is_empty() { &self.all_cores } else { cores });
+            let list =
+                core_pinning::format_list(if cores.is_empty() { &self.all_cores } else { cores });
             fs::write(self.path(cgroup.number).join("cpuset.cpus"), list)?;
             cgroup.cores = cores.to_vec();
         }

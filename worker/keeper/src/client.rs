@@ -9,7 +9,7 @@
 use super::sockets::socket_path;
 use super::versions::{KeeperFeatures, greeting};
 use super::wire::{self, AttemptExit, KeeperEvent, KeeperRequest, ListedAttempt};
-use super::{BOOT_VARIABLE, SOCKET, scope};
+use super::{BOOT_VARIABLE, SOCKET, systemd_scope};
 use std::ffi::OsString;
 use std::io;
 use std::os::unix::fs::DirBuilderExt;
@@ -56,7 +56,7 @@ pub struct KeeperConfig {
     pub command: Vec<OsString>,
     /// The variables that a new keeper gets in addition to the worker's.
     pub environment: Vec<(&'static str, String)>,
-    /// Whether to start the keeper in a systemd scope, if systemd is available; see [`scope`].
+    /// Whether to start the keeper in a systemd scope, if systemd is available; see [`systemd_scope`].
     pub wants_scope: bool,
     /// The longest grace period of any task. systemd waits that long for the scope.
     pub longest_grace: Duration,
@@ -206,7 +206,7 @@ fn start_keeper(
         .map_err(start_error)?;
 
     in_scope
-        .then(|| scope::scoped_command(program, config.longest_grace))
+        .then(|| systemd_scope::scoped_command(program, config.longest_grace))
         .flatten()
         .unwrap_or_else(|| Command::new(program))
         .args(arguments)

@@ -5,9 +5,9 @@
 //! no process. One search is not enough: it reads the processes one by one, and can miss a process
 //! that forks and exits during the search.
 
+use super::attempt_table::{AttemptEntry, AttemptTable};
 use super::exits::LEFTOVER_GRACE_MS;
 use super::shutdown::ShutdownReason;
-use super::table::{AttemptEntry, AttemptTable};
 use super::wire::{ExitCause, KeeperEvent};
 use super::{EXIT_DELAY, Keeper, KeeperState, process_tree};
 use parking_lot::MutexGuard;

@@ -1,8 +1,8 @@
 //! Reaps the keeper's children, and keeps the exits of attempts on disk until the worker
 //! acknowledges them.
 
+use super::attempt_table::{AttemptEnding, ChildExit, Reaped};
 use super::spawn::ProcessHandles;
-use super::table::{AttemptEnding, ChildExit, Reaped};
 use super::wire::{AttemptExit, ExitCause};
 use super::{Keeper, KeeperState, log_line, process_tree, sys};
 use rustix::io::Errno;

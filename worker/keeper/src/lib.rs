@@ -26,16 +26,17 @@
 //! so one `waitid(__WNOTHREAD)` on the main thread detects leftovers. Only then is `/proc`
 //! searched.
 
+mod attempt_table;
 mod cgroups;
 pub mod client;
 mod connection;
-pub mod cores;
+pub mod core_pinning;
 mod deadlines;
-mod devices;
+mod device_filter;
 pub mod exec_in_task;
 mod exits;
 pub mod journal;
-pub mod measure;
+pub mod measure_usage;
 mod memory_watch;
 pub mod mounts;
 mod pid_records;
@@ -45,19 +46,18 @@ pub mod process;
 pub mod process_stat;
 mod process_tree;
 mod released_paths;
-pub mod removal;
+pub mod remove_tree;
 mod requests;
-pub mod scope;
-pub mod setup;
 mod shutdown;
 mod sockets;
 pub mod spawn;
 mod spawners;
 mod startup;
 pub mod sys;
-mod table;
+pub mod systemd_scope;
 pub mod terminals;
 mod unmount;
+pub mod user_setup;
 pub mod users;
 pub mod versions;
 mod vfork_choice;
@@ -68,6 +68,7 @@ pub use process_tree::{belongs_to_task, has_children};
 pub use spawn::MARKER;
 pub use startup::{Error, run};
 
+use attempt_table::AttemptTable;
 use cgroups::Cgroups;
 use journal::Journal;
 use parking_lot::{Condvar, Mutex, MutexGuard};
@@ -82,7 +83,6 @@ use std::os::unix::net::UnixStream;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
-use table::AttemptTable;
 use wire::AttemptExit;
 
 #[doc(hidden)]

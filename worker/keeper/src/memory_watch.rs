@@ -10,7 +10,7 @@
 //! over their limit, each on its own thread. The longer a measurement takes, the less often it is
 //! repeated.
 
-use super::table::AttemptEntry;
+use super::attempt_table::AttemptEntry;
 use super::wire::ExitCause;
 use super::{Keeper, KeeperState, deadlines, priorities, process_tree, sys};
 use lote_types::spec::slurm::steps::OverMemory;

@@ -4,7 +4,7 @@
 //! attempt's last process exits.
 
 use super::{log_line, mounts};
-use crate::removal::remove_tree;
+use crate::remove_tree::remove_tree;
 use rustix::fs::{Mode, OFlags};
 use rustix::mount::{MountFlags, MountPropagationFlags, mount, mount_bind_recursive, mount_change};
 use std::fs::{self, File, Permissions};

@@ -151,7 +151,7 @@ pub struct UserSetup {
     /// If set, an existing output file is renamed with this suffix instead of being truncated.
     pub earlier_output_suffix: Option<String>,
     /// The path of a file to which a process that fails writes the letter of its
-    /// [`SetupStep`](super::setup::SetupStep).
+    /// [`SetupStep`](super::user_setup::SetupStep).
     #[serde(rename = "mark")]
     pub failure_mark: Option<String>,
     /// Whether to unset `TMPDIR` unless it names a folder.

@@ -4,6 +4,11 @@
 
 pub mod root {
     pub use crate::belongs_to_task as is_of_a_task;
+    pub use crate::core_pinning as cores;
+    pub use crate::measure_usage as measure;
+    pub use crate::remove_tree as removal;
+    pub use crate::systemd_scope as scope;
+    pub use crate::user_setup as setup;
     pub mod guests {
         pub use crate::exec_in_task::*;
         pub use crate::exec_in_task::{GuestTemplate as Template, request_guest as ask};
@@ -22,7 +27,7 @@ pub mod client {
 }
 
 pub mod cores {
-    pub use crate::cores::format_list as list;
+    pub use crate::core_pinning::format_list as list;
 }
 
 pub mod journal {
@@ -30,7 +35,7 @@ pub mod journal {
 }
 
 pub mod measure {
-    pub use crate::measure::{MeasuredUsage as Measured, request_usage as ask};
+    pub use crate::measure_usage::{MeasuredUsage as Measured, request_usage as ask};
 }
 
 pub mod mounts {
@@ -42,15 +47,15 @@ pub mod process {
 }
 
 pub mod removal {
-    pub use crate::removal::ensure_empty as empty;
+    pub use crate::remove_tree::ensure_empty as empty;
 }
 
 pub mod scope {
-    pub use crate::scope::memory_limit_mib as allowed_mib;
+    pub use crate::systemd_scope::memory_limit_mib as allowed_mib;
 }
 
 pub mod setup {
-    pub use crate::setup::PreparedSetup as Steps;
+    pub use crate::user_setup::PreparedSetup as Steps;
 }
 
 pub mod sys {
@@ -93,9 +98,9 @@ mod methods {
     use crate::mounts::NamespacePlan;
     use crate::mounts::Namespaces;
     use crate::process::ProcessSpec;
-    use crate::setup::SetupStep;
     use crate::spawn::ProcessHandles;
     use crate::sys::ReapedChild;
+    use crate::user_setup::SetupStep;
     use crate::users::UnixCredentials;
     use serde::Serialize;
     use serde::de::DeserializeOwned;

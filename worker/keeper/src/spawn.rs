@@ -1,11 +1,11 @@
 //! Starts the process for a [`ProcessSpec`]: finds the program, opens the streams, builds the
 //! environment and classifies failures.
 
-use super::cores::with_affinity;
+use super::core_pinning::with_affinity;
 use super::mounts::Namespaces;
 use super::process::{DEV_NULL, ProcessSpec};
-use super::setup::PreparedSetup;
 use super::sys;
+use super::user_setup::PreparedSetup;
 use super::users::acting_with_groups;
 use super::wire::SpawnError;
 use rustix::fs::{Access, AtFlags, CWD, accessat};

@@ -1,15 +1,16 @@
 //! Starts a keeper: takes over its directory from any earlier keeper, opens its sockets and starts
 //! its threads.
 
+use super::attempt_table::AttemptTable;
 use super::cgroups::Cgroups;
 use super::journal::Journal;
 use super::pid_records::{self, PidRecords};
 use super::sockets::listen;
-use super::table::AttemptTable;
 use super::wire::AttemptExit;
 use super::{
-    BOOT_VARIABLE, Keeper, KeeperState, SOCKET, cores, deadlines, exec_in_task, measure,
-    memory_watch, priorities, private_tmp, process_tree, shutdown, spawners, sys, terminals,
+    BOOT_VARIABLE, Keeper, KeeperState, SOCKET, core_pinning, deadlines, exec_in_task,
+    measure_usage, memory_watch, priorities, private_tmp, process_tree, shutdown, spawners, sys,
+    terminals,
 };
 use parking_lot::{Condvar, Mutex};
 use rustix::fs::{FlockOperation, flock};
@@ -160,7 +161,7 @@ fn start_threads(keeper: &Arc<Keeper>) -> Result<(), Error> {
     let listen = |name| listen(&keeper.directory, name).map_err(context("listen on the socket"));
     let worker_listener = listen(SOCKET)?;
     let terminal_listener = listen(terminals::SOCKET)?;
-    let measure_listener = Arc::new(listen(measure::SOCKET)?);
+    let measure_listener = Arc::new(listen(measure_usage::SOCKET)?);
     let guest_listener = listen(exec_in_task::SOCKET)?;
 
     let spawners = thread::available_parallelism().map_or(1, usize::from).min(4);
@@ -168,7 +169,7 @@ fn start_threads(keeper: &Arc<Keeper>) -> Result<(), Error> {
     start_thread(keeper, "setups", spawners::watch_setups)?;
     start_thread(keeper, "warden", deadlines::run)?;
     start_thread(keeper, "meter", memory_watch::run)?;
-    start_thread(keeper, "mover", cores::run_core_mover)?;
+    start_thread(keeper, "mover", core_pinning::run_core_mover)?;
     start_thread(keeper, "signals", shutdown::watch_signals)?;
 
     start_thread(keeper, "accept", move |keeper| {
@@ -177,8 +178,8 @@ fn start_threads(keeper: &Arc<Keeper>) -> Result<(), Error> {
         }
     })?;
     start_thread(keeper, "terminals", move |keeper| terminals::serve(keeper, &terminal_listener))?;
-    for listener in std::iter::repeat_n(measure_listener, measure::THREADS) {
-        start_thread(keeper, "measure", move |keeper| measure::serve(keeper, &listener))?;
+    for listener in std::iter::repeat_n(measure_listener, measure_usage::THREADS) {
+        start_thread(keeper, "measure", move |keeper| measure_usage::serve(keeper, &listener))?;
     }
     start_thread(keeper, "guests", move |keeper| exec_in_task::serve(keeper, &guest_listener))
 }

@@ -14,7 +14,7 @@
 use super::mounts::Namespaces;
 use super::process::ProcessSpec;
 use super::process_tree;
-use super::setup::PreparedSetup;
+use super::user_setup::PreparedSetup;
 use super::users::UnixCredentials;
 use super::wire::ProcessUsage;
 use rustix::process::{getegid, geteuid};

@@ -6,19 +6,19 @@
 //! as `Lost`. Data that must survive a restart of the worker ([`SavedAttempt`]) is stored with the
 //! keeper.
 
-mod admission;
+mod checks_before_start;
 mod ending;
-mod idling;
 mod launching;
 mod preparing;
 mod reserve_resources;
 mod slurm;
 mod snapshot;
 mod variables;
+mod watch_idle_gpus;
 mod watching;
 
-pub use self::idling::ConfirmIdle;
-pub use super::keys::{AttemptName, key, parse_key};
+pub use self::watch_idle_gpus::ConfirmIdle;
+pub use super::keeper_keys::{AttemptName, key, parse_key};
 use super::state_machine::{
     AttemptEffect, AttemptEffects, AttemptEvent, AttemptMachine, AttemptSettings,
 };
@@ -174,8 +174,8 @@ pub struct AttemptActor {
     sent_files_verdict: Option<Result<(), String>>,
     /// The background future that sends new output lines to the submitter's folder.
     live_output: Option<SpawnHandle>,
-    admission: admission::AdmissionState,
-    idling: Option<Box<idling::IdleMonitor>>,
+    admission: checks_before_start::AdmissionState,
+    idling: Option<Box<watch_idle_gpus::IdleMonitor>>,
     is_done: bool,
 }
 
@@ -289,7 +289,7 @@ impl AttemptActor {
             mounts: None,
             sent_files_verdict: None,
             live_output: None,
-            admission: admission::AdmissionState::default(),
+            admission: checks_before_start::AdmissionState::default(),
             idling: None,
             is_done: false,
         })

@@ -9,7 +9,7 @@ use crate::disk::layout::TaskLayout;
 use crate::disk::space::{DiskFullCause, DiskSpace, DiskStatus, disk_usage};
 use crate::node_files::open_below;
 use crate::users::{TaskUser, output_files};
-pub use lote_keeper::setup::SetupStep;
+pub use lote_keeper::user_setup::SetupStep;
 use lote_keeper::wire::{ExitCause, SpawnError};
 use lote_types::model::{NodeError, OutputTo};
 use std::io::Read;

@@ -4,7 +4,7 @@
 use super::fetch::local_failure;
 use crate::disk::layout::TaskLayout;
 use crate::users::permissions::{self, TreeOwnership};
-use lote_keeper::removal;
+use lote_keeper::remove_tree;
 use lote_types::model::FailureInfo;
 use std::fs::{self, DirBuilder, File};
 use std::io::{self, ErrorKind};
@@ -91,7 +91,7 @@ fn empty(directory: &Path) -> io::Result<()> {
         lchown(directory, Some(worker_uid), None)?;
     }
     fs::set_permissions(directory, PermissionsExt::from_mode(0o700))?;
-    Ok(removal::ensure_empty(File::open(directory)?.as_fd(), true)?)
+    Ok(remove_tree::ensure_empty(File::open(directory)?.as_fd(), true)?)
 }
 
 #[cfg(test)]

@@ -5,7 +5,7 @@
 
 use crate::disk::space;
 use crate::transfer::{DownloadSource, FileToFetch, Retries, retrying};
-use lote_keeper::removal::remove_tree;
+use lote_keeper::remove_tree::remove_tree;
 use lote_shared::keyed_lock::KeyedLock;
 use lote_shared::package_zip;
 use lote_types::model::{

@@ -3,7 +3,7 @@
 //! Each generation has its own actix system. Dropping the system ends the actors and the background
 //! tasks that are started here.
 
-use super::inputs::HostInputs;
+use super::input_channels::HostInputs;
 use super::keeper_upgrade::{KeeperUpgrade, OldKeeper};
 use super::load::LoadReporter;
 use super::reboot::Rebooter;

@@ -368,7 +368,10 @@ mod tests {
         gpus.update(look_at(&[0, 1, 2]), 0);
         assert_eq!(gpus.free(), ["0", "2"]);
 
-        gpus.update(lote_gpus::reader::failed_probe(&std::io::ErrorKind::TimedOut.into()), 0);
+        gpus.update(
+            lote_gpus::reader_process::failed_probe(&std::io::ErrorKind::TimedOut.into()),
+            0,
+        );
         assert_eq!((gpus.usable(), gpus.choose(1), gpus.choose(0)), (0, None, Some(Vec::new())));
 
         gpus.update(look_at(&[1, 2]), 0);

@@ -24,7 +24,7 @@ use actix::{
     Actor, ActorContext, ActorFutureExt, Addr, AsyncContext, Context, Handler, Message,
     SpawnHandle, WrapFuture,
 };
-use lote_keeper::removal::remove_tree;
+use lote_keeper::remove_tree::remove_tree;
 use lote_keeper::wire::KeeperRequest;
 use lote_types::model::{AttemptOutcome, AttemptRef, ExtraProperties, NodeError, NodeKey, Usage};
 use lote_types::protocol::host::{KillReason, LeaderMessage, NodeGrant};

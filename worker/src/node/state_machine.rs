@@ -19,9 +19,9 @@
 
 mod attempt_details;
 mod deferred_start;
-mod disk;
 mod effects;
 mod ended_jobs;
+mod full_disk;
 mod inventory;
 mod leader_messages;
 mod reboot;

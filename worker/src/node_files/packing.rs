@@ -6,7 +6,7 @@ use super::pack_format::{self, PackedItem};
 use super::packs::{JOBS_FOLDER, PACKS_FOLDER, Packs};
 use super::{NodeRoot, properties};
 use crate::disk::layout::{job_path, removed_directory, set_aside};
-use lote_keeper::removal::remove_tree;
+use lote_keeper::remove_tree::remove_tree;
 use rustix::fs::{FileType, OFlags, fstat};
 use smol_str::SmolStr;
 use std::fs;

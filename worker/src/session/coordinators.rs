@@ -8,7 +8,7 @@
 
 use crate::session::Coordinator;
 use lote_shared::network::{Multiaddr, Network, PeerId, PeerRole};
-use lote_shared::protocol::members::{self, Member, ParsedMember, member};
+use lote_shared::protocol_io::members::{self, Member, ParsedMember, member};
 use lote_types::protocol::codec;
 use parking_lot::Mutex;
 use std::collections::BTreeMap;

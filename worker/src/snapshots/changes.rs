@@ -1,8 +1,8 @@
 //! Lists an attempt's changed files, and writes them as a tree straight from its stage. Blocking.
 
-use super::layer::{LayerEntry, Listing, UpperLayer, is_unreadable};
-use super::layout::{self, FILES_FOLDER};
-use super::stage::{Stage, StageRecord};
+use super::lower_layer::{self, FILES_FOLDER};
+use super::staging_folder::{Stage, StageRecord};
+use super::upper_layer::{LayerEntry, Listing, UpperLayer, is_unreadable};
 use lote_shared::chunks::read::StoredFileReader;
 use lote_shared::snapshots::index::{EntryContent, TreeEntry, TreeIndex, as_path, join, parents};
 use lote_shared::snapshots::sync_patterns::SyncPatterns;
@@ -59,7 +59,7 @@ pub fn is_bytecode_folder(name: &[u8]) -> bool {
 
 impl BaseFiles {
     pub fn read(layout: &Path) -> io::Result<BaseFiles> {
-        Ok(BaseFiles { index: layout::read_index(layout)?, files: layout.join(FILES_FOLDER) })
+        Ok(BaseFiles { index: lower_layer::read_index(layout)?, files: layout.join(FILES_FOLDER) })
     }
 
     pub fn content_at(&self, path: &[u8]) -> Option<EntryContent> {

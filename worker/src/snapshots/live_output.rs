@@ -2,8 +2,8 @@
 //! `tail -f` works there.
 
 use super::changes::{BaseFiles, FileChange, StageChanges};
-use super::layer::UpperLayer;
-use super::stage::{Stage, StageRecord};
+use super::staging_folder::{Stage, StageRecord};
+use super::upper_layer::UpperLayer;
 use super::{SnapshotStore, blocking};
 use lote_shared::snapshots::index::{EntryContent, parents};
 use lote_types::protocol::delivery::Remarks;

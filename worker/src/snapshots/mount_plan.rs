@@ -5,9 +5,9 @@
 //! existing ancestor, whose entries are then bind-mounted into the stand-in. The machine's own
 //! folders never change. Relative paths are below the attempt's stage.
 
-use super::stage::HOME_FOLDER;
+use super::staging_folder::HOME_FOLDER;
 use lote_keeper::mounts::MountStep;
-use lote_types::spec::snapshot::{Snapshot, is_sendable_folder};
+use lote_types::spec::folder_snapshot::{Snapshot, is_sendable_folder};
 use std::collections::{BTreeMap, BTreeSet};
 use std::ffi::{CString, OsString};
 use std::io;
@@ -312,7 +312,7 @@ impl NeededMounts {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use lote_types::spec::snapshot::SentTree;
+    use lote_types::spec::folder_snapshot::SentTree;
 
     /// A machine with these folders, and a link from `/link` to `/etc`.
     struct Folders(&'static [&'static str]);

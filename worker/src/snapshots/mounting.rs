@@ -1,9 +1,9 @@
 //! Looks at the machine for a [`MountPlan`], and makes the folders in the stage that the keeper
 //! then mounts. Blocking.
 
-use super::layout::FILES_FOLDER;
+use super::lower_layer::FILES_FOLDER;
 use super::mount_plan::{ENTRIES_MAX, MachineEntry, MachineFiles, MountPlan, c_path, points_layer};
-use super::stage::{Stage, StageRecord, UPPER_PREFIX};
+use super::staging_folder::{Stage, StageRecord, UPPER_PREFIX};
 use super::{LAYOUTS_FOLDER, make_folder};
 use crate::users::TaskUser;
 use crate::users::namespace::is_real_root;

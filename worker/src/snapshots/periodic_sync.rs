@@ -5,8 +5,8 @@
 //! only grows: it is marked with `log_from`, and delivered for watching.
 
 use super::changes::{BaseFiles, ContentSource, FileChange, StageChanges, is_bytecode_folder};
-use super::layer::{LayerEntry, UpperLayer};
-use super::stage::{Stage, StageRecord};
+use super::staging_folder::{Stage, StageRecord};
+use super::upper_layer::{LayerEntry, UpperLayer};
 use super::{SnapshotStore, blocking};
 use crate::transfer::Error;
 use lote_shared::chunks::Manifest;

@@ -3,7 +3,7 @@
 use super::changes::{BaseFiles, StageChanges};
 use super::live_output::new_output;
 use super::periodic_sync::{SyncState, check_unchanged, list_synced};
-use super::stage::{Stage, StageEnding, StageRecord};
+use super::staging_folder::{Stage, StageEnding, StageRecord};
 use lote_shared::chunks::read::StoredFileReader;
 use lote_shared::chunks::{ChunkStore, FileWriter};
 use lote_shared::snapshots::archive;
@@ -11,7 +11,7 @@ use lote_shared::snapshots::index::as_path;
 use lote_types::model::{Attempt, AttemptRef, NodeKey, Producer, TaskKey};
 use lote_types::protocol::delivery::Remark;
 use lote_types::protocol::results::ResultKind;
-use lote_types::spec::snapshot::{SentTree, Snapshot};
+use lote_types::spec::folder_snapshot::{SentTree, Snapshot};
 use std::fs::{self, File};
 use std::io::{Cursor, Write};
 use std::os::unix::fs::chown;

@@ -30,7 +30,7 @@ use lote_shared::chunks::fetch::{self, DataClient};
 use lote_shared::chunks::in_flight::InFlightChunks;
 use lote_shared::chunks::{self, ByteObserver, ChunkStore, FileWriter, Manifest};
 use lote_shared::network::{IdleTimeoutStream, Network, OpenError, PeerId, PeerStream, Protocol};
-use lote_shared::protocol::data::{self, BlobHeaders, DataStreamError, LIST_MAX};
+use lote_shared::protocol_io::data::{self, BlobHeaders, DataStreamError, LIST_MAX};
 use lote_types::model::Producer;
 use lote_types::protocol::swarm::SWARM_BYTES_MIN;
 use md5::{Digest, Md5};

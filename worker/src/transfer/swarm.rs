@@ -18,7 +18,7 @@ use lote_shared::network::rate_limit::RateLimiter;
 use lote_shared::network::{
     IdleTimeoutStream, IncomingStreams, Multiaddr, Network, OpenError, PeerId, PeerStream, Protocol,
 };
-use lote_shared::protocol::data::{self, DataStreamError};
+use lote_shared::protocol_io::data::{self, DataStreamError};
 use lote_types::protocol::swarm::{
     ADDRESSES_MAX, SOURCES_MAX, SWARM_BYTES_MIN, SourceFault, SwarmRequest, SwarmResponse,
     SwarmSource,

@@ -9,7 +9,7 @@
 use lote_shared::network::{
     IncomingStreams, Network, NetworkConfig, PeerId, PeerIdentity, PeerRole, PeerStream, Protocol,
 };
-use lote_shared::protocol::members::{Member, member};
+use lote_shared::protocol_io::members::{Member, member};
 use lote_types::model::{
     AccountId, Attempt, AttemptOutcome, AttemptRef, HostCapacity, HostKey, NodeKey, TaskId,
     TaskKey, Timestamp, UserIdentity,

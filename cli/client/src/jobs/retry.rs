@@ -1,6 +1,6 @@
 //! Asks the cluster to run tasks again.
 
-use crate::person::VouchedSubmitter;
+use crate::run_as_submitter::VouchedSubmitter;
 use crate::sign_in::LoginEnded;
 use crate::{Client, api_error, encode_segment, error_code};
 use anyhow::{Context, anyhow};
@@ -49,7 +49,7 @@ async fn post(
     person: Option<&VouchedSubmitter>,
     request: &RetryRequest,
 ) -> anyhow::Result<RetryResponse> {
-    let body = crate::person::vouched_body(person, request).await?;
+    let body = crate::run_as_submitter::vouched_body(person, request).await?;
     let path = format!("/lote/jobs/{}/retry", encode_segment(&request.job));
     let response = client.create(&path, &body, request.id.as_deref().unwrap_or_default()).await;
 

@@ -2,8 +2,8 @@
 
 use crate::{Client, encode_segment, error_code};
 use futures::{StreamExt, stream};
+use lote_api::job_views::{JobView, TaskView};
 use lote_api::running_tasks::{self, SignalResponse, signal_path};
-use lote_api::views::{JobView, TaskView};
 use lote_types::model::signal_number;
 use serde_json::json;
 

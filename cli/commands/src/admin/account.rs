@@ -4,9 +4,9 @@ use crate::admin::account_token::{self, AccountTokenCommand};
 use anyhow::{Context, ensure};
 use lote_api::accounts::{AccountKeys, AccountList, AccountSummary, NewAccount, NewKey};
 use lote_client::Client;
+use lote_client::common_options::{ClientOptions, client, print_json_value};
 use lote_client::data_dir::{self, CA_FILE, write_gitignore};
 use lote_client::env_file::{self, ClientEndpoints, ENV_FILE, format_env};
-use lote_client::options::{ClientOptions, client, print_json_value};
 use lote_client::private_file::write_private;
 use lote_terminal::output::{self, OutputFormat, one_line, print_result, table};
 use serde::Deserialize;
@@ -97,7 +97,7 @@ fn users_path(account: &str, user: &str) -> String {
 }
 
 pub fn main(command: AccountCommand) -> anyhow::Result<ExitCode> {
-    lote_client::runtime::block_on(async move {
+    lote_client::async_runtime::block_on(async move {
         let command = match command {
             AccountCommand::Key(command) => command,
             AccountCommand::Token(command) => return account_token::main(command).await,

@@ -2,9 +2,9 @@
 
 use lote_api::accounts::{AccessTokenRequest, AccessTokenSummary, AccessTokens, NewAccessToken};
 use lote_api::states::RightsKind;
+use lote_client::common_options::{ClientOptions, client};
 use lote_client::encode_segment;
 use lote_client::jobs::reference;
-use lote_client::options::{ClientOptions, client};
 use lote_terminal::output::{self, one_line};
 use lote_types::parse::duration::Seconds;
 use serde_json::json;

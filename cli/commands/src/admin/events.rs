@@ -2,8 +2,8 @@
 
 use lote_api::events::{AuditEntries, AuditEntry, DiagnosticEvent, EventPage};
 use lote_api::states::AgentKind;
+use lote_client::common_options::{ClientOptions, client, plain_failure, plain_sentence};
 use lote_client::jobs::reference;
-use lote_client::options::{ClientOptions, client, plain_failure, plain_sentence};
 use lote_client::{Client, is_transient};
 use lote_terminal::output::{OutputFormat, one_line, or_dash};
 use serde::Deserialize;
@@ -43,7 +43,7 @@ pub struct EventsArguments {
 }
 
 pub fn main(mut arguments: EventsArguments) -> anyhow::Result<ExitCode> {
-    lote_client::runtime::block_on(async move {
+    lote_client::async_runtime::block_on(async move {
         let client = client(&arguments.common)?;
         if let Some(job) = &mut arguments.job {
             *job = reference::resolve_lenient(&client, job).await?;

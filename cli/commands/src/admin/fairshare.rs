@@ -2,7 +2,7 @@
 
 use anyhow::{Context, ensure};
 use lote_api::usage::{FairShare, FairShareChange, PersonShare};
-use lote_client::options::{ClientOptions, client};
+use lote_client::common_options::{ClientOptions, client};
 use lote_terminal::output::{self, TableColumn};
 use lote_types::parse::duration::Seconds;
 use serde::Deserialize;
@@ -39,7 +39,7 @@ fn person_row(share: &PersonShare) -> Vec<String> {
 }
 
 pub fn main(command: FairshareCommand) -> anyhow::Result<ExitCode> {
-    lote_client::runtime::block_on(async move {
+    lote_client::async_runtime::block_on(async move {
         match command {
             FairshareCommand::List { common } => {
                 let response = client(&common)?.get("/lote/turns").await?;

@@ -5,7 +5,7 @@ use crate::times;
 use anyhow::{Context, bail};
 use lote_api::hosts::{HostDetails, JobOnHost, RebootPhase, path};
 use lote_client::api_error::UNKNOWN_ROUTE_CODES;
-use lote_client::options::{ClientOptions, client};
+use lote_client::common_options::{ClientOptions, client};
 use lote_client::{Client, encode_segment, error_code, is_transient, members};
 use lote_shared::clock;
 use lote_terminal::output::{self, TableColumn, one_line, or_dash};

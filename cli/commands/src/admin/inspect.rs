@@ -7,8 +7,8 @@ use lote_api::jobs::JobSummary;
 use lote_api::nodes::{ActorGroup, NodeDetails, NodeSummary, PoolDetails};
 use lote_api::resource_usage::{JobUse, MachineUse};
 use lote_api::tasks::TaskStatus;
-use lote_client::jobs::{details, reference, runs};
-use lote_client::options::{ClientOptions, plain_sentence, stdout_is_terminal};
+use lote_client::common_options::{ClientOptions, plain_sentence, stdout_is_terminal};
+use lote_client::jobs::{details, reference, with_retries};
 use lote_client::{Client, api_error, encode_segment, error_code};
 use lote_terminal::output::{OutputFormat, one_line, or_dash, plain, print_result, table};
 use serde::Deserialize;
@@ -67,7 +67,7 @@ enum InspectSubject {
 }
 
 pub fn main(arguments: InspectArguments) -> anyhow::Result<ExitCode> {
-    lote_client::runtime::block_on(show(arguments))?.map(|()| ExitCode::SUCCESS)
+    lote_client::async_runtime::block_on(show(arguments))?.map(|()| ExitCode::SUCCESS)
 }
 
 pub async fn show_job(
@@ -122,7 +122,7 @@ async fn print_job(client: &Client, id: &str, output: OutputFormat) -> anyhow::R
     if output == OutputFormat::Json {
         response["use"] = usage;
         response["overview"] = serde_json::to_value(overview)?;
-        return lote_client::options::print_json_value(&response);
+        return lote_client::common_options::print_json_value(&response);
     }
 
     let mut job = JobDetails::deserialize(&response)?;
@@ -154,7 +154,8 @@ async fn print_task(
 ) -> anyhow::Result<()> {
     // Inspect the task's latest run. Fall back to the first run if the caller may not read the
     // job's tasks.
-    let run = runs::find_latest_run(client, job, task).await.unwrap_or_else(|_| job.to_owned());
+    let run =
+        with_retries::find_latest_run(client, job, task).await.unwrap_or_else(|_| job.to_owned());
     let mut response = inspect(client, &format!("tasks/{run}/{task}")).await?;
     let path = format!("/jobs/{}/tasks/{}", encode_segment(&run), encode_segment(task));
     let command: BatchTaskProperties =
@@ -176,7 +177,7 @@ async fn add_retries(client: &Client, id: &str, job: &mut JobDetails) -> anyhow:
     let Some(summary) = &job.with_retries else { return Ok(job.counts.active) };
     job.counts = summary.counts.unwrap_or(job.counts);
 
-    let runs = runs::fetch(client, id).await?;
+    let runs = with_retries::fetch(client, id).await?;
     if runs.retries.is_empty() {
         return Ok(job.counts.active);
     }

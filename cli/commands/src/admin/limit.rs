@@ -1,8 +1,8 @@
 //! `lote limit`: limits on resources that all jobs share, such as licences, and per-person quotas.
 
 use lote_api::usage::{LimitChange, LimitList, LimitUse, PersonalLimit};
+use lote_client::common_options::{ClientOptions, client};
 use lote_client::encode_segment;
-use lote_client::options::{ClientOptions, client};
 use lote_terminal::output::{self, TableColumn, one_line, or_dash};
 use lote_types::model::Mib;
 use lote_types::model::task_resources::{MEMORY_LIMIT, STORAGE_QUOTA};
@@ -104,7 +104,7 @@ fn describe_limit(name: &str, total: Option<u32>, per_user: Option<PerUserQuota>
 }
 
 pub fn main(command: LimitCommand) -> anyhow::Result<ExitCode> {
-    lote_client::runtime::block_on(async move {
+    lote_client::async_runtime::block_on(async move {
         match command {
             LimitCommand::Set { name, most, each, common } => {
                 anyhow::ensure!(

@@ -9,10 +9,10 @@ use lote_api::members::{
 use lote_api::states::MemberState;
 use lote_api::status::shared_mark;
 use lote_client::Client;
+use lote_client::common_options::{ClientOptions, client, print_json_value};
 use lote_client::members::{
     DRAIN_POLL_INTERVAL, find, members, prefer_workers, request_maintenance, role_and_state,
 };
-use lote_client::options::{ClientOptions, client, print_json_value};
 use lote_terminal::output::{self, OutputFormat, TableColumn, one_line, or_dash};
 use lote_types::model::{MemberRole, TokenId};
 use lote_types::parse::duration::Seconds;
@@ -156,7 +156,7 @@ pub enum HostCommand {
 }
 
 pub fn token(command: JoinTokenCommand) -> anyhow::Result<ExitCode> {
-    lote_client::runtime::block_on(async move {
+    lote_client::async_runtime::block_on(async move {
         match command {
             JoinTokenCommand::Create { role, uses, expires, trust, note, common } => {
                 let body = json!(JoinTokenRequest {
@@ -226,7 +226,7 @@ pub fn token(command: JoinTokenCommand) -> anyhow::Result<ExitCode> {
 }
 
 pub fn host(command: HostCommand) -> anyhow::Result<ExitCode> {
-    lote_client::runtime::block_on(async move {
+    lote_client::async_runtime::block_on(async move {
         match command {
             HostCommand::List { common } => list_hosts(&common).await?,
             HostCommand::Drain { host, at, reason, wait, common } => {

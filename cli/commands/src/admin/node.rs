@@ -3,7 +3,7 @@
 use crate::admin::inspect;
 use lote_api::nodes::PoolDetails;
 use lote_api::wording;
-use lote_client::options::{ClientOptions, client, plain_sentence};
+use lote_client::common_options::{ClientOptions, client, plain_sentence};
 use lote_client::{Client, encode_segment, error_code};
 use lote_terminal::output::{
     self, OutputFormat, TableColumn, cell, one_line, or_dash, print_result,
@@ -101,7 +101,7 @@ pub enum NodeCommand {
 }
 
 pub fn main(command: NodeCommand) -> anyhow::Result<ExitCode> {
-    lote_client::runtime::block_on(async move {
+    lote_client::async_runtime::block_on(async move {
         match command {
             NodeCommand::List { pool, common } => list(&common, &pool).await?,
             NodeCommand::Cat { one: target, file } => {

@@ -1,8 +1,8 @@
 //! `lote person`: the people who use the cluster.
 
 use lote_api::people::{PATH, PersonRemoval, PersonView};
+use lote_client::common_options::{ClientOptions, client};
 use lote_client::encode_segment;
-use lote_client::options::{ClientOptions, client};
 use lote_terminal::output::{self, plain};
 use lote_types::format::size;
 use serde_json::json;
@@ -33,7 +33,7 @@ pub enum PersonCommand {
 }
 
 pub fn main(command: PersonCommand) -> anyhow::Result<ExitCode> {
-    lote_client::runtime::block_on(async move {
+    lote_client::async_runtime::block_on(async move {
         match command {
             PersonCommand::List { common } => {
                 let people: Vec<PersonView> =

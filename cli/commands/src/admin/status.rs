@@ -47,7 +47,7 @@ pub struct StatusArguments {
 
 pub fn main(arguments: StatusArguments) -> anyhow::Result<ExitCode> {
     let StatusArguments { data_dir, output, check, wait, time_limit } = arguments;
-    let status = lote_client::runtime::block_on(async move {
+    let status = lote_client::async_runtime::block_on(async move {
         if wait {
             wait_until_safe(&data_dir, time_limit).await
         } else {
@@ -67,7 +67,7 @@ pub fn main(arguments: StatusArguments) -> anyhow::Result<ExitCode> {
             json["endpoints"] =
                 json!({ "batch": client.batch_endpoint, "blob": client.blob_endpoint });
             json["account"] = json!(client.account);
-            lote_client::options::print_json_value(&json)?;
+            lote_client::common_options::print_json_value(&json)?;
         }
         OutputFormat::Text if check => println!("{}", status.health.line()),
         OutputFormat::Text if wait => println!("the next coordinator can be stopped or replaced"),

@@ -3,7 +3,7 @@
 
 use lote_api::status::{ClusterStatus, PATH};
 use lote_api::upgrade::{BlockingCoordinator, UpgradeStatus};
-use lote_client::options::{ClientOptions, client, print_json_value};
+use lote_client::common_options::{ClientOptions, client, print_json_value};
 use lote_terminal::output::OutputFormat;
 use serde_json::json;
 use std::process::ExitCode;
@@ -29,7 +29,7 @@ pub enum UpgradeCommand {
 }
 
 pub fn main(command: UpgradeCommand) -> anyhow::Result<ExitCode> {
-    lote_client::runtime::block_on(async move {
+    lote_client::async_runtime::block_on(async move {
         let (common, action_path) = match &command {
             UpgradeCommand::Status { common } => (common, None),
             UpgradeCommand::Hold { common } => (common, Some("/lote/upgrade/hold")),

@@ -3,7 +3,7 @@
 use crate::times::Since;
 use anyhow::Context;
 use lote_api::usage::{UsageGroup, UsageLine, UsageReport};
-use lote_client::options::{ClientOptions, client};
+use lote_client::common_options::{ClientOptions, client};
 use lote_terminal::output::{self, OutputFormat, TableColumn, one_line};
 use lote_types::model::Mib;
 use std::process::ExitCode;
@@ -57,7 +57,8 @@ pub fn main(arguments: &UsageArguments) -> anyhow::Result<ExitCode> {
 
     let client = client(common)?;
     let UsageReport { usage: lines, left, .. } =
-        lote_client::runtime::block_on(client.fetch(&path))?.context("asking who used what")?;
+        lote_client::async_runtime::block_on(client.fetch(&path))?
+            .context("asking who used what")?;
 
     if *csv {
         write_csv(std::io::stdout(), key_fields, &lines)?;

@@ -4,11 +4,11 @@
 use crate::job::list::{CONCURRENT_REQUESTS_MAX, JobListFilter, fetch_newest};
 use anyhow::{Context, bail};
 use futures::{StreamExt, stream};
+use lote_api::job_views::JobStatus;
 use lote_api::jobs::{JobSummary, LISTED_JOBS_MAX, RELEASE_RESTORED_PATH, ReleasedJobs};
-use lote_api::views::JobStatus;
+use lote_client::common_options::{ClientOptions, client};
 use lote_client::jobs::reference;
-use lote_client::jobs::runs::LatestRuns;
-use lote_client::options::{ClientOptions, client};
+use lote_client::jobs::with_retries::LatestRuns;
 use lote_client::{Client, api_error, encode_segment, error_code};
 use lote_jobs::sent_files;
 use lote_terminal::output::{self, OutputFormat};
@@ -75,7 +75,7 @@ impl JobAction {
                 let mut outcome = "had ended already";
                 for run in [job.to_owned()]
                     .into_iter()
-                    .chain(lote_client::jobs::runs::fetch(client, job).await?.retries)
+                    .chain(lote_client::jobs::with_retries::fetch(client, job).await?.retries)
                 {
                     match client
                         .post(&format!("/jobs/{}/terminate", encode_segment(&run)), &json!({}))
@@ -112,12 +112,17 @@ impl JobAction {
                 Ok("is being removed".to_owned())
             }
             JobAction::Hold => {
-                lote_client::jobs::start::change(client, job, &StartChange::Hold(Vec::new()))
-                    .await?;
+                lote_client::jobs::start_conditions::change(
+                    client,
+                    job,
+                    &StartChange::Hold(Vec::new()),
+                )
+                .await?;
                 Ok("starts no more tasks; `lote job release` lets it continue".to_owned())
             }
-            JobAction::Release => Ok(lote_client::jobs::start::describe_release(
-                &lote_client::jobs::start::change(client, job, &StartChange::Proceed).await?,
+            JobAction::Release => Ok(lote_client::jobs::start_conditions::describe_release(
+                &lote_client::jobs::start_conditions::change(client, job, &StartChange::Proceed)
+                    .await?,
             )),
         }
     }
@@ -269,7 +274,7 @@ async fn is_task(client: &Client, job: &str, argument: &str) -> anyhow::Result<b
         exists => exists.map(|_| true),
     };
 
-    let run = lote_client::jobs::runs::find_latest_run(client, job, argument).await?;
+    let run = lote_client::jobs::with_retries::find_latest_run(client, job, argument).await?;
     if exists(
         client
             .get(&format!("/jobs/{}/tasks/{}", encode_segment(&run), encode_segment(argument)))

@@ -1,10 +1,10 @@
 //! `lote job cat`: prints the output of a task, or follows it.
 
-mod all;
+mod all_tasks;
 
 use anyhow::bail;
-use lote_client::jobs::{reference, runs};
-use lote_client::options::stdout_is_terminal;
+use lote_client::common_options::stdout_is_terminal;
+use lote_client::jobs::{reference, with_retries};
 use lote_client::{Client, encode_segment, error_code};
 use lote_jobs::follow::task::{FollowedFile, ensure_can_run, stream_output};
 use lote_types::model::OutputTo;
@@ -58,18 +58,18 @@ pub async fn main(arguments: &CatArguments) -> anyhow::Result<()> {
         ..arguments.clone()
     };
     if arguments.all || arguments.tag {
-        return all::print(&client, arguments).await;
+        return all_tasks::print(&client, arguments).await;
     }
 
     let job = &arguments.job;
     let task = arguments.task.as_deref().unwrap_or("1");
-    let run = runs::find_latest_run(&client, job, task).await?;
+    let run = with_retries::find_latest_run(&client, job, task).await?;
     let printed = TaskOutputSource { arguments, run: &run, task }
         .print(&client, &mut std::io::stdout())
         .await;
 
     if arguments.task.is_none()
-        && let Ok(runs) = runs::fetch(&client, job).await
+        && let Ok(runs) = with_retries::fetch(&client, job).await
     {
         let count = runs.active + runs.running + runs.succeeded + runs.failed;
         if count > 1 {

@@ -4,12 +4,12 @@ use crate::times::{self, Since};
 use anyhow::{Context, ensure};
 use futures::{StreamExt, stream};
 use lote_api::inspect::JobDetails;
+use lote_api::job_views::JobStatus;
 use lote_api::jobs::{
     JobStatusInputs, JobSummary, LISTED_JOBS_MAX, NewestJobs, QueuePosition, ReportedTaskCounts,
 };
 use lote_api::states::NamedState;
-use lote_api::views::JobStatus;
-use lote_client::options::{ClientOptions, client, stdout_is_terminal};
+use lote_client::common_options::{ClientOptions, client, stdout_is_terminal};
 use lote_client::{Client, encode_segment, error_code};
 use lote_jobs::follow::progress::batch_counts;
 use lote_terminal::output::{self, OutputFormat, TableColumn, cell, one_line, or_dash};

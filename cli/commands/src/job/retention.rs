@@ -2,7 +2,7 @@
 
 use anyhow::{Context, bail};
 use lote_api::jobs::JobRetention;
-use lote_client::options::{ClientOptions, client};
+use lote_client::common_options::{ClientOptions, client};
 use lote_terminal::output::{self, one_line};
 use lote_types::format;
 use lote_types::parse::duration::Seconds;

@@ -5,9 +5,9 @@
 use super::set::NewResourceOptions;
 use anyhow::ensure;
 use lote_api::retry::{RetryRequest, RetryResponse, RetrySelection};
+use lote_client::common_options::{ClientOptions, client};
 use lote_client::jobs::reference;
 use lote_client::jobs::retry::{plan, run};
-use lote_client::options::{ClientOptions, client};
 use lote_client::{Client, encode_segment, hints};
 use lote_jobs::sent_files::origin_record::{CollectRecord, FileChanges};
 use lote_jobs::{follow, sent_files};

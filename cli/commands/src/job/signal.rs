@@ -3,9 +3,9 @@
 use anyhow::{Context, ensure};
 use lote_api::job_filter::{QueueFilter, TaskDetail};
 use lote_api::running_tasks;
+use lote_client::common_options::{ClientOptions, client};
 use lote_client::jobs::reference;
 use lote_client::jobs::signal::{parse, send};
-use lote_client::options::{ClientOptions, client};
 use lote_terminal::output;
 use lote_types::model::{SignalTarget, TaskState};
 use serde_json::json;

@@ -1,8 +1,8 @@
 //! `lote pool set`: the scheduling rules of a pool.
 
 use lote_api::pools::{PATH, PoolRulesView};
+use lote_client::common_options::{ClientOptions, client};
 use lote_client::encode_segment;
-use lote_client::options::{ClientOptions, client};
 use lote_terminal::output::print_result;
 use lote_types::format::duration;
 use lote_types::model::{IfCutOff, Mib, PoolRules};

@@ -4,7 +4,7 @@ use anyhow::{Context, ensure};
 use indicatif::{BinaryBytes, ProgressBar, ProgressStyle};
 use lote_api::storage::{ChunkStoreStatus, CoordinatorStorage, MaintenancePass, StorageStatus};
 use lote_client::Client;
-use lote_client::options::{ClientOptions, client};
+use lote_client::common_options::{ClientOptions, client};
 use lote_terminal::output::{one_line, or_dash, print_result, table};
 use serde::Deserialize;
 use serde_json::{Value, json};

@@ -1,10 +1,10 @@
 //! Whether tasks can use the GPUs that they reserve, and see no others.
 
 use super::CheckTarget;
+use crate::probe_jobs::{ProbeIdentity, ProbeJob};
 use crate::probes::Probe;
 use crate::probes::gpu::{GpuProbeResult, GpuTrial, RuntimeError};
 use crate::report::{CheckOutcome, DoctorCheck};
-use crate::runner::{ProbeIdentity, ProbeJob};
 use lote_types::model::Resources;
 
 pub async fn check(target: &CheckTarget<'_>) {

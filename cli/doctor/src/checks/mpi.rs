@@ -4,12 +4,12 @@ use super::{CheckTarget, probe_all};
 use crate::probes::Probe;
 use crate::probes::mpi::MpiProbeResult;
 use crate::report::{CheckOutcome, DoctorCheck};
-use lote_steps::mpi::library;
+use lote_steps::mpi::load_pmix;
 use lote_types::model::EnvironmentSetting;
 
 /// The only variables of the caller that a probe gets. Modules and virtualenvs choose an MPI
 /// through them.
-const FORWARDED_VARIABLES: [&str; 3] = ["PATH", "LD_LIBRARY_PATH", library::OVERRIDE_VARIABLE];
+const FORWARDED_VARIABLES: [&str; 3] = ["PATH", "LD_LIBRARY_PATH", load_pmix::OVERRIDE_VARIABLE];
 const INSTALL_REMEDY: &str = "install the system's PMIx here (Debian: libpmix-dev, RHEL: pmix)";
 
 pub async fn check(targets: &[CheckTarget<'_>]) {
@@ -38,7 +38,7 @@ fn judge_pmix(result: &MpiProbeResult, with_pmix: Option<&str>) -> CheckOutcome 
         (Ok(Some(path)), _) => CheckOutcome::passed(format!("loads {path}")),
         (Err(reason), _) => CheckOutcome::failed(
             format!("libpmix does not load: {reason}"),
-            format!("set {} to a library that loads on all machines", library::OVERRIDE_VARIABLE),
+            format!("set {} to a library that loads on all machines", load_pmix::OVERRIDE_VARIABLE),
         ),
         (Ok(None), _) if result.has_open_mpi => CheckOutcome::failed(
             "Open MPI is on your PATH, but there is no libpmix",

@@ -1,12 +1,12 @@
 //! Whether the machines reach each other as the parts of a job must.
 
 use super::{CheckTarget, probe_all};
+use crate::probe_jobs::{ProbeError, ProbeJob};
 use crate::probes::Probe;
 use crate::probes::network::{
     AddressProbeResult, ConnectionResult, ConnectionTest, Endpoint, START_SIGNAL,
 };
 use crate::report::{CheckOutcome, DoctorCheck};
-use crate::runner::{ProbeError, ProbeJob};
 use futures::future::join_all;
 use std::net::IpAddr;
 use std::time::Duration;

@@ -1,13 +1,13 @@
 //! Uses the task's GPUs as a program would. It never allocates on a GPU that the task has not
 //! reserved.
 
-mod runtime;
+mod driver_calls;
 
-pub use runtime::RuntimeError;
+pub use driver_calls::RuntimeError;
 
-use lote_gpus::reader::read_gpus;
+use driver_calls::GpuRuntime;
+use lote_gpus::reader_process::read_gpus;
 use lote_gpus::{AMD_GPUS, GPU_UUIDS, GPUS};
-use runtime::GpuRuntime;
 use serde::{Deserialize, Serialize};
 use std::fs::File;
 

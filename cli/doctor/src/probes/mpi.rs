@@ -1,6 +1,6 @@
 //! Loads `libpmix` as a step would, and reads the limit on locked memory.
 
-use lote_steps::mpi::library::{self, PmixUnavailable};
+use lote_steps::mpi::load_pmix::{self, PmixUnavailable};
 use rustix::process::{Resource, getrlimit};
 use serde::{Deserialize, Serialize};
 use std::path::{Path, PathBuf};
@@ -25,7 +25,7 @@ fn mapped_library() -> Option<String> {
 
 pub fn probe() -> MpiProbeResult {
     let variable = |name: &str| std::env::var_os(name).map(PathBuf::from);
-    let pmix = match library::find(variable, &[]) {
+    let pmix = match load_pmix::find(variable, &[]) {
         Ok(found) => Ok(Some(mapped_library().unwrap_or_else(|| found.path.display().to_string()))),
         Err(PmixUnavailable::Missing) => Ok(None),
         Err(PmixUnavailable::Broken(reason)) => Err(reason),
@@ -33,7 +33,7 @@ pub fn probe() -> MpiProbeResult {
 
     MpiProbeResult {
         pmix,
-        has_open_mpi: library::has_open_mpi(variable, &[]),
+        has_open_mpi: load_pmix::has_open_mpi(variable, &[]),
         has_infiniband: Path::new("/dev/infiniband").exists(),
         locked_bytes_max: getrlimit(Resource::Memlock).current,
     }

@@ -2,10 +2,10 @@
 
 use super::placement::{JobRequirements, is_silent};
 use anyhow::Context;
-use lote_api::folder::{FolderProbe, FolderProbeResults, PROBE_PATH, WAIT_FOR_ALL_QUERY};
 use lote_api::submission::Submission;
+use lote_api::submitter_folder::{FolderProbe, FolderProbeResults, PROBE_PATH, WAIT_FOR_ALL_QUERY};
 use lote_client::api_error::UNKNOWN_ROUTE_CODES;
-use lote_client::person::{self, VouchedSubmitter};
+use lote_client::run_as_submitter::{self, VouchedSubmitter};
 use lote_client::{Client, error_code, outage_retry};
 use lote_shared::machine_id;
 use lote_types::protocol::folder::marker_name;
@@ -98,7 +98,7 @@ async fn send_probe(
     path: &str,
     request: &FolderProbe,
 ) -> anyhow::Result<FolderProbeResults> {
-    let body = person::vouched_body(person, request).await?;
+    let body = run_as_submitter::vouched_body(person, request).await?;
     match outage_retry::with_retries(|| client.post_repeatable(path, &body)).await {
         Err(error) if UNKNOWN_ROUTE_CODES.contains(&error_code(&error)) => {
             Ok(FolderProbeResults::default())

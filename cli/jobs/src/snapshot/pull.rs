@@ -6,10 +6,12 @@
 
 use super::{display_path, is_callers_folder, stored_snapshot};
 use anyhow::{Context, bail, ensure};
-use lote_api::folder::{FolderResults, FolderTaskResult, deleted_results_path, results_path};
+use lote_api::submitter_folder::{
+    FolderResults, FolderTaskResult, deleted_results_path, results_path,
+};
 use lote_client::api_error::UNKNOWN_ROUTE_CODES;
+use lote_client::common_options::{ClientOptions, client};
 use lote_client::jobs::reference;
-use lote_client::options::{ClientOptions, client};
 use lote_client::{Client, encode_segment, error_code, error_status};
 use lote_shared::clock;
 use lote_shared::snapshots::write_back::{LedgerCache, WriteBack};
@@ -18,7 +20,7 @@ use lote_terminal::output::{self, one_line};
 use lote_types::model::JobId;
 use lote_types::protocol::delivery::Delivery;
 use lote_types::protocol::results::DeliveryTarget;
-use lote_types::spec::snapshot::Snapshot;
+use lote_types::spec::folder_snapshot::Snapshot;
 use lote_types::versions::delivery::unknown_origin;
 use serde_json::json;
 use std::path::{Path, PathBuf};

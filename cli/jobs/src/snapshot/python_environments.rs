@@ -5,7 +5,7 @@
 
 use super::{display_path, home_dir, scan};
 use lote_shared::snapshots::is_python_environment;
-use lote_types::spec::snapshot::is_sendable_folder;
+use lote_types::spec::folder_snapshot::is_sendable_folder;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, File};
 use std::io::Read;

@@ -8,7 +8,7 @@ use indicatif::DecimalBytes;
 use lote_client::secrets;
 use lote_shared::snapshots::index::{ENTRIES_MAX, as_path};
 use lote_shared::snapshots::{PRIVATE_NAMES, is_python_environment};
-use lote_types::spec::snapshot::is_sendable_folder;
+use lote_types::spec::folder_snapshot::is_sendable_folder;
 use std::collections::BTreeMap;
 use std::fs::Metadata;
 use std::io::ErrorKind;

@@ -11,7 +11,7 @@ use lote_shared::snapshots::write_back::{LedgerCache, WriteBack};
 use lote_types::model::TaskId;
 use lote_types::protocol::delivery::Delivery;
 use lote_types::protocol::results::DeliveryTarget;
-use lote_types::spec::snapshot::{SentTree, Snapshot};
+use lote_types::spec::folder_snapshot::{SentTree, Snapshot};
 use lote_types::versions::delivery::unknown_origin;
 use std::io::Write;
 use std::os::unix::ffi::OsStrExt;

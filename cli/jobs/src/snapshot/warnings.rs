@@ -2,10 +2,10 @@
 //!
 //! Paths are found by their look, in any language, so the findings are warnings and never refusals.
 
-use super::listing::SnapshotListing;
 use super::python_environments::{self, normalize};
+use super::take_snapshot::SnapshotListing;
 use super::{abbreviated_list, display_path, first_command, first_program, home_dir, scan};
-use crate::script::find_script;
+use crate::find_script::find_script;
 use lote_api::submission::{Submission, SubmissionTasks};
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};

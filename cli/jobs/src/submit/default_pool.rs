@@ -5,7 +5,7 @@ use anyhow::{Context, bail};
 use lote_api::azure_pool;
 use lote_api::pools::{PATH, PoolRulesView};
 use lote_api::status::HostStatusReport;
-use lote_client::person::VouchedSubmitter;
+use lote_client::run_as_submitter::VouchedSubmitter;
 use lote_client::{Client, data_dir, error_code, members, personal_queue};
 use lote_types::model::pool::FIRST_POOL as FIRST;
 use serde_json::Value;

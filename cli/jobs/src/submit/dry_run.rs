@@ -3,7 +3,7 @@
 use super::resume::ResumedJob;
 use super::{SubmitArguments, TasksToSubmit};
 use lote_api::submission::SubmissionTasks;
-use lote_client::options::{client, print_json_value};
+use lote_client::common_options::{client, print_json_value};
 use lote_terminal::output::OutputFormat;
 use lote_types::model::OutputTo;
 use lote_types::parse::lists::fill_plain;

@@ -4,7 +4,7 @@ use super::workdir_and_env::PlaceArguments;
 use anyhow::{Context, bail, ensure};
 use lote_api::submission::SubmissionTasks;
 use lote_client::Client;
-use lote_client::person::VouchedSubmitter;
+use lote_client::run_as_submitter::VouchedSubmitter;
 use lote_types::model::{OutputTo, WarnBefore, signal_number};
 use lote_types::parse::patterns;
 use std::path::{Path, PathBuf};

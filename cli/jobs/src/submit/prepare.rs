@@ -12,7 +12,7 @@ use crate::sent_files::FileSet;
 use crate::sent_files::origin_record::FileOrigins;
 use anyhow::{Context, ensure};
 use lote_api::submission::{Submission, SubmissionTasks};
-use lote_client::person::VouchedSubmitter;
+use lote_client::run_as_submitter::VouchedSubmitter;
 use lote_client::{Client, encode_segment, personal_queue};
 use lote_terminal::output::cell;
 use lote_types::model::EnvironmentSetting;

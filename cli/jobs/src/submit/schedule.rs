@@ -7,7 +7,7 @@ use anyhow::{Context, bail};
 use lote_api::schedule::{PATH, ScheduleReceipt, ScheduleSubmission, UnschedulableOption};
 use lote_client::api_error::UNKNOWN_ROUTE_CODES;
 use lote_client::outage_retry::with_retries;
-use lote_client::person::{VouchedSubmitter, vouched_body};
+use lote_client::run_as_submitter::{VouchedSubmitter, vouched_body};
 use lote_client::{Client, error_code};
 
 /// Fills the job of `request` from the options, uploads its files, and sends the request.

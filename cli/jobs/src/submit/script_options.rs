@@ -103,7 +103,7 @@ impl SubmittedScript {
         match &arguments.input {
             Some(input) if arguments.command.is_empty() => bytes.clone_from(input),
             _ => {
-                let file = File::open(crate::script::find_script(&arguments.command)?).ok()?;
+                let file = File::open(crate::find_script::find_script(&arguments.command)?).ok()?;
                 file.take(SCRIPT_BYTES_MAX).read_to_end(&mut bytes).ok()?;
             }
         }

@@ -7,7 +7,7 @@ use lote_api::jobs::ArrayProgress;
 use lote_api::submission::{PATH, Submission, SubmissionReceipt};
 use lote_client::api_error::{self, UNKNOWN_ROUTE_CODES};
 use lote_client::outage_retry::{EXPLAIN_AFTER, RETRY_INTERVAL, with_retries};
-use lote_client::person::{VouchedSubmitter, vouched_body};
+use lote_client::run_as_submitter::{VouchedSubmitter, vouched_body};
 use lote_client::{Client, encode_segment, error_code, is_transient};
 use std::fmt;
 use tokio::time::{sleep, timeout};

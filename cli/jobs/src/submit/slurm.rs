@@ -12,16 +12,16 @@ pub mod dependency;
 mod directives;
 pub mod export;
 pub mod hosts;
+mod job_resources;
 mod options;
 pub mod rare_options;
 mod request;
-mod size;
 pub mod timestamps;
 
 pub use directives::{Directive, Directives, find_foreign_directive, parse_directives};
+pub use job_resources::{JobSize, SizeRequest, parse_gpus, parse_node_range};
 pub use options::OPTIONS;
 pub use request::{ArrayRequest, JobRequest, RequestDefaults};
-pub use size::{JobSize, SizeRequest, parse_gpus, parse_node_range};
 
 #[doc(hidden)]
 pub use crate::released_paths::submit_slurm::*;

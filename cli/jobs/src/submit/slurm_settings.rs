@@ -6,7 +6,7 @@ use super::slurm::{JobRequest, JobSize};
 use super::workdir_and_env::PlaceArguments;
 use lote_api::submission::{Notification, Submission};
 use lote_client::Client;
-use lote_client::options::ClientOptions;
+use lote_client::common_options::ClientOptions;
 use lote_types::model::{EnvironmentSetting, HostChoice, OutputTo, WarnBefore};
 use lote_types::spec::StartConditions;
 use lote_types::spec::process::ProcessLimit;

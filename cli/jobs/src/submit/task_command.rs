@@ -2,7 +2,7 @@
 
 use super::SubmitArguments;
 use super::workdir_and_env::PlaceArguments;
-use crate::script::find_script;
+use crate::find_script::find_script;
 use crate::sent_files::FileSet;
 use crate::sent_files::collect::matches_pattern;
 use lote_client::text_encoding;

@@ -1,16 +1,16 @@
 //! Executes the steps of a plan.
 
 use super::environment_file::{self, Variables};
-use super::layout::{self, USER};
+use super::install_paths::{self, USER};
 use super::plan::InstallStep;
-use super::system::{self, run, systemctl, tool};
-use super::{invite, process, survey};
+use super::system_tools::{self, run, systemctl, tool};
+use super::{invite, machine_survey, running_members};
 use crate::locked_data_dir::remove_if_exists;
 use crate::saved_membership::{self, SavedWorker};
 use crate::up_process::UpProcess;
 use anyhow::{Context, anyhow, ensure};
 use lote_api::status::{self, ClusterStatus};
-use lote_client::runtime::block_on_current_thread;
+use lote_client::async_runtime::block_on_current_thread;
 use lote_client::{Client, data_dir, local_worker, sign_in};
 use lote_coordinator::join::token::JoinToken;
 use lote_shared::network::PeerIdentity;
@@ -27,17 +27,19 @@ use std::process::Command;
 
 pub fn step(execute_step: &InstallStep) -> anyhow::Result<()> {
     match execute_step {
-        InstallStep::CopyProgram => {
-            system::write(layout::program(), &fs::read(survey::THIS_PROGRAM)?, 0o755)
-        }
+        InstallStep::CopyProgram => system_tools::write(
+            install_paths::program(),
+            &fs::read(machine_survey::THIS_PROGRAM)?,
+            0o755,
+        ),
         InstallStep::CreateUser => create_user(),
         InstallStep::WriteFile((path, text)) => {
-            system::write(Path::new(path), text.as_bytes(), 0o644)
+            system_tools::write(Path::new(path), text.as_bytes(), 0o644)
         }
         InstallStep::ReloadSystemd => reload_systemd(),
         InstallStep::AddSettings(role, added) => add_settings(*role, added),
         InstallStep::CheckSettings(role) => check_settings(*role),
-        InstallStep::StopProcess(_, id) => process::stop(*id, Signal::TERM),
+        InstallStep::StopProcess(_, id) => running_members::stop(*id, Signal::TERM),
         InstallStep::HandOverFolder => hand_over_folder(),
         InstallStep::CreateCluster => create_cluster(),
         InstallStep::Join(token) => join(token),
@@ -45,10 +47,12 @@ pub fn step(execute_step: &InstallStep) -> anyhow::Result<()> {
         InstallStep::Start { role, restarts } => start(*role, *restarts),
         InstallStep::CreatePool => create_pool(),
         InstallStep::ScheduleBackups => schedule_backups(),
-        InstallStep::LinkSlurm => {
-            run(Command::new(layout::program()).args(["slurm", "install", layout::LOCAL_BIN]))
-                .map(drop)
-        }
+        InstallStep::LinkSlurm => run(Command::new(install_paths::program()).args([
+            "slurm",
+            "install",
+            install_paths::LOCAL_BIN,
+        ]))
+        .map(drop),
         InstallStep::FinishCluster => finish_cluster(),
         InstallStep::EndTasks => end_tasks(),
         InstallStep::Disable(unit) => {
@@ -59,12 +63,13 @@ pub fn step(execute_step: &InstallStep) -> anyhow::Result<()> {
 }
 
 fn create_user() -> anyhow::Result<()> {
-    let group: &[&str] = if system::user_database().group(USER)?.is_some() {
+    let group: &[&str] = if system_tools::user_database().group(USER)?.is_some() {
         &["--gid", USER]
     } else {
         &["--user-group"]
     };
-    let options = ["--system", "--home-dir", layout::DATA_ROOT, "--shell", "/usr/sbin/nologin"];
+    let options =
+        ["--system", "--home-dir", install_paths::DATA_ROOT, "--shell", "/usr/sbin/nologin"];
     run(tool("useradd").args(options).args(group).arg(USER)).map(drop)
 }
 
@@ -72,14 +77,14 @@ fn reload_systemd() -> anyhow::Result<()> {
     systemctl(&["daemon-reload"])?;
 
     // Older versions of logind reload on this signal, but refuse `systemctl reload`.
-    let logind = system::main_pid("systemd-logind.service")?.and_then(UpProcess::from_pid);
+    let logind = system_tools::main_pid("systemd-logind.service")?.and_then(UpProcess::from_pid);
     logind.map_or(Ok(()), |logind| logind.signal(Signal::HUP))
 }
 
 /// Appends the variables, which thereby override earlier lines.
 fn add_settings(role: MemberRole, added: &Variables) -> anyhow::Result<()> {
-    let path = layout::settings_file(role);
-    let mut text = system::read_if_present(&path)?.unwrap_or_else(|| {
+    let path = install_paths::settings_file(role);
+    let mut text = system_tools::read_if_present(&path)?.unwrap_or_else(|| {
         format!(
             "# `lote {role} --help` names the variables. After a change: systemctl restart \
              lote-{role}"
@@ -90,20 +95,20 @@ fn add_settings(role: MemberRole, added: &Variables) -> anyhow::Result<()> {
     }
 
     text.extend(added.iter().map(|(name, value)| environment_file::format_line(name, value)));
-    system::write(&path, text.as_bytes(), 0o600)
+    system_tools::write(&path, text.as_bytes(), 0o600)
 }
 
 fn read_settings(role: MemberRole) -> anyhow::Result<Variables> {
     Ok(environment_file::parse(
-        &system::read_if_present(&layout::settings_file(role))?.unwrap_or_default(),
+        &system_tools::read_if_present(&install_paths::settings_file(role))?.unwrap_or_default(),
     ))
 }
 
 /// The installed program, with the user, variables and folder of a service.
 fn service_command(role: MemberRole) -> anyhow::Result<Command> {
-    let mut command = Command::new(layout::program());
-    command.current_dir("/").env_clear().env("PATH", system::PATH).envs(read_settings(role)?);
-    command.env("LOTE_DATA_DIR", layout::member_dir(role)).env_remove("LOTE_JOIN");
+    let mut command = Command::new(install_paths::program());
+    command.current_dir("/").env_clear().env("PATH", system_tools::PATH).envs(read_settings(role)?);
+    command.env("LOTE_DATA_DIR", install_paths::member_dir(role)).env_remove("LOTE_JOIN");
 
     if role == Coordinator {
         let id = |option| anyhow::Ok(run(tool("id").args([option, USER]))?.parse::<u32>()?);
@@ -124,16 +129,16 @@ fn prepare(role: MemberRole, token: Option<&JoinToken>) -> anyhow::Result<()> {
 
 /// Also checks the unit as systemd has loaded it, because files in `/etc/systemd` override ours.
 fn check_settings(role: MemberRole) -> anyhow::Result<()> {
-    let unit = layout::unit(role);
+    let unit = install_paths::unit(role);
     let remedy = format!("`systemctl cat {unit}` shows the files that override Lote's own");
-    let program = layout::program().display().to_string();
+    let program = install_paths::program().display().to_string();
 
     ensure!(
-        system::property(unit, "ExecStart")?.contains(&program),
+        system_tools::property(unit, "ExecStart")?.contains(&program),
         "{unit} does not run {program}; {remedy}"
     );
     ensure!(
-        role == Worker || system::property(unit, "User")? == USER,
+        role == Worker || system_tools::property(unit, "User")? == USER,
         "{unit} does not run as the user {USER}; {remedy}"
     );
 
@@ -143,14 +148,14 @@ fn check_settings(role: MemberRole) -> anyhow::Result<()> {
 /// Any other owner of the common folder could replace the worker's folder, whose content root acts
 /// on.
 fn claim_data_folder() -> anyhow::Result<()> {
-    fs::create_dir_all(layout::DATA_ROOT)?;
-    std::os::unix::fs::chown(layout::DATA_ROOT, Some(0), Some(0))?;
-    run(tool("chmod").args(["go+x,go-w", layout::DATA_ROOT])).map(drop)
+    fs::create_dir_all(install_paths::DATA_ROOT)?;
+    std::os::unix::fs::chown(install_paths::DATA_ROOT, Some(0), Some(0))?;
+    run(tool("chmod").args(["go+x,go-w", install_paths::DATA_ROOT])).map(drop)
 }
 
 fn hand_over_folder() -> anyhow::Result<()> {
     claim_data_folder()?;
-    let folder = layout::member_dir(Coordinator);
+    let folder = install_paths::member_dir(Coordinator);
     fs::create_dir_all(folder)?;
 
     // Follow a link to another disk only if root has made that link.
@@ -160,8 +165,8 @@ fn hand_over_folder() -> anyhow::Result<()> {
 }
 
 fn create_cluster() -> anyhow::Result<()> {
-    system::write(Path::new(layout::UNFINISHED_MARKER), b"", 0o644)?;
-    if data_dir::is_member(layout::member_dir(Coordinator)) {
+    system_tools::write(Path::new(install_paths::UNFINISHED_MARKER), b"", 0o644)?;
+    if data_dir::is_member(install_paths::member_dir(Coordinator)) {
         return Ok(());
     }
 
@@ -170,8 +175,8 @@ fn create_cluster() -> anyhow::Result<()> {
 }
 
 fn join(token: &JoinToken) -> anyhow::Result<()> {
-    let unit = layout::unit(token.role);
-    let was_member = data_dir::is_member(layout::member_dir(token.role));
+    let unit = install_paths::unit(token.role);
+    let was_member = data_dir::is_member(install_paths::member_dir(token.role));
 
     claim_data_folder()?;
     systemctl(&["stop", unit])?;
@@ -186,11 +191,11 @@ fn join(token: &JoinToken) -> anyhow::Result<()> {
 
 fn join_own_cluster() -> anyhow::Result<()> {
     // A new cluster needs a moment to reach the version that has such tokens.
-    join(&wait_for(Coordinator, || invite::token(layout::member_dir(Coordinator), true))?)
+    join(&wait_for(Coordinator, || invite::token(install_paths::member_dir(Coordinator), true))?)
 }
 
 fn start(role: MemberRole, restarts: bool) -> anyhow::Result<()> {
-    let unit = layout::unit(role);
+    let unit = install_paths::unit(role);
     claim_data_folder()?;
     systemctl(&["enable", unit])?;
     systemctl(&[if restarts { "restart" } else { "start" }, unit])?;
@@ -199,7 +204,8 @@ fn start(role: MemberRole, restarts: bool) -> anyhow::Result<()> {
         return wait_for(role, fetch_cluster_status).map(drop);
     }
 
-    let peer = PeerIdentity::load_or_create(&layout::member_dir(Worker).join("identity"))?.peer();
+    let peer =
+        PeerIdentity::load_or_create(&install_paths::member_dir(Worker).join("identity"))?.peer();
     let socket = Path::new(SOCKETS_FOLDER).join(people_socket_name(&peer.to_string()));
 
     wait_for(role, || {
@@ -212,7 +218,7 @@ fn start(role: MemberRole, restarts: bool) -> anyhow::Result<()> {
 
 /// Joining uses another port than all later traffic, so a firewall may allow only the former.
 fn check_connection() -> anyhow::Result<()> {
-    let saved: SavedWorker = saved_membership::read_membership(layout::member_dir(Worker))?
+    let saved: SavedWorker = saved_membership::read_membership(install_paths::member_dir(Worker))?
         .context("the worker has not joined")?;
     let addresses = saved.coordinators.iter().flat_map(|coordinator| &coordinator.addresses);
     let endpoints: Vec<String> = addresses.filter_map(|address| host_and_port(address)).collect();
@@ -238,22 +244,27 @@ fn host_and_port(multiaddr: &str) -> Option<String> {
 
 /// Repeats `attempt` while the service's present process lives.
 fn wait_for<T>(role: MemberRole, attempt: impl Fn() -> anyhow::Result<T>) -> anyhow::Result<T> {
-    let unit = layout::unit(role);
-    let process = system::main_pid(unit)?.and_then(UpProcess::from_pid);
+    let unit = install_paths::unit(role);
+    let process = system_tools::main_pid(unit)?.and_then(UpProcess::from_pid);
     let is_running = || process.as_ref().is_some_and(UpProcess::is_running);
-    system::retry(is_running, attempt)
-        .map_err(|error| anyhow!("{error:#}\n{}", system::log_tail(unit)))
+    system_tools::retry(is_running, attempt)
+        .map_err(|error| anyhow!("{error:#}\n{}", system_tools::log_tail(unit)))
 }
 
 fn fetch_cluster_status() -> anyhow::Result<ClusterStatus> {
     block_on_current_thread(
-        Client::for_own_coordinator(layout::member_dir(Coordinator))?.fetch(status::PATH),
+        Client::for_own_coordinator(install_paths::member_dir(Coordinator))?.fetch(status::PATH),
     )?
 }
 
 fn create_pool() -> anyhow::Result<()> {
     if fetch_cluster_status()?.pools.is_empty() {
-        run(service_command(Coordinator)?.args(["pool", "create", layout::POOL, "--machines"]))?;
+        run(service_command(Coordinator)?.args([
+            "pool",
+            "create",
+            install_paths::POOL,
+            "--machines",
+        ]))?;
     }
 
     wait_for(Worker, || {
@@ -266,24 +277,26 @@ fn create_pool() -> anyhow::Result<()> {
 }
 
 fn schedule_backups() -> anyhow::Result<()> {
-    run(tool("install").args(["-d", "-m", "700", "-o", USER, layout::BACKUP_DIR]))?;
-    systemctl(&["enable", "--now", layout::BACKUP_TIMER])
+    run(tool("install").args(["-d", "-m", "700", "-o", USER, install_paths::BACKUP_DIR]))?;
+    systemctl(&["enable", "--now", install_paths::BACKUP_TIMER])
 }
 
 fn finish_cluster() -> anyhow::Result<()> {
-    systemctl(&["start", layout::BACKUP_SERVICE])
-        .map_err(|_| anyhow!(system::log_tail(layout::BACKUP_SERVICE)))?;
-    remove_if_exists(Path::new(layout::UNFINISHED_MARKER))
+    systemctl(&["start", install_paths::BACKUP_SERVICE])
+        .map_err(|_| anyhow!(system_tools::log_tail(install_paths::BACKUP_SERVICE)))?;
+    remove_if_exists(Path::new(install_paths::UNFINISHED_MARKER))
 }
 
 fn end_tasks() -> anyhow::Result<()> {
     // On this signal the worker reports the ends, so that the tasks can start elsewhere.
-    let unit = layout::unit(Worker);
-    if let Some(worker) = system::main_pid(unit)? {
-        process::stop(worker, Signal::INT)?;
+    let unit = install_paths::unit(Worker);
+    if let Some(worker) = system_tools::main_pid(unit)? {
+        running_members::stop(worker, Signal::INT)?;
     }
     systemctl(&["stop", unit])?;
 
     // A worker that was stopped earlier has left its tasks running.
-    process::keepers()?.into_iter().try_for_each(|keeper| process::stop(keeper, Signal::TERM))
+    running_members::keepers()?
+        .into_iter()
+        .try_for_each(|keeper| running_members::stop(keeper, Signal::TERM))
 }

@@ -2,7 +2,7 @@
 
 use crate::allow_join::{create_token, worker_token_request};
 use lote_api::members::JoinTokenRequest;
-use lote_client::runtime::block_on_current_thread;
+use lote_client::async_runtime::block_on_current_thread;
 use lote_client::{Client, data_dir};
 use lote_coordinator::join::token::JoinToken;
 use std::net::SocketAddr;

@@ -2,7 +2,7 @@
 //!
 //! The unit only runs `lote up --detach` and `lote down`, so both commands keep working by hand.
 
-use super::system::{self, run, tool};
+use super::system_tools::{self, run, tool};
 use super::{InstallArguments, print_and_run};
 use crate::detach;
 use crate::up_process::UpProcess;
@@ -25,7 +25,7 @@ pub fn install(arguments: &InstallArguments) -> anyhow::Result<()> {
     let queue = QueueService::new(&arguments.up_options)?;
     let command_line = shell_words::join(&queue.up_command);
     ensure!(
-        system::has_systemd(),
+        system_tools::has_systemd(),
         "systemd does not run on this machine; \
          add this line with `crontab -e`:\n  @reboot {command_line}"
     );
@@ -38,7 +38,7 @@ pub fn install(arguments: &InstallArguments) -> anyhow::Result<()> {
     print_and_run(
         format!("write {}, which runs `{command_line}`", path.display()),
         dry_run,
-        || system::write(&path, queue.unit_text().as_bytes(), 0o644),
+        || system_tools::write(&path, queue.unit_text().as_bytes(), 0o644),
     )?;
     print_and_run(format!("enable {unit}"), dry_run, || enable(&unit))?;
 
@@ -117,7 +117,7 @@ impl QueueService {
         }
 
         let names = parser.get_arguments().filter_map(|option| option.get_env()?.to_str());
-        let names = names.chain(super::process::GPU_VARIABLES);
+        let names = names.chain(super::running_members::GPU_VARIABLES);
         variables
             .extend(names.filter_map(|name| Some(format!("{name}={}", std::env::var(name).ok()?))));
         variables.push(format!("LOTE_DATA_DIR={}", folder.display()));
@@ -197,9 +197,10 @@ fn enable_linger() -> anyhow::Result<()> {
 
 fn enable(unit: &str) -> anyhow::Result<()> {
     let deadline = clock::monotonic() + MANAGER_START_TIMEOUT;
-    system::retry(|| clock::monotonic() < deadline, || systemctl(&["daemon-reload"])).context(
-        "your own systemd does not answer (on Debian it needs the package libpam-systemd)",
-    )?;
+    system_tools::retry(|| clock::monotonic() < deadline, || systemctl(&["daemon-reload"]))
+        .context(
+            "your own systemd does not answer (on Debian it needs the package libpam-systemd)",
+        )?;
     systemctl(&["enable", unit])
 }
 

@@ -4,8 +4,8 @@
 //! its cluster stays as it is.
 
 use super::environment_file::{self, Variables};
-use super::layout::{self, ShippedFile};
-use super::survey::{Installation, MemberProcess, MemberSurvey, SlurmLinkState, Survey};
+use super::install_paths::{self, ShippedFile};
+use super::machine_survey::{Installation, MemberProcess, MemberSurvey, SlurmLinkState, Survey};
 use anyhow::ensure;
 use lote_coordinator::join::token::JoinToken;
 use lote_types::model::MemberRole;
@@ -60,8 +60,8 @@ pub fn install(survey: &Survey, request: &InstallRequest) -> anyhow::Result<Inst
         !(creates_cluster && survey.coordinator.membership.is_none() && survey.has_backups),
         "{0} has backups, but {1} has no cluster; mount its disk, or run `lote restore BACKUP \
          --data-dir {1}`. For a new cluster, move the backups away",
-        layout::BACKUP_DIR,
-        layout::member_dir(MemberRole::Coordinator).display()
+        install_paths::BACKUP_DIR,
+        install_paths::member_dir(MemberRole::Coordinator).display()
     );
 
     let needs_service = |member: &MemberSurvey| {
@@ -140,8 +140,8 @@ fn check_token(survey: &Survey, token: &JoinToken) -> anyhow::Result<()> {
             "the {} of this machine belongs to another cluster than the token; to leave that \
              cluster, run `lote service uninstall`, and move {} and {} away",
             member.role,
-            layout::DATA_ROOT,
-            layout::BACKUP_DIR
+            install_paths::DATA_ROOT,
+            install_paths::BACKUP_DIR
         );
     }
 
@@ -181,7 +181,7 @@ impl InstallPlan {
             self.notes.push(format!(
                 "the {role} is not running, so it gets the options of a new lab; add any others \
                  to {}",
-                layout::settings_file(role).display()
+                install_paths::settings_file(role).display()
             ));
         }
 
@@ -279,17 +279,17 @@ pub fn uninstall(installation: &Installation) -> Vec<InstallStep> {
 impl fmt::Display for InstallStep {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::CopyProgram => write!(f, "copy this program to {}", layout::LOCAL_PROGRAM),
-            Self::CreateUser => write!(f, "create the user {}", layout::USER),
+            Self::CopyProgram => write!(f, "copy this program to {}", install_paths::LOCAL_PROGRAM),
+            Self::CreateUser => write!(f, "create the user {}", install_paths::USER),
             Self::WriteFile((path, _)) => write!(f, "write {path}"),
             Self::ReloadSystemd => write!(f, "reload the settings of systemd and logind"),
             Self::AddSettings(role, added) => {
-                write!(f, "add to {}:", layout::settings_file(*role).display())?;
+                write!(f, "add to {}:", install_paths::settings_file(*role).display())?;
                 // A value may hold a secret, such as the URL of a webhook.
                 added.keys().try_for_each(|name| write!(f, " {name}"))
             }
             Self::CheckSettings(role) => {
-                write!(f, "check the settings in {}", layout::settings_file(*role).display())
+                write!(f, "check the settings in {}", install_paths::settings_file(*role).display())
             }
             Self::StopProcess(role, id) => {
                 write!(f, "stop the {role} in process {id}, and leave the tasks running")
@@ -298,8 +298,8 @@ impl fmt::Display for InstallStep {
                 write!(
                     f,
                     "give {} to the user {}",
-                    layout::member_dir(MemberRole::Coordinator).display(),
-                    layout::USER
+                    install_paths::member_dir(MemberRole::Coordinator).display(),
+                    install_paths::USER
                 )
             }
             Self::CreateCluster => write!(f, "create the cluster"),
@@ -308,14 +308,16 @@ impl fmt::Display for InstallStep {
             }
             Self::JoinOwnCluster => write!(f, "add this machine as a trusted worker"),
             Self::Start { role, restarts: true } => {
-                write!(f, "enable and (re)start {}", layout::unit(*role))
+                write!(f, "enable and (re)start {}", install_paths::unit(*role))
             }
             Self::Start { role, restarts: false } => {
-                write!(f, "keep {} enabled and running", layout::unit(*role))
+                write!(f, "keep {} enabled and running", install_paths::unit(*role))
             }
-            Self::CreatePool => write!(f, "create the pool {} of all machines", layout::POOL),
-            Self::ScheduleBackups => write!(f, "enable the daily {}", layout::BACKUP_TIMER),
-            Self::LinkSlurm => write!(f, "link Slurm's commands into {}", layout::LOCAL_BIN),
+            Self::CreatePool => {
+                write!(f, "create the pool {} of all machines", install_paths::POOL)
+            }
+            Self::ScheduleBackups => write!(f, "enable the daily {}", install_paths::BACKUP_TIMER),
+            Self::LinkSlurm => write!(f, "link Slurm's commands into {}", install_paths::LOCAL_BIN),
             Self::FinishCluster => write!(f, "make the first backup"),
             Self::EndTasks => write!(f, "end the tasks on this machine"),
             Self::Disable(unit) => write!(f, "stop and disable {unit}"),

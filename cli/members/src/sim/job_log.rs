@@ -3,7 +3,7 @@
 
 use super::sacct::SacctColumns;
 use anyhow::{Context, bail, ensure};
-use lote_core::scheduling::replay::LoggedJob;
+use lote_core::scheduling::job_log_replay::LoggedJob;
 use lote_types::model::Resources;
 
 /// The maximum time value in a log: a hundred years. A larger number is a mistake, and replaying it

@@ -2,7 +2,7 @@
 
 use super::job_log::TIME_MAX_S;
 use anyhow::{Context, ensure};
-use lote_core::scheduling::replay::LoggedJob;
+use lote_core::scheduling::job_log_replay::LoggedJob;
 use lote_types::model::{Resources, Timestamp};
 use lote_types::parse::MemorySize;
 use lote_types::parse::duration::slurm_seconds as seconds;

@@ -1,6 +1,6 @@
 //! The figures of a replay: waits, slowdown and utilisation, overall, by size of job and by user.
 
-use lote_core::scheduling::replay::{LoggedJob, NotRunReason, ReplayedJob};
+use lote_core::scheduling::job_log_replay::{LoggedJob, NotRunReason, ReplayedJob};
 use lote_core::state::INSTANCES_MAX;
 use lote_terminal::output::{self, TableColumn, plain};
 use lote_types::format::duration;

@@ -2,9 +2,9 @@
 //! accounts that their jobs have named.
 
 use super::{HELP, NO_HEADER, PARSABLE, PARSABLE_2, VERSION};
+use crate::accounting_table::{AccountingTable, ColumnWidths};
 use crate::invocation::{self, SlurmCommand, SlurmInvocation};
 use crate::selection::admits;
-use crate::table::{AccountingTable, ColumnWidths};
 use crate::{partitions, user};
 use anyhow::{Context, bail};
 use lote_api::job_filter::{QueueFilter, TaskDetail};

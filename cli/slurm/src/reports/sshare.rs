@@ -1,8 +1,8 @@
 //! `sshare`: each person's recent usage, which decides their position in the queue.
 
 use super::{FORMAT, FairShareUsage, HELP, NO_HEADER, PARSABLE, PARSABLE_2, VERSION};
+use crate::accounting_table::{AccountingTable, ColumnWidths};
 use crate::invocation::{self, SlurmCommand, SlurmInvocation};
-use crate::table::{AccountingTable, ColumnWidths};
 use crate::user;
 use lote_jobs::submit::getopt::ValueKind::{Nothing, Value};
 use lote_jobs::submit::getopt::{ignored, refused, works};

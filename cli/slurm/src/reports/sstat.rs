@@ -2,10 +2,10 @@
 //! one line covers all of its steps.
 
 use super::{FORMAT, HELP, NO_HEADER, PARSABLE, PARSABLE_2, VERSION};
+use crate::accounting_table::{self, AccountingTable, ColumnWidths, MemoryUnits};
 use crate::invocation::{self, SlurmCommand, SlurmInvocation};
+use crate::job_states::SlurmState;
 use crate::selection::{JobSelection, StepId};
-use crate::state::SlurmState;
-use crate::table::{self, AccountingTable, ColumnWidths, MemoryUnits};
 use crate::times;
 use anyhow::{Context, ensure};
 use lote_api::job_filter::TaskDetail;
@@ -67,7 +67,7 @@ pub fn main(arguments: &[String]) -> ExitCode {
 
 async fn report(invocation: SlurmInvocation) -> anyhow::Result<String> {
     if invocation.has("helpformat") {
-        return Ok(table::list_column_names(COLUMNS));
+        return Ok(accounting_table::list_column_names(COLUMNS));
     }
 
     let mut table = AccountingTable::new(&invocation, COLUMNS, DEFAULT_FORMAT)?;

@@ -6,7 +6,7 @@ use crate::node::SlurmNode;
 use crate::times::{self, TimeFormat};
 use crate::{VERSION, hostlist, json, partitions};
 use lote_api::partitions::{Partition, PartitionHost};
-use lote_client::options::ClientOptions;
+use lote_client::common_options::ClientOptions;
 use lote_types::model::PoolState;
 
 pub async fn show_partitions(

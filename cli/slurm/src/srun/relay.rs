@@ -2,13 +2,13 @@
 //! signals to it.
 
 use crate::invocation::{self, SlurmInvocation};
+use crate::job_states::SlurmState;
 use crate::selection::JobSelection;
-use crate::state::SlurmState;
 use anyhow::{Context, anyhow, bail};
 use lote_api::job_filter::TaskDetail;
 use lote_api::running_tasks::exec_path;
 use lote_client::Client;
-use lote_client::person::VouchedSubmitter;
+use lote_client::run_as_submitter::VouchedSubmitter;
 use lote_jobs::shell::forward::relay;
 use lote_jobs::submit::workdir_and_env::PlaceArguments;
 use lote_steps::environment::{Variables, capture};
@@ -30,7 +30,7 @@ pub fn to_first_machine(invocation: &SlurmInvocation, agent: &str) -> anyhow::Re
 
 /// Relays from outside the job, through a coordinator.
 pub fn into_job(invocation: &SlurmInvocation, id: &str) -> anyhow::Result<u8> {
-    let (path, variables) = lote_client::runtime::block_on_current_thread(async {
+    let (path, variables) = lote_client::async_runtime::block_on_current_thread(async {
         let client = invocation::client()?;
         // As with `sbatch`, the cluster's keys are left out of the environment.
         let variables = PlaceArguments::for_sbatch(".".into(), ["ALL"].into_iter())
@@ -44,7 +44,7 @@ pub fn into_job(invocation: &SlurmInvocation, id: &str) -> anyhow::Result<u8> {
 
     let signals = BlockedSignals::hold();
     let host = format!("job {id}");
-    lote_client::runtime::block_on_current_thread(async {
+    lote_client::async_runtime::block_on_current_thread(async {
         let socket = invocation::client()?.socket(&path).await?;
         let (ours, theirs) = UnixStream::pair()?;
         theirs.set_nonblocking(true)?;

@@ -2,7 +2,7 @@
 
 use crate::invocation::SlurmInvocation;
 use lote_jobs::submit::slurm::{export, parse_gpus, parse_node_range};
-use lote_steps::layout::{GpuBinding, GpuDemand, StepDemand};
+use lote_steps::placement::{GpuBinding, GpuDemand, StepDemand};
 use lote_steps::request::{StepRequest, StreamTarget};
 use lote_steps::state_machine::EndingRules;
 use lote_types::parse::duration::slurm_seconds;
@@ -192,7 +192,7 @@ fn requested_gpus(invocation: &SlurmInvocation) -> Result<GpuDemand, String> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use lote_steps::layout::{JobNode, StepShape};
+    use lote_steps::placement::{JobNode, StepShape};
 
     /// Parses these arguments as a step in a job of six tasks.
     fn read(words: &str) -> Result<StepRequest, String> {

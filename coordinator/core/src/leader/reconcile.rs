@@ -12,7 +12,7 @@
 //!
 //! The host kills every attempt of its inventory that is not recorded in the cluster state.
 
-use super::reports::ATTEMPTS_PER_COMMAND;
+use super::host_messages::ATTEMPTS_PER_COMMAND;
 use crate::state::command::CursorKey;
 use crate::state::{Action, AwaitedEnd, Cluster, JobRecord, TaskRecord, keys};
 use lote_types::model::{AccountId, AttemptOutcome, AttemptRef, HostKey, NodeKey, Timestamp};

@@ -14,11 +14,11 @@
 //!
 //! Tasks that claim cores, memory or GPUs go where the planner puts them (`planned`).
 
-mod constrained;
-mod evict;
+mod apply_plan;
 mod gangs;
+mod manager_eviction;
+mod node_constraints;
 mod plain_slots;
-mod planned;
 mod preempt;
 mod prefetch;
 mod rebalance;

@@ -14,7 +14,7 @@ pub mod queue_position;
 
 use self::job_group::JobGroup;
 use crate::state::Cluster;
-use crate::state::people::estimates::RunTimeRank;
+use crate::state::people::run_time_estimates::RunTimeRank;
 use crate::state::people::{HeldAmounts, HeldResources, Person};
 use crate::state::query::{ReadyJob, ReadyPool};
 use crate::state::queue::SlotsAndNodes;

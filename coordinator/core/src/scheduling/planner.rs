@@ -13,10 +13,10 @@
 //! part of the plan that is in its own pool.
 
 mod backfill;
-mod division;
 mod forecast;
-mod machines;
+mod free_resources;
 mod preempt;
+mod rank_division;
 mod ready_tasks;
 mod reservations;
 #[cfg(test)]
@@ -26,14 +26,14 @@ mod timeline;
 pub use self::forecast::Forecast;
 pub use self::reservations::TaskReservation;
 
-use self::machines::{MachineTable, SiteIndex};
+use self::free_resources::{MachineTable, SiteIndex};
 use self::ready_tasks::ReadyTasks;
 use self::reservations::ReservationTable;
 use super::locality_rank::NodesByLocality;
 use super::order::{OrderEntry, QueueOrder, TurnOutcome};
 use crate::state::Cluster;
 use crate::state::people::{HeldAmounts, HeldResources};
-use crate::state::planning::WaitingTask;
+use crate::state::planner_view::WaitingTask;
 use crate::state::query::ReadyPool;
 use lote_types::model::{AttemptRef, JobKey, NodeKey, PoolKey, TaskKey, Timestamp};
 use std::collections::{BTreeMap, BTreeSet};

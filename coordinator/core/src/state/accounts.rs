@@ -3,7 +3,7 @@
 //! An account has one or two keys. Both are valid, so that programs can rotate keys without
 //! downtime. The newest key comes first, and the service signs with it.
 
-pub mod access;
+pub mod access_tokens;
 pub(super) mod applications;
 pub mod audit;
 pub mod certificates;

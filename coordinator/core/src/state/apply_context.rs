@@ -5,7 +5,7 @@ use super::cluster::StateEvent;
 use super::cluster_version::ClusterVersion;
 use super::dirty_set::DirtySet;
 use super::keys::RowKey;
-use super::people::ledger::Day;
+use super::people::usage_ledger::Day;
 use super::reply::{Refusal, RefusalCode};
 use super::write_batch::WriteBatch;
 use lote_types::model::{
@@ -14,7 +14,7 @@ use lote_types::model::{
 use serde::Serialize;
 use std::collections::BTreeMap;
 
-/// The format version byte of rows without specs (see [`super::rows`] for the others). Add variants
+/// The format version byte of rows without specs (see [`super::spec_rows`] for the others). Add variants
 /// to stored enums only at the end.
 pub const ROW_VERSION: u8 = 1;
 /// Maximum records that one command may touch (`ARCHITECTURE.md`, replicated state). Larger

@@ -29,17 +29,17 @@ mod apply;
 mod blob_map;
 pub mod leases;
 mod listing;
-mod manifests;
 pub mod owners;
 mod records;
-mod sweep;
+mod referenced_content;
+mod remove_expired;
 
 pub use listing::{BlobListEntry, BlobListPage};
-pub use manifests::{ManifestCursor, ReferencedContent};
 pub use records::{
     AccessPolicy, BlobContainer, BlobExtra, BlobRecord, BlockSet, CompletedCopy, Headers, Metadata,
     StagedBlock,
 };
+pub use referenced_content::{ManifestCursor, ReferencedContent};
 
 use super::cluster_version::ClusterVersion;
 use super::keys::StoreTable;

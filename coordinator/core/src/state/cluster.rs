@@ -10,15 +10,14 @@
 use super::accounts::audit::AuditIndex;
 use super::apply_context::ApplyContext;
 use super::attempts::containers::ContainerRecord;
-use super::attempts::divisions::TaskPart;
 use super::attempts::gang_ends::GangEnd;
 use super::attempts::gangs::Gang;
 use super::attempts::idle_gpus::IdleParts;
+use super::attempts::rank_divisions::TaskPart;
 use super::attempts::restarts::RestartRecord;
 use super::blobs::BlobCatalog;
 use super::cluster_version::{Unsupported, UpgradeState};
 use super::command::{Action, CursorKey};
-use super::cursors::CursorRecord;
 use super::dense_map::DenseMap;
 use super::idempotency::ReplyCache;
 use super::index::{
@@ -29,15 +28,16 @@ use super::jobs::element_numbers::ElementNumbers;
 use super::jobs::failures::FailureIndex;
 use super::jobs::job_dependencies::Followers;
 use super::jobs::unfit_hosts::UnfitHosts;
+use super::long_operations::CursorRecord;
 use super::members::Membership;
 use super::members::history::HostEventLog;
 use super::members::hook_faults::HookFaults;
-use super::members::lease::LeaseSetting;
+use super::members::lease_length::LeaseSetting;
 use super::members::reboots::{BootRecord, PendingReboot};
 use super::people::Person;
-use super::people::ledger::TaskRunTimes;
 use super::people::recent_usage::FairShareRules;
 use super::people::roster::PersonRecord;
+use super::people::usage_ledger::TaskRunTimes;
 use super::pools::resources::ResourceAccounting;
 use super::records::{ChoreRecord, SubtaskRecord, TaskPlace, TaskRecord};
 use super::reply::{RecordVersion, Refusal, RefusalCode};
@@ -242,7 +242,7 @@ pub struct Cluster {
     /// The host lease that an operator has set; `None` while the cluster still uses its initial
     /// lease length.
     pub(super) lease: Option<LeaseSetting>,
-    pub(super) clock_correction: super::clock::ClockCorrection,
+    pub(super) clock_correction: super::clock_correction::ClockCorrection,
     pub(super) membership: Membership,
     pub(super) upgrade: UpgradeState,
     pub(super) audit: AuditIndex,

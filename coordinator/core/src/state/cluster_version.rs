@@ -12,7 +12,7 @@
 //! the new commands in [`Action::since`], and record the log of the previous version
 //! (`replication/tests/golden.rs`).
 
-use super::access::{AccessChange, Rights};
+use super::access_tokens::{AccessChange, Rights};
 use super::apply_context::{ApplyContext, ROW_VERSION};
 use super::cluster::Cluster;
 use super::command::{Action, NodeChange, PackageChange, ScheduleOperation, TaskAdd};
@@ -20,7 +20,7 @@ use super::reply::{CommandOutcome, MembershipCode as Code, Refusal, RefusalCode,
 use super::{keys, versions};
 use lote_types::build_name;
 use lote_types::model::{FaultRules, Timestamp};
-use lote_types::protocol::build::BuildReport;
+use lote_types::protocol::build_report::BuildReport;
 use lote_types::protocol::codec;
 use lote_types::spec::JobSpec;
 use serde::{Deserialize, Serialize};

@@ -5,13 +5,13 @@
 //! replicas agree. Random choices (names of nodes, idempotency keys) are drawn before proposing and
 //! are part of the command.
 
-mod changes;
+mod change_payloads;
 mod tasks;
 
-pub use changes::{Change, KeyChange, NodeChange, PackageChange, ScheduleOperation};
+pub use change_payloads::{Change, KeyChange, NodeChange, PackageChange, ScheduleOperation};
 pub use tasks::{FirstTasks, JobWithTasks, SteppedRange, TaskAdd, TaskArray};
 
-use super::accounts::access::AccessChange;
+use super::accounts::access_tokens::AccessChange;
 use super::accounts::audit::AuditedChange;
 use super::accounts::certificates::CertificateChange;
 use super::blobs::BlobAction;

@@ -10,21 +10,21 @@ mod create;
 pub(super) mod element_numbers;
 mod eligible;
 pub(super) mod failures;
-pub(super) mod gates;
 pub(super) mod hosts_and_begin;
 pub(super) mod job_dependencies;
 mod managers;
-mod partial;
+mod partial_submission;
 mod patch;
 pub mod results;
 pub mod retention;
 pub(super) mod retries;
+pub(super) mod run_times;
 pub(super) mod schedules;
 pub(super) mod search;
 pub(super) mod start_conditions;
 pub(super) mod task_dependencies;
 pub(super) mod task_name_index;
-pub(super) mod times;
+pub(super) mod task_start_conditions;
 pub(super) mod timetable;
 pub(super) mod unfit_hosts;
 
@@ -32,12 +32,12 @@ use super::apply_context::ApplyContext;
 use super::cluster::{Cluster, LoadError, StateEvent};
 use super::cluster_version::ClusterVersion;
 use super::command::{CursorKey, Precondition};
-use super::cursors::{CursorOperation, CursorRecord};
 use super::index::{Deadline, IndexedJob};
+use super::long_operations::{CursorOperation, CursorRecord};
 use super::people::quotas::QueuedCounts;
 use super::records::JobRecord;
 use super::reply::{CommandOutcome, RecordVersion, Refusal, RefusalCode, Reply};
-use super::rows::JobRowChange;
+use super::spec_rows::JobRowChange;
 use super::tasks::directory_cleanup;
 use super::{keys, people};
 use hosts_and_begin::JobHostsAndStart;
@@ -123,7 +123,7 @@ impl JobRecord {
     /// Creates the record of a new job.
     fn new(key: JobKey, account: AccountId, spec: JobSpec, version: RecordVersion) -> JobRecord {
         let now = version.modified;
-        let tasks_due = partial::first_task_deadline(&spec, now);
+        let tasks_due = partial_submission::first_task_deadline(&spec, now);
         JobRecord {
             key,
             account,

@@ -8,7 +8,7 @@ pub use tables::StoreTable;
 
 use super::command::CursorKey;
 use super::jobs::task_dependencies::Dependency;
-use super::people::ledger::Day;
+use super::people::usage_ledger::Day;
 use lote_types::model::{
     AccountId, ApplicationId, Attempt, HostKey, JobKey, NodeKey, PoolKey, ScheduleKey, TaskId,
     TaskKey, TokenId,

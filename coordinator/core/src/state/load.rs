@@ -1,26 +1,26 @@
 //! Rebuilds the state from stored rows. Indexes are not stored; loading recomputes them.
 
-use super::accounts::access::AccessToken;
+use super::accounts::access_tokens::AccessToken;
 use super::accounts::certificates::Certificate;
 use super::apply_context::ROW_VERSION;
 use super::attempts::containers::ContainerRecord;
 use super::cluster::LoadError;
-use super::cursors::CursorRecord;
 use super::index::{
     IndexedAccount, IndexedHost, IndexedJob, IndexedNode, IndexedPool, IndexedSchedule,
     TaskIndexEntry,
 };
 use super::jobs::task_dependencies::DependencyRow;
 use super::keys::{self, StoreTable};
+use super::long_operations::CursorRecord;
 use super::people::Person;
 use super::people::recent_usage::DecayingUsage;
-use super::people::samples::UsageSample;
+use super::people::usage_samples::UsageSample;
 use super::pools::autoscale::AutoscaleState;
 use super::pools::node_changes::NodeTransition;
 use super::records::{ApplicationRecord, ChoreRecord, GangRecord, NodeRecord, SubtaskRecord};
 use super::tasks::arrays::{ArrayRecord, ArraySegmentRecord};
 use super::versions::load::ReleasedRecords;
-use super::{Cluster, cluster_version, rows};
+use super::{Cluster, cluster_version, spec_rows};
 use lote_types::model::{
     AccountId, HostKey, JobKey, NodeKey, PoolKey, TaskId, TaskKey, Timestamp, Usage,
 };
@@ -62,7 +62,7 @@ impl<'a> StoredRow<'a> {
     }
 
     fn decode_with_spec<T: DeserializeOwned>(&self) -> Result<T, LoadError> {
-        rows::decode(self.value).map_err(|error| self.error(error))
+        spec_rows::decode(self.value).map_err(|error| self.error(error))
     }
 
     /// The rest of the key, which must have exactly `N` bytes.
@@ -298,7 +298,7 @@ impl Cluster {
 
             StoreTable::Task => self.tasks.load(row.decode()?),
             StoreTable::Array => {
-                tasks.arrays.push(rows::decode_array(value).map_err(|error| row.error(error))?)
+                tasks.arrays.push(spec_rows::decode_array(value).map_err(|error| row.error(error))?)
             }
             StoreTable::Stretch => tasks.segments.push(row.decode()?),
             StoreTable::Chore => tasks.chores.push(row.decode()?),

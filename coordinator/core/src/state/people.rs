@@ -4,16 +4,16 @@
 //! A `Person` is the user name of a job's owner. Jobs without an owner belong to the account
 //! itself, which counts as one more user.
 
-pub mod estimates;
 pub mod fair_share;
-pub mod ledger;
 mod lending;
-mod occupants;
+mod machine_occupants;
 mod overdue;
 pub mod quotas;
 pub mod recent_usage;
 pub mod roster;
-pub mod samples;
+pub mod run_time_estimates;
+pub mod usage_ledger;
+pub mod usage_samples;
 pub mod user_limits;
 
 use self::overdue::TaskSizes;

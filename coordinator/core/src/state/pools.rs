@@ -2,13 +2,13 @@
 //! (`pools-and-nodes.md` §4–§6).
 
 pub mod autoscale;
-pub(super) mod claims;
 pub(super) mod hosts;
 pub(super) mod node_changes;
 pub(super) mod node_preemption;
 pub(super) mod nodes;
 pub mod per_machine;
 mod prefetch;
+pub(super) mod resource_claims;
 pub(super) mod resources;
 mod rules;
 
@@ -17,11 +17,11 @@ use super::apply_context::ApplyContext;
 use super::cluster::{Cluster, LoadError, StateEvent};
 use super::cluster_version::ClusterVersion;
 use super::command::Precondition;
-use super::cursors::CursorOperation;
 use super::index::IndexedPool;
+use super::long_operations::CursorOperation;
 use super::records::PoolRecord;
 use super::reply::{CommandOutcome, RecordVersion, Refusal, RefusalCode, Reply};
-use super::rows::PoolRowChange;
+use super::spec_rows::PoolRowChange;
 use crate::autoscale::Targets;
 use lote_types::model::{
     AccountId, AllocationState, DeallocationOption, ExtraProperties, IfCutOff, NodeKey, PoolId,

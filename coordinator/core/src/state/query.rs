@@ -4,7 +4,7 @@
 //! Iterators take a position to continue after, and their cost is proportional to the items
 //! yielded, so any page of a list is cheap. No query changes the state.
 
-mod placement;
+mod why_unplaced;
 
 use super::attempts::prepare_release::PreparationStatus;
 use super::cluster::{Cluster, DepartedNode};

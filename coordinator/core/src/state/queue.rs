@@ -4,7 +4,7 @@
 use super::cluster::Cluster;
 use super::index::{IndexedAccount, IndexedJob, OfferedTasks};
 use super::people::Person;
-use super::people::estimates::RunTimeRank;
+use super::people::run_time_estimates::RunTimeRank;
 use super::query::{ReadyJob, ReadyPool};
 use lote_types::model::{HostChoice, JobKey, PoolId, TaskResources, Timestamp};
 use std::cmp::Reverse;

@@ -16,9 +16,9 @@ use super::attempts::exit_conditions::FinalEnd;
 use super::cluster::{Cluster, StateEvent};
 use super::command::{Precondition, TaskAdd};
 use super::index::{IndexedJob, TaskIndexEntry};
-use super::jobs::times::TaskTimes;
+use super::jobs::run_times::TaskTimes;
 use super::keys;
-use super::people::ledger::TaskRunTimes;
+use super::people::usage_ledger::TaskRunTimes;
 use super::records::{AwaitedEnd, GangRecord, JobRecord, TaskPlace, TaskRecord};
 use super::reply::{CommandOutcome, RecordVersion, Refusal, RefusalCode, Reply};
 use lote_types::model::{

@@ -1,14 +1,14 @@
 //! Applies the access rules ([`crate::auth::rights`]) to Batch requests, whichever interface they
 //! arrive through.
 
-use super::call::BatchCall;
 use super::errors::{Code, Error};
-use super::json::Select;
+use super::json_writer::Select;
 use super::operations::{Operation, OwnedResource};
+use super::request_context::BatchCall;
 use super::{BatchApi, BatchCaller};
 use crate::auth::rights::{Principal, ResourceRef, Right, is_allowed, refusal_message};
 use lote_core::state::Cluster;
-use lote_core::state::access::Rights;
+use lote_core::state::access_tokens::Rights;
 use lote_core::state::people::SHARE_PROPERTY;
 use lote_types::model::{AccountId, JobId, Owner, ScheduleId};
 use lote_types::spec::JobSpec;

@@ -1,6 +1,6 @@
 //! Errors of the Batch API. Every refusal is an [`Error`], with a body as in `batch-wire.md` §11.
 
-use super::json::ObjectWriter;
+use super::json_writer::ObjectWriter;
 use crate::engine::Unavailable;
 use lote_core::state::{Refusal, RefusalCode};
 use lote_types::model::Timestamp;
@@ -136,7 +136,7 @@ impl Error {
     /// Serialises the error body. `base` is scheme, host and port as the client used them.
     pub fn body(&self, base: &str, request_id: &str, now: Timestamp) -> Vec<u8> {
         let fragment = "Microsoft.Azure.Batch.Protocol.Entities.Container.errors/@Element";
-        super::json::object(None, |object| {
+        super::json_writer::object(None, |object| {
             object.text("odata.metadata", &format!("{base}/$metadata#{fragment}"));
             self.write(object, request_id, now);
         })

@@ -4,7 +4,7 @@
 //! ([`ReadBudget`]) is used up, so a filter that matches few records never holds the lock for long.
 
 use super::errors::{Code, Error};
-use super::views::{
+use super::record_copies::{
     BatchJobView, BatchPoolView, BatchStats, BatchTaskView, LastNode, NodeView,
     PreparationStatusView, PrepareReleaseView, RecentTaskView, ScheduleView, SubtaskView,
 };

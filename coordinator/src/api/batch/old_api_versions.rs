@@ -1,7 +1,7 @@
 //! Supports API versions before 2018-12-01.8.0, which call a resource file's `httpUrl` its
 //! `blobSource`.
 
-use super::response::{BatchResponse, BatchResponseBody};
+use super::http_response::{BatchResponse, BatchResponseBody};
 use bytes::Bytes;
 use serde_json::Value;
 

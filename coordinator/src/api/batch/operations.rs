@@ -273,7 +273,7 @@ mod tests {
         let lines = TABLE.lines().filter(|line| !line.starts_with('#')).count();
         assert_eq!((routes().len(), Operation::ALL.len()), (lines, lines));
         assert!(MANUAL.contains(&format!("All {lines} operations")));
-        for version in crate::api::batch::call::VERSIONS {
+        for version in crate::api::batch::request_context::VERSIONS {
             assert!(MANUAL.contains(version), "{version}");
         }
     }

@@ -16,7 +16,7 @@ mod manager_tasks;
 mod missing_secrets;
 pub mod node;
 pub mod pool;
-mod process;
+mod process_settings;
 pub mod schedule;
 pub mod task;
 

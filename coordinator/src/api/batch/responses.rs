@@ -12,8 +12,8 @@ pub mod stats;
 pub mod task;
 
 use super::identity_reference;
-use super::json::ObjectWriter;
-pub(crate) use super::json::name_value;
+use super::json_writer::ObjectWriter;
+pub(crate) use super::json_writer::name_value;
 use super::requests::container::to_json;
 use lote_types::model::{
     AutoUserScope, Container, ElevationLevel, EnvironmentSetting, FailureCategory, FailureInfo,

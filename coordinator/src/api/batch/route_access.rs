@@ -6,7 +6,9 @@
 
 use super::access::{self, AccessProperties};
 use super::errors::{Code, Error};
-use super::{BatchApi, BatchCaller, authenticate, base_url, drain, read_body, requests, response};
+use super::{
+    BatchApi, BatchCaller, authenticate, base_url, drain, http_response, read_body, requests,
+};
 use crate::api::native;
 use crate::audit;
 use crate::auth::percent_decode;
@@ -20,7 +22,7 @@ use actix_web::{
     FromRequest, Handler, HttpMessage, HttpRequest, Responder, Route, dev, guard, web,
 };
 use futures::future::{LocalBoxFuture, Ready, ready};
-use lote_core::state::access::Rights;
+use lote_core::state::access_tokens::Rights;
 use lote_types::model::Timestamp;
 
 /// Who may call a route.
@@ -111,7 +113,7 @@ async fn enforce_access(
             }
 
             let base = base_url(request.request());
-            let stamp = response::BatchResponder {
+            let stamp = http_response::BatchResponder {
                 base: &base,
                 request: request.request(),
                 now: (api.clock)(),

@@ -12,14 +12,14 @@ mod schedules;
 mod tasks;
 mod usage;
 
-use super::call::BatchCall;
 use super::errors::Error;
-use super::json::{ObjectWriter, Select};
+use super::http_response::{BatchResponse, row};
+use super::json_writer::{ObjectWriter, Select};
 use super::lookup::ListSlice;
 use super::operations::Operation;
-use super::response::{BatchResponse, row};
+use super::record_copies::BatchStats;
+use super::request_context::BatchCall;
 use super::responses;
-use super::views::BatchStats;
 use crate::api::odata::{FilterField, FilterFieldKind, FilterOperators, pagination};
 use crate::clock;
 use lote_core::state::command::NodeChange;
@@ -262,7 +262,7 @@ fn list_response(
 ) -> BatchResponse {
     BatchResponse::json(
         200,
-        super::json::object(None::<&Select>, |object| {
+        super::json_writer::object(None::<&Select>, |object| {
             object.text("odata.metadata", &format!("{}/$metadata#{fragment}", call.base));
             object.rows("value", rows);
             if let Some(position) = next {

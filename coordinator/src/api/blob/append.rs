@@ -6,9 +6,9 @@
 
 use super::blobs::{check_target, outcome_version};
 use super::body::{BodyStream, StoredBody};
-use super::call::BlobCall;
 use super::checksums::BlobChecksums;
 use super::error::{Code, Error};
+use super::request_context::BlobCall;
 use super::{copy, respond};
 use actix_web::HttpResponse;
 use actix_web::http::StatusCode;

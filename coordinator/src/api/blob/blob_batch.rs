@@ -2,10 +2,10 @@
 //! subrequest with its own credentials and its own response.
 
 use super::body::BodyStream;
-use super::call::{BlobCall, BlobRequestHead};
 use super::error::{Code, Error};
 use super::multipart::{Subrequest, parse, parse_boundary};
 use super::operation::BlobOperation;
+use super::request_context::{BlobCall, BlobRequestHead};
 use super::{blobs, respond, tier_and_tags};
 use actix_web::HttpResponse;
 use actix_web::http::StatusCode;

@@ -1,9 +1,9 @@
 //! Operations on blobs, except for block list operations.
 
 use super::body::{BodyStream, StoredBody};
-use super::call::BlobCall;
 use super::checksums::{BlobChecksums, ChecksumKinds};
 use super::error::{Code, Error};
+use super::request_context::BlobCall;
 use super::respond::{self, BlobInfo};
 use super::structured_body::{self, Encoder};
 use super::{BlobApi, range};

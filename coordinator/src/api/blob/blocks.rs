@@ -6,10 +6,10 @@
 
 use super::blobs::{check_target, outcome_version};
 use super::body::{BodyStream, StoredBody};
-use super::call::BlobCall;
 use super::checksums::{BlobChecksums, ChecksumKinds};
 use super::containers::xml_response;
 use super::error::{Code, Error};
+use super::request_context::BlobCall;
 use super::xml::{self, BlockSource};
 use super::{BlobApi, copy, respond};
 use actix_web::HttpResponse;

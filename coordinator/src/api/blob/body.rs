@@ -1,9 +1,9 @@
 //! A streamed body: either of a request, or of the source of a blob copy.
 
 use super::BlobApi;
-use super::call::BlobCall;
 use super::checksums::{BlobChecksums, ChecksumKinds};
 use super::error::{Code, Error};
+use super::request_context::BlobCall;
 use super::structured_body::Decoder;
 use crate::clock::monotonic;
 use actix_web::web::Payload;

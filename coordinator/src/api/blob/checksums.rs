@@ -1,8 +1,8 @@
 //! Checksums of uploads and downloads: MD5, and the CRC-64/NVME that Azure uses (eight bytes,
 //! little-endian).
 
-use super::call::BlobCall;
 use super::error::{Code, Error};
+use super::request_context::BlobCall;
 use super::respond;
 use actix_web::http::header::HeaderMap;
 use base64::Engine as _;

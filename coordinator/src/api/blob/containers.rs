@@ -1,9 +1,9 @@
 //! Operations on the account and on containers.
 
 use super::blobs::outcome_version;
-use super::call::BlobCall;
 use super::error::{Code, Error};
 use super::lease;
+use super::request_context::BlobCall;
 use super::respond::{self, BlobInfo};
 use super::xml::{self, BlobListQuery, ContainerEntry};
 use crate::auth::rights::Right;

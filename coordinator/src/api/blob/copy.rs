@@ -6,11 +6,11 @@
 
 use super::blobs::{PUT_MAX, check_target, outcome_version, put_action};
 use super::body::{BodyStream, StoredBody};
-use super::call::{BlobCall, BlobRequestHead};
 use super::checksums::{BlobChecksums, ChecksumKinds};
 use super::error::{Code, Error};
 use super::operation::BlobOperation;
 use super::range;
+use super::request_context::{BlobCall, BlobRequestHead};
 use super::resolve_target::{ResolvedTarget, TargetError};
 use super::respond::{self, BlobInfo};
 use super::tier_and_tags::{Tags, TierAndTags};
@@ -501,7 +501,8 @@ fn root_cause(error: &dyn std::error::Error) -> String {
 fn headers_and_metadata(response: &reqwest::Response) -> (Headers, Metadata) {
     let value = |name: &str| {
         let value = response.headers().get(name)?.to_str().ok()?;
-        (!value.is_empty() && value.len() <= super::call::HEADER_MAX).then(|| value.to_owned())
+        (!value.is_empty() && value.len() <= super::request_context::HEADER_MAX)
+            .then(|| value.to_owned())
     };
 
     let headers = Headers {
@@ -520,7 +521,7 @@ fn headers_and_metadata(response: &reqwest::Response) -> (Headers, Metadata) {
     let mut metadata: Metadata = entries.collect();
     metadata.sort();
     let size: usize = metadata.iter().map(|(name, value)| name.len() + value.len()).sum();
-    if size > super::call::METADATA_MAX {
+    if size > super::request_context::METADATA_MAX {
         metadata.clear();
     }
 

@@ -1,9 +1,9 @@
 //! `Get User Delegation Key`: gives a caller with a token a key for signing blob URLs.
 
 use super::body::BodyStream;
-use super::call::BlobCall;
 use super::containers::xml_response;
 use super::error::Error;
+use super::request_context::BlobCall;
 use super::xml;
 use crate::auth::blob::delegation::{self, Delegation};
 use crate::auth::encode_signature;

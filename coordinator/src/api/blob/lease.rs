@@ -1,7 +1,7 @@
 //! Implements Lease Blob and Lease Container, and checks the lease id of other requests.
 
-use super::call::BlobCall;
 use super::error::{Code, Error};
+use super::request_context::BlobCall;
 use super::respond;
 use crate::clock;
 use actix_web::HttpResponse;

@@ -1,9 +1,9 @@
 //! Stored access policies of a container, to which signatures can refer.
 
 use super::body::BodyStream;
-use super::call::BlobCall;
 use super::containers::{find, outcome_response, xml_response};
 use super::error::{Code, Error};
+use super::request_context::BlobCall;
 use super::{respond, xml};
 use actix_web::HttpResponse;
 use actix_web::http::StatusCode;

@@ -3,10 +3,10 @@
 
 use super::{BlobApi, BlobRequestHead, owned_containers};
 use crate::auth::blob::{self as auth, BlobAccess, Denied, Level};
-use crate::chunks::backend::AccountAccess;
 use crate::chunks::blob_address::{self, AccountHints, BlobAddress};
+use crate::chunks::state_backend::AccountAccess;
 use crate::engine::Unavailable;
-use lote_core::state::access::Rights;
+use lote_core::state::access_tokens::Rights;
 use lote_core::state::audit::AuditActor;
 use lote_types::model::Owner;
 

@@ -1,8 +1,8 @@
 //! Finds blobs by their tags, in one container or in the whole account.
 
-use super::call::BlobCall;
 use super::containers::{list_query, page_parameters, xml_response};
 use super::error::{Code, Error};
+use super::request_context::BlobCall;
 use super::tag_expression::TagExpression;
 use super::tier_and_tags::{Tags, TierAndTags};
 use super::xml;

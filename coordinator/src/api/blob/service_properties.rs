@@ -2,9 +2,9 @@
 //! that enables a guarantee which Lote cannot give is refused.
 
 use super::body::BodyStream;
-use super::call::BlobCall;
 use super::containers::xml_response;
 use super::error::{Code, Error};
+use super::request_context::BlobCall;
 use actix_web::HttpResponse;
 use lote_core::state::blobs::BlobAction;
 use quick_xml::se::to_string_with_root;

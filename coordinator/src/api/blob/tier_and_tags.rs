@@ -5,9 +5,9 @@
 //! collide. Older coordinators show a tier as one more metadata entry.
 
 use super::body::BodyStream;
-use super::call::BlobCall;
 use super::containers::xml_response;
 use super::error::{Code, Error};
+use super::request_context::BlobCall;
 use super::{respond, xml};
 use crate::auth::percent_decode;
 use actix_web::HttpResponse;

@@ -1,9 +1,9 @@
 //! Refuses requests with headers that Lote cannot honour. Ignoring such a header would change the
 //! request's meaning. Does no I/O.
 
-use super::call::header_text;
 use super::error::{Code, Error};
 use super::operation::BlobOperation;
+use super::request_context::header_text;
 use actix_web::http::header::HeaderMap;
 
 /// Headers of features that Lote lacks, each with its name in the error.

@@ -6,7 +6,7 @@ use crate::api::blob::{BlobApi, BlobRequestHead};
 use crate::auth::blob::{AccessVerdict, Denied};
 use crate::chunks::blob_address::{self, UrlParts};
 use actix_web::http::header::HeaderMap;
-use lote_shared::protocol::data::Error;
+use lote_shared::protocol_io::data::Error;
 use lote_types::model::AccountId;
 use std::net::IpAddr;
 

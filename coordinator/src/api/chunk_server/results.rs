@@ -5,7 +5,7 @@ use lote_core::state::RefusalCode;
 use lote_core::state::blobs::BlobAction;
 use lote_core::state::results::ResultSlot;
 use lote_shared::chunks::Manifest;
-use lote_shared::protocol::data::{DataResponse, Error};
+use lote_shared::protocol_io::data::{DataResponse, Error};
 use lote_types::model::{AccountId, Producer};
 use lote_types::protocol::results::{ResultKind, ResultMetadata, ResultTicket};
 

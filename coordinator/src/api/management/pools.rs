@@ -2,10 +2,10 @@
 
 use super::{ManagementCall, ManagementResponse, mapping};
 use crate::api::batch;
-use crate::api::batch::call::Query;
 use crate::api::batch::errors::{Code, Error};
 use crate::api::batch::operations::Operation;
-use crate::api::batch::views::BatchPoolView;
+use crate::api::batch::record_copies::BatchPoolView;
+use crate::api::batch::request_context::Query;
 use crate::api::batch::{lookup, requests};
 use serde_json::{Value, json};
 

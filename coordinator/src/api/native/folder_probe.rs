@@ -1,7 +1,7 @@
 //! Asks the hosts whether they have the submitter's folder.
 
+use super::folder_snapshots::snapshot_container;
 use super::refuse;
-use super::snapshots::snapshot_container;
 use super::vouched_tasks::VouchedRequest;
 use crate::api::batch::errors::Error;
 use crate::api::batch::{BatchApi, BatchCaller, GuardedRoutes, RouteAccess, SignedJson};
@@ -11,7 +11,7 @@ use actix_web::http::Method;
 use actix_web::{HttpRequest, HttpResponse, web};
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
-use lote_api::folder::{
+use lote_api::submitter_folder::{
     FolderProbe, FolderProbeResults, HostProbeResult, HostSize, PROBE_PATH, WAIT_FOR_ALL_QUERY,
 };
 use lote_core::state::{Cluster, ClusterVersion, HostRecord, HostState};

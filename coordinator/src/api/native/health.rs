@@ -14,7 +14,7 @@ use crate::chunks::copies_status;
 use crate::chunks::peer_coordinators::holders_hash;
 use crate::health_exchange::refuses_clients;
 use crate::replication::{CLOCK_OFF_MS, MemberId, MemberStatus};
-use crate::versions::CoordinatorBuild;
+use crate::version_upgrade::CoordinatorBuild;
 use lote_api::status::ClusterHealth;
 use lote_core::state::blobs::COPIES_DEFAULT;
 use lote_core::state::{Cluster, HostRecord, HostState, PoolRecord};

@@ -3,15 +3,15 @@
 //!
 //! The console's job list and `lote status` also use this module.
 
-use super::{overview, queue, queue_position, refuse};
+use super::{job_overview, queue, queue_position, refuse};
 use crate::api::batch::errors::{Code, Error};
 use crate::api::batch::{BatchApi, BatchCaller, GuardedRoutes, RouteAccess};
 use crate::auth::rights::Right;
 use crate::engine::Engine;
 use actix_web::http::Method;
 use actix_web::{HttpResponse, web};
+pub use lote_api::job_views::JobStatus;
 use lote_api::jobs::{JobSummary, NewestJobs, ReportedTaskCounts};
-pub use lote_api::views::JobStatus;
 use lote_core::state::{Cluster, JobRecord};
 use lote_types::model::{AccountId, JobKey, JobState, Timestamp};
 use serde::Deserialize;
@@ -264,7 +264,7 @@ async fn list(
 
     if query.overview {
         for job in &mut list.jobs {
-            match overview::job_overview(&api.engine, &caller, JobKey(job.number)) {
+            match job_overview::job_overview(&api.engine, &caller, JobKey(job.number)) {
                 Ok(overview) => job.overview = Some(Box::new(overview)),
                 Err(error) if error.code == Code::JobNotFound => {}
                 Err(error) => return refuse(&error),

@@ -9,7 +9,7 @@ use crate::sign_in::PassIssuer;
 use actix_web::http::Method;
 use actix_web::{HttpResponse, web};
 use lote_api::accounts::CallerIdentity;
-use lote_core::state::access::OsUser;
+use lote_core::state::access_tokens::OsUser;
 use serde::Deserialize;
 
 /// Registers the routes; call this before registering any catch-all route.
@@ -25,7 +25,7 @@ async fn whoami(caller: BatchCaller, api: web::Data<BatchApi>) -> HttpResponse {
     HttpResponse::Ok().json(CallerIdentity {
         account: caller.name.to_string(),
         person: caller.person_name().map(str::to_owned),
-        rights: super::identity::rights_kind(&caller.rights).into(),
+        rights: super::azure_sign_in::rights_kind(&caller.rights).into(),
         is_operator,
     })
 }

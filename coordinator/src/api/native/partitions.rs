@@ -143,7 +143,7 @@ fn describe_host(cluster: &Cluster, key: HostKey, totals: &HostTotals) -> Option
         load: cluster.machine_load(key).map(Into::into),
         kernel: cluster.boot_of(key).map(|record| record.boot.kernel.clone()),
         booted: cluster.boot_of(key).map(|record| record.boot.since.0),
-        reboot: super::hosts::reboot_phase(cluster, key),
+        reboot: super::host_show_and_reboot::reboot_phase(cluster, key),
         outage: outage(cluster, host)
             .map(|(since, reason)| Outage { since: since.0, reason: reason.to_owned() }),
     })

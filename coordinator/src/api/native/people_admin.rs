@@ -2,7 +2,7 @@
 //! user.
 
 use super::refuse;
-use super::resources::propose;
+use super::task_resources::propose;
 use crate::api::batch::errors::{Code, Error};
 use crate::api::batch::{BatchApi, GuardedRoutes, RouteAccess};
 use crate::chunks::quota::Payer;
@@ -11,7 +11,7 @@ use actix_web::http::Method;
 use actix_web::{HttpResponse, web};
 use futures::{StreamExt, stream};
 use lote_api::people::{PATH, PersonRemoval, PersonView};
-use lote_core::state::access::AccessChange;
+use lote_core::state::access_tokens::AccessChange;
 use lote_core::state::blobs::BlobAction;
 use lote_core::state::command::ScheduleOperation;
 use lote_core::state::people::roster::PersonChange;

@@ -17,7 +17,7 @@ use crate::engine::Engine;
 use actix_web::http::Method;
 use actix_web::{HttpResponse, web};
 use lote_api::job_filter::{CANCEL_PATH, JOBS_PATH, JobCursor, JobQuery, TaskDetail};
-use lote_api::views::{FailureCause, JobPage, JobView, TaskView, WaitCause, WaitingTasks};
+use lote_api::job_views::{FailureCause, JobPage, JobView, TaskView, WaitCause, WaitingTasks};
 use lote_core::scheduling::Forecast;
 use lote_core::state::query::WaitReason;
 use lote_core::state::{
@@ -178,7 +178,7 @@ fn job_view(cluster: &Cluster, caller: &BatchCaller, job: &JobRecord) -> JobView
         memory_mib: resources.memory_mib,
         gpus: resources.gpus,
         gpu_type: request.and_then(|request| request.gpu_type.clone()),
-        time_limit_ms: super::overview::time_limit_ms(cluster, job),
+        time_limit_ms: super::job_overview::time_limit_ms(cluster, job),
         limits: request.map(|request| request.limits.clone()).unwrap_or_default(),
         starts_at: cluster.start_conditions(job).not_before.map(|at| at.0),
         eligible: cluster.eligible_since(job.key).map(|at| at.0),

@@ -65,5 +65,5 @@ async fn set(
     api: web::Data<BatchApi>,
 ) -> HttpResponse {
     let action = Action::RetentionSet { keep_ms };
-    super::resources::propose(&api, account, action, json!({ "keepMs": keep_ms })).await
+    super::task_resources::propose(&api, account, action, json!({ "keepMs": keep_ms })).await
 }

@@ -10,7 +10,7 @@ use crate::clock;
 use crate::engine::Engine;
 use crate::health_exchange::OwnHealth;
 use crate::replication::{MemberId, MemberStatus, Replica};
-use crate::versions::{CoordinatorBuild, VersionTracker};
+use crate::version_upgrade::{CoordinatorBuild, VersionTracker};
 use actix_web::http::Method;
 use actix_web::{HttpResponse, web};
 use lote_api::members::{Drain, LoadSummary};

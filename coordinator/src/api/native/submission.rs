@@ -4,7 +4,7 @@
 //! in further commands, even if the client disconnects. Each command's idempotency key is derived
 //! from the submission's key, so a repeated request applies nothing twice, and completes a job that
 //! another coordinator began. Such a job is partial until its last command
-//! (`state/jobs/partial.rs`).
+//! (`state/jobs/partial_submission.rs`).
 
 pub mod files;
 mod resume;
@@ -99,7 +99,8 @@ pub async fn submit(
     let mut specs = SubmissionSpecs::new(submission, &principal, person)?;
     specs.job.is_interactive = submission.terminal.is_some() && version >= ClusterVersion::V12;
     if let Some(snapshot) = &submission.snapshot {
-        specs.set_snapshot(super::snapshots::accept(api, caller, snapshot, person).await?)?;
+        specs
+            .set_snapshot(super::folder_snapshots::accept(api, caller, snapshot, person).await?)?;
     }
     if let Some(container) = &submission.sent {
         api.engine.linearize().await?;

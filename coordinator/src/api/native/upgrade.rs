@@ -4,7 +4,7 @@
 use super::members::{AdminContext, propose_change};
 use crate::api::batch::{GuardedRoutes, RouteAccess};
 use crate::engine::Engine;
-use crate::versions::VersionTracker;
+use crate::version_upgrade::VersionTracker;
 use actix_web::http::Method;
 use actix_web::{HttpResponse, web};
 use lote_api::upgrade::{

@@ -13,8 +13,8 @@ use lote_api::usage::{
     FairShare, FairShareChange, PersonShare, UsageGroup, UsageLine, UsageReport,
 };
 use lote_core::state::people::fair_share::PersonUsage;
-use lote_core::state::people::ledger::{Day, UsageLedgerEntry, UsageLedgerPage, UsageTotals};
 use lote_core::state::people::recent_usage::FairShareRules;
+use lote_core::state::people::usage_ledger::{Day, UsageLedgerEntry, UsageLedgerPage, UsageTotals};
 use lote_core::state::{Action, keys};
 use lote_types::model::{AccountId, JobKey, Timestamp};
 use serde::Deserialize;
@@ -302,7 +302,7 @@ async fn set_fair_share(
 
     let success_body =
         json!({ "halfLifeHours": rules.half_life_hours, "gpuCores": rules.gpu_cores });
-    super::resources::propose(&api, account, Action::TurnsSet { rules }, success_body).await
+    super::task_resources::propose(&api, account, Action::TurnsSet { rules }, success_body).await
 }
 
 #[cfg(test)]

@@ -13,7 +13,7 @@ use lote_types::model::{
     AFTER_VARIABLE, AllTasksAction, DependsOn, FILES_METADATA, JobId, ResourceFile, ResourceSource,
     TaskId, TaskIdRange, TaskKey, Terminal, UserIdentity,
 };
-use lote_types::spec::snapshot::Snapshot;
+use lote_types::spec::folder_snapshot::Snapshot;
 use lote_types::spec::{
     DependencyEvent, DependencyTarget, IfNever, JobDependency, JobSpec, StartConditions, TaskSpec,
     UserHold,

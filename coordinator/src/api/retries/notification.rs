@@ -11,7 +11,7 @@ use lote_api::retry::RetryRequest;
 use lote_api::submission::Notification;
 use lote_core::state::{Cluster, JobRecord};
 use lote_types::model::{AFTER_VARIABLE, JobId, NOTIFY_METADATA};
-use lote_types::spec::snapshot::AwaitedResults;
+use lote_types::spec::folder_snapshot::AwaitedResults;
 use lote_types::spec::{
     DependencyEvent, DependencyTarget, JobDependency, JobSpec, StartConditions,
 };

@@ -6,7 +6,7 @@ use crate::auth::rights::Right;
 use actix_web::http::Method;
 use actix_web::{HttpResponse, web};
 use lote_api::job_filter::{QueueFilter, TaskDetail};
-use lote_api::views::{JobList, JobStatus, JobView, WaitCause};
+use lote_api::job_views::{JobList, JobStatus, JobView, WaitCause};
 use lote_types::model::JobState;
 use lote_types::versions::slurm::metadata_item;
 use serde::{Deserialize, Serialize};

@@ -6,7 +6,7 @@ use crate::api::batch::errors::{Code, Error};
 use crate::api::batch::requests::{job, task};
 use crate::api::batch::{self, BatchApi, BatchCaller, GuardedRoutes, RouteAccess, access};
 use crate::api::native::arrays::AddArrayRequest;
-use crate::api::native::resources::ResourcesBody;
+use crate::api::native::task_resources::ResourcesBody;
 use crate::api::native::vouched_tasks::VouchedRequest;
 use crate::api::native::{refuse, vouched_tasks};
 use crate::auth::rights::{Principal, Right};

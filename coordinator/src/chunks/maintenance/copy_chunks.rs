@@ -92,7 +92,7 @@ fn commit_group(
 mod tests {
     use super::*;
     use lote_shared::chunks::ChunkPosition;
-    use lote_shared::chunks::seal::Seal;
+    use lote_shared::chunks::file_trailer::Seal;
     use lote_shared::chunks::store::RemoteChunkSource;
     use std::sync::Arc;
 

@@ -562,7 +562,7 @@ mod tests {
     use crate::chunks::storage::FileStorage;
     use lote_core::state::Precondition;
     use lote_core::state::blobs::BlobAction;
-    use lote_shared::chunks::seal::Seal;
+    use lote_shared::chunks::file_trailer::Seal;
     use lote_shared::chunks::store::RemoteChunkSource;
     use lote_shared::chunks::{CHUNK, ChunkStore};
     use lote_shared::network::{Network, NetworkConfig, PeerIdentity};

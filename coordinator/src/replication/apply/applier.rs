@@ -5,8 +5,8 @@
 //! that cannot be decoded, or panics, stops this member with an error that names the entry.
 //! Skipping it would make the replicas differ.
 
-use super::applied::Applied;
-use super::build::RunningBuild;
+use super::applied_position::Applied;
+use super::build_snapshot::RunningBuild;
 use super::command_machine::CommandMachine;
 use super::snapshot::{self, SnapshotFile, Snapshots};
 use crate::replication::data_dir::log::EntryId;

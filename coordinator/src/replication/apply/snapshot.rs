@@ -18,7 +18,7 @@ mod tests;
 pub use folder::{SnapshotFile, Snapshots};
 pub use writer::SnapshotWriter;
 
-use super::applied::Applied;
+use super::applied_position::Applied;
 use crate::replication::data_dir::disk_space::DiskSpaceCheck;
 use crate::sled_store::{self, Row, RowStore, RowWrite};
 use std::fs::File;

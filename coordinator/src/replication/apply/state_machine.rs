@@ -1,15 +1,15 @@
 //! Implements openraft's state machine with the [`Applier`], which runs on its own thread (or
 //! inline, for the simulator).
 //!
-//! Log entries and the steps of a snapshot build ([`super::build`]) share one queue, so they never
+//! Log entries and the steps of a snapshot build ([`super::build_snapshot`]) share one queue, so they never
 //! run concurrently.
 
-use super::applied::Applied;
+use super::applied_position::Applied;
 use super::applier::{self, Applier, ApplierStatus, Error};
-use super::build;
+use super::build_snapshot;
 use super::command_machine::CommandMachine;
 use super::snapshot::{self, SnapshotFile};
-use crate::replication::data_dir::blocking::BlockingMode;
+use crate::replication::data_dir::blocking_thread::BlockingMode;
 use crate::replication::data_dir::disk_space::DiskSpaceCheck;
 use crate::replication::types::{MemberId, RaftMember, RaftTypes, Replies};
 use openraft::storage::RaftStateMachine;
@@ -208,7 +208,7 @@ fn write_error(error: Error) -> StorageError<MemberId> {
 
 impl<C: RaftTypes, M: CommandMachine> RaftSnapshotBuilder<C> for StateMachine<M> {
     async fn build_snapshot(&mut self) -> Result<Snapshot<C>, StorageError<MemberId>> {
-        let built = build::build(self).await.map_err(write_error)?;
+        let built = build_snapshot::build(self).await.map_err(write_error)?;
         // Without a snapshot, empty metadata is enough, because openraft reads only the position.
         let (meta, file) = built.unwrap_or_default();
         Ok(Snapshot { meta, snapshot: Box::new(file) })

@@ -14,7 +14,7 @@ use super::log::disk::{create_folder, sync_folder};
 use super::log::{self, FolderDisk, RaftLog, Vote};
 use super::{FORMAT_VERSION, io_error, write_member, write_small_file};
 use crate::replication::Error;
-use crate::replication::apply::applied::Applied;
+use crate::replication::apply::applied_position::Applied;
 use crate::replication::apply::snapshot::Snapshots;
 use crate::replication::types::{MemberId, MembershipRow, RaftMember};
 use crate::sled_store::RowStore;

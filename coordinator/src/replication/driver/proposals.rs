@@ -2,7 +2,7 @@
 //! leader, and answers the callers.
 
 use super::{Metrics, PENDING_REPLIES_MAX, RETRY_DELAY, RaftDriver, RequestTarget};
-use crate::replication::payload::Payload;
+use crate::replication::entry_payload::Payload;
 use crate::replication::peers::forward::{EngineRequest, EngineResponse};
 use crate::replication::pending_replies::PendingReplies;
 use crate::replication::proposal_queue::QueuedProposal;

@@ -90,7 +90,8 @@ pub async fn serve(stream: PeerStream, driver: mpsc::Sender<ForwardedRequest>, h
         }
     };
 
-    if let Err(error) = super::link::serve_requests(stream, CONCURRENCY_MAX, answer).await {
+    if let Err(error) = super::request_stream::serve_requests(stream, CONCURRENCY_MAX, answer).await
+    {
         tracing::debug!(%peer, %error, "the stream of forwarded requests from a coordinator ended");
     }
 }

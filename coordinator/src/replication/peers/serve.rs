@@ -8,7 +8,7 @@
 use super::forward::{self, ForwardedRequest, HasLost};
 use super::transport::PeerLinks;
 use super::wire::{self, RaftRequest, RaftResponse};
-use super::{link, snapshot_transfer};
+use super::{request_stream, snapshot_transfer};
 use crate::replication::apply::command_machine::CommandMachine;
 use crate::replication::apply::state_machine::StateMachine;
 use crate::replication::clock::TimeSource;
@@ -75,7 +75,9 @@ async fn accept_raft<C: RaftTypes>(
         let guard = guard.clone();
         let serving = async move {
             let handle = |request: RaftRequest| handle_request(raft.clone(), peer, request, &guard);
-            if let Err(error) = link::serve_requests(stream, CONCURRENCY_MAX, handle).await {
+            if let Err(error) =
+                request_stream::serve_requests(stream, CONCURRENCY_MAX, handle).await
+            {
                 tracing::debug!(
                     %peer,
                     %error,

@@ -4,10 +4,10 @@
 //! has its own tasks. The network gets the members' addresses from Raft's membership.
 
 use super::forward::{EngineRequest, EngineResponse};
-use super::link::{LinkError, PeerLink};
+use super::request_stream::{LinkError, PeerLink};
 use super::snapshot_transfer;
 use super::wire::{RaftRequest, RaftResponse};
-use crate::replication::data_dir::blocking::BlockingMode;
+use crate::replication::data_dir::blocking_thread::BlockingMode;
 use crate::replication::data_dir::log::EntryId;
 use crate::replication::stale_disk::{ConfirmedPositions, DurablePosition};
 use crate::replication::types::{self, MemberId, RaftMember, RaftTypes};

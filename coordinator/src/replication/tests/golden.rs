@@ -25,7 +25,7 @@ use crate::replication::log::{EntryId, FolderDisk, LogOptions, RaftLog};
 use crate::replication::types::{self, TypeConfig};
 use crate::replication::{Payload, ReplicationConfig, open};
 use crate::sled_store::{self, MemoryStore, SwitchStore};
-use lote_core::state::access::{AccessChange, AccessToken, Rights};
+use lote_core::state::access_tokens::{AccessChange, AccessToken, Rights};
 use lote_core::state::blobs::{AccessPolicy, BlobAction, BlobExtra, CompletedCopy, Headers};
 use lote_core::state::certificates::CertificateChange;
 use lote_core::state::cluster_version::OLDEST;

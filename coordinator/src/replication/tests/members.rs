@@ -4,7 +4,7 @@
 //! to the others. `member_lifecycle.rs` tests the disk of a killed process.
 
 use crate::engine::{Engine, Unavailable};
-use crate::replication::peers::link::PeerLink;
+use crate::replication::peers::request_stream::PeerLink;
 use crate::replication::peers::wire::{
     RaftRequest, RaftResponse, SnapshotTransferHeader, SnapshotTransferResponse, WireVote,
 };

@@ -8,7 +8,7 @@ use crate::actors::{LeaderActors, LeaderDependencies};
 use crate::chunks::swarm::Holdings;
 use crate::node_files::{self, HostFiles};
 use crate::service::{Error, accept_sessions};
-use crate::{snapshots, tunnels};
+use crate::{folder_snapshots, tunnels};
 use lote_shared::network::Protocol;
 use std::sync::Arc;
 
@@ -73,7 +73,7 @@ pub(super) fn serve_nodes(
     let serving = tunnels::serve(network.accept(Protocol::Tunnel)?, Arc::clone(&files));
     background.spawn("passing on connections to tasks", serving);
 
-    let returning = snapshots::run(engine.clone(), Arc::clone(&files), leadership.clone());
+    let returning = folder_snapshots::run(engine.clone(), Arc::clone(&files), leadership.clone());
     background.spawn("bringing results back", returning);
     Ok(files)
 }

@@ -8,11 +8,11 @@ use crate::api::batch::BatchApi;
 use crate::api::blob;
 use crate::api::native::PrometheusMetrics;
 use crate::api::native::backup::BackupSources;
+use crate::api::native::chunk_status::CoordinatorStores;
 use crate::api::native::events::TaskEventBuffer;
 use crate::api::native::members::AdminContext;
 use crate::api::native::monitoring::Monitoring;
 use crate::api::native::status::StatusSources;
-use crate::api::native::storage::CoordinatorStores;
 use crate::api::router::{ConfigureRoutes, RouteState};
 use crate::http_server::{bind, serve};
 use crate::join;
@@ -20,7 +20,7 @@ use crate::join::server::{CoordinatorProbe, JoinPort};
 use crate::node_files::HostFiles;
 use crate::service::{ConsoleSources, CoordinatorConfig, Error, HttpAddresses, StartConsole};
 use crate::sign_in::PassIssuer;
-use crate::versions::{self, VersionTracker};
+use crate::version_upgrade::{self, VersionTracker};
 use actix_web::dev::ServerHandle;
 use lote_core::state::CoordinatorEndpoints;
 use std::net::TcpListener;
@@ -158,7 +158,7 @@ fn join_port(context: &StartContext) -> Option<JoinPort> {
     let network = context.network.clone();
     let probe = CoordinatorProbe(Arc::new(move |peer| {
         let network = network.clone();
-        Box::pin(async move { versions::is_responsive(&network, &peer).await })
+        Box::pin(async move { version_upgrade::is_responsive(&network, &peer).await })
     }));
 
     Some(JoinPort {

@@ -7,7 +7,7 @@ use crate::chunks::peer_coordinators::LeavingCoordinators;
 use crate::discovery::{self, DirectoryPublisher, MemberDirectory};
 use crate::members::{self, CoordinatorRoster, InitialClusterSetup, MemberPublisher, OwnMember};
 use crate::service::{CoordinatorConfig, Error};
-use crate::versions::VersionTracker;
+use crate::version_upgrade::VersionTracker;
 use crate::{hold_after_restore, join};
 use lote_core::state::CoordinatorEndpoints;
 use lote_shared::network::{Multiaddr, Network, NetworkConfig, PeerIdentity, multiaddr};

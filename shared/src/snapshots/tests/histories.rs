@@ -6,9 +6,9 @@
 //! change wins, a delivery must have reported that path.
 
 use crate::snapshots::deliver::{ArrivingResult, deliver};
+use crate::snapshots::delivery_ledger::DeliveryLedger;
 use crate::snapshots::in_memory::{MemoryFolder, SnapshotMerge};
 use crate::snapshots::index::{EntryContent, TreeEntry, TreeIndex, parents};
-use crate::snapshots::ledger::DeliveryLedger;
 use lote_types::model::{JobKey, TaskId, Timestamp};
 use lote_types::protocol::delivery::FileTally;
 use lote_types::protocol::results::{ResultAuthor, ResultKind, ResultMetadata, ResultOrigin};

@@ -2,8 +2,8 @@
 //! the job's owner can enter.
 
 use super::draft::DraftFile;
+use super::folder_descriptor::{RootFolder, is_obstruction, is_owned_by_user, open_in};
 use super::permissions::{change_mode, follows_default_acl};
-use super::root::{RootFolder, is_obstruction, is_owned_by_user, open_in};
 use crate::snapshots::CONFLICTS_FOLDER;
 use crate::snapshots::conflict_rule::ModeChange;
 use crate::snapshots::index::{join, split};

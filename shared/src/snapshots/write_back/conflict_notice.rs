@@ -1,12 +1,12 @@
 //! Tells the user of a Slurm job about conflicts in the job's error file, and finds the sent files
 //! that the user has changed meanwhile.
 
-use super::disk::growing_version;
-use super::root::RootFolder;
+use super::destination::growing_version;
+use super::folder_descriptor::RootFolder;
 use crate::snapshots::conflict_rule::{PathState, WriteAccess};
+use crate::snapshots::delivery_ledger::{DeliveryLedger, DeliveryRecord};
 use crate::snapshots::delivery_plan::is_protected;
 use crate::snapshots::index::{EntryContent, TreeEntry, TreeIndex, modified_ns};
-use crate::snapshots::ledger::{DeliveryLedger, DeliveryRecord};
 use crate::snapshots::open_writers::WriterDetector;
 use lote_types::protocol::delivery::Delivery;
 use std::io::{self, Write};

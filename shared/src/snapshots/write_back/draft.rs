@@ -4,7 +4,7 @@
 //! The old version is first renamed to the draft's name, and deleted only if it has not changed
 //! since it was judged. Otherwise it is renamed back, and the method fails with `EEXIST`.
 
-use super::root::{SAFE_OPEN_FLAGS, open_in};
+use super::folder_descriptor::{SAFE_OPEN_FLAGS, open_in};
 use crate::snapshots::index::modified_ns;
 use rustix::fs::{self, AtFlags, Mode, OFlags, RenameFlags};
 use rustix::io::Errno;

@@ -5,7 +5,7 @@
 //! synced: a lost record makes a task's file count as the user's own, so both versions are kept.
 
 use super::draft::is_unchanged;
-use crate::snapshots::ledger::{DeliveryLedger, DeliveryRecord};
+use crate::snapshots::delivery_ledger::{DeliveryLedger, DeliveryRecord};
 use lote_types::protocol::codec;
 use std::fs::{DirBuilder, File, Metadata};
 use std::io::{self, BufReader, Read, Write};

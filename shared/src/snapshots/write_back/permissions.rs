@@ -1,7 +1,7 @@
 //! Gives a delivered file the owner, group, mode and ACL that it would have after a run in the
 //! folder itself.
 
-use super::root::open_in;
+use super::folder_descriptor::open_in;
 use crate::snapshots::conflict_rule::ModeChange;
 use crate::snapshots::index::set_mode;
 use rustix::buffer::spare_capacity;

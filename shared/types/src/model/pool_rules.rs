@@ -1,7 +1,7 @@
 //! The rules that an operator sets for a pool with `lote pool set`.
 
 use super::duration::Span;
-use super::faults::IfCutOff;
+use super::fault_policy::IfCutOff;
 use crate::spec::is_default;
 use serde::{Deserialize, Serialize};
 

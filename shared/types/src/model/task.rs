@@ -2,7 +2,7 @@
 //! `task-execution.md`).
 
 use super::duration::Span;
-use super::faults::{RestartCause, SetupFailure};
+use super::fault_policy::{RestartCause, SetupFailure};
 use super::ids::{JobId, TaskId};
 use super::resources::Mib;
 use serde::{Deserialize, Serialize};

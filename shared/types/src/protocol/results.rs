@@ -7,7 +7,7 @@
 use super::delivery::Remarks;
 use crate::content::Manifest;
 use crate::model::{JobId, JobKey, Producer, TaskId, Timestamp};
-use crate::spec::snapshot::FolderIdentity;
+use crate::spec::folder_snapshot::FolderIdentity;
 use serde::{Deserialize, Serialize};
 
 #[doc(hidden)]

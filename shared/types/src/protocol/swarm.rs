@@ -13,7 +13,7 @@
 //!                                                    [0 …] 1 and its bytes
 //!                       Missing                    not here, and not on its way
 //! ```
-//! Frames are those of [`super::data`].
+//! Frames are those of [`super::content_transfer`].
 
 use crate::content::ChunkId;
 use serde::{Deserialize, Serialize};

@@ -1,8 +1,8 @@
 //! The specification of a job, as the user submits it (`jobs-and-tasks.md` §2, §8, §9,
 //! `task-execution.md` §11, §12).
 
+use super::folder_snapshot::Snapshot;
 use super::slurm::SlurmJobOptions;
-use super::snapshot::Snapshot;
 use super::{PoolSpec, StartConditions, TaskSpec, is_default};
 use crate::model::{
     AllTasksAction, EnvironmentSetting, ExtraProperties, FaultRules, JobConstraints, JobId, JobKey,

@@ -4,9 +4,9 @@
 //! From cluster version 11 on. Workers and keepers of older releases get a shell line that does the
 //! same ([`crate::versions::process`]).
 
+use super::folder_snapshot::SameFolder;
 use super::is_default;
 use super::slurm::{self, SlurmJobOptions};
-use super::snapshot::SameFolder;
 use crate::model::{EnvironmentSetting, OutputTo};
 use rustix::process::Resource;
 use serde::{Deserialize, Serialize};

@@ -3,7 +3,7 @@
 //! reports its progress.
 
 use super::{SimulatedWorker, WorkerEnvironment, WorkerTimer};
-use crate::links::FILE;
+use crate::link_bandwidth::FILE;
 use crate::simulation::Packet;
 use crate::world::{MachineId, Side, TraceSource, peer, peer_number};
 use lote_types::model::AttemptRef;

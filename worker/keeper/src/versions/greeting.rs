@@ -5,8 +5,8 @@
 //! the others have no effect.
 
 use super::released_requests::ReleasedRequest;
+use crate::attempt_table::AttemptTable;
 use crate::process::LEVEL;
-use crate::table::AttemptTable;
 use crate::wire::{self, CgroupSupport, KeeperEvent};
 
 pub const PROBES: [&str; 9] = [

@@ -4,7 +4,7 @@ use super::{AttemptActor, AttemptInput, AttemptSubject};
 use crate::attempt::container::{self, ContainerTrust};
 use crate::attempt::state_machine::{AttemptEvent, ProcessEnd};
 use crate::attempt::versions::{SavedAttempt, task_for_keeper};
-use crate::attempt::{coordination, output, process, sent_files, slurm_commands};
+use crate::attempt::{coordination_command, output, process, sent_files, slurm_commands};
 use crate::users::ids::is_pool_id;
 use crate::users::permissions::acting_as;
 use crate::users::{TaskUsers, pool_group_id};
@@ -47,7 +47,7 @@ impl AttemptActor {
 
         let (stdout, stderr) = match self.role() {
             AttemptRole::Coordination { number, .. } => {
-                coordination::streams(&self.directories, number)
+                coordination_command::streams(&self.directories, number)
             }
             AttemptRole::Whole | AttemptRole::Application => {
                 (self.directories.stdout(), self.directories.stderr())
@@ -244,7 +244,8 @@ impl AttemptActor {
         let program = spec.arguments.first().cloned().unwrap_or_default();
 
         if let Some(mark) = self.marker_path() {
-            spec.arguments = coordination::wrap(take(&mut spec.arguments), path_text(mark)?);
+            spec.arguments =
+                coordination_command::wrap(take(&mut spec.arguments), path_text(mark)?);
             spec.wrapped_program = Some(program);
         } else if self.process().is_none()
             && let Some(output) = self.output_to()

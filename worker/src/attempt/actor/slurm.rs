@@ -2,7 +2,7 @@
 //! output line, and reports its steps.
 
 use super::{AttemptActor, AttemptSubject, DIAGNOSIS_TIMEOUT};
-use crate::attempt::notices::RunEnd;
+use crate::attempt::slurm_notices::RunEnd;
 use crate::machine::sendmail;
 use crate::node_files;
 use crate::users::output_files;

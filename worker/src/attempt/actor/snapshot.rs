@@ -5,7 +5,7 @@ use super::AttemptActor;
 use crate::attempt::fetch::local_failure;
 use crate::attempt::state_machine::AttemptEvent;
 use crate::snapshots::blocking;
-use crate::snapshots::stage::{Stage, StageRecord};
+use crate::snapshots::staging_folder::{Stage, StageRecord};
 use crate::users::output_files::as_user;
 use actix::{ActorFutureExt, AsyncContext, Context, WrapFuture};
 use futures::future::OptionFuture;
@@ -15,7 +15,7 @@ use lote_types::model::{
 };
 use lote_types::protocol::host::{AttemptRole, KillReason};
 use lote_types::protocol::results::{ResultKind, ResultMetadata};
-use lote_types::spec::snapshot::{MountedSnapshot, NOT_STORED, Snapshot, SnapshotContents};
+use lote_types::spec::folder_snapshot::{MountedSnapshot, NOT_STORED, Snapshot, SnapshotContents};
 use std::io;
 use std::os::unix::ffi::OsStringExt;
 use std::path::{Component, Path, PathBuf};

@@ -5,7 +5,7 @@ use super::{AttemptActor, AttemptSubject};
 use crate::attempt::environment::{EnvironmentSources, environment};
 use lote_types::model::{AFTER_VARIABLE, EnvironmentSetting, PortRange, Terminal, UserIdentity};
 use lote_types::spec::TaskSpec;
-use lote_types::spec::snapshot::SNAPSHOT_VARIABLE;
+use lote_types::spec::folder_snapshot::SNAPSHOT_VARIABLE;
 use std::collections::BTreeMap;
 
 impl AttemptActor {

@@ -3,7 +3,7 @@
 
 use super::{AttemptActor, AttemptName, AttemptProgress, AttemptSubject};
 use crate::attempt::state_machine::{AttemptEvent, ProcessEnd};
-use crate::attempt::{container, coordination};
+use crate::attempt::{container, coordination_command};
 use actix::{AsyncContext, Context};
 use lote_keeper::wire::{ExitCause, KeeperRequest};
 use lote_types::protocol::host::AttemptRole;
@@ -20,7 +20,7 @@ impl AttemptActor {
     pub(super) fn marker_path(&self) -> Option<PathBuf> {
         match (self.role(), self.name) {
             (AttemptRole::Coordination { .. }, AttemptName::Task(attempt)) => {
-                Some(coordination::marker_path(&self.node.layout, attempt))
+                Some(coordination_command::marker_path(&self.node.layout, attempt))
             }
             _ => None,
         }
@@ -40,7 +40,7 @@ impl AttemptActor {
         let Some(marker) = self.marker_path() else { return };
         let user = self.credentials().map(|credentials| credentials.user);
         ctx.run_later(POLL_INTERVAL, move |actor, ctx| {
-            if coordination::is_marked(&marker, user) {
+            if coordination_command::is_marked(&marker, user) {
                 actor.step(AttemptEvent::Coordinated, ctx);
             } else {
                 actor.watch_marker(ctx);

@@ -3,13 +3,13 @@
 
 use super::{ClusterStore, StorageClient, convert_error};
 use crate::transfer::{Error, Retries, retrying};
+use lote_shared::chunks::file_trailer::Seal;
 use lote_shared::chunks::read::StoredFileReader;
-use lote_shared::chunks::seal::Seal;
 use lote_shared::chunks::store::RemoteChunkSource;
 use lote_shared::chunks::write::{ChunkSink, ChunkWriter};
 use lote_shared::chunks::{self, ChunkId, ChunkPosition, Manifest};
 use lote_shared::network::Protocol;
-use lote_shared::protocol::data::DataRequest;
+use lote_shared::protocol_io::data::DataRequest;
 use parking_lot::Mutex;
 use std::collections::VecDeque;
 use std::sync::Arc;

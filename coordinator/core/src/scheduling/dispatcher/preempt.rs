@@ -6,7 +6,7 @@
 
 use super::{DispatchDecision, Dispatcher};
 use crate::scheduling::footprint::Footprint;
-use crate::scheduling::victims::{Occupancy, PreemptionSet};
+use crate::scheduling::preemption_victims::{Occupancy, PreemptionSet};
 use crate::state::query::ReadyPool;
 use crate::state::{Cluster, NodeRecord, NodeRequirements};
 use lote_types::model::{JobKey, NodeKey, Timestamp};

@@ -1,7 +1,7 @@
 //! Hands the jobs of one group to the [`super::QueueOrder`] one at a time, and leaves out those
 //! that cannot start.
 
-use crate::state::people::estimates::RunTimeRank;
+use crate::state::people::run_time_estimates::RunTimeRank;
 use crate::state::query::{ReadyJob, ReadyPool};
 use crate::state::queue::{JobShape, LengthKey, SameShapeJobs, SlotsAndNodes};
 use lote_types::model::JobKey;

@@ -6,12 +6,12 @@
 //! task has overrun in the way of an overdue job needs a time limit to overtake that job again.
 
 use super::ResourcePlanner;
-use super::machines::{MachineReservation, SiteIndex};
+use super::free_resources::{MachineReservation, SiteIndex};
 use super::timeline::{Certainty, ResourceRelease};
 use crate::scheduling::footprint::Footprint;
 use crate::scheduling::order::OrderEntry;
 use crate::state::people::Person;
-use crate::state::planning::WaitingTask;
+use crate::state::planner_view::WaitingTask;
 use crate::state::preemption::RUN_BEFORE_PREEMPTION_MS;
 use crate::state::query::ReadyPool;
 use lote_types::model::{AccountId, Timestamp};

@@ -2,12 +2,12 @@
 //! machine.
 
 use super::ResourcePlanner;
-use super::division::Division;
-use super::machines::SiteIndex;
+use super::free_resources::SiteIndex;
+use super::rank_division::Division;
 use crate::scheduling::footprint::Footprint;
 use crate::scheduling::order::OrderEntry;
-use crate::scheduling::victims::{Occupancy, PreemptionSet};
-use crate::state::planning::WaitingTask;
+use crate::scheduling::preemption_victims::{Occupancy, PreemptionSet};
+use crate::state::planner_view::WaitingTask;
 use lote_types::model::{AttemptRef, HostKey, JobKey, TaskKey};
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -1,6 +1,6 @@
 //! Walks the ready tasks of jobs during one plan, oldest first.
 
-use crate::state::planning::WaitingTask;
+use crate::state::planner_view::WaitingTask;
 use crate::state::query::ReadyPool;
 use crate::state::{Cluster, TaskRecord};
 use lote_types::model::{JobKey, TaskKey};

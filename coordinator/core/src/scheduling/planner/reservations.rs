@@ -6,13 +6,13 @@
 
 use super::ResourcePlanner;
 use super::backfill::BackfillWindow;
-use super::machines::{MachineReservation, SiteIndex};
+use super::free_resources::{MachineReservation, SiteIndex};
 use super::timeline::{Certainty, EarliestFit, ResourceRelease, Timeline};
 use crate::scheduling::footprint::Footprint;
 use crate::scheduling::order::OrderEntry;
 use crate::state::TaskRecord;
-use crate::state::people::estimates::RunTimeEstimate;
-use crate::state::planning::WaitingTask;
+use crate::state::people::run_time_estimates::RunTimeEstimate;
+use crate::state::planner_view::WaitingTask;
 use crate::state::preemption::RUN_BEFORE_PREEMPTION_MS;
 use lote_types::model::{HostKey, JobKey, Resources, TaskKey, Timestamp};
 use std::cmp::Reverse;

@@ -8,7 +8,7 @@
 
 use crate::state::apply_context::ApplyContext;
 use crate::state::cluster::Cluster;
-use crate::state::cursors::AttemptEndCause;
+use crate::state::long_operations::AttemptEndCause;
 use crate::state::pools::resources::TakenResources;
 use crate::state::records::{AwaitedEnd, HostState, TaskPlace};
 use crate::state::reply::{CommandOutcome, RefusalCode, Reply};

@@ -18,7 +18,7 @@ use lote_types::model::{
     Timestamp,
 };
 use lote_types::protocol::host::AttemptEnd;
-use lote_types::spec::snapshot::NOT_STORED;
+use lote_types::spec::folder_snapshot::NOT_STORED;
 use serde::{Deserialize, Serialize};
 
 /// What is known about the end of a multi-node task that still holds its nodes.

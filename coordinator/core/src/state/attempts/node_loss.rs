@@ -3,7 +3,7 @@
 use crate::state::apply_context::ApplyContext;
 use crate::state::cluster::Cluster;
 use crate::state::cluster_version::ClusterVersion;
-use crate::state::cursors::AttemptEndCause;
+use crate::state::long_operations::AttemptEndCause;
 use crate::state::records::{AwaitedEnd, ChoreKind, PastOutcome, SubtaskPlace, TaskPlace};
 use lote_types::model::{DeallocationOption, NodeKey, RestartCause, TaskKey};
 

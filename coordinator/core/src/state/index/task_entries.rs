@@ -2,7 +2,7 @@
 
 use super::{Deadline, IndexedJob, IndexedNode, ManagerTaskStatus};
 use crate::state::cluster::Cluster;
-use crate::state::jobs::times::TaskTimes;
+use crate::state::jobs::run_times::TaskTimes;
 use crate::state::records::{AwaitedEnd, JobTaskCounts, TaskPlace, TaskRecord};
 use crate::state::tasks::task_set::TaskBitSet;
 use lote_types::model::{JobKey, NodeKey, TaskKey, TaskResult, Timestamp};

@@ -4,7 +4,7 @@
 //! still applying the conditions to the tasks.
 
 use super::super::command::CursorKey;
-use super::super::jobs::gates::TaskGate;
+use super::super::jobs::task_start_conditions::TaskGate;
 use super::{Cluster, PreviousState, TaskPlace, TaskRecord, TaskSummary, ensure};
 use lote_types::model::JobState;
 use lote_types::spec::IfNever;

@@ -5,7 +5,7 @@ use crate::state::cluster::Cluster;
 use crate::state::cluster_version::ClusterVersion;
 use crate::state::index::IndexedJob;
 use crate::state::reply::{Refusal, RefusalCode};
-use crate::state::rows::ScheduleRowChange;
+use crate::state::spec_rows::ScheduleRowChange;
 use lote_types::model::{AccountId, FailureInfo, JobKey, JobState, PoolId, PoolState, ScheduleKey};
 use lote_types::spec::{AutoPool, JobSpec, PoolLifetime, PoolSpec};
 

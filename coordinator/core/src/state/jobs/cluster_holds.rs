@@ -10,7 +10,7 @@
 use crate::state::apply_context::ApplyContext;
 use crate::state::cluster::Cluster;
 use crate::state::command::CursorKey;
-use crate::state::cursors::{CursorOperation, CursorRecord};
+use crate::state::long_operations::{CursorOperation, CursorRecord};
 use crate::state::records::JobRecord;
 use crate::state::reply::{CommandOutcome, Reply};
 use lote_types::model::{HostKey, JobKey};

@@ -6,7 +6,7 @@ use crate::state::apply_context::ApplyContext;
 use crate::state::cluster::Cluster;
 use crate::state::cluster_version::ClusterVersion;
 use crate::state::index::{IndexedJob, IndexedNode};
-use crate::state::rows::JobRowChange;
+use crate::state::spec_rows::JobRowChange;
 use lote_types::model::{HostChoice, JobKey, Timestamp};
 use lote_types::spec::JobSpec;
 use serde_json::Value;

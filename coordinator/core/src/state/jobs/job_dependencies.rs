@@ -15,7 +15,7 @@ use crate::state::cluster_version::ClusterVersion;
 use crate::state::command::{CursorKey, Precondition};
 use crate::state::records::{JobRecord, TaskPlace};
 use crate::state::reply::{CommandOutcome, Refusal, RefusalCode, Reply};
-use crate::state::rows::JobRowChange;
+use crate::state::spec_rows::JobRowChange;
 use crate::state::{JobFilter, NOT_ENDED};
 use lote_types::model::{
     AFTER_VARIABLE, AwaitedJob, DisableTasks, EnvironmentSetting, JobEnd, JobId, JobKey, JobState,

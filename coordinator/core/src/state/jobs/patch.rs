@@ -8,7 +8,7 @@ use crate::state::cluster_version::ClusterVersion;
 use crate::state::command::Precondition;
 use crate::state::records::{JobRecord, TaskPlace};
 use crate::state::reply::{CommandOutcome, Refusal, RefusalCode, Reply};
-use crate::state::rows::JobRowChange;
+use crate::state::spec_rows::JobRowChange;
 use crate::state::{keys, people};
 use lote_types::model::{AllTasksAction, JobId, JobKey, JobState, TaskKey, TaskResources};
 use lote_types::spec::JobPatch;

@@ -9,11 +9,11 @@ mod expiry;
 mod initial_contents;
 mod layout;
 mod report;
-mod slot;
+mod store_rule;
 
 pub use expiry::JobResults;
 pub use layout::{CONTAINER_PREFIX, DeliveryOutcome, StoredResult};
-pub use slot::{REASON_MAX, ResultSlot};
+pub use store_rule::{REASON_MAX, ResultSlot};
 
 use crate::state::blobs::BlobContainer;
 use crate::state::records::SubtaskRecord;
@@ -27,7 +27,7 @@ use lote_types::protocol::delivery::Remark;
 use lote_types::protocol::results::{
     RESULTS_PROTOCOL, ResultAuthor, ResultKind, ResultMetadata, ResultOrigin,
 };
-use lote_types::spec::snapshot::NOT_STORED;
+use lote_types::spec::folder_snapshot::NOT_STORED;
 
 /// Maximum number of earlier results that one task may start with.
 const RESULTS_MAX: usize = 20_000;

@@ -9,13 +9,13 @@ use super::timetable::Timetable;
 use crate::state::apply_context::ApplyContext;
 use crate::state::cluster::{Cluster, LoadError, StateEvent};
 use crate::state::command::{CursorKey, Precondition, ScheduleOperation};
-use crate::state::cursors::{CursorOperation, CursorRecord};
 use crate::state::index::{Deadline, IndexedSchedule};
+use crate::state::long_operations::{CursorOperation, CursorRecord};
 use crate::state::people::owner_of;
 use crate::state::people::quotas::QueuedCounts;
 use crate::state::records::ScheduleRecord;
 use crate::state::reply::{CommandOutcome, Refusal, RefusalCode, Reply};
-use crate::state::{keys, rows};
+use crate::state::{keys, spec_rows};
 use lote_types::model::{
     AccountId, JobId, JobKey, JobState, MetadataItem, NOTIFY_METADATA, NOTIFY_SUFFIX, ScheduleId,
     ScheduleKey, ScheduleState, Timestamp,
@@ -129,7 +129,7 @@ impl Cluster {
 
         let key = record.key;
         let mut schedule = IndexedSchedule::new(record);
-        schedule.store(context, rows::ScheduleRowChange::New);
+        schedule.store(context, spec_rows::ScheduleRowChange::New);
         // Cannot fail: the account was found above.
         let _ = self.index_schedule(schedule);
         context.schedules.insert(key);
@@ -171,7 +171,7 @@ impl Cluster {
         let before = (deadline(record), record.counts_towards_quota());
         change(record);
         let after = (deadline(record), record.counts_towards_quota());
-        schedule.store(context, rows::ScheduleRowChange::Record);
+        schedule.store(context, spec_rows::ScheduleRowChange::Record);
 
         if before.0 != after.0 {
             if let Some(deadline) = before.0 {
@@ -288,12 +288,12 @@ impl Cluster {
         let Some(schedule) = self.schedules.get_mut(&key) else { return };
         let old_spec = Arc::clone(&schedule.record.spec);
         schedule.record.spec = Arc::new(old_spec.patched(patch));
-        schedule.store(context, rows::ScheduleRowChange::Description);
+        schedule.store(context, spec_rows::ScheduleRowChange::Description);
 
         if patch.job.is_some() {
             self.replace_schedule_pool(context, key, &old_spec.job);
             let Some(schedule) = self.schedules.get_mut(&key) else { return };
-            schedule.store(context, rows::ScheduleRowChange::Job);
+            schedule.store(context, spec_rows::ScheduleRowChange::Job);
         }
     }
 

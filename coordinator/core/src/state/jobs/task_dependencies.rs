@@ -15,10 +15,10 @@
 use crate::state::apply_context::{ApplyContext, ROW_VERSION};
 use crate::state::cluster::{Cluster, LoadError};
 use crate::state::command::CursorKey;
-use crate::state::cursors::{CursorOperation, CursorRecord};
 use crate::state::index::{ConstEmpty, IndexedJob};
-use crate::state::intervals::Intervals;
+use crate::state::interval_set::Intervals;
 use crate::state::keys::{self, RowKey};
+use crate::state::long_operations::{CursorOperation, CursorRecord};
 use crate::state::records::TaskPlace;
 use lote_types::model::{AccountId, DependsOn, JobKey, TaskDependencyRules, TaskId, TaskKey};
 use lote_types::protocol::codec;

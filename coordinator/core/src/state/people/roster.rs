@@ -1,7 +1,7 @@
 //! The people who have signed in: which user id each name stands for, and whom an operator has
 //! removed.
 
-use crate::state::access::{OsUser, check_user_name};
+use crate::state::access_tokens::{OsUser, check_user_name};
 use crate::state::apply_context::ApplyContext;
 use crate::state::cluster::Cluster;
 use crate::state::cluster_version::ClusterVersion;

@@ -11,11 +11,11 @@ use crate::autoscale::{FormulaOutcome, SAMPLE_INTERVAL_MS, SampleSource, Sampled
 use crate::state::apply_context::ApplyContext;
 use crate::state::cluster::{Cluster, StateEvent};
 use crate::state::command::Precondition;
-use crate::state::cursors::CursorOperation;
 use crate::state::keys;
+use crate::state::long_operations::CursorOperation;
 use crate::state::records::PoolRecord;
 use crate::state::reply::{CommandOutcome, RecordVersion, Refusal, RefusalCode, Reply};
-use crate::state::rows::PoolRowChange;
+use crate::state::spec_rows::PoolRowChange;
 use lote_types::model::{
     AccountId, AllocationState, DeallocationOption, JobKey, JobState, NodeState, PoolId, PoolKey,
     PoolState, Span, Timestamp,

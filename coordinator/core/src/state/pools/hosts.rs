@@ -2,9 +2,9 @@
 
 use crate::state::apply_context::ApplyContext;
 use crate::state::cluster::{Cluster, StateEvent};
-use crate::state::cursors::AttemptEndCause;
 use crate::state::index::IndexedHost;
 use crate::state::keys;
+use crate::state::long_operations::AttemptEndCause;
 use crate::state::members::history::HostEvent;
 use crate::state::records::{HostRecord, HostState};
 use crate::state::reply::{CommandOutcome, Refusal, RefusalCode, Reply};

@@ -18,9 +18,9 @@ use crate::state::apply_context::ApplyContext;
 use crate::state::cluster::{Cluster, StateEvent};
 use crate::state::cluster_version::ClusterVersion;
 use crate::state::command::{CursorKey, NodeChange};
-use crate::state::cursors::AttemptEndCause;
 use crate::state::index::IndexedNode;
 use crate::state::keys;
+use crate::state::long_operations::AttemptEndCause;
 use crate::state::records::{HostState, NodeRecord};
 use crate::state::reply::{CommandOutcome, Refusal, RefusalCode, Reply};
 use lote_types::model::{

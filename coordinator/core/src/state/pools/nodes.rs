@@ -6,12 +6,12 @@ use crate::scheduling::Catalogue;
 use crate::state::apply_context::ApplyContext;
 use crate::state::cluster::{Cluster, DepartedNode, LoadError, StateEvent};
 use crate::state::command::CursorKey;
-use crate::state::cursors::AttemptEndCause;
 use crate::state::index::{IndexedNode, NodeLoad};
 use crate::state::keys;
+use crate::state::long_operations::AttemptEndCause;
 use crate::state::records::{HostState, NodeRecord};
 use crate::state::reply::{CommandOutcome, Refusal, RefusalCode, Reply};
-use crate::state::rows::PoolRowChange;
+use crate::state::spec_rows::PoolRowChange;
 use lote_types::model::{
     AllocationState, DeallocationOption, HostKey, NodeError, NodeKey, NodeState, PoolKey,
     PoolState, SchedulingState, StartTaskInfo,

@@ -11,10 +11,10 @@ use crate::state::apply_context::ApplyContext;
 use crate::state::cluster::{Cluster, StateEvent};
 use crate::state::cluster_version::ClusterVersion;
 use crate::state::command::Precondition;
-use crate::state::cursors::CursorOperation;
+use crate::state::long_operations::CursorOperation;
 use crate::state::records::{HostRecord, HostState, NodeRecord};
 use crate::state::reply::{CommandOutcome, Refusal, RefusalCode, Reply};
-use crate::state::rows::PoolRowChange;
+use crate::state::spec_rows::PoolRowChange;
 use lote_types::model::{
     AllocationState, DeallocationOption, HostKey, IfCutOff, Machine, NodeKey, PoolId, PoolKey,
     PoolState,

@@ -10,7 +10,7 @@ use crate::state::cluster::Cluster;
 use crate::state::index::{IndexedJob, IndexedNode};
 use crate::state::records::TaskRecord;
 use crate::state::reply::{CommandOutcome, Refusal, RefusalCode, Reply};
-use crate::state::rows::JobRowChange;
+use crate::state::spec_rows::JobRowChange;
 use crate::state::tasks::wait_reason::WaitReason;
 use crate::state::{INSTANCES_MAX, keys};
 use lote_types::model::{

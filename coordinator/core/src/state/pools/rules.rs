@@ -8,7 +8,7 @@ use crate::state::index::IndexedJob;
 use crate::state::jobs::auto_pools::is_auto_pool;
 use crate::state::records::PoolRecord;
 use crate::state::reply::{CommandOutcome, Refusal, RefusalCode, Reply};
-use crate::state::rows::PoolRowChange;
+use crate::state::spec_rows::PoolRowChange;
 use lote_types::format::duration;
 use lote_types::model::{
     AccountId, JobKey, PoolId, PoolKey, PoolRules, PoolState, Span, TaskConstraints,

@@ -10,10 +10,10 @@ use super::check_dependencies_and_exits;
 use crate::state::apply_context::{ApplyContext, RECORDS_MAX};
 use crate::state::cluster::{Cluster, LoadError};
 use crate::state::command::{CursorKey, SteppedRange, TaskArray};
-use crate::state::cursors::{CursorOperation, CursorRecord};
 use crate::state::index::{ConstEmpty, IndexedJob, TaskIndexEntry};
 use crate::state::jobs::task_dependencies::canonical_number;
 use crate::state::keys;
+use crate::state::long_operations::{CursorOperation, CursorRecord};
 use crate::state::records::{TaskPlace, TaskRecord};
 use crate::state::reply::{CommandOutcome, RecordVersion, Refusal, RefusalCode, Reply};
 use lote_types::model::{

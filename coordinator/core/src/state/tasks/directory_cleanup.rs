@@ -12,7 +12,7 @@ use crate::state::cluster::{Cluster, StateEvent};
 use crate::state::index::Deadline;
 use crate::state::records::{ChoreKind, JobRecord};
 use crate::state::reply::{CommandOutcome, RefusalCode, Reply};
-use crate::state::rows::JobRowChange;
+use crate::state::spec_rows::JobRowChange;
 use lote_types::model::{HostKey, JobId, JobKey, JobState, NodeKey, TaskKey, Timestamp};
 
 /// Sorts after every node key. In `preparations_removed` it means that the directories are removed

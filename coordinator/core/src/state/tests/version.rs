@@ -4,7 +4,7 @@ use crate::state::cluster_version::*;
 use crate::state::command::Action;
 use crate::state::testing::*;
 use crate::state::{CommandOutcome, LoadError, MembershipCode, RefusalCode, ReplacementMode};
-use lote_types::protocol::build::BuildReport;
+use lote_types::protocol::build_report::BuildReport;
 use std::collections::BTreeMap;
 
 fn range(oldest: u32, newest: u32) -> SupportedVersions {

@@ -1,7 +1,7 @@
 //! An exact copy of the command types of release 430dd06. [`crate::state::Action`] documents them.
 
 use crate::autoscale::Targets;
-use crate::state::access::AccessChange;
+use crate::state::access_tokens::AccessChange;
 use crate::state::autoscale::{PoolCounts, ScalingChange, ScalingRun};
 use crate::state::blobs::BlobAction;
 use crate::state::certificates::CertificateChange;

@@ -8,7 +8,7 @@ use crate::state::apply_context::ApplyContext;
 use crate::state::index::{IndexedJob, IndexedPool, IndexedSchedule};
 use crate::state::keys::{self, RowKey, StoreTable};
 use crate::state::records::{JobRecord, PoolRecord, ScheduleRecord};
-use crate::state::rows::{JobRowChange, PoolRowChange, ScheduleRowChange};
+use crate::state::spec_rows::{JobRowChange, PoolRowChange, ScheduleRowChange};
 use crate::state::tasks::arrays::ArrayRecord;
 use lote_types::model::{AccountId, TaskKey};
 use lote_types::spec;

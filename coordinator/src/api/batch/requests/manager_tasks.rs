@@ -5,7 +5,7 @@ use super::common::{
     display_name, environment, output_files, required_name, resource_files, user_identity,
 };
 use super::container::container;
-use super::process::parse_extensions;
+use super::process_settings::parse_extensions;
 use super::task::{CommandSetup, Constraints, command_line, command_setup, constraints};
 use super::{ValidatedObject, checks};
 use crate::api::batch::errors::{Code, Error};

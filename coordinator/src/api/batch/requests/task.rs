@@ -6,7 +6,7 @@ use super::common::{
 };
 use super::container::{container, to_json as shown_container};
 use super::dependencies::parse_ties;
-use super::process::parse_extensions;
+use super::process_settings::parse_extensions;
 use super::{ValidatedObject, checks, parse_body, parse_json};
 use crate::api::batch::errors::{Code, Error};
 use lote_core::state::command::TaskAdd;

@@ -1,6 +1,6 @@
 //! Writes a task's dependencies and exit conditions as response JSON.
 
-use crate::api::batch::json::ObjectWriter;
+use crate::api::batch::json_writer::ObjectWriter;
 use lote_types::model::{
     DependsOn, ExitCodeRange, ExitConditions, ExitOptions, TaskDependencyRules,
 };

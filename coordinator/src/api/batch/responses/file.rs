@@ -1,6 +1,6 @@
 //! Writes a node's file as an entry of a file list (`files-and-storage.md` §7).
 
-use crate::api::batch::json::ObjectWriter;
+use crate::api::batch::json_writer::ObjectWriter;
 use lote_types::protocol::files::NodeFileProperties;
 
 /// The content type of all served files.

@@ -1,8 +1,8 @@
 //! Writes a job and its task counts as response JSON (`jobs-and-tasks.md` §2, §4).
 
 use super::{manager_tasks, write_environment, write_metadata};
-use crate::api::batch::json::ObjectWriter;
-use crate::api::batch::views::BatchJobView;
+use crate::api::batch::json_writer::ObjectWriter;
+use crate::api::batch::record_copies::BatchJobView;
 use lote_core::state::JobTaskCounts;
 use lote_types::model::{AllTasksAction, TaskFailureAction};
 use lote_types::spec::JobSpec;

@@ -5,8 +5,8 @@ use super::{
     container, pool, result_text, task, write_container_info, write_environment,
     write_failure_info, write_resource_files, write_user_identity,
 };
-use crate::api::batch::json::ObjectWriter;
-use crate::api::batch::views::{PreparationStatusView, PrepareReleaseView};
+use crate::api::batch::json_writer::ObjectWriter;
+use crate::api::batch::record_copies::{PreparationStatusView, PrepareReleaseView};
 use lote_core::state::{ChorePlace, ChoreRecord};
 use lote_types::model::{FailureInfo, TaskConstraints, TaskResult, task_directory};
 use lote_types::spec::{

@@ -1,8 +1,8 @@
 //! Writes nodes and node counts as response JSON (`pools-and-nodes.md` §15).
 
 use super::{result_text, task, write_container_info, write_failure_info, write_start_task};
-use crate::api::batch::json::{ObjectWriter, name_value};
-use crate::api::batch::views::{NodeView, RecentTaskView};
+use crate::api::batch::json_writer::{ObjectWriter, name_value};
+use crate::api::batch::record_copies::{NodeView, RecentTaskView};
 use lote_types::model::{ExtraProperties, NodeState, StartTaskInfo, StartTaskState};
 use serde_json::{Value, json};
 use std::net::IpAddr;

@@ -1,8 +1,8 @@
 //! Writes a pool as response JSON (`pools-and-nodes.md` §4).
 
 use super::{write_metadata, write_packages, write_start_task};
-use crate::api::batch::json::{ObjectWriter, name_value};
-use crate::api::batch::views::BatchPoolView;
+use crate::api::batch::json_writer::{ObjectWriter, name_value};
+use crate::api::batch::record_copies::BatchPoolView;
 use lote_core::state::autoscale::ScalingRun;
 use lote_types::model::{AllocationState, FillType, JobOrder, Span};
 use lote_types::spec::{AutoScale, PoolSpec};

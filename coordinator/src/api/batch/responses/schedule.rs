@@ -1,8 +1,8 @@
 //! Writes a job schedule as response JSON (`jobs-and-tasks.md` §10.1).
 
 use super::{job, write_metadata};
-use crate::api::batch::json::ObjectWriter;
-use crate::api::batch::views::ScheduleView;
+use crate::api::batch::json_writer::ObjectWriter;
+use crate::api::batch::record_copies::ScheduleView;
 use lote_types::model::Recurrence;
 
 pub fn url(base: &str, id: &str) -> String {

@@ -4,8 +4,8 @@
 //! CPU and disk usage arrives a few seconds after an attempt ends, and is unknown for running
 //! attempts. `readIOps` counts all read calls, including reads that reach no disk.
 
-use crate::api::batch::json::ObjectWriter;
-use crate::api::batch::views::BatchStats;
+use crate::api::batch::json_writer::ObjectWriter;
+use crate::api::batch::record_copies::BatchStats;
 use lote_types::model::{Span, Timestamp};
 
 fn span_from_ms(ms: u64) -> Span {

@@ -4,8 +4,8 @@ use super::{
     dependencies, result_text, write_container_info, write_environment, write_failure_info,
     write_resource_files, write_url_with_identity, write_user_identity,
 };
-use crate::api::batch::json::{ObjectWriter, Select};
-use crate::api::batch::views::{BatchTaskView, LastNode, SubtaskView, TaskWithSpec};
+use crate::api::batch::json_writer::{ObjectWriter, Select};
+use crate::api::batch::record_copies::{BatchTaskView, LastNode, SubtaskView, TaskWithSpec};
 use lote_core::state::{TaskPlace, TaskRecord};
 use lote_types::model::{
     OutputFile, OutputTo, TaskResult, TaskState, Terminal, Timestamp, UploadCondition, WarnBefore,

@@ -2,11 +2,11 @@
 //! `/lote/applications`.
 
 use super::{collect_page, page_response, resource_response};
-use crate::api::batch::call::BatchCall;
 use crate::api::batch::errors::Error;
-use crate::api::batch::json::ObjectWriter;
+use crate::api::batch::http_response::BatchResponse;
+use crate::api::batch::json_writer::ObjectWriter;
 use crate::api::batch::lookup;
-use crate::api::batch::response::BatchResponse;
+use crate::api::batch::request_context::BatchCall;
 use lote_core::state::ApplicationRecord;
 
 pub async fn list(call: &BatchCall<'_>) -> Result<BatchResponse, Error> {

@@ -2,10 +2,10 @@
 
 use super::pools::pool_id_in_path;
 use super::{changed_response, resource_response};
-use crate::api::batch::call::BatchCall;
 use crate::api::batch::errors::{Code, Error};
+use crate::api::batch::http_response::BatchResponse;
+use crate::api::batch::request_context::BatchCall;
 use crate::api::batch::requests::autoscale as requests;
-use crate::api::batch::response::BatchResponse;
 use crate::api::batch::{lookup, responses};
 use lote_core::leader::scaling::FormulaContext;
 use lote_core::state::autoscale::ScalingRun;

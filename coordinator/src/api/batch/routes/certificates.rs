@@ -2,12 +2,12 @@
 //! installed on nodes.
 
 use super::{collect_page, field, page_response, resource_response};
-use crate::api::batch::call::BatchCall;
 use crate::api::batch::errors::{Code, Error};
-use crate::api::batch::json::{ObjectWriter, name_value};
+use crate::api::batch::http_response::BatchResponse;
+use crate::api::batch::json_writer::{ObjectWriter, name_value};
 use crate::api::batch::lookup::collect_slice;
+use crate::api::batch::request_context::BatchCall;
 use crate::api::batch::requests::certificate as requests;
-use crate::api::batch::response::BatchResponse;
 use crate::api::odata::{FilterField, FilterFieldKind, FilterOperators, FilterValue};
 use base64::Engine;
 use base64::prelude::BASE64_STANDARD as BASE64;

@@ -2,12 +2,12 @@
 //! node; only the directory differs.
 
 use super::{field, list_response};
-use crate::api::batch::call::BatchCall;
 use crate::api::batch::errors::{Code, Error};
 use crate::api::batch::files::NodeFileListRequest;
+use crate::api::batch::http_response::{BatchResponse, BatchResponseBody, row};
 use crate::api::batch::lookup;
+use crate::api::batch::request_context::BatchCall;
 use crate::api::batch::requests::common::stays_inside;
-use crate::api::batch::response::{BatchResponse, BatchResponseBody, row};
 use crate::api::batch::responses::file as answers;
 use crate::api::odata::{FilterField, FilterFieldKind, FilterOperators};
 use futures::StreamExt;

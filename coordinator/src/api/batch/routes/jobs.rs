@@ -5,14 +5,14 @@ use super::{
     partial_page_response, partial_resource_response, resource_response,
 };
 use crate::api::batch::access::{AccessProperties, authorize_new_job, check_job};
-use crate::api::batch::call::BatchCall;
 use crate::api::batch::errors::{Code, Error};
-use crate::api::batch::json::{ObjectWriter, Select};
+use crate::api::batch::http_response::BatchResponse;
+use crate::api::batch::json_writer::{ObjectWriter, Select};
 use crate::api::batch::lookup;
+use crate::api::batch::record_copies::BatchJobView;
+use crate::api::batch::request_context::BatchCall;
 use crate::api::batch::requests::job as requests;
-use crate::api::batch::response::BatchResponse;
 use crate::api::batch::responses::{job as answers, manager_tasks, stats};
-use crate::api::batch::views::BatchJobView;
 use crate::api::native::change_resources;
 use crate::api::odata::{FilterField, FilterFieldKind, FilterOperators};
 use crate::api::versions;

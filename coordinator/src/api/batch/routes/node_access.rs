@@ -1,12 +1,12 @@
 //! Node logins and log uploads. The node's host carries out both.
 
 use super::resource_response;
-use crate::api::batch::call::BatchCall;
 use crate::api::batch::errors::{Code, Error};
+use crate::api::batch::http_response::BatchResponse;
 use crate::api::batch::lookup;
+use crate::api::batch::record_copies::NodeView;
+use crate::api::batch::request_context::BatchCall;
 use crate::api::batch::requests::node as requests;
-use crate::api::batch::response::BatchResponse;
-use crate::api::batch::views::NodeView;
 use lote_core::state::Cluster;
 use lote_types::protocol::files::{Error as FileError, LoginChange};
 

@@ -2,14 +2,14 @@
 
 use super::{collect_page, field, page_response, resource_response};
 use crate::api::batch::access::AccessProperties;
-use crate::api::batch::call::BatchCall;
 use crate::api::batch::errors::{Code, Error};
-use crate::api::batch::json::ObjectWriter;
+use crate::api::batch::http_response::BatchResponse;
+use crate::api::batch::json_writer::ObjectWriter;
 use crate::api::batch::lookup;
+use crate::api::batch::record_copies::NodeView;
+use crate::api::batch::request_context::BatchCall;
 use crate::api::batch::requests::node as requests;
-use crate::api::batch::response::BatchResponse;
 use crate::api::batch::responses::node as answers;
-use crate::api::batch::views::NodeView;
 use crate::api::odata::{FilterField, FilterFieldKind, FilterOperators};
 use crate::auth::rights::Right;
 use lote_core::state::command::NodeChange;

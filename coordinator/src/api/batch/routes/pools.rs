@@ -4,12 +4,12 @@ use super::{
     certificates, changed_response, collect_page, created_response, field, list_response,
     partial_page_response, partial_resource_response,
 };
-use crate::api::batch::call::BatchCall;
 use crate::api::batch::errors::{Code, Error};
-use crate::api::batch::json::{ObjectWriter, Select};
+use crate::api::batch::http_response::{BatchResponse, row};
+use crate::api::batch::json_writer::{ObjectWriter, Select};
+use crate::api::batch::record_copies::BatchPoolView;
+use crate::api::batch::request_context::BatchCall;
 use crate::api::batch::requests::pool as requests;
-use crate::api::batch::response::{BatchResponse, row};
-use crate::api::batch::views::BatchPoolView;
 use crate::api::batch::{lookup, responses};
 use crate::api::odata::{FilterField, FilterFieldKind, FilterOperators, FilterValue, ODataFilter};
 use crate::auth::rights::Right;

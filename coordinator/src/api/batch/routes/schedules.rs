@@ -5,14 +5,14 @@ use super::{
     partial_resource_response,
 };
 use crate::api::batch::access::{AccessProperties, authorize_new_job, keep_owner};
-use crate::api::batch::call::BatchCall;
 use crate::api::batch::errors::{Code, Error};
-use crate::api::batch::json::{ObjectWriter, Select};
+use crate::api::batch::http_response::BatchResponse;
+use crate::api::batch::json_writer::{ObjectWriter, Select};
 use crate::api::batch::lookup;
+use crate::api::batch::record_copies::{BatchJobView, ScheduleView};
+use crate::api::batch::request_context::BatchCall;
 use crate::api::batch::requests::schedule as requests;
-use crate::api::batch::response::BatchResponse;
 use crate::api::batch::responses::schedule as answers;
-use crate::api::batch::views::{BatchJobView, ScheduleView};
 use crate::api::odata::{FilterField, FilterFieldKind, FilterOperators};
 use lote_core::state::command::ScheduleOperation;
 use lote_core::state::{Action, Cluster};

@@ -5,14 +5,14 @@ use super::{
     changed_response, collect_page, created_response, expand_stats, field, list_response,
     partial_page_response, partial_resource_response,
 };
-use crate::api::batch::call::BatchCall;
 use crate::api::batch::errors::{Code, Error};
-use crate::api::batch::json::ObjectWriter;
+use crate::api::batch::http_response::BatchResponse;
+use crate::api::batch::json_writer::ObjectWriter;
 use crate::api::batch::lookup;
+use crate::api::batch::record_copies::{BatchTaskView, TaskWithSpec};
+use crate::api::batch::request_context::BatchCall;
 use crate::api::batch::requests::task::{self as requests};
-use crate::api::batch::response::BatchResponse;
 use crate::api::batch::responses::task as answers;
-use crate::api::batch::views::{BatchTaskView, TaskWithSpec};
 use crate::api::native::change_resources::operator_required;
 use crate::api::native::pool_rules::operator_required_reason;
 use crate::api::odata::{FilterField, FilterFieldKind, FilterOperators};

@@ -2,11 +2,11 @@
 //! allocation.
 
 use super::{collect_page, field, page_response, resource_response};
-use crate::api::batch::call::BatchCall;
 use crate::api::batch::errors::{Code, Error};
-use crate::api::batch::json::ObjectWriter;
+use crate::api::batch::http_response::BatchResponse;
+use crate::api::batch::json_writer::ObjectWriter;
 use crate::api::batch::lookup;
-use crate::api::batch::response::BatchResponse;
+use crate::api::batch::request_context::BatchCall;
 use crate::api::odata::{FilterField, FilterFieldKind, FilterOperators};
 use lote_core::scheduling::{Catalogue, cores_of};
 use lote_core::state::{Cluster, NodeRecord, PoolRecord};

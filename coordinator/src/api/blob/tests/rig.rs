@@ -2,7 +2,7 @@
 
 use super::super::{BlobApi, service};
 use crate::auth::bearer::{AllowedContainer, Bearer};
-use crate::chunks::backend::{AccountAccess, Backend};
+use crate::chunks::state_backend::{AccountAccess, Backend};
 use crate::chunks::storage::FileStorage;
 use crate::engine::Unavailable;
 use actix_web::body::to_bytes;
@@ -14,7 +14,7 @@ use async_trait::async_trait;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use hmac::{Hmac, Mac};
-use lote_core::state::access::Rights;
+use lote_core::state::access_tokens::Rights;
 use lote_core::state::audit::AuditActor;
 use lote_core::state::blobs::{BlobAction, BlobCatalog};
 use lote_core::state::{LogStamp, Reply, WriteBatch};

@@ -16,10 +16,10 @@ use lote_types::parse::numbers::NumberRange;
 use lote_types::parse::shell;
 use lote_types::protocol::folder::FOLDER_PROTOCOL;
 use lote_types::protocol::results::RESULTS_PROTOCOL;
+use lote_types::spec::folder_snapshot::{AwaitedResults, Snapshot};
 use lote_types::spec::process::ProcessSettings;
 use lote_types::spec::slurm::SlurmJobOptions;
 use lote_types::spec::slurm::mail::MailEvent;
-use lote_types::spec::snapshot::{AwaitedResults, Snapshot};
 use lote_types::spec::{JobSpec, TaskSpec};
 use lote_types::versions::process::to_shell_line;
 

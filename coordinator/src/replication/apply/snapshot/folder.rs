@@ -1,7 +1,7 @@
 //! Manages the folder of snapshots, and tracks the current snapshot.
 
 use super::{Error, SnapshotWriter, verify};
-use crate::replication::apply::applied::Applied;
+use crate::replication::apply::applied_position::Applied;
 use crate::replication::data_dir::disk_space::DiskSpaceCheck;
 use crate::replication::log::EntryId;
 use crate::replication::log::disk::{create_folder, sync_folder};

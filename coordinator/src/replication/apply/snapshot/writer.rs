@@ -3,7 +3,7 @@
 
 use super::{END_MARKER, Error, HashingStream, MAGIC, VERSION};
 use crate::private_file;
-use crate::replication::apply::applied::Applied;
+use crate::replication::apply::applied_position::Applied;
 use crate::replication::data_dir::disk_space::DiskSpaceCheck;
 use crate::replication::log::disk::sync_folder;
 use crate::sled_store::Row;

@@ -6,7 +6,7 @@ use crate::state::{Cluster, JobFilter, JobRecord};
 use lote_types::content::Manifest;
 use lote_types::model::{AccountId, Owner, TaskId, Timestamp};
 use lote_types::protocol::results::{ResultKind, ResultMetadata, ResultOrigin};
-use lote_types::spec::snapshot::{AwaitedResults, Snapshot, SnapshotContents};
+use lote_types::spec::folder_snapshot::{AwaitedResults, Snapshot, SnapshotContents};
 use lote_types::spec::{DependencyEvent, DependencyTarget, JobDependency};
 use std::collections::{BTreeMap, BTreeSet};
 

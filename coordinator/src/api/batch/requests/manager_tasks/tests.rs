@@ -1,6 +1,6 @@
 use super::super::{job, schedule, task};
 use crate::api::batch::errors::{Code, Error};
-use crate::api::batch::json::{Select, object};
+use crate::api::batch::json_writer::{Select, object};
 use crate::api::batch::responses::job as answers;
 use lote_types::model::{ApplicationId, PackageReference, PackageVersion, Span};
 use lote_types::spec::{AutoPool, PoolLifetime};

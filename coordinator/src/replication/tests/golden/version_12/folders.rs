@@ -11,7 +11,7 @@ use lote_types::model::*;
 use lote_types::protocol::delivery::Delivery;
 use lote_types::protocol::results::{ResultKind, ResultMetadata, ResultTicket};
 use lote_types::spec::JobSpec;
-use lote_types::spec::snapshot::{FolderIdentity, NOT_STORED, SentTree, Snapshot};
+use lote_types::spec::folder_snapshot::{FolderIdentity, NOT_STORED, SentTree, Snapshot};
 
 pub const DISK_FULL: &str = "the disk is full";
 const MIB: u64 = 1 << 20;

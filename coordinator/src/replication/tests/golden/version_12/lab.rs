@@ -6,7 +6,7 @@ use lote_core::state::testing::*;
 use lote_core::state::{Action, Precondition};
 use lote_types::model::*;
 use lote_types::protocol::host::PROTOCOL_LABEL;
-use lote_types::spec::snapshot::MOUNTS_LABEL;
+use lote_types::spec::folder_snapshot::MOUNTS_LABEL;
 use lote_types::spec::{JobPatch, JobSpec, PoolRulesPatch, PoolSpec};
 
 pub const MACHINE: Resources = Resources { cores: 4, memory_mib: 8_192, gpus: 2 };

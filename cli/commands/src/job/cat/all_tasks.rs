@@ -1,0 +1,142 @@
+//! `lote job cat --all` and `--tag`: the output of a job's tasks, one task after the other.
+
+use super::{CatArguments, TaskOutputSource};
+use anyhow::{bail, ensure};
+use futures::{StreamExt, stream};
+use lote_api::tasks::{TaskRow, TaskStatus};
+use lote_client::jobs::with_retries;
+use lote_client::{Client, api_error};
+use lote_terminal::output::one_line;
+use std::io::{self, BufWriter, Write};
+
+/// Maximum number of outputs that are prefetched.
+const PREFETCH_COUNT_MAX: usize = 16;
+/// Maximum size of a prefetched output. A longer output is streamed after the preceding outputs
+/// have been printed.
+const PREFETCH_BYTES_MAX: usize = 64 * 1_024;
+/// Maximum number of unreadable outputs that get their own message.
+const REPORTED_ERRORS_MAX: usize = 5;
+
+pub(super) async fn print(client: &Client, arguments: &CatArguments) -> anyhow::Result<()> {
+    let mut rows = with_retries::fetch_task_rows(client, &arguments.job).await?;
+    if let Some(task) = &arguments.task {
+        rows.retain(|row| row.id.eq_ignore_ascii_case(task));
+        ensure!(
+            !rows.is_empty(),
+            "the job `{0}` has no task `{task}`; `lote job tasks {0}` lists its tasks",
+            arguments.job
+        );
+    }
+
+    let fetched = stream::iter(&rows)
+        .map(|row| async move { (row, prefetch_output(client, arguments, row).await) });
+    let mut fetched = fetched.buffered(PREFETCH_COUNT_MAX);
+    let mut missing = 0;
+    while let Some((row, prefetched)) = fetched.next().await {
+        let tag = arguments.tag.then(|| one_line(row.input_or_id()));
+        let mut out = TaggingWriter { tag, is_mid_line: false, out: BufWriter::new(io::stdout()) };
+        let printed = match prefetched {
+            Some(bytes) => Ok(out.write_all(&bytes)?),
+            None => stream_output(client, arguments, row, &mut out).await,
+        };
+        out.finish()?;
+
+        let Err(error) = printed else { continue };
+        if error.is::<io::Error>() {
+            return Err(error);
+        }
+
+        missing += 1;
+        if missing <= REPORTED_ERRORS_MAX {
+            let task = format!("task {}", row.id);
+            let reason = api_error::format_error(&error);
+            // Some errors name the task themselves.
+            if reason.starts_with(&format!("{task} ")) {
+                eprintln!("lote: {reason}");
+            } else {
+                eprintln!("lote: {task}: {reason}");
+            }
+        }
+    }
+
+    ensure!(
+        missing == 0,
+        "the output of {missing} of {} tasks is missing or incomplete",
+        rows.len()
+    );
+    Ok(())
+}
+
+/// The whole output of an ended task, if it is short and readable.
+async fn prefetch_output(
+    client: &Client,
+    arguments: &CatArguments,
+    row: &TaskRow,
+) -> Option<Vec<u8>> {
+    if row.run_ms.is_none() || row.is_redirected {
+        return None;
+    }
+
+    let mut bytes = vec![0; PREFETCH_BYTES_MAX];
+    let source = TaskOutputSource { arguments, run: &row.run, task: &row.id };
+    let length = source.copy(client, &mut bytes.as_mut_slice()).await.ok()?;
+    bytes.truncate(length as usize);
+    Some(bytes)
+}
+
+async fn stream_output(
+    client: &Client,
+    arguments: &CatArguments,
+    row: &TaskRow,
+    out: &mut impl Write,
+) -> anyhow::Result<()> {
+    match row.status {
+        TaskStatus::NotRun => bail!("the job ended before the task started"),
+        TaskStatus::Waiting if !arguments.follow => {
+            bail!("the task is waiting; --follow waits for its end")
+        }
+        _ => {
+            TaskOutputSource { arguments, run: &row.run, task: &row.id }.print(client, out).await?
+        }
+    }
+    ensure!(
+        arguments.follow || !row.status.is_open(),
+        "the task is running; --follow waits for its end"
+    );
+    Ok(())
+}
+
+/// Puts the tag and a tab before each line. Without a tag, the bytes pass unchanged.
+struct TaggingWriter<W> {
+    tag: Option<String>,
+    is_mid_line: bool,
+    out: W,
+}
+
+impl<W: Write> TaggingWriter<W> {
+    /// Interrupts an open line, so that the next task's tag starts a line.
+    fn finish(mut self) -> io::Result<()> {
+        if self.is_mid_line {
+            self.out.write_all(b"\n")?;
+        }
+        self.out.flush()
+    }
+}
+
+impl<W: Write> Write for TaggingWriter<W> {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        let Some(tag) = &self.tag else { return self.out.write(bytes) };
+        for line in bytes.split_inclusive(|byte| *byte == b'\n') {
+            if !self.is_mid_line {
+                write!(self.out, "{tag}\t")?;
+            }
+            self.out.write_all(line)?;
+            self.is_mid_line = !line.ends_with(b"\n");
+        }
+        Ok(bytes.len())
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        self.out.flush()
+    }
+}

@@ -1,0 +1,39 @@
+//! Whether a task that exceeds its memory is ended, and by whom.
+
+use super::CheckTarget;
+use crate::probe_jobs::ProbeError;
+use crate::probes::Probe;
+use crate::probes::memory_limit::{HOLD_DURATION, LIMIT_MIB, USED_MIB};
+use crate::report::CheckOutcome;
+use lote_types::model::Resources;
+
+pub async fn check(target: &CheckTarget<'_>) -> CheckOutcome {
+    let job = target
+        .job(&Probe::Memory)
+        .with_resources(Resources { memory_mib: LIMIT_MIB, ..Resources::default() });
+    match target.runner.run_probe(&job).await {
+        Err(ProbeError::OverMemory) if target.machine.member.kernel_limits == Some(true) => {
+            CheckOutcome::passed("the kernel ended a task over its memory")
+        }
+        Err(ProbeError::OverMemory) => CheckOutcome::passed(format!(
+            "the meter ended a task over its memory; the kernel cannot, as {}",
+            no_kernel_limit_reason(target)
+        )),
+        Err(reason) => reason.into(),
+        Ok(()) => CheckOutcome::failed(
+            format!(
+                "a task with a limit of {LIMIT_MIB} MiB kept {USED_MIB} MiB for {} s",
+                HOLD_DURATION.as_secs()
+            ),
+            "run the worker as root under systemd, with cgroup v2 (`lote service install`)",
+        ),
+    }
+}
+
+fn no_kernel_limit_reason<'a>(target: &'a CheckTarget) -> &'a str {
+    match &target.system.cgroup_obstacle {
+        Some(obstacle) => obstacle,
+        None if target.machine.has_one_user => "tasks run as the worker's own user",
+        None => "the worker got no control group of its own from systemd",
+    }
+}

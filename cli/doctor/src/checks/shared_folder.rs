@@ -1,0 +1,154 @@
+//! Which machines share the caller's folder, and whether a snapshot travels there and back.
+
+use super::{CheckTarget, format_within};
+use crate::probe_jobs::{ProbeError, ProbeIdentity, ProbeJob};
+use crate::probes::{Probe, snapshot_round_trip};
+use crate::report::{CheckOutcome, DoctorCheck};
+use anyhow::Context;
+use futures::future::join_all;
+use lote_api::submitter_folder::HostProbeResult;
+use lote_jobs::snapshot::doctor_folder::{self, TrialFolder};
+use lote_jobs::snapshot::pull;
+use lote_types::protocol::folder::FolderVisibility;
+use std::time::Duration;
+use tokio::time::Instant;
+
+/// Each submission in the folder may wait for the answer.
+const RESPONSE_TIME_MAX: Duration = Duration::from_secs(3);
+const MOUNT_REMEDY: &str =
+    "repair the machine's mount of this folder, unless people.directory has failed too";
+
+pub async fn check_sharing(targets: &[CheckTarget<'_>]) {
+    let answers = join_all(targets.iter().map(probe_visibility)).await;
+    let is_shared = answers
+        .iter()
+        .flatten()
+        .any(|(host, _)| !host.is_own && matches!(host.sight, FolderVisibility::Same { .. }));
+
+    for (target, answer) in targets.iter().zip(answers) {
+        let judge = |(host, delay)| judge_visibility(&host, delay, is_shared, target.identity());
+        target.record(DoctorCheck::SharedFolder, answer.map_or_else(CheckOutcome::from, judge));
+    }
+}
+
+async fn probe_visibility(
+    target: &CheckTarget<'_>,
+) -> Result<(HostProbeResult, Duration), ProbeError> {
+    let runner = target.runner;
+    let current_dir = std::env::current_dir().context("finding the current folder")?;
+    let job = target.job(&Probe::Folder);
+
+    let started = Instant::now();
+    let request = doctor_folder::probe_folder(
+        &runner.client,
+        runner.person(target.identity()),
+        &job.submission,
+        &current_dir,
+    );
+    let host = runner
+        .with_deadline(request)
+        .await??
+        .hosts
+        .pop()
+        .context("the machine has left the pool")?;
+    Ok((host, started.elapsed()))
+}
+
+/// `is_shared`: a machine other than the caller's has the folder.
+fn judge_visibility(
+    host: &HostProbeResult,
+    delay: Duration,
+    is_shared: bool,
+    identity: ProbeIdentity,
+) -> CheckOutcome {
+    let verdict = match host.sight {
+        _ if host.is_silent => {
+            return CheckOutcome::failed(
+                "the machine gave no answer about your current folder",
+                MOUNT_REMEDY,
+            );
+        }
+        FolderVisibility::Unknown => {
+            return CheckOutcome::skipped("you cannot write to your current folder");
+        }
+        FolderVisibility::Closed if identity == ProbeIdentity::Person => {
+            return CheckOutcome::failed(
+                "your tasks may not enter your current folder",
+                "give your user access to that path on this machine, without Kerberos",
+            );
+        }
+        FolderVisibility::Closed => {
+            return CheckOutcome::skipped("your current folder is closed to the default user");
+        }
+        FolderVisibility::Missing | FolderVisibility::Other if is_shared => {
+            return CheckOutcome::warning(
+                "other machines share your current folder, but this machine does not",
+                "mount the folder at the same path here",
+            );
+        }
+        FolderVisibility::Same { .. } => "has your current folder",
+        FolderVisibility::Missing => "lacks your current folder, so jobs bring a snapshot",
+        FolderVisibility::Other => "has another folder at your current path, in which jobs run",
+    };
+
+    if delay > RESPONSE_TIME_MAX {
+        return CheckOutcome::failed(
+            format!("{verdict}, but took {:.1} s to answer", delay.as_secs_f32()),
+            MOUNT_REMEDY,
+        );
+    }
+    CheckOutcome::passed(format!("{verdict} (answered {})", format_within(delay)))
+}
+
+pub async fn check_snapshot(target: &CheckTarget<'_>) -> CheckOutcome {
+    if let Some(reason) = &target.machine.member.no_snapshots {
+        return CheckOutcome::failed(
+            format!("the worker cannot mount snapshots: {reason}"),
+            "run the worker as root, with its data folder on a local ext4 or XFS disk",
+        );
+    }
+
+    let mut trial = match TrialFolder::create() {
+        Ok(trial) => trial,
+        Err(error) => return ProbeError::from(error).into(),
+    };
+
+    let mut job = target.job(&Probe::Folder);
+    let outcome = round_trip(target, &mut trial, &mut job).await;
+
+    target.runner.delete(&job).await;
+    if let Err(error) = trial.remove(&target.runner.client, &job.submission.id).await {
+        eprintln!("lote: warning: a small test folder is left: {error:#}");
+    }
+    outcome.unwrap_or_else(CheckOutcome::from)
+}
+
+async fn round_trip(
+    target: &CheckTarget<'_>,
+    trial: &mut TrialFolder,
+    job: &mut ProbeJob,
+) -> Result<CheckOutcome, ProbeError> {
+    let runner = target.runner;
+    snapshot_round_trip::fill(trial.path()).context("filling a test folder")?;
+    runner
+        .with_deadline(trial.send(
+            &runner.client,
+            runner.person(target.identity()),
+            &mut job.submission,
+        ))
+        .await??;
+    runner.run(job).await?;
+
+    let delivery = runner
+        .with_deadline(pull::pull_and_report(&runner.client, &job.submission.id, true))
+        .await?;
+    Ok(match delivery.and_then(|()| snapshot_round_trip::verify(trial.path())) {
+        Ok(()) => {
+            CheckOutcome::passed("a new file, a rename and a deletion came back from a snapshot")
+        }
+        Err(error) => CheckOutcome::failed(
+            format!("{error:#}"),
+            "keep the worker's data folder on a local ext4 or XFS disk with free space",
+        ),
+    })
+}

@@ -1,0 +1,234 @@
+//! Takes the snapshot of a project: lists the project's folder and the other folders that it needs,
+//! and uploads each as a tree (a packed folder).
+
+use super::ignore_rules::IGNORE_FILE;
+use super::python_environments::{self, RequiredFolders};
+use super::scan::{FolderScan, ScanPurpose};
+use super::{abbreviated_list, base_python, display_path, home_dir, upload, warnings};
+use anyhow::Context;
+use indicatif::DecimalBytes;
+use lote_api::submitter_folder::FolderProbeResults;
+use lote_client::Client;
+use lote_shared::snapshots::is_python_environment;
+use lote_shared::snapshots::write_back::folder_identity;
+use lote_types::spec::folder_snapshot::{SentTree, Snapshot, is_sendable_folder};
+use std::path::{Path, PathBuf};
+
+pub struct SnapshotListing {
+    /// The file list of each folder, starting with the project's folder.
+    scans: Vec<FolderScan>,
+    required: RequiredFolders,
+}
+
+impl SnapshotListing {
+    /// Lists the folders of a snapshot. With `is_limited`, refuses large folders unless they are
+    /// environments or the user named them. `named_paths` are the paths that the job mentions.
+    /// Blocking.
+    pub fn new(
+        folder: &Path,
+        extra_folders: &[PathBuf],
+        program: Option<&str>,
+        named_paths: &[PathBuf],
+        is_limited: bool,
+    ) -> anyhow::Result<SnapshotListing> {
+        let folder = &folder.canonicalize().with_context(|| display_path(folder))?;
+        let project_scan = FolderScan::new(folder, ScanPurpose::Snapshot)?;
+        if is_limited {
+            project_scan.check_size()?;
+        }
+
+        let mut required = RequiredFolders::default();
+        required.add_dependencies(folder);
+        project_scan.environments.iter().for_each(|inner| required.add(inner, "environment"));
+        required.add_active(folder);
+        program.into_iter().for_each(|program| required.add_program(folder, program));
+
+        let extra_folders: Vec<PathBuf> =
+            extra_folders.iter().map(|path| python_environments::normalize(path)).collect();
+        for path in &extra_folders {
+            FolderScan::new(path, ScanPurpose::Snapshot)
+                .context("--with")?
+                .environments
+                .iter()
+                .for_each(|inner| required.add(inner, "environment"));
+            required.add(path, "--with");
+        }
+
+        let mut scans = vec![project_scan];
+        // Base Pythons come last, because the other folders decide how much of them is needed.
+        let mut paths: Vec<&PathBuf> = required.folders.keys().collect();
+        paths.sort_by_cached_key(|path| required.is_only_interpreter(path));
+        for path in paths {
+            // The innermost scanned folder that contains this path may already include the path, or
+            // may have left it out on purpose.
+            let outer = scans
+                .iter()
+                .filter(|scan| path.starts_with(&scan.root))
+                .max_by_key(|scan| &scan.root);
+            if outer.is_none_or(|outer| {
+                !outer.has(path) && (extra_folders.contains(path) || outer.root != *folder)
+                    || outer.environments.contains(path)
+            }) {
+                let unused = if required.is_only_interpreter(path) {
+                    base_python::unused_packages(path, named_paths, &scans)
+                } else {
+                    Vec::new()
+                };
+
+                let scan = FolderScan::new_excluding(path, ScanPurpose::Snapshot, unused)?;
+                if is_limited && !is_python_environment(path) && !extra_folders.contains(path) {
+                    scan.check_size()
+                        .with_context(|| format!("it needs {}", display_path(path)))?;
+                }
+                scans.push(scan);
+            }
+        }
+
+        Ok(SnapshotListing { scans, required })
+    }
+
+    /// Lists one folder, without the environments that it may need. Blocking.
+    pub fn without_environments(folder: &Path) -> anyhow::Result<SnapshotListing> {
+        Ok(SnapshotListing {
+            scans: vec![FolderScan::new(folder, ScanPurpose::Snapshot)?],
+            required: RequiredFolders::default(),
+        })
+    }
+
+    /// The project's folder.
+    pub fn folder(&self) -> &Path {
+        &self.scans[0].root
+    }
+
+    /// Whether a path lies in one of the snapshot's folders. It need not exist.
+    pub fn covers(&self, path: &Path) -> bool {
+        let canonical =
+            path.ancestors().find_map(|ancestor| ancestor.canonicalize().ok()).unwrap_or_default();
+        self.scans
+            .iter()
+            .any(|scan| path.starts_with(&scan.root) || canonical.starts_with(&scan.root))
+    }
+
+    /// Names the files that are left out although `program` probably needs them.
+    pub fn warnings(&self, program: Option<&str>) -> Vec<String> {
+        let mut warnings = Vec::new();
+
+        let program_path = match program {
+            Some("uv") => Some(".venv"),
+            program => program.filter(|program| program.contains('/')),
+        };
+        let needed = python_environments::active_environment()
+            .into_iter()
+            .chain(program_path.map(|name| self.folder().join(name)));
+
+        let is_left_out = |path: &PathBuf| {
+            path.starts_with(self.folder())
+                && path.exists()
+                && !self.scans.iter().any(|scan| scan.has(path))
+        };
+        if let Some(path) =
+            needed.map(|path| python_environments::normalize(&path)).find(is_left_out)
+        {
+            warnings.push(format!(
+                "{IGNORE_FILE} leaves out {}, so tasks cannot use it; remove its pattern to send \
+                 it",
+                display_path(path)
+            ));
+        }
+
+        let dangling =
+            self.scans[0].links_out_of(&self.scans).filter(|(_, target)| self.covers(target));
+        let dangling = abbreviated_list(dangling.map(|(link, _)| display_path(link)));
+        if !dangling.is_empty() {
+            warnings.push(format!(
+                "these links lead to files that are left out: {dangling}; a line such as `!.git` \
+                 in {IGNORE_FILE} sends a folder"
+            ));
+        }
+        warnings
+    }
+
+    /// Names the links that lead out of the snapshot, and what helps. Empty if there are none.
+    fn outward_links(&self) -> String {
+        let outward =
+            self.scans[0].links_out_of(&self.scans).filter(|(_, target)| !self.covers(target));
+        let (links, targets): (Vec<_>, Vec<_>) = outward.unzip();
+        if links.is_empty() {
+            return String::new();
+        }
+        format!(
+            "{}; {}",
+            abbreviated_list(links.into_iter().map(display_path)),
+            warnings::advice_for_outside_paths(self.folder(), &targets)
+        )
+    }
+
+    /// Uploads the folders. Returns the snapshot, and the end of a sentence that tells the user
+    /// what was sent.
+    pub async fn upload(
+        self,
+        client: &Client,
+        probe: &FolderProbeResults,
+    ) -> anyhow::Result<(Snapshot, String)> {
+        let outward_links = self.outward_links();
+        let SnapshotListing { scans, required } = self;
+        let container = probe.container.as_deref().context("the cluster is not upgraded yet")?;
+
+        let others = scans.iter().skip(1).filter_map(|scan| {
+            let remark = if scan.unused.is_empty() { "" } else { ", without its own packages" };
+            Some(format!(
+                "{} ({}{remark})",
+                display_path(&scan.root),
+                required.folders.get(&scan.root)?
+            ))
+        });
+        let lists = [
+            ("with it", others.collect::<Vec<_>>().join(", ")),
+            (
+                "these links lead outside, so results written through them do not come back in \
+                 place",
+                outward_links,
+            ),
+        ];
+
+        let mut trees = Vec::new();
+        let mut bytes = 0;
+        let mut new_bytes = 0;
+        for scan in scans {
+            let path = scan.root.display().to_string();
+            let uploaded = upload::upload_tree(client, container, scan, None)
+                .await
+                .with_context(|| format!("sending {}", display_path(&path)))?;
+            (bytes, new_bytes) = (bytes + uploaded.bytes, new_bytes + uploaded.new_bytes);
+            trees.push(SentTree { path, id: uploaded.id });
+        }
+
+        let new_bytes = match new_bytes {
+            0 => "nothing".to_owned(),
+            _ if new_bytes >= bytes => "all".to_owned(),
+            _ => DecimalBytes(new_bytes).to_string(),
+        };
+        let lists = lists
+            .iter()
+            .filter(|(_, list)| !list.is_empty())
+            .map(|(title, list)| format!("\nlote: {title}: {list}"));
+        let summary =
+            format!("({}, {new_bytes} new){}", DecimalBytes(bytes), lists.collect::<String>());
+
+        let snapshot = Snapshot {
+            identity: std::fs::metadata(&trees[0].path).ok().as_ref().map(folder_identity),
+            folder: trees.remove(0),
+            others: trees,
+            taken: probe.now,
+            after: probe.after.clone(),
+            home: home_dir()
+                .filter(|home| is_sendable_folder(home))
+                .and_then(|home| home.into_os_string().into_string().ok()),
+            courier: probe.courier,
+            interpreters: required.interpreters.into_iter().collect(),
+            libc: lote_shared::c_library::libc_version().filter(|_| required.has_virtualenv),
+            ..Snapshot::default()
+        };
+        Ok((snapshot, summary))
+    }
+}

@@ -1,0 +1,188 @@
+//! Shell completion for the names of pools, jobs, tasks, nodes and hosts.
+//!
+//! The id of an argument decides which names complete it, so a new command needs no change in this
+//! file.
+
+use anyhow::Context;
+use clap::{Arg, Command};
+use lote_api::usage::LimitList;
+use lote_client::common_options::{ClientOptions, client};
+use lote_client::{Client, encode_segment};
+use lote_commands::job::list::{JobListFilter, fetch_newest};
+use serde_json::Value;
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+/// Timeout for fetching names. It is short, because the user's shell blocks during completion.
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(2);
+const NAMES_MAX: usize = 2_000;
+
+const BASH: &str = r#"
+_lote_names() {
+    mapfile -t COMPREPLY < <(lote names -- "${COMP_WORDS[@]:1:COMP_CWORD}" 2>/dev/null)
+    [ ${#COMPREPLY[@]} -gt 0 ] || _lote "$@"
+}
+complete -F _lote_names -o bashdefault -o default lote
+"#;
+const ZSH: &str = r#"
+_lote_names() {
+    local -a names
+    names=(${(f)"$(lote names -- "${(@)words[2,CURRENT]}" 2>/dev/null)"})
+    if (( ${#names} )); then compadd -a names; else _lote "$@"; fi
+}
+compdef _lote_names lote
+"#;
+const FISH: &str = r#"
+complete -c lote -f -a '(lote names -- (commandline -opc)[2..] (commandline -ct) 2>/dev/null)'
+"#;
+
+/// Returns the shell code that adds the completion of names to clap's script.
+pub fn script(shell: clap_complete::Shell) -> &'static str {
+    match shell {
+        clap_complete::Shell::Bash => BASH,
+        clap_complete::Shell::Zsh => ZSH,
+        clap_complete::Shell::Fish => FISH,
+        _ => "",
+    }
+}
+
+#[derive(Debug, clap::Args)]
+pub struct NamesArguments {
+    #[command(flatten)]
+    common: ClientOptions,
+    /// The words after `lote`; the last one may be incomplete
+    #[arg(last = true)]
+    words: Vec<String>,
+}
+
+/// Returns the argument id of the last word, and the earlier values by their ids. Returns `None` if
+/// the last word is not an argument.
+fn find_current_argument(
+    root: &Command,
+    words: &[String],
+) -> Option<(String, BTreeMap<String, String>)> {
+    let (_, before) = words.split_last()?;
+    let mut command = root;
+    let mut earlier_values = BTreeMap::new();
+    let mut position = 0;
+    let mut option: Option<&Arg> = None;
+
+    for word in before {
+        if let Some(pending) = option.take() {
+            earlier_values.insert(pending.get_id().to_string(), word.clone());
+        } else if word == "--" {
+            return None;
+        } else if let Some(long) = word.strip_prefix("--") {
+            option = command
+                .get_arguments()
+                .find(|arg| arg.get_long() == Some(long))
+                .filter(|arg| arg.get_action().takes_values());
+        } else if let Some(subcommand) = command.find_subcommand(word) {
+            command = subcommand;
+        } else {
+            let id = positional_id(command, position)?;
+            earlier_values.insert(id, word.clone());
+            position += 1;
+        }
+    }
+
+    // The name of a new resource cannot be completed.
+    let names_new_resource = ["create", "submit"].contains(&command.get_name()) && option.is_none();
+    let id = match option {
+        Some(option) => option.get_id().to_string(),
+        None => positional_id(command, position).filter(|_| !names_new_resource)?,
+    };
+    Some((id, earlier_values))
+}
+
+/// The id of the positional argument at `position`. The last argument may take several values.
+fn positional_id(command: &Command, position: usize) -> Option<String> {
+    let positionals: Vec<&Arg> = command.get_positionals().collect();
+    let argument = positionals
+        .get(position)
+        .or_else(|| positionals.last().filter(|last| last.get_action().takes_values()))?;
+    Some(argument.get_id().to_string())
+}
+
+async fn fetch_names(
+    client: &Client,
+    id: &str,
+    earlier_values: &BTreeMap<String, String>,
+) -> anyhow::Result<Vec<String>> {
+    let path_segment = |name: &str| {
+        earlier_values.get(name).map(|name| encode_segment(name)).context("it is not there yet")
+    };
+    let ids = |items: Vec<Value>| {
+        items.iter().filter_map(|item| item["id"].as_str().map(str::to_owned)).collect()
+    };
+
+    Ok(match id {
+        "pool" => ids(client.list("/pools", NAMES_MAX).await?),
+        "schedule" => ids(client.list("/jobschedules", NAMES_MAX).await?),
+        "job" | "after" | "attach" => {
+            let (newest, _) = fetch_newest(client, &JobListFilter::default(), NAMES_MAX).await?;
+            newest.into_iter().map(|job| job.job).collect()
+        }
+        "task" | "tasks" => {
+            ids(client.list(&format!("/jobs/{}/tasks", path_segment("job")?), NAMES_MAX).await?)
+        }
+        "node" => {
+            ids(client.list(&format!("/pools/{}/nodes", path_segment("pool")?), NAMES_MAX).await?)
+        }
+        "host" => {
+            lote_client::members::hosts(client).await?.into_iter().map(|host| host.name).collect()
+        }
+        "needs" => {
+            let LimitList { limits } = client.fetch("/lote/limits").await?;
+            limits.into_iter().map(|limit| limit.name).collect()
+        }
+        _ => Vec::new(),
+    })
+}
+
+/// `lote names`: prints the names that start with the last word.
+pub async fn main(root: Command, arguments: NamesArguments) -> anyhow::Result<()> {
+    let Some((id, earlier_values)) = find_current_argument(&root, &arguments.words) else {
+        return Ok(());
+    };
+    let client = client(&arguments.common)?;
+    let names = tokio::time::timeout(RESPONSE_TIMEOUT, fetch_names(&client, &id, &earlier_values))
+        .await??;
+
+    let prefix = arguments.words.last().map_or("", String::as_str);
+    names.iter().filter(|name| name.starts_with(prefix)).for_each(|name| println!("{name}"));
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use clap::CommandFactory;
+
+    #[test]
+    fn words_are_known_by_their_place() {
+        let root = crate::LoteArguments::command();
+        let find = |line: &str| {
+            let words: Vec<String> = line.split(' ').map(str::to_owned).collect();
+            find_current_argument(&root, &words).map(|(id, _)| id)
+        };
+        for (line, id) in [
+            ("job cat ", Some("job")),
+            ("job cat frames ", Some("task")),
+            ("job submit --pool ", Some("pool")),
+            ("job submit --wait --after fr", Some("after")),
+            ("shell --attach ", Some("attach")),
+            ("job cancel frames 1 2 ", Some("tasks")),
+            ("node cat mine ", Some("node")),
+            ("host drain ", Some("host")),
+            ("inspect task frames ", Some("task")),
+            ("pool create ", None),
+            ("job submit -- ./x ", None),
+            ("jo", None),
+        ] {
+            assert_eq!(find(line).as_deref(), id, "{line}");
+        }
+        let words = ["job", "cat", "frames", ""].map(str::to_owned);
+        assert_eq!(find_current_argument(&root, &words).unwrap().1["job"], "frames");
+    }
+}

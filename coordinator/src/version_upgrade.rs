@@ -1,0 +1,263 @@
+//! Tracks which cluster versions the coordinators support, and raises the version in the replicated
+//! state.
+//!
+//! Every coordinator reports its build to the others ([`serve`]), and periodically asks for their
+//! builds ([`VersionTracker`]) and their health ([`health_exchange`]). The answers are kept only in
+//! memory. They appear in `lote status`, and the leader includes them in its proposal to raise the
+//! version, so that the state machine can check it. The rules are in
+//! [`lote_core::state::cluster_version`].
+
+use crate::engine::Engine;
+use crate::leadership::Leadership;
+use crate::{clock, health_exchange, replication};
+use futures::future::join_all;
+use lote_core::state::cluster_version::{SupportedVersions, UpgradePlan, plan_upgrade};
+use lote_core::state::{Action, ClusterVersion, cluster_version, keys};
+use lote_shared::network::{IncomingStreams, Network, PeerId, Protocol};
+use lote_types::protocol::build_report::BuildReport;
+use lote_types::protocol::coordinator_health::CoordinatorCondition;
+use parking_lot::Mutex;
+use std::collections::BTreeMap;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::sync::watch;
+
+#[doc(hidden)]
+pub use crate::released_paths::versions::*;
+
+/// Interval between polling rounds. A version raise follows about this long after the last
+/// coordinator is upgraded.
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
+/// A coordinator that does not answer within this time counts as silent.
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// A coordinator's build and health.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct CoordinatorBuild {
+    pub software: String,
+    pub supported: SupportedVersions,
+    /// The coordinator's health. For the local coordinator this is only the default value; use
+    /// [`health_exchange::OwnHealth`] instead.
+    pub condition: CoordinatorCondition,
+}
+
+/// The time at which a coordinator was polled, and its answer, if any.
+type BuildPoll = (Duration, Option<CoordinatorBuild>);
+
+/// The latest answers of the coordinators.
+#[derive(Debug, Clone)]
+pub struct VersionTracker {
+    engine: Engine,
+    network: Network,
+    own_peer: String,
+    /// The latest poll of each coordinator, by peer id.
+    polls: Arc<Mutex<BTreeMap<String, BuildPoll>>>,
+    /// When the last round of [`VersionTracker::refresh`] began.
+    refreshed: Arc<tokio::sync::Mutex<Duration>>,
+}
+
+impl VersionTracker {
+    pub fn new(engine: Engine, network: Network) -> VersionTracker {
+        let own_peer = network.peer().to_string();
+        VersionTracker {
+            engine,
+            network,
+            own_peer,
+            polls: Arc::default(),
+            refreshed: Arc::default(),
+        }
+    }
+
+    /// The coordinators' builds by peer id, including the local one. Omits coordinators that did
+    /// not answer.
+    pub fn builds(&self) -> BTreeMap<String, CoordinatorBuild> {
+        let own_build = CoordinatorBuild {
+            software: cluster_version::software().to_owned(),
+            supported: cluster_version::supported(),
+            condition: CoordinatorCondition::default(),
+        };
+
+        let polls = self.polls.lock();
+        let builds =
+            polls.iter().filter_map(|(peer, (_, builds))| Some((peer.clone(), builds.clone()?)));
+        builds.chain([(self.own_peer.clone(), own_build)]).collect()
+    }
+
+    /// The upgrade plan that follows from the builds known here.
+    pub fn upgrade_plan(&self) -> UpgradePlan {
+        let supported =
+            self.builds().into_iter().map(|(peer, build)| (peer, build.supported)).collect();
+        self.engine.read(|cluster| {
+            let coordinators = cluster.coordinators().map(|member| member.peer.as_str());
+            plan_upgrade(
+                cluster.recorded_version(),
+                cluster.version_held().is_some(),
+                coordinators,
+                &supported,
+            )
+        })
+    }
+
+    /// Polls the other coordinators and, while this one leads, raises the version when all are
+    /// ready. Also writes the current version to the data folder, so that a build that does not
+    /// support it refuses to start. Runs until dropped.
+    pub async fn keep(self, leadership: watch::Receiver<Leadership>, folder: PathBuf) {
+        let mut recorded = None;
+        loop {
+            self.poll(|_| true).await;
+            if leadership.borrow().is_ours {
+                self.raise().await;
+            }
+
+            let version = Some(self.engine.version());
+            if recorded != version {
+                recorded = version.filter(|version| write_version_file(&folder, *version));
+            }
+            tokio::time::sleep(POLL_INTERVAL).await;
+        }
+    }
+
+    /// Polls every coordinator not known to be silent, so that their answers are no older than this
+    /// call. A coordinator lost since the last round delays the call until the timeout. Only
+    /// [`VersionTracker::keep`] polls coordinators known to be silent.
+    pub async fn refresh(&self) {
+        let called_at = clock::monotonic();
+        // One round serves all callers that were waiting for the lock.
+        let mut refreshed = self.refreshed.lock().await;
+        if *refreshed <= called_at {
+            *refreshed = clock::monotonic();
+            let is_silent =
+                |peer: &str| self.polls.lock().get(peer).is_some_and(|(_, build)| build.is_none());
+            self.poll(|peer| !is_silent(peer)).await;
+        }
+    }
+
+    async fn poll(&self, should_poll: impl Fn(&str) -> bool) {
+        let peers: Vec<String> = self.engine.read(|cluster| {
+            let peers = cluster.coordinators().filter(|member| member.peer != self.own_peer);
+            peers.map(|member| member.peer.clone()).collect()
+        });
+        self.polls.lock().retain(|peer, _| peers.contains(peer));
+
+        let requests = peers.into_iter().filter(|peer| should_poll(peer)).map(|peer| async move {
+            let polled_at = clock::monotonic();
+            let build = fetch_build(&self.network, &peer).await;
+            let mut polls = self.polls.lock();
+            // Two rounds may overlap; keep the answer to the later request.
+            if polls.get(&peer).is_none_or(|(newest, _)| *newest <= polled_at) {
+                polls.insert(peer, (polled_at, build));
+            }
+        });
+        join_all(requests).await;
+    }
+
+    /// Proposes raising the version if all coordinators are ready for it.
+    pub async fn raise(&self) {
+        if let UpgradePlan::Raise { to, witnesses } = self.upgrade_plan() {
+            match self.engine.propose(keys::CLUSTER, Action::VersionRaise { to, witnesses }).await {
+                Ok(Ok(_)) => tracing::info!(version = to.0, "raised the cluster version"),
+                Ok(Err(refusal)) => {
+                    tracing::info!(%refusal, "could not raise the cluster version yet")
+                }
+                Err(error) => tracing::debug!(%error, "the cluster version is not raised yet"),
+            }
+        }
+        #[cfg(debug_assertions)]
+        self.rehearse().await;
+    }
+
+    /// For upgrade tests: the simulated next build records that it ran, using a command that older
+    /// builds do not know.
+    #[cfg(debug_assertions)]
+    async fn rehearse(&self) {
+        let is_due = self.engine.read(|cluster| {
+            cluster.version() >= ClusterVersion::NEXT && cluster.rehearsed().is_none()
+        });
+        if is_due {
+            let software = cluster_version::software().to_owned();
+            if let Err(error) =
+                self.engine.propose(keys::CLUSTER, Action::Rehearse { software }).await
+            {
+                tracing::debug!(
+                    %error,
+                    "could not propose the test command of the next build; will retry"
+                );
+            }
+        }
+    }
+}
+
+/// Whether a coordinator answers now.
+pub async fn is_responsive(network: &Network, peer: &str) -> bool {
+    fetch_build(network, peer).await.is_some()
+}
+
+/// Asks another coordinator for its build and health; `None` if it does not answer.
+async fn fetch_build(network: &Network, peer: &str) -> Option<CoordinatorBuild> {
+    let id: PeerId = peer.parse().ok()?;
+    let build = async {
+        match network.open(id, Protocol::Build).await {
+            Ok(mut stream) => match stream.receive::<BuildReport>().await {
+                Ok(Some(build)) => {
+                    let parsed = cluster_version::read_build(&build);
+                    if parsed.is_none() {
+                        tracing::warn!(
+                            peer,
+                            ?build,
+                            "ignored an invalid build description from a coordinator"
+                        );
+                    }
+                    parsed
+                }
+                Ok(None) | Err(_) => None,
+            },
+            Err(error) => {
+                tracing::debug!(
+                    peer,
+                    %error,
+                    "could not ask a coordinator for its build; will ask again"
+                );
+                None
+            }
+        }
+    };
+
+    let response = async { Some((build.await?, health_exchange::fetch(network, id).await?)) };
+    let ((software, supported), condition) =
+        tokio::time::timeout(RESPONSE_TIMEOUT, response).await.ok().flatten()?;
+    Some(CoordinatorBuild { software, supported, condition })
+}
+
+/// Answers other coordinators' requests for this coordinator's build.
+pub async fn serve(mut incoming: IncomingStreams) {
+    while let Some((peer, mut stream)) = incoming.next().await {
+        let sending = async move {
+            if let Err(error) = stream.send(&cluster_version::build()).await {
+                tracing::debug!(
+                    %peer,
+                    %error,
+                    "could not tell another coordinator which version this one runs"
+                );
+            }
+            stream.close().await;
+        };
+        tokio::spawn(async move {
+            let _ = tokio::time::timeout(RESPONSE_TIMEOUT, sending).await;
+        });
+    }
+}
+
+/// Writes the version to the data folder; false on failure. The cluster state records the version
+/// too, but this file is read earlier and gives an unsupported build a clearer error.
+fn write_version_file(folder: &Path, version: ClusterVersion) -> bool {
+    let result = replication::data_dir::record_version(folder, version);
+    result
+        .inspect_err(|error| {
+            tracing::warn!(
+                %error,
+                "could not write the cluster version into the data folder"
+            )
+        })
+        .is_ok()
+}

@@ -1,0 +1,136 @@
+//! Requests about the folder from which a job was submitted: which machines can access it, and
+//! which task results were copied into it.
+
+use lote_types::model::{HostChoice, HostKey, Resources, TaskId, Timestamp};
+use lote_types::protocol::delivery::ResultDelay;
+use lote_types::protocol::folder::{Delivery, FolderVisibility};
+use lote_types::protocol::results::ResultOrigin;
+use lote_types::spec::JobDependency;
+use lote_types::spec::folder_snapshot::{AwaitedResults, Snapshot};
+use serde::{Deserialize, Serialize};
+
+#[doc(hidden)]
+pub use crate::released_paths::folder::*;
+
+/// Checks which hosts can access a folder. Takes a `POST` with a [`FolderProbe`] and an optional
+/// voucher (a worker's signed statement of who the caller is), and returns [`FolderProbeResults`].
+pub const PROBE_PATH: &str = "/lote/folders/look";
+/// The query with which [`PROBE_PATH`] waits longer, and for all hosts. It is no member of
+/// [`FolderProbe`], because release 7732dae would refuse that.
+pub const WAIT_FOR_ALL_QUERY: &str = "patient=true";
+
+/// The path that lists a job's [`FolderResults`]. A `GET` passes the name of the last known result
+/// in the parameter `after`. A `DELETE` discards the results that have not reached the folder.
+pub fn results_path(job: &str) -> String {
+    format!("/lote/jobs/{job}/folder")
+}
+
+/// Like [`results_path`], for the caller's deleted job with this id or number.
+pub fn deleted_results_path(job: &str) -> String {
+    format!("/lote/deleted-jobs/{job}/folder")
+}
+
+/// The path of one result, selected by the parameter `name`. `GET` returns the archive of the
+/// task's changed files, and `POST` records its [`Delivery`].
+pub fn result_path(job: &str) -> String {
+    format!("/lote/jobs/{job}/folder/result")
+}
+
+/// Asks a new job's candidate hosts whether they see the marker file that the client has put into
+/// the job's folder.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase", default, deny_unknown_fields)]
+pub struct FolderProbe {
+    pub folder: String,
+    /// Identifies the marker file; if `None`, no host is asked.
+    pub marker: Option<u64>,
+    /// The ids under which workers may know the submitting machine.
+    pub machine: Vec<String>,
+    pub pool: String,
+    pub hosts: HostChoice,
+    pub name: String,
+    pub after: Vec<JobDependency>,
+}
+
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
+pub struct FolderProbeResults {
+    pub hosts: Vec<HostProbeResult>,
+    /// The hosts that the job may use once they return.
+    pub lost: Vec<HostProbeResult>,
+    /// The storage container for the job's [`Snapshot`]; `None` until the cluster is upgraded.
+    pub container: Option<String>,
+    /// The cluster's time, for [`Snapshot::taken`].
+    pub now: Timestamp,
+    /// False for a coordinator of release 7732dae, which would ignore [`Snapshot::sync`].
+    pub knows_sync: bool,
+    /// The worker that will copy the results into the submitter's folder, for
+    /// [`Snapshot::courier`].
+    pub courier: Option<HostKey>,
+    /// Whether there is no `courier` because a worker of the submitting machine did not answer.
+    pub is_courier_silent: bool,
+    /// The jobs whose results the new job's tasks will see, for [`Snapshot::after`].
+    pub after: Vec<AwaitedResults>,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub struct HostProbeResult {
+    pub key: HostKey,
+    pub name: String,
+    pub sight: FolderVisibility,
+    /// Whether the host is on the submitting machine.
+    pub is_own: bool,
+    /// Whether the host's worker runs an earlier release.
+    pub is_old: bool,
+    /// Whether the host should have answered, and did not.
+    #[serde(default)]
+    pub is_silent: bool,
+    pub mount_obstacle: Option<String>,
+    #[serde(default)]
+    pub size: HostSize,
+}
+
+/// The most that a host can give to one task. `None` means unknown.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
+pub struct HostSize {
+    pub resources: Option<Resources>,
+    pub gpu_type: Option<String>,
+    /// The slots of the host's largest node in the job's pool.
+    pub slots: Option<u16>,
+}
+
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
+pub struct FolderResults {
+    /// The copy of the submitter's folder in which the job runs; `None` if the job runs directly in
+    /// that folder.
+    pub snapshot: Option<Snapshot>,
+    /// Whether results are still in transit: a worker is copying them into the submitter's folder,
+    /// or an ended task is uploading its result to the cluster. If so, `results` is empty.
+    pub is_busy: bool,
+    /// The ids of the job's first run and its retries, if one of them has a snapshot. Each has its
+    /// own results.
+    pub runs: Vec<String>,
+    pub results: Vec<FolderTaskResult>,
+    pub has_more: bool,
+    /// Whether the job belongs to the caller. False for an operator who asks about a person's job.
+    pub is_callers: bool,
+    /// Why a machine of a multi-node task could not store its files.
+    pub unsaved: Option<String>,
+    /// Why a worker still has files of the job's current run.
+    pub delay: Option<ResultDelay>,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub struct FolderTaskResult {
+    pub name: String,
+    pub task: TaskId,
+    /// Results are written in the order of this number.
+    #[serde(default)]
+    pub serial: u64,
+    pub origin: Option<ResultOrigin>,
+    pub delivery: Option<Delivery>,
+}

@@ -1,0 +1,66 @@
+//! The messages about content, and how their frames are written to a stream and read from it.
+
+pub use lote_types::protocol::content_transfer::*;
+
+use lote_types::protocol::codec;
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+use std::io;
+use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
+
+#[doc(hidden)]
+pub use crate::released_paths::protocol_data::*;
+
+/// Why a frame could not be sent or received.
+#[derive(Debug, thiserror::Error)]
+pub enum DataStreamError {
+    #[error("the stream broke: {0}")]
+    Io(#[from] io::Error),
+    #[error("a frame of {0} bytes is too long")]
+    TooLong(u32),
+    #[error("bad frame: {0}")]
+    Frame(#[from] codec::Error),
+}
+
+/// Writes one frame, without flushing.
+pub async fn send<T: Serialize>(
+    stream: &mut (impl AsyncWrite + Unpin),
+    message: &T,
+) -> Result<(), DataStreamError> {
+    let body = codec::encode(VERSION, message)?;
+    let length = u32::try_from(body.len()).unwrap_or(u32::MAX);
+    if length > FRAME_MAX {
+        return Err(DataStreamError::TooLong(length));
+    }
+
+    stream.write_all(&length.to_be_bytes()).await?;
+    stream.write_all(&body).await?;
+    Ok(())
+}
+
+/// Reads one frame; `None` at the end mark, or when the peer stopped between frames.
+pub async fn receive<T: DeserializeOwned>(
+    stream: &mut (impl AsyncRead + Unpin),
+) -> Result<Option<T>, DataStreamError> {
+    let mut prefix = [0; 4];
+    match stream.read_exact(&mut prefix).await {
+        Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => return Ok(None),
+        other => other.map(|_| ())?,
+    }
+
+    let length = u32::from_be_bytes(prefix);
+    match length {
+        0 => return Ok(None),
+        length if length > FRAME_MAX => return Err(DataStreamError::TooLong(length)),
+        _ => {}
+    }
+
+    // Grow the buffer only as bytes arrive, so that a false length cannot force a large allocation.
+    let mut body = Vec::new();
+    stream.take(u64::from(length)).read_to_end(&mut body).await?;
+    if body.len() as u64 != u64::from(length) {
+        return Err(DataStreamError::Io(io::ErrorKind::UnexpectedEof.into()));
+    }
+
+    Ok(Some(codec::decode(VERSION, &body, u64::from(FRAME_MAX))?))
+}

@@ -1,0 +1,216 @@
+//! Stores an attempt's changes in the cluster. A stage with changes is deleted only after that.
+
+use super::changes::{BaseFiles, StageChanges};
+use super::lower_layer::Layout;
+use super::staging_folder::{Stage, StageEnding, StageRecord};
+use super::{SnapshotStore, blocking, periodic_sync, unsent_results};
+use crate::transfer::{Error, Retries, retrying};
+use lote_shared::chunks::{CHUNK, Manifest};
+use lote_shared::protocol_io::data::DataRequest;
+use lote_types::protocol::delivery::Remark;
+use lote_types::protocol::results::{ResultKind, ResultMetadata};
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::{fs, io};
+
+impl SnapshotStore {
+    /// Stores the files of an attempt that has ended. After an error they wait on this machine, and
+    /// are visible at `shown_at`.
+    ///
+    /// `record` serves for a stage that a worker of release 7732dae made.
+    pub async fn save(
+        self: Arc<Self>,
+        (stage, record): (Stage, StageRecord),
+        kind: ResultKind,
+        shown_at: PathBuf,
+        retries: Retries,
+    ) -> Result<(), String> {
+        let this = Arc::clone(&self);
+        let ended_stage = stage.clone();
+        let loaded = blocking(move || this.load_record(&ended_stage, record)).await;
+        let Some(record) = loaded.map_err(|error| error.to_string())? else { return Ok(()) };
+
+        let (ending, message) = match self.store_stage(&stage, &record, kind, retries).await {
+            Ok(None) => return Ok(()),
+            Ok(Some(unreadable)) => {
+                (StageEnding::StoredInPart, format!("the worker cannot read {unreadable}"))
+            }
+            Err(error) => (StageEnding::Unsent(kind), error_text(&error)),
+        };
+
+        let setting_aside = blocking(move || {
+            let recorded = stage
+                .write_ending(ending)
+                .and_then(|()| unsent_results::link_files(&stage, &shown_at));
+            self.set_aside(&stage.0);
+            recorded
+        });
+        if let Err(error) = setting_aside.await {
+            tracing::warn!(
+                %error,
+                "could not show a task's unsent files in its directory; the worker still keeps them"
+            );
+        }
+        Err(message)
+    }
+
+    /// Returns `None` if the attempt has nothing to store.
+    fn load_record(
+        &self,
+        stage: &Stage,
+        mut fallback: StageRecord,
+    ) -> io::Result<Option<StageRecord>> {
+        if !stage.upper(0).try_exists()? {
+            stage.remove();
+            if self.has_unsent(stage) {
+                return Err(io::Error::other("the upload failed before the worker restarted"));
+            }
+            return Ok(None);
+        }
+
+        if fallback.snapshot.sync.is_empty() && !stage.may_have_changes() {
+            self.remove_untouched(stage);
+            return Ok(None);
+        }
+
+        Ok(Some(stage.record().unwrap_or_else(|_| {
+            fallback.environments = self.environments_among(&stage.layouts().unwrap_or_default());
+            // The record matters only if this upload fails.
+            let _ = stage.write_record(&fallback);
+            fallback
+        })))
+    }
+
+    /// Stores a stage and removes it. If files cannot be read, stores the others, keeps the stage,
+    /// and names those files.
+    pub(super) async fn store_stage(
+        self: &Arc<Self>,
+        stage: &Stage,
+        record: &StageRecord,
+        kind: ResultKind,
+        retries: Retries,
+    ) -> Result<Option<String>, Error> {
+        // What the task had not synced may be torn after a reboot.
+        let kind = if record.boot == self.boot { kind } else { ResultKind::Crashed };
+        let stored = async {
+            let changes =
+                Arc::new(self.list_changes(stage, record, retries).await.map_err(Error::Read)?);
+            // Even an empty result undoes the attempt's rounds.
+            if !changes.is_empty() || !record.snapshot.sync.is_empty() {
+                retrying(retries, || self.upload_changes(record, kind, Arc::clone(&changes)))
+                    .await?;
+            }
+            Ok(changes.remarks.0.get(&Remark::Unreadable).and_then(|tally| tally.files()))
+        };
+
+        let stored = stored.await;
+        match &stored {
+            Ok(None) => {
+                let this = Arc::clone(self);
+                let stage = stage.clone();
+                let _ = tokio::task::spawn_blocking(move || this.remove_stored(&stage)).await;
+            }
+            Ok(Some(_)) => {}
+            Err(error) => self.report_unsent(record, kind, error).await,
+        }
+        stored
+    }
+
+    async fn list_changes(
+        self: &Arc<Self>,
+        stage: &Stage,
+        record: &StageRecord,
+        retries: Retries,
+    ) -> io::Result<StageChanges> {
+        let has_base = record.boot == self.boot || self.unpack_base_again(record, retries).await;
+        let this = Arc::clone(self);
+        let stage = stage.clone();
+        let record = record.clone();
+        blocking(move || {
+            let is_untouched = fs::read_dir(stage.upper(0))?.next().is_none();
+            let base = if has_base && !is_untouched {
+                this.read_base(&stage)?
+            } else {
+                BaseFiles::default()
+            };
+            StageChanges::collect(&stage, &record, &base)
+        })
+        .await
+    }
+
+    /// Unpacked snapshots are not synced, so those of an earlier boot cannot be trusted. Without
+    /// its base a result still has all that the task wrote, but replaces and removes nothing.
+    async fn unpack_base_again(&self, record: &StageRecord, retries: Retries) -> bool {
+        let Some(layout) = Layout::all_for(record).into_iter().next() else { return false };
+        let unpacked = self.unpack_layout(layout, retries).await;
+        if let Err(error) = &unpacked {
+            tracing::warn!(
+                %error,
+                attempt = %record.producer.attempt,
+                "could not fetch the snapshot of an interrupted task; \
+                 its changed files come back as conflicts"
+            );
+        }
+        unpacked.is_ok()
+    }
+
+    /// Uploads one tree of an attempt, once.
+    pub(super) async fn upload_changes(
+        &self,
+        record: &StageRecord,
+        kind: ResultKind,
+        changes: Arc<StageChanges>,
+    ) -> Result<Manifest, Error> {
+        let bytes = changes.length();
+        if let Some(ticket) = record.ticket.clone()
+            && bytes > CHUNK as u64
+        {
+            self.store.tell_about_result(DataRequest::ResultAnnounced { ticket, bytes }).await?;
+        }
+
+        let facts =
+            ResultMetadata { kind, remarks: changes.remarks.clone(), ..record.facts.clone() };
+        let pack = move |tree: &mut dyn io::Write| {
+            let index = changes.write(tree)?;
+            if kind == ResultKind::Round {
+                periodic_sync::check_unchanged(&changes, &index)
+            } else {
+                Ok(())
+            }
+        };
+
+        let ticket = record.ticket.clone();
+        let producer = record.producer;
+        let commit = move |manifest| match ticket {
+            Some(ticket) => DataRequest::ResultWithFacts { ticket, manifest, facts },
+            None => DataRequest::Result { producer, manifest, is_log: kind.is_interim() },
+        };
+        self.store.stream_result(pack, commit).await
+    }
+
+    /// Lets the job's state say that files wait on this machine.
+    pub(super) async fn report_unsent(
+        &self,
+        record: &StageRecord,
+        kind: ResultKind,
+        error: &Error,
+    ) {
+        let Some(ticket) = record.ticket.clone() else { return };
+        let request = DataRequest::ResultUnsent { ticket, kind, reason: error_text(error) };
+        if let Err(error) = self.store.tell_about_result(request).await {
+            tracing::debug!(
+                %error,
+                "could not report a task's unsent files; the next try reports them"
+            );
+        }
+    }
+}
+
+/// The text of an error for the job's owner, without the words of HTTP.
+fn error_text(error: &Error) -> String {
+    match error {
+        Error::Denied(_, message) => message.clone(),
+        Error::Read(error) => error.to_string(),
+        error => error.to_string(),
+    }
+}
