@@ -1,4 +1,4 @@
-//! The supervisor of the leader's pool actors. It owns one `PoolActor` actor (a group) per pool.
+//! The supervisor of the leader's pool actors. It owns one `PoolActor` (a group) per pool.
 //! Each restart creates a new instance (generation) of the group.
 //!
 //! A group that panicked or failed is dropped and rebuilt from the replicated state: immediately
