@@ -10,7 +10,7 @@ use lote_core::state::access_tokens::AccessChange;
 use lote_core::state::audit::{AuditActor, AuditedChange};
 use lote_core::state::blobs::BlobAction;
 use lote_core::state::command::{NodeChange, ScheduleOperation};
-use lote_core::state::people::roster::PersonChange;
+use lote_core::state::people::known_people::PersonChange;
 use lote_core::state::{Action, ClusterVersion};
 use lote_types::spec::StartChange;
 

@@ -7,7 +7,7 @@
 //! * [`swarm_plan`] decides which host pulls a file from which; [`swarm`] does its I/O.
 //! * [`replicas`] makes the second copy of every chunk, and fetches missing chunks.
 //! * [`maintenance`] removes and copies chunks in the background. [`gc`] and [`repair`] decide for
-//!   it, and [`references`] lists the chunks in use.
+//!   it, and [`referenced_chunks`] lists the chunks in use.
 //! * [`sweeper`] drives the removal of detached records.
 //!
 //! Apart from the status file of [`copies_status`], nothing here survives a crash, and nothing
@@ -21,7 +21,7 @@ pub mod identity_url;
 pub mod maintenance;
 pub mod peer_coordinators;
 pub mod quota;
-pub mod references;
+pub mod referenced_chunks;
 pub mod repair;
 pub mod replicas;
 pub mod state_backend;

@@ -16,8 +16,8 @@
 
 pub mod authority;
 pub mod client;
-pub(crate) mod embedded;
 pub mod message;
+pub(crate) mod open_embedded_cluster;
 pub mod server;
 pub mod throttle;
 

@@ -12,6 +12,7 @@ pub mod root {
         pub use crate::health_exchange::{OwnHealth as Own, fetch as ask};
     }
     pub mod data {
+        pub use crate::chunks::referenced_chunks as references;
         pub use crate::chunks::state_backend as backend;
         pub use crate::chunks::*;
         pub mod address {
@@ -368,7 +369,7 @@ pub mod api_native_storage {
 }
 
 pub mod api_native_submission_files {
-    pub use crate::api::native::submission::files::{
+    pub use crate::api::native::submission::input_and_store::{
         input_file as input, input_location as input_of, store_container as store_container_of,
     };
 }
@@ -859,4 +860,8 @@ mod methods {
 
 pub mod node_files {
     pub use crate::node_files::host_requests as interface;
+}
+
+pub mod api_native_submission {
+    pub use crate::api::native::submission::input_and_store as files;
 }

@@ -29,12 +29,12 @@ mod entry_payload;
 mod failover;
 pub mod member_thread;
 pub mod membership;
+mod openraft_types;
 mod peers;
 mod pending_replies;
 mod proposal_queue;
 mod replica;
 mod stale_disk;
-mod types;
 
 #[doc(hidden)]
 pub use crate::released_paths::replication::*;
@@ -53,15 +53,15 @@ pub use clock::{ClockCore, SystemClocks, TimeReading, TimeSource};
 pub use clock_skew::OFF_MS as CLOCK_OFF_MS;
 pub use clock_skew::watch::ClusterClocks;
 pub use data_dir::disk_space::UploadSpaceCheck;
-pub use data_dir::disks::{Disks, MachineDisks};
+pub use data_dir::disk_trait::{Disks, MachineDisks};
 pub use data_dir::log_store::LogStore;
 pub use data_dir::{log, opening, recover};
 pub use driver::{DriverParts, NO_LEADER_TIMEOUT, RaftDriver};
 pub use entry_payload::Payload;
+pub use openraft_types::{MemberId, RaftMember, RaftTypes, Replies, TypeConfig};
 pub use peers::forward::{EngineRequest, EngineResponse, ForwardedRequest};
 pub use peers::transport::{PeerLinks, RaftTransport};
 pub use replica::{MemberStatus, RaftRole, Replica, ReplicaStatus};
-pub use types::{MemberId, RaftMember, RaftTypes, Replies, TypeConfig};
 
 use self::apply::{applier, snapshot};
 use crate::engine::Engine;

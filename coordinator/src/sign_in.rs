@@ -9,7 +9,7 @@ use crate::{audit, clock};
 use lote_api::people::EndedLogins;
 use lote_core::state::access_tokens::{AccessChange, AccessToken, OsUser, Rights};
 use lote_core::state::audit::AuditActor;
-use lote_core::state::people::roster::{PersonChange, removed_user_message};
+use lote_core::state::people::known_people::{PersonChange, removed_user_message};
 use lote_core::state::{Action, Cluster, ClusterVersion, keys};
 use lote_shared::network::{IncomingStreams, PeerStreamError};
 use lote_shared::sign_in::{CoordinatorUrls, Pass, PassRequest, REQUEST_BYTES_MAX};

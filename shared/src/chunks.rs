@@ -27,23 +27,23 @@
 //! * [`store`]: [`ChunkStore`], the folder on disk, and the group commit of new chunks.
 //! * [`write`]: cutting a stream of bytes into chunks; [`read`]: verified ranges and the walk over
 //!   a manifest;
-//!   [`compose`]: one manifest from many; [`verify_manifest`]: verifies a peer's manifest.
+//!   [`concatenate`]: one manifest from many; [`verify_manifest`]: verifies a peer's manifest.
 //! * [`fetch`]: the calling side of `protocol::data`; [`swarm`]: both sides of `protocol::swarm`,
 //!   over [`in_flight`], the chunks in transit.
-//! * [`borrowed`]: chunks that a cache reads from a task's file until it has copied them.
+//! * [`read_from_task_files`]: chunks that a cache reads from a task's file until it has copied them.
 //!
 //! **Crash safety.** A chunk is renamed into place only after its bytes are synced, and a writer's
 //! `finish` returns only after the folders are synced too. Opening the store removes the files that
 //! a crash left in `tmp/`. A damaged chunk is never served: reading it fails and moves it to
 //! `damaged/`.
 
-pub mod borrowed;
 pub mod chunk_lists;
-pub mod compose;
+pub mod concatenate;
 pub mod fetch;
 pub mod file_trailer;
 pub mod in_flight;
 pub mod read;
+pub mod read_from_task_files;
 pub mod store;
 pub mod swarm;
 pub mod verify_manifest;

@@ -27,14 +27,14 @@ mod admission;
 mod allow_list;
 mod behaviour;
 mod config;
+mod connection_handler;
 mod driver;
 mod error;
 mod handle;
-mod handler;
 mod handshake_limit;
 pub mod identity;
 mod idle_timeout;
-pub mod memory;
+pub mod in_memory_network;
 mod muxer;
 pub mod rate_limit;
 mod stream;
@@ -42,9 +42,9 @@ mod stream_protocols;
 
 #[doc(hidden)]
 pub use crate::released_paths::network::*;
+mod stream_transport;
 #[cfg(test)]
 mod tests;
-mod transport;
 
 pub use addresses::multiaddr;
 pub use config::NetworkConfig;

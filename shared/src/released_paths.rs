@@ -75,8 +75,10 @@ pub mod blob_list {
 
 pub mod chunks {
     pub use crate::chunks::chunk_lists as list;
+    pub use crate::chunks::concatenate as compose;
     pub use crate::chunks::file_trailer as seal;
     pub use crate::chunks::read::{ChunkSpan as Piece, ChunkWalk as Walk};
+    pub use crate::chunks::read_from_task_files as borrowed;
     pub use crate::chunks::verify_manifest as check;
     pub use crate::chunks::write::{AsyncFileWriter as Upload, ByteObserver as Tap};
     pub use lote_types::content::hash_tree::ChunkPosition as Position;
@@ -90,11 +92,11 @@ pub mod chunks {
 }
 
 pub mod chunks_borrowed {
-    pub use crate::chunks::borrowed::TargetFile as Target;
+    pub use crate::chunks::read_from_task_files::TargetFile as Target;
 }
 
 pub mod chunks_compose {
-    pub use crate::chunks::compose::FilePart as Part;
+    pub use crate::chunks::concatenate::FilePart as Part;
 }
 
 pub mod chunks_fetch {
@@ -154,6 +156,7 @@ pub mod manual {
 
 pub mod network {
     pub use crate::network::identity::PeerIdentity as Identity;
+    pub use crate::network::in_memory_network as memory;
     pub use crate::network::{
         IdleTimeoutStream as Patient, IncomingStreams as Incoming, NetworkConfig as Config,
         PeerStream as Stream, PeerStreamError as StreamError, address_group as neighbourhood,
@@ -169,7 +172,9 @@ pub mod network_identity {
 }
 
 pub mod network_memory {
-    pub use crate::network::memory::{LinkConditions as Conditions, MemoryNetwork as Fabric};
+    pub use crate::network::in_memory_network::{
+        LinkConditions as Conditions, MemoryNetwork as Fabric,
+    };
 }
 
 pub mod open_files {
@@ -181,8 +186,8 @@ pub mod open_files {
 
 pub mod protocol {
     pub use lote_types::protocol::{
-        build_report as build, codec, condition, delivery, files, folder, host, people, results,
-        session, storage, swarm, tunnel,
+        build_report as build, codec, condition, files, folder, host, people,
+        results_delivery as delivery, session, snapshot_results as results, storage, swarm, tunnel,
     };
 }
 

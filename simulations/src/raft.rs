@@ -37,7 +37,7 @@ use self::network_conditions::NetworkConditions;
 use self::world::RaftWorld;
 use crate::oracle::OracleViolation;
 use crate::world::{Random, Trace, TraceHash, TraceLine, TraceListener};
-use lote_shared::network::memory::MemoryNetwork;
+use lote_shared::network::in_memory_network::MemoryNetwork;
 use parking_lot::Mutex;
 use std::fmt;
 use std::sync::Arc;

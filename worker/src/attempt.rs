@@ -5,7 +5,7 @@
 //!
 //! * [`state_machine`]: decides the next step and the outcome; pure.
 //! * [`actor`]: carries out those steps, and feeds their results back.
-//! * [`assigned`]: the attempt as the leader has assigned it.
+//! * [`assigned_attempt`]: the attempt as the leader has assigned it.
 //! * `keys`, `versions`: the attempt's name and data at the keeper.
 //!
 //! Its files:
@@ -26,7 +26,7 @@
 //! * `diagnose`, `failure_line`: examine a failed attempt, and find the error in its output.
 
 pub mod actor;
-pub mod assigned;
+pub mod assigned_attempt;
 pub mod container;
 mod coordination_command;
 mod diagnose;
@@ -37,9 +37,9 @@ pub mod fetch;
 pub mod idle_gpus;
 mod keeper_keys;
 pub(crate) mod mounts;
-pub(crate) mod output;
 pub mod packages;
-mod process;
+mod process_setup;
+pub(crate) mod redirect_output;
 mod registry_auth;
 mod sent_files;
 mod slurm_commands;

@@ -22,9 +22,9 @@
 
 pub(crate) mod capability_labels;
 mod config;
-mod generation;
 pub(crate) mod health_report;
 mod input_channels;
+mod keeper_generation;
 mod keeper_upgrade;
 pub(crate) mod load;
 mod reboot;
@@ -33,7 +33,7 @@ mod stopping;
 
 use crate::WorkerConfig;
 use crate::attempt::actor::{AttemptName, AttemptSubject, SavedAttempt, key, parse_key};
-use crate::attempt::assigned::AssignedAttempt;
+use crate::attempt::assigned_attempt::AssignedAttempt;
 use crate::attempt::state_machine::ProcessEnd;
 use crate::context::{HostContext, signal};
 use crate::machine::clock::{HostClock, HostTime};

@@ -6,7 +6,7 @@
 //! ```
 //!
 //! To see how a worker is put together, read `Worker::open` for the parts that live as long as the
-//! worker, and then `host/generation.rs` for those that are rebuilt after a failure.
+//! worker, and then `host/keeper_generation.rs` for those that are rebuilt after a failure.
 //!
 //! Each module uses only those below it in this list:
 //!

@@ -6,7 +6,7 @@ pub mod root {
     pub use crate::machine::address;
     pub use crate::node::free_disk_space as reclaim;
     pub use crate::node_files::{kept_logs, log_uploads as logs};
-    pub use crate::services::{logins, tunnel};
+    pub use crate::services::{ssh_logins as logins, tunnel};
     pub use lote_keeper as keeper;
     pub use lote_keeper::remove_tree as removal;
     pub mod cache {
@@ -130,7 +130,7 @@ pub mod machine {
 pub mod node {
     pub use crate::node_files::node_log as log;
     pub mod machine {
-        pub use crate::attempt::assigned::AssignedAttempt as Work;
+        pub use crate::attempt::assigned_attempt::AssignedAttempt as Work;
         pub use crate::machine::clock::HostTime as Now;
         pub use crate::node::state_machine::*;
         pub use crate::node::state_machine::{JournalRecord as Note, NodeEffect as Effect};
@@ -158,6 +158,7 @@ pub mod terminals {
 }
 
 pub mod users {
+    pub use crate::users::user_namespace as namespace;
     pub use crate::users::{TaskUser as User, pool_group_id as group_of};
     pub use lote_keeper::users::is_pool_id as is_own;
     pub mod here {
@@ -207,7 +208,7 @@ mod methods {
     use actix::Handler;
     use actix::dev::ToEnvelope;
     use lote_keeper::wire::ExitCause;
-    use lote_shared::chunks::borrowed::TargetFile;
+    use lote_shared::chunks::read_from_task_files::TargetFile;
     use lote_shared::network::Network;
     use lote_shared::network::PeerId;
     use lote_shared::network::identity::PeerIdentity;

@@ -4,7 +4,7 @@
 //! logs and logins, for signals and measurements, and about users' folders.
 
 pub mod identity_socket;
-pub mod logins;
+pub mod ssh_logins;
 pub mod tunnel;
 
 use crate::attempt::actor::{AttemptName, key};
@@ -12,11 +12,11 @@ use crate::machine::MachineResources;
 use crate::node_files::log_uploads::LogUploads;
 use crate::node_files::{ServedNodes, task_signals};
 use crate::snapshots::requests::FolderRequests;
-use logins::Logins;
 use lote_keeper::measure_usage::{self, MeasuredUsage};
 use lote_shared::network::{IncomingStreams, PeerStream};
 use lote_types::model::LiveUsage;
 use lote_types::protocol::files::{Error, NodeFileOperation, NodeFileRequest, NodeFileResponse};
+use ssh_logins::Logins;
 use std::fs::File;
 use std::os::unix::fs::FileExt;
 use std::path::PathBuf;

@@ -13,9 +13,9 @@
 
 pub(crate) mod ids;
 pub mod local_users;
-pub mod namespace;
 pub(crate) mod output_files;
 pub mod permissions;
+pub mod user_namespace;
 pub mod user_process;
 
 use ids::{id_for, is_pool_id};

@@ -1,7 +1,7 @@
 //! Containers and blobs of the account.
 
 use super::api_error::ApiError;
-use super::coordinators::ResendPolicy;
+use super::coordinator_failover::ResendPolicy;
 use super::{
     BLOB_VERSION, Client, StreamingResponse, check_status, encode_path, error_status, http_date_now,
 };

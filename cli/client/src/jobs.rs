@@ -1,15 +1,15 @@
 //! Requests about jobs that several commands make.
 
+pub mod latest_runs;
 pub mod reference;
 pub mod retry;
 pub mod signal;
 pub mod start_conditions;
-pub mod with_retries;
 
 use crate::common_options::plain_sentence;
 use crate::{Client, encode_segment};
 use lote_api::change_resources::{self, ChangedNeeds, NeedsChange};
-use lote_api::inspect::JobDetails;
+use lote_api::inspect_job_and_task::JobDetails;
 
 #[doc(hidden)]
 pub use crate::released_paths::jobs::*;

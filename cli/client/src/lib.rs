@@ -10,32 +10,34 @@ pub mod api_error;
 pub mod async_runtime;
 mod blobs;
 pub mod common_options;
-mod coordinators;
+mod coordinator_failover;
 pub mod data_dir;
 pub mod env_file;
 mod filtered_jobs;
+pub mod find_members;
 pub mod hints;
 pub mod interrupts;
 pub mod jobs;
 pub mod local_worker;
-pub mod members;
 pub mod outage_retry;
 pub mod personal_queue;
 pub mod private_file;
 mod released_paths;
 pub mod run_as_submitter;
 pub mod secret_arguments;
-pub mod secrets;
 pub mod sign_in;
 #[doc(hidden)]
 pub mod testing;
 pub mod text_encoding;
 pub mod tls;
 pub mod websocket;
+pub mod withhold_credentials;
 
 use api_error::ApiError;
 pub use blobs::BlobFingerprint;
-use coordinators::{COORDINATOR_TIMEOUT, CoordinatorSelector, CoordinatorTimeout, ResendPolicy};
+use coordinator_failover::{
+    COORDINATOR_TIMEOUT, CoordinatorSelector, CoordinatorTimeout, ResendPolicy,
+};
 use lote_api::credentials::sign;
 use serde::de::DeserializeOwned;
 

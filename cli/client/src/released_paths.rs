@@ -5,7 +5,9 @@
 pub mod root {
     pub use crate::async_runtime as runtime;
     pub use crate::common_options as options;
+    pub use crate::find_members as members;
     pub use crate::run_as_submitter as person;
+    pub use crate::withhold_credentials as secrets;
     pub use crate::{
         BlobFingerprint as Listed, UnansweredKind as Silence, batch_error_message as message_of,
         encode_path as path, encode_segment as part, error_code as code_of,
@@ -68,8 +70,8 @@ pub mod env_file {
 }
 
 pub mod jobs {
+    pub use crate::jobs::latest_runs as runs;
     pub use crate::jobs::start_conditions as start;
-    pub use crate::jobs::with_retries as runs;
     pub use crate::jobs::{change_resources as change_needs, waiting_reason as why_it_waits};
 }
 
@@ -78,7 +80,7 @@ pub mod jobs_reference {
 }
 
 pub mod jobs_runs {
-    pub use crate::jobs::with_retries::{
+    pub use crate::jobs::latest_runs::{
         LatestRuns as Latest, compare_task_ids as by_number, fetch as of, fetch_task_rows as rows,
         find_latest_run as of_task,
     };
@@ -89,7 +91,7 @@ pub mod jobs_start {
 }
 
 pub mod members {
-    pub use crate::members::{
+    pub use crate::find_members::{
         DRAIN_POLL_INTERVAL as DRAIN_LOOK, prefer_workers as keep_workers,
         request_maintenance as maintain,
     };
@@ -114,7 +116,7 @@ pub mod runtime {
 }
 
 pub mod secrets {
-    pub use crate::secrets::{
+    pub use crate::withhold_credentials::{
         is_credential_variable as is_variable, refuse_key_folder as check_folder,
         should_withhold as keeps_back,
     };
@@ -130,7 +132,7 @@ pub mod tls {
 mod methods {
     use crate::Client;
     use crate::api_error::ApiError;
-    use crate::jobs::with_retries::LatestRuns;
+    use crate::jobs::latest_runs::LatestRuns;
     use crate::run_as_submitter::VouchedSubmitter;
     use serde_json::Value;
     use std::path::Path;

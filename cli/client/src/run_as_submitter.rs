@@ -2,7 +2,7 @@
 //! the user's identity in a voucher that is sent with the request.
 
 use crate::sign_in::PassSource;
-use crate::{Client, local_worker, members};
+use crate::{Client, find_members, local_worker};
 use anyhow::{Context, bail, ensure};
 use lote_api::states::MemberState;
 use lote_api::status::HostStatusReport;
@@ -57,7 +57,7 @@ impl VouchedSubmitter {
     /// vouch.
     pub async fn find(client: &Client) -> anyhow::Result<Option<VouchedSubmitter>> {
         // A coordinator of an earlier build does not report this.
-        let Ok(hosts) = members::hosts(client).await else { return Ok(None) };
+        let Ok(hosts) = find_members::hosts(client).await else { return Ok(None) };
         VouchedSubmitter::find_among(
             &hosts,
             rustix::process::geteuid().as_raw(),
@@ -67,7 +67,7 @@ impl VouchedSubmitter {
 
     /// Returns the Unix user that tasks run as by default; `None` if that is the current user.
     pub async fn default_task_user(client: &Client) -> Option<String> {
-        let hosts = members::hosts(client).await.ok()?;
+        let hosts = find_members::hosts(client).await.ok()?;
         let own_uid = rustix::process::geteuid().as_raw();
         let hosts = hosts.iter().filter(|host| host.state != MemberState::Lost);
         hosts.filter_map(|host| check_task_user(host, own_uid).err()).next()

@@ -1,6 +1,6 @@
 //! WebSocket connections to the Batch API's port, through which commands reach running tasks.
 
-use super::coordinators::{CoordinatorSelector, ResendPolicy};
+use super::coordinator_failover::{CoordinatorSelector, ResendPolicy};
 use super::{Client, check_status, send, with_response_timeout};
 use actix_http::ws::{self, CloseCode, Frame, Message};
 use anyhow::{Context, bail, ensure};

@@ -15,7 +15,7 @@ use crate::times;
 use anyhow::bail;
 use cancel_delete_hold::JobAction;
 use lote_client::common_options::{ClientOptions, client};
-use lote_client::jobs::{reference, with_retries};
+use lote_client::jobs::{latest_runs, reference};
 use lote_client::{Client, encode_segment};
 use lote_jobs::follow::failures;
 use lote_jobs::follow::progress::wait_for_all;
@@ -184,7 +184,7 @@ async fn find_last_job(client: &Client) -> anyhow::Result<String> {
 async fn list_task_files(common: &ClientOptions, job: &str, task: &str) -> anyhow::Result<()> {
     let client = client(common)?;
     let job = reference::resolve_lenient(&client, job).await?;
-    let job = with_retries::find_latest_run(&client, &job, task).await?;
+    let job = latest_runs::find_latest_run(&client, &job, task).await?;
 
     let path = format!(
         "/jobs/{}/tasks/{}/files?recursive=true",

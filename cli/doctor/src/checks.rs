@@ -12,10 +12,10 @@ mod shared_folder;
 mod user_ids;
 
 use crate::DoctorArguments;
-use crate::machines::{CheckedMachine, PoolPlacement};
+use crate::find_machines::{CheckedMachine, PoolPlacement};
 use crate::probe_jobs::{ProbeError, ProbeIdentity, ProbeJob, ProbeRunner};
-use crate::probes::Probe;
-use crate::probes::machine_survey::SystemProbeResult;
+use crate::probe_programs::Probe;
+use crate::probe_programs::machine_survey::SystemProbeResult;
 use crate::report::{CheckOutcome, DoctorCheck, Finding, Topic};
 use futures::future::join_all;
 use lote_shared::clock;

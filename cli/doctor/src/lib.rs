@@ -9,9 +9,9 @@
 //! rights, and a probe meets the same obstacles as the caller's jobs.
 
 mod checks;
-mod machines;
+mod find_machines;
 mod probe_jobs;
-pub mod probes;
+pub mod probe_programs;
 mod released_paths;
 mod report;
 
@@ -61,7 +61,7 @@ pub fn main(arguments: &DoctorArguments) -> anyhow::Result<ExitCode> {
 
 async fn run(arguments: &DoctorArguments) -> anyhow::Result<ExitCode> {
     let client = client(&arguments.common)?;
-    let cluster = machines::find(&client, arguments).await?;
+    let cluster = find_machines::find(&client, arguments).await?;
     let runner = ProbeRunner::new(client);
     if std::io::stderr().is_terminal() {
         eprintln!("lote: running a few short tasks on each machine");

@@ -4,10 +4,10 @@
 //! task, and start only on resources that no waiting job can use. Each job has a deadline, which
 //! ends the job even if the command is killed.
 
-use crate::machines::PoolPlacement;
-use crate::probes::{self, Probe};
+use crate::find_machines::PoolPlacement;
+use crate::probe_programs::{self, Probe};
 use crate::report::CheckOutcome;
-use lote_api::inspect::TaskDetails;
+use lote_api::inspect_job_and_task::TaskDetails;
 use lote_api::running_tasks::{SignalRequest, signal_path};
 use lote_api::submission::Submission;
 use lote_client::run_as_submitter::VouchedSubmitter;
@@ -259,7 +259,7 @@ impl ProbeRunner {
                 output => output?,
             };
 
-            match probes::parse_answers(&output).nth(index).map(serde_json::from_str) {
+            match probe_programs::parse_answers(&output).nth(index).map(serde_json::from_str) {
                 Some(answer) => answer.map(Some).map_err(|_| unsupported_by_worker()),
                 None if has_ended => {
                     Err(ProbeError::Failed("it ended without an answer".to_owned()))
@@ -361,7 +361,7 @@ fn explain_failure(execution: &Value, errors: &str) -> ProbeError {
         }
         (Some("TaskEnded"), _) => ProbeError::NotRun(message),
         (Some("FailureExitCode"), Some(code))
-            if code == i64::from(probes::UNKNOWN_PROBE_EXIT_CODE) =>
+            if code == i64::from(probe_programs::UNKNOWN_PROBE_EXIT_CODE) =>
         {
             unsupported_by_worker()
         }

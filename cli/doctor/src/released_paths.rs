@@ -4,4 +4,5 @@
 
 pub mod root {
     pub use crate::DoctorArguments as Arguments;
+    pub use crate::probe_programs as probes;
 }

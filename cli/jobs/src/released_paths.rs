@@ -142,7 +142,7 @@ pub mod submit_getopt {
 
 pub mod submit_lists {
     pub use crate::submit::lists::{from_command as of_words, read_each_file as of_lines};
-    pub use lote_types::parse::lists::SweepList as List;
+    pub use lote_types::parse::parallel_placeholders::SweepList as List;
 }
 
 pub mod submit_notify {

@@ -1,11 +1,11 @@
 //! `lote coordinator`: runs one coordinator, which creates a new cluster or joins an existing one.
 
 use crate::discover;
-use crate::embedded_workers::EmbeddedWorkers;
 use crate::locked_data_dir::LockedDataDir;
 use crate::member_settings::{CoordinatorArguments, CoordinatorSettings};
 use crate::saved_membership::{self, SavedCoordinator, SavedJoin};
 use crate::stop_signals::StopSignals;
+use crate::workers_after_init::EmbeddedWorkers;
 use crate::write_env_file::write_when_ready;
 use anyhow::{Context, bail, ensure};
 use lote_client::data_dir::{CA_FILE, EmbeddedAccount};

@@ -9,7 +9,6 @@ mod detach;
 pub mod discover;
 pub mod disk;
 pub mod down;
-mod embedded_workers;
 pub mod https;
 pub mod init;
 pub mod locked_data_dir;
@@ -28,6 +27,7 @@ pub mod up_settings;
 pub mod up_with_command;
 pub mod worker;
 mod worker_address;
+mod workers_after_init;
 pub mod write_env_file;
 
 use std::pin::Pin;

@@ -5,8 +5,8 @@
 mod html_report;
 mod job_log;
 mod replay;
+mod replay_figures;
 mod sacct;
-mod summary;
 
 use anyhow::{Context, ensure};
 use lote_terminal::sim_arguments::SimCommand;

@@ -1,9 +1,9 @@
 //! `lote up`: one coordinator and some workers in this process, over real sockets. Without
 //! `--allow-join` all are on loopback.
 
-mod workers;
+mod embedded_worker_shares;
 
-use self::workers::{SharedMachine, WorkerTemplate};
+use self::embedded_worker_shares::{SharedMachine, WorkerTemplate};
 use crate::allow_join::{self, JoinEndpoints};
 use crate::locked_data_dir::LockedDataDir;
 use crate::up_process::UpProcess;
@@ -148,8 +148,8 @@ impl EmbeddedCluster {
         lote_worker::node::free_disk_space::clear_unfinished(folder.path());
 
         let machine = SharedMachine::detect(settings, &folder)?;
-        let workers = workers::prepare(settings, &folder)?;
-        let task_users = workers::choose_task_users(settings, &folder)?;
+        let workers = embedded_worker_shares::prepare(settings, &folder)?;
+        let task_users = embedded_worker_shares::choose_task_users(settings, &folder)?;
 
         let front = prepare_public_endpoints(settings, &folder, &account).await?;
         let ca_file = front.https.as_ref().map(|_| folder.path().join(CA_FILE));

@@ -175,7 +175,7 @@ enum LoteCommand {
     #[command(hide = true)]
     Names(name_completion::NamesArguments),
     /// One check of `lote doctor`; runs as a task.
-    #[command(hide = true, name = lote_doctor::probes::COMMAND)]
+    #[command(hide = true, name = lote_doctor::probe_programs::COMMAND)]
     DoctorProbe { request: String },
     /// Write the pages for `man` into a folder; for packages.
     #[command(hide = true)]
@@ -324,7 +324,7 @@ fn run_command(command: LoteCommand, slurm: ExternalSubcommands) -> anyhow::Resu
         LoteCommand::Whoami(whoami) => login::whoami(&whoami),
         LoteCommand::Status(status) => status::main(status),
         LoteCommand::Doctor(doctor) => lote_doctor::main(&doctor),
-        LoteCommand::DoctorProbe { request } => lote_doctor::probes::main(&request),
+        LoteCommand::DoctorProbe { request } => lote_doctor::probe_programs::main(&request),
         LoteCommand::Storage(storage) => storage::main(storage),
         LoteCommand::Disk(disk) => disk::main(disk),
         LoteCommand::Upgrade(upgrade) => upgrade::main(upgrade),

@@ -15,7 +15,7 @@ use lote_jobs::submit::getopt::{OptionSpec, ignored, works};
 use lote_jobs::submit::run::{run_attached, submit_and_await_start};
 use lote_jobs::submit::shell::submit_and_attach;
 use lote_jobs::submit::slurm::OPTIONS;
-use lote_steps::environment::variable;
+use lote_steps::inherited_environment::variable;
 use lote_steps::launcher::terminal_size;
 use lote_types::spec::process::INPUT_FILE;
 use std::io::IsTerminal;

@@ -5,7 +5,7 @@
 
 mod accounting_table;
 mod array_elements;
-mod columns;
+mod format_columns;
 #[cfg(feature = "fuzzing")]
 pub mod fuzzing;
 mod install_links;
@@ -15,7 +15,7 @@ mod job_rows;
 mod job_states;
 mod job_wrapper;
 mod json;
-mod node;
+mod machine_as_node;
 mod partitions;
 #[cfg(test)]
 mod reference_docs;
@@ -32,9 +32,9 @@ mod selection;
 mod sinfo;
 mod squeue;
 mod srun;
-mod steps;
+mod step_rows;
 mod times;
-mod user;
+mod user_names;
 
 #[cfg(feature = "fuzzing")]
 pub use lote_steps::mpi::pmi;

@@ -135,7 +135,7 @@ pub fn find_shortfall(
 #[cfg(test)]
 pub mod tests {
     use super::*;
-    use crate::node::SlurmNode;
+    use crate::machine_as_node::SlurmNode;
     use serde_json::json;
 
     pub fn partitions() -> Partitions {

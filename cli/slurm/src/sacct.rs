@@ -7,8 +7,8 @@ use crate::job_rows::JobRow;
 use crate::job_states::SlurmState;
 use crate::selection::JobSelection;
 use crate::squeue::{ValueStyle, features, tres, uid};
-use crate::steps::{self, JobStep};
-use crate::{json, times, user};
+use crate::step_rows::{self, JobStep};
+use crate::{json, times, user_names};
 use anyhow::Context;
 use lote_api::job_filter::TaskDetail;
 use lote_jobs::submit::getopt::ValueKind::{Maybe, Nothing, Value};
@@ -191,9 +191,9 @@ async fn list(invocation: SlurmInvocation) -> anyhow::Result<String> {
 
     let client = invocation::client()?;
     let shows_all_users =
-        invocation.has("allusers") || !selection.ids.is_empty() || user::current().0 == 0;
+        invocation.has("allusers") || !selection.ids.is_empty() || user_names::current().0 == 0;
     if selection.filter.users.is_empty() && !shows_all_users {
-        selection.filter.users = vec![user::caller_name(&client)];
+        selection.filter.users = vec![user_names::caller_name(&client)];
     }
     selection.filter.since = since;
 
@@ -204,9 +204,9 @@ async fn list(invocation: SlurmInvocation) -> anyhow::Result<String> {
     let shows_steps =
         !invocation.has("allocations") || selection.ids.iter().any(|id| id.step.is_some());
     let steps = if shows_steps {
-        steps::fetch_for_rows(&client, &rows).await
+        step_rows::fetch_for_rows(&client, &rows).await
     } else {
-        rows.iter().map(steps::reported).collect()
+        rows.iter().map(step_rows::reported).collect()
     };
 
     let mut objects = Vec::new();
@@ -298,7 +298,7 @@ fn job_cell(row: &JobRow, steps: &[JobStep], name: &str, style: &ValueStyle) -> 
         "State" if row.state == SlurmState::Cancelled => format!("CANCELLED by {}", uid(row)),
         "State" => row.state.long_name().to_owned(),
         "ExitCode" => row.exit().to_string(),
-        "DerivedExitCode" => steps::worst_exit(steps).to_string(),
+        "DerivedExitCode" => step_rows::worst_exit(steps).to_string(),
         "Submit" => time(Some(job.created)),
         "Eligible" => time(row.eligible()),
         "Start" if task.started.is_none() && !row.state.is_open() => "None".to_owned(),
@@ -315,7 +315,7 @@ fn job_cell(row: &JobRow, steps: &[JobStep], name: &str, style: &ValueStyle) -> 
         "User" => job.user().to_owned(),
         "UID" => uid(row).to_string(),
         "GID" => slurm_options.gid.to_string(),
-        "Group" => user::group_name(slurm_options.gid),
+        "Group" => user_names::group_name(slurm_options.gid),
         "QOS" => slurm_options.qos.clone().unwrap_or_else(|| "normal".to_owned()),
         "Priority" => (job.priority + PRIORITY_BASE).to_string(),
         "Comment" => slurm_options.comment.clone().unwrap_or_default(),
@@ -329,7 +329,7 @@ fn job_cell(row: &JobRow, steps: &[JobStep], name: &str, style: &ValueStyle) -> 
         "StdIn" | "StdOut" | "StdErr" => {
             crate::squeue::field_value(row, &name.to_lowercase(), style)
         }
-        _ => shared_cell(row, name, (row.elapsed(), row.cpus()), steps::cpu_ms(row, steps)),
+        _ => shared_cell(row, name, (row.elapsed(), row.cpus()), step_rows::cpu_ms(row, steps)),
     }
 }
 
@@ -389,7 +389,8 @@ mod tests {
         let style = ValueStyle::default();
         for row in queue(&json!([array()])).into_rows(false) {
             table.add_row(|name| job_cell(&row, &[], name, &style));
-            for step in steps::reported(&row).iter().filter(|_| !invocation.has("allocations")) {
+            for step in step_rows::reported(&row).iter().filter(|_| !invocation.has("allocations"))
+            {
                 table.add_row(|name| step_cell(&row, step, name, &style));
             }
         }

@@ -4,12 +4,12 @@ use crate::invocation::{self, SlurmCommand, SlurmInvocation};
 use crate::job_rows::{JobRow, RowScope};
 use crate::job_states::SlurmState;
 use crate::selection::{JobSelection, StepId};
-use crate::user;
+use crate::user_names;
 use anyhow::{anyhow, bail, ensure};
 use lote_api::job_filter::{QueueFilter, TaskDetail};
 use lote_api::running_tasks::SignalRequest;
+use lote_client::jobs::latest_runs::LatestRuns;
 use lote_client::jobs::signal;
-use lote_client::jobs::with_retries::LatestRuns;
 use lote_client::{Client, encode_segment, error_code};
 use lote_jobs::submit::getopt::ValueKind::{Nothing, Value};
 use lote_jobs::submit::getopt::{OptionSpec, ignored, refused, works};
@@ -71,7 +71,7 @@ async fn run(invocation: &SlurmInvocation) -> anyhow::Result<()> {
 
     let client = invocation::client()?;
     if invocation.has("me") {
-        selection.filter.users = vec![user::caller_name(&client)];
+        selection.filter.users = vec![user_names::caller_name(&client)];
     }
 
     let steps: Vec<_> = selection.ids.extract_if(.., |id| id.step.is_some()).collect();

@@ -10,10 +10,10 @@ use crate::squeue::{
     MIN_JOB_AGE_MS, ValueStyle, features, fetch_jobs, field_value, includes_task, tres, uid,
 };
 use crate::times::{self, TimeFormat};
-use crate::{VERSION, array_elements, hostlist, json, partitions, scontrol_update, steps};
+use crate::{VERSION, array_elements, hostlist, json, partitions, scontrol_update, step_rows};
 use lote_api::job_filter::{JobQuery, TaskDetail};
 use lote_api::retry::{RetryRequest, RetrySelection};
-use lote_client::jobs::with_retries::LatestRuns;
+use lote_client::jobs::latest_runs::LatestRuns;
 use lote_client::{Client, encode_segment, error_code, jobs};
 use lote_jobs::submit::getopt::ValueKind::{Maybe, Nothing, Value};
 use lote_jobs::submit::getopt::{OptionSpec, ignored, refused, works};
@@ -494,7 +494,7 @@ async fn show_steps(step_id: Option<&str>, format: ShowFormat) -> Result<String,
     let mut selection = JobSelection::from_ids(step_id).map_err(failure)?;
     let client = connect().await?;
     let rows = selection.fetch_running_rows(&client).await?;
-    let steps = steps::fetch_running(&client, &selection, &rows).await;
+    let steps = step_rows::fetch_running(&client, &selection, &rows).await;
 
     match step_id {
         Some(id) if steps.is_empty() => Err(EarlyExit::Failed(format!("Job step {id} not found"))),
@@ -507,7 +507,7 @@ async fn show_steps(step_id: Option<&str>, format: ShowFormat) -> Result<String,
     }
 }
 
-fn step_fields(row: &JobRow, step: &steps::JobStep) -> [FieldLine; 4] {
+fn step_fields(row: &JobRow, step: &step_rows::JobStep) -> [FieldLine; 4] {
     let record = &step.record;
     [
         vec![

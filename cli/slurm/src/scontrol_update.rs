@@ -193,7 +193,7 @@ async fn update_nodes(arguments: &[&str]) -> Result<(), EarlyExit> {
 
     let hosts = crate::hostlist::expand(list).filter(|hosts| !hosts.is_empty());
     for host in hosts.ok_or_else(|| failure(format!("Invalid node name specified: {list}")))? {
-        lote_client::members::set_drain(&host, reason)
+        lote_client::find_members::set_drain(&host, reason)
             .await
             .map_err(|error| failure(crate::invocation::format_error(&error)))?;
     }

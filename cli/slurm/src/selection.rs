@@ -9,8 +9,8 @@ use lote_api::job_filter::{QueueFilter, TaskDetail};
 use lote_api::job_views::JobView;
 use lote_client::Client;
 use lote_jobs::submit::slurm::dependency::parse_job_and_index;
-use lote_steps::environment::variable;
-use lote_types::parse::numbers::NumberRange;
+use lote_steps::inherited_environment::variable;
+use lote_types::parse::array_ranges::NumberRange;
 
 /// The part after the dot in `12.0` and `12.batch`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -121,8 +121,11 @@ impl JobSelection {
             .transpose();
         let hosts = invocation.get("nodelist").unwrap_or_default();
         let jobs = invocation.options().filter(|(name, _)| *name == "jobs").map(|(_, list)| list);
-        let users =
-            invocation.get_all("user").iter().map(|name| crate::user::resolve_name(name)).collect();
+        let users = invocation
+            .get_all("user")
+            .iter()
+            .map(|name| crate::user_names::resolve_name(name))
+            .collect();
 
         Ok(JobSelection {
             filter: QueueFilter {

@@ -1,8 +1,8 @@
 //! `sinfo`: partitions and their nodes.
 
-use crate::columns::{self, FormatPiece};
+use crate::format_columns::{self, FormatPiece};
 use crate::invocation::{self, EarlyExit, SlurmCommand, SlurmInvocation};
-use crate::node::{AllocationTally, SlurmNode};
+use crate::machine_as_node::{AllocationTally, SlurmNode};
 use crate::selection::admits;
 use crate::times::{self, TimeFormat};
 use crate::{hostlist, json, partitions};
@@ -151,7 +151,7 @@ fn parse_format(invocation: &SlurmInvocation) -> Result<Vec<FormatPiece<Field>>,
         EarlyExit::Failed(format!("sinfo: error: Invalid node format specification: {field}"))
     };
     if let Some(format) = invocation.get("Format") {
-        return columns::parse_name_format(format, field_by_name).map_err(invalid);
+        return format_columns::parse_name_format(format, field_by_name).map_err(invalid);
     }
 
     let default_format =
@@ -164,7 +164,7 @@ fn parse_format(invocation: &SlurmInvocation) -> Result<Vec<FormatPiece<Field>>,
         };
     let variable = std::env::var("SINFO_FORMAT").ok();
     let format = invocation.get("format").or(variable.as_deref()).unwrap_or(default_format);
-    columns::parse_letter_format(format, field_by_letter)
+    format_columns::parse_letter_format(format, field_by_letter)
         .map_err(|letter| invalid(letter.to_string()))
 }
 
@@ -264,19 +264,21 @@ fn render_table(
 
     let sort_keys = invocation.get("sort").unwrap_or(if invocation.has("Node") { "N" } else { "" });
     let field = |key: &str| key.parse().map_or_else(|_| field_by_name(key), field_by_letter);
-    columns::sort(&mut groups, sort_keys, field, |group, (name, _)| field_value(group, name))
-        .map_err(|key| format!("Invalid sort specification: {key}"))?;
+    format_columns::sort(&mut groups, sort_keys, field, |group, (name, _)| {
+        field_value(group, name)
+    })
+    .map_err(|key| format!("Invalid sort specification: {key}"))?;
 
     let mut text = String::new();
     if !invocation.has("noheader") {
-        text += &columns::render_line(pieces, |(_, header)| (*header).to_owned());
+        text += &format_columns::render_line(pieces, |(_, header)| (*header).to_owned());
         text.push('\n');
     }
 
     // Without a partition column, a node in several partitions would give duplicate lines.
     let mut seen = BTreeSet::new();
     for group in &groups {
-        let line = columns::render_line(pieces, |(name, _)| field_value(group, name));
+        let line = format_columns::render_line(pieces, |(name, _)| field_value(group, name));
         if shows("partition") || shows("partitionname") || seen.insert(line.clone()) {
             text += &line;
             text.push('\n');

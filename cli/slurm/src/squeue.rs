@@ -3,13 +3,13 @@
 mod step_table;
 
 use crate::accounting_table::MemoryUnits;
-use crate::columns::{self, FormatPiece};
+use crate::format_columns::{self, FormatPiece};
 use crate::invocation::{self, EarlyExit, SlurmCommand, SlurmInvocation};
 use crate::job_rows::{FetchedJobs, JobRow};
 use crate::job_states::SlurmState;
 use crate::selection::{JobSelection, admits};
 use crate::times::{self, TimeFormat};
-use crate::{json, node, steps, user};
+use crate::{json, machine_as_node, step_rows, user_names};
 use lote_api::job_filter::{JobQuery, TaskDetail};
 use lote_client::Client;
 use lote_jobs::submit::getopt::ValueKind::{Maybe, Nothing, Value};
@@ -219,7 +219,7 @@ async fn list(mut invocation: SlurmInvocation) -> Result<String, EarlyExit> {
     };
     let usage_failure = |error: anyhow::Error| EarlyExit::Failed(format!("squeue: error: {error}"));
 
-    invocation.add_defaults(&VARIABLES, lote_steps::environment::variable);
+    invocation.add_defaults(&VARIABLES, lote_steps::inherited_environment::variable);
     let pieces = parse_format(&invocation)?;
     let style = ValueStyle::from_invocation(&invocation)?;
     let ids =
@@ -230,7 +230,8 @@ async fn list(mut invocation: SlurmInvocation) -> Result<String, EarlyExit> {
     }
 
     let client = invocation::client().map_err(load_failure)?;
-    let me = (invocation.has("me") || invocation.has("notme")).then(|| user::caller_name(&client));
+    let me =
+        (invocation.has("me") || invocation.has("notme")).then(|| user_names::caller_name(&client));
     if invocation.has("me") {
         selection.filter.users = me.iter().cloned().collect();
     }
@@ -239,7 +240,7 @@ async fn list(mut invocation: SlurmInvocation) -> Result<String, EarlyExit> {
     rows.retain(|row| !invocation.has("notme") || me.as_deref() != Some(row.job.user()));
 
     let field = |key: &str| key.parse().map_or_else(|_| field_by_name(key), field_by_letter);
-    columns::sort(
+    format_columns::sort(
         &mut rows,
         invocation.get("sort").unwrap_or_default(),
         field,
@@ -250,7 +251,7 @@ async fn list(mut invocation: SlurmInvocation) -> Result<String, EarlyExit> {
     // Any data parser is accepted, as in the releases.
     let is_json = invocation.has("json") || invocation.has("yaml");
     if invocation.has("steps") {
-        let steps = steps::fetch_running(&client, &selection, &rows).await;
+        let steps = step_rows::fetch_running(&client, &selection, &rows).await;
         return Ok(if is_json {
             json::jobs::render_steps(&steps)
         } else {
@@ -352,7 +353,7 @@ fn parse_format(invocation: &SlurmInvocation) -> Result<Vec<FormatPiece<Field>>,
         .ok()
         .filter(|_| !invocation.has("long") && !invocation.has("format"));
     if let Some(format) = invocation.get("Format").or(variable.as_deref()) {
-        return columns::parse_name_format(format, field_by_name).map_err(|name| {
+        return format_columns::parse_name_format(format, field_by_name).map_err(|name| {
             EarlyExit::Failed(format!("squeue: error: Invalid job format specification: {name}"))
         });
     }
@@ -370,10 +371,13 @@ fn parse_format(invocation: &SlurmInvocation) -> Result<Vec<FormatPiece<Field>>,
     let format = invocation.get("format").or(variable.as_deref()).unwrap_or(default_format);
 
     let all_fields: Vec<String> = FIELDS.iter().map(|(letter, ..)| format!("%{letter}")).collect();
-    columns::parse_letter_format(&format.replace("%all", &all_fields.join("|")), field_by_letter)
-        .map_err(|letter| {
-            EarlyExit::Failed(format!("squeue: error: Invalid job format specification: {letter}"))
-        })
+    format_columns::parse_letter_format(
+        &format.replace("%all", &all_fields.join("|")),
+        field_by_letter,
+    )
+    .map_err(|letter| {
+        EarlyExit::Failed(format!("squeue: error: Invalid job format specification: {letter}"))
+    })
 }
 
 fn render_table(
@@ -384,11 +388,11 @@ fn render_table(
 ) -> String {
     let mut text = String::new();
     if has_header {
-        text += &columns::render_line(pieces, |(_, header)| (*header).to_owned());
+        text += &format_columns::render_line(pieces, |(_, header)| (*header).to_owned());
         text.push('\n');
     }
     for row in rows {
-        text += &columns::render_line(pieces, |(name, _)| field_value(row, name, style));
+        text += &format_columns::render_line(pieces, |(name, _)| field_value(row, name, style));
         text.push('\n');
     }
     text
@@ -416,7 +420,7 @@ pub fn field_value(row: &JobRow, name: &str, style: &ValueStyle) -> String {
         "name" => job.name.clone(),
         "username" => job.user().to_owned(),
         "userid" => uid(row).to_string(),
-        "groupname" => user::group_name(slurm_options.gid),
+        "groupname" => user_names::group_name(slurm_options.gid),
         "groupid" => slurm_options.gid.to_string(),
         "partition" => job.pool.clone(),
         "timeused" => times::short(row.elapsed()),
@@ -459,7 +463,7 @@ pub fn field_value(row: &JobRow, name: &str, style: &ValueStyle) -> String {
         "command" => slurm_options.command.clone(),
         "tres-per-node" => {
             if job.gpus > 0 {
-                format!("gres/{}", node::gres(job.gpu_type.as_deref(), job.gpus))
+                format!("gres/{}", machine_as_node::gres(job.gpu_type.as_deref(), job.gpus))
             } else {
                 "N/A".to_owned()
             }
@@ -502,7 +506,7 @@ pub fn features(row: &JobRow) -> String {
 }
 
 pub fn uid(row: &JobRow) -> u32 {
-    row.job.owner.as_deref().and_then(user::find_uid).unwrap_or(row.job.slurm_options.uid)
+    row.job.owner.as_deref().and_then(user_names::find_uid).unwrap_or(row.job.slurm_options.uid)
 }
 
 /// The job's resources in Slurm's TRES format: `cpu=2,mem=4G,node=1,billing=2,gres/gpu=1`.

@@ -9,8 +9,8 @@ pub use options::COMMAND;
 pub use outside_job::take_input;
 
 use crate::invocation::{self, EarlyExit, SlurmInvocation};
-use lote_steps::environment::variable;
-use lote_steps::job::{EnclosingJob, FIRST_AGENT_VARIABLE};
+use lote_steps::enclosing_job::{EnclosingJob, FIRST_AGENT_VARIABLE};
+use lote_steps::inherited_environment::variable;
 use lote_steps::request::StepRequest;
 use std::process::ExitCode;
 
@@ -34,7 +34,7 @@ fn run(invocation: SlurmInvocation) -> Result<ExitCode, EarlyExit> {
 
     let request = request::parse_step_request(invocation.clone(), variable).map_err(failure)?;
     let job_id = invocation.get("jobid").map(str::to_owned).or_else(|| variable("SLURM_JOB_ID"));
-    let enclosing_job = EnclosingJob::find(crate::user::current().1)
+    let enclosing_job = EnclosingJob::find(crate::user_names::current().1)
         .map_err(failure)?
         .filter(|job| job_id.as_ref().is_none_or(|id| job.has_id(id)));
 

@@ -2,7 +2,7 @@
 //! exists as a command, too (`lote host`, `token`, `upgrade`, `storage`).
 
 use super::PageRequest;
-use super::actions::{ActionOutcome, SubmittedForm};
+use super::button_actions::{ActionOutcome, SubmittedForm};
 use actix_web::HttpResponse;
 use actix_web::body::to_bytes;
 use lote_api::members::{CreatedJoinToken, JoinTokenRequest};

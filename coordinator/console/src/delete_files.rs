@@ -1,6 +1,6 @@
 //! Deletes files and folders of a container, after a confirmation page that counts them.
 
-use super::actions::{ActionOutcome, SubmittedForm};
+use super::button_actions::{ActionOutcome, SubmittedForm};
 use super::layout::{FormAction, HtmlPage, button};
 use super::page_url::{PageUrl, link};
 use super::{PageRequest, format};

@@ -13,7 +13,7 @@ pub mod new_job;
 mod pool;
 mod schedule;
 
-use super::actions::is_same_origin;
+use super::button_actions::is_same_origin;
 use super::layout::{self, HtmlPage};
 use super::page_url::PageUrl;
 use super::{PageRequest, with_security_headers};

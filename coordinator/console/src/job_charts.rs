@@ -1,5 +1,5 @@
 //! Drawings that read every task of a job: the task grid, which the page's script draws ([`grid`]),
-//! the same tasks in one line ([`strip`]), their run times ([`times`]) and their dependencies
+//! the same tasks in one line ([`strip`]), their run times ([`machine_lanes`]) and their dependencies
 //! ([`graph`]).
 //!
 //! Each drawing is computed in short steps and cached. Except for strips, a drawing is reused for
@@ -7,8 +7,8 @@
 
 mod graph;
 mod grid;
+mod machine_lanes;
 mod strip;
-mod times;
 
 use super::page_url::link;
 use super::{Console, PageRequest, retried_tasks, with_security_headers};
@@ -172,7 +172,7 @@ pub async fn redirect_to_task(
 /// Renders when a job's tasks ran. The cached drawing names inputs, so the visitor must have the
 /// right to read the job.
 pub async fn render_times(request: &PageRequest, job: JobKey, now: Timestamp) -> Markup {
-    let render = async { times::draw(request, job, now).await.into_string() };
+    let render = async { machine_lanes::draw(request, job, now).await.into_string() };
     PreEscaped(request.console.drawings.get_or_render((job, "times"), render).await.to_string())
 }
 

@@ -1,7 +1,7 @@
 //! The form that changes the time limit and the resources of a job's tasks.
 
 use super::PageRequest;
-use super::actions::{ActionOutcome, SubmittedForm};
+use super::button_actions::{ActionOutcome, SubmittedForm};
 use super::layout::{FormAction, form};
 use lote_api::change_resources::{NeedsChange, TaskNeeds};
 use lote_coordinator::api::batch::errors::Error;

@@ -9,9 +9,9 @@
 //! updates, draws maps and follows logs. The templates escape all text that comes from users and
 //! tasks.
 
-mod actions;
 mod admin_actions;
 mod alerts;
+mod button_actions;
 mod cluster_page;
 mod delete_files;
 mod format;
@@ -120,7 +120,7 @@ fn register(config: &mut web::ServiceConfig, console: Console) {
         .configure(manual_pages::service)
         .route("/lote/ui/in", web::get().to(sign_in::handle_sign_in))
         .route("/lote/ui/out", web::post().to(sign_in::handle_sign_out))
-        .route("/lote/ui/do", web::post().to(actions::handle_action))
+        .route("/lote/ui/do", web::post().to(button_actions::handle_action))
         .route("/lote/ui/assets/{name}", web::get().to(layout::asset))
         .route("/lote/ui/map/{job}", web::get().to(job_charts::serve_grid))
         .route("/lote/ui/map/{job}/{number}", web::get().to(job_charts::redirect_to_task))

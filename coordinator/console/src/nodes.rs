@@ -5,7 +5,7 @@ use super::format::{self, count, counted, node_class, optional_timestamp, timest
 use super::layout::{FormAction, HtmlPage, button};
 use super::page_url::{PageUrl, encode, link};
 use super::{PageRequest, ROOT, task_inputs};
-use lote_api::nodes::NodeDetails;
+use lote_api::inspect_pool_and_node::NodeDetails;
 use lote_api::wording;
 use lote_coordinator::api::batch::operations::Operation;
 use lote_coordinator::api::native::inspect::node_details;

@@ -4,7 +4,7 @@ use super::PageRequest;
 use super::format::{self, counted, state};
 use super::layout::{FormAction, HtmlPage, button, form};
 use super::page_url::link;
-use lote_api::nodes::{NodeSummary, PoolDetails};
+use lote_api::inspect_pool_and_node::{NodeSummary, PoolDetails};
 use lote_api::wording;
 use lote_coordinator::api::batch::operations::Operation;
 use lote_coordinator::api::native::inspect::pool_details;

@@ -1,6 +1,6 @@
 //! Schedule pages: when each schedule creates its next job, and which jobs it has created.
 
-use super::actions::{ActionOutcome, SubmittedForm};
+use super::button_actions::{ActionOutcome, SubmittedForm};
 use super::format::{state, timestamp};
 use super::layout::{FormAction, HtmlPage, button};
 use super::page_url::link;

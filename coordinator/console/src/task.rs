@@ -9,7 +9,7 @@ use super::retry::{self, Retryable};
 use super::specs::{self, SpecRedaction};
 use super::task_files::{self, TaskFileEntry};
 use super::{PageRequest, task_inputs};
-use lote_api::inspect::{AttemptDetails, TaskDetails};
+use lote_api::inspect_job_and_task::{AttemptDetails, TaskDetails};
 use lote_api::resource_usage::MachineUse;
 use lote_api::wording;
 use lote_coordinator::api::batch::errors::Error;

@@ -1,7 +1,7 @@
 //! Parses a form's task selection: ticked checkboxes and typed entries. `7` and `100-150` select
 //! tasks by number, and `first..last` by position in the grid.
 
-use super::actions::SubmittedForm;
+use super::button_actions::SubmittedForm;
 use super::{PageRequest, retried_tasks};
 use futures::{StreamExt, TryStreamExt, stream};
 use lote_coordinator::api::batch::errors::{Code, Error};

@@ -1,6 +1,6 @@
 //! Uploads from the browser: one request per file, or per part of a large file.
 
-use super::actions::is_same_origin;
+use super::button_actions::is_same_origin;
 use super::{PageRequest, with_security_headers};
 use actix_web::http::header;
 use actix_web::{HttpResponse, web};

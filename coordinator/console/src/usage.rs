@@ -1,9 +1,9 @@
 //! The usage page: each person's processor use over time, and the waiting jobs.
 
 pub mod chart;
-mod past;
+mod past_usage_charts;
 
-pub use past::PastUsageCache;
+pub use past_usage_charts::PastUsageCache;
 
 use super::format::{count, counted, timestamp};
 use super::layout::HtmlPage;
@@ -71,10 +71,10 @@ pub async fn page(request: &PageRequest, address: &PageUrl) -> HtmlPage {
     let (busy, total) = count_slots(request, account).await;
     let chart = match period {
         UsagePeriod::Hour | UsagePeriod::Day => {
-            Ok(past::chart_by_minute(request, account, period, now))
+            Ok(past_usage_charts::chart_by_minute(request, account, period, now))
         }
         UsagePeriod::Week | UsagePeriod::Month => {
-            past::chart_by_day(request, account, period, now).await
+            past_usage_charts::chart_by_day(request, account, period, now).await
         }
     };
 

@@ -78,7 +78,7 @@ pub mod state {
         LogStamp as Stamp, NOT_ENDED as NOT_YET, NodeRequirements as Needs,
         PreconditionFailure as Unmet, RunRecordKind as RunKind, StartObstacle as Obstacle,
         StateEvent as Event, TaskLifecycleEvent as TaskEvent, TaskTimes as Times,
-        WriteBatch as Batch, per_machine as machines,
+        WriteBatch as Batch, per_machine_pools as machines,
     };
     pub mod folders {
         pub use crate::state::results::*;
@@ -154,12 +154,14 @@ pub mod state_keys {
 }
 
 pub mod state_members {
+    pub use crate::state::members::worker_history as history;
     pub use crate::state::members::{
         ReplacementMode as Replacing, TOKEN_RETENTION_MS as TOKEN_KEPT_MS,
     };
 }
 
 pub mod state_people {
+    pub use crate::state::people::known_people as roster;
     pub use crate::state::people::run_time_estimates as estimates;
     pub use crate::state::people::usage_ledger as ledger;
     pub use crate::state::people::usage_samples as samples;
@@ -195,7 +197,7 @@ pub mod state_people_quotas {
 }
 
 pub mod state_people_roster {
-    pub use crate::state::people::roster::removed_user_message as removed;
+    pub use crate::state::people::known_people::removed_user_message as removed;
 }
 
 pub mod state_people_samples {
@@ -290,7 +292,7 @@ mod methods {
     use lote_types::model::time::Timestamp;
     use lote_types::protocol::host::AttemptRole;
     use lote_types::protocol::host::LeaderMessage;
-    use lote_types::protocol::results::ResultOrigin;
+    use lote_types::protocol::snapshot_results::ResultOrigin;
     use lote_types::spec::TaskSpec;
 
     #[doc(hidden)]

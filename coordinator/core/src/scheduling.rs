@@ -21,7 +21,6 @@
 
 mod allocator;
 mod dispatcher;
-mod footprint;
 mod gang_member;
 pub mod job_log_replay;
 mod launch_batch;
@@ -30,6 +29,7 @@ pub mod locality_rank;
 mod order;
 mod planner;
 mod preemption_victims;
+mod resources_and_slots;
 
 pub use allocator::idle_capacity::{GIVES_WAY_METADATA, any_pool_awaits_first_node};
 pub use allocator::machine_pools::cores_of;

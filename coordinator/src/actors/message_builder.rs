@@ -23,7 +23,7 @@ use lote_types::protocol::host::{AttemptRole, LeaderMessage, NodeGrant};
 use lote_types::spec::process::PROCESS_PROTOCOL;
 use lote_types::spec::{StartTask, TaskSpec};
 use lote_types::versions::host::is_first_release;
-use lote_types::versions::process::to_shell_line;
+use lote_types::versions::process_settings_as_shell::to_shell_line;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 

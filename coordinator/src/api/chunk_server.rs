@@ -25,7 +25,7 @@ use lote_shared::protocol_io::data::{
     ResolvedBlob,
 };
 use lote_types::model::Producer;
-use lote_types::protocol::results::{ResultKind, ResultMetadata};
+use lote_types::protocol::snapshot_results::{ResultKind, ResultMetadata};
 use std::net::IpAddr;
 use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt};
 

@@ -6,14 +6,14 @@
 //!     /batchAccounts/{account}/pools/{pool}
 //!     └─ accounts ───────────┘└─ pools ───┘
 //! ```
-//! This interface is a stateless adapter on the Azure Batch API: [`mapping`] translates bodies, and
+//! This interface is a stateless adapter on the Azure Batch API: [`pool_json_mapping`] translates bodies, and
 //! each action is an operation of that interface. Any subscription and resource group will do.
 //! Accounts are made by the operator, never here.
 
 mod accounts;
 mod applications;
-mod endpoints;
-mod mapping;
+mod endpoint_discovery;
+mod pool_json_mapping;
 mod pools;
 
 use super::batch::errors::{Code, Error};
@@ -30,8 +30,8 @@ use serde_json::{Value, json};
 /// Registers the routes; call this before registering any catch-all route.
 pub fn service(config: &mut web::ServiceConfig) {
     config
-        .route("/metadata/endpoints", web::get().to(endpoints::get))
-        .route("/tenants", web::get().to(endpoints::tenants))
+        .route("/metadata/endpoints", web::get().to(endpoint_discovery::get))
+        .route("/tenants", web::get().to(endpoint_discovery::tenants))
         .route("/subscriptions", web::to(handle))
         .route("/subscriptions/{rest:.*}", web::to(handle));
 }

@@ -69,7 +69,7 @@ fn the_manual_has_all_sizes() {
             "forwarded connections of a person at one coordinator (limit `connections`)",
             quota(Quota::Connections),
         ),
-        ("people", number(state::people::roster::PEOPLE_MAX as u64)),
+        ("people", number(state::people::known_people::PEOPLE_MAX as u64)),
         ("tasks that are added by one request", number(task::COLLECTION_MAX as u64)),
         ("tasks of an array (`--array`)", number(state::ARRAY_MAX.into())),
         ("tasks of lists (`:::`)", number(size_limits::LIST_TASKS_MAX as u64)),

@@ -6,7 +6,7 @@
 //! resumed job has several *parts*: its first run, and each run that `--resume` submitted. Each
 //! part is retried with its own specs.
 
-mod copy;
+mod clone_specs;
 mod notification;
 mod task_selection;
 
@@ -16,7 +16,7 @@ use super::batch::{BatchApi, BatchCaller, lookup};
 use super::native::folder_snapshots;
 use super::native::submission::{self, JobWriter};
 use crate::auth::rights::{Principal, ResourceRef, Right};
-use copy::SpecCopier;
+use clone_specs::SpecCopier;
 use futures::{StreamExt, stream};
 use lote_api::retry::{RetryRequest, RetryResponse};
 use lote_core::state::command::{FirstTasks, JobWithTasks};

@@ -18,7 +18,7 @@ pub mod watch;
 mod tests;
 
 use super::clock::TimeReading;
-use super::types::MemberId;
+use super::openraft_types::MemberId;
 use lote_types::model::Timestamp;
 use std::collections::BTreeMap;
 

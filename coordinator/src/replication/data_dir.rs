@@ -15,20 +15,20 @@ pub(super) mod blocking_thread;
 pub(super) mod bootstrap;
 pub(super) mod compaction;
 pub(super) mod disk_space;
-pub(super) mod disks;
+pub(super) mod disk_trait;
 pub mod log;
 pub(super) mod log_store;
 pub mod opening;
 pub mod recover;
 
-use self::disks::Disks;
+use self::disk_trait::Disks;
 use self::log::EntryId;
 use self::log::disk::{create_folder, sync_folder};
 use super::Error;
 use super::apply::applied_position::Applied;
 use super::apply::applier::{self, StoreFactory};
 use super::apply::snapshot::{self, Snapshots};
-use super::types::MemberId;
+use super::openraft_types::MemberId;
 use crate::sled_store::{self, RowStore};
 use lote_core::state::cluster_version;
 use lote_core::state::cluster_version::ClusterVersion;
@@ -404,7 +404,7 @@ impl From<sled_store::Error> for Error {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::replication::data_dir::disks::MachineDisks;
+    use crate::replication::data_dir::disk_trait::MachineDisks;
 
     #[test]
     fn of_replaced_states_one_is_left_at_most() {

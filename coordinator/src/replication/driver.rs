@@ -24,8 +24,8 @@
 //! writes an entry that carries the time, and announces the leadership only when that entry is
 //! applied.
 //!
-//! [`COMMANDS_MAX`]: super::types::COMMANDS_MAX
-//! [`COMMAND_BYTES_MAX`]: super::types::COMMAND_BYTES_MAX
+//! [`COMMANDS_MAX`]: super::openraft_types::COMMANDS_MAX
+//! [`COMMAND_BYTES_MAX`]: super::openraft_types::COMMAND_BYTES_MAX
 
 mod proposals;
 mod reads;
@@ -37,11 +37,11 @@ use self::takeover::elected_term;
 use super::apply::applier::AppliedPosition;
 use super::clock::{ClockCore, TimeSource};
 use super::data_dir::disk_space::WriteGate;
+use super::openraft_types::{COMMANDS_MAX, MemberId, RaftMember, RaftTypes};
 use super::peers::forward::{EngineRequest, EngineResponse, ForwardedRequest};
 use super::peers::transport::{PeerLinks, parse_peer_id};
 use super::pending_replies::{PendingReplies, WaitingRead};
 use super::proposal_queue::{ProposalQueue, QueuedProposal};
-use super::types::{COMMANDS_MAX, MemberId, RaftMember, RaftTypes};
 use crate::engine::{DriverRequest, Unavailable};
 use crate::leadership::Leadership;
 use futures::future::{BoxFuture, OptionFuture};

@@ -13,10 +13,10 @@
 //! is left to openraft's timeouts. A needless election costs a change of leaders, never a write.
 
 use super::clock_skew::watch::ClusterClocks;
+use super::openraft_types::{MemberId, RaftMember, RaftTypes};
 use super::peers::forward::{EngineRequest, EngineResponse};
 use super::peers::transport::{PeerLinks, parse_peer_id};
 use super::peers::wire::WireId;
-use super::types::{MemberId, RaftMember, RaftTypes};
 use futures::future::join_all;
 use lote_shared::network::{ConnectionEvent, PeerId, Protocol};
 use openraft::Raft;

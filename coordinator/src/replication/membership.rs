@@ -4,7 +4,7 @@
 //! [`next_change`] decides and is pure; [`reconcile`] runs it on the leader. Each step follows from
 //! the current inputs alone, so a new leader continues where the last one stopped.
 
-use super::types::{MemberId, RaftMember, RaftTypes};
+use super::openraft_types::{MemberId, RaftMember, RaftTypes};
 use crate::leadership::Leadership;
 use futures::future::BoxFuture;
 use openraft::{ChangeMembers, Raft};

@@ -4,9 +4,9 @@
 //! overtake the remaining bulk. So a caller who adds a million tasks delays a small write by one
 //! entry at most. Bulk proposals keep their order among themselves, and so do the other proposals.
 
+use super::openraft_types::{COMMAND_BYTES_MAX, COMMANDS_MAX};
 use super::peers::forward::EngineResponse;
 use super::peers::wire::WireBytes;
-use super::types::{COMMAND_BYTES_MAX, COMMANDS_MAX};
 use crate::engine::{CommandProposal, Unavailable};
 use lote_core::state::{Action, Reply, command};
 use std::collections::VecDeque;

@@ -14,9 +14,9 @@
 //! member that remembers is gone too, which is more than the loss of one disk.
 
 use super::data_dir::log::{self, EntryId, RaftLog};
+use super::openraft_types::{MemberId, RaftMember, RaftTypes};
 use super::peers::transport::{PeerLinks, parse_peer_id};
 use super::peers::wire::{RaftRequest, RaftResponse, WireId, WireVote};
-use super::types::{MemberId, RaftMember, RaftTypes};
 use openraft::Raft;
 use parking_lot::Mutex;
 use std::collections::{BTreeMap, BTreeSet};

@@ -5,7 +5,7 @@
 
 use crate::job_filter::JobCursor;
 use lote_types::model::{HostChoice, JobState, Ranks, Resources, RestartCause, TaskState};
-use lote_types::protocol::delivery::ResultsReport;
+use lote_types::protocol::results_delivery::ResultsReport;
 use lote_types::spec::StartConditions;
 use lote_types::spec::slurm::steps::ReportedSteps;
 use lote_types::spec::slurm::{SlurmArray, SlurmJobOptions};

@@ -3,8 +3,11 @@
 //! Each module here has the former names of one module of this crate, which imports them hidden.
 
 pub mod root {
+    pub use crate::inspect_job_and_task as inspect;
+    pub use crate::inspect_pool_and_node as nodes;
     pub use crate::job_views as views;
     pub use crate::submitter_folder as folder;
+    pub use crate::task_table as tasks;
     pub use crate::{
         change_resources as needs, job_overview as overview, resource_usage as measured,
         size_limits as sizes, websocket_fragments as fragments,
@@ -61,7 +64,7 @@ pub mod folder {
 }
 
 pub mod inspect {
-    pub use crate::inspect::WaitingTaskGroup as WaitingTasks;
+    pub use crate::inspect_job_and_task::WaitingTaskGroup as WaitingTasks;
 }
 
 pub mod jobs {
@@ -139,7 +142,7 @@ mod methods {
     use crate::partitions::Partitions;
     use crate::schedule::UnschedulableOption;
     use crate::submission::Submission;
-    use crate::tasks::TaskStatus;
+    use crate::task_table::TaskStatus;
     use lote_types::model::task::TaskState;
 
     #[doc(hidden)]

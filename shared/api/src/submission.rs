@@ -3,8 +3,8 @@
 use lote_types::model::{
     EnvironmentSetting, HostChoice, IfCutOff, NOTIFY_SUFFIX, TaskResources, Terminal, WarnBefore,
 };
-use lote_types::parse::lists::SweepEntry;
-use lote_types::parse::numbers::NumberRange;
+use lote_types::parse::array_ranges::NumberRange;
+use lote_types::parse::parallel_placeholders::SweepEntry;
 use lote_types::spec::StartConditions;
 use lote_types::spec::folder_snapshot::Snapshot;
 use lote_types::spec::process::ProcessSettings;

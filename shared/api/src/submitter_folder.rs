@@ -2,9 +2,9 @@
 //! which task results were copied into it.
 
 use lote_types::model::{HostChoice, HostKey, Resources, TaskId, Timestamp};
-use lote_types::protocol::delivery::ResultDelay;
 use lote_types::protocol::folder::{Delivery, FolderVisibility};
-use lote_types::protocol::results::ResultOrigin;
+use lote_types::protocol::results_delivery::ResultDelay;
+use lote_types::protocol::snapshot_results::ResultOrigin;
 use lote_types::spec::JobDependency;
 use lote_types::spec::folder_snapshot::{AwaitedResults, Snapshot};
 use serde::{Deserialize, Serialize};

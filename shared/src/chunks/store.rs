@@ -10,9 +10,9 @@
 //! which work on other threads. The store keeps no index: the folder is the only record of the
 //! stored chunks.
 
-use super::borrowed::BorrowedChunks;
 use super::file_trailer::{self, Seal};
 use super::hash_tree::{ChunkId, ChunkPosition, UNIT};
+use super::read_from_task_files::BorrowedChunks;
 use super::{CHUNK, Error};
 use crate::sparse::SparseWriter;
 use parking_lot::Mutex;

@@ -1,10 +1,10 @@
 //! The client and server of `/lote/swarm/1`, which forwards chunks while they are still arriving.
 
 use super::ChunkStore;
-use super::borrowed::TargetFile;
 use super::fetch::{Error, decode_announced_seal};
 use super::hash_tree::ChunkId;
 use super::in_flight::{InFlightChunks, PartialChunk};
+use super::read_from_task_files::TargetFile;
 use crate::network::rate_limit::RateLimiter;
 use crate::protocol_io::data::{self, DataStreamError};
 use bytes::{Bytes, BytesMut};

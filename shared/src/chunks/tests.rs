@@ -5,7 +5,7 @@
     reason = "ages of chunks are set beside the real time, which the store reads"
 )]
 
-use super::compose::{FilePart, compose};
+use super::concatenate::{FilePart, compose};
 use super::*;
 use futures::StreamExt;
 use rustix::io::Errno;

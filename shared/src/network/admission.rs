@@ -8,7 +8,7 @@
 use super::allow_list::AllowList;
 use super::stream::{PeerStream, StreamOrigin};
 use super::stream_protocols::{PeerRole, Protocol};
-use super::transport::StreamTransport;
+use super::stream_transport::StreamTransport;
 use libp2p::PeerId;
 use parking_lot::Mutex;
 use std::time::Duration;

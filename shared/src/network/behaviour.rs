@@ -1,6 +1,6 @@
 //! The libp2p behaviours of the swarm: Lote's admission and streams, connection limits, and pings.
 
-use super::handler::{OpenStreamRequest, StreamHandler};
+use super::connection_handler::{OpenStreamRequest, StreamHandler};
 use super::handshake_limit::HandshakeLimit;
 use super::{ConnectionEvent, NetworkShared};
 use libp2p::core::transport::PortUse;

@@ -3,8 +3,8 @@
 
 use super::addresses::{need_resolving, resolve};
 use super::behaviour::{Behaviour, BehaviourEvent};
+use super::connection_handler::OpenStreamRequest;
 use super::error::OpenError;
-use super::handler::OpenStreamRequest;
 use super::{ConnectionEvent, NetworkShared};
 use futures::StreamExt as _;
 use libp2p::core::transport::ListenerId;

@@ -3,9 +3,9 @@
 use super::admission::{ACCEPTED, BUSY, NOT_ALLOWED, NOT_SERVED, REMOVED};
 use super::behaviour::Behaviour;
 use super::config::NetworkConfig;
+use super::connection_handler::{OpenStreamRequest, OpenedStream};
 use super::driver::{NetworkCommand, NetworkDriver};
 use super::error::{Error, OpenError};
-use super::handler::{OpenStreamRequest, OpenedStream};
 use super::handshake_limit::HandshakeLimit;
 use super::stream::{PeerStream, StreamOrigin};
 use super::stream_protocols::{PeerRole, Protocol};

@@ -13,7 +13,7 @@
 //! next [`ReceiveHalf::receive`], a half-written one is finished by the next write.
 
 use super::stream_protocols::Protocol;
-use super::transport::StreamTransport;
+use super::stream_transport::StreamTransport;
 use bytes::{Buf as _, BytesMut};
 use libp2p::PeerId;
 use lote_types::protocol::codec;

@@ -12,8 +12,8 @@
 
 use super::delivery_ledger::DeliveryRecord;
 use super::index::{EntryContent, TreeEntry};
-use lote_types::protocol::delivery::Remark;
-use lote_types::protocol::results::{ResultKind, ResultOrigin};
+use lote_types::protocol::results_delivery::Remark;
+use lote_types::protocol::snapshot_results::{ResultKind, ResultOrigin};
 
 /// The state of a path in the user's folder.
 #[derive(Debug, Clone, PartialEq, Eq)]

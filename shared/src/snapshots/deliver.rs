@@ -11,8 +11,8 @@ use super::delivery_ledger::{DeliveredVersion, DeliveryLedger, DeliveryRecord};
 use super::delivery_plan::{DeliveryPlan, PlannedChange, is_protected, plan};
 use super::index::{TreeEntry, TreeIndex, join};
 use lote_types::model::Timestamp;
-use lote_types::protocol::delivery::{Delivery, Remark};
-use lote_types::protocol::results::{ResultKind, ResultOrigin};
+use lote_types::protocol::results_delivery::{Delivery, Remark};
+use lote_types::protocol::snapshot_results::{ResultKind, ResultOrigin};
 use std::collections::BTreeMap;
 use std::io;
 

@@ -4,8 +4,8 @@
 use super::conflict_rule::ExistingEntry;
 use super::index::{EntryContent, join};
 use lote_types::model::Timestamp;
-use lote_types::protocol::delivery::Remark;
-use lote_types::protocol::results::ResultAuthor;
+use lote_types::protocol::results_delivery::Remark;
+use lote_types::protocol::snapshot_results::ResultAuthor;
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -6,8 +6,8 @@ use super::deliver::{ArrivingResult, DestinationFolder};
 use super::delivery_ledger::{DeliveredVersion, DeliveryLedger, DeliveryRecord};
 use super::index::{EntryContent, TreeEntry, parents, split};
 use super::{PRIVATE_NAMES, is_conflicts_folder};
-use lote_types::protocol::delivery::Remark;
-use lote_types::protocol::results::ResultKind;
+use lote_types::protocol::results_delivery::Remark;
+use lote_types::protocol::snapshot_results::ResultKind;
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 

@@ -6,7 +6,7 @@ use super::deliver::{ArrivingResult, DestinationFolder, EntryWithOffset, FileGro
 use super::delivery_ledger::{DeliveredVersion, DeliveryLedger, DeliveryRecord};
 use super::index::{EntryContent, TreeEntry, TreeIndex, join, split};
 use lote_types::model::Timestamp;
-use lote_types::protocol::results::{ResultKind, ResultOrigin};
+use lote_types::protocol::snapshot_results::{ResultKind, ResultOrigin};
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 

@@ -2,7 +2,7 @@
 //! its folder.
 
 use lote_types::protocol::codec;
-use lote_types::protocol::results::ResultKind;
+use lote_types::protocol::snapshot_results::ResultKind;
 use rustix::fs::{Mode, Timespec, Timestamps, fchmod, futimens};
 use rustix::io::Errno;
 use serde::de::{SeqAccess, Visitor};

@@ -23,8 +23,8 @@ use conflict_folder::ConflictFolder;
 use destination::DiskFolder;
 use folder_descriptor::RootFolder;
 use ledger_file::LockedLedger;
-use lote_types::protocol::delivery::{Delivery, Remark};
-use lote_types::protocol::results::{DeliveryTarget, ResultKind, ResultOrigin};
+use lote_types::protocol::results_delivery::{Delivery, Remark};
+use lote_types::protocol::snapshot_results::{DeliveryTarget, ResultKind, ResultOrigin};
 use std::io::{self, Read, Seek};
 use std::path::Path;
 

@@ -1,13 +1,13 @@
 //! Parsers for the values that users type in commands and forms.
 
+pub mod array_ranges;
 pub mod duration;
 pub mod hostlist;
-pub mod lists;
 mod memory;
-pub mod numbers;
-pub mod patterns;
+pub mod parallel_placeholders;
 pub mod script;
 pub mod shell;
+pub mod slurm_file_patterns;
 pub mod timestamp;
 
 pub use memory::MemorySize;

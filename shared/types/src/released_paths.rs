@@ -6,16 +6,17 @@ pub mod root {
     pub use crate::{build_name as software, format as words};
     pub mod typed {
         pub use crate::parse::MemorySize as Memory;
+        pub use crate::parse::slurm_file_patterns as patterns;
         pub use crate::parse::*;
         pub mod lists {
-            pub use crate::parse::lists::*;
-            pub use crate::parse::lists::{SweepEntry as Entry, SweepList as List};
+            pub use crate::parse::parallel_placeholders::*;
+            pub use crate::parse::parallel_placeholders::{SweepEntry as Entry, SweepList as List};
         }
         pub mod moment {
             pub use crate::parse::timestamp::parse_future_time as coming;
         }
         pub mod numbers {
-            pub use crate::parse::numbers::{NumberRange as Range, TaskNumbers as Numbers};
+            pub use crate::parse::array_ranges::{NumberRange as Range, TaskNumbers as Numbers};
         }
         pub mod script {
             pub use crate::parse::script::contains_placeholder as has_mark;
@@ -90,6 +91,8 @@ pub mod model_pool {
 pub mod protocol {
     pub use crate::protocol::build_report as build;
     pub use crate::protocol::content_transfer as data;
+    pub use crate::protocol::results_delivery as delivery;
+    pub use crate::protocol::snapshot_results as results;
     pub mod condition {
         pub use crate::protocol::coordinator_health::*;
         pub use crate::protocol::coordinator_health::{
@@ -118,7 +121,7 @@ pub mod protocol_data {
 }
 
 pub mod protocol_delivery {
-    pub use crate::protocol::delivery::FileTally as Tally;
+    pub use crate::protocol::results_delivery::FileTally as Tally;
 }
 
 pub mod protocol_files {
@@ -130,11 +133,11 @@ pub mod protocol_files {
 }
 
 pub mod protocol_folder {
-    pub use crate::protocol::delivery::FileTally as Tally;
     pub use crate::protocol::folder::{
         FolderAction as Action, FolderRequest as Request, FolderResponse as Response,
         FolderVisibility as Sight,
     };
+    pub use crate::protocol::results_delivery::FileTally as Tally;
 }
 
 pub mod protocol_host {
@@ -148,7 +151,7 @@ pub mod protocol_members {
 }
 
 pub mod protocol_results {
-    pub use crate::protocol::results::{
+    pub use crate::protocol::snapshot_results::{
         DeliveryRequest as DeliveryOrder, ResultMetadata as ResultFacts,
     };
 }
@@ -295,4 +298,8 @@ mod methods {
             self.describe()
         }
     }
+}
+
+pub mod versions {
+    pub use crate::versions::process_settings_as_shell as process;
 }

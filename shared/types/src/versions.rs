@@ -12,9 +12,12 @@ pub mod delivery;
 pub mod host;
 pub mod job;
 pub mod pool;
-pub mod process;
+pub mod process_settings_as_shell;
 pub mod slurm;
 pub mod task;
+
+#[doc(hidden)]
+pub use crate::released_paths::versions::*;
 
 /// Converts each item of a list.
 fn convert_all<A, B: From<A>>(items: Vec<A>) -> Vec<B> {

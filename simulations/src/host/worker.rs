@@ -24,7 +24,7 @@ use lote_types::protocol::host::{
 use lote_types::protocol::session::{
     AcceptOutcome, DelayedAcks, LeaseClock, Session, SessionLimits, SessionResume,
 };
-use lote_worker::attempt::assigned::AssignedAttempt;
+use lote_worker::attempt::assigned_attempt::AssignedAttempt;
 use lote_worker::attempt::idle_gpus::IdleWatch;
 use lote_worker::attempt::state_machine::{
     self, AttemptEvent, AttemptMachine, AttemptSettings, ProcessEnd,

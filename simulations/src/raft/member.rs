@@ -20,7 +20,7 @@ use lote_core::state::{
     Action, Cluster, ClusterVersion, Command, LoadError, LogStamp, Reply, WriteBatch,
 };
 use lote_shared::network::PeerRole;
-use lote_shared::network::memory::MemoryNetwork;
+use lote_shared::network::in_memory_network::MemoryNetwork;
 use lote_types::model::Timestamp;
 use parking_lot::Mutex;
 use std::collections::{BTreeMap, BTreeSet};

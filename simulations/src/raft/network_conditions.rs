@@ -3,7 +3,7 @@
 use crate::world::{Random, RandomStream, peer};
 use lote_coordinator::replication::MemberId;
 use lote_shared::network::PeerId;
-use lote_shared::network::memory::LinkConditions;
+use lote_shared::network::in_memory_network::LinkConditions;
 use parking_lot::Mutex;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;

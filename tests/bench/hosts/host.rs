@@ -10,7 +10,7 @@ use lote_types::protocol::host::{
     Hello, LeaderMessage, NodeGrant, PROTOCOL, PROTOCOL_LABEL, Welcome,
 };
 use lote_types::protocol::session::LeaseClock;
-use lote_worker::attempt::assigned::AssignedAttempt;
+use lote_worker::attempt::assigned_attempt::AssignedAttempt;
 use lote_worker::machine::clock::{HostClock, HostTime};
 use lote_worker::node::state_machine::{NodeEffect, NodeMachine};
 use lote_worker::session::coordinators::KnownCoordinators;

@@ -51,7 +51,7 @@ mod requests;
 mod shutdown;
 mod sockets;
 pub mod spawn;
-mod spawners;
+mod spawner_threads;
 mod startup;
 pub mod sys;
 pub mod systemd_scope;
@@ -104,7 +104,7 @@ struct KeeperState {
     unrecorded: BTreeSet<String>,
     pid_records: PidRecords,
     spawn_queue: VecDeque<(Box<ProcessSpec>, ProcessHandles)>,
-    spawners: spawners::SpawnerPool,
+    spawners: spawner_threads::SpawnerPool,
     /// The master ends of the attempts' terminals. Each is kept until the exit is acknowledged, as
     /// it may hold unread output.
     terminals: BTreeMap<String, Arc<OwnedFd>>,

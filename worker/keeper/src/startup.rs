@@ -9,8 +9,8 @@ use super::sockets::listen;
 use super::wire::AttemptExit;
 use super::{
     BOOT_VARIABLE, Keeper, KeeperState, SOCKET, core_pinning, deadlines, exec_in_task,
-    measure_usage, memory_watch, priorities, private_tmp, process_tree, shutdown, spawners, sys,
-    terminals,
+    measure_usage, memory_watch, priorities, private_tmp, process_tree, shutdown, spawner_threads,
+    sys, terminals,
 };
 use parking_lot::{Condvar, Mutex};
 use rustix::fs::{FlockOperation, flock};
@@ -119,7 +119,7 @@ fn recover_state(directory: &Path, id: &str) -> Result<KeeperState, Error> {
         unrecorded: BTreeSet::new(),
         pid_records,
         spawn_queue: VecDeque::new(),
-        spawners: spawners::SpawnerPool::default(),
+        spawners: spawner_threads::SpawnerPool::default(),
         terminals: BTreeMap::new(),
         stream: None,
         is_finished: false,
@@ -166,7 +166,7 @@ fn start_threads(keeper: &Arc<Keeper>) -> Result<(), Error> {
 
     let spawners = thread::available_parallelism().map_or(1, usize::from).min(4);
     keeper.add_spawners(&mut keeper.lock(), spawners).map_err(context("start a thread"))?;
-    start_thread(keeper, "setups", spawners::watch_setups)?;
+    start_thread(keeper, "setups", spawner_threads::watch_setups)?;
     start_thread(keeper, "warden", deadlines::run)?;
     start_thread(keeper, "meter", memory_watch::run)?;
     start_thread(keeper, "mover", core_pinning::run_core_mover)?;

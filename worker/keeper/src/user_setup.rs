@@ -3,7 +3,7 @@
 //!
 //! The steps access the user's paths, and an unreachable file server can block them for ever. So
 //! the keeper does not wait for them: the process is forked, or it blocks only its own thread
-//! ([`super::spawners`]). The process must not allocate or lock, so [`PreparedSetup::new`] prepares
+//! ([`super::spawner_threads`]). The process must not allocate or lock, so [`PreparedSetup::new`] prepares
 //! every string beforehand.
 
 #![allow(unsafe_code)]

@@ -11,7 +11,7 @@
 //! | 8974e15 | `SpawnBound`, `SpawnInTerminal` | `no_new_privs`, a terminal |
 //! | 7732dae | `Start`, at level 1 | setup, mounts, shared cores, guests |
 
-mod convert;
+mod convert_requests;
 pub(crate) mod greeting;
 pub mod released_requests;
 
@@ -84,7 +84,8 @@ impl KeeperFeatures {
             return wire::encode_as(REQUEST_VERSION, batch);
         }
 
-        let released = batch.iter().map(|request| convert::to_released(request.clone(), self));
+        let released =
+            batch.iter().map(|request| convert_requests::to_released(request.clone(), self));
         wire::encode(&released.collect::<io::Result<Vec<_>>>()?)
     }
 }
@@ -98,7 +99,7 @@ pub(crate) fn read_requests(
         return wire::decode_as(REQUEST_VERSION, &body).map(Some);
     }
 
-    let requests = wire::decode(&body)?.into_iter().map(convert::from_released);
+    let requests = wire::decode(&body)?.into_iter().map(convert_requests::from_released);
     Ok(Some(requests.collect::<io::Result<_>>()?))
 }
 

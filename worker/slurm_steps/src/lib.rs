@@ -6,29 +6,29 @@
 //! (where)   (waits)   (what)  state_machine, mpi
 //! ```
 
-pub mod environment;
+pub mod enclosing_job;
 pub mod hosts;
-pub mod job;
+pub mod inherited_environment;
+mod launch_messages;
 pub mod launcher;
 pub mod local_ranks;
 pub mod mpi;
 pub mod placement;
-mod plan;
 mod programs;
 mod released_paths;
 pub mod request;
 mod shared_files;
 pub mod state_machine;
-pub mod streams;
 pub mod sys;
+pub mod task_stdio;
 pub mod wire;
 
 use anyhow::{Context, anyhow};
-use job::EnclosingJob;
+use enclosing_job::EnclosingJob;
+use launch_messages::StepPlan;
 use launcher::{ConnectedPart, StepLauncher, terminal_size};
 use lote_shared::clock;
 use lote_types::spec::slurm::steps::{OverMemory, StepEnd, StepRecord};
-use plan::StepPlan;
 use request::StepRequest;
 use shared_files::LedgerEntry;
 use state_machine::StepStateMachine;
@@ -78,14 +78,17 @@ pub fn run(
         parts: &shape.parts,
         claims: &entry.claims,
         commands,
-        template: environment::capture(environment::exported(&request.exports), folder),
+        template: inherited_environment::capture(
+            inherited_environment::exported(&request.exports),
+            folder,
+        ),
         terminal: terminal_size(),
         now: clock::wall().0,
     };
 
     let output = |is_error: bool| match plan.common_file(&request.outputs[usize::from(is_error)]) {
-        Some(path) => streams::create(&path, !request.appends),
-        None => streams::duplicate_std_stream(is_error),
+        Some(path) => task_stdio::create(&path, !request.appends),
+        None => task_stdio::duplicate_std_stream(is_error),
     };
     let launcher = StepLauncher {
         course: StepStateMachine::new(

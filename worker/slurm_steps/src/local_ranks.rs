@@ -1,11 +1,11 @@
 //! Runs the tasks that a step has on one machine: in `srun` itself on the job's first machine, and
 //! as `lote slurm part` elsewhere.
 
-use super::environment::{self, Variables};
+use super::inherited_environment::{self, Variables};
 use super::mpi::load_pmix::{self, PmixUnavailable, SEARCH_PATH_VARIABLE};
 use super::mpi::{MpiWorld, pmi, pmix, report_lack};
-use super::streams::{self, Framing, LauncherWriter};
 use super::sys::{self, BlockedSignals};
+use super::task_stdio::{self, Framing, LauncherWriter};
 use super::wire::{
     self, FromPart, MessageSender, PartSpec, RankEvent, RankSpec, StreamRoute, ToPart,
 };
@@ -79,7 +79,7 @@ fn restart(launch: Box<PartSpec>, search_path: &OsStr) -> anyhow::Result<()> {
 
 pub(crate) fn main_restarted() -> anyhow::Result<()> {
     BlockedSignals::hold();
-    let launch = read_launch(&mut streams::duplicate_std_stream(false)?)?;
+    let launch = read_launch(&mut task_stdio::duplicate_std_stream(false)?)?;
     run(&launch, io::stdin().as_fd().try_clone_to_owned()?)
 }
 
@@ -119,7 +119,7 @@ fn run(launch: &PartSpec, socket: OwnedFd) -> anyhow::Result<()> {
 
     let RankHandles { groups, waiters, copiers, readers, pmi, terminal, have_ended, pmix_folder } =
         starter.tasks;
-    let input = streams::fan_out_input(readers, Arc::clone(&launcher))?;
+    let input = task_stdio::fan_out_input(readers, Arc::clone(&launcher))?;
     let signal = {
         // Stop signalling once all tasks have ended, because their process group ids may be reused.
         let have_ended = Arc::clone(&have_ended);
@@ -172,8 +172,9 @@ fn run(launch: &PartSpec, socket: OwnedFd) -> anyhow::Result<()> {
 /// appears a moment later.
 fn read_over_memory_marker() -> Option<OverMemory> {
     thread::sleep(MARKER_DELAY);
-    let marker = PathBuf::from(environment::variable(super::job::DIRECTORY_VARIABLE)?)
-        .join(OverMemory::FILE);
+    let marker =
+        PathBuf::from(inherited_environment::variable(super::enclosing_job::DIRECTORY_VARIABLE)?)
+            .join(OverMemory::FILE);
     serde_json::from_reader(File::open(marker).ok()?.take(OverMemory::BYTES_MAX)).ok()
 }
 
@@ -202,7 +203,7 @@ struct RankStarter<'a> {
 
 impl<'a> RankStarter<'a> {
     fn new(launch: &'a PartSpec, launcher: &'a Arc<MessageSender<FromPart>>) -> RankStarter<'a> {
-        let variables = environment::apply(launch);
+        let variables = inherited_environment::apply(launch);
         let Rlimit { current, maximum } = getrlimit(Resource::Nofile);
         if current.is_some_and(|files| files < (launch.tasks.len() as u64 + 4) * FILES_PER_TASK) {
             let _ = setrlimit(Resource::Nofile, Rlimit { current: maximum, maximum });
@@ -225,7 +226,7 @@ impl<'a> RankStarter<'a> {
 
     fn start_pmix(&mut self, world: &MpiWorld) -> Result<(), PmixUnavailable> {
         let variable = |name: &str| self.variables.get(OsStr::new(name)).map(PathBuf::from);
-        let folder = variable(super::job::DIRECTORY_VARIABLE)
+        let folder = variable(super::enclosing_job::DIRECTORY_VARIABLE)
             .unwrap_or_default()
             .join(steps::FOLDER)
             .join(&world.name);
@@ -270,7 +271,7 @@ impl<'a> RankStarter<'a> {
             Command::new(task.program.clone().map_or_else(std::env::current_exe, Ok)?);
         command.arg0(name).args(arguments).current_dir(folder).env_clear().envs(&self.variables);
         command
-            .envs(environment::gpu_variables(task.gpus.as_deref()))
+            .envs(inherited_environment::gpu_variables(task.gpus.as_deref()))
             .envs(task.variables.iter().cloned());
 
         self.connect_streams(task, &mut command)?;
@@ -365,7 +366,7 @@ impl<'a> RankStarter<'a> {
             StreamRoute::Null => Stdio::null(),
             StreamRoute::Inherited => Stdio::inherit(),
             StreamRoute::File { path, .. } => {
-                File::open(path).map_err(|error| streams::open_error(path, &error))?.into()
+                File::open(path).map_err(|error| task_stdio::open_error(path, &error))?.into()
             }
             StreamRoute::Launcher => {
                 let (theirs, ours) = io::pipe()?;
@@ -380,9 +381,9 @@ impl<'a> RankStarter<'a> {
     fn output(&mut self, task: &RankSpec, is_error: bool) -> io::Result<Stdio> {
         let file = match &task.outputs[usize::from(is_error)] {
             StreamRoute::Null => return Ok(Stdio::null()),
-            StreamRoute::Inherited => Some(streams::duplicate_std_stream(is_error)?),
+            StreamRoute::Inherited => Some(task_stdio::duplicate_std_stream(is_error)?),
             StreamRoute::File { path, is_emptied } => {
-                Some(streams::create(path, *is_emptied && self.truncated.insert(path.clone()))?)
+                Some(task_stdio::create(path, *is_emptied && self.truncated.insert(path.clone()))?)
             }
             StreamRoute::Launcher => None,
         };
@@ -415,7 +416,8 @@ impl<'a> RankStarter<'a> {
         let launcher = Arc::clone(self.launcher);
         let have_ended = Arc::clone(&self.tasks.have_ended);
         self.tasks.copiers.push(thread::Builder::new().spawn(move || {
-            if let Err(error) = streams::copy(source.into(), destination, &framing, &have_ended) {
+            if let Err(error) = task_stdio::copy(source.into(), destination, &framing, &have_ended)
+            {
                 launcher.send(FromPart::Task(
                     rank,
                     RankEvent::Aborted(1, format!("its output cannot be written: {error}")),

@@ -3,7 +3,7 @@
 
 use crate::request::StepRequest;
 use anyhow::{Context, anyhow};
-use lote_types::parse::numbers::NumberRange;
+use lote_types::parse::array_ranges::NumberRange;
 use std::path::{Path, PathBuf};
 
 pub fn rank_commands(

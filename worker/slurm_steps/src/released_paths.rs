@@ -3,8 +3,11 @@
 //! Each module here has the former names of one module of this crate, which imports them hidden.
 
 pub mod root {
+    pub use crate::enclosing_job as job;
+    pub use crate::inherited_environment as environment;
     pub use crate::local_ranks as part;
     pub use crate::placement as layout;
+    pub use crate::task_stdio as streams;
     pub mod course {
         pub use crate::state_machine::*;
         pub use crate::state_machine::{
@@ -14,7 +17,7 @@ pub mod root {
 }
 
 pub mod environment {
-    pub use crate::environment::{apply as enter, gpu_variables as of_gpus};
+    pub use crate::inherited_environment::{apply as enter, gpu_variables as of_gpus};
 }
 
 pub mod hosts {
@@ -22,7 +25,9 @@ pub mod hosts {
 }
 
 pub mod job {
-    pub use crate::job::{DIRECTORY_VARIABLE as DIRECTORY, FIRST_AGENT_VARIABLE as FIRST_AGENT};
+    pub use crate::enclosing_job::{
+        DIRECTORY_VARIABLE as DIRECTORY, FIRST_AGENT_VARIABLE as FIRST_AGENT,
+    };
 }
 
 pub mod launcher {
@@ -46,7 +51,7 @@ pub mod mpi_pmix {
 }
 
 pub mod streams {
-    pub use crate::streams::{
+    pub use crate::task_stdio::{
         LauncherWriter as ToLauncher, duplicate_std_stream as own, fan_out_input as feed,
         open_error as named,
     };

@@ -25,7 +25,7 @@ use super::state_machine::{
 use super::upload::{ReadPermissions, UploadContext};
 pub use super::versions::SavedAttempt;
 use super::{diagnose, directories, upload};
-use crate::attempt::assigned::AssignedAttempt;
+use crate::attempt::assigned_attempt::AssignedAttempt;
 use crate::context::{HostContext, NodeContext, catch_panic};
 use crate::disk::layout::{TaskLayout, safe_relative_path};
 use crate::machine::ResourceReservation;

@@ -5,7 +5,7 @@ use lote_types::protocol::codec;
 use lote_types::protocol::host::{AttemptRole, SharedJobData};
 use lote_types::spec::TaskSpec;
 use lote_types::versions::host::TaskLaunch;
-use lote_types::versions::process::to_shell_line;
+use lote_types::versions::process_settings_as_shell::to_shell_line;
 use serde::{Deserialize, Serialize};
 use std::borrow::Cow;
 

@@ -4,7 +4,7 @@
 
 use super::Supervisor;
 use crate::node_files::log_uploads::LogUploads;
-use crate::services::logins::Logins;
+use crate::services::ssh_logins::Logins;
 use crate::services::tunnel::{self, TunnelTargets};
 use crate::services::{self, Services};
 use crate::snapshots::requests::FolderRequests;

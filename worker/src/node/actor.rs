@@ -11,7 +11,7 @@ use crate::attempt::actor::{
     AttemptActor, AttemptDone, AttemptInput, AttemptName, AttemptProgress, AttemptRecipients,
     AttemptSubject, ConfirmIdle, invalid_id_outcome, key,
 };
-use crate::attempt::assigned::AssignedAttempt;
+use crate::attempt::assigned_attempt::AssignedAttempt;
 use crate::attempt::state_machine::{AttemptEvent, ProcessEnd};
 use crate::context::{HostContext, NodeContext, catch_panic, signal};
 use crate::disk::layout::{NODE_DIRECTORIES, NodeLayout, removed_directory, set_aside, task_path};

@@ -22,13 +22,13 @@ mod deferred_start;
 mod effects;
 mod ended_jobs;
 mod full_disk;
-mod inventory;
+mod inventory_reports;
 mod leader_messages;
 mod reboot;
 mod startup;
 mod stopping;
 
-use crate::attempt::assigned::AssignedAttempt;
+use crate::attempt::assigned_attempt::AssignedAttempt;
 use crate::machine::clock::HostTime;
 pub use effects::{JournalRecord, NodeEffect};
 
@@ -136,7 +136,7 @@ pub struct NodeMachine {
     swept_ms: u64,
     unpacked: ended_jobs::UnpackedJobs,
     /// The progress of reporting the retained task directories to the leader.
-    inventory: inventory::InventoryCursor,
+    inventory: inventory_reports::InventoryCursor,
     removal: RemovalState,
     stopping: bool,
     reboots: reboot::RebootState,
@@ -212,7 +212,7 @@ impl NodeMachine {
             retention: DirectoryRetention::default(),
             swept_ms: now.ms,
             unpacked: ended_jobs::UnpackedJobs::default(),
-            inventory: inventory::InventoryCursor::new(now),
+            inventory: inventory_reports::InventoryCursor::new(now),
             removal: RemovalState::No,
             stopping: false,
             reboots: reboot::RebootState::default(),

@@ -8,7 +8,7 @@ use lote_shared::snapshots::index::{EntryContent, TreeEntry, TreeIndex, as_path,
 use lote_shared::snapshots::sync_patterns::SyncPatterns;
 use lote_shared::snapshots::write_back::has_acl;
 use lote_shared::snapshots::{WITH_FOLDERS, archive};
-use lote_types::protocol::delivery::{Remark, Remarks};
+use lote_types::protocol::results_delivery::{Remark, Remarks};
 use parking_lot::Mutex;
 use rustix::fs::OFlags;
 use std::collections::BTreeMap;

@@ -15,7 +15,7 @@ use lote_shared::snapshots::in_memory::{LocatedEntry, SnapshotMerge};
 use lote_shared::snapshots::index::{self, EntryContent, TreeIndex, as_path, invalid};
 use lote_shared::sparse::SparseWriter;
 use lote_types::model::TaskId;
-use lote_types::protocol::results::ResultOrigin;
+use lote_types::protocol::snapshot_results::ResultOrigin;
 use lote_types::spec::folder_snapshot::{SentTree, SnapshotContents};
 use lote_types::versions::delivery::unknown_origin;
 use std::fs::{self, File, Permissions};

@@ -6,9 +6,9 @@ use super::mount_plan::{ENTRIES_MAX, MachineEntry, MachineFiles, MountPlan, c_pa
 use super::staging_folder::{Stage, StageRecord, UPPER_PREFIX};
 use super::{LAYOUTS_FOLDER, make_folder};
 use crate::users::TaskUser;
-use crate::users::namespace::is_real_root;
 use crate::users::output_files::as_user;
 use crate::users::permissions::{self, TreeOwnership};
+use crate::users::user_namespace::is_real_root;
 use lote_keeper::mounts::NamespacePlan;
 use std::collections::BTreeMap;
 use std::ffi::{CString, OsString};

@@ -15,7 +15,7 @@ use lote_shared::snapshots::archive;
 use lote_shared::snapshots::index::{EntryContent, TreeEntry, TreeIndex, as_path, parents};
 use lote_shared::snapshots::open_writers::WriterDetector;
 use lote_shared::snapshots::sync_patterns::SyncPatterns;
-use lote_types::protocol::results::ResultKind;
+use lote_types::protocol::snapshot_results::ResultKind;
 use parking_lot::Mutex;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::Metadata;

@@ -11,7 +11,7 @@ use lote_types::model::Person;
 use lote_types::protocol::folder::{
     Delivery, FolderAction, FolderRequest, FolderResponse, FolderVisibility, marker_name,
 };
-use lote_types::protocol::results::DeliveryRequest;
+use lote_types::protocol::snapshot_results::DeliveryRequest;
 use lote_types::versions::delivery as released;
 use std::fs::File;
 use std::io::ErrorKind;

@@ -4,7 +4,7 @@
 use super::{make_folder, remove};
 use lote_shared::chunks::Manifest;
 use lote_types::model::Producer;
-use lote_types::protocol::results::{ResultKind, ResultMetadata, ResultTicket};
+use lote_types::protocol::snapshot_results::{ResultKind, ResultMetadata, ResultTicket};
 use lote_types::spec::folder_snapshot::{Snapshot, SnapshotContents};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};

@@ -4,7 +4,7 @@
 //! user's files are read.
 
 use crate::disk::safe_open::open_beneath;
-use crate::users::namespace::is_real_root;
+use crate::users::user_namespace::is_real_root;
 use lote_shared::snapshots::index::{
     ENTRIES_MAX, PATH_MAX, TreeEntry, TreeIndex, as_path, invalid, join, split,
 };

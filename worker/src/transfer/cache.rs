@@ -7,7 +7,7 @@
 //! cache then exceeds its limit. Losing a chunk is harmless, since it is fetched again.
 //!
 //! While no download runs, the cache copies in its "borrowed" chunks, which so far exist only in
-//! tasks' files (`chunks::borrowed`).
+//! tasks' files (`chunks::read_from_task_files`).
 
 use lote_shared::chunks::{self, ChunkId, ChunkStore, Manifest, read};
 use std::time::{Duration, SystemTime};

@@ -8,9 +8,9 @@
 
 use crate::transfer::Error;
 use crate::transfer::cluster_store::convert_error;
-use lote_shared::chunks::borrowed::TargetFile;
 use lote_shared::chunks::fetch::{self, ChunkFetcher, fetch_file};
 use lote_shared::chunks::in_flight::InFlightChunks;
+use lote_shared::chunks::read_from_task_files::TargetFile;
 use lote_shared::chunks::swarm::{ChunkPuller, SourceFailure, serve_pulls};
 use lote_shared::chunks::{ChunkId, ChunkLayout, ChunkSpan, ChunkStore, Manifest};
 use lote_shared::keyed_lock::KeyedLock;

@@ -2,13 +2,13 @@
 //!
 //! On XFS, btrfs and bcachefs, the file shares its blocks with the cache (reflink). Elsewhere,
 //! downloaded chunks go straight into the file and the cache reads ("borrows") them from there
-//! (`chunks::borrowed`); cached chunks are copied. The file is never a link through which a task
+//! (`chunks::read_from_task_files`); cached chunks are copied. The file is never a link through which a task
 //! could change the cache.
 
 use super::Error;
 use crate::disk::space;
-use lote_shared::chunks::borrowed::TargetFile;
 use lote_shared::chunks::in_flight::InFlightChunks;
+use lote_shared::chunks::read_from_task_files::TargetFile;
 use lote_shared::chunks::{self, ChunkSpan, ChunkStore, ChunkWalk, Manifest};
 use std::fs::{File, Permissions};
 use std::io;

@@ -4,7 +4,7 @@
 //! among which hashes would collide. There each hash claims a small id for good, by a symbolic link
 //! in the worker's folder.
 
-use super::namespace::has_ids;
+use super::user_namespace::has_ids;
 use lote_keeper::users::{POOL_IDS_FIRST, POOL_IDS_MASK};
 use lote_shared::user_database::UserDatabase;
 use lote_types::model::{FaultSubject, MachineFault};

@@ -6,7 +6,7 @@ use anyhow::{Context, bail};
 use lote_api::hosts::{HostDetails, JobOnHost, RebootPhase, path};
 use lote_client::api_error::UNKNOWN_ROUTE_CODES;
 use lote_client::common_options::{ClientOptions, client};
-use lote_client::{Client, encode_segment, error_code, is_transient, members};
+use lote_client::{Client, encode_segment, error_code, find_members, is_transient};
 use lote_shared::clock;
 use lote_terminal::output::{self, TableColumn, one_line, or_dash};
 use lote_types::format;
@@ -126,7 +126,7 @@ pub async fn reboot(
     should_wait: bool,
 ) -> anyhow::Result<()> {
     let client = client(common)?;
-    let (peer, before) = members::reboot(&client, common, host, reason).await?;
+    let (peer, before) = find_members::reboot(&client, common, host, reason).await?;
     let plan = match before.tasks {
         0 => format!("{host} reboots now, and gets tasks again when it is back"),
         tasks => format!(

@@ -1,14 +1,14 @@
 //! `lote inspect`: shows why a task waits, how its attempts ended, and the state of a pool or node.
 
 use anyhow::Context;
-use lote_api::inspect::{JobDetails, TaskDetails};
+use lote_api::inspect_job_and_task::{JobDetails, TaskDetails};
+use lote_api::inspect_pool_and_node::{ActorGroup, NodeDetails, NodeSummary, PoolDetails};
 use lote_api::job_overview::{self, JobOverview};
 use lote_api::jobs::JobSummary;
-use lote_api::nodes::{ActorGroup, NodeDetails, NodeSummary, PoolDetails};
 use lote_api::resource_usage::{JobUse, MachineUse};
-use lote_api::tasks::TaskStatus;
+use lote_api::task_table::TaskStatus;
 use lote_client::common_options::{ClientOptions, plain_sentence, stdout_is_terminal};
-use lote_client::jobs::{details, reference, with_retries};
+use lote_client::jobs::{details, latest_runs, reference};
 use lote_client::{Client, api_error, encode_segment, error_code};
 use lote_terminal::output::{OutputFormat, one_line, or_dash, plain, print_result, table};
 use serde::Deserialize;
@@ -155,7 +155,7 @@ async fn print_task(
     // Inspect the task's latest run. Fall back to the first run if the caller may not read the
     // job's tasks.
     let run =
-        with_retries::find_latest_run(client, job, task).await.unwrap_or_else(|_| job.to_owned());
+        latest_runs::find_latest_run(client, job, task).await.unwrap_or_else(|_| job.to_owned());
     let mut response = inspect(client, &format!("tasks/{run}/{task}")).await?;
     let path = format!("/jobs/{}/tasks/{}", encode_segment(&run), encode_segment(task));
     let command: BatchTaskProperties =
@@ -177,7 +177,7 @@ async fn add_retries(client: &Client, id: &str, job: &mut JobDetails) -> anyhow:
     let Some(summary) = &job.with_retries else { return Ok(job.counts.active) };
     job.counts = summary.counts.unwrap_or(job.counts);
 
-    let runs = with_retries::fetch(client, id).await?;
+    let runs = latest_runs::fetch(client, id).await?;
     if runs.retries.is_empty() {
         return Ok(job.counts.active);
     }

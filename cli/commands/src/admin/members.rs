@@ -10,7 +10,7 @@ use lote_api::states::MemberState;
 use lote_api::status::shared_mark;
 use lote_client::Client;
 use lote_client::common_options::{ClientOptions, client, print_json_value};
-use lote_client::members::{
+use lote_client::find_members::{
     DRAIN_POLL_INTERVAL, find, members, prefer_workers, request_maintenance, role_and_state,
 };
 use lote_terminal::output::{self, OutputFormat, TableColumn, one_line, or_dash};
@@ -410,7 +410,7 @@ async fn set_trust(common: &ClientOptions, host: &str, is_trusted: bool) -> anyh
     };
     output::print_result(common.output, &serde_json::from_slice::<Value>(&response)?, &text)?;
 
-    let hosts = lote_client::members::hosts(&client).await?;
+    let hosts = lote_client::find_members::hosts(&client).await?;
     let root_hosts = hosts.iter().filter(|host| matches!(host.user(), Some((0, _))));
     let root_hosts: Vec<String> = root_hosts.map(|host| one_line(&host.name)).collect();
     if is_trusted && !root_hosts.is_empty() {

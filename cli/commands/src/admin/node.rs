@@ -1,7 +1,7 @@
 //! `lote node`: operator actions on single nodes.
 
 use crate::admin::inspect;
-use lote_api::nodes::PoolDetails;
+use lote_api::inspect_pool_and_node::PoolDetails;
 use lote_api::wording;
 use lote_client::common_options::{ClientOptions, client, plain_sentence};
 use lote_client::{Client, encode_segment, error_code};

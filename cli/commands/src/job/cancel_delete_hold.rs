@@ -7,8 +7,8 @@ use futures::{StreamExt, stream};
 use lote_api::job_views::JobStatus;
 use lote_api::jobs::{JobSummary, LISTED_JOBS_MAX, RELEASE_RESTORED_PATH, ReleasedJobs};
 use lote_client::common_options::{ClientOptions, client};
+use lote_client::jobs::latest_runs::LatestRuns;
 use lote_client::jobs::reference;
-use lote_client::jobs::with_retries::LatestRuns;
 use lote_client::{Client, api_error, encode_segment, error_code};
 use lote_jobs::sent_files;
 use lote_terminal::output::{self, OutputFormat};
@@ -75,7 +75,7 @@ impl JobAction {
                 let mut outcome = "had ended already";
                 for run in [job.to_owned()]
                     .into_iter()
-                    .chain(lote_client::jobs::with_retries::fetch(client, job).await?.retries)
+                    .chain(lote_client::jobs::latest_runs::fetch(client, job).await?.retries)
                 {
                     match client
                         .post(&format!("/jobs/{}/terminate", encode_segment(&run)), &json!({}))
@@ -274,7 +274,7 @@ async fn is_task(client: &Client, job: &str, argument: &str) -> anyhow::Result<b
         exists => exists.map(|_| true),
     };
 
-    let run = lote_client::jobs::with_retries::find_latest_run(client, job, argument).await?;
+    let run = lote_client::jobs::latest_runs::find_latest_run(client, job, argument).await?;
     if exists(
         client
             .get(&format!("/jobs/{}/tasks/{}", encode_segment(&run), encode_segment(argument)))

@@ -4,7 +4,7 @@ mod all_tasks;
 
 use anyhow::bail;
 use lote_client::common_options::stdout_is_terminal;
-use lote_client::jobs::{reference, with_retries};
+use lote_client::jobs::{latest_runs, reference};
 use lote_client::{Client, encode_segment, error_code};
 use lote_jobs::follow::task::{FollowedFile, ensure_can_run, stream_output};
 use lote_types::model::OutputTo;
@@ -63,13 +63,13 @@ pub async fn main(arguments: &CatArguments) -> anyhow::Result<()> {
 
     let job = &arguments.job;
     let task = arguments.task.as_deref().unwrap_or("1");
-    let run = with_retries::find_latest_run(&client, job, task).await?;
+    let run = latest_runs::find_latest_run(&client, job, task).await?;
     let printed = TaskOutputSource { arguments, run: &run, task }
         .print(&client, &mut std::io::stdout())
         .await;
 
     if arguments.task.is_none()
-        && let Ok(runs) = with_retries::fetch(&client, job).await
+        && let Ok(runs) = latest_runs::fetch(&client, job).await
     {
         let count = runs.active + runs.running + runs.succeeded + runs.failed;
         if count > 1 {

@@ -3,7 +3,7 @@
 use crate::times::{self, Since};
 use anyhow::{Context, ensure};
 use futures::{StreamExt, stream};
-use lote_api::inspect::JobDetails;
+use lote_api::inspect_job_and_task::JobDetails;
 use lote_api::job_views::JobStatus;
 use lote_api::jobs::{
     JobStatusInputs, JobSummary, LISTED_JOBS_MAX, NewestJobs, QueuePosition, ReportedTaskCounts,

@@ -12,8 +12,8 @@ use lote_client::{Client, encode_segment, hints};
 use lote_jobs::sent_files::origin_record::{CollectRecord, FileChanges};
 use lote_jobs::{follow, sent_files};
 use lote_terminal::output;
+use lote_types::parse::array_ranges::TaskNumbers;
 use lote_types::parse::duration::Seconds;
-use lote_types::parse::numbers::TaskNumbers;
 use serde_json::json;
 use std::process::ExitCode;
 

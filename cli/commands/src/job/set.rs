@@ -5,7 +5,7 @@ use lote_api::change_resources::{GpuRequest, NeedsChange, TaskNeeds};
 use lote_api::pools::may_idle_path;
 use lote_api::retry::JobRuns;
 use lote_client::common_options::{ClientOptions, client};
-use lote_client::jobs::{change_resources, reference, with_retries};
+use lote_client::jobs::{change_resources, latest_runs, reference};
 use lote_client::{Client, encode_segment, error_code, personal_queue};
 use lote_shared::clock;
 use lote_terminal::output;
@@ -103,7 +103,7 @@ pub async fn main(arguments: &JobSetArguments) -> anyhow::Result<()> {
 
     let client = client(&arguments.common)?;
     let job = reference::resolve_exact(&client, &arguments.job).await?;
-    let runs = with_retries::fetch(&client, &job).await?;
+    let runs = latest_runs::fetch(&client, &job).await?;
     if arguments.share == Some(true) && personal_queue::exports_all(&arguments.common.data_dir)? {
         personal_queue::warn_about_exported_variables("--share", "the other users of the cluster");
     }

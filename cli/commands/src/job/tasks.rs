@@ -3,11 +3,11 @@
 use crate::admin::node;
 use crate::{spreadsheet, times};
 use lote_api::states::NamedState;
-use lote_api::tasks::{TaskRow, TaskStatus};
+use lote_api::task_table::{TaskRow, TaskStatus};
 use lote_client::Client;
 use lote_client::common_options::{ClientOptions, client, plain_failure, plain_sentence};
+use lote_client::jobs::latest_runs::{self, LatestRuns, compare_task_ids};
 use lote_client::jobs::reference;
-use lote_client::jobs::with_retries::{self, LatestRuns, compare_task_ids};
 use lote_terminal::output::{self, OutputFormat, TableColumn, cell};
 use lote_types::model::{JobState, TaskState};
 use serde_json::{Value, json};
@@ -86,7 +86,7 @@ pub async fn main(arguments: &JobTasksArguments) -> anyhow::Result<()> {
     } else {
         tasks.sort_by(|left, right| compare_task_ids(&cell(&left["id"]), &cell(&right["id"])));
         let machines = fetch_node_machines(&client, &tasks).await;
-        let has_ended = with_retries::fetch(&client, &job).await?.state == JobState::Completed;
+        let has_ended = latest_runs::fetch(&client, &job).await?.state == JobState::Completed;
         let (columns, rows) = build_table(&tasks, &machines, has_ended);
         let text =
             if rows.is_empty() { "no tasks".to_owned() } else { output::table(&columns, &rows) };
@@ -106,10 +106,10 @@ async fn print_csv(arguments: &JobTasksArguments) -> anyhow::Result<()> {
 
     let client = client(&arguments.common)?;
     let job = reference::resolve_lenient(&client, &arguments.job).await?;
-    let mut rows = with_retries::fetch_task_rows(&client, &job).await?;
+    let mut rows = latest_runs::fetch_task_rows(&client, &job).await?;
     if rows.iter().any(|row| row.awaits_usage) && !rows.iter().any(|row| row.status.is_open()) {
         tokio::time::sleep(USAGE_REPORT_DELAY).await;
-        rows = with_retries::fetch_task_rows(&client, &job).await?;
+        rows = latest_runs::fetch_task_rows(&client, &job).await?;
     }
     rows.retain(|row| arguments.state.is_none_or(|filter| filter.includes(row.status)));
 

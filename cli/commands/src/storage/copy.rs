@@ -5,7 +5,7 @@ use super::location::{CopyDirection, RemotePath, decide_direction};
 use anyhow::{Context, ensure};
 use futures::{StreamExt, TryStreamExt, stream};
 use indicatif::{BinaryBytes, ProgressBar, ProgressStyle};
-use lote_client::{BlobFingerprint, Client, secrets};
+use lote_client::{BlobFingerprint, Client, withhold_credentials};
 use lote_jobs::sent_files::{fingerprint_file, keep_attributes};
 use std::collections::BTreeMap;
 use std::fs;
@@ -94,11 +94,11 @@ fn progress_bar(bytes: u64) -> anyhow::Result<ProgressBar> {
 
 /// Lists a local folder's files by relative name, except cluster keys.
 fn list_local(folder: &Path) -> anyhow::Result<BTreeMap<String, PathBuf>> {
-    secrets::refuse_key_folder(folder, "copy the files that are needed one by one")?;
+    withhold_credentials::refuse_key_folder(folder, "copy the files that are needed one by one")?;
 
     let mut files = BTreeMap::new();
     let entries = WalkDir::new(folder).follow_links(true).min_depth(1).into_iter();
-    for entry in entries.filter_entry(|entry| !secrets::should_withhold(entry)) {
+    for entry in entries.filter_entry(|entry| !withhold_credentials::should_withhold(entry)) {
         let entry = entry.with_context(|| format!("reading {}", folder.display()))?;
         if entry.file_type().is_file() {
             let name = entry.path().strip_prefix(folder)?.to_str();

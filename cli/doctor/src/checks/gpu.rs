@@ -2,8 +2,8 @@
 
 use super::CheckTarget;
 use crate::probe_jobs::{ProbeIdentity, ProbeJob};
-use crate::probes::Probe;
-use crate::probes::gpu::{GpuProbeResult, GpuTrial, RuntimeError};
+use crate::probe_programs::Probe;
+use crate::probe_programs::gpu::{GpuProbeResult, GpuTrial, RuntimeError};
 use crate::report::{CheckOutcome, DoctorCheck};
 use lote_types::model::Resources;
 

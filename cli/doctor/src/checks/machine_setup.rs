@@ -1,8 +1,8 @@
 //! Whether a machine is set up to last: units, logind, the worker's mount, the clock and mail.
 
 use super::CheckTarget;
-use crate::probes::Probe;
-use crate::probes::systemd::{COORDINATOR_UNIT, ServiceProbeResult, UnitStatus};
+use crate::probe_programs::Probe;
+use crate::probe_programs::systemd::{COORDINATOR_UNIT, ServiceProbeResult, UnitStatus};
 use crate::report::{CheckOutcome, DoctorCheck};
 use lote_types::model::member::CLOCK_OFF_MS;
 use lote_types::spec::process::{ProcessSettings, ProgramKind};

@@ -2,8 +2,8 @@
 
 use super::CheckTarget;
 use crate::probe_jobs::ProbeError;
-use crate::probes::Probe;
-use crate::probes::memory_limit::{HOLD_DURATION, LIMIT_MIB, USED_MIB};
+use crate::probe_programs::Probe;
+use crate::probe_programs::memory_limit::{HOLD_DURATION, LIMIT_MIB, USED_MIB};
 use crate::report::CheckOutcome;
 use lote_types::model::Resources;
 

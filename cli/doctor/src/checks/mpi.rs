@@ -1,8 +1,8 @@
 //! Whether `srun` can start the caller's MPI on every machine.
 
 use super::{CheckTarget, probe_all};
-use crate::probes::Probe;
-use crate::probes::mpi::MpiProbeResult;
+use crate::probe_programs::Probe;
+use crate::probe_programs::mpi::MpiProbeResult;
 use crate::report::{CheckOutcome, DoctorCheck};
 use lote_steps::mpi::load_pmix;
 use lote_types::model::EnvironmentSetting;

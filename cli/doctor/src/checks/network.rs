@@ -2,8 +2,8 @@
 
 use super::{CheckTarget, probe_all};
 use crate::probe_jobs::{ProbeError, ProbeJob};
-use crate::probes::Probe;
-use crate::probes::network::{
+use crate::probe_programs::Probe;
+use crate::probe_programs::network::{
     AddressProbeResult, ConnectionResult, ConnectionTest, Endpoint, START_SIGNAL,
 };
 use crate::report::{CheckOutcome, DoctorCheck};

@@ -2,7 +2,7 @@
 
 use super::{CheckTarget, format_within};
 use crate::probe_jobs::{ProbeError, ProbeIdentity, ProbeJob};
-use crate::probes::{Probe, snapshot_round_trip};
+use crate::probe_programs::{Probe, snapshot_round_trip};
 use crate::report::{CheckOutcome, DoctorCheck};
 use anyhow::Context;
 use futures::future::join_all;

@@ -2,8 +2,8 @@
 
 use super::{CheckTarget, format_within, probe_all};
 use crate::probe_jobs::ProbeIdentity;
-use crate::probes::Probe;
-use crate::probes::user_ids::PeopleProbeResult;
+use crate::probe_programs::Probe;
+use crate::probe_programs::user_ids::PeopleProbeResult;
 use crate::report::{CheckOutcome, DoctorCheck};
 use std::collections::BTreeMap;
 use std::time::Duration;

@@ -2,8 +2,8 @@
 
 use lote_api::jobs::{FailedTasks, FailureGroupList, FailureSummary};
 use lote_client::common_options::{ClientOptions, client, plain_failure};
+use lote_client::jobs::latest_runs::LatestRuns;
 use lote_client::jobs::reference;
-use lote_client::jobs::with_retries::LatestRuns;
 use lote_client::{Client, encode_segment, error_code};
 use lote_terminal::output::{self, cell, one_line, table};
 use serde_json::{Value, json};

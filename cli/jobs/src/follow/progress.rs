@@ -4,7 +4,7 @@ use super::{failures, usage_summary};
 use crate::snapshot::pull;
 use anyhow::{Context, bail, ensure};
 use indicatif::{ProgressBar, ProgressStyle};
-use lote_api::inspect::JobDetails;
+use lote_api::inspect_job_and_task::JobDetails;
 use lote_api::jobs::{JobSummary, ReportedTaskCounts};
 use lote_api::retry::JobRuns;
 use lote_api::states::Reported;

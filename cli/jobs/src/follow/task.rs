@@ -3,7 +3,7 @@
 use anyhow::{bail, ensure};
 use futures::future::LocalBoxFuture;
 use lote_api::events::EventPage;
-use lote_api::inspect::TaskDetails;
+use lote_api::inspect_job_and_task::TaskDetails;
 use lote_client::jobs::waiting_reason;
 use lote_client::{Client, encode_segment, error_code, is_transient};
 use serde::de::IgnoredAny;

@@ -3,7 +3,7 @@
 use crate::sent_files::{self, keep_attributes};
 use anyhow::{Context, ensure};
 use futures::{StreamExt, TryStreamExt, stream};
-use lote_client::jobs::with_retries::LatestRuns;
+use lote_client::jobs::latest_runs::LatestRuns;
 use lote_client::{Client, encode_path, encode_segment};
 use lote_shared::clock;
 use lote_shared::file_pattern::{FilePattern, matches_path};

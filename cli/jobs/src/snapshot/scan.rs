@@ -5,7 +5,7 @@ use super::ignore_rules::{Exclusion, IGNORE_FILE, IgnoreRules};
 use super::{abbreviated_list, display_path, home_dir};
 use anyhow::{Context, bail, ensure};
 use indicatif::DecimalBytes;
-use lote_client::secrets;
+use lote_client::withhold_credentials;
 use lote_shared::snapshots::index::{ENTRIES_MAX, as_path};
 use lote_shared::snapshots::{PRIVATE_NAMES, is_python_environment};
 use lote_types::spec::folder_snapshot::is_sendable_folder;
@@ -76,7 +76,7 @@ pub fn check_sendable(folder: &Path) -> anyhow::Result<()> {
     );
     ensure!(folder.to_str().is_some(), "the name of {name} is not UTF-8; give it another");
 
-    secrets::refuse_key_folder(folder, "change to a project's folder")
+    withhold_credentials::refuse_key_folder(folder, "change to a project's folder")
 }
 
 /// Whether the walk failed at a file that has just been deleted, or at a link that dangles or leads
@@ -99,7 +99,7 @@ impl FolderScan {
     ) -> anyhow::Result<FolderScan> {
         match purpose {
             ScanPurpose::Snapshot => check_sendable(root)?,
-            ScanPurpose::Copy => secrets::refuse_key_folder(root, purpose.remedy())?,
+            ScanPurpose::Copy => withhold_credentials::refuse_key_folder(root, purpose.remedy())?,
         }
 
         let mut scan = FolderScan {
@@ -172,7 +172,7 @@ impl FolderScan {
 
         if is_left_out
             || self.unused.iter().any(|folder| folder == entry.path())
-            || secrets::should_withhold(entry)
+            || withhold_credentials::should_withhold(entry)
             || !(kind.is_dir() || kind.is_file() || kind.is_symlink())
         {
             return false;

@@ -2,7 +2,7 @@
 //! before any value is filled in. Pure.
 
 use anyhow::ensure;
-use lote_types::parse::lists::placeholders;
+use lote_types::parse::parallel_placeholders::placeholders;
 
 /// The endings that select a part of a path. The empty one is first, because a name may itself end
 /// in a dot.

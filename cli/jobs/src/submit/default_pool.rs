@@ -6,7 +6,7 @@ use lote_api::azure_pool;
 use lote_api::pools::{PATH, PoolRulesView};
 use lote_api::status::HostStatusReport;
 use lote_client::run_as_submitter::VouchedSubmitter;
-use lote_client::{Client, data_dir, error_code, members, personal_queue};
+use lote_client::{Client, data_dir, error_code, find_members, personal_queue};
 use lote_types::model::pool::FIRST_POOL as FIRST;
 use serde_json::Value;
 use std::path::Path;
@@ -80,7 +80,7 @@ async fn create_first_pool(client: &Client, may_grow: bool) -> anyhow::Result<Va
 async fn tasks_run_as_caller(client: &Client) -> bool {
     let own_uid = rustix::process::geteuid().as_raw();
     for _ in 0..POLLS_MAX {
-        let hosts = members::hosts(client).await.unwrap_or_default();
+        let hosts = find_members::hosts(client).await.unwrap_or_default();
         if !hosts.is_empty() {
             // The same person may have another user id on a machine that has joined.
             return hosts.iter().filter_map(HostStatusReport::user).any(|(id, _)| id == own_uid)

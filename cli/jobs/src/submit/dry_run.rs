@@ -6,7 +6,7 @@ use lote_api::submission::SubmissionTasks;
 use lote_client::common_options::{client, print_json_value};
 use lote_terminal::output::OutputFormat;
 use lote_types::model::OutputTo;
-use lote_types::parse::lists::fill_plain;
+use lote_types::parse::parallel_placeholders::fill_plain;
 use lote_types::parse::shell;
 use lote_types::spec::process::SCRIPT_FILE;
 use serde_json::json;

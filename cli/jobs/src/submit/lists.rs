@@ -7,7 +7,7 @@ use anyhow::{Context, ensure};
 use lote_api::size_limits::{LIST_FILE_BYTES_MAX, LIST_TASKS_MAX};
 use lote_client::text_encoding;
 use lote_terminal::output::one_line;
-pub use lote_types::parse::lists::SweepList;
+pub use lote_types::parse::parallel_placeholders::SweepList;
 use std::ffi::OsStr;
 use std::path::Path;
 
@@ -214,7 +214,7 @@ fn zip_rows(entries: Vec<Vec<String>>, source: Vec<String>) -> Vec<Vec<String>> 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use lote_types::parse::lists::SweepEntry;
+    use lote_types::parse::parallel_placeholders::SweepEntry;
 
     fn all(line: &str) -> Vec<String> {
         let command: Vec<String> = line.split(' ').map(str::to_owned).collect();

@@ -6,7 +6,7 @@ use lote_api::submission::SubmissionTasks;
 use lote_client::Client;
 use lote_client::run_as_submitter::VouchedSubmitter;
 use lote_types::model::{OutputTo, WarnBefore, signal_number};
-use lote_types::parse::patterns;
+use lote_types::parse::slurm_file_patterns;
 use std::path::{Path, PathBuf};
 use std::str::FromStr;
 
@@ -50,7 +50,7 @@ impl PatternValues<'_> {
     /// number.
     fn fill(&self, path: &str) -> String {
         let PatternValues { job, name, is_many } = self;
-        patterns::fill(path, |letter| {
+        slurm_file_patterns::fill(path, |letter| {
             Some(match letter {
                 'j' | 'J' if *is_many => format!("{job}_{{}}"),
                 'j' | 'J' | 'A' => (*job).to_owned(),

@@ -4,11 +4,11 @@
 use super::TasksToSubmit;
 use anyhow::{Context, ensure};
 use lote_api::submission::{NextRun, ResumeTarget, Submission, SubmissionTasks};
-use lote_api::tasks::{TaskRow, TaskStatus};
-use lote_client::jobs::with_retries;
+use lote_api::task_table::{TaskRow, TaskStatus};
+use lote_client::jobs::latest_runs;
 use lote_client::{Client, encode_segment, error_code};
-use lote_types::parse::lists::{SweepEntry, fill_plain};
-use lote_types::parse::numbers::NumberRange;
+use lote_types::parse::array_ranges::NumberRange;
+use lote_types::parse::parallel_placeholders::{SweepEntry, fill_plain};
 use lote_types::parse::shell;
 use lote_types::spec::process::SCRIPT_FILE;
 use std::collections::{BTreeMap, VecDeque};
@@ -36,7 +36,7 @@ impl ResumedJob {
             }
         };
 
-        let rows = with_retries::fetch_task_rows(client, job).await?;
+        let rows = latest_runs::fetch_task_rows(client, job).await?;
         let total = task_set.tasks.count();
         let mut matcher = TaskMatcher::new(&rows);
         let ids = matcher

@@ -257,8 +257,8 @@ fn list_with_equivalents(ignored: &[Directive]) -> String {
 mod tests {
     use super::*;
     use clap::Parser;
+    use lote_types::parse::array_ranges::TaskNumbers;
     use lote_types::parse::duration::Seconds;
-    use lote_types::parse::numbers::TaskNumbers;
 
     #[derive(Debug, Parser)]
     struct Typed {

@@ -9,7 +9,7 @@ use super::column_names::{find_braced, is_built_in, looks_like_name, used_column
 use super::task_set::Sweep;
 use anyhow::ensure;
 use lote_types::model::OutputTo;
-use lote_types::parse::lists::{fill, fill_path, fill_plain};
+use lote_types::parse::parallel_placeholders::{fill, fill_path, fill_plain};
 use lote_types::parse::script::ShellLine;
 use std::collections::BTreeSet;
 

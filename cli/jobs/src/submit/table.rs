@@ -6,7 +6,7 @@ mod detect_layout;
 pub(super) use detect_layout::InputTable;
 
 use anyhow::{Context, bail, ensure};
-use lote_types::parse::lists::{SweepList, placeholders};
+use lote_types::parse::parallel_placeholders::{SweepList, placeholders};
 
 #[doc(hidden)]
 pub use crate::released_paths::submit_table::*;

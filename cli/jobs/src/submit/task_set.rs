@@ -8,7 +8,7 @@ use clap::Args;
 use lote_api::submission::SubmissionTasks;
 use lote_terminal::output::one_line;
 use lote_types::model::OutputTo;
-use lote_types::parse::lists::{SweepEntry, fill_path, placeholders};
+use lote_types::parse::parallel_placeholders::{SweepEntry, fill_path, placeholders};
 use lote_types::parse::script::ShellLine;
 
 /// The tasks of a job, and the command that they share.

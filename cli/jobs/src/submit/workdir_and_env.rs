@@ -3,7 +3,7 @@
 use super::env_file;
 use crate::local_pool::HERE_METADATA_KEY;
 use anyhow::{Context, ensure};
-use lote_client::{secrets, text_encoding};
+use lote_client::{text_encoding, withhold_credentials};
 use lote_types::spec::process::{FUNCTION_PREFIX as FUNCTION, ProcessSettings};
 use lote_types::spec::slurm::variables::is_job_variable;
 use rustix::fs::Mode;
@@ -146,7 +146,7 @@ impl PlaceArguments {
             let copied =
                 copied.filter(|(name, _)| !(self.skips_slurm_job && is_job_variable(name)));
             let (secret, copied): (Vec<_>, Vec<_>) = copied.partition(|(name, value)| {
-                secrets::is_credential_variable(name, value, account_key)
+                withhold_credentials::is_credential_variable(name, value, account_key)
             });
             environment.extend(copied);
 

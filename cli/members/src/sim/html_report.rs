@@ -1,7 +1,9 @@
 //! The report of a replay as one HTML page: the cores in use and the waiting jobs over time, and
 //! the tables with bars.
 
-use super::summary::{GroupStatistics, HEADINGS, ReplayOutcome, ReplaySummary, USERS_SHOWN_MAX};
+use super::replay_figures::{
+    GroupStatistics, HEADINGS, ReplayOutcome, ReplaySummary, USERS_SHOWN_MAX,
+};
 use lote_types::format::duration;
 use maud::{DOCTYPE, Markup, PreEscaped, html};
 

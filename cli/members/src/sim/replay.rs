@@ -2,7 +2,7 @@
 
 use super::html_report;
 use super::job_log::{JobLog, JobSelectors};
-use super::summary::{ReplayOutcome, ReplaySummary, SkippedJobs};
+use super::replay_figures::{ReplayOutcome, ReplaySummary, SkippedJobs};
 use anyhow::{Context, ensure};
 use lote_core::scheduling::job_log_replay::{ReplayPolicy, replay};
 use lote_terminal::output;

@@ -129,9 +129,11 @@ async fn fetch_names(
         "node" => {
             ids(client.list(&format!("/pools/{}/nodes", path_segment("pool")?), NAMES_MAX).await?)
         }
-        "host" => {
-            lote_client::members::hosts(client).await?.into_iter().map(|host| host.name).collect()
-        }
+        "host" => lote_client::find_members::hosts(client)
+            .await?
+            .into_iter()
+            .map(|host| host.name)
+            .collect(),
         "needs" => {
             let LimitList { limits } = client.fetch("/lote/limits").await?;
             limits.into_iter().map(|limit| limit.name).collect()

@@ -4,7 +4,7 @@ use super::jobs::{ArrayPosition, expanded_streams, field, memory_per_node};
 use super::{exit_code, merge, number, optional, plain_time, time, time_limit};
 use crate::hostlist;
 use crate::job_rows::JobRow;
-use crate::steps::{self, JobStep};
+use crate::step_rows::{self, JobStep};
 use lote_jobs::submit::slurm::rare_options::PRIORITY_BASE;
 use serde_json::{Value, json};
 
@@ -32,8 +32,8 @@ pub fn job(row: &JobRow, steps: &[JobStep], shown: &[&JobStep]) -> Value {
         "priority": number(row.job.priority + PRIORITY_BASE),
         "restart_cnt": row.task.requeues,
         "exit_code": exit_code(row.exit()),
-        "derived_exit_code": exit_code(steps::worst_exit(steps)),
-        "time": merge([times, durations(row.elapsed(), steps::cpu_ms(row, steps))]),
+        "derived_exit_code": exit_code(step_rows::worst_exit(steps)),
+        "time": merge([times, durations(row.elapsed(), step_rows::cpu_ms(row, steps))]),
         "steps": shown.iter().map(|shown_step| step(row, shown_step)).collect::<Value>(),
     });
     merge([identity(row), progress, resources(row), expanded_streams(row)])

@@ -2,9 +2,9 @@
 
 use super::{document, exit_code, merge, number, optional, text_or_empty, time, time_limit};
 use crate::job_rows::{JobRow, RowScope};
-use crate::node::gres;
+use crate::machine_as_node::gres;
 use crate::squeue::{ValueStyle, field_value, uid};
-use crate::steps::JobStep;
+use crate::step_rows::JobStep;
 use lote_jobs::submit::slurm::rare_options::PRIORITY_BASE;
 use serde_json::{Value, json};
 

@@ -5,13 +5,13 @@ use super::{HELP, NO_HEADER, PARSABLE, PARSABLE_2, VERSION};
 use crate::accounting_table::{AccountingTable, ColumnWidths};
 use crate::invocation::{self, SlurmCommand, SlurmInvocation};
 use crate::selection::admits;
-use crate::{partitions, user};
+use crate::{partitions, user_names};
 use anyhow::{Context, bail};
 use lote_api::job_filter::{QueueFilter, TaskDetail};
 use lote_client::Client;
 use lote_jobs::submit::getopt::ValueKind::Nothing;
 use lote_jobs::submit::getopt::{ignored, works};
-use lote_steps::environment::variable;
+use lote_steps::inherited_environment::variable;
 use std::collections::BTreeSet;
 use std::process::ExitCode;
 
@@ -172,7 +172,7 @@ async fn fetch_associations(
         job.slurm
             .map(|slurm_options| (job.owner.unwrap_or(slurm_options.user), slurm_options.account))
     });
-    let from_caller = Some((user::caller_name(client), variable("SBATCH_ACCOUNT")))
+    let from_caller = Some((user_names::caller_name(client), variable("SBATCH_ACCOUNT")))
         .filter(|(me, _)| admits(&users, me));
     let pairs: BTreeSet<(String, Option<String>)> = from_jobs.chain(from_caller).collect();
 

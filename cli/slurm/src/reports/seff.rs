@@ -4,8 +4,8 @@ use super::{HELP, VERSION};
 use crate::invocation::{self, SlurmCommand, SlurmInvocation};
 use crate::job_rows::JobRow;
 use crate::selection::JobSelection;
-use crate::steps::{self, JobStep};
-use crate::{times, user};
+use crate::step_rows::{self, JobStep};
+use crate::{times, user_names};
 use anyhow::ensure;
 use lote_api::job_filter::TaskDetail;
 use lote_terminal::output::one_line;
@@ -27,7 +27,7 @@ async fn report(invocation: SlurmInvocation) -> anyhow::Result<String> {
     let rows = selection.select_rows(jobs, false);
     ensure!(!rows.is_empty(), "Job not found.");
 
-    let steps = steps::fetch_for_rows(&client, &rows).await;
+    let steps = step_rows::fetch_for_rows(&client, &rows).await;
     Ok(rows
         .iter()
         .zip(steps)
@@ -50,7 +50,7 @@ fn report_lines(row: &JobRow, steps: &[JobStep]) -> Vec<String> {
         format!(
             "User/Group: {}/{}",
             one_line(row.job.user()),
-            user::group_name(row.job.slurm_options.gid)
+            user_names::group_name(row.job.slurm_options.gid)
         ),
         format!("State: {}{code}", row.state.long_name()),
         format!("Nodes: {nodes}"),
@@ -67,7 +67,7 @@ fn report_lines(row: &JobRow, steps: &[JobStep]) -> Vec<String> {
     };
 
     let percent = |part: u64, whole: u64| 100.0 * part as f64 / whole.max(1) as f64;
-    let cpu_ms = steps::cpu_ms(row, steps).0;
+    let cpu_ms = step_rows::cpu_ms(row, steps).0;
     let core_ms = ended.saturating_sub(started) * u64::from(row.cpus());
     lines.extend([
         format!("CPU Utilized: {}", times::long(cpu_ms / 1_000)),

@@ -2,7 +2,7 @@
 //! order.
 
 use super::{FairShareUsage, HELP, VERSION};
-use crate::columns;
+use crate::format_columns;
 use crate::invocation::{self, SlurmCommand, SlurmInvocation};
 use crate::job_rows::JobRow;
 use crate::job_states::SlurmState;
@@ -64,7 +64,7 @@ async fn report(invocation: SlurmInvocation) -> anyhow::Result<String> {
     } else {
         DEFAULT_FORMAT
     });
-    let pieces = columns::parse_letter_format(format, find_field)
+    let pieces = format_columns::parse_letter_format(format, find_field)
         .map_err(|letter| anyhow!("Invalid job format specification: {letter}"))?;
 
     let mut selection = JobSelection::from_invocation(&invocation, [])?;
@@ -79,7 +79,7 @@ async fn report(invocation: SlurmInvocation) -> anyhow::Result<String> {
         "fairshare" => format!("{:.6}", shares.factor(row.job.owner.as_deref())),
         name => field_value(row, name, &ValueStyle::default()),
     };
-    columns::sort(
+    format_columns::sort(
         &mut rows,
         invocation.get("sort").unwrap_or_default(),
         |key| find_field(key.parse().ok()?),
@@ -88,7 +88,8 @@ async fn report(invocation: SlurmInvocation) -> anyhow::Result<String> {
     .map_err(|key| anyhow!("Invalid sort specification: {key}"))?;
 
     let header = (!invocation.has("noheader"))
-        .then(|| columns::render_line(&pieces, |(_, header)| (*header).to_owned()));
-    let lines = rows.iter().map(|row| columns::render_line(&pieces, |field| cell(row, field)));
+        .then(|| format_columns::render_line(&pieces, |(_, header)| (*header).to_owned()));
+    let lines =
+        rows.iter().map(|row| format_columns::render_line(&pieces, |field| cell(row, field)));
     Ok(header.into_iter().chain(lines).map(|line| line + "\n").collect())
 }

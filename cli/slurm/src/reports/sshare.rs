@@ -3,7 +3,7 @@
 use super::{FORMAT, FairShareUsage, HELP, NO_HEADER, PARSABLE, PARSABLE_2, VERSION};
 use crate::accounting_table::{AccountingTable, ColumnWidths};
 use crate::invocation::{self, SlurmCommand, SlurmInvocation};
-use crate::user;
+use crate::user_names;
 use lote_jobs::submit::getopt::ValueKind::{Nothing, Value};
 use lote_jobs::submit::getopt::{ignored, refused, works};
 use std::collections::BTreeSet;
@@ -50,7 +50,7 @@ async fn report(invocation: SlurmInvocation) -> anyhow::Result<String> {
         shares.people.iter().map(|share| share.person.clone()).chain([client.person()]).collect();
     let shown = match invocation.get_all("users") {
         names if !names.is_empty() => {
-            names.iter().map(|name| Some(user::resolve_name(name))).collect()
+            names.iter().map(|name| Some(user_names::resolve_name(name))).collect()
         }
         _ if invocation.has("all") => everyone.clone(),
         _ => BTreeSet::from([client.person()]),

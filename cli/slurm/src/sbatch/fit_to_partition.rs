@@ -2,7 +2,7 @@
 
 use super::{COMMAND, JobScript, dependency_problem, failure, submission_failure};
 use crate::invocation::{self, EarlyExit};
-use crate::{array_elements, partitions, user};
+use crate::{array_elements, partitions, user_names};
 use lote_api::partitions::{Partition, Partitions};
 use lote_client::Client;
 use lote_jobs::submit::SubmitArguments;
@@ -97,7 +97,7 @@ pub struct JobDraft {
 impl JobDraft {
     /// Reads the job's options, and sizes it for the fewest machines.
     pub fn from_directives(directives: &Directives) -> Result<JobDraft, EarlyExit> {
-        let (uid, user) = user::current();
+        let (uid, user) = user_names::current();
         let defaults = RequestDefaults {
             export: "ALL",
             mail_user: &user,

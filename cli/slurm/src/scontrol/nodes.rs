@@ -2,7 +2,7 @@
 
 use super::{ShowFormat, connect, expand_hostlist, failure, render_block};
 use crate::invocation::{self, EarlyExit};
-use crate::node::SlurmNode;
+use crate::machine_as_node::SlurmNode;
 use crate::times::{self, TimeFormat};
 use crate::{VERSION, hostlist, json, partitions};
 use lote_api::partitions::{Partition, PartitionHost};
@@ -190,7 +190,7 @@ pub async fn reboot(arguments: &[&str]) -> Result<String, EarlyExit> {
 
     let client = connect().await?;
     for host in hosts {
-        lote_client::members::reboot(
+        lote_client::find_members::reboot(
             &client,
             &ClientOptions::from_environment(),
             &host,

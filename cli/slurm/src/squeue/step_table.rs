@@ -1,10 +1,10 @@
 //! `squeue --steps`: a line for each running step.
 
 use super::{Field, ValueStyle, field_value};
-use crate::columns::{self, FormatPiece};
+use crate::format_columns::{self, FormatPiece};
 use crate::invocation::SlurmInvocation;
 use crate::job_rows::JobRow;
-use crate::steps::JobStep;
+use crate::step_rows::JobStep;
 use crate::times;
 
 pub const DEFAULT_FORMAT: &str = "%.15i %.8j %.9P %.8u %.9M %N";
@@ -17,13 +17,13 @@ pub fn render(
 ) -> String {
     let mut text = String::new();
     if !invocation.has("noheader") {
-        text += &(columns::render_line(pieces, |(name, header)| {
+        text += &(format_columns::render_line(pieces, |(name, header)| {
             if *name == "jobarrayid" { "STEPID" } else { header }.to_owned()
         }) + "\n");
     }
 
     for (row, step) in steps {
-        text += &columns::render_line(pieces, |(name, _)| match *name {
+        text += &format_columns::render_line(pieces, |(name, _)| match *name {
             "jobarrayid" => step.full_id(row),
             "name" => step.record.name.clone(),
             "nodelist" | "reasonlist" => step.record.hosts.clone(),

@@ -6,7 +6,7 @@ use crate::interactive::{AttachMode, InteractiveAllocation};
 use crate::invocation::{EarlyExit, SlurmInvocation};
 use crate::sbatch::JobScript;
 use lote_jobs::submit::stdin::{self, StdinOwnership};
-use lote_steps::environment::variable;
+use lote_steps::inherited_environment::variable;
 use lote_steps::launcher::terminal_size;
 use lote_steps::request::{StepRequest, StreamTarget};
 use std::process::ExitCode;

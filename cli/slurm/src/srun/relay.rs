@@ -11,12 +11,12 @@ use lote_client::Client;
 use lote_client::run_as_submitter::VouchedSubmitter;
 use lote_jobs::shell::forward::relay;
 use lote_jobs::submit::workdir_and_env::PlaceArguments;
-use lote_steps::environment::{Variables, capture};
+use lote_steps::inherited_environment::{Variables, capture};
 use lote_steps::launcher::{ConnectedPart, StepLauncher, terminal_size};
 use lote_steps::state_machine::{EndingRules, StepStateMachine};
 use lote_steps::sys::BlockedSignals;
 use lote_steps::wire::{PartSpec, RankSpec, StreamRoute};
-use lote_steps::{hosts, streams};
+use lote_steps::{hosts, task_stdio};
 use std::os::fd::OwnedFd;
 use std::os::unix::net::UnixStream;
 
@@ -140,7 +140,10 @@ fn run_launcher(
         course,
         signals,
         signal_pipe: None,
-        outputs: [streams::duplicate_std_stream(false)?, streams::duplicate_std_stream(true)?],
+        outputs: [
+            task_stdio::duplicate_std_stream(false)?,
+            task_stdio::duplicate_std_stream(true)?,
+        ],
     };
 
     Ok(launcher

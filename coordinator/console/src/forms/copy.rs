@@ -4,14 +4,14 @@
 use super::new_job::{CopiedProcess, JobFormData, TaskValues};
 use crate::PageRequest;
 use lote_coordinator::api::batch::errors::{Code, Error};
-use lote_coordinator::api::native::submission::files;
+use lote_coordinator::api::native::submission::input_and_store;
 use lote_coordinator::api::native::submission::specs::{ARRAY_INDEX_VARIABLE, ENTRY_VARIABLE};
 use lote_coordinator::auth::rights::Right;
 use lote_core::state::{Cluster, JobRecord};
 use lote_types::model::{
     ElevationLevel, EnvironmentSetting, JobId, TaskConstraints, TaskKey, UserIdentity, WarnBefore,
 };
-use lote_types::parse::lists::SweepList;
+use lote_types::parse::parallel_placeholders::SweepList;
 use lote_types::parse::shell;
 use lote_types::spec::{JobSpec, TaskSpec};
 use std::sync::Arc;
@@ -204,7 +204,8 @@ fn own_variable(task: &TaskSpec) -> Option<&EnvironmentSetting> {
 
 /// Returns the patterns of the files that the task stores, and their one container.
 fn stored_outputs(job: &JobSpec, task: &TaskSpec) -> Option<(Vec<String>, String)> {
-    let container_of = |file| files::store_container(file, job.id.as_str(), task.id.as_str());
+    let container_of =
+        |file| input_and_store::store_container(file, job.id.as_str(), task.id.as_str());
     let container = task.output_files.first().map_or(Some(""), container_of)?;
     if task.output_files.iter().any(|file| container_of(file) != Some(container)) {
         return None;
@@ -220,7 +221,7 @@ fn input_containers(tasks: &[TaskSpec]) -> Result<Vec<String>, NotCopyable> {
     let last = tasks.last().unwrap_or(first);
     let inputs_of = |task: &TaskSpec| {
         let inputs: Option<Vec<String>> =
-            task.resource_files.iter().map(files::input_location).collect();
+            task.resource_files.iter().map(input_and_store::input_location).collect();
         inputs.ok_or(NotCopyable::HasMore)
     };
     let own_suffix = |task: &TaskSpec| own_variable(task).map(|own| format!("/{}", own.value));

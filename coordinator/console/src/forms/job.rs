@@ -13,8 +13,8 @@ use lote_coordinator::api::native::submission::{self};
 use lote_coordinator::auth::rights::Right;
 use lote_types::model::file::FILES_PREFIX;
 use lote_types::model::{JobId, Resources, TaskResources};
+use lote_types::parse::array_ranges::TaskNumbers;
 use lote_types::parse::duration::Seconds;
-use lote_types::parse::numbers::TaskNumbers;
 use lote_types::parse::{MemorySize, script, shell};
 use maud::{Markup, html};
 

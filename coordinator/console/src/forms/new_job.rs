@@ -5,9 +5,9 @@ use lote_api::submission::{ResultUpload, Submission, SubmissionTasks};
 use lote_coordinator::api::blob::reserved_containers::RESULTS;
 use lote_types::model::file::FILES_PREFIX;
 use lote_types::model::{EnvironmentSetting, JobId, TaskResources};
+use lote_types::parse::array_ranges::TaskNumbers;
 use lote_types::parse::duration::Seconds;
-use lote_types::parse::lists::SweepList;
-use lote_types::parse::numbers::TaskNumbers;
+use lote_types::parse::parallel_placeholders::SweepList;
 use lote_types::parse::shell;
 use lote_types::spec::process::ProcessSettings;
 

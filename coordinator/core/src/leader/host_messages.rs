@@ -1,6 +1,6 @@
 //! Translates messages from hosts into commands or replies.
 
-use crate::state::members::history::REPORTED_NAME_MAX;
+use crate::state::members::worker_history::REPORTED_NAME_MAX;
 use crate::state::{Action, Cluster, ClusterVersion, keys};
 use lote_types::format::printable;
 use lote_types::model::{

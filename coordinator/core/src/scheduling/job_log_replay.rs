@@ -8,7 +8,7 @@ use super::{DispatchDecision, Dispatcher};
 use crate::state::cluster_version::NEWEST;
 use crate::state::command::{AdmissionRequest, FirstTasks, JobWithTasks, TaskAdd};
 use crate::state::people::OWNER_PROPERTY;
-use crate::state::per_machine::{SLOTS_MAX, WHOLE_MACHINE};
+use crate::state::per_machine_pools::{SLOTS_MAX, WHOLE_MACHINE};
 use crate::state::preemption::RUN_BEFORE_PREEMPTION_MS;
 use crate::state::{
     Action, Cluster, Command, CommandOutcome, INSTANCES_MAX, IdempotencyKey, LogStamp, Refusal,

@@ -15,13 +15,13 @@
 mod backfill;
 mod forecast;
 mod free_resources;
+mod free_resources_over_time;
 mod preempt;
 mod rank_division;
 mod ready_tasks;
 mod reservations;
 #[cfg(test)]
 mod tests;
-mod timeline;
 
 pub use self::forecast::Forecast;
 pub use self::reservations::TaskReservation;

@@ -4,7 +4,7 @@
 //! hold something that the waiting task lacks, and no task is preempted unless the waiting task
 //! then fits. `state::preemption` says which tasks may be victims at all.
 
-use super::footprint::Footprint;
+use super::resources_and_slots::Footprint;
 use crate::state::preemption::Victim;
 use lote_types::model::Timestamp;
 use std::cmp::Reverse;

@@ -32,7 +32,7 @@ pub(super) mod assign;
 mod attempt_details;
 pub(super) mod attempt_ends;
 pub(super) mod containers;
-mod disconnected;
+mod cut_off_workers;
 pub(super) mod earlier_attempts;
 pub(super) mod exit_conditions;
 pub(super) mod gang_ends;

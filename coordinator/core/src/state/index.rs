@@ -17,7 +17,7 @@ use super::accounts::certificates::Certificate;
 use super::jobs::hosts_and_begin::JobHostsAndStart;
 use super::jobs::retries::SupersededTasks;
 use super::jobs::run_times::TaskTimes;
-use super::jobs::search::JobSearchIndex;
+use super::jobs::search_index::JobSearchIndex;
 use super::jobs::task_dependencies::TaskDependencies;
 use super::jobs::task_name_index::TaskNameIndex;
 use super::members::planned_drain::PlannedDrain;

@@ -8,7 +8,7 @@ pub(super) mod auto_pools;
 mod cluster_holds;
 mod create;
 pub(super) mod element_numbers;
-mod eligible;
+mod eligible_time;
 pub(super) mod failures;
 pub(super) mod hosts_and_begin;
 pub(super) mod job_dependencies;
@@ -20,7 +20,7 @@ pub mod retention;
 pub(super) mod retries;
 pub(super) mod run_times;
 pub(super) mod schedules;
-pub(super) mod search;
+pub(super) mod search_index;
 pub(super) mod start_conditions;
 pub(super) mod task_dependencies;
 pub(super) mod task_name_index;
@@ -292,7 +292,11 @@ impl Cluster {
         account.jobs.insert(record.id.clone(), record.key);
         account.update_queued_counts(&job.owner, QueuedCounts::default(), job.queued());
         account.update_jobs_by_end(record.key, record.state);
-        account.search_index.update((record, &job.owner), None, Some(search::end_time(record)));
+        account.search_index.update(
+            (record, &job.owner),
+            None,
+            Some(search_index::end_time(record)),
+        );
 
         self.deadlines.extend(deadlines(&job).into_iter().flatten());
         if let Some(schedule) = self.schedule_of(record.account, &record.id)
@@ -320,7 +324,7 @@ impl Cluster {
         let Some(job) = self.jobs.get_mut(&key) else { return };
         let indexed_values = |job: &IndexedJob| (deadlines(job), job.queued(), job.record.state);
         let before = indexed_values(job);
-        let previous_end = search::end_time(&job.record);
+        let previous_end = search_index::end_time(&job.record);
 
         change(&mut job.record);
         job.store(context, JobRowChange::Record);
@@ -339,13 +343,13 @@ impl Cluster {
         {
             account.update_queued_counts(&job.owner, before.1, after.1);
         }
-        if previous_end != search::end_time(record)
+        if previous_end != search_index::end_time(record)
             && let Some(account) = self.accounts.get_mut(&record.account)
         {
             account.search_index.update(
                 (record, &job.owner),
                 Some(previous_end),
-                Some(search::end_time(record)),
+                Some(search_index::end_time(record)),
             );
         }
 
@@ -727,7 +731,11 @@ impl Cluster {
             for jobs in &mut account.jobs_by_end {
                 jobs.remove(&key);
             }
-            account.search_index.update((record, &job.owner), Some(search::end_time(record)), None);
+            account.search_index.update(
+                (record, &job.owner),
+                Some(search_index::end_time(record)),
+                None,
+            );
             account.remove_from_queue(key, &job.owner, job.queued.as_deref().cloned());
         }
 

@@ -7,16 +7,16 @@
 //! lost reply does not use the token twice.
 
 pub(super) mod admission;
-pub(super) mod draining;
-pub mod history;
+pub(super) mod coordinator_removal;
 pub(super) mod hook_faults;
 pub(super) mod lease_length;
-pub(super) mod leaving;
 pub(super) mod planned_drain;
 pub mod reboots;
 mod trusted_workers;
+pub mod worker_history;
+pub(super) mod worker_removal;
 
-use self::draining::Draining;
+use self::worker_removal::Draining;
 use super::apply_context::{ApplyContext, ROW_VERSION};
 use super::cluster::{Cluster, StateEvent};
 use super::command::{AdmissionRequest, TokenClaim};
@@ -55,7 +55,7 @@ pub enum ReplacementMode {
     /// The replaced coordinator is removed immediately. Also the value for commands that replace no
     /// coordinator.
     AtOnce,
-    /// The replaced coordinator leaves in two steps, as [`self::leaving`] describes.
+    /// The replaced coordinator leaves in two steps, as [`self::coordinator_removal`] describes.
     InTwoSteps,
 }
 
@@ -540,7 +540,7 @@ impl Cluster {
         let member = self.membership.members.remove(peer)?;
         self.distrust(context, peer);
         if let Some(host) = self.peers.get(peer).copied() {
-            self.record_host_event(context, host, history::HostEvent::Removed);
+            self.record_host_event(context, host, worker_history::HostEvent::Removed);
         }
 
         if self.membership.leaving.remove(peer).is_some() {

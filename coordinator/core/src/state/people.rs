@@ -5,12 +5,12 @@
 //! itself, which counts as one more user.
 
 pub mod fair_share;
+pub mod known_people;
 mod lending;
 mod machine_occupants;
 mod overdue;
 pub mod quotas;
 pub mod recent_usage;
-pub mod roster;
 pub mod run_time_estimates;
 pub mod usage_ledger;
 pub mod usage_samples;

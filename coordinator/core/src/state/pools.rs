@@ -6,7 +6,7 @@ pub(super) mod hosts;
 pub(super) mod node_changes;
 pub(super) mod node_preemption;
 pub(super) mod nodes;
-pub mod per_machine;
+pub mod per_machine_pools;
 mod prefetch;
 pub(super) mod resource_claims;
 pub(super) mod resources;

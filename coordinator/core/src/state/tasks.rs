@@ -3,7 +3,7 @@
 
 pub(super) mod arrays;
 pub(super) mod directory_cleanup;
-mod packed;
+mod packed_ended_tasks;
 pub(super) mod stuck;
 pub(super) mod task_events;
 pub(super) mod task_records;

@@ -306,7 +306,7 @@ impl std::fmt::Display for JsonPath<'_> {
 }
 
 #[cfg(test)]
-pub mod check;
+pub mod check_responses;
 
 #[cfg(test)]
 mod tests {

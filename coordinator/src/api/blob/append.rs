@@ -14,7 +14,7 @@ use actix_web::HttpResponse;
 use actix_web::http::StatusCode;
 use lote_core::state::blobs::{BlobAction, BlobExtra};
 use lote_shared::chunks::Manifest;
-use lote_shared::chunks::compose::{FilePart, compose};
+use lote_shared::chunks::concatenate::{FilePart, compose};
 
 /// Largest block: 100 MiB.
 const BLOCK_MAX: u64 = 100 * 1024 * 1024;

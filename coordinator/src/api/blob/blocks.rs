@@ -19,7 +19,7 @@ use base64::engine::general_purpose::STANDARD;
 use lote_core::state::blobs::{BlobAction, BlockListBasis, Headers, Metadata};
 use lote_core::state::reply::RecordVersion;
 use lote_core::state::{Precondition, RefusalCode};
-use lote_shared::chunks::compose::{FilePart, compose};
+use lote_shared::chunks::concatenate::{FilePart, compose};
 use lote_shared::chunks::{ChunkStore, FileWriter, Manifest, read};
 use lote_types::model::AccountId;
 use lote_types::protocol::codec;

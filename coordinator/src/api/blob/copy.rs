@@ -21,7 +21,7 @@ use actix_web::http::StatusCode;
 use actix_web::http::header::{AUTHORIZATION, HeaderMap};
 use futures::TryStreamExt;
 use lote_core::state::blobs::{BlobAction, BlobExtra, CompletedCopy, Headers, Metadata};
-use lote_shared::chunks::compose::{FilePart, compose};
+use lote_shared::chunks::concatenate::{FilePart, compose};
 use lote_shared::chunks::fetch::{self as transfer, ChunkFetcher};
 use lote_shared::chunks::{ChunkId, ChunkStore, Error as ChunkError, Manifest, read};
 use reqwest::dns::{Addrs, Name, Resolve, Resolving};

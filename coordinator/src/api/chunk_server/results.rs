@@ -7,7 +7,7 @@ use lote_core::state::results::ResultSlot;
 use lote_shared::chunks::Manifest;
 use lote_shared::protocol_io::data::{DataResponse, Error};
 use lote_types::model::{AccountId, Producer};
-use lote_types::protocol::results::{ResultKind, ResultMetadata, ResultTicket};
+use lote_types::protocol::snapshot_results::{ResultKind, ResultMetadata, ResultTicket};
 
 impl ChunkServer<'_> {
     pub(super) async fn store_result(

@@ -1,6 +1,6 @@
 //! Pools in the management interface, where one request does the work of several Batch operations.
 
-use super::{ManagementCall, ManagementResponse, mapping};
+use super::{ManagementCall, ManagementResponse, pool_json_mapping};
 use crate::api::batch;
 use crate::api::batch::errors::{Code, Error};
 use crate::api::batch::operations::Operation;
@@ -60,7 +60,9 @@ async fn list(context: &ManagementCall<'_>) -> Result<ManagementResponse, Error>
     for _ in 0..PAGES_MAX {
         let page = context.perform_with(Operation::PoolList, &[], &Value::Null, query).await?;
         let items = page["value"].as_array().into_iter().flatten();
-        pools.extend(items.map(|pool| mapping::from_batch(&account_resource_id(context), pool)));
+        pools.extend(
+            items.map(|pool| pool_json_mapping::from_batch(&account_resource_id(context), pool)),
+        );
 
         match page["odata.nextLink"].as_str().and_then(|link| link.split_once('?')) {
             Some((_, next_query)) => query = Query::parse(next_query),
@@ -77,7 +79,7 @@ fn account_resource_id(context: &ManagementCall<'_>) -> String {
 
 async fn get(context: &ManagementCall<'_>, name: &str) -> Result<ManagementResponse, Error> {
     let pool = context.perform(Operation::PoolGet, &[name], &Value::Null).await?;
-    let body = mapping::from_batch(&account_resource_id(context), &pool);
+    let body = pool_json_mapping::from_batch(&account_resource_id(context), &pool);
     let etag = body["etag"].as_str().unwrap_or_default().to_owned();
     Ok(ManagementResponse { headers: vec![("etag", etag)], ..ManagementResponse::ok(body) })
 }
@@ -86,7 +88,7 @@ async fn put(context: &ManagementCall<'_>, name: &str) -> Result<ManagementRespo
     match context.perform(Operation::PoolGet, &[name], &Value::Null).await {
         Ok(current) => update(context, name, &current).await,
         Err(error) if error.code == Code::PoolNotFound => {
-            let mut body = mapping::to_batch(&context.body)?;
+            let mut body = pool_json_mapping::to_batch(&context.body)?;
             if let Some(properties) = body.as_object_mut() {
                 properties.remove(DEALLOCATION_PROPERTY);
                 properties.insert("id".to_owned(), name.into());
@@ -106,7 +108,7 @@ async fn update(
     name: &str,
     current: &Value,
 ) -> Result<ManagementResponse, Error> {
-    let requested = mapping::to_batch(&context.body)?;
+    let requested = pool_json_mapping::to_batch(&context.body)?;
     let stored =
         context.api.engine.read(|cluster| lookup::pool(cluster, context.caller.account, name))?;
     let current = &with_passwords(current, &stored);
@@ -120,7 +122,7 @@ async fn update(
     for (property, value) in rest {
         let differs = match property.as_str() {
             "startTask" => is_new_start_task(&value, &stored)?,
-            _ => mapping::differs(&property, &value, &current[&property]),
+            _ => pool_json_mapping::differs(&property, &value, &current[&property]),
         };
         if differs {
             changed.insert(property, value);

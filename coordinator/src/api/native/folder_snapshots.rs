@@ -19,7 +19,7 @@ use lote_shared::chunks::{ChunkStore, read};
 use lote_shared::snapshots::sync_patterns::SyncPatterns;
 use lote_types::model::{HostKey, Person};
 use lote_types::protocol::folder::Delivery;
-use lote_types::protocol::results::{RESULTS_PROTOCOL, ResultOrigin};
+use lote_types::protocol::snapshot_results::{RESULTS_PROTOCOL, ResultOrigin};
 use lote_types::spec::folder_snapshot::Snapshot;
 use lote_types::versions::delivery::unknown_origin;
 use serde::Deserialize;

@@ -12,13 +12,13 @@ use crate::engine::Engine;
 use crate::{clock, sled_store};
 use actix_web::http::Method;
 use actix_web::{HttpResponse, web};
-use lote_api::inspect::{
+use lote_api::inspect_job_and_task::{
     AttemptDetails, HeldInput, JobDetails, LargeInput, TaskDetails, WaitingTaskGroup,
 };
-use lote_api::jobs::JobSummary;
-use lote_api::nodes::{
+use lote_api::inspect_pool_and_node::{
     ActorGroup, AttemptOnNode, FormulaRun, NodeDetails, NodeSummary, PoolDetails,
 };
+use lote_api::jobs::JobSummary;
 use lote_core::scheduling::locality_rank::NodeLocality;
 use lote_core::scheduling::{Forecast, explain_no_capacity, explain_queue_position};
 use lote_core::state::query::WaitReason;
@@ -31,7 +31,7 @@ use lote_types::model::{
     TaskKey, TaskResult,
 };
 use lote_types::protocol::codec;
-use lote_types::protocol::delivery::ResultsReport;
+use lote_types::protocol::results_delivery::ResultsReport;
 use serde_json::{Value, json};
 use std::ops::ControlFlow;
 

@@ -14,7 +14,7 @@ use lote_api::people::{PATH, PersonRemoval, PersonView};
 use lote_core::state::access_tokens::AccessChange;
 use lote_core::state::blobs::BlobAction;
 use lote_core::state::command::ScheduleOperation;
-use lote_core::state::people::roster::PersonChange;
+use lote_core::state::people::known_people::PersonChange;
 use lote_core::state::{Action, Cluster, JobFilter, NOT_ENDED, Precondition, keys};
 use lote_types::model::{AccountId, JobState, ScheduleState};
 use serde_json::Value;

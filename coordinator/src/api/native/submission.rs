@@ -6,7 +6,7 @@
 //! another coordinator began. Such a job is partial until its last command
 //! (`state/jobs/partial_submission.rs`).
 
-pub mod files;
+pub mod input_and_store;
 mod resume;
 pub mod schedule;
 pub mod specs;
@@ -38,6 +38,9 @@ use specs::SubmissionSpecs;
 use std::cell::Cell;
 use std::iter::Peekable;
 use std::time::Duration;
+
+#[doc(hidden)]
+pub use crate::released_paths::api_native_submission::*;
 
 /// Maximum bytes of specs in one command; this leaves a margin below the command size limit.
 pub(crate) const COMMAND_BYTES_MAX: usize = 240_000;

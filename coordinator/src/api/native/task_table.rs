@@ -10,7 +10,7 @@ use crate::auth::rights::{ResourceRef, Right};
 use crate::engine::Engine;
 use actix_web::http::Method;
 use actix_web::{HttpResponse, web};
-use lote_api::tasks::{TaskPage, TaskRow, TaskStatus};
+use lote_api::task_table::{TaskPage, TaskRow, TaskStatus};
 use lote_core::state::{Cluster, TaskPlace, TaskRecord};
 use lote_types::model::{TaskId, TaskResult, TaskState};
 use serde::Deserialize;

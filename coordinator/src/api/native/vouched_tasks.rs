@@ -16,7 +16,7 @@ use crate::clock;
 use actix_web::http::Method;
 use actix_web::{HttpResponse, web};
 use lote_core::state::command::TaskAdd;
-use lote_core::state::people::roster::removed_user_message;
+use lote_core::state::people::known_people::removed_user_message;
 use lote_core::state::{Action, ClusterVersion, CommandOutcome};
 use lote_shared::voucher::Voucher;
 use lote_types::model::{AccountId, JobId, MemberRole, Person, TaskId, UserIdentity};

@@ -2,7 +2,7 @@
 //! retry.
 
 use super::Retrier;
-use super::copy::SpecCopier;
+use super::clone_specs::SpecCopier;
 use super::task_selection::{RetryScope, TasksToRetry};
 use crate::api::batch::errors::{Code, Error};
 use crate::api::native::submission::specs::notified_end;

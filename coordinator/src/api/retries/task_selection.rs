@@ -11,7 +11,7 @@ use lote_types::model::{
     UserIdentity,
 };
 use lote_types::spec::{DependencyEvent, TaskSpec};
-use lote_types::versions::process::TEXT_VARIABLE;
+use lote_types::versions::process_settings_as_shell::TEXT_VARIABLE;
 use std::collections::BTreeSet;
 use std::fmt;
 use std::ops::ControlFlow;

@@ -6,7 +6,7 @@
 //! at the cost of reading every file's chunk list once per slice.
 
 use super::super::gc::{ChunkRemoval, Collector, MARGIN_MS, Pace, ScannedChunk, SliceLimits};
-use super::super::references;
+use super::super::referenced_chunks;
 use super::{ChunkMaintenance, ClockReading, rpc};
 use futures::future::join_all;
 use lote_shared::chunks::ChunkId;
@@ -290,8 +290,10 @@ fn mark_referenced(
     let is_stopping = || maintenance.is_stopping();
     // Fail the pass if a blob's chunk list is unreadable, because that list could refer to any
     // chunk.
-    references::for_each(&*storage.backend, &storage.chunks, &is_stopping, Err, |id, _| mark(id))
-        .map_err(|error| error.to_string())?;
+    referenced_chunks::for_each(&*storage.backend, &storage.chunks, &is_stopping, Err, |id, _| {
+        mark(id)
+    })
+    .map_err(|error| error.to_string())?;
     Ok(scanned)
 }
 

@@ -3,7 +3,7 @@
 
 use super::super::copies_status::RepairCounts;
 use super::super::peer_coordinators::PeerCoordinators;
-use super::super::references;
+use super::super::referenced_chunks;
 use super::super::repair::{ChunkPresence, RepairVerdict, UnreachableSince, decide, is_needed};
 use super::rpc::{self, PeerConnection};
 use super::{ChunkMaintenance, ClockReading, copy_chunks};
@@ -110,13 +110,13 @@ struct UnreadableFiles {
 }
 
 impl UnreadableFiles {
-    fn record(&mut self, error: &references::Error) {
+    fn record(&mut self, error: &referenced_chunks::Error) {
         match error {
-            references::Error::List {
+            referenced_chunks::Error::List {
                 source: chunks::Error::Missing(id) | chunks::Error::Damaged { id, .. },
                 ..
             } => self.missing_lists.push(*id),
-            references::Error::List { source: chunks::Error::BadList { .. }, .. } => {
+            referenced_chunks::Error::List { source: chunks::Error::BadList { .. }, .. } => {
                 self.unusable += 1
             }
             _ => self.unclear += 1,
@@ -222,7 +222,7 @@ impl<'a> RepairPass<'a> {
 
         let mut unreadable = UnreadableFiles::default();
         // An unreadable list must not stop the repair of other files.
-        let on_unreadable = |error: references::Error| {
+        let on_unreadable = |error: referenced_chunks::Error| {
             unreadable.record(&error);
             Ok(())
         };
@@ -231,8 +231,13 @@ impl<'a> RepairPass<'a> {
         // Do not keep a local copy of a chunk list fetched from another coordinator: only `decide`
         // decides where copies go.
         let chunks = storage.chunks.without_keeping();
-        let walked =
-            references::for_each(&*storage.backend, &chunks, &is_stopping, on_unreadable, visit);
+        let walked = referenced_chunks::for_each(
+            &*storage.backend,
+            &chunks,
+            &is_stopping,
+            on_unreadable,
+            visit,
+        );
         self.check_not_interrupted()?;
         walked.map_err(|error| error.to_string())?;
         Ok(unreadable)

@@ -2,7 +2,7 @@
 //! applied entry.
 
 use crate::replication::data_dir::log::EntryId;
-use crate::replication::types::{
+use crate::replication::openraft_types::{
     MemberId, MembershipRow, RaftMember, from_entry_id, stored_membership,
 };
 use lote_core::state::{WriteBatch, keys};

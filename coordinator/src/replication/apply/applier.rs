@@ -10,7 +10,7 @@ use super::build_snapshot::RunningBuild;
 use super::command_machine::CommandMachine;
 use super::snapshot::{self, SnapshotFile, Snapshots};
 use crate::replication::data_dir::log::EntryId;
-use crate::replication::types::{self, MemberId, RaftMember, RaftTypes, Replies};
+use crate::replication::openraft_types::{self, MemberId, RaftMember, RaftTypes, Replies};
 use crate::sled_store::{self, RowStore, RowWrite};
 use lote_core::state::{LoadError, LogStamp, WriteBatch};
 use lote_types::model::Timestamp;
@@ -214,7 +214,7 @@ impl<M: CommandMachine> Applier<M> {
     }
 
     fn try_apply<C: RaftTypes>(&mut self, entry: &openraft::Entry<C>) -> Result<Replies, Error> {
-        let id = types::to_entry_id(&entry.log_id);
+        let id = openraft_types::to_entry_id(&entry.log_id);
         let index = id.index;
         if self.applied.index().is_some_and(|applied| index <= applied) {
             return Ok(Replies::new());

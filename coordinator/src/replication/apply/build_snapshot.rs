@@ -27,7 +27,7 @@ use super::applier::{Applier, ApplierStatus, Error};
 use super::command_machine::CommandMachine;
 use super::snapshot::{self, SnapshotFile, SnapshotWriter};
 use super::state_machine::StateMachine;
-use crate::replication::types::{MemberId, RaftMember};
+use crate::replication::openraft_types::{MemberId, RaftMember};
 use crate::sled_store::{self, ReadView, Row, RowSliceLimits, RowStore};
 use openraft::SnapshotMeta;
 use std::path::PathBuf;

@@ -1,7 +1,7 @@
 //! The state machine to which committed commands are applied.
 
 use crate::engine::Engine;
-use crate::replication::types::MemberId;
+use crate::replication::openraft_types::MemberId;
 use crate::sled_store::{self, RowStore, RowWrite, SwitchStore};
 use lote_core::state::{
     Cluster, ClusterVersion, Command, LoadError, LogStamp, Reply, WriteBatch, cluster_version, keys,

@@ -11,7 +11,7 @@ use super::command_machine::CommandMachine;
 use super::snapshot::{self, SnapshotFile};
 use crate::replication::data_dir::blocking_thread::BlockingMode;
 use crate::replication::data_dir::disk_space::DiskSpaceCheck;
-use crate::replication::types::{MemberId, RaftMember, RaftTypes, Replies};
+use crate::replication::openraft_types::{MemberId, RaftMember, RaftTypes, Replies};
 use openraft::storage::RaftStateMachine;
 use openraft::{
     AnyError, LogId, OptionalSend, RaftSnapshotBuilder, Snapshot, SnapshotMeta, StorageError,

@@ -3,9 +3,9 @@
 
 use super::{ClockOffset, ElectionPermission, SkewInputs, SkewJudge, is_off, offsets_from_median};
 use crate::replication::clock::TimeSource;
+use crate::replication::openraft_types::{MemberId, RaftMember, RaftTypes};
 use crate::replication::peers::transport::{PeerLinks, parse_peer_id};
 use crate::replication::peers::wire::{RaftRequest, RaftResponse};
-use crate::replication::types::{MemberId, RaftMember, RaftTypes};
 use futures::future::join_all;
 use lote_shared::network::PeerId;
 use lote_types::model::Timestamp;

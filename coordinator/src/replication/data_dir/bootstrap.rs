@@ -16,7 +16,7 @@ use super::{FORMAT_VERSION, io_error, write_member, write_small_file};
 use crate::replication::Error;
 use crate::replication::apply::applied_position::Applied;
 use crate::replication::apply::snapshot::Snapshots;
-use crate::replication::types::{MemberId, MembershipRow, RaftMember};
+use crate::replication::openraft_types::{MemberId, MembershipRow, RaftMember};
 use crate::sled_store::RowStore;
 use openraft::Membership;
 use std::collections::{BTreeMap, BTreeSet};

@@ -5,7 +5,7 @@
 use super::log::RaftLog;
 use crate::replication::apply::command_machine::CommandMachine;
 use crate::replication::apply::state_machine::StateMachine;
-use crate::replication::types::RaftTypes;
+use crate::replication::openraft_types::RaftTypes;
 use openraft::Raft;
 use openraft::error::Fatal;
 use std::ops::RangeInclusive;

@@ -7,9 +7,9 @@
 //! that only reserves space. So unavoidable writes (a vote, the batch in flight, the store) succeed
 //! even if another program has filled the disk.
 
-use super::disks::{self, Disks};
+use super::disk_trait::{self, Disks};
 use crate::replication::clock_skew::watch::ClusterClocks;
-use crate::replication::types::RaftTypes;
+use crate::replication::openraft_types::RaftTypes;
 use lote_shared::chunks;
 use lote_types::protocol::coordinator_health::FullDisk;
 use openraft::Raft;
@@ -254,7 +254,8 @@ impl UploadSpaceCheck {
 impl chunks::store::DiskReservation for UploadSpaceCheck {
     fn ask(&self, bytes: u64) -> Result<(), chunks::Error> {
         // A disk that cannot be measured does not count as full.
-        disks::measure(&self.folder).map_or(Ok(()), |(free, total)| self.check(free, total, bytes))
+        disk_trait::measure(&self.folder)
+            .map_or(Ok(()), |(free, total)| self.check(free, total, bytes))
     }
 }
 

@@ -4,7 +4,7 @@
 #![allow(clippy::result_large_err)]
 
 use super::log::{self, RaftLog, Vote};
-use crate::replication::types::{self, MemberId, RaftTypes};
+use crate::replication::openraft_types::{self, MemberId, RaftTypes};
 use openraft::storage::{LogFlushed, RaftLogStorage};
 use openraft::{
     AnyError, LogId, LogState, OptionalSend, RaftLogReader, StorageError, StorageIOError,
@@ -49,7 +49,7 @@ impl LogStore {
         entries
             .iter()
             .map(|entry| {
-                types::from_log_entry::<C>(entry).map_err(|error| {
+                openraft_types::from_log_entry::<C>(entry).map_err(|error| {
                     StorageIOError::read_log_at_index(entry.id.index, AnyError::error(error)).into()
                 })
             })
@@ -113,8 +113,8 @@ impl<C: RaftTypes> RaftLogStorage<C> for LogStore {
     async fn get_log_state(&mut self) -> Result<LogState<C>, StorageError<MemberId>> {
         let state = self.log.state();
         Ok(LogState {
-            last_purged_log_id: state.purged.map(types::from_entry_id),
-            last_log_id: state.last.map(types::from_entry_id),
+            last_purged_log_id: state.purged.map(openraft_types::from_entry_id),
+            last_log_id: state.last.map(openraft_types::from_entry_id),
         })
     }
 
@@ -146,13 +146,15 @@ impl<C: RaftTypes> RaftLogStorage<C> for LogStore {
         committed: Option<LogId<MemberId>>,
     ) -> Result<(), StorageError<MemberId>> {
         match committed {
-            Some(id) => self.log.save_committed(types::to_entry_id(&id)).map_err(write_error),
+            Some(id) => {
+                self.log.save_committed(openraft_types::to_entry_id(&id)).map_err(write_error)
+            }
             None => Ok(()),
         }
     }
 
     async fn read_committed(&mut self) -> Result<Option<LogId<MemberId>>, StorageError<MemberId>> {
-        Ok(self.log.state().committed.map(types::from_entry_id))
+        Ok(self.log.state().committed.map(openraft_types::from_entry_id))
     }
 
     async fn append<I>(
@@ -166,7 +168,7 @@ impl<C: RaftTypes> RaftLogStorage<C> for LogStore {
     {
         let mut log_entries = Vec::new();
         for entry in entries {
-            let encoded = types::to_log_entry::<C>(&entry);
+            let encoded = openraft_types::to_log_entry::<C>(&entry);
             log_entries
                 .push(encoded.map_err(|error| StorageIOError::write_logs(AnyError::error(error)))?);
         }
@@ -181,6 +183,6 @@ impl<C: RaftTypes> RaftLogStorage<C> for LogStore {
     }
 
     async fn purge(&mut self, upto: LogId<MemberId>) -> Result<(), StorageError<MemberId>> {
-        wait_until_durable(|done| self.log.purge(types::to_entry_id(&upto), done)).await
+        wait_until_durable(|done| self.log.purge(openraft_types::to_entry_id(&upto), done)).await
     }
 }

@@ -1,13 +1,13 @@
 //! Opening a member's folder: everything that reads the disk before Raft starts.
 
 use super::disk_space::{self, DiskSpaceCheck};
-use super::disks::Disks;
+use super::disk_trait::Disks;
 use super::log::{self, EntryId, RaftLog};
 use super::{CoordinatorDataDir, record_version};
 use crate::replication::apply::applier::{self, Applier};
 use crate::replication::apply::command_machine::CommandMachine;
 use crate::replication::clock::ClockCore;
-use crate::replication::types::{self, MemberId, TypeConfig};
+use crate::replication::openraft_types::{self, MemberId, TypeConfig};
 use crate::replication::{Error, ReplicationConfig, StartMode};
 use lote_types::model::Timestamp;
 use openraft::EntryPayload;
@@ -118,7 +118,7 @@ fn last_stamp<M: CommandMachine>(log: &RaftLog, applier: &Applier<M>) -> Result<
         for entry in log.read(index..index + 1, usize::MAX)? {
             let failed =
                 |reason: String| Error::Apply(applier::Error::Entry { index, why: reason });
-            let entry = types::from_log_entry::<TypeConfig>(&entry)
+            let entry = openraft_types::from_log_entry::<TypeConfig>(&entry)
                 .map_err(|error| failed(error.to_string()))?;
             if let EntryPayload::Normal(payload) = &entry.payload {
                 return Ok(applied

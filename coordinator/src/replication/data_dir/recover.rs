@@ -15,7 +15,7 @@ use crate::replication::apply::applied_position::Applied;
 use crate::replication::apply::applier::{self, Applier, MemoryStoreFactory};
 use crate::replication::apply::command_machine::{CommandMachine, EngineMachine, load_cluster};
 use crate::replication::apply::snapshot::{self, SnapshotFile, Snapshots};
-use crate::replication::types::{self, MemberId, TypeConfig};
+use crate::replication::openraft_types::{self, MemberId, TypeConfig};
 use crate::replication::{Error, load_error};
 use crate::sled_store::{self, MemoryStore, RowStore, SledStore, SwitchStore};
 use lote_core::state::Cluster;
@@ -300,7 +300,7 @@ fn replay_log(
         let end = last_index.map_or(0, |last_index| last_index + 1);
         let mut failed_entry = None;
         for entry in (first..end).map_while(|index| log.entries.get(&index)) {
-            let applied = types::from_log_entry::<TypeConfig>(entry)
+            let applied = openraft_types::from_log_entry::<TypeConfig>(entry)
                 .map_err(|error| error.to_string())
                 .and_then(|entry| {
                     match applier.apply(&entry).map_err(Error::from) {

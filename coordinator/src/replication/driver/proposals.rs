@@ -3,10 +3,10 @@
 
 use super::{Metrics, PENDING_REPLIES_MAX, RETRY_DELAY, RaftDriver, RequestTarget};
 use crate::replication::entry_payload::Payload;
+use crate::replication::openraft_types::RaftTypes;
 use crate::replication::peers::forward::{EngineRequest, EngineResponse};
 use crate::replication::pending_replies::PendingReplies;
 use crate::replication::proposal_queue::QueuedProposal;
-use crate::replication::types::RaftTypes;
 use futures::future::BoxFuture;
 use lote_core::state::Reply;
 use lote_types::model::Timestamp;

@@ -3,9 +3,9 @@
 
 use super::takeover::elected_term;
 use super::{Metrics, RETRY_DELAY, RaftDriver, RequestTarget};
+use crate::replication::openraft_types::RaftTypes;
 use crate::replication::peers::forward::{EngineRequest, EngineResponse};
 use crate::replication::pending_replies::{PendingReplies, WaitingRead};
-use crate::replication::types::RaftTypes;
 use futures::future::BoxFuture;
 use tokio::sync::oneshot;
 use tokio::time::Instant;

@@ -5,7 +5,7 @@ use super::{Metrics, RaftDriver, RequestTarget, TermAndLeader};
 use crate::leadership::{LeaderInfo, Leadership};
 use crate::replication::data_dir::disk_space::WriteGate;
 use crate::replication::entry_payload::Payload;
-use crate::replication::types::{RaftMember, RaftTypes};
+use crate::replication::openraft_types::{RaftMember, RaftTypes};
 use futures::future::BoxFuture;
 use openraft::ServerState;
 

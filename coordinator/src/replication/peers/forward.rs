@@ -4,7 +4,7 @@
 //! command that cannot be decoded would, once in the log, stop every member.
 
 use super::wire::{WireBytes, WireId};
-use crate::replication::types::{COMMAND_BYTES_MAX, COMMANDS_MAX, MemberId};
+use crate::replication::openraft_types::{COMMAND_BYTES_MAX, COMMANDS_MAX, MemberId};
 use lote_core::state::{Command, Reply};
 use lote_shared::network::PeerStream;
 use serde::{Deserialize, Serialize};

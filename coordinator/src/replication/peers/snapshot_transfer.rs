@@ -13,7 +13,7 @@ use crate::replication::apply::command_machine::CommandMachine;
 use crate::replication::apply::snapshot::{self, SnapshotFile};
 use crate::replication::apply::state_machine::StateMachine;
 use crate::replication::data_dir::blocking_thread::BlockingMode;
-use crate::replication::types::{MemberId, RaftTypes};
+use crate::replication::openraft_types::{MemberId, RaftTypes};
 use lote_shared::network::{Network, OpenError, PeerId, PeerStream, PeerStreamError, Protocol};
 use openraft::{Raft, Snapshot, Vote};
 use std::fs::{self, File};

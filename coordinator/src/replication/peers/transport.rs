@@ -9,8 +9,8 @@ use super::snapshot_transfer;
 use super::wire::{RaftRequest, RaftResponse};
 use crate::replication::data_dir::blocking_thread::BlockingMode;
 use crate::replication::data_dir::log::EntryId;
+use crate::replication::openraft_types::{self, MemberId, RaftMember, RaftTypes};
 use crate::replication::stale_disk::{ConfirmedPositions, DurablePosition};
-use crate::replication::types::{self, MemberId, RaftMember, RaftTypes};
 use lote_shared::network::{Multiaddr, Network, PeerId, Protocol};
 use openraft::error::{
     Fatal, NetworkError, RPCError, RaftError, ReplicationClosed, StreamingError, Timeout,
@@ -245,15 +245,19 @@ impl<C: RaftTypes> RaftNetwork<C> for RaftConnection {
         option: RPCOption,
     ) -> Result<AppendEntriesResponse<MemberId>, RpcError> {
         let vote = (request.vote.leader_id.term, request.vote.leader_id.node_id);
-        let before = request.prev_log_id.as_ref().map(types::to_entry_id);
-        let last = request.entries.last().map(|entry| types::to_entry_id(&entry.log_id)).or(before);
+        let before = request.prev_log_id.as_ref().map(openraft_types::to_entry_id);
+        let last = request
+            .entries
+            .last()
+            .map(|entry| openraft_types::to_entry_id(&entry.log_id))
+            .or(before);
 
         let (message, last_sent) = RaftRequest::append(request)
             .map_err(|error| RPCError::Network(NetworkError::new(&AnyError::error(error))))?;
 
         match self.call(message, RPCTypes::AppendEntries, &option).await? {
             RaftResponse::Appended => {
-                let confirmed = last_sent.as_ref().map(types::to_entry_id).or(last);
+                let confirmed = last_sent.as_ref().map(openraft_types::to_entry_id).or(last);
                 self.record_confirmed(DurablePosition::new(vote, confirmed));
                 Ok(match last_sent {
                     None => AppendEntriesResponse::Success,

@@ -5,7 +5,7 @@
 //! checks every length.
 
 use crate::replication::data_dir::log::{self, EntryId};
-use crate::replication::types::{self, MemberId, RaftTypes};
+use crate::replication::openraft_types::{self, MemberId, RaftTypes};
 use bytes::Bytes;
 use lote_types::protocol::codec;
 use openraft::raft::{AppendEntriesRequest, AppendEntriesResponse, VoteRequest, VoteResponse};
@@ -107,7 +107,7 @@ impl From<WireId> for EntryId {
 
 impl From<WireId> for LogId<MemberId> {
     fn from(id: WireId) -> LogId<MemberId> {
-        types::from_entry_id(EntryId { term: id.0, node: id.1, index: id.2 })
+        openraft_types::from_entry_id(EntryId { term: id.0, node: id.1, index: id.2 })
     }
 }
 
@@ -173,7 +173,7 @@ pub enum RaftResponse {
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
     #[error("entry {index}: {why}")]
-    Entry { index: u64, why: types::Error },
+    Entry { index: u64, why: openraft_types::Error },
     #[error("{0} entries in one request")]
     TooMany(usize),
     #[error("the entries do not follow each other at index {0}")]
@@ -201,7 +201,7 @@ impl RaftRequest {
         let mut bytes = 0;
         let mut last_included = None;
         for entry in &request.entries {
-            let log::LogEntry { body, .. } = types::to_log_entry::<C>(entry)?;
+            let log::LogEntry { body, .. } = openraft_types::to_log_entry::<C>(entry)?;
             bytes += body.len();
             if !entries.is_empty()
                 && (bytes > APPEND_BYTES_MAX || entries.len() >= APPEND_ENTRIES_MAX)
@@ -248,7 +248,7 @@ pub fn append_request<C: RaftTypes>(
         let entry =
             log::LogEntry { id: EntryId { term: id.0, node: id.1, index: id.2 }, body: body.0 };
         decoded.push(
-            types::from_log_entry::<C>(&entry)
+            openraft_types::from_log_entry::<C>(&entry)
                 .map_err(|error| Error::Entry { index: id.2, why: error })?,
         );
     }
@@ -306,21 +306,25 @@ pub enum SnapshotTransferResponse {
 mod tests {
     use super::*;
     use crate::replication::Payload;
-    use crate::replication::types::TypeConfig;
+    use crate::replication::openraft_types::TypeConfig;
     use lote_types::model::Timestamp;
     use openraft::EntryPayload;
 
     fn entry(index: u64, size: usize) -> openraft::Entry<TypeConfig> {
         let command = vec![7; size];
         let payload = Payload::new(Timestamp(1), std::iter::once(command.as_slice()));
-        let log_id = types::from_entry_id(EntryId { term: 2, node: 1, index });
+        let log_id = openraft_types::from_entry_id(EntryId { term: 2, node: 1, index });
         openraft::Entry { log_id, payload: EntryPayload::Normal(payload) }
     }
 
     fn request(entries: Vec<openraft::Entry<TypeConfig>>) -> AppendEntriesRequest<TypeConfig> {
         AppendEntriesRequest {
             vote: Vote::new_committed(2, 1),
-            prev_log_id: Some(types::from_entry_id(EntryId { term: 1, node: 3, index: 9 })),
+            prev_log_id: Some(openraft_types::from_entry_id(EntryId {
+                term: 1,
+                node: 3,
+                index: 9,
+            })),
             entries,
             leader_commit: None,
         }

@@ -22,7 +22,7 @@ use crate::replication::apply::applier::{Applier, MemoryStoreFactory};
 use crate::replication::apply::command_machine::{EngineMachine, load_cluster};
 use crate::replication::apply::snapshot::Snapshots;
 use crate::replication::log::{EntryId, FolderDisk, LogOptions, RaftLog};
-use crate::replication::types::{self, TypeConfig};
+use crate::replication::openraft_types::{self, TypeConfig};
 use crate::replication::{Payload, ReplicationConfig, open};
 use crate::sled_store::{self, MemoryStore, SwitchStore};
 use lote_core::state::access_tokens::{AccessChange, AccessToken, Rights};
@@ -92,7 +92,7 @@ fn replay_to_store(golden: &Path, until: Option<u64>) -> (String, Arc<SwitchStor
         assert!(!entries.is_empty(), "entry {next} is not there");
         for entry in entries {
             next = entry.id.index + 1;
-            applier.apply(&types::from_log_entry::<TypeConfig>(&entry).unwrap()).unwrap();
+            applier.apply(&openraft_types::from_log_entry::<TypeConfig>(&entry).unwrap()).unwrap();
         }
     }
     let applied = applier.applied();
@@ -322,8 +322,8 @@ async fn record(version: u32) {
 /// and no timed rule would apply.
 fn record_history(world: &World, golden: &Path) {
     let entry = |index, payload| {
-        let log_id = types::from_entry_id(EntryId { term: 1, node: 1, index });
-        types::to_log_entry::<TypeConfig>(&openraft::Entry { log_id, payload }).unwrap()
+        let log_id = openraft_types::from_entry_id(EntryId { term: 1, node: 1, index });
+        openraft_types::to_log_entry::<TypeConfig>(&openraft::Entry { log_id, payload }).unwrap()
     };
     let mut entries = vec![entry(0, EntryPayload::Blank)];
     for (stamp, command) in &world.log {

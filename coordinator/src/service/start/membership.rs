@@ -92,7 +92,8 @@ async fn initialise_cluster(
     let StartContext { config, engine, replica, .. } = context;
 
     let settings = config.joinable.as_ref().map(|joinable| &joinable.settings);
-    let undecided = join::embedded::workers_without_trust_decision(engine, &config.admit);
+    let undecided =
+        join::open_embedded_cluster::workers_without_trust_decision(engine, &config.admit);
     let setup = InitialClusterSetup {
         account: (config.account_name.clone(), config.account_key.clone()),
         settings: if config.is_embedded() { None } else { settings.cloned() },
@@ -106,7 +107,7 @@ async fn initialise_cluster(
 
     hold_after_restore::hold_jobs(engine, &config.data_dir).await?;
     if config.is_embedded() {
-        join::embedded::prepare(engine, undecided, settings).await?;
+        join::open_embedded_cluster::prepare(engine, undecided, settings).await?;
     }
     Ok(())
 }

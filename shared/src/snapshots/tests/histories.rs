@@ -10,8 +10,10 @@ use crate::snapshots::delivery_ledger::DeliveryLedger;
 use crate::snapshots::in_memory::{MemoryFolder, SnapshotMerge};
 use crate::snapshots::index::{EntryContent, TreeEntry, TreeIndex, parents};
 use lote_types::model::{JobKey, TaskId, Timestamp};
-use lote_types::protocol::delivery::FileTally;
-use lote_types::protocol::results::{ResultAuthor, ResultKind, ResultMetadata, ResultOrigin};
+use lote_types::protocol::results_delivery::FileTally;
+use lote_types::protocol::snapshot_results::{
+    ResultAuthor, ResultKind, ResultMetadata, ResultOrigin,
+};
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom;
 use rand::{Rng, SeedableRng};

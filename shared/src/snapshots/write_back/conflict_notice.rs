@@ -8,7 +8,7 @@ use crate::snapshots::delivery_ledger::{DeliveryLedger, DeliveryRecord};
 use crate::snapshots::delivery_plan::is_protected;
 use crate::snapshots::index::{EntryContent, TreeEntry, TreeIndex, modified_ns};
 use crate::snapshots::open_writers::WriterDetector;
-use lote_types::protocol::delivery::Delivery;
+use lote_types::protocol::results_delivery::Delivery;
 use std::io::{self, Write};
 use std::os::unix::fs::FileExt;
 

@@ -1,7 +1,7 @@
 //! Scripts that run once for each value of a list. Values are passed literally, so the shell never
 //! interprets them.
 
-use super::{lists, shell};
+use super::{parallel_placeholders, shell};
 
 /// A line of shell with placeholders.
 #[derive(Debug)]
@@ -43,7 +43,7 @@ impl<'a> ShellLine<'a> {
             }
 
             let mut words = Vec::new();
-            for value in lists::fill(token.text, values, number) {
+            for value in parallel_placeholders::fill(token.text, values, number) {
                 let quoted = shell::quote_for_shell(std::slice::from_ref(&value));
                 if quoted == value || (token.quoting == Quoting::Words && !token.is_nested) {
                     words.push(quoted);
@@ -63,7 +63,9 @@ impl<'a> ShellLine<'a> {
         self.0.iter().filter(|token| token.is_placeholder).find_map(|token| {
             let is_special =
                 |character: char| token.quoting.special_characters().contains(character);
-            lists::fill(token.text, values, 1).into_iter().find(|value| value.contains(is_special))
+            parallel_placeholders::fill(token.text, values, 1)
+                .into_iter()
+                .find(|value| value.contains(is_special))
         })
     }
 
@@ -125,7 +127,7 @@ pub fn with_arguments(script: &str, values: &[String]) -> Option<Vec<String>> {
 pub fn contains_placeholder(script: &str) -> bool {
     script
         .match_indices('{')
-        .any(|(index, _)| lists::leading_placeholder(&script[index..]).is_some())
+        .any(|(index, _)| parallel_placeholders::leading_placeholder(&script[index..]).is_some())
 }
 
 /// A placeholder, a character, or a backslash with the character that it escapes.
@@ -157,12 +159,12 @@ fn tokens(script: &str) -> Vec<ShellToken<'_>> {
         let escapes = character == '\\' && quoting.has_escapes();
         // Drop a backslash before a placeholder, so that it does not escape the quote that replaces
         // the placeholder.
-        if escapes && lists::leading_placeholder(next).is_some() {
+        if escapes && parallel_placeholders::leading_placeholder(next).is_some() {
             rest = next;
             continue;
         }
 
-        let placeholder = lists::leading_placeholder(rest);
+        let placeholder = parallel_placeholders::leading_placeholder(rest);
         let escaped_bytes = if escapes { next.chars().next().map_or(0, char::len_utf8) } else { 0 };
         let (text, tail) =
             rest.split_at(placeholder.map_or(character.len_utf8() + escaped_bytes, str::len));
@@ -244,7 +246,7 @@ impl Quoting {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::parse::lists::SweepList;
+    use crate::parse::parallel_placeholders::SweepList;
 
     const VALUE: &str = "in/it's  $0; echo \"*\".csv";
 

@@ -14,7 +14,7 @@
 //! Frames: length of four bytes, big-endian, then the codec's bytes; length 0 ends the
 //! conversation.
 
-use super::results::{ResultKind, ResultMetadata, ResultTicket};
+use super::snapshot_results::{ResultKind, ResultMetadata, ResultTicket};
 use crate::content::{ChunkId, Manifest};
 use crate::model::Producer;
 use serde::{Deserialize, Serialize};

@@ -1,9 +1,9 @@
 //! Requests from coordinators to a host about a user's folder. They travel as an
 //! [operation](super::files::NodeFileOperation) on files.
 
-pub use super::delivery::{Delivery, FileTally};
+pub use super::results_delivery::{Delivery, FileTally};
 
-use super::results::DeliveryRequest;
+use super::snapshot_results::DeliveryRequest;
 use crate::content::Manifest;
 use crate::model::{JobId, Person, TaskId};
 use crate::versions::delivery::ReleasedDelivery;

@@ -4,7 +4,7 @@
 use super::is_default;
 use crate::content::Manifest;
 use crate::model::{HostCapacity, HostKey, JobId, Person, Timestamp};
-use crate::protocol::results::{ResultOrigin, ResultTicket};
+use crate::protocol::snapshot_results::{ResultOrigin, ResultTicket};
 use serde::{Deserialize, Serialize};
 use std::path::{Component, Path};
 

@@ -6,7 +6,7 @@ pub mod steps;
 pub mod variables;
 
 use crate::model::Resources;
-use crate::parse::patterns;
+use crate::parse::slurm_file_patterns;
 use serde::{Deserialize, Serialize};
 use std::ops::Range;
 use std::sync::LazyLock;
@@ -296,7 +296,7 @@ const NO_INDEX: u64 = 4_294_967_294;
 /// Replaces the patterns in a name from `--output` or `--error`, except `%N`: the host is known
 /// only where the job runs.
 pub fn file_name(pattern: &str, options: &SlurmJobOptions, job: u64, index: Option<u64>) -> String {
-    patterns::fill(pattern, |letter| {
+    slurm_file_patterns::fill(pattern, |letter| {
         Some(match letter {
             'A' => job.to_string(),
             'j' | 'J' => index.map_or(job, |index| options.element_number(job, index)).to_string(),

@@ -6,7 +6,7 @@ use crate::model::{
     Assignment, Container, EnvironmentSetting, ExtraProperties, OutputFile, OutputTo,
     PackageReference, ResourceFile, TaskId, UserIdentity,
 };
-use crate::parse::lists::fill_plain;
+use crate::parse::parallel_placeholders::fill_plain;
 use serde::{Deserialize, Serialize};
 
 /// A task's command and everything needed to run it. Coordinators store it on disk only, and load

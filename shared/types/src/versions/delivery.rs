@@ -3,8 +3,8 @@
 
 use crate::content::Manifest;
 use crate::model::{JobId, JobKey, TaskId, Timestamp};
-use crate::protocol::delivery::{Delivery, FileTally, Remarks};
-use crate::protocol::results::{
+use crate::protocol::results_delivery::{Delivery, FileTally, Remarks};
+use crate::protocol::snapshot_results::{
     DeliveryRequest, DeliveryTarget, ResultAuthor, ResultMetadata, ResultOrigin,
 };
 use serde::{Deserialize, Serialize};
@@ -18,7 +18,7 @@ pub struct ReleasedDelivery([FileTally; 6]);
 
 impl From<Delivery> for ReleasedDelivery {
     fn from(delivery: Delivery) -> ReleasedDelivery {
-        use crate::protocol::delivery::Remark::{Blocked, FromWith};
+        use crate::protocol::results_delivery::Remark::{Blocked, FromWith};
         let Delivery { written, removed, mut conflicts, from_home, kept, dropped, remarks } =
             delivery;
         for FileTally(count, path) in

@@ -6,7 +6,7 @@
 //! Workers also save grants and launches in this format, to allow a downgrade.
 
 use super::task::{StartTask, TaskSpec};
-use super::{convert_all, process};
+use super::{convert_all, process_settings_as_shell};
 use crate::model::{
     AccountId, AttemptRef, Grant, HostCapacity, HostKey, Machine, NodeError, NodeKey,
     ReportedAttemptDetails, StartTaskInfo, TaskKey, Timestamp, Usage,
@@ -227,7 +227,7 @@ impl From<NodeGrant> for today::NodeGrant {
 
 impl From<today::TaskLaunch> for TaskLaunch {
     fn from(mut launch: today::TaskLaunch) -> TaskLaunch {
-        process::save(&mut launch.spec);
+        process_settings_as_shell::save(&mut launch.spec);
         let today::TaskLaunch {
             attempt,
             job,
@@ -246,7 +246,7 @@ impl TaskLaunch {
     pub fn join(self, part: AttemptRole, grant: Grant) -> today::TaskLaunch {
         let TaskLaunch { attempt, job, slots, wall_clock_ms, retention_ms, last_try, spec } = self;
         let mut spec = spec.into();
-        process::restore(&mut spec);
+        process_settings_as_shell::restore(&mut spec);
         today::TaskLaunch {
             attempt,
             job,

@@ -1,7 +1,7 @@
 //! The ports at which the machines of a job reach each other: the range of the worker's
 //! `--step-ports`.
 
-use crate::environment::variable;
+use crate::inherited_environment::variable;
 use anyhow::{Context, bail};
 use lote_types::model::PortRange;
 use std::io;

@@ -7,7 +7,7 @@
 
 use super::ports::{self, CONNECT_TIMEOUT};
 use super::{JobHost, handshake, local_host_name};
-use crate::environment::own_resources;
+use crate::inherited_environment::own_resources;
 use crate::placement::JobNode;
 use anyhow::{Context, bail, ensure};
 use lote_types::parse::hostlist::sort_key;

@@ -4,7 +4,9 @@ use super::{AttemptActor, AttemptInput, AttemptSubject};
 use crate::attempt::container::{self, ContainerTrust};
 use crate::attempt::state_machine::{AttemptEvent, ProcessEnd};
 use crate::attempt::versions::{SavedAttempt, task_for_keeper};
-use crate::attempt::{coordination_command, output, process, sent_files, slurm_commands};
+use crate::attempt::{
+    coordination_command, process_setup, redirect_output, sent_files, slurm_commands,
+};
 use crate::users::ids::is_pool_id;
 use crate::users::permissions::acting_as;
 use crate::users::{TaskUsers, pool_group_id};
@@ -176,15 +178,19 @@ impl AttemptActor {
         }
 
         if let Some(settings) = &task.process {
-            let local = process::LocalValues {
+            let local = process_setup::LocalValues {
                 working: &self.directories.working(),
                 program: &self.host.program,
                 user_and_host: format!("{} on {}", self.user_name(), self.host.name),
                 output: self.output_to(),
                 earlier_output_suffix: task.earlier_output_suffix(),
             };
-            process::add_setup(settings, local, spec);
-            process::add_slurm_variables(settings, self.started.time.0 / 1_000, &mut environment);
+            process_setup::add_setup(settings, local, spec);
+            process_setup::add_slurm_variables(
+                settings,
+                self.started.time.0 / 1_000,
+                &mut environment,
+            );
         }
 
         spec.environment = environment.into_iter().collect();
@@ -250,7 +256,7 @@ impl AttemptActor {
         } else if self.process().is_none()
             && let Some(output) = self.output_to()
         {
-            spec.arguments = output::wrap(&output, take(&mut spec.arguments));
+            spec.arguments = redirect_output::wrap(&output, take(&mut spec.arguments));
             spec.wrapped_program = Some(program);
         }
         Ok(())

@@ -3,7 +3,7 @@
 
 use super::AttemptActor;
 use crate::attempt::state_machine::AttemptEvent;
-use crate::attempt::{directories, fetch, output, sent_files, unpack};
+use crate::attempt::{directories, fetch, redirect_output, sent_files, unpack};
 use crate::users::output_files;
 use actix::{ActorFutureExt, AsyncContext, Context, WrapFuture};
 use lote_types::model::ResourceFile;
@@ -51,8 +51,12 @@ impl AttemptActor {
         let work = async move {
             let prepared = work.await.map_err(|join_error| join_error.to_string())?;
             Ok(AttemptEvent::Prepared(match (prepared, output) {
-                (Ok(()), Some((_, user))) if opens_own_output => output::check_user(user.as_ref()),
-                (Ok(()), Some((output_to, user))) => output::prepare(output_to, user).await,
+                (Ok(()), Some((_, user))) if opens_own_output => {
+                    redirect_output::check_user(user.as_ref())
+                }
+                (Ok(()), Some((output_to, user))) => {
+                    redirect_output::prepare(output_to, user).await
+                }
                 (prepared, _) => prepared,
             }))
         };

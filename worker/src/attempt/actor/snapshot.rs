@@ -14,7 +14,7 @@ use lote_types::model::{
     AttemptOutcome, FailureInfo, InaccessibleResource, OutputTo, SetupFailure,
 };
 use lote_types::protocol::host::{AttemptRole, KillReason};
-use lote_types::protocol::results::{ResultKind, ResultMetadata};
+use lote_types::protocol::snapshot_results::{ResultKind, ResultMetadata};
 use lote_types::spec::folder_snapshot::{MountedSnapshot, NOT_STORED, Snapshot, SnapshotContents};
 use std::io;
 use std::os::unix::ffi::OsStringExt;

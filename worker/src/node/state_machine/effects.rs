@@ -5,7 +5,7 @@
 
 #[cfg(doc)]
 use super::NodeMachine;
-use crate::attempt::assigned::AssignedAttempt;
+use crate::attempt::assigned_attempt::AssignedAttempt;
 use crate::node::retention::{DirectoryName, RetainedDirectory};
 use lote_types::model::{AttemptRef, IdleQuestion, StartTaskInfo};
 use lote_types::protocol::host::{HostMessage, KillReason, NodeGrant};

@@ -1,7 +1,7 @@
 //! Winds a node down when its worker stops or its machine shuts down.
 
 use super::{NodeEffect, NodeMachine};
-use crate::attempt::assigned::AssignedAttempt;
+use crate::attempt::assigned_attempt::AssignedAttempt;
 use crate::machine::clock::HostTime;
 use lote_types::model::{AttemptOutcome, AttemptRef};
 use lote_types::protocol::host::NodePhase;

@@ -2,8 +2,8 @@
 //! format may change freely.
 
 use lote_keeper::wire::{UnixCredentials, read_frame, write_frame};
-use lote_types::protocol::delivery::Delivery;
-use lote_types::protocol::results::DeliveryRequest;
+use lote_types::protocol::results_delivery::Delivery;
+use lote_types::protocol::snapshot_results::DeliveryRequest;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use std::io;

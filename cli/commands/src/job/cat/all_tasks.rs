@@ -3,8 +3,8 @@
 use super::{CatArguments, TaskOutputSource};
 use anyhow::{bail, ensure};
 use futures::{StreamExt, stream};
-use lote_api::tasks::{TaskRow, TaskStatus};
-use lote_client::jobs::with_retries;
+use lote_api::task_table::{TaskRow, TaskStatus};
+use lote_client::jobs::latest_runs;
 use lote_client::{Client, api_error};
 use lote_terminal::output::one_line;
 use std::io::{self, BufWriter, Write};
@@ -18,7 +18,7 @@ const PREFETCH_BYTES_MAX: usize = 64 * 1_024;
 const REPORTED_ERRORS_MAX: usize = 5;
 
 pub(super) async fn print(client: &Client, arguments: &CatArguments) -> anyhow::Result<()> {
-    let mut rows = with_retries::fetch_task_rows(client, &arguments.job).await?;
+    let mut rows = latest_runs::fetch_task_rows(client, &arguments.job).await?;
     if let Some(task) = &arguments.task {
         rows.retain(|row| row.id.eq_ignore_ascii_case(task));
         ensure!(

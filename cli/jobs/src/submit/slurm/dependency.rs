@@ -1,7 +1,7 @@
 //! `--dependency`: reads and shows the dependencies of a job in Slurm's words.
 
 use lote_types::model::{JobId, JobKey, TaskId};
-use lote_types::parse::numbers::TaskNumbers;
+use lote_types::parse::array_ranges::TaskNumbers;
 use lote_types::spec::slurm::split_job_id;
 use lote_types::spec::{DependencyEvent, DependencyTarget, JobDependency, StartConditions};
 

@@ -6,8 +6,8 @@
 //! job, that is the manager.
 
 use super::{DispatchDecision, Dispatcher};
-use crate::scheduling::footprint::Footprint;
 use crate::scheduling::preemption_victims::Occupancy;
+use crate::scheduling::resources_and_slots::Footprint;
 use crate::state::query::ReadyPool;
 use crate::state::{Cluster, NodeRequirements};
 use lote_types::model::{AttemptRef, JobKey, NodeKey, TaskKey, Timestamp};

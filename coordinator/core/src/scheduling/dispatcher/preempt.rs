@@ -5,8 +5,8 @@
 //! freed slots go to the first waiting task. `scheduling::victims` chooses the tasks.
 
 use super::{DispatchDecision, Dispatcher};
-use crate::scheduling::footprint::Footprint;
 use crate::scheduling::preemption_victims::{Occupancy, PreemptionSet};
+use crate::scheduling::resources_and_slots::Footprint;
 use crate::state::query::ReadyPool;
 use crate::state::{Cluster, NodeRecord, NodeRequirements};
 use lote_types::model::{JobKey, NodeKey, Timestamp};

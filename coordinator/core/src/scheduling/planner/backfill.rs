@@ -7,9 +7,9 @@
 
 use super::ResourcePlanner;
 use super::free_resources::{MachineReservation, SiteIndex};
-use super::timeline::{Certainty, ResourceRelease};
-use crate::scheduling::footprint::Footprint;
+use super::free_resources_over_time::{Certainty, ResourceRelease};
 use crate::scheduling::order::OrderEntry;
+use crate::scheduling::resources_and_slots::Footprint;
 use crate::state::people::Person;
 use crate::state::planner_view::WaitingTask;
 use crate::state::preemption::RUN_BEFORE_PREEMPTION_MS;

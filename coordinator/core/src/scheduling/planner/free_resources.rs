@@ -5,8 +5,8 @@
 //! resources.
 
 use super::LocalView;
-use crate::scheduling::footprint::Footprint;
 use crate::scheduling::order::{OrderEntry, ShapeKey};
+use crate::scheduling::resources_and_slots::Footprint;
 use crate::state::people::HeldResources;
 use crate::state::planner_view::{PlannedNode, WaitingTask};
 use crate::state::query::ReadyPool;

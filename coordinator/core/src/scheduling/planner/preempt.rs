@@ -4,9 +4,9 @@
 use super::ResourcePlanner;
 use super::free_resources::SiteIndex;
 use super::rank_division::Division;
-use crate::scheduling::footprint::Footprint;
 use crate::scheduling::order::OrderEntry;
 use crate::scheduling::preemption_victims::{Occupancy, PreemptionSet};
+use crate::scheduling::resources_and_slots::Footprint;
 use crate::state::planner_view::WaitingTask;
 use lote_types::model::{AttemptRef, HostKey, JobKey, TaskKey};
 use std::collections::{BTreeMap, BTreeSet};

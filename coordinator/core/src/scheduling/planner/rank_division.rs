@@ -2,8 +2,8 @@
 //! preempts and reserves by the same rules as a task of its size.
 
 use super::free_resources::SiteIndex;
+use super::free_resources_over_time::Timeline;
 use super::reservations::ReservationCandidate;
-use super::timeline::Timeline;
 use super::{PlanPurpose, ResourcePlanner};
 use crate::scheduling::order::{OrderEntry, TurnOutcome};
 use crate::state::people::HeldAmounts;

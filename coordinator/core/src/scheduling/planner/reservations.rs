@@ -7,9 +7,9 @@
 use super::ResourcePlanner;
 use super::backfill::BackfillWindow;
 use super::free_resources::{MachineReservation, SiteIndex};
-use super::timeline::{Certainty, EarliestFit, ResourceRelease, Timeline};
-use crate::scheduling::footprint::Footprint;
+use super::free_resources_over_time::{Certainty, EarliestFit, ResourceRelease, Timeline};
 use crate::scheduling::order::OrderEntry;
+use crate::scheduling::resources_and_slots::Footprint;
 use crate::state::TaskRecord;
 use crate::state::people::run_time_estimates::RunTimeEstimate;
 use crate::state::planner_view::WaitingTask;

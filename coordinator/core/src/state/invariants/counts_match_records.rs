@@ -8,7 +8,7 @@ use super::super::index::{
 };
 use super::super::jobs::counts_as_active;
 use super::super::jobs::job_dependencies::Followers;
-use super::super::jobs::search::{JobSearchIndex, end_time};
+use super::super::jobs::search_index::{JobSearchIndex, end_time};
 use super::super::records::{ChoreKind, ChorePlace, JobTaskCounts};
 use super::super::tasks::task_set::TaskBitSet;
 use super::{Observation, TaskSummary, ensure};

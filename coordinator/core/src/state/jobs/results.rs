@@ -5,26 +5,26 @@
 //! and quotas cover them, and no request can forge a result. They reach the folder, and later
 //! tasks, in the order in which they were stored.
 
+mod container_layout;
 mod expiry;
 mod initial_contents;
-mod layout;
 mod report;
 mod store_rule;
 
+pub use container_layout::{CONTAINER_PREFIX, DeliveryOutcome, StoredResult};
 pub use expiry::JobResults;
-pub use layout::{CONTAINER_PREFIX, DeliveryOutcome, StoredResult};
 pub use store_rule::{REASON_MAX, ResultSlot};
 
 use crate::state::blobs::BlobContainer;
 use crate::state::records::SubtaskRecord;
 use crate::state::{AwaitedEnd, Cluster, HostState, JobRecord, TaskRecord};
-use layout::{
+use container_layout::{
     RESULT_PREFIX, TREE_SUFFIX, WAITING_PREFIX, attempt_stem, blob_prefix, container_name,
     find_blob, job_from_blob_name,
 };
 use lote_types::model::{AccountId, HostKey, JobKey, TaskId, TaskState, Timestamp};
-use lote_types::protocol::delivery::Remark;
-use lote_types::protocol::results::{
+use lote_types::protocol::results_delivery::Remark;
+use lote_types::protocol::snapshot_results::{
     RESULTS_PROTOCOL, ResultAuthor, ResultKind, ResultMetadata, ResultOrigin,
 };
 use lote_types::spec::folder_snapshot::NOT_STORED;

@@ -1,7 +1,7 @@
 //! The time and reason of each host's drain. Before a planned drain, the planner starts a task on
 //! the host only if the task's time limit ends before the drain begins.
 
-use super::history::HostEvent;
+use super::worker_history::HostEvent;
 use crate::state::apply_context::ApplyContext;
 use crate::state::cluster::{Cluster, LoadError, StateEvent};
 use crate::state::cluster_version::ClusterVersion;

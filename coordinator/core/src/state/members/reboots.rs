@@ -9,9 +9,9 @@
 //! | an operator resumes or removes the host | the request ends |
 //! | an operator or a failed epilog drains the host meanwhile | that drain follows the reboot |
 
-use super::history::HostEvent;
 use super::planned_drain::PlannedDrain;
 use super::refuse;
+use super::worker_history::HostEvent;
 use crate::state::apply_context::ApplyContext;
 use crate::state::cluster::Cluster;
 use crate::state::keys;

@@ -94,7 +94,11 @@ impl Cluster {
         if self.membership.trusted.contains(peer) != is_trusted
             && let Some(host) = self.peers.get(peer).copied()
         {
-            self.record_host_event(context, host, super::history::HostEvent::Trusted(is_trusted));
+            self.record_host_event(
+                context,
+                host,
+                super::worker_history::HostEvent::Trusted(is_trusted),
+            );
         }
 
         if !is_trusted {

@@ -4,7 +4,7 @@
 //! Operators set them like the limits of [`super::user_limits`]. A task beyond such a limit waits;
 //! a request beyond a quota is refused.
 
-use super::roster::removed_user_message;
+use super::known_people::removed_user_message;
 use crate::state::apply_context::ApplyContext;
 use crate::state::blobs::BlobAction;
 use crate::state::cluster::{Cluster, LogStamp};

@@ -5,7 +5,7 @@ use crate::state::cluster::{Cluster, StateEvent};
 use crate::state::index::IndexedHost;
 use crate::state::keys;
 use crate::state::long_operations::AttemptEndCause;
-use crate::state::members::history::HostEvent;
+use crate::state::members::worker_history::HostEvent;
 use crate::state::records::{HostRecord, HostState};
 use crate::state::reply::{CommandOutcome, Refusal, RefusalCode, Reply};
 use lote_types::model::{

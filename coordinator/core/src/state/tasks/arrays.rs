@@ -20,7 +20,7 @@ use lote_types::model::{
     AccountId, EnvironmentSetting, JobId, JobKey, NodeKey, OutputTo, ResourceSource,
     TaskConstraints, TaskDependencyRules, TaskId, TaskKey,
 };
-use lote_types::parse::lists::fill_plain;
+use lote_types::parse::parallel_placeholders::fill_plain;
 use lote_types::spec::TaskSpec;
 use serde::{Deserialize, Serialize};
 use serde_json::json;

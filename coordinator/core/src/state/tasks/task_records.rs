@@ -5,7 +5,7 @@
 //! Packing is not part of the replicated state: coordinators may pack different tasks at different
 //! times.
 
-use super::packed::{GROUP_TASKS, PackGroup, PackedTasks};
+use super::packed_ended_tasks::{GROUP_TASKS, PackGroup, PackedTasks};
 use crate::state::dense_map::{DenseMap, SequentialKey};
 use crate::state::records::{TaskPlace, TaskRecord};
 use lote_types::model::{AccountId, AttemptRef, JobKey, TaskKey};

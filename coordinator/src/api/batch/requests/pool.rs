@@ -4,8 +4,8 @@ use super::common::{display_name, metadata, packages, required_name, start_task}
 use super::container::registry;
 use super::{ValidatedObject, autoscale, certificate, missing_secrets, parse_body};
 use crate::api::batch::errors::{Code, Error};
-use lote_core::state::per_machine;
-use lote_core::state::per_machine::WHOLE_MACHINE;
+use lote_core::state::per_machine_pools;
+use lote_core::state::per_machine_pools::WHOLE_MACHINE;
 use lote_types::model::{DeallocationOption, FillType, JobOrder, PoolId, Registry, Span};
 use lote_types::spec::{PoolPatch, PoolSpec};
 use serde_json::Value;
@@ -14,7 +14,7 @@ use std::collections::BTreeSet;
 /// Maximum number of dedicated nodes, and of low-priority nodes, in one pool
 /// (`pools-and-nodes.md` §2.2).
 pub const NODES_MAX: i64 = 10_000;
-pub const SLOTS_MAX: i64 = per_machine::SLOTS_MAX as i64;
+pub const SLOTS_MAX: i64 = per_machine_pools::SLOTS_MAX as i64;
 const RESIZE_TIMEOUT_MIN: Span = Span::from_secs(5 * 60);
 const USER_ACCOUNTS_MAX: usize = 100;
 /// Maximum length of a user account's name, in characters.
@@ -55,7 +55,7 @@ pub fn add(bytes: &[u8]) -> Result<PoolSpec, Error> {
                           nodes and no formula";
             return Err(Error::property("vmSize", &spec.vm_size, reason));
         }
-        spec.task_slots_per_node = per_machine::SLOTS_MAX;
+        spec.task_slots_per_node = per_machine_pools::SLOTS_MAX;
         spec.follows_machines = true;
     }
 

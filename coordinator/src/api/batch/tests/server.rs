@@ -3,7 +3,7 @@
 use crate::api::batch::files::{
     LogUploadRequest, NodeFileAccess, NodeFileContent, NodeFileListRequest,
 };
-use crate::api::batch::schema::{check, schema};
+use crate::api::batch::schema::{check_responses, schema};
 use crate::api::batch::{BatchApi, service};
 use crate::api::native::monitoring::Monitoring;
 use crate::api::native::{self, PrometheusMetrics};
@@ -198,7 +198,7 @@ impl Answer {
 /// Checks a response against the schema.
 #[track_caller]
 pub fn conforms(model: &str, value: &Value) {
-    let complaints = check::find_violations(schema(), model, value, true);
+    let complaints = check_responses::find_violations(schema(), model, value, true);
     assert!(complaints.is_empty(), "{complaints:#?}\n{value:#}");
 }
 

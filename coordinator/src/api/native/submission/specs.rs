@@ -11,17 +11,17 @@ use lote_types::model::{
     AccountId, AllTasksAction, EnvironmentSetting, FaultRules, IfCutOff, JobEnd, JobId,
     MetadataItem, NOTIFY_METADATA, OutputTo, Person, ResourceSource, TaskId,
 };
-use lote_types::parse::lists::{SweepEntry, fill_plain};
-use lote_types::parse::numbers::NumberRange;
+use lote_types::parse::array_ranges::NumberRange;
+use lote_types::parse::parallel_placeholders::{SweepEntry, fill_plain};
 use lote_types::parse::shell;
 use lote_types::protocol::folder::FOLDER_PROTOCOL;
-use lote_types::protocol::results::RESULTS_PROTOCOL;
+use lote_types::protocol::snapshot_results::RESULTS_PROTOCOL;
 use lote_types::spec::folder_snapshot::{AwaitedResults, Snapshot};
 use lote_types::spec::process::ProcessSettings;
 use lote_types::spec::slurm::SlurmJobOptions;
 use lote_types::spec::slurm::mail::MailEvent;
 use lote_types::spec::{JobSpec, TaskSpec};
-use lote_types::versions::process::to_shell_line;
+use lote_types::versions::process_settings_as_shell::to_shell_line;
 
 #[doc(hidden)]
 pub use crate::released_paths::api_native_submission_specs::*;

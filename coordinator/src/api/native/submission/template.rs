@@ -1,6 +1,6 @@
 //! Builds the spec of a [`Submission`]'s job, and the template of its tasks. Pure.
 
-use super::{estimate_size, files};
+use super::{estimate_size, input_and_store};
 use crate::api::batch::errors::{Code, Error};
 use crate::api::batch::requests::checks;
 use crate::api::batch::requests::task::{CommandSetup, MULTI_INSTANCE};
@@ -204,7 +204,7 @@ fn task_spec(submission: &Submission) -> Result<TaskSpec, Error> {
         resource_files: submission
             .inputs
             .iter()
-            .map(|location| files::input_file(location))
+            .map(|location| input_and_store::input_file(location))
             .collect::<Result<_, _>>()?,
         others: ExtraProperties::new(setup.shown),
         ..TaskSpec::new(TaskId::of_number(1), command_line(submission)?)
@@ -212,7 +212,7 @@ fn task_spec(submission: &Submission) -> Result<TaskSpec, Error> {
 
     if let Some(store) = &submission.store {
         let original_job = submission.resumes.as_ref().map_or(&submission.id, |resume| &resume.job);
-        spec.output_files = files::output_files(store, original_job)?;
+        spec.output_files = input_and_store::output_files(store, original_job)?;
     }
 
     if submission.nodes() > 1 {

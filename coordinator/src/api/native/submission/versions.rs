@@ -13,7 +13,7 @@ use lote_types::model::{
 use lote_types::spec::{
     DependencyEvent, DependencyTarget, IfNever, JobDependency, JobSpec, StartConditions,
 };
-use lote_types::versions::process::to_shell_line;
+use lote_types::versions::process_settings_as_shell::to_shell_line;
 
 /// Maximum size of an array from `sbatch`. Its tasks are stored one by one, since each has its own
 /// output file in its command line.

@@ -1,11 +1,11 @@
 //! Decides when the blobs of a results container expire, and finds the results that have outlived
 //! their job.
 
-use super::jobs_with_waiting_markers;
-use super::layout::{
+use super::container_layout::{
     DELETED_PREFIX, RESULT_PREFIX, StoredResult, UNSENT_PREFIX, WAITING_PREFIX, blob_prefix,
     container_name, delete_action, find_blob, job_from_blob_name, put_action,
 };
+use super::jobs_with_waiting_markers;
 use crate::state::Cluster;
 use crate::state::blobs::{BlobAction, BlobContainer, BlobRecord};
 use lote_types::content::Manifest;

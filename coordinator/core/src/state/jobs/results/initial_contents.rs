@@ -5,7 +5,7 @@ use super::{RESULTS_MAX, StoredResult};
 use crate::state::{Cluster, JobFilter, JobRecord};
 use lote_types::content::Manifest;
 use lote_types::model::{AccountId, Owner, TaskId, Timestamp};
-use lote_types::protocol::results::{ResultKind, ResultMetadata, ResultOrigin};
+use lote_types::protocol::snapshot_results::{ResultKind, ResultMetadata, ResultOrigin};
 use lote_types::spec::folder_snapshot::{AwaitedResults, Snapshot, SnapshotContents};
 use lote_types::spec::{DependencyEvent, DependencyTarget, JobDependency};
 use std::collections::{BTreeMap, BTreeSet};

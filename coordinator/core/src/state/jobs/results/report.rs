@@ -1,11 +1,13 @@
 //! Reports why a job's results are not in the submitter's folder, and which versions were saved as
 //! conflict copies.
 
-use super::layout::{NOTED_PREFIX, OUTCOME_KEY, UNSENT_PREFIX, blob_prefix, read_metadata};
+use super::container_layout::{
+    NOTED_PREFIX, OUTCOME_KEY, UNSENT_PREFIX, blob_prefix, read_metadata,
+};
 use crate::state::blobs::BlobRecord;
 use crate::state::{Cluster, HostState, JobRecord};
 use lote_types::model::{JobKey, TaskId, Timestamp};
-use lote_types::protocol::delivery::{Delivery, ResultDelay, ResultsReport};
+use lote_types::protocol::results_delivery::{Delivery, ResultDelay, ResultsReport};
 
 /// A delivery that takes less time than this is not reported.
 const USUAL_DELIVERY_MS: u64 = 10_000;

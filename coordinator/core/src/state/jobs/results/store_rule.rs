@@ -1,6 +1,6 @@
 //! Decides whether a host may store a result, and which blobs that changes.
 
-use super::layout::{
+use super::container_layout::{
     FACTS_KEY, JOB_ID_KEY, LOG_SUFFIX, OUTCOME_KEY, RESULT_PREFIX, ROUND_SUFFIX, StoredResult,
     TREE_SUFFIX, UNSENT_PREFIX, WAITING_PREFIX, attempt_stem, container_name, delete_action,
     find_blob, metadata_item, put_action, read_metadata,
@@ -9,8 +9,10 @@ use crate::state::blobs::{BlobAction, BlobContainer, owners};
 use crate::state::{AwaitedEnd, Cluster, ClusterVersion, JobRecord, RefusalCode};
 use lote_types::content::Manifest;
 use lote_types::model::{AccountId, Producer};
-use lote_types::protocol::delivery::{Delivery, Remarks, ResultDelay};
-use lote_types::protocol::results::{ResultAuthor, ResultKind, ResultMetadata, ResultTicket};
+use lote_types::protocol::results_delivery::{Delivery, Remarks, ResultDelay};
+use lote_types::protocol::snapshot_results::{
+    ResultAuthor, ResultKind, ResultMetadata, ResultTicket,
+};
 
 pub const REASON_MAX: usize = 500;
 const PATH_MAX: usize = 4_096;

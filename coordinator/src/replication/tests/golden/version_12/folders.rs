@@ -8,8 +8,8 @@ use lote_core::state::testing::*;
 use lote_core::state::{Action, Precondition, RefusalCode};
 use lote_shared::chunks::{ChunkLayout, ChunkPosition, Manifest, hash_tree};
 use lote_types::model::*;
-use lote_types::protocol::delivery::Delivery;
-use lote_types::protocol::results::{ResultKind, ResultMetadata, ResultTicket};
+use lote_types::protocol::results_delivery::Delivery;
+use lote_types::protocol::snapshot_results::{ResultKind, ResultMetadata, ResultTicket};
 use lote_types::spec::JobSpec;
 use lote_types::spec::folder_snapshot::{FolderIdentity, NOT_STORED, SentTree, Snapshot};
 

@@ -1,7 +1,7 @@
 //! Gives each part of the history its own pool, machines and people, so that the parts do not
 //! affect each other.
 
-use lote_core::state::per_machine::SLOTS_MAX;
+use lote_core::state::per_machine_pools::SLOTS_MAX;
 use lote_core::state::testing::*;
 use lote_core::state::{Action, Precondition};
 use lote_types::model::*;

@@ -4,7 +4,7 @@
 use super::lab::{Lab, MACHINE, cores, rejoin};
 use super::{check, count_rows, is_raised};
 use lote_core::state::keys::StoreTable;
-use lote_core::state::members::history::{HISTORY_MAX, HostEvent};
+use lote_core::state::members::worker_history::{HISTORY_MAX, HostEvent};
 use lote_core::state::testing::*;
 use lote_core::state::{
     Action, ClusterSettings, HostRecord, MembershipCode, Precondition, RefusalCode,

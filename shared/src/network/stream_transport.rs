@@ -1,4 +1,4 @@
-//! The transport of a stream: a substream of the swarm, or memory ([`super::memory`]).
+//! The transport of a stream: a substream of the swarm, or memory ([`super::in_memory_network`]).
 
 use std::io;
 use std::pin::Pin;

@@ -6,11 +6,11 @@
 //! a single-threaded runtime with a paused clock.
 
 use super::admission::answer_inbound;
+use super::connection_handler::{OpenStreamRequest, OpenedStream};
 use super::driver::NetworkCommand;
 use super::error::OpenError;
 use super::handle::Network;
-use super::handler::{OpenStreamRequest, OpenedStream};
-use super::transport::StreamTransport;
+use super::stream_transport::StreamTransport;
 use super::{ConnectionEvent, NetworkShared};
 use bytes::{Bytes, BytesMut};
 use libp2p::PeerId;

@@ -4,7 +4,7 @@
 //! The metadata travels beside the tree, so that workers and commands of release 7732dae can still
 //! read every tree.
 
-use super::delivery::Remarks;
+use super::results_delivery::Remarks;
 use crate::content::Manifest;
 use crate::model::{JobId, JobKey, Producer, TaskId, Timestamp};
 use crate::spec::folder_snapshot::FolderIdentity;

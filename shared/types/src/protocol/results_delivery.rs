@@ -36,7 +36,7 @@ pub enum Remark {
     BeforeCrash,
     /// The task's versions were kept aside, because the files are open or protected.
     Blocked,
-    /// The files of a [late](super::results::ResultKind::Late) result were kept aside.
+    /// The files of a [late](super::snapshot_results::ResultKind::Late) result were kept aside.
     Late,
     /// Changes in folders of `--with` were kept aside.
     FromWith,

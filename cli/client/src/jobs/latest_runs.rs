@@ -4,7 +4,7 @@
 use crate::{Client, encode_segment, error_code};
 use anyhow::Context;
 use lote_api::retry::JobRuns;
-use lote_api::tasks::{TaskPage, TaskRow};
+use lote_api::task_table::{TaskPage, TaskRow};
 use lote_terminal::output::cell;
 use std::cmp::Ordering;
 use std::collections::BTreeMap;

@@ -1,7 +1,7 @@
 //! Predicts the free resources of one machine over time, assuming that no further task starts
 //! there.
 
-use crate::scheduling::footprint::Footprint;
+use crate::scheduling::resources_and_slots::Footprint;
 use lote_types::model::{TaskKey, Timestamp};
 
 /// How much a predicted time can be trusted, best first.

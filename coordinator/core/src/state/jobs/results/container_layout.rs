@@ -15,8 +15,8 @@ use crate::state::Precondition;
 use crate::state::blobs::{BlobAction, BlobContainer, BlobRecord, Headers};
 use lote_types::content::Manifest;
 use lote_types::model::{JobId, JobKey, Owner, TaskId, Timestamp};
-use lote_types::protocol::delivery::Delivery;
-use lote_types::protocol::results::{ResultKind, ResultMetadata};
+use lote_types::protocol::results_delivery::Delivery;
+use lote_types::protocol::snapshot_results::{ResultKind, ResultMetadata};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 

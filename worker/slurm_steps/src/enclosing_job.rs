@@ -1,6 +1,6 @@
 //! The job in which `srun` runs, as its variables and files describe it.
 
-use super::environment::{own_resources, variable};
+use super::inherited_environment::{own_resources, variable};
 use super::placement::JobNode;
 use crate::hosts;
 use std::net::SocketAddr;

@@ -2,9 +2,9 @@
 
 use crate::jobs::{JobSummary, ReportedTaskCounts};
 use crate::states::Reported;
-use crate::tasks::TaskStatus;
+use crate::task_table::TaskStatus;
 use lote_types::model::{JobState, TaskState};
-use lote_types::protocol::delivery::ResultsReport;
+use lote_types::protocol::results_delivery::ResultsReport;
 use lote_types::spec::StartConditions;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Deserializer, Serialize};

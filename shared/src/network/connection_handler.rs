@@ -8,7 +8,7 @@ use super::NetworkShared;
 use super::admission::answer_inbound;
 use super::error::OpenError;
 use super::stream_protocols::Protocol;
-use super::transport::StreamTransport;
+use super::stream_transport::StreamTransport;
 use futures::StreamExt as _;
 use futures::future::BoxFuture;
 use futures::stream::FuturesUnordered;

@@ -1,12 +1,12 @@
 //! Builds the `Launch` message for each machine of a step, once the step's nodes are chosen. Pure.
 
-use super::job::{EnclosingJob, FIRST_AGENT_VARIABLE};
+use super::enclosing_job::{EnclosingJob, FIRST_AGENT_VARIABLE};
 use super::mpi::MpiWorld;
 use super::placement::{NodeClaim, ranks_per_part};
 use super::wire::{PartSpec, RankSpec, StreamRoute};
 use crate::request::{StepRequest, StreamTarget};
 use lote_types::model::TerminalSize;
-use lote_types::parse::{hostlist, patterns};
+use lote_types::parse::{hostlist, slurm_file_patterns};
 use lote_types::spec::slurm::steps::StepRecord;
 use lote_types::spec::slurm::variables::format_per_node;
 use std::path::PathBuf;
@@ -179,7 +179,7 @@ impl StepPlan<'_> {
 
     fn expand_path(&self, pattern: &str, rank: u32, part: u32, host: &str) -> PathBuf {
         let EnclosingJob { id, array, name, user, .. } = self.job;
-        self.template.folder.join(patterns::fill(pattern, |letter| {
+        self.template.folder.join(slurm_file_patterns::fill(pattern, |letter| {
             Some(match letter {
                 'j' => id.clone(),
                 'J' => self.id(),
