@@ -25,16 +25,16 @@ mod clock;
 mod clock_skew;
 pub mod data_dir;
 mod driver;
+mod entry_payload;
 mod failover;
 pub mod member_thread;
 pub mod membership;
-mod payload;
+mod openraft_types;
 mod peers;
 mod pending_replies;
 mod proposal_queue;
 mod replica;
 mod stale_disk;
-mod types;
 
 #[doc(hidden)]
 pub use crate::released_paths::replication::*;
@@ -42,7 +42,7 @@ pub use crate::released_paths::replication::*;
 #[cfg(test)]
 mod tests;
 
-pub use apply::applied::Applied;
+pub use apply::applied_position::Applied;
 pub use apply::applier::{
     AppliedPosition, Applier, ApplierStatus, MemoryStoreFactory, StoreFactory,
 };
@@ -53,15 +53,15 @@ pub use clock::{ClockCore, SystemClocks, TimeReading, TimeSource};
 pub use clock_skew::OFF_MS as CLOCK_OFF_MS;
 pub use clock_skew::watch::ClusterClocks;
 pub use data_dir::disk_space::UploadSpaceCheck;
-pub use data_dir::disks::{Disks, MachineDisks};
+pub use data_dir::disk_trait::{Disks, MachineDisks};
 pub use data_dir::log_store::LogStore;
 pub use data_dir::{log, opening, recover};
 pub use driver::{DriverParts, NO_LEADER_TIMEOUT, RaftDriver};
-pub use payload::Payload;
+pub use entry_payload::Payload;
+pub use openraft_types::{MemberId, RaftMember, RaftTypes, Replies, TypeConfig};
 pub use peers::forward::{EngineRequest, EngineResponse, ForwardedRequest};
 pub use peers::transport::{PeerLinks, RaftTransport};
 pub use replica::{MemberStatus, RaftRole, Replica, ReplicaStatus};
-pub use types::{MemberId, RaftMember, RaftTypes, Replies, TypeConfig};
 
 use self::apply::{applier, snapshot};
 use crate::engine::Engine;

@@ -27,24 +27,24 @@ mod admission;
 mod allow_list;
 mod behaviour;
 mod config;
+mod connection_handler;
 mod driver;
 mod error;
 mod handle;
-mod handler;
 mod handshake_limit;
 pub mod identity;
 mod idle_timeout;
-pub mod memory;
+pub mod in_memory_network;
 mod muxer;
-mod protocol;
 pub mod rate_limit;
 mod stream;
+mod stream_protocols;
 
 #[doc(hidden)]
 pub use crate::released_paths::network::*;
+mod stream_transport;
 #[cfg(test)]
 mod tests;
-mod transport;
 
 pub use addresses::multiaddr;
 pub use config::NetworkConfig;
@@ -54,8 +54,8 @@ pub use handshake_limit::address_group;
 pub use identity::PeerIdentity;
 pub use idle_timeout::IdleTimeoutStream;
 pub use libp2p::{Multiaddr, PeerId};
-pub use protocol::{PeerRole, Protocol};
 pub use stream::{PeerStream, PeerStreamError, ReceiveHalf, SendHalf};
+pub use stream_protocols::{PeerRole, Protocol};
 
 use libp2p::multiaddr::Protocol as MultiaddrProtocol;
 use parking_lot::Mutex;

@@ -3,6 +3,11 @@
 //! Each module here has the former names of one module of this crate, which imports them hidden.
 
 pub mod root {
+    pub use crate::async_runtime as runtime;
+    pub use crate::common_options as options;
+    pub use crate::find_members as members;
+    pub use crate::run_as_submitter as person;
+    pub use crate::withhold_credentials as secrets;
     pub use crate::{
         BlobFingerprint as Listed, UnansweredKind as Silence, batch_error_message as message_of,
         encode_path as path, encode_segment as part, error_code as code_of,
@@ -65,6 +70,8 @@ pub mod env_file {
 }
 
 pub mod jobs {
+    pub use crate::jobs::latest_runs as runs;
+    pub use crate::jobs::start_conditions as start;
     pub use crate::jobs::{change_resources as change_needs, waiting_reason as why_it_waits};
 }
 
@@ -73,31 +80,31 @@ pub mod jobs_reference {
 }
 
 pub mod jobs_runs {
-    pub use crate::jobs::runs::{
+    pub use crate::jobs::latest_runs::{
         LatestRuns as Latest, compare_task_ids as by_number, fetch as of, fetch_task_rows as rows,
         find_latest_run as of_task,
     };
 }
 
 pub mod jobs_start {
-    pub use crate::jobs::start::describe_release as released;
+    pub use crate::jobs::start_conditions::describe_release as released;
 }
 
 pub mod members {
-    pub use crate::members::{
+    pub use crate::find_members::{
         DRAIN_POLL_INTERVAL as DRAIN_LOOK, prefer_workers as keep_workers,
         request_maintenance as maintain,
     };
 }
 
 pub mod options {
-    pub use crate::options::{
+    pub use crate::common_options::{
         choose_wording as reworded, print_json_value as show, stdout_is_terminal as is_for_a_person,
     };
 }
 
 pub mod person {
-    pub use crate::person::VouchedSubmitter as Person;
+    pub use crate::run_as_submitter::VouchedSubmitter as Person;
 }
 
 pub mod private_file {
@@ -105,11 +112,11 @@ pub mod private_file {
 }
 
 pub mod runtime {
-    pub use crate::runtime::block_on_current_thread as block_on_one;
+    pub use crate::async_runtime::block_on_current_thread as block_on_one;
 }
 
 pub mod secrets {
-    pub use crate::secrets::{
+    pub use crate::withhold_credentials::{
         is_credential_variable as is_variable, refuse_key_folder as check_folder,
         should_withhold as keeps_back,
     };
@@ -125,8 +132,8 @@ pub mod tls {
 mod methods {
     use crate::Client;
     use crate::api_error::ApiError;
-    use crate::jobs::runs::LatestRuns;
-    use crate::person::VouchedSubmitter;
+    use crate::jobs::latest_runs::LatestRuns;
+    use crate::run_as_submitter::VouchedSubmitter;
     use serde_json::Value;
     use std::path::Path;
 

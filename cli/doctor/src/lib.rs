@@ -9,20 +9,20 @@
 //! rights, and a probe meets the same obstacles as the caller's jobs.
 
 mod checks;
-mod machines;
-pub mod probes;
+mod find_machines;
+mod probe_jobs;
+pub mod probe_programs;
 mod released_paths;
 mod report;
-mod runner;
 
 use anyhow::anyhow;
+use lote_client::async_runtime::block_on_current_thread;
+use lote_client::common_options::{ClientOptions, client};
 use lote_client::interrupts::Interrupts;
-use lote_client::options::{ClientOptions, client};
-use lote_client::runtime::block_on_current_thread;
 use lote_terminal::output;
 use lote_types::spec::slurm::mail::{Mail, MailEvent};
+use probe_jobs::ProbeRunner;
 use report::{DoctorReport, Topic};
-use runner::ProbeRunner;
 use std::io::IsTerminal;
 use std::pin::pin;
 use std::process::ExitCode;
@@ -61,7 +61,7 @@ pub fn main(arguments: &DoctorArguments) -> anyhow::Result<ExitCode> {
 
 async fn run(arguments: &DoctorArguments) -> anyhow::Result<ExitCode> {
     let client = client(&arguments.common)?;
-    let cluster = machines::find(&client, arguments).await?;
+    let cluster = find_machines::find(&client, arguments).await?;
     let runner = ProbeRunner::new(client);
     if std::io::stderr().is_terminal() {
         eprintln!("lote: running a few short tasks on each machine");

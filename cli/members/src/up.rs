@@ -1,9 +1,9 @@
 //! `lote up`: one coordinator and some workers in this process, over real sockets. Without
 //! `--allow-join` all are on loopback.
 
-mod workers;
+mod embedded_worker_shares;
 
-use self::workers::{SharedMachine, WorkerTemplate};
+use self::embedded_worker_shares::{SharedMachine, WorkerTemplate};
 use crate::allow_join::{self, JoinEndpoints};
 use crate::locked_data_dir::LockedDataDir;
 use crate::up_process::UpProcess;
@@ -64,7 +64,7 @@ pub fn main(arguments: UpArguments) -> anyhow::Result<ExitCode> {
         let mut cluster = EmbeddedCluster::start(&settings).await?;
         // Listen for signals before announcing the start, because a script may send a signal at
         // once.
-        let mut signals = crate::signals::StopSignals::listen()?;
+        let mut signals = crate::stop_signals::StopSignals::listen()?;
         // Outlive a closed terminal. The signal is caught and not ignored, because child processes
         // would inherit that.
         let _hangups = signal(SignalKind::hangup())?;
@@ -145,11 +145,11 @@ impl EmbeddedCluster {
 
         // Delete half-unpacked packages first: they may have filled the disk, and the coordinator
         // cannot start on a full disk.
-        lote_worker::node::reclaim::clear_unfinished(folder.path());
+        lote_worker::node::free_disk_space::clear_unfinished(folder.path());
 
         let machine = SharedMachine::detect(settings, &folder)?;
-        let workers = workers::prepare(settings, &folder)?;
-        let task_users = workers::choose_task_users(settings, &folder)?;
+        let workers = embedded_worker_shares::prepare(settings, &folder)?;
+        let task_users = embedded_worker_shares::choose_task_users(settings, &folder)?;
 
         let front = prepare_public_endpoints(settings, &folder, &account).await?;
         let ca_file = front.https.as_ref().map(|_| folder.path().join(CA_FILE));

@@ -2,13 +2,13 @@
 //! exists as a command, too (`lote host`, `token`, `upgrade`, `storage`).
 
 use super::PageRequest;
-use super::actions::{ActionOutcome, SubmittedForm};
+use super::button_actions::{ActionOutcome, SubmittedForm};
 use actix_web::HttpResponse;
 use actix_web::body::to_bytes;
 use lote_api::members::{CreatedJoinToken, JoinTokenRequest};
 use lote_coordinator::api::batch::errors::{Code, Error};
+use lote_coordinator::api::native::chunk_status::{CoordinatorStores, start_on_all_coordinators};
 use lote_coordinator::api::native::members::{self, AdminContext};
-use lote_coordinator::api::native::storage::{CoordinatorStores, start_on_all_coordinators};
 use lote_core::state::blobs::BlobAction;
 use lote_core::state::{Action, keys};
 use lote_types::model::{AccountId, MemberRole, TokenId};

@@ -1,4 +1,4 @@
-//! The supervisor of the leader's pool actors. It owns one `PoolActor` actor (a group) per pool.
+//! The supervisor of the leader's pool actors. It owns one `PoolActor` (a group) per pool.
 //! Each restart creates a new instance (generation) of the group.
 //!
 //! A group that panicked or failed is dropped and rebuilt from the replicated state: immediately
@@ -8,9 +8,9 @@
 //! killed, so the supervisor abandons that arbiter and moves all its groups to a new one.
 
 use super::faults::Faults;
-use super::guard::{ActorStep, GroupFailed, PanicGuard, signal};
 use super::host_registry::{AttachGroup, Reallocate, Recall};
 use super::input_locator::InputLocator;
+use super::panic_guard::{ActorStep, GroupFailed, PanicGuard, signal};
 use super::pool_actor::{
     DispatcherStatus, PoolActor, PoolActorDependencies, PoolNotification, ProgressCheck,
     StopPoolActor,

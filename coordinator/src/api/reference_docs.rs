@@ -95,7 +95,7 @@ fn the_manual_has_all_sizes() {
             "forwarded connections of a person at one coordinator (limit `connections`)",
             quota(Quota::Connections),
         ),
-        ("people", number(state::people::roster::PEOPLE_MAX as u64)),
+        ("people", number(state::people::known_people::PEOPLE_MAX as u64)),
         ("tasks that are added by one request", number(task::COLLECTION_MAX as u64)),
         ("tasks of an array (`--array`)", number(state::ARRAY_MAX.into())),
         ("tasks of lists (`:::`)", number(size_limits::LIST_TASKS_MAX as u64)),
@@ -127,7 +127,7 @@ fn the_manual_has_all_sizes() {
         ("coordinators", number(members::COORDINATORS_MAX as u64)),
         ("coordinators and workers", number(members::MEMBERS_MAX as u64)),
         ("join tokens", number(members::TOKENS_MAX as u64)),
-        ("access tokens of an account", number(state::access::TOKENS_MAX as u64)),
+        ("access tokens of an account", number(state::access_tokens::TOKENS_MAX as u64)),
         ("certificates of an account", number(state::certificates::CERTIFICATES_MAX as u64)),
         (
             "a blob that is written by one request",
@@ -135,7 +135,10 @@ fn the_manual_has_all_sizes() {
         ),
         ("a block", format!("{} MiB", number(blob::blocks::BLOCK_MAX / MIB))),
         ("blocks of a blob", number(blob::xml::BLOCKS_MAX as u64)),
-        ("metadata of a blob or container", format!("{} KiB", blob::call::METADATA_MAX / 1024)),
+        (
+            "metadata of a blob or container",
+            format!("{} KiB", blob::request_context::METADATA_MAX / 1024),
+        ),
         ("waiting blocks of all uploads of a blob", number(state::blobs::STAGED_MAX as u64)),
     ];
     let mut page = "# Sizes\n\nWritten by `cargo xtask docs`. Lote refuses a request that exceeds \

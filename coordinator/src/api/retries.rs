@@ -6,7 +6,7 @@
 //! resumed job has several *parts*: its first run, and each run that `--resume` submitted. Each
 //! part is retried with its own specs.
 
-mod copy;
+mod clone_specs;
 mod corrected_rows;
 mod notification;
 mod task_selection;
@@ -14,10 +14,10 @@ mod task_selection;
 use super::batch::access::{self, AccessProperties};
 use super::batch::errors::{Code, Error};
 use super::batch::{BatchApi, BatchCaller, lookup};
-use super::native::snapshots;
+use super::native::folder_snapshots;
 use super::native::submission::{self, JobWriter};
 use crate::auth::rights::{Principal, ResourceRef, Right};
-use copy::SpecCopier;
+use clone_specs::SpecCopier;
 use futures::{StreamExt, stream};
 use lote_api::retry::{RetryRequest, RetryResponse};
 use lote_core::state::command::{FirstTasks, JobWithTasks};
@@ -131,7 +131,7 @@ pub async fn retry(
 
     let mut request = request.clone();
     if let Some(snapshot) = &mut request.snapshot {
-        *snapshot = snapshots::accept(api, caller, snapshot, person).await?;
+        *snapshot = folder_snapshots::accept(api, caller, snapshot, person).await?;
     }
     let request = &request;
 

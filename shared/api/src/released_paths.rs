@@ -3,6 +3,11 @@
 //! Each module here has the former names of one module of this crate, which imports them hidden.
 
 pub mod root {
+    pub use crate::inspect_job_and_task as inspect;
+    pub use crate::inspect_pool_and_node as nodes;
+    pub use crate::job_views as views;
+    pub use crate::submitter_folder as folder;
+    pub use crate::task_table as tasks;
     pub use crate::{
         change_resources as needs, job_overview as overview, resource_usage as measured,
         size_limits as sizes, websocket_fragments as fragments,
@@ -51,7 +56,7 @@ pub mod events {
 }
 
 pub mod folder {
-    pub use crate::folder::{
+    pub use crate::submitter_folder::{
         FolderProbe as Look, FolderProbeResults as Sights, FolderResults as Results,
         FolderTaskResult as TaskResult, HostProbeResult as HostSight, PROBE_PATH as LOOK_PATH,
         WAIT_FOR_ALL_QUERY as PATIENT_QUERY,
@@ -59,7 +64,7 @@ pub mod folder {
 }
 
 pub mod inspect {
-    pub use crate::inspect::WaitingTaskGroup as WaitingTasks;
+    pub use crate::inspect_job_and_task::WaitingTaskGroup as WaitingTasks;
 }
 
 pub mod jobs {
@@ -131,13 +136,13 @@ pub mod usage {
 /// The former names of methods.
 mod methods {
     use crate::credentials::access_token::AccessTokenClaims;
+    use crate::job_views::JobStatus;
     use crate::jobs::JobStatusInputs;
     use crate::jobs::JobSummary;
     use crate::partitions::Partitions;
     use crate::schedule::UnschedulableOption;
     use crate::submission::Submission;
-    use crate::tasks::TaskStatus;
-    use crate::views::JobStatus;
+    use crate::task_table::TaskStatus;
     use lote_types::model::task::TaskState;
 
     #[doc(hidden)]

@@ -3,11 +3,11 @@
 use lote_types::model::{
     EnvironmentSetting, HostChoice, IfCutOff, NOTIFY_SUFFIX, TaskResources, Terminal, WarnBefore,
 };
-use lote_types::parse::lists::SweepEntry;
-use lote_types::parse::numbers::NumberRange;
+use lote_types::parse::array_ranges::NumberRange;
+use lote_types::parse::parallel_placeholders::SweepEntry;
 use lote_types::spec::StartConditions;
+use lote_types::spec::folder_snapshot::Snapshot;
 use lote_types::spec::process::ProcessSettings;
-use lote_types::spec::snapshot::Snapshot;
 use serde::{Deserialize, Serialize};
 use std::num::NonZeroU32;
 

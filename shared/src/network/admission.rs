@@ -6,9 +6,9 @@
 //! before the answer is sent: a stream answered with `ACCEPTED` is always delivered.
 
 use super::allow_list::AllowList;
-use super::protocol::{PeerRole, Protocol};
 use super::stream::{PeerStream, StreamOrigin};
-use super::transport::StreamTransport;
+use super::stream_protocols::{PeerRole, Protocol};
+use super::stream_transport::StreamTransport;
 use libp2p::PeerId;
 use parking_lot::Mutex;
 use std::time::Duration;

@@ -3,12 +3,12 @@
 use super::admission::{ACCEPTED, BUSY, NOT_ALLOWED, NOT_SERVED, REMOVED};
 use super::behaviour::Behaviour;
 use super::config::NetworkConfig;
+use super::connection_handler::{OpenStreamRequest, OpenedStream};
 use super::driver::{NetworkCommand, NetworkDriver};
 use super::error::{Error, OpenError};
-use super::handler::{OpenStreamRequest, OpenedStream};
 use super::handshake_limit::HandshakeLimit;
-use super::protocol::{PeerRole, Protocol};
 use super::stream::{PeerStream, StreamOrigin};
+use super::stream_protocols::{PeerRole, Protocol};
 use super::{ConnectionEvent, MultiaddrProtocol, NetworkShared, muxer};
 use futures::future::BoxFuture;
 use libp2p::connection_limits::ConnectionLimits;

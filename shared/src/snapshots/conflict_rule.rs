@@ -10,10 +10,10 @@
 //! | as an earlier job delivered it, and this task succeeded or the file is its output | the same |
 //! | anything else | is kept aside |
 
+use super::delivery_ledger::DeliveryRecord;
 use super::index::{EntryContent, TreeEntry};
-use super::ledger::DeliveryRecord;
-use lote_types::protocol::delivery::Remark;
-use lote_types::protocol::results::{ResultKind, ResultOrigin};
+use lote_types::protocol::results_delivery::Remark;
+use lote_types::protocol::snapshot_results::{ResultKind, ResultOrigin};
 
 /// The state of a path in the user's folder.
 #[derive(Debug, Clone, PartialEq, Eq)]

@@ -49,14 +49,14 @@ macro_rules! stored_as_text {
     };
 }
 
+pub mod folder_snapshot;
 mod job;
 mod patch;
 mod pool;
 pub mod process;
 mod schedule;
 pub mod slurm;
-pub mod snapshot;
-mod start;
+mod start_conditions;
 pub mod table_row;
 mod task;
 
@@ -66,7 +66,7 @@ pub use job::{
 pub use patch::{JobPatch, PoolPatch, PoolRulesPatch, SchedulePatch};
 pub use pool::{AutoScale, PoolSpec, StartTask};
 pub use schedule::ScheduleSpec;
-pub use start::{
+pub use start_conditions::{
     ClusterHold, DependencyEvent, DependencyTarget, IfNever, JobDependency, StartChange,
     StartConditions, UserHold,
 };

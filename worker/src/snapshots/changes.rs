@@ -1,14 +1,14 @@
 //! Lists an attempt's changed files, and writes them as a tree straight from its stage. Blocking.
 
-use super::layer::{LayerEntry, Listing, UpperLayer, is_unreadable};
-use super::layout::{self, FILES_FOLDER};
-use super::stage::{Stage, StageRecord};
+use super::lower_layer::{self, FILES_FOLDER};
+use super::staging_folder::{Stage, StageRecord};
+use super::upper_layer::{LayerEntry, Listing, UpperLayer, is_unreadable};
 use lote_shared::chunks::read::StoredFileReader;
 use lote_shared::snapshots::index::{EntryContent, TreeEntry, TreeIndex, as_path, join, parents};
 use lote_shared::snapshots::sync_patterns::SyncPatterns;
 use lote_shared::snapshots::write_back::has_acl;
 use lote_shared::snapshots::{WITH_FOLDERS, archive};
-use lote_types::protocol::delivery::{Remark, Remarks};
+use lote_types::protocol::results_delivery::{Remark, Remarks};
 use parking_lot::Mutex;
 use rustix::fs::OFlags;
 use std::collections::BTreeMap;
@@ -59,7 +59,7 @@ pub fn is_bytecode_folder(name: &[u8]) -> bool {
 
 impl BaseFiles {
     pub fn read(layout: &Path) -> io::Result<BaseFiles> {
-        Ok(BaseFiles { index: layout::read_index(layout)?, files: layout.join(FILES_FOLDER) })
+        Ok(BaseFiles { index: lower_layer::read_index(layout)?, files: layout.join(FILES_FOLDER) })
     }
 
     pub fn content_at(&self, path: &[u8]) -> Option<EntryContent> {

@@ -2,12 +2,12 @@
 //! `tail -f` works there.
 
 use super::changes::{BaseFiles, FileChange, StageChanges};
-use super::layer::UpperLayer;
-use super::stage::{Stage, StageRecord};
+use super::staging_folder::{Stage, StageRecord};
+use super::upper_layer::UpperLayer;
 use super::{SnapshotStore, blocking};
 use lote_shared::snapshots::index::{EntryContent, parents};
-use lote_types::protocol::delivery::Remarks;
-use lote_types::protocol::results::ResultKind;
+use lote_types::protocol::results_delivery::Remarks;
+use lote_types::protocol::snapshot_results::ResultKind;
 use rustix::fs::OFlags;
 use std::collections::BTreeMap;
 use std::io;

@@ -5,8 +5,8 @@
 //! only grows: it is marked with `log_from`, and delivered for watching.
 
 use super::changes::{BaseFiles, ContentSource, FileChange, StageChanges, is_bytecode_folder};
-use super::layer::{LayerEntry, UpperLayer};
-use super::stage::{Stage, StageRecord};
+use super::staging_folder::{Stage, StageRecord};
+use super::upper_layer::{LayerEntry, UpperLayer};
 use super::{SnapshotStore, blocking};
 use crate::transfer::Error;
 use lote_shared::chunks::Manifest;
@@ -15,7 +15,7 @@ use lote_shared::snapshots::archive;
 use lote_shared::snapshots::index::{EntryContent, TreeEntry, TreeIndex, as_path, parents};
 use lote_shared::snapshots::open_writers::WriterDetector;
 use lote_shared::snapshots::sync_patterns::SyncPatterns;
-use lote_types::protocol::results::ResultKind;
+use lote_types::protocol::snapshot_results::ResultKind;
 use parking_lot::Mutex;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::Metadata;

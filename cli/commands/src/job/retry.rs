@@ -5,16 +5,16 @@
 use super::set::NewResourceOptions;
 use anyhow::ensure;
 use lote_api::retry::{RetryRequest, RetryResponse, RetrySelection};
+use lote_client::common_options::{ClientOptions, client};
 use lote_client::jobs::retry::{plan, run};
 use lote_client::jobs::{python_calls, reference};
-use lote_client::options::{ClientOptions, client};
 use lote_client::{Client, encode_segment, hints};
 use lote_jobs::sent_files::origin_record::{CollectRecord, FileChanges};
 use lote_jobs::submit::table_rows;
 use lote_jobs::{follow, sent_files};
 use lote_terminal::output;
+use lote_types::parse::array_ranges::TaskNumbers;
 use lote_types::parse::duration::Seconds;
-use lote_types::parse::numbers::TaskNumbers;
 use serde_json::json;
 use std::process::ExitCode;
 

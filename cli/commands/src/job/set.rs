@@ -4,8 +4,8 @@ use anyhow::{Context, ensure};
 use lote_api::change_resources::{GpuRequest, NeedsChange, TaskNeeds};
 use lote_api::pools::may_idle_path;
 use lote_api::retry::JobRuns;
-use lote_client::jobs::{change_resources, first_task, reference, runs};
-use lote_client::options::{ClientOptions, client};
+use lote_client::common_options::{ClientOptions, client};
+use lote_client::jobs::{change_resources, first_task, latest_runs, reference};
 use lote_client::{Client, encode_segment, error_code, personal_queue};
 use lote_shared::clock;
 use lote_terminal::output;
@@ -104,7 +104,7 @@ pub async fn main(arguments: &JobSetArguments) -> anyhow::Result<()> {
 
     let client = client(&arguments.common)?;
     let job = reference::resolve_exact(&client, &arguments.job).await?;
-    let runs = runs::fetch(&client, &job).await?;
+    let runs = latest_runs::fetch(&client, &job).await?;
 
     let mut notes = Vec::new();
     if arguments.share == Some(true) {

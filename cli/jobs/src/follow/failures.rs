@@ -1,9 +1,9 @@
 //! Shows why tasks failed, with their last output. The cluster groups equal failures.
 
 use lote_api::jobs::{FailedTasks, FailureGroupList, FailureSummary};
-use lote_client::jobs::runs::LatestRuns;
+use lote_client::common_options::{ClientOptions, client, plain_failure_with_cause};
+use lote_client::jobs::latest_runs::LatestRuns;
 use lote_client::jobs::{python_calls, reference};
-use lote_client::options::{ClientOptions, client, plain_failure_with_cause};
 use lote_client::{Client, encode_segment, error_code};
 use lote_terminal::output::{self, cell, one_line, table};
 use serde_json::{Value, json};

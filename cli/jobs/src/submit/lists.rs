@@ -8,7 +8,7 @@ use super::table_rows;
 use anyhow::{Context, ensure};
 use lote_api::size_limits::{LIST_ROWS_MAX, LIST_TASKS_MAX};
 use lote_terminal::output::one_line;
-pub use lote_types::parse::lists::SweepList;
+pub use lote_types::parse::parallel_placeholders::SweepList;
 use lote_types::spec::table_row::TableVersion;
 use std::ffi::OsStr;
 use std::path::Path;
@@ -220,7 +220,7 @@ fn zip_rows(entries: Vec<Vec<String>>, source: Vec<String>) -> Vec<Vec<String>> 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use lote_types::parse::lists::SweepEntry;
+    use lote_types::parse::parallel_placeholders::SweepEntry;
 
     fn all(line: &str) -> Vec<String> {
         let command: Vec<String> = line.split(' ').map(str::to_owned).collect();

@@ -10,12 +10,12 @@ use super::start_conditions::AfterSpec;
 use anyhow::{Context, ensure};
 use earlier_stages::EarlierStage;
 use lote_api::submission::{NextRun, ResumeTarget, Submission, SubmissionTasks};
-use lote_api::tasks::{TaskRow, TaskStatus};
-use lote_client::jobs::runs;
+use lote_api::task_table::{TaskRow, TaskStatus};
+use lote_client::jobs::latest_runs;
 use lote_client::{Client, encode_segment, error_code};
 use lote_terminal::output::one_line;
-use lote_types::parse::lists::{SweepEntry, fill_plain};
-use lote_types::parse::numbers::NumberRange;
+use lote_types::parse::array_ranges::NumberRange;
+use lote_types::parse::parallel_placeholders::{SweepEntry, fill_plain};
 use lote_types::parse::shell;
 use lote_types::spec::JobDependency;
 use lote_types::spec::process::SCRIPT_FILE;
@@ -47,7 +47,7 @@ impl ResumedJob {
             }
         };
 
-        let rows = runs::fetch_task_rows(client, job).await?;
+        let rows = latest_runs::fetch_task_rows(client, job).await?;
         let has_table = list_entries(task_set).iter().any(|entry| entry.table_row.is_some());
         let stages =
             if has_table { EarlierStage::fetch_all(client, after).await? } else { Vec::new() };

@@ -103,7 +103,7 @@ impl SubmittedScript {
         match &arguments.input {
             Some(input) if arguments.command.is_empty() => bytes.clone_from(input),
             _ => {
-                let file = File::open(crate::script::find_script(&arguments.command)?).ok()?;
+                let file = File::open(crate::find_script::find_script(&arguments.command)?).ok()?;
                 file.take(SCRIPT_BYTES_MAX).read_to_end(&mut bytes).ok()?;
             }
         }
@@ -257,8 +257,8 @@ fn list_with_equivalents(ignored: &[Directive]) -> String {
 mod tests {
     use super::*;
     use clap::Parser;
+    use lote_types::parse::array_ranges::TaskNumbers;
     use lote_types::parse::duration::Seconds;
-    use lote_types::parse::numbers::TaskNumbers;
 
     #[derive(Debug, Parser)]
     struct Typed {

@@ -14,7 +14,7 @@ use super::slurm::parse_directives;
 use super::task_set::Sweep;
 use anyhow::ensure;
 use lote_types::model::OutputTo;
-use lote_types::parse::lists::{fill, fill_path, fill_plain};
+use lote_types::parse::parallel_placeholders::{fill, fill_path, fill_plain};
 use lote_types::parse::script::ShellLine;
 use shell_syntax::find_shell_script;
 use std::collections::BTreeSet;

@@ -3,7 +3,7 @@
 
 use super::list_file::STDIN;
 use lote_client::text_encoding;
-use lote_types::parse::lists::SweepEntry;
+use lote_types::parse::parallel_placeholders::SweepEntry;
 use lote_types::spec::table_row::{TableRow, TableVersion};
 use std::collections::{BTreeSet, HashMap};
 use std::path::Path;
@@ -84,7 +84,7 @@ pub(super) fn attach(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use lote_types::parse::lists::SweepList;
+    use lote_types::parse::parallel_placeholders::SweepList;
 
     #[test]
     fn the_used_columns_are_those_that_reach_the_command() {

@@ -9,7 +9,7 @@ use clap::Args;
 use lote_api::submission::SubmissionTasks;
 use lote_terminal::output::one_line;
 use lote_types::model::OutputTo;
-use lote_types::parse::lists::{SweepEntry, fill_path, placeholders};
+use lote_types::parse::parallel_placeholders::{SweepEntry, fill_path, placeholders};
 use lote_types::parse::script::ShellLine;
 use lote_types::spec::table_row::TableVersion;
 use std::io::IsTerminal;

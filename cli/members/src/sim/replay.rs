@@ -2,11 +2,11 @@
 
 use super::html_report;
 use super::job_log::{JobLog, JobSelectors};
-use super::summary::{ReplayOutcome, ReplaySummary, SkippedJobs};
+use super::replay_figures::{ReplayOutcome, ReplaySummary, SkippedJobs};
 use anyhow::{Context, ensure};
-use lote_core::scheduling::replay::{ReplayPolicy, replay};
+use lote_core::scheduling::job_log_replay::{ReplayPolicy, replay};
 use lote_terminal::output;
-use lote_terminal::sim::{LogReplayArguments, WhatIf};
+use lote_terminal::sim_arguments::{LogReplayArguments, WhatIf};
 use lote_types::model::Resources;
 use lote_types::parse::MemorySize;
 use lote_types::parse::duration::Seconds;

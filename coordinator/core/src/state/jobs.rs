@@ -8,24 +8,24 @@ pub(super) mod auto_pools;
 mod cluster_holds;
 mod create;
 pub(super) mod element_numbers;
-mod eligible;
+mod eligible_time;
 mod failure_limit;
 pub(super) mod failures;
-pub(super) mod gates;
 pub(super) mod hosts_and_begin;
 pub(super) mod job_dependencies;
 mod managers;
-mod partial;
+mod partial_submission;
 mod patch;
 pub mod results;
 pub mod retention;
 pub(super) mod retries;
+pub(super) mod run_times;
 pub(super) mod schedules;
-pub(super) mod search;
+pub(super) mod search_index;
 pub(super) mod start_conditions;
 pub(super) mod task_dependencies;
 pub(super) mod task_name_index;
-pub(super) mod times;
+pub(super) mod task_start_conditions;
 pub(super) mod timetable;
 pub(super) mod unfit_hosts;
 
@@ -33,12 +33,12 @@ use super::apply_context::ApplyContext;
 use super::cluster::{Cluster, LoadError, StateEvent};
 use super::cluster_version::ClusterVersion;
 use super::command::{CursorKey, Precondition};
-use super::cursors::{CursorOperation, CursorRecord};
 use super::index::{Deadline, IndexedJob};
+use super::long_operations::{CursorOperation, CursorRecord};
 use super::people::quotas::QueuedCounts;
 use super::records::JobRecord;
 use super::reply::{CommandOutcome, RecordVersion, Refusal, RefusalCode, Reply};
-use super::rows::JobRowChange;
+use super::spec_rows::JobRowChange;
 use super::tasks::directory_cleanup;
 use super::{keys, people};
 use hosts_and_begin::JobHostsAndStart;
@@ -125,7 +125,7 @@ impl JobRecord {
     /// Creates the record of a new job.
     fn new(key: JobKey, account: AccountId, spec: JobSpec, version: RecordVersion) -> JobRecord {
         let now = version.modified;
-        let tasks_due = partial::first_task_deadline(&spec, now);
+        let tasks_due = partial_submission::first_task_deadline(&spec, now);
         JobRecord {
             key,
             account,
@@ -294,7 +294,11 @@ impl Cluster {
         account.jobs.insert(record.id.clone(), record.key);
         account.update_queued_counts(&job.owner, QueuedCounts::default(), job.queued());
         account.update_jobs_by_end(record.key, record.state);
-        account.search_index.update((record, &job.owner), None, Some(search::end_time(record)));
+        account.search_index.update(
+            (record, &job.owner),
+            None,
+            Some(search_index::end_time(record)),
+        );
 
         self.deadlines.extend(deadlines(&job).into_iter().flatten());
         if let Some(schedule) = self.schedule_of(record.account, &record.id)
@@ -322,7 +326,7 @@ impl Cluster {
         let Some(job) = self.jobs.get_mut(&key) else { return };
         let indexed_values = |job: &IndexedJob| (deadlines(job), job.queued(), job.record.state);
         let before = indexed_values(job);
-        let previous_end = search::end_time(&job.record);
+        let previous_end = search_index::end_time(&job.record);
 
         change(&mut job.record);
         job.store(context, JobRowChange::Record);
@@ -341,13 +345,13 @@ impl Cluster {
         {
             account.update_queued_counts(&job.owner, before.1, after.1);
         }
-        if previous_end != search::end_time(record)
+        if previous_end != search_index::end_time(record)
             && let Some(account) = self.accounts.get_mut(&record.account)
         {
             account.search_index.update(
                 (record, &job.owner),
                 Some(previous_end),
-                Some(search::end_time(record)),
+                Some(search_index::end_time(record)),
             );
         }
 
@@ -729,7 +733,11 @@ impl Cluster {
             for jobs in &mut account.jobs_by_end {
                 jobs.remove(&key);
             }
-            account.search_index.update((record, &job.owner), Some(search::end_time(record)), None);
+            account.search_index.update(
+                (record, &job.owner),
+                Some(search_index::end_time(record)),
+                None,
+            );
             account.remove_from_queue(key, &job.owner, job.queued.as_deref().cloned());
         }
 

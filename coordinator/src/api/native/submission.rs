@@ -4,9 +4,9 @@
 //! in further commands, even if the client disconnects. Each command's idempotency key is derived
 //! from the submission's key, so a repeated request applies nothing twice, and completes a job that
 //! another coordinator began. Such a job is partial until its last command
-//! (`state/jobs/partial.rs`).
+//! (`state/jobs/partial_submission.rs`).
 
-pub mod files;
+pub mod input_and_store;
 mod resume;
 pub mod schedule;
 pub mod specs;
@@ -38,6 +38,9 @@ use specs::SubmissionSpecs;
 use std::cell::Cell;
 use std::iter::Peekable;
 use std::time::Duration;
+
+#[doc(hidden)]
+pub use crate::released_paths::api_native_submission::*;
 
 /// Maximum bytes of specs in one command; this leaves a margin below the command size limit.
 pub(crate) const COMMAND_BYTES_MAX: usize = 240_000;
@@ -103,7 +106,8 @@ pub async fn submit(
     specs.job.is_interactive = submission.terminal.is_some() && version >= ClusterVersion::V12;
     specs.stores_table_rows = version >= ClusterVersion::V13;
     if let Some(snapshot) = &submission.snapshot {
-        specs.set_snapshot(super::snapshots::accept(api, caller, snapshot, person).await?)?;
+        specs
+            .set_snapshot(super::folder_snapshots::accept(api, caller, snapshot, person).await?)?;
     }
     if let Some(container) = &submission.sent {
         api.engine.linearize().await?;

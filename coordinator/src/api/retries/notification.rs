@@ -2,7 +2,7 @@
 //! retry.
 
 use super::Retrier;
-use super::copy::SpecCopier;
+use super::clone_specs::SpecCopier;
 use super::task_selection::{RetryScope, TasksToRetry};
 use crate::api::batch::errors::{Code, Error};
 use crate::api::native::submission::specs::notified_end;
@@ -11,7 +11,7 @@ use lote_api::retry::RetryRequest;
 use lote_api::submission::Notification;
 use lote_core::state::{Cluster, JobRecord};
 use lote_types::model::{AFTER_VARIABLE, JobId, NOTIFY_METADATA};
-use lote_types::spec::snapshot::AwaitedResults;
+use lote_types::spec::folder_snapshot::AwaitedResults;
 use lote_types::spec::{
     DependencyEvent, DependencyTarget, JobDependency, JobSpec, StartConditions,
 };

@@ -4,7 +4,7 @@
 //! command that cannot be decoded would, once in the log, stop every member.
 
 use super::wire::{WireBytes, WireId};
-use crate::replication::types::{COMMAND_BYTES_MAX, COMMANDS_MAX, MemberId};
+use crate::replication::openraft_types::{COMMAND_BYTES_MAX, COMMANDS_MAX, MemberId};
 use lote_core::state::{Command, Reply};
 use lote_shared::network::PeerStream;
 use serde::{Deserialize, Serialize};
@@ -90,7 +90,8 @@ pub async fn serve(stream: PeerStream, driver: mpsc::Sender<ForwardedRequest>, h
         }
     };
 
-    if let Err(error) = super::link::serve_requests(stream, CONCURRENCY_MAX, answer).await {
+    if let Err(error) = super::request_stream::serve_requests(stream, CONCURRENCY_MAX, answer).await
+    {
         tracing::debug!(%peer, %error, "the stream of forwarded requests from a coordinator ended");
     }
 }

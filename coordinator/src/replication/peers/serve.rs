@@ -8,13 +8,13 @@
 use super::forward::{self, ForwardedRequest, HasLost};
 use super::transport::PeerLinks;
 use super::wire::{self, RaftRequest, RaftResponse};
-use super::{link, snapshot_transfer};
+use super::{request_stream, snapshot_transfer};
 use crate::replication::apply::command_machine::CommandMachine;
 use crate::replication::apply::state_machine::StateMachine;
 use crate::replication::clock::TimeSource;
 use crate::replication::data_dir::disk_space::WriteGate;
+use crate::replication::openraft_types::{MemberId, RaftTypes};
 use crate::replication::stale_disk::{DurablePosition, LeaderReport};
-use crate::replication::types::{MemberId, RaftTypes};
 use lote_shared::network::{self, IncomingStreams, PeerId, Protocol};
 use openraft::Raft;
 use std::sync::Arc;
@@ -75,7 +75,9 @@ async fn accept_raft<C: RaftTypes>(
         let guard = guard.clone();
         let serving = async move {
             let handle = |request: RaftRequest| handle_request(raft.clone(), peer, request, &guard);
-            if let Err(error) = link::serve_requests(stream, CONCURRENCY_MAX, handle).await {
+            if let Err(error) =
+                request_stream::serve_requests(stream, CONCURRENCY_MAX, handle).await
+            {
                 tracing::debug!(
                     %peer,
                     %error,

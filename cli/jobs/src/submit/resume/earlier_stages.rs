@@ -5,11 +5,11 @@
 //! its row has in the earlier stage, and a task that must keep its id gets a dependency instead.
 
 use crate::submit::start_conditions::AfterSpec;
-use lote_api::tasks::TaskRow;
-use lote_client::jobs::runs;
+use lote_api::task_table::TaskRow;
+use lote_client::jobs::latest_runs;
 use lote_client::{Client, is_transient};
 use lote_types::model::{JobId, TaskId};
-use lote_types::parse::lists::SweepEntry;
+use lote_types::parse::parallel_placeholders::SweepEntry;
 use lote_types::spec::table_row::RowKey;
 use lote_types::spec::{DependencyEvent, DependencyTarget, JobDependency};
 use std::collections::BTreeMap;
@@ -33,7 +33,7 @@ impl EarlierStage {
     ) -> anyhow::Result<Vec<EarlierStage>> {
         let mut stages = Vec::new();
         for dependency in after.iter().filter(|after| after.until == DependencyEvent::Each) {
-            match runs::fetch_task_rows(client, &dependency.id).await {
+            match latest_runs::fetch_task_rows(client, &dependency.id).await {
                 Ok(rows) => stages.push(EarlierStage::new(JobId::new(&dependency.id)?, rows)),
                 Err(error) if is_transient(&error) => return Err(error),
                 // A user may follow a job without the right to read it, and the submission reports

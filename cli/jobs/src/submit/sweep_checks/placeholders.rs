@@ -2,7 +2,7 @@
 //! Pure.
 
 use super::shell_syntax::{SHELLS, program_name};
-use crate::script::{INTERPRETERS, PYTHON};
+use crate::find_script::{INTERPRETERS, PYTHON};
 use crate::submit::SubmitArguments;
 use crate::submit::column_names::{self, find_braced, is_built_in, looks_like_name};
 use crate::submit::command_source::{CommandSource, is_empty_command};

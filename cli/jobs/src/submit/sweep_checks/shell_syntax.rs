@@ -3,7 +3,7 @@
 use crate::submit::SubmitArguments;
 use crate::submit::column_names::is_built_in;
 use crate::submit::command_source::CommandSource;
-use lote_types::parse::lists::{SweepList, fill};
+use lote_types::parse::parallel_placeholders::{SweepList, fill};
 use lote_types::parse::script::ShellLine;
 use lote_types::parse::shell;
 

@@ -10,17 +10,17 @@ use super::check_dependencies_and_exits;
 use crate::state::apply_context::{ApplyContext, RECORDS_MAX};
 use crate::state::cluster::{Cluster, LoadError};
 use crate::state::command::{CursorKey, SteppedRange, TaskArray};
-use crate::state::cursors::{CursorOperation, CursorRecord};
 use crate::state::index::{ConstEmpty, IndexedJob, TaskIndexEntry};
 use crate::state::jobs::task_dependencies::canonical_number;
 use crate::state::keys;
+use crate::state::long_operations::{CursorOperation, CursorRecord};
 use crate::state::records::{TaskPlace, TaskRecord};
 use crate::state::reply::{CommandOutcome, RecordVersion, Refusal, RefusalCode, Reply};
 use lote_types::model::{
     AccountId, EnvironmentSetting, JobId, JobKey, NodeKey, OutputTo, ResourceSource,
     TaskConstraints, TaskDependencyRules, TaskId, TaskKey,
 };
-use lote_types::parse::lists::fill_plain;
+use lote_types::parse::parallel_placeholders::fill_plain;
 use lote_types::spec::TaskSpec;
 use serde::{Deserialize, Serialize};
 use serde_json::json;
