@@ -244,6 +244,18 @@ RESULTS = {
         """,
         "(box,) = pool.map(work, [Box(0)])\nprint(box, box == Box((Point(1, 2), Color.RED)), box.area())",
     ),
+    "class-with-slots": Program(
+        """
+        import typing
+        class Step(typing.NamedTuple): length: int
+        class Shape: __slots__ = ()
+        class Point(Shape):
+            __slots__ = ("x", "__origin", "__weakref__")
+            def __init__(self, x): self.x = self.__origin = x
+        def shift(point, step): return Point(point.x + step.length)
+        """,
+        "print(pool.submit(shift, Point(1), Step(2)).result().x)",
+    ),
     "result-as-the-next-argument": Program(
         """
         class Counter:

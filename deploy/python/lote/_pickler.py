@@ -106,7 +106,9 @@ class CallPickler(Pickler):
 
         self.definitions.append(value)
         create, args, *content = reduction
-        return _script.define, (_script.token_of(value), value.__qualname__, is_top_level, create, args), *content
+        _keep_slots(value, create, args)
+        token = _script.token_of(value)
+        return _script.define, (token, value.__module__, value.__qualname__, is_top_level, create, args), *content
 
 
 class _SparePickler(CallPickler):
@@ -180,6 +182,17 @@ def _is_copied_definition(value: object, reduction: Any) -> bool:
     if reduction is NotImplemented or not _is_definition(value):
         return False
     return len(reduction) == _BY_VALUE_LENGTH or reduction[0] is _cached_function
+
+
+def _keep_slots(definition: Any, create: Callable[..., object], args: tuple[Any, ...]) -> None:
+    """cloudpickle creates a class without its slots, and the original class cannot load the instances of that copy."""
+    if create.__name__ != "_make_skeleton_class" or "__slots__" not in vars(definition):
+        return
+
+    # `typing.NamedTuple` sets its slots itself.
+    if not issubclass(definition, tuple):
+        _metaclass, _name, _bases, namespace, *_ = args
+        namespace["__slots__"] = definition.__slots__
 
 
 def _is_importable(function: Any) -> bool:

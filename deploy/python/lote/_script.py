@@ -109,12 +109,15 @@ def function_globals(module_attributes: Mapping[str, Any]) -> dict[str, Any]:
     return variables()
 
 
-def define(token: str, qualname: str, is_top_level: bool, create: Callable[..., Any], args: tuple[Any, ...]) -> object:
+def define(
+    token: str, module: str, qualname: str, is_top_level: bool, create: Callable[..., Any], args: tuple[Any, ...]
+) -> object:
     """Creates a class or function, still without its content, so that this content can refer to it."""
     definition = _definitions.get(token)
     if definition is None:
         definition = create(*args)
-        # cloudpickle drops the outer part of a nested class's name.
+        # cloudpickle drops the outer part of a nested class's name, and its old versions some classes' modules.
+        definition.__module__ = module
         definition.__qualname__ = qualname
         _definitions[token] = definition
         _tokens[definition] = token
