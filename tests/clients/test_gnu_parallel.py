@@ -189,7 +189,7 @@ PLACEHOLDERS = [
         "parallel --array 1-2 --shell 'SEED={} printenv SEED'",
         "parallel --array 1-2 --env SEED={} printenv SEED",
     ),
-    documented("parallel touch {}.out ::: a ::: 1", "`{}.out`", "parallel touch {1} {2}.out ::: a ::: 1"),
+    warned("parallel touch {}.out ::: a ::: 1", "as one argument", "parallel touch {1} {2}.out ::: a ::: 1"),
 ]
 
 SHELL_SYNTAX = [

@@ -7,12 +7,12 @@ from __future__ import annotations
 
 import subprocess
 import sys
-from dataclasses import dataclass
 from pathlib import Path
 from textwrap import dedent
 
 import pytest
 from executor_project import cluster_for_calls, enter_project
+from joblib_programs import DIFFERENT, SAME
 
 pytestmark = pytest.mark.once
 cluster = pytest.fixture(cluster_for_calls, scope="module", name="cluster")
@@ -24,170 +24,6 @@ def backend(n_jobs=max(2, joblib.cpu_count()), **options):
     return joblib.parallel_config("loky", n_jobs=n_jobs)
 """
 LOTE_BACKEND = "from lote.joblib import backend\n"
-
-SAME = {
-    "many short calls keep their order": """
-        with backend():
-            print(Parallel()(delayed(pow)(number, exp=2) for number in range(3000)), Parallel()([]))
-    """,
-    "results come from generators": """
-        with backend():
-            results = Parallel(return_as="generator")(delayed(abs)(-number) for number in range(20))
-            print(next(results), list(results))
-    """,
-    "an endless input is left early": """
-        import itertools, warnings
-        warnings.simplefilter("ignore")
-        with backend():
-            results = Parallel(return_as="generator")(delayed(str)(number) for number in itertools.count())
-            print(list(itertools.islice(results, 3)))
-            results.close()
-    """,
-    "one Parallel is used again after an exception": """
-        class Diverged(Exception): pass
-        def check(number):
-            if number == 1:
-                raise Diverged(number)
-        with backend(), Parallel() as parallel:
-            try:
-                parallel(delayed(check)(number) for number in range(2))
-            except Diverged as error:
-                print(repr(error))
-            print(parallel([delayed(check)(0)]))
-    """,
-    "a timeout ends the calls": """
-        import multiprocessing, signal
-        with backend():
-            try:
-                Parallel(timeout=0.1)([delayed(signal.pause)()])
-            except multiprocessing.TimeoutError:
-                print("too late")
-    """,
-    "batch_size keeps calls together": """
-        with backend():
-            first, second = Parallel(n_jobs=2, batch_size=2)(delayed(os.getpid)() for _ in range(4))[:2]
-        print(first == second)
-    """,
-    "a call uses joblib itself": """
-        def inner(count):
-            return set(Parallel(n_jobs=2)(delayed(os.getpid)() for _ in range(count))) == {os.getpid()}
-        with backend():
-            print(Parallel()([delayed(inner)(3)]))
-    """,
-    "calls that require shared memory have it": """
-        seen = []
-        with backend():
-            Parallel(n_jobs=2, require="sharedmem")(delayed(seen.append)(number) for number in range(5))
-        print(sorted(seen))
-    """,
-    "calls that prefer threads follow the chosen backend": """
-        with backend():
-            print(os.getpid() in Parallel(prefer="threads")([delayed(os.getpid)()]))
-    """,
-    "a Parallel of one job runs in the program": """
-        with backend():
-            print(os.getpid() in Parallel(n_jobs=1)([delayed(os.getpid)()]))
-    """,
-    "a call has one BLAS thread": """
-        def threads():
-            import numpy, threadpoolctl
-            return [pool["num_threads"] for pool in threadpoolctl.threadpool_info()]
-        with backend():
-            print(Parallel()([delayed(threads)()]))
-    """,
-    "the program's own limit of threads holds": """
-        os.environ["OMP_NUM_THREADS"] = "3"
-        with backend():
-            print(Parallel()([delayed(os.getenv)("OMP_NUM_THREADS")]))
-    """,
-    "calls draw different numbers": """
-        import random
-        with backend():
-            print(len(set(Parallel()(delayed(lambda: random.random())() for _ in range(12)))))
-    """,
-    "calls share a large array and a read-only memmap": """
-        import numpy
-        table = numpy.arange(300_000)
-        joblib.dump(table, "table.joblib")
-        mapped = joblib.load("table.joblib", mmap_mode="r")
-        with backend():
-            print(Parallel()(delayed(lambda a, b, at: int(a[at] + b[at]))(table, mapped, at) for at in (1, 2)))
-    """,
-    "calls fill a cache": """
-        def square(number):
-            return number * number
-        cached = joblib.Memory("cache", verbose=0).cache(square)
-        with backend():
-            print(Parallel()([delayed(cached)(3)]), cached.check_call_in_cache(3))
-    """,
-    "a call writes a file and returns an object of the script's class": """
-        class Model: pass
-        def train():
-            joblib.dump([0.5], "weights.joblib")
-            return Model()
-        with backend():
-            (model,) = Parallel()([delayed(train)()])
-        print(type(model) is Model, joblib.load("weights.joblib"))
-    """,
-}
-
-
-@dataclass
-class Difference:
-    program: str
-    #: A part of Lote's warning or refusal.
-    message: str
-    #: The replacements in the program that follow the message.
-    remedy: dict[str, str]
-
-
-DIFFERENT = {
-    "the block has one job": Difference(
-        """
-        with backend(n_jobs=1):
-            print(Parallel()([delayed(abs)(-1)]))
-        """,
-        message="not on the cluster",
-        remedy={"n_jobs=1": "n_jobs=2"},
-    ),
-    "calls fill a memmap": Difference(
-        """
-        import numpy
-        output = numpy.memmap("output", dtype=int, shape=2, mode="w+")
-        def fill(output, at):
-            output[at] = at + 1
-        with backend():
-            Parallel()(delayed(fill)(output, at) for at in range(2))
-        print(output)
-        """,
-        message="Return the values",
-        remedy={"output[at] = at + 1": "return at + 1", "Parallel()": "output[:] = Parallel()"},
-    ),
-    "calls capture a random generator": Difference(
-        """
-        import random
-        generator = random.Random(7)
-        def draw(seed):
-            return generator.random()
-        with backend():
-            print(Parallel()([delayed(draw)(7)]))
-        """,
-        message="Pass each call a seed",
-        remedy={"generator.random()": "random.Random(seed).random()"},
-    ),
-    "Parallel has an initializer": Difference(
-        """
-        def prepare():
-            os.environ["MODE"] = "fast"
-        def mode():
-            return os.getenv("MODE")
-        with backend():
-            print(Parallel(initializer=prepare)([delayed(mode)()]))
-        """,
-        message="do any set-up in the called function",
-        remedy={"initializer=prepare": "", "return os": "return prepare() or os"},
-    ),
-}
 
 
 def run(program: str, backend: str, folder: Path) -> subprocess.CompletedProcess[str]:

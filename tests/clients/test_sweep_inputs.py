@@ -129,6 +129,7 @@ def test_tables_as_people_save_them(lote, text, words, printed, said):
         ("--shell 'x $((10#{} + 9))' --array 08-10", "x $((10#08 + 9))", ""),
         ("--shell 'sh -c \"x {}\"' ::: 'a;b'", "value_1='a;b'; sh -c \"x ${value_1}\"", "the inner shell"),
         ("::: 'x > log' 'y > log'", "x > log", "several tasks write to `log`"),
+        ("x {}.o ::: a ::: 1", "x 'a 1.o'", "as one argument"),
         ("--shell ' '", None, "there is nothing to run"),
         ("--stdin ::: a", None, "there is nothing to run"),
         ("--array 1-2 ::: a", None, "cannot be combined"),

@@ -24,6 +24,7 @@ pub fn check_list(arguments: &SubmitArguments, sweep: &Sweep) -> anyhow::Result<
     warnings.extend(check_columns(arguments, sweep)?);
     warnings.extend(shell_syntax::check_list(arguments, &sweep.list));
     warnings.extend(check_parallel_habits(arguments, sweep));
+    warnings.extend(check_joined_values(arguments, sweep));
     warnings.extend(check_directives(arguments));
 
     let tasks = || (1..).zip(&sweep.list.entries);
@@ -106,6 +107,23 @@ fn check_parallel_habits(arguments: &SubmitArguments, sweep: &Sweep) -> Option<S
          task of each line"
             .to_owned()
     })
+}
+
+/// With several lists, GNU parallel makes two arguments of `{}.out`, where Lote makes one.
+fn check_joined_values(arguments: &SubmitArguments, sweep: &Sweep) -> Option<String> {
+    let has_several_lists =
+        arguments.list_file().is_none() && sweep.list.entries.first()?.len() > 1;
+    if arguments.command_source() != CommandSource::Words || !has_several_lists {
+        return None;
+    }
+
+    // In code, such as that of `sh -c`, a space between the values is what the user expects.
+    let joins_values = |word: &&String| word.contains("{}") && *word != "{}" && !word.contains(' ');
+    let word = sweep.list.command.iter().find(joins_values)?;
+    Some(format!(
+        "`{word}` gets the values of all lists as one argument, with spaces between them; `{{1}}` \
+         and `{{2}}` are the values of the first and the second list"
+    ))
 }
 
 /// The directives of a script are read only if nothing follows the options.
