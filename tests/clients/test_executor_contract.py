@@ -143,9 +143,13 @@ def test_shutdown_waits_and_refuses_more(executor):
 
 
 def test_shutdown_cancels_the_calls_that_wait(executor, gate):
-    first, *_, last = [executor.submit(after, gate.words, 1) for _ in range(MANY)]
+    calls = [executor.submit(after, gate.words, 1) for _ in range(MANY)]
+    first, *_, last = calls
     wait_for("the first call", first.running)
     executor.shutdown(wait=False, cancel_futures=True)
     wait_for("the cancellation", last.cancelled)
     gate.open()
     assert first.result() == 1
+
+    # After this shutdown, a process pool no longer waits for the calls that still use the gate.
+    wait_for("the end of all calls", lambda: all(call.done() for call in calls))
