@@ -211,6 +211,17 @@ def test_ctrl_c_ends_the_tasks(cluster, gate, way):
     wait_for("the end of the tasks", lambda: not gate.waiting())
 
 
+def test_a_command_that_ctrl_c_hits_at_its_start_is_repeated(tmp_path_factory, monkeypatch):
+    wrapper = tmp_path_factory.mktemp("interrupted") / "lote"
+    wrapper.write_text(f'#!/bin/sh\nmkdir "$0.hit" 2>/dev/null && kill -INT $$\nexec {lote.program()} "$@"\n')
+    wrapper.chmod(0o755)
+    monkeypatch.setenv("PATH", str(wrapper.parent), prepend=":")
+
+    with lote.Executor(export_all=False) as executor:
+        assert executor.submit(abs, -7).result() == 7
+    assert wrapper.with_suffix(".hit").exists()
+
+
 def test_python_exits_after_its_calls():
     program = "import lote; lote.Executor().submit(abs, -7).add_done_callback(lambda done: print(done.result()))"
     assert subprocess.check_output([sys.executable, "-c", program], text=True) == "7\n"

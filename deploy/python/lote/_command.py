@@ -6,6 +6,7 @@ import json
 import logging
 import os
 import shutil
+import signal
 import subprocess
 import sys
 import sysconfig
@@ -90,7 +91,22 @@ class Command:
             logging.getLogger("lote").warning("lote: %s", text)
 
     def _run(self, words: list[str], output: IO[bytes], is_wanted: Callable[[], bool] = lambda: True) -> Messages:
-        """Returns the command's standard error. Interrupts the command when it is no longer wanted."""
+        """Returns the command's standard error, or raises it as an error."""
+        exit_code, stderr = self._run_process(words, output, is_wanted)
+        # Ctrl-C still reaches a new process until it has its own session. The command has not begun by then.
+        if exit_code == -signal.SIGINT:
+            exit_code, stderr = self._run_process(words, output, is_wanted)
+
+        messages = read_messages(stderr)
+        if exit_code:
+            reason = messages.text.removeprefix("lote: ")
+            error = LoteError(reason or f"`lote job {words[0]}` ended with {exit_code}")
+            error.code = messages.error_code
+            raise error
+        return messages
+
+    def _run_process(self, words: list[str], output: IO[bytes], is_wanted: Callable[[], bool]) -> tuple[int, str]:
+        """Returns the exit code and standard error. Interrupts the command when it is no longer wanted."""
         with subprocess.Popen(
             [self._program, "job", *words],
             cwd=self.folder,
@@ -104,15 +120,7 @@ class Command:
             while True:
                 try:
                     stderr = process.communicate(timeout=_CHECK_EVERY_S)[1].decode(errors="replace")
-                    break
+                    return process.returncode, stderr
                 except subprocess.TimeoutExpired:
                     if not is_wanted():
                         process.terminate()
-
-        messages = read_messages(stderr)
-        if process.returncode:
-            reason = messages.text.removeprefix("lote: ")
-            error = LoteError(reason or f"`lote job {words[0]}` ended with {process.returncode}")
-            error.code = messages.error_code
-            raise error
-        return messages
