@@ -91,6 +91,9 @@ def try_the_other_interfaces(clone: Path, variables: dict[str, str]) -> None:
 
 def test_the_first_screen(tmp_path):
     """In the terminal of a user who has Rust and a clone, and has never had Lote."""
+    if os.geteuid() != 0 and any(Path("/run/lote").glob("*.people")):
+        pytest.skip("a worker's socket is in /run/lote, so commands would use its cluster and not the personal queue")
+
     programs, clone = tmp_path / "home/.cargo/bin", tmp_path / "clone"
     programs.mkdir(parents=True)
     clone.mkdir()

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import lzma
 import subprocess
 
 import pytest
@@ -25,7 +26,9 @@ def without_new_members(found, recorded):
 def test_the_folder_of_a_release_opens_whole(own_cluster, release):
     recorded = json.loads((RECORDS / release / CONTENTS).read_text())
     cluster = own_cluster("released", **CLUSTER_OPTIONS)
-    subprocess.run(["tar", "--no-same-owner", "-xpf", RECORDS / release / ARCHIVE], cwd=cluster.home, check=True)
+    # `tar` would need the program `xz`, which a small system lacks.
+    archive = lzma.decompress((RECORDS / release / ARCHIVE).read_bytes())
+    subprocess.run(["tar", "--no-same-owner", "-xpf", "-"], input=archive, cwd=cluster.home, check=True)
 
     # The second start reads what this build has made of the folder.
     for _ in range(2):
