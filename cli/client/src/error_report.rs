@@ -41,7 +41,7 @@ pub fn cluster_error(code: Code, message: String) -> anyhow::Error {
 pub struct CodedMessage<'a> {
     pub code: &'a str,
     pub message: String,
-    /// The job that the error concerns, if the command goes on with other jobs or tasks.
+    /// The job that the error concerns, if the command continues with other jobs or tasks.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub job: Option<&'a str>,
 }

@@ -19,7 +19,7 @@ With `--output json`, a command follows each error on standard error with one li
 {"error":{"code":"JobNotFound","message":"there is no job `fit` (JobNotFound)"}}
 ```
 
-Compare the `code`, because messages may change. A command that goes on with other jobs after an
+Compare the `code`, because messages may change. A command that continues with other jobs after an
 error adds the member `job`. A note that has a code comes as `{"note":{…}}`. If the answer on
 standard output says what is wrong, such as the failed tasks of `lote job wait`, the exit code is 1
 and there is no error line.

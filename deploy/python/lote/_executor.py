@@ -141,7 +141,7 @@ class Executor(concurrent.futures.Executor):
                 self._warn(_differences.of_call(name, arguments, None))
             except PicklingError as error:
                 call.fail(error)
-                # The map's iterator ends at this error, so nobody could read later results.
+                # The map's iterator ends at this error, so later results would never be read.
                 rows = iter(())
             yield call
 

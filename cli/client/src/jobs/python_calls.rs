@@ -1,5 +1,5 @@
 //! Recognises the jobs of `lote.Executor`. They cannot be retried, because the executor deletes the
-//! files of their calls, and nobody would read the results.
+//! files of their calls, and no program is left to read the results.
 
 use super::first_task;
 use crate::Client;

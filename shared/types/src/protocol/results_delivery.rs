@@ -36,7 +36,8 @@ pub enum Remark {
     BeforeCrash,
     /// The task's versions were kept aside, because the files are open or protected.
     Blocked,
-    /// The files of a [late](super::snapshot_results::ResultKind::Late) result were kept aside.
+    /// The files of a [late](super::snapshot_results::ResultKind::Late) result were saved as
+    /// conflict copies.
     Late,
     /// Changes in folders of `--with` were kept aside.
     FromWith,

@@ -7,7 +7,7 @@
 //! | the worker reports another boot | the host is resumed |
 //! | the reboot command fails | the host stays drained, as a fault |
 //! | an operator resumes or removes the host | the request ends |
-//! | an operator or a failed epilog drains the host meanwhile | that drain follows the reboot |
+//! | an operator or a failed epilog also drains the host | that drain applies after the reboot |
 
 use super::planned_drain::PlannedDrain;
 use super::refuse;
