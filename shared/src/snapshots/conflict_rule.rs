@@ -6,7 +6,7 @@
 //! | --- | --- |
 //! | open for writing, or protected | is kept aside |
 //! | as the task found it, or as this attempt delivered it | replaces it |
-//! | as an earlier attempt of this task delivered it | replaces it; the older becomes a conflict copy |
+//! | as an earlier attempt of the task delivered it | replaces it, and saves a conflict copy |
 //! | as an earlier job delivered it, and this task succeeded or the file is its output | the same |
 //! | anything else | is kept aside |
 
