@@ -19,6 +19,7 @@ mod host_survey;
 mod idle_gpus;
 pub mod ids;
 pub mod job;
+mod job_label;
 mod machine_boot;
 mod machine_load;
 pub mod member;
@@ -66,6 +67,7 @@ pub use job::{
     AFTER_VARIABLE, AllTasksAction, AwaitedJob, DisableTasks, FILES_METADATA, JobConstraints,
     JobEnd, JobState, NOTIFY_METADATA, NOTIFY_SUFFIX, TaskFailureAction,
 };
+pub use job_label::JobLabel;
 pub use machine_boot::{
     BootReport, KernelBootId, MachineBoot, REBOOT_PROTOCOL, REBOOT_TIMEOUT_MS, RebootOrder,
 };

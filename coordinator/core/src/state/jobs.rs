@@ -13,6 +13,7 @@ mod failure_limit;
 pub(super) mod failures;
 pub(super) mod hosts_and_begin;
 pub(super) mod job_dependencies;
+mod labels;
 mod managers;
 mod partial_submission;
 mod patch;
