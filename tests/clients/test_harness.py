@@ -54,6 +54,7 @@ homes = {"/the/callers/home"}
 def test_variables(again):
     assert not {"LOTE_DATA_DIR", "AZURE_BATCH_ENDPOINT", "LEFT"} & set(os.environ)
     assert os.environ["LOTE_SEED"] == "7"
+    assert os.environ["LOTE_DISCOVER"] == "false"
     assert os.environ["HOME"] not in homes and os.listdir(os.environ["HOME"]) == []
     homes.add(os.environ["HOME"])
     os.environ |= {"LEFT": "behind"}

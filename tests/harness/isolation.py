@@ -18,6 +18,7 @@ def pytest_configure():
     for name in os.environ.keys() - _listed("keep"):
         if name.startswith(dropped):
             del os.environ[name]
+    os.environ.update(setting.split("=") for setting in _listed("set"))
     # These tools keep themselves in the caller's home, which the tests do not get.
     for name, folder in {"CARGO_HOME": ".cargo", "RUSTUP_HOME": ".rustup"}.items():
         os.environ.setdefault(name, str(Path.home() / folder))

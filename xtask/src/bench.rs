@@ -270,6 +270,7 @@ pub fn run(steps: &mut Steps, bench: Bench, profile: &str, recorded: bool, more:
         command
             .arg(root().join("tests/bench").join(script))
             .args(more)
+            .envs(crate::isolation::fixed_variables())
             .env("LOTE_BIN", &lote)
             .env("LOTE_BENCH_HOSTS", target().join(profile).join("examples/lote-bench-hosts"))
             .env("PYTHONPATH", python_path()?)

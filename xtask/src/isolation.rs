@@ -6,15 +6,22 @@ use std::process::Command;
 /// The rules for which variables tests inherit. The Python tests read the same file.
 const VARIABLES: &str = include_str!("../../tests/harness/variables.txt");
 
-/// Removes from the command's environment the variables that tests must not inherit. Variables that
-/// the caller sets later are kept.
+/// Removes from the command's environment the variables that tests must not inherit, and sets those
+/// that all tests get. Variables that the caller sets later are kept.
 pub fn isolated(mut command: Command) -> Command {
     for (name, _) in std::env::vars_os() {
         if is_dropped(&name.to_string_lossy()) {
             command.env_remove(name);
         }
     }
+
+    command.envs(fixed_variables());
     command
+}
+
+/// The variables that every test and bench gets.
+pub fn fixed_variables() -> impl Iterator<Item = (&'static str, &'static str)> {
+    rule_values("set ").filter_map(|setting| setting.split_once('='))
 }
 
 fn is_dropped(name: &str) -> bool {
@@ -40,5 +47,12 @@ mod tests {
         for name in ["LOTE_SLOW", "LOTE_BIN", "PATH", "HOME"] {
             assert!(!is_dropped(name), "{name}");
         }
+    }
+
+    #[test]
+    fn tests_send_no_multicast() {
+        let command = isolated(Command::new("true"));
+        let switch = command.get_envs().find(|(name, _)| *name == "LOTE_DISCOVER");
+        assert_eq!(switch.and_then(|(_, value)| value?.to_str()), Some("false"));
     }
 }
