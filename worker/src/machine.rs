@@ -129,7 +129,12 @@ impl MachineResources {
         MutexGuard::map(self.reservations.lock(), |reservations| &mut reservations.gpus)
     }
 
-    /// How long a task has used none of its GPUs.
+    /// Records that a task has received bytes through a tunnel, as a notebook in use does.
+    pub(crate) fn note_tunnel_input(&self, holder: ReservationHolder) {
+        self.gpus().note_tunnel_input(holder, boottime_ms());
+    }
+
+    /// How long a task has used none of its GPUs, and received nothing through a tunnel.
     pub(crate) fn gpus_unused_ms(&self, holder: ReservationHolder) -> u64 {
         self.gpus().unused_ms(holder, boottime_ms())
     }

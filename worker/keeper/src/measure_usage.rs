@@ -34,18 +34,30 @@ pub struct MeasuredUsage {
 /// Asks the keeper in `directory` for the total resource usage of these attempts. Blocking; the
 /// error is a message for the user.
 pub fn request_usage(directory: &Path, keys: &[String]) -> Result<MeasuredUsage, String> {
+    request_usage_and_io(directory, keys).map(|(usage, _)| usage)
+}
+
+/// Like [`request_usage`], and also returns how many bytes the processes have read and written.
+/// That count follows in a second frame, and is 0 if an older keeper does not send it.
+pub fn request_usage_and_io(
+    directory: &Path,
+    keys: &[String],
+) -> Result<(MeasuredUsage, u64), String> {
     let exchange = || {
         let (path, _directory) = socket_path(directory, SOCKET)?;
         let mut stream = UnixStream::connect(path)?;
         stream.set_read_timeout(Some(RESPONSE_TIMEOUT))?;
         wire::write_frame(&mut stream, keys)?;
-        wire::read_frame::<MeasuredUsage>(&mut stream)
+
+        let usage = wire::read_frame::<MeasuredUsage>(&mut stream)?.unwrap_or_default();
+        let io_bytes = wire::read_frame::<u64>(&mut stream)?.unwrap_or_default();
+        Ok::<_, wire::Error>(usage.first().map(|usage| (*usage, io_bytes.iter().sum())))
     };
 
     let response = exchange().map_err(|error| {
         format!("its keeper is of an earlier release, or does not answer: {error}")
     })?;
-    response.into_iter().flatten().next().ok_or_else(|| "none of its processes runs now".to_owned())
+    response.ok_or_else(|| "none of its processes runs now".to_owned())
 }
 
 pub(super) fn serve(keeper: &Arc<Keeper>, listener: &UnixListener) {
@@ -53,13 +65,18 @@ pub(super) fn serve(keeper: &Arc<Keeper>, listener: &UnixListener) {
     for mut stream in listener.incoming().flatten() {
         let _ = stream.set_read_timeout(Some(RESPONSE_TIMEOUT));
         if let Ok(Some(keys)) = wire::read_frame::<String>(&mut stream) {
-            // Ignore a failed write: the worker may have stopped waiting.
-            let _ = wire::write_frame(&mut stream, measure(keeper, &keys).as_slice());
+            let (usage, io_bytes) = measure(keeper, &keys).unzip();
+
+            // Ignore failed writes: the worker may have stopped waiting, and an older worker reads
+            // only the first frame.
+            let _ = wire::write_frame(&mut stream, usage.as_slice());
+            let _ = wire::write_frame(&mut stream, io_bytes.as_slice());
         }
     }
 }
 
-fn measure(keeper: &Keeper, keys: &[String]) -> Option<MeasuredUsage> {
+/// Returns the attempts' usage, and the bytes that they have read and written.
+fn measure(keeper: &Keeper, keys: &[String]) -> Option<(MeasuredUsage, u64)> {
     let sample = || {
         let processes =
             Some(find_processes(keeper, keys)).filter(|processes| !processes.is_empty())?;
@@ -79,7 +96,21 @@ fn measure(keeper: &Keeper, keys: &[String]) -> Option<MeasuredUsage> {
     let memory_mib = cgroup_mib.unwrap_or_else(|| memory_watch::pss_mib(&processes));
     let peak_kib =
         processes.iter().map(|process| memory_watch::status_kib(*process, &["VmHWM"])).max()?;
-    Some(MeasuredUsage { cpu_percent: cpu_percent.try_into().ok()?, memory_mib, cpu_ms, peak_kib })
+    let usage =
+        MeasuredUsage { cpu_percent: cpu_percent.try_into().ok()?, memory_mib, cpu_ms, peak_kib };
+
+    Some((usage, processes.iter().map(|process| io_bytes(*process)).sum()))
+}
+
+/// The bytes that a process and the children that it has waited for have read and written. Unlike
+/// the kernel's counts for disks, this includes network file systems and the page cache.
+fn io_bytes(pid: u32) -> u64 {
+    let counters = std::fs::read_to_string(format!("/proc/{pid}/io")).unwrap_or_default();
+    counters
+        .lines()
+        .filter_map(|line| line.strip_prefix("rchar:").or_else(|| line.strip_prefix("wchar:")))
+        .filter_map(|count| count.trim().parse::<u64>().ok())
+        .sum()
 }
 
 fn find_processes(keeper: &Keeper, keys: &[String]) -> Vec<u32> {

@@ -7,15 +7,41 @@ use lote_types::protocol::host::TaskLaunch;
 
 /// A task that uses more of a core is preparing data, not idling.
 const BUSY_PERCENT: u64 = 50;
+/// A task that reads and writes more is copying data. A heartbeat in a log stays far below this.
+const BUSY_BYTES_PER_S: u64 = 1024 * 1024;
 
 /// One sample of an attempt's activity.
 #[derive(Debug, Clone, Copy)]
 pub struct Activity {
-    /// How long neither a GPU nor the terminal has been used.
+    /// How long the attempt has used no GPU, and received nothing from a terminal or a tunnel.
     pub unused_ms: u64,
     /// The processor load at this moment, and the processor time so far.
     pub cpu_percent: u32,
     pub cpu_ms: u64,
+    /// The bytes read and written so far.
+    pub io_bytes: u64,
+}
+
+/// The running totals of an attempt at the time of a sample.
+#[derive(Debug, Clone, Copy, Default)]
+struct Totals {
+    at_ms: u64,
+    cpu_ms: u64,
+    io_bytes: u64,
+}
+
+impl Totals {
+    /// Whether the attempt has computed or copied data since the `earlier` sample.
+    fn shows_work_since(self, earlier: Totals) -> bool {
+        let elapsed_ms = self.at_ms.saturating_sub(earlier.at_ms).max(1);
+        let mean_percent = self.cpu_ms.saturating_sub(earlier.cpu_ms) * 100 / elapsed_ms;
+
+        // The total falls when a process ends outside its parent, which may hide that much work.
+        let io_bytes = self.io_bytes.abs_diff(earlier.io_bytes);
+        let bytes_per_s = io_bytes.saturating_mul(1_000) / elapsed_ms;
+
+        mean_percent > BUSY_PERCENT || bytes_per_s > BUSY_BYTES_PER_S
+    }
 }
 
 #[derive(Debug)]
@@ -23,8 +49,7 @@ pub struct IdleWatch {
     allowed_ms: u64,
     /// The time of the last sample that found the attempt busy.
     last_busy: HostTime,
-    /// The time of the last sample, and the processor time until then.
-    last_sample: (u64, u64),
+    last_sample: Totals,
     /// Set once half of the allowed time is over.
     idle: Option<IdleSpan>,
 }
@@ -37,7 +62,8 @@ impl IdleWatch {
     }
 
     fn new(allowed_ms: u64, now: HostTime) -> IdleWatch {
-        IdleWatch { allowed_ms, last_busy: now, last_sample: (now.ms, 0), idle: None }
+        let last_sample = Totals { at_ms: now.ms, ..Totals::default() };
+        IdleWatch { allowed_ms, last_busy: now, last_sample, idle: None }
     }
 
     pub fn sample_interval_ms(&self) -> u64 {
@@ -50,14 +76,18 @@ impl IdleWatch {
 
     /// Records a sample. `activity` is `None` if the measurement has failed.
     pub fn note(&mut self, now: HostTime, activity: Option<Activity>) {
-        let (sampled_ms, cpu_before_ms) = self.last_sample;
-        self.last_sample = (now.ms, activity.map_or(0, |activity| activity.cpu_ms));
+        let totals = Totals {
+            at_ms: now.ms,
+            cpu_ms: activity.map_or(0, |activity| activity.cpu_ms),
+            io_bytes: activity.map_or(0, |activity| activity.io_bytes),
+        };
+        let earlier = std::mem::replace(&mut self.last_sample, totals);
 
         let quiet_ms = now.ms.saturating_sub(self.last_busy.ms);
-        let is_busy = activity.is_none_or(|Activity { unused_ms, cpu_percent, cpu_ms }| {
-            let mean_percent = cpu_ms.saturating_sub(cpu_before_ms) * 100
-                / now.ms.saturating_sub(sampled_ms).max(1);
-            unused_ms < quiet_ms || mean_percent.max(cpu_percent.into()) > BUSY_PERCENT
+        let is_busy = activity.is_none_or(|activity| {
+            activity.unused_ms < quiet_ms
+                || u64::from(activity.cpu_percent) > BUSY_PERCENT
+                || totals.shows_work_since(earlier)
         });
 
         if is_busy {
@@ -78,10 +108,26 @@ mod tests {
     use super::*;
     use lote_types::model::Timestamp;
 
-    const QUIET: Activity = Activity { unused_ms: u64::MAX, cpu_percent: 50, cpu_ms: 0 };
+    const QUIET: Activity =
+        Activity { unused_ms: u64::MAX, cpu_percent: 50, cpu_ms: 0, io_bytes: 0 };
 
     fn at(ms: u64) -> HostTime {
         HostTime { ms, time: Timestamp(ms) }
+    }
+
+    #[test]
+    fn copying_data_is_use_and_a_heartbeat_is_not() {
+        for (bytes_per_s, is_idle) in
+            [(80, true), (BUSY_BYTES_PER_S, true), (BUSY_BYTES_PER_S + 1, false)]
+        {
+            let mut watch = IdleWatch::new(20_000, at(0));
+            for second in 1..=30 {
+                let activity = Activity { io_bytes: second * bytes_per_s, ..QUIET };
+                watch.note(at(second * 1_000), Some(activity));
+            }
+
+            assert_eq!(watch.idle().is_some(), is_idle, "{bytes_per_s}");
+        }
     }
 
     #[test]

@@ -126,6 +126,7 @@ pub fn serve_tunnels(supervisor: &Supervisor) -> Result<(), Error> {
         roots: supervisor.roots.clone(),
         terminals: supervisor.terminals.clone(),
         keeper: supervisor.config.data_dir.join("keeper"),
+        machine: supervisor.config.shares.clone(),
     };
     tokio::spawn(tunnel::serve(supervisor.network.accept(Protocol::Tunnel)?, targets));
     Ok(())

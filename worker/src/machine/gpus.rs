@@ -20,6 +20,16 @@ const IDLE_AFTER_MS: u64 = 3_600_000;
 /// An older reading says nothing about the load now.
 const READING_VALID_MS: u64 = 30_000;
 
+/// One task's hold on a GPU.
+#[derive(Debug)]
+struct GpuHold {
+    holder: ReservationHolder,
+    /// When the task last received bytes through a tunnel; 0 if it has not.
+    tunnel_input_ms: u64,
+    /// The sum and count of the load samples since the task reserved the GPU.
+    loads: (u64, u64),
+}
+
 /// A GPU that the worker offers.
 #[derive(Debug, Default)]
 struct Gpu {
@@ -28,14 +38,12 @@ struct Gpu {
     /// `--gpus`.
     card: Option<Card>,
     /// The tasks that hold the GPU: briefly two, if a task starts while its predecessor ends.
-    holders: Vec<ReservationHolder>,
+    holds: Vec<GpuHold>,
     reading: GpuReading,
     /// When the GPU was last reserved or seen busy.
     busy_ms: u64,
     /// When the GPU was last sampled.
     read_ms: u64,
-    /// The sum and count of the load samples since the GPU was reserved.
-    loads: (u64, u64),
 }
 
 impl Gpu {
@@ -45,14 +53,23 @@ impl Gpu {
 
     fn record_reading(&mut self, reading: GpuReading, now_ms: u64) {
         self.read_ms = self.read_ms.max(now_ms);
-        // Treat an unknown load as busy.
-        if reading.load_percent != Some(0) {
+
+        // Treat an unknown load as busy. A change of the used memory shows work that was too short
+        // for the samples of the load.
+        if reading.load_percent != Some(0) || reading.used_mib != self.reading.used_mib {
             self.busy_ms = self.read_ms;
         }
+
         if let Some(load) = reading.load_percent {
-            self.loads = (self.loads.0 + u64::from(load), self.loads.1 + 1);
+            for hold in &mut self.holds {
+                hold.loads = (hold.loads.0 + u64::from(load), hold.loads.1 + 1);
+            }
         }
         self.reading = reading;
+    }
+
+    fn hold_of(&self, holder: ReservationHolder) -> Option<&GpuHold> {
+        self.holds.iter().find(|hold| hold.holder == holder)
     }
 
     fn idle_ms(&self) -> Option<u64> {
@@ -163,8 +180,8 @@ impl GpuAllocator {
         self.offered.iter().filter(|gpu| names.contains(&gpu.name))
     }
 
-    fn held_by(&self, holder: ReservationHolder) -> impl Iterator<Item = &Gpu> {
-        self.offered.iter().filter(move |gpu| gpu.holders.contains(&holder))
+    fn held_by(&self, holder: ReservationHolder) -> impl Iterator<Item = (&Gpu, &GpuHold)> {
+        self.offered.iter().filter_map(move |gpu| Some((gpu, gpu.hold_of(holder)?)))
     }
 
     pub fn usable(&self) -> u32 {
@@ -172,7 +189,7 @@ impl GpuAllocator {
     }
 
     pub fn free(&self) -> Vec<String> {
-        self.working().filter(|gpu| gpu.holders.is_empty()).map(|gpu| gpu.name.clone()).collect()
+        self.working().filter(|gpu| gpu.holds.is_empty()).map(|gpu| gpu.name.clone()).collect()
     }
 
     /// Chooses `count` GPUs for a task; `None` if too few remain after a GPU has failed.
@@ -184,7 +201,7 @@ impl GpuAllocator {
         }
 
         gpus.sort_by_key(|(_, gpu)| {
-            (gpu.holders.len(), gpu.reading.has_foreign_process, gpu.reading.has_processes)
+            (gpu.holds.len(), gpu.reading.has_foreign_process, gpu.reading.has_processes)
         });
         gpus.truncate(count as usize);
         gpus.sort_by_key(|(index, _)| *index);
@@ -193,8 +210,8 @@ impl GpuAllocator {
 
     pub(super) fn reserve(&mut self, names: &[String], holder: ReservationHolder, now_ms: u64) {
         for gpu in self.offered.iter_mut().filter(|gpu| names.contains(&gpu.name)) {
-            gpu.holders.push(holder);
-            (gpu.busy_ms, gpu.loads) = (now_ms, (0, 0));
+            gpu.holds.push(GpuHold { holder, tunnel_input_ms: 0, loads: (0, 0) });
+            gpu.busy_ms = now_ms;
         }
 
         let unknown = names.iter().filter(|name| self.offered.iter().all(|gpu| gpu.name != **name));
@@ -204,8 +221,8 @@ impl GpuAllocator {
     pub(super) fn release(&mut self, names: &[String], holder: ReservationHolder) {
         self.awaited.retain(|(_, other)| *other != holder);
         for gpu in self.offered.iter_mut().filter(|gpu| names.contains(&gpu.name)) {
-            if let Some(index) = gpu.holders.iter().position(|other| *other == holder) {
-                gpu.holders.remove(index);
+            if let Some(index) = gpu.holds.iter().position(|hold| hold.holder == holder) {
+                gpu.holds.remove(index);
             }
         }
     }
@@ -284,7 +301,7 @@ impl GpuAllocator {
     }
 
     pub fn usage(&self, holder: ReservationHolder) -> Vec<GpuUsage> {
-        let used = |gpu: &Gpu| {
+        let used = |(gpu, _): (&Gpu, &GpuHold)| {
             let GpuReading { load_percent, used_mib, all_mib, .. } = gpu.reading;
             GpuUsage {
                 name: gpu.name.clone(),
@@ -297,12 +314,20 @@ impl GpuAllocator {
         self.held_by(holder).map(used).collect()
     }
 
-    /// How long a task has used none of its GPUs; 0 if the load of one is unknown.
+    pub(super) fn note_tunnel_input(&mut self, holder: ReservationHolder, now_ms: u64) {
+        let holds = self.offered.iter_mut().flat_map(|gpu| &mut gpu.holds);
+        for hold in holds.filter(|hold| hold.holder == holder) {
+            hold.tunnel_input_ms = now_ms;
+        }
+    }
+
+    /// How long a task has used none of its GPUs, and received nothing through a tunnel; 0 if the
+    /// load of a GPU is unknown.
     pub(super) fn unused_ms(&self, holder: ReservationHolder, now_ms: u64) -> u64 {
-        let unused_ms = |gpu: &Gpu| {
+        let unused_ms = |(gpu, hold): (&Gpu, &GpuHold)| {
             let is_idle = gpu.reading.load_percent == Some(0)
                 && now_ms.saturating_sub(gpu.read_ms) < READING_VALID_MS;
-            if is_idle { now_ms.saturating_sub(gpu.busy_ms) } else { 0 }
+            if is_idle { now_ms.saturating_sub(gpu.busy_ms.max(hold.tunnel_input_ms)) } else { 0 }
         };
         self.held_by(holder).map(unused_ms).min().unwrap_or(0)
     }
@@ -310,18 +335,18 @@ impl GpuAllocator {
     pub fn mean_load(&self, holder: ReservationHolder) -> Option<u64> {
         let (sum, count) = self
             .held_by(holder)
-            .fold((0, 0), |(sum, count), gpu| (sum + gpu.loads.0, count + gpu.loads.1));
+            .fold((0, 0), |(sum, count), (_, hold)| (sum + hold.loads.0, count + hold.loads.1));
         sum.checked_div(count)
     }
 
     /// Returns the GPUs' problems. Reports idle GPUs only for this worker's nodes, because several
     /// workers can share a machine.
     pub fn problems(&self, is_own: impl Fn(NodeKey) -> bool) -> Vec<(String, GpuProblem)> {
-        let problem = |gpu: &Gpu| match gpu.holders.last() {
+        let problem = |gpu: &Gpu| match gpu.holds.last().map(|hold| hold.holder) {
             _ if gpu.reading.is_lost => Some(GpuProblem::Lost),
             _ if gpu.reading.has_foreign_process => Some(GpuProblem::Foreign),
-            Some((node, task)) if is_own(*node) && gpu.idle_ms().is_some() => {
-                Some(GpuProblem::Idle(*task))
+            Some((node, task)) if is_own(node) && gpu.idle_ms().is_some() => {
+                Some(GpuProblem::Idle(task))
             }
             _ => None,
         };
@@ -430,6 +455,33 @@ mod tests {
             gpus.reserve(&chosen, HOLDER, 0);
         }
         assert_eq!((gpus.choose(1), gpus.choose(0), gpus.usable()), (None, Some(Vec::new()), 2));
+    }
+
+    #[test]
+    fn a_change_of_used_memory_and_input_through_a_tunnel_are_use() {
+        let mut gpus = three(false, None);
+        gpus.reserve(&["0".to_owned()], HOLDER, 0);
+
+        for (second, used_mib, has_input, unused_s) in [
+            (10, 500, false, 0),
+            (20, 500, false, 10),
+            (30, 400, false, 0),
+            (40, 400, true, 0),
+            (50, 400, false, 10),
+        ] {
+            let now_ms = second * 1_000;
+            let reading = GpuReading {
+                load_percent: Some(0),
+                used_mib: Some(used_mib),
+                ..GpuReading::default()
+            };
+            gpus.offered[0].record_reading(reading, now_ms);
+            if has_input {
+                gpus.note_tunnel_input(HOLDER, now_ms);
+            }
+
+            assert_eq!(gpus.unused_ms(HOLDER, now_ms), unused_s * 1_000, "{second}");
+        }
     }
 
     #[test]

@@ -5,6 +5,7 @@
 //! ports as well.
 
 use crate::attempt::actor::{AttemptName, key};
+use crate::machine::MachineResources;
 use crate::node_files::ServedNodes;
 use crate::terminals::{TerminalView, Terminals};
 use lote_keeper::exec_in_task;
@@ -30,6 +31,8 @@ pub struct TunnelTargets {
     pub terminals: Terminals,
     /// The directory of the keeper.
     pub keeper: std::path::PathBuf,
+    /// Learns of each task's input, because a task that receives input is not idle.
+    pub machine: MachineResources,
 }
 
 /// Accepts tunnel streams until the network shuts down. The network layer limits the number of
@@ -70,14 +73,15 @@ async fn serve_stream(
     let from = if let TunnelEnd::Terminal(view) = &end { view.from } else { 0 };
     stream.send(&TunnelResponse::Open { from }).await?;
 
+    let note_input = || targets.machine.note_tunnel_input((request.node, request.attempt.task));
     let (send, receive) = stream.split();
     match end {
         TunnelEnd::Terminal(view) => relay_terminal(view, send, receive).await,
         TunnelEnd::Port(port) => {
             let _ = port.set_nodelay(true);
-            relay_socket(port, send, receive).await
+            relay_socket(port, send, receive, note_input).await
         }
-        TunnelEnd::Guest(guest) => relay_socket(guest, send, receive).await,
+        TunnelEnd::Guest(guest) => relay_socket(guest, send, receive, note_input).await,
     }
 }
 
@@ -150,6 +154,7 @@ async fn relay_socket(
     socket: impl AsyncRead + AsyncWrite,
     mut send: SendHalf,
     mut receive: ReceiveHalf,
+    note_input: impl Fn(),
 ) -> Result<(), PeerStreamError> {
     let (mut reader, mut writer) = tokio::io::split(socket);
 
@@ -168,7 +173,10 @@ async fn relay_socket(
     let reads = async {
         while let Some(frame) = receive.receive::<TunnelFrame>().await? {
             match frame {
-                TunnelFrame::Bytes(bytes) => writer.write_all(&bytes).await?,
+                TunnelFrame::Bytes(bytes) => {
+                    note_input();
+                    writer.write_all(&bytes).await?;
+                }
                 TunnelFrame::Size(_) | TunnelFrame::Seen(_) => {}
                 TunnelFrame::End => writer.shutdown().await?,
             }

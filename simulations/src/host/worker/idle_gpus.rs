@@ -63,7 +63,7 @@ impl SimulatedWorker {
         let age_ms = now.ms.saturating_sub(running.context.started.ms);
         let unused_ms = if pause.contains(&age_ms) { age_ms - pause.start } else { 0 };
         if watch.idle().is_none() || !environment.world.has_bug(Sabotage::StayIdle) {
-            watch.note(now, Some(Activity { unused_ms, cpu_percent: 0, cpu_ms: 0 }));
+            watch.note(now, Some(Activity { unused_ms, cpu_percent: 0, cpu_ms: 0, io_bytes: 0 }));
         }
 
         let report = IdleReport { attempt, idle: watch.idle(), answers: question };

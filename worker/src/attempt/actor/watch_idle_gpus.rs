@@ -46,7 +46,7 @@ impl AttemptActor {
         let keeper_dir = self.host.data_dir.join("keeper");
         let keys = [self.key()];
         let measurement = tokio::task::spawn_blocking(move || {
-            measure_usage::request_usage(&keeper_dir, &keys).ok()
+            measure_usage::request_usage_and_io(&keeper_dir, &keys).ok()
         });
         ctx.spawn(
             measurement
@@ -55,7 +55,7 @@ impl AttemptActor {
         );
     }
 
-    fn report_idleness(&mut self, measured: Option<MeasuredUsage>) {
+    fn report_idleness(&mut self, measured: Option<(MeasuredUsage, u64)>) {
         let key = self.key();
         let AttemptSubject::Task(work) = &self.subject else { return };
         let Some(idling) = &mut self.idling else { return };
@@ -65,14 +65,10 @@ impl AttemptActor {
         let gpus_ms = self.host.machine.gpus_unused_ms((node, work.owner()));
         let unused_ms = gpus_ms.min(self.host.terminals.since_typing_ms(&key).unwrap_or(u64::MAX));
         let was_warned = idling.watch.idle().is_some();
-        idling.watch.note(
-            now,
-            measured.map(|MeasuredUsage { cpu_percent, cpu_ms, .. }| Activity {
-                unused_ms,
-                cpu_percent,
-                cpu_ms,
-            }),
-        );
+        let activity = measured.map(|(MeasuredUsage { cpu_percent, cpu_ms, .. }, io_bytes)| {
+            Activity { unused_ms, cpu_percent, cpu_ms, io_bytes }
+        });
+        idling.watch.note(now, activity);
         idling.is_measuring = false;
 
         let idle = idling.watch.idle();
