@@ -1,9 +1,7 @@
 //! The report of a replay as one HTML page: the cores in use and the waiting jobs over time, and
 //! the tables with bars.
 
-use super::replay_figures::{
-    GroupStatistics, HEADINGS, ReplayOutcome, ReplaySummary, USERS_SHOWN_MAX,
-};
+use super::replay_figures::{GroupStatistics, ReplayOutcome, ReplaySummary, USERS_SHOWN_MAX};
 use lote_types::format::duration;
 use maud::{DOCTYPE, Markup, PreEscaped, html};
 
@@ -50,18 +48,18 @@ fn render_chart(title: &str, span_ms: u64, values: &[f64], top: f64) -> Markup {
 }
 
 /// A table with a bar for each mean wait.
-fn render_table(heading: &str, groups: &[GroupStatistics]) -> Markup {
+fn render_table(summary: &ReplaySummary, heading: &str, groups: &[GroupStatistics]) -> Markup {
     let longest = groups.iter().map(|group| group.mean_wait_ms).max().unwrap_or(0).max(1);
     html! {
         table {
             tr {
                 th { (heading) }
-                @for heading in HEADINGS { th { (heading) } }
+                @for heading in summary.headings() { th { (heading) } }
                 th.wide { "MEAN WAIT, COMPARED" }
             }
             @for group in groups {
                 tr {
-                    @for cell in group.row() { td { (cell) } }
+                    @for cell in summary.row(group) { td { (cell) } }
                     td { .bar style={ "width:" (group.mean_wait_ms * 100 / longest) "%" } {} }
                 }
             }
@@ -115,9 +113,10 @@ pub fn render(summary: &ReplaySummary, jobs: &[ReplayOutcome]) -> String {
                     waiting.iter().copied().fold(1.0, f64::max).ceil()
                 ))
                 h2 { "By size" }
-                (render_table("SIZE", &summary.by_size))
+                (render_table(summary, "SIZE", &summary.by_size))
                 h2 { "By user" }
                 (render_table(
+                    summary,
                     "USER",
                     &summary.by_user[..summary.by_user.len().min(USERS_SHOWN_MAX)]
                 ))

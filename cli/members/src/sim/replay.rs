@@ -142,7 +142,8 @@ pub fn main(
         log.jobs.iter_mut().for_each(|job| job.resources.memory_mib = 0);
     }
 
-    let results = replay(&machines, &build_policy(what_if), &log.jobs)?;
+    let policy = build_policy(what_if);
+    let results = replay(&machines, &policy, &log.jobs)?;
     let skipped = SkippedJobs::from_results(log.never_ran, &results);
     let outcomes: Vec<ReplayOutcome> = log
         .jobs
@@ -158,7 +159,7 @@ pub fn main(
         skipped.sentences().join(" ")
     );
 
-    let summary = ReplaySummary::new(&machines, &outcomes, skipped);
+    let summary = ReplaySummary::new(&machines, &policy, &outcomes, skipped);
     if let Some(file) = &options.html {
         std::fs::write(file, html_report::render(&summary, &outcomes))
             .with_context(|| format!("could not write {}", file.display()))?;

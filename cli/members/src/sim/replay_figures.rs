@@ -1,6 +1,6 @@
 //! The figures of a replay: waits, slowdown and utilisation, overall, by size of job and by user.
 
-use lote_core::scheduling::job_log_replay::{LoggedJob, NotRunReason, ReplayedJob};
+use lote_core::scheduling::job_log_replay::{LoggedJob, NotRunReason, ReplayPolicy, ReplayedJob};
 use lote_core::state::INSTANCES_MAX;
 use lote_terminal::output::{self, TableColumn, plain};
 use lote_types::format::duration;
@@ -38,15 +38,25 @@ pub struct GroupStatistics {
     pub name: String,
     pub jobs: usize,
     pub core_hours: f64,
+    pub gpu_hours: f64,
     pub mean_wait_ms: u64,
     pub longest_wait_ms: u64,
     /// The mean of (wait + run time) / run time, each at least 1.
     pub mean_bounded_slowdown: f64,
+    /// How long users waited within their limits while another user was beyond a limit, summed
+    /// over the users.
+    pub wait_within_limits_ms: u64,
 }
 
 impl GroupStatistics {
     fn from_jobs(name: String, jobs: &[ReplayOutcome]) -> GroupStatistics {
         let sum = |value: fn(&ReplayOutcome) -> f64| jobs.iter().map(value).sum::<f64>();
+        let hours = |amount: fn(&Resources) -> u32| {
+            let held_ms = jobs
+                .iter()
+                .map(|job| f64::from(amount(&job.logged.resources)) * job.replayed.run_ms as f64);
+            held_ms.sum::<f64>() / 3_600_000.0
+        };
         let slowdown = |job: &ReplayOutcome| {
             ((job.wait_ms() + job.replayed.run_ms) as f64
                 / job.replayed.run_ms.max(SLOWDOWN_BOUND_MS) as f64)
@@ -56,26 +66,13 @@ impl GroupStatistics {
         GroupStatistics {
             name,
             jobs: jobs.len(),
-            core_hours: sum(|job| {
-                f64::from(job.logged.resources.cores) * job.replayed.run_ms as f64
-            }) / 3_600_000.0,
+            core_hours: hours(|resources| resources.cores),
+            gpu_hours: hours(|resources| resources.gpus),
             mean_wait_ms: (sum(|job| job.wait_ms() as f64) / jobs.len() as f64) as u64,
             longest_wait_ms: jobs.iter().map(ReplayOutcome::wait_ms).max().unwrap_or(0),
             mean_bounded_slowdown: sum(slowdown) / jobs.len() as f64,
+            wait_within_limits_ms: jobs.iter().map(|job| job.replayed.wait_within_limits_ms).sum(),
         }
-    }
-
-    pub fn row(&self) -> Vec<String> {
-        let hours = format!("{:.0}", self.core_hours);
-        let slowdown = format!("{:.1}", self.mean_bounded_slowdown);
-        vec![
-            plain(&self.name),
-            self.jobs.to_string(),
-            hours,
-            format_wait(self.mean_wait_ms),
-            format_wait(self.longest_wait_ms),
-            slowdown,
-        ]
     }
 }
 
@@ -87,8 +84,6 @@ fn format_wait(ms: u64) -> String {
         hours => format!("{hours} h"),
     }
 }
-
-pub const HEADINGS: [&str; 5] = ["JOBS", "CORE HOURS", "MEAN WAIT", "LONGEST WAIT", "SLOWDOWN"];
 
 #[derive(Debug, Serialize)]
 #[serde(rename_all = "camelCase")]
@@ -108,6 +103,9 @@ pub struct ReplaySummary {
     /// The time of preempted runs as a part of the useful time, in GPUs if any job has GPUs, and
     /// else in cores.
     pub lost_work: f64,
+    /// Whether users could exceed their limits by borrowing.
+    #[serde(skip)]
+    has_lending: bool,
     /// The time from the first submission to the end of the last job.
     pub span_ms: u64,
     pub core_utilisation: f64,
@@ -201,6 +199,7 @@ impl ReplaySummary {
     /// Computes the statistics of a replay. `jobs` must not be empty.
     pub fn new(
         machines: &[Resources],
+        policy: &ReplayPolicy,
         jobs: &[ReplayOutcome],
         skipped: SkippedJobs,
     ) -> ReplaySummary {
@@ -237,6 +236,7 @@ impl ReplaySummary {
             shells: shells().count(),
             shells_within_minute: shells().filter(|job| job.wait_ms() <= 60_000).count(),
             lost_work: lost_work(jobs),
+            has_lending: policy.rules.lends == Some(true) && !policy.limits.is_empty(),
             span_ms,
             core_utilisation: utilisation(|resources| resources.cores).unwrap_or(0.0),
             gpu_utilisation: utilisation(|resources| resources.gpus),
@@ -277,6 +277,13 @@ impl ReplaySummary {
                 self.lost_work * 100.0
             ));
         }
+        if self.has_lending {
+            sentences.push(format!(
+                "Users within their limits waited {} in total while another user was beyond a \
+                 limit.",
+                format_wait(self.all.wait_within_limits_ms)
+            ));
+        }
         if self.reclaimed > 0 {
             sentences.push(format!("Ended because their GPUs were idle: {}.", self.reclaimed));
         }
@@ -290,6 +297,35 @@ impl ReplaySummary {
         sentences
     }
 
+    fn has_gpu_jobs(&self) -> bool {
+        self.all.gpu_hours > 0.0
+    }
+
+    /// The headings of the tables' columns, after the column of names.
+    pub fn headings(&self) -> Vec<&'static str> {
+        let mut headings = vec!["JOBS", "CORE HOURS", "MEAN WAIT", "LONGEST WAIT", "SLOWDOWN"];
+        if self.has_gpu_jobs() {
+            headings.push("GPU HOURS");
+        }
+        headings
+    }
+
+    /// A group's name, and its value for each of the [headings](ReplaySummary::headings).
+    pub fn row(&self, group: &GroupStatistics) -> Vec<String> {
+        let mut row = vec![
+            plain(&group.name),
+            group.jobs.to_string(),
+            format!("{:.0}", group.core_hours),
+            format_wait(group.mean_wait_ms),
+            format_wait(group.longest_wait_ms),
+            format!("{:.1}", group.mean_bounded_slowdown),
+        ];
+        if self.has_gpu_jobs() {
+            row.push(format!("{:.0}", group.gpu_hours));
+        }
+        row
+    }
+
     /// Says how many users the table leaves out.
     pub fn omitted_users_note(&self) -> Option<String> {
         let more = self.by_user.len().checked_sub(USERS_SHOWN_MAX).filter(|more| *more > 0)?;
@@ -299,18 +335,18 @@ impl ReplaySummary {
     pub fn render_text(&self) -> String {
         let table = |heading: &'static str, rows: Vec<Vec<String>>| {
             let columns: Vec<TableColumn> = std::iter::once(TableColumn::Name(heading))
-                .chain(HEADINGS.map(TableColumn::Number))
+                .chain(self.headings().into_iter().map(TableColumn::Number))
                 .collect();
             output::table(&columns, &rows).trim_end().to_owned()
         };
 
         let sizes = table(
             "SIZE",
-            self.by_size.iter().chain([&self.all]).map(GroupStatistics::row).collect(),
+            self.by_size.iter().chain([&self.all]).map(|group| self.row(group)).collect(),
         );
         let users = table(
             "USER",
-            self.by_user.iter().take(USERS_SHOWN_MAX).map(GroupStatistics::row).collect(),
+            self.by_user.iter().take(USERS_SHOWN_MAX).map(|group| self.row(group)).collect(),
         );
 
         [self.sentences().join("\n"), sizes, users]

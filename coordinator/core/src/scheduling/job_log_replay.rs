@@ -4,6 +4,9 @@
 //! ends after its recorded run time. A preempted task takes its whole grace time, and later starts
 //! from the beginning. So a year of a real cluster takes seconds.
 
+mod waits_within_limits;
+
+use self::waits_within_limits::tasks_waiting_within_limits;
 use super::{DispatchDecision, Dispatcher};
 use crate::state::cluster_version::NEWEST;
 use crate::state::command::{AdmissionRequest, FirstTasks, JobWithTasks, TaskAdd};
@@ -91,6 +94,9 @@ pub struct ReplayedJob {
     /// The total time of the runs that were preempted.
     pub lost_ms: u64,
     pub is_reclaimed: bool,
+    /// How long the job waited within its owner's limits while another user was beyond a limit.
+    /// Only one job of each user counts at a time.
+    pub wait_within_limits_ms: u64,
 }
 
 /// Why a job did not run in a replay.
@@ -162,7 +168,7 @@ pub fn replay(
     let arrival_time = |elements: &&[usize]| START_TIME.plus_ms(jobs[elements[0]].submit_ms);
 
     while let Some(now) = replay.next_time(arrivals.peek().map(arrival_time)) {
-        replay.now = now;
+        replay.advance_to(now);
         replay.end_due_attempts()?;
         replay.send_due_idle_reports()?;
 
@@ -205,6 +211,8 @@ struct ReplayRunner<'a> {
     reclaim_idle_ms: Option<u64>,
     /// When workers report that an attempt is idle.
     idle_reports: BTreeSet<(Timestamp, NodeKey, AttemptRef)>,
+    /// For each of `jobs`, its [`ReplayedJob::wait_within_limits_ms`] so far.
+    waits_within_limits_ms: Vec<u64>,
     results: Vec<Result<ReplayedJob, NotRunReason>>,
 }
 
@@ -223,6 +231,7 @@ impl<'a> ReplayRunner<'a> {
             preemptible_from: BTreeSet::new(),
             reclaim_idle_ms: None,
             idle_reports: BTreeSet::new(),
+            waits_within_limits_ms: vec![0; jobs.len()],
             results: vec![Err(NotRunReason::NeverStarted); jobs.len()],
         };
 
@@ -293,6 +302,15 @@ impl<'a> ReplayRunner<'a> {
             .into_iter()
             .chain(self.preemptible_from.first().copied())
             .min()
+    }
+
+    fn advance_to(&mut self, now: Timestamp) {
+        for task in tasks_waiting_within_limits(&self.cluster) {
+            if let Some(&index) = self.indexes.get(&task) {
+                self.waits_within_limits_ms[index] += now.since_ms(self.now);
+            }
+        }
+        self.now = now;
     }
 
     fn join(&mut self, name: &str, resources: Resources) -> Result<CommandOutcome, Refusal> {
@@ -477,7 +495,8 @@ impl<'a> ReplayRunner<'a> {
                     DispatchDecision::Assign { node, tasks } => {
                         self.dispatcher.on_assign_result(node, &tasks)
                     }
-                    DispatchDecision::AssignGang { task, .. } => {
+                    DispatchDecision::AssignGang { task, .. }
+                    | DispatchDecision::AssignParts { task, .. } => {
                         self.dispatcher.on_gang_result(task)
                     }
                     _ => {}
@@ -529,6 +548,7 @@ impl<'a> ReplayRunner<'a> {
             preemptions: earlier.map_or(0, |earlier| earlier.preemptions),
             lost_ms: earlier.map_or(0, |earlier| earlier.lost_ms),
             is_reclaimed: false,
+            wait_within_limits_ms: self.waits_within_limits_ms[index],
         });
 
         let success = AttemptOutcome::Exited { exit_code: 0, upload: None };

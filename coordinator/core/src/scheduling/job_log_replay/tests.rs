@@ -87,3 +87,21 @@ fn a_forgotten_job_is_ended_once_it_has_been_idle_for_the_pool_s_time() {
     assert!(results[0].unwrap().is_reclaimed);
     assert_eq!(results[1].unwrap().start_ms, 3 * HOUR_MS + GRACE_MS);
 }
+
+fn lending(gpus_each: u32) -> ReplayPolicy {
+    let rules = PoolRulesPatch { lends: Some(true), ..PoolRulesPatch::default() };
+    ReplayPolicy { rules, limits: vec![("gpus".to_owned(), gpus_each)] }
+}
+
+#[test]
+fn a_wait_within_the_limits_counts_once_for_each_user_while_another_is_beyond_a_limit() {
+    let borrower = LoggedJob { is_preemptible: true, ..job("ann", 4, 5) };
+    let waiter = LoggedJob { submit_ms: 10_000, ..job("bob", 1, 1) };
+    let jobs = [borrower, waiter.clone(), waiter];
+
+    for (gpus_each, expected_ms) in [(2, 20_000 + GRACE_MS), (4, 0)] {
+        let results = run(4, &lending(gpus_each), &jobs);
+        let waits_ms = results.iter().map(|result| result.unwrap().wait_within_limits_ms);
+        assert_eq!(waits_ms.sum::<u64>(), expected_ms, "limit {gpus_each}");
+    }
+}

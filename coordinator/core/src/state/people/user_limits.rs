@@ -132,6 +132,13 @@ impl Cluster {
         })
     }
 
+    /// Whether `amounts`, borrowed or not, are more than a per-user limit allows.
+    pub(crate) fn exceeds_user_limit(&self, amounts: HeldAmounts) -> bool {
+        self.user_limits.iter().any(|(name, per_user)| {
+            self.limit_thousandths(name, amounts) > u64::from(*per_user) * 1_000
+        })
+    }
+
     /// How much of the built-in limit `name` is in `amounts`, in thousandths of a unit; 0 for all
     /// other limits.
     pub(super) fn limit_thousandths(&self, name: &str, amounts: HeldAmounts) -> u64 {
