@@ -1,5 +1,5 @@
-//! Checks that no task beyond its owner's limit keeps another person's ordinary job waiting for
-//! longer than its protection and grace time.
+//! Checks that no task beyond its owner's limit keeps another person's job waiting for longer than
+//! its protection and grace time, if that job is ordinary or borrows within its owner's limit.
 //!
 //! A job is kept waiting if it would fit on a machine without these tasks, and the machine is not
 //! reserved for another job. The time starts again when a host is away or reconnects.
@@ -7,6 +7,7 @@
 use lote_core::scheduling::Forecast;
 use lote_core::state::planner_view::{PlannedNode, WaitingTask};
 use lote_core::state::preemption::RUN_BEFORE_PREEMPTION_MS;
+use lote_core::state::query::ReadyPool;
 use lote_core::state::{Cluster, HostState};
 use lote_types::model::{AttemptRef, JobKey, Timestamp};
 use std::collections::BTreeMap;
@@ -36,6 +37,18 @@ fn blocking_borrowers(
     if task.fits_in(node, &free) { borrowers } else { Vec::new() }
 }
 
+/// Whether tasks beyond a limit must make room for this task on the node. Scenarios limit only
+/// GPUs, so a borrower that needs none has no claim.
+fn has_claim(cluster: &Cluster, view: &ReadyPool, task: &WaitingTask, node: &PlannedNode) -> bool {
+    let held = view.held(task.owner);
+    if !task.is_preemptible {
+        return view.allows_task(task, node.record.key, &held);
+    }
+
+    let work = view.task_work(task, node.record.key);
+    task.claim(node).gpus > 0 && !cluster.borrows_beyond_limit(work, held.work)
+}
+
 impl BorrowerChecker {
     pub fn check(&mut self, cluster: &Cluster) -> Result<(), String> {
         let previous = std::mem::take(&mut self.0);
@@ -51,12 +64,12 @@ impl BorrowerChecker {
         let forecast = Forecast::compute(cluster, now);
         let waiting = view.jobs_by_age().flat_map(|ready| view.first_tasks(ready.job));
 
-        for task in waiting.filter(|task| !task.is_preemptible && task.machines == 1) {
+        for task in waiting.filter(|task| task.machines == 1) {
             let job = task.record.job;
             let is_available = |node: &PlannedNode| {
                 let mut other_reservations =
                     forecast.reservations().iter().filter(|reservation| reservation.job != job);
-                view.allows_task(&task, node.record.key, &view.held(task.owner))
+                has_claim(cluster, &view, &task, node)
                     && !other_reservations
                         .any(|reservation| reservation.hosts.contains(&node.record.host))
             };
