@@ -55,12 +55,12 @@ fn job_files_container(job: &JobRecord) -> Option<&str> {
     files_container(&job.spec.metadata)
 }
 
-/// Whether the container holds files that the job's owner uploaded. The check is needed because a
-/// job's metadata can name any container.
-fn is_uploaded_by_owner(cluster: &Cluster, job: &JobRecord, name: &str) -> bool {
-    let container = cluster.blobs().container(job.account, name);
-    name.starts_with(FILES_PREFIX)
-        && container.is_ok_and(|found| found.owner() == cluster.exact_owner(job.key))
+/// The container with the files that the job's owner uploaded for it. The owner is checked because
+/// a job's metadata can name any container.
+pub(crate) fn uploaded_container<'a>(cluster: &Cluster, job: &'a JobRecord) -> Option<&'a str> {
+    let name = job_files_container(job).filter(|name| name.starts_with(FILES_PREFIX))?;
+    let container = cluster.blobs().container(job.account, name).ok()?;
+    (container.owner() == cluster.exact_owner(job.key)).then_some(name)
 }
 
 /// The container with the files that were sent with a job.
@@ -87,12 +87,7 @@ pub(crate) async fn sweep(
                     let job = cluster
                         .job_by_id(account, &id)
                         .filter(|job| cluster.is_outdated(job, now, keep_ms))?;
-                    Some((
-                        id.clone(),
-                        job_files_container(job)
-                            .filter(|name| is_uploaded_by_owner(cluster, job, name))
-                            .map(str::to_owned),
-                    ))
+                    Some((id.clone(), uploaded_container(cluster, job).map(str::to_owned)))
                 })
             })
             .collect();
@@ -108,17 +103,27 @@ pub(crate) async fn sweep(
         }
     }
 
-    if !containers.is_empty() {
-        // Keep containers that are still in use: jobs with the same files share a container.
-        for container in &containers_in_use(engine, account).await {
-            containers.remove(container);
-        }
-        for name in containers {
-            let delete = BlobAction::ContainerDelete { name, condition: Default::default() };
-            let _ = engine.propose(account, Action::Blob(Box::new(delete))).await?;
-        }
-    }
+    delete_unused_containers(engine, account, containers).await?;
     Ok(is_complete)
+}
+
+/// Deletes the containers of deleted jobs, except those that are still in use: jobs with the same
+/// files share a container.
+pub(crate) async fn delete_unused_containers(
+    engine: &Engine,
+    account: AccountId,
+    containers: BTreeSet<String>,
+) -> Result<(), Unavailable> {
+    if containers.is_empty() {
+        return Ok(());
+    }
+
+    let in_use = containers_in_use(engine, account).await;
+    for name in containers.into_iter().filter(|name| !in_use.contains(name)) {
+        let delete = BlobAction::ContainerDelete { name, condition: Default::default() };
+        let _ = engine.propose(account, Action::Blob(Box::new(delete))).await?;
+    }
+    Ok(())
 }
 
 /// Returns the storage containers that are still used by remaining jobs or by job schedules.

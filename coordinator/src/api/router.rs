@@ -59,6 +59,8 @@ impl RouteState {
         slurm_options::service(config);
         native::change_resources::service(config);
         native::job_overview::service(config);
+        native::job_names::service(config);
+        native::job_cleanup::service(config);
         task_resources::service(config);
         usage::service(config);
         retention::service(config);

@@ -3,7 +3,7 @@
 use crate::job_overview::JobOverview;
 use crate::job_views::JobStatus;
 use crate::states::Reported;
-use lote_types::model::{EndCause, JobState};
+use lote_types::model::{EndCause, JobLabel, JobState};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 
@@ -26,6 +26,9 @@ pub struct NewestJobs {
     pub jobs: Vec<JobSummary>,
     /// The number of matching jobs that are left out.
     pub more: u64,
+    /// Confirms that the parameter `search` was applied; coordinators of earlier builds ignore it.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub is_searched: bool,
 }
 
 /// A job together with its retries.
@@ -34,6 +37,9 @@ pub struct NewestJobs {
 pub struct JobSummary {
     pub job: String,
     pub number: u32,
+    /// Coordinators of earlier builds do not send it.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub label: Option<JobLabel>,
     pub is_retry: bool,
     pub owner: Option<String>,
     /// The state in the Azure Batch API.
@@ -41,6 +47,9 @@ pub struct JobSummary {
     /// Early releases do not send it.
     pub standing: Option<Reported<JobStatus>>,
     pub waits_for: Option<String>,
+    /// Like `waits_for`, with a label in place of the id.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub waits_for_label: Option<String>,
     /// Whether results of the job are held up on their way to the submitter's folder.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub results_wait: bool,
@@ -97,6 +106,12 @@ pub struct QueuePosition {
     /// reserved for the job. For other jobs, it is known once a task has ended.
     #[serde(rename = "startsInMs")]
     pub in_ms: Option<u64>,
+}
+
+/// Estimates how long the `remaining` tasks of a job take, if `done` of them took `elapsed_ms`.
+pub fn estimate_left_ms(elapsed_ms: u64, done: u64, remaining: u64) -> Option<u64> {
+    let left_ms = (u128::from(elapsed_ms) * u128::from(remaining)).checked_div(done.into())?;
+    Some(u64::try_from(left_ms).unwrap_or(u64::MAX))
 }
 
 /// The answer of `/lote/jobs/{job}/failures`, with the largest group first.

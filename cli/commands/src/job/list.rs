@@ -183,7 +183,7 @@ pub async fn fetch_newest(
         response => response.context("listing jobs")?,
     };
 
-    let NewestJobs { mut jobs, more } =
+    let NewestJobs { mut jobs, more, .. } =
         NewestJobs::deserialize(&response).context("reading the job list")?;
 
     // A coordinator of an earlier build filters by state only.

@@ -3,7 +3,7 @@
 //!
 //! The console's job list and `lote status` also use this module.
 
-use super::{job_overview, queue, queue_position, refuse};
+use super::{job_overview, job_search, queue, queue_position, refuse};
 use crate::api::batch::errors::{Code, Error};
 use crate::api::batch::{BatchApi, BatchCaller, GuardedRoutes, RouteAccess};
 use crate::auth::rights::Right;
@@ -24,12 +24,16 @@ pub use lote_api::jobs::{JobStatusInputs, LISTED_JOBS_MAX};
 pub use crate::released_paths::api_native_jobs::*;
 
 /// Names the unfinished jobs that this job waits for: `align`, `align and 3 more`.
-fn describe_awaited_jobs(cluster: &Cluster, job: &JobRecord) -> Option<String> {
+fn describe_awaited_jobs(
+    cluster: &Cluster,
+    job: &JobRecord,
+    name: impl Fn(&JobRecord) -> String,
+) -> Option<String> {
     let mut unfinished = cluster.awaited_jobs(job).into_iter();
     let first = unfinished.next()?;
     Some(match unfinished.count() {
-        0 => first.id.to_string(),
-        more => format!("{} and {more} more", first.id),
+        0 => name(first),
+        more => format!("{} and {more} more", name(first)),
     })
 }
 
@@ -77,12 +81,16 @@ pub fn job_summary(cluster: &Cluster, job: &JobRecord) -> JobSummary {
     JobSummary {
         job: job.id.to_string(),
         number: job.key.0,
+        label: Some(cluster.job_label(job)),
         is_retry,
         owner: cluster.owner(job.key).map(str::to_owned),
         state: job.state.into(),
         standing: Some(job_status(cluster, job).into()),
         results_wait: cluster.results_delay(job.key, None, crate::clock::wall()).is_some(),
-        waits_for: describe_awaited_jobs(cluster, job),
+        waits_for: describe_awaited_jobs(cluster, job, |other| other.id.to_string()),
+        waits_for_label: describe_awaited_jobs(cluster, job, |other| {
+            cluster.job_label(other).to_string()
+        }),
         pool: job.spec.pool.to_string(),
         counts: Some(task_counts(job)),
         created: Some(job.created.to_string()),
@@ -181,7 +189,7 @@ pub fn service(config: &mut web::ServiceConfig) {
 
 /// The query parameters of the job list; an absent parameter filters nothing.
 #[derive(Debug, Default, Deserialize)]
-#[serde(default)]
+#[serde(rename_all = "camelCase", default)]
 struct JobsQuery {
     most: Option<usize>,
     /// One or more job statuses (`JobStatus`), separated by commas.
@@ -194,6 +202,10 @@ struct JobsQuery {
     since: u64,
     /// Part of the id or of the display name, ignoring case.
     name: String,
+    /// Part of the id, the display name or the command, ignoring case.
+    search: String,
+    /// Only jobs that ended before this time, in milliseconds since 1970.
+    ended_before: Option<u64>,
     /// Whether to add the overview of each job, which is read from disk.
     overview: bool,
 }
@@ -206,7 +218,9 @@ struct JobsQueryFilter {
     /// owns.
     owner: Option<Option<String>>,
     since: Timestamp,
+    ended_before: Option<Timestamp>,
     name: String,
+    search: String,
 }
 
 impl JobsQueryFilter {
@@ -226,10 +240,13 @@ impl JobsQueryFilter {
             statuses,
             owner,
             since: Timestamp(query.since),
+            ended_before: query.ended_before.map(Timestamp),
             name: query.name.to_lowercase(),
+            search: query.search.clone(),
         })
     }
 
+    /// Checks every condition but `search`, which reads from disk.
     fn matches(&self, cluster: &Cluster, caller: &BatchCaller, job: &JobRecord) -> bool {
         let matches_name = || {
             [job.id.as_str(), queue::visible_name(cluster, caller, job)]
@@ -237,7 +254,11 @@ impl JobsQueryFilter {
                 .any(|name| name.to_lowercase().contains(&self.name))
         };
 
+        let has_ended_before =
+            |limit: Timestamp| cluster.current_run(job).ended.is_some_and(|ended| ended < limit);
+
         job.created >= self.since
+            && self.ended_before.is_none_or(has_ended_before)
             && self.owner.as_ref().is_none_or(|owner| owner.as_deref() == cluster.owner(job.key))
             && (self.name.is_empty() || matches_name())
             && (self.statuses.is_empty() || self.statuses.contains(&job_status(cluster, job)))
@@ -260,7 +281,10 @@ async fn list(
     }
 
     let limit = query.most.unwrap_or(LISTED_JOBS_MAX);
-    let mut list = newest_jobs(&api.engine, &caller, &filter, limit).await;
+    let mut list = match newest_jobs(&api.engine, &caller, &filter, limit).await {
+        Ok(list) => list,
+        Err(error) => return refuse(&error),
+    };
 
     if query.overview {
         for job in &mut list.jobs {
@@ -276,27 +300,36 @@ async fn list(
     HttpResponse::Ok().json(list)
 }
 
+/// The keys of all jobs that match the filter, the newest first.
+async fn matching_jobs(
+    engine: &Engine,
+    caller: &BatchCaller,
+    filter: &JobsQueryFilter,
+) -> Result<Vec<JobKey>, Error> {
+    let matches = |cluster: &Cluster, job: &JobRecord| filter.matches(cluster, caller, job);
+    if filter.search.is_empty() {
+        let from = (JobListOrder::Newest, None);
+        return Ok(find(engine, caller.account, from, matches, usize::MAX, usize::MAX).await.0);
+    }
+
+    let shown_command = |key| match job_overview::job_overview(engine, caller, key) {
+        Err(error) if error.code == Code::JobNotFound => Ok(None),
+        overview => overview.map(|overview| overview.command),
+    };
+    job_search::search(engine, caller, &filter.search, matches, shown_command, usize::MAX).await
+}
+
 async fn newest_jobs(
     engine: &Engine,
     caller: &BatchCaller,
     filter: &JobsQueryFilter,
     limit: usize,
-) -> NewestJobs {
+) -> Result<NewestJobs, Error> {
     let account = caller.account;
-    let matches = |cluster: &Cluster, job: &JobRecord| filter.matches(cluster, caller, job);
     let limit = limit.min(LISTED_JOBS_MAX);
-    let (found, next) =
-        find(engine, account, (JobListOrder::Newest, None), matches, limit, usize::MAX).await;
-
-    let more = match next {
-        Some(_) => {
-            find(engine, account, (JobListOrder::Newest, next), matches, usize::MAX, usize::MAX)
-                .await
-                .0
-                .len()
-        }
-        None => 0,
-    };
+    let mut found = matching_jobs(engine, caller, filter).await?;
+    let more = found.len().saturating_sub(limit);
+    found.truncate(limit);
 
     let positions = queue_position::estimate_positions(engine, account, &found).await;
     let mut jobs = Vec::with_capacity(found.len());
@@ -318,7 +351,7 @@ async fn newest_jobs(
     });
     summarizing.await;
 
-    NewestJobs { jobs, more: more as u64 }
+    Ok(NewestJobs { jobs, more: more as u64, is_searched: !filter.search.is_empty() })
 }
 
 #[cfg(test)]

@@ -12,19 +12,23 @@ pub struct JobLabel {
 }
 
 impl JobLabel {
+    /// The number of random hexadecimal digits at the end of a generated id.
+    pub const RANDOM_DIGITS: usize = 8;
+
     /// `name` is the job's name, or its id if it has none. A generated id such as `job-9fe937c9`
     /// tells the reader nothing, so it is left out.
     pub fn new(number: u32, name: &str) -> JobLabel {
-        let is_generated = JobLabel::is_generated_id(name, "job");
+        let is_generated = JobLabel::generated_stem(name) == Some("job");
         JobLabel { number, name: (!is_generated).then(|| name.to_owned()) }
     }
 
-    /// Whether `id` has the form that `lote submit` gives to a job called `name`.
-    pub fn is_generated_id(id: &str, name: &str) -> bool {
-        let suffix = id.strip_prefix(name).and_then(|rest| rest.strip_prefix('-'));
-        suffix.is_some_and(|digits| {
-            digits.len() == 8 && digits.bytes().all(|digit| digit.is_ascii_hexdigit())
-        })
+    /// The part before the random digits, if `id` has the form of the ids that `lote submit`
+    /// generates: `align` for `align-9fe937c9`.
+    pub fn generated_stem(id: &str) -> Option<&str> {
+        let (stem, digits) = id.rsplit_once('-')?;
+        let are_random = digits.len() == JobLabel::RANDOM_DIGITS
+            && digits.bytes().all(|digit| digit.is_ascii_hexdigit());
+        are_random.then_some(stem)
     }
 
     /// The argument that selects the job in any command: `@3`.

@@ -5,15 +5,18 @@ use crate::state::records::JobRecord;
 use lote_types::model::JobLabel;
 
 impl Cluster {
-    /// The label of a job that every user of its account may see. It has the job's name only if
-    /// the id or `squeue` shows that name anyway.
+    /// The label of a job that every user of its account may see. It shows no more of the job's
+    /// name than the id or `squeue` does.
     pub fn job_label(&self, job: &JobRecord) -> JobLabel {
         let job = self.listed_job(job);
         let id = job.id.as_str();
-        let is_public =
-            |name: &&str| job.spec.slurm_options().is_some() || JobLabel::is_generated_id(id, name);
+        let name = match self.job_name(job.key).filter(|name| *name != id) {
+            Some(name) if job.spec.slurm_options().is_some() => name,
+            Some(_) => JobLabel::generated_stem(id).unwrap_or(id),
+            None => id,
+        };
 
-        JobLabel::new(job.key.0, self.job_name(job.key).filter(is_public).unwrap_or(id))
+        JobLabel::new(job.key.0, name)
     }
 
     /// The job in whose row of the queue `job` appears: the job that it retries, or else itself.
@@ -33,6 +36,8 @@ mod tests {
 
         for (id, name, shown) in [
             ("align-56afa406", Some("align"), Some("align")),
+            ("a-b-56afa406", Some("a/b"), Some("a-b")),
+            ("run-20261230", None, Some("run-20261230")),
             ("fit", Some("secret"), Some("fit")),
             ("job-56afa406", None, None),
         ] {

@@ -6,7 +6,8 @@ use crate::state::cluster::Cluster;
 use crate::state::keys;
 use crate::state::records::JobRecord;
 use crate::state::reply::{CommandOutcome, Refusal, RefusalCode, Reply};
-use lote_types::model::{AccountId, JobState, Timestamp};
+use lote_types::model::{AccountId, JobKey, JobState, Timestamp};
+use std::collections::BTreeSet;
 
 #[doc(hidden)]
 pub use crate::released_paths::state_jobs_retention::*;
@@ -61,11 +62,44 @@ impl Cluster {
         let is_due = |run: &JobRecord| {
             matches!(run.state, JobState::Completed | JobState::Deleting)
                 && run.ended.is_some_and(|ended| ended.plus_ms(keep_ms) <= now)
-                && !run.spec.others.get(KEEP).unwrap_or(false)
-                && !self.has_waiting_results(run, None)
-                && self.unsent(run, None).is_none()
+                && !run.is_kept()
+                && !self.has_undelivered_results(run)
         };
         job.state == JobState::Completed && self.runs(job.first_run()).all(is_due)
+    }
+
+    /// Whether results of this run are still on their way to the submitter's folder.
+    pub fn has_undelivered_results(&self, run: &JobRecord) -> bool {
+        self.has_waiting_results(run, None) || self.unsent(run, None).is_some()
+    }
+
+    /// Adds the jobs that the unfinished `job` depends on to `needed`. A job in a snapshot also
+    /// starts with the results of earlier stages, however far back these are.
+    pub fn add_needed_jobs(&self, job: &JobRecord, needed: &mut BTreeSet<JobKey>) {
+        let start = self.start_conditions(job);
+        let dependencies = start.after.iter().filter_map(|dependency| self.job(dependency.found?));
+        let mut pending: Vec<&JobRecord> = dependencies.chain(self.earlier_stages(job)).collect();
+
+        while let Some(other) = pending.pop() {
+            if needed.insert(other.key) {
+                let runs = self.runs(other.first_run());
+                pending.extend(runs.flat_map(|run| self.earlier_stages(run)));
+            }
+        }
+    }
+
+    /// The jobs whose results are added to the snapshot of `job`.
+    fn earlier_stages<'a>(&'a self, job: &'a JobRecord) -> impl Iterator<Item = &'a JobRecord> {
+        let stages = job.spec.snapshot.iter().flat_map(|snapshot| &snapshot.after);
+        let stages = stages.filter_map(move |stage| self.job_by_id(job.account, &stage.job));
+        stages.filter(move |stage| stage.key < job.key)
+    }
+}
+
+impl JobRecord {
+    /// Whether the job is marked with `--keep`.
+    pub fn is_kept(&self) -> bool {
+        self.spec.others.get(KEEP).unwrap_or(false)
     }
 }
 
