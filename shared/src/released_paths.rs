@@ -209,6 +209,7 @@ mod methods {
     use crate::chunks::store::DiskReservation;
     use crate::chunks::store::RemoteChunkSource;
     use crate::manual::Manual;
+    use crate::snapshots::delivery_ledger::{DeliveryLedger, DeliveryRecord};
     use lote_types::content::hash_tree::ChunkId;
     use lote_types::protocol::content_transfer::DataRequest;
     use std::sync::Arc;
@@ -234,6 +235,14 @@ mod methods {
     impl ChunkWriteGroup {
         pub fn bring(&mut self, id: ChunkId) -> Result<(), crate::chunks::Error> {
             self.fetch_missing(id)
+        }
+    }
+
+    #[doc(hidden)]
+    impl DeliveryLedger {
+        pub fn below(&self, folder: &[u8]) -> impl Iterator<Item = (&Vec<u8>, &DeliveryRecord)> {
+            let prefix = crate::snapshots::index::join(folder, b"");
+            self.records().filter(move |(path, _)| path.starts_with(&prefix))
         }
     }
 

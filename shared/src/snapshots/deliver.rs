@@ -241,7 +241,7 @@ impl<D: DestinationFolder> Deliverer<'_, D> {
         let is_ours = other.is_some_and(|other| {
             other.is_of_same_task(author) || (!entry.is_folder() && other.is_of_earlier_job(author))
         });
-        if is_ours || change.takes_over {
+        if is_ours {
             return self.record(change, None);
         }
 

@@ -2,7 +2,7 @@
 //! task's file from the user's. Pure.
 
 use super::conflict_rule::ExistingEntry;
-use super::index::{EntryContent, join};
+use super::index::EntryContent;
 use lote_types::model::Timestamp;
 use lote_types::protocol::results_delivery::Remark;
 use lote_types::protocol::snapshot_results::ResultAuthor;
@@ -80,12 +80,6 @@ impl DeliveryLedger {
 
     pub fn records(&self) -> impl ExactSizeIterator<Item = (&Vec<u8>, &DeliveryRecord)> {
         self.records.iter()
-    }
-
-    /// The records at any depth below a folder.
-    pub fn below(&self, folder: &[u8]) -> impl Iterator<Item = (&Vec<u8>, &DeliveryRecord)> {
-        let prefix = join(folder, b"");
-        self.records.range(prefix.clone()..).take_while(move |(path, _)| path.starts_with(&prefix))
     }
 
     /// The paths that rounds of this attempt created.

@@ -1,5 +1,5 @@
 //! Judges all entries of one result: each by the [rule](super::conflict_rule), and then by the
-//! rules that concern whole folders. Pure.
+//! rules that concern several paths. Pure.
 
 use super::conflict_rule::{DeliveryVerdict, ModeChange, PathCase, PathState};
 use super::deliver::{ArrivingResult, DestinationFolder};
@@ -24,7 +24,8 @@ pub struct PlannedChange {
     /// Whether the result has this entry. Otherwise the entry removes a file of an earlier
     /// delivery.
     pub is_listed: bool,
-    /// Whether this folder passes from an earlier job to this task.
+    /// Always false. Programs written for release 5a9d32bd may read it.
+    #[doc(hidden)]
     pub takes_over: bool,
 }
 
@@ -46,7 +47,6 @@ pub fn plan<'a>(
 
     planner.protect_private_paths();
     if !matches!(arrival.kind(), ResultKind::Output | ResultKind::Late) {
-        planner.keep_new_folders_whole()?;
         planner.undo_rounds()?;
     }
     Ok(planner.changes)
@@ -153,71 +153,6 @@ impl<D: DestinationFolder> DeliveryPlanner<'_, D> {
                 || (change.entry.base.is_some() && record.delivered >= self.arrival.origin.taken)
         });
         change.found == PathState::Nothing || was_sent || is_from_seen_task
-    }
-
-    /// Where two tasks each created a folder and conflict in it, only one task's files stay there.
-    /// Otherwise one run's settings would lie beside another run's checkpoints.
-    fn keep_new_folders_whole(&mut self) -> io::Result<()> {
-        let mut lost = BTreeSet::new();
-        let mut won = BTreeMap::<Vec<u8>, Vec<_>>::new();
-        for (path, change) in
-            self.changes.iter().filter(|(_, change)| change.entry.log_from.is_none())
-        {
-            let Some(rival) = self.rival_record(change) else { continue };
-            let Some(folder) =
-                ancestors_and_self(path).find(|ancestor| self.is_created_twice(ancestor))
-            else {
-                continue;
-            };
-
-            match change.verdict {
-                DeliveryVerdict::KeepAside(None) => _ = lost.insert(folder.to_vec()),
-                DeliveryVerdict::Displace(_) => {
-                    won.entry(folder.to_vec()).or_default().push(rival.author.clone())
-                }
-                _ => {}
-            }
-        }
-
-        let kind = self.arrival.kind();
-        for (path, change) in &mut self.changes {
-            if !change.entry.is_output(kind)
-                && ancestors_and_self(path).any(|ancestor| lost.contains(ancestor))
-            {
-                change.verdict = DeliveryVerdict::KeepAside(None);
-            }
-        }
-
-        for (folder, mut losers) in won.into_iter().filter(|(folder, _)| !lost.contains(folder)) {
-            losers.dedup();
-            for (path, record) in self.ledger.below(&folder) {
-                if losers.iter().any(|loser| loser.is_of_same_task(&record.author)) {
-                    self.plan_removal(path)?;
-                }
-            }
-            self.changes.entry(folder).and_modify(|change| change.takes_over = true);
-        }
-        Ok(())
-    }
-
-    /// The record of the version here, if another task delivered it and this task did not see it.
-    fn rival_record<'c>(&self, change: &'c PlannedChange) -> Option<&'c DeliveryRecord> {
-        let record = change.untouched.as_ref()?;
-        let is_unseen = change.entry.base.is_none()
-            && !record.author.is_of_same_task(&self.arrival.origin.author);
-        is_unseen.then_some(record)
-    }
-
-    /// A folder that is older than the snapshot was missing in the task only because `.loteignore`
-    /// names it.
-    fn is_created_twice(&self, path: &[u8]) -> bool {
-        self.changes.get(path).is_some_and(|change| {
-            change.entry.is_folder()
-                && change.found.is_folder()
-                && self
-                    .rival_record(change)
-                    .is_some_and(|record| record.delivered >= self.arrival.origin.taken)
-        })
     }
 
     /// Removes what earlier rounds created and the task has since deleted, so that rotated
