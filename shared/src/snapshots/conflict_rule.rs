@@ -1,4 +1,5 @@
-//! Decides which version of one path stays in the user's folder, and with which mode. Pure.
+//! Decides which version of one path stays in the user's folder, and with which mode and time.
+//! Pure.
 //!
 //! The first row that fits counts:
 //!
@@ -140,6 +141,18 @@ impl PathCase<'_> {
 
         let is_output = self.entry.is_output(facts.kind);
         other.is_of_earlier_job(author) && (facts.kind == ResultKind::Succeeded || is_output)
+    }
+
+    /// A folder keeps its own time if that is later than the task's. So a result that arrives late
+    /// makes a folder neither the newest one nor older than its other files.
+    pub fn modified_ns(&self) -> i64 {
+        let entry = self.entry;
+        match self.found.present() {
+            Some(existing) if self.found.is_folder() && entry.is_folder() && entry.has_time() => {
+                existing.modified_ns.max(entry.modified_ns)
+            }
+            _ => entry.modified_ns,
+        }
     }
 
     /// A path that exists keeps its mode, unless the task changed the mode.

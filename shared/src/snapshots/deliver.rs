@@ -85,7 +85,9 @@ pub fn deliver(
     let changes = plan(deliverer.folder, deliverer.ledger, arrival, to_plan.into_iter())?;
 
     deliverer.save_outside_files(outside)?;
-    deliverer.apply_plan(&changes)?;
+    let applied = deliverer.apply_plan(&changes);
+    deliverer.finish_folders(&changes, applied.is_ok());
+    applied?;
 
     let mut report = deliverer.report;
     arrival.index.dropped.iter().for_each(|path| report.dropped.add(1, path));
@@ -168,26 +170,27 @@ impl<D: DestinationFolder> Deliverer<'_, D> {
         }
 
         // The deepest entries go first, so that each folder is empty when it is removed.
-        removals.values().rev().try_for_each(|removal| self.remove(removal))?;
-
-        self.apply_folder_modes(&first);
-        Ok(())
+        removals.values().rev().try_for_each(|removal| self.remove(removal))
     }
 
-    /// Applies the modes that would have kept the delivery itself out of a folder.
-    fn apply_folder_modes(&mut self, written: &[&PlannedChange]) {
-        if self.arrival.kind().is_interim() || self.arrival.kind() == ResultKind::Late {
+    /// Gives the folders their times, which each write in them has changed. A failed delivery does
+    /// so too, because its repetition would take the time of the failure for the folder's own.
+    ///
+    /// A task's last result also applies the modes that would have kept the delivery itself out.
+    fn finish_folders(&mut self, changes: &DeliveryPlan, is_complete: bool) {
+        let kind = self.arrival.kind();
+        if kind == ResultKind::Late {
             return;
         }
 
-        for change in written
-            .iter()
-            .rev()
-            .filter(|change| !matches!(change.verdict, DeliveryVerdict::KeepAside(_)))
-        {
-            if change.mode != working_mode(change) {
-                self.folder.adjust(&change.entry, change.mode);
-            }
+        let is_delivered_folder = |change: &&PlannedChange| {
+            change.entry.is_folder() && !matches!(change.verdict, DeliveryVerdict::KeepAside(_))
+        };
+        let is_last = is_complete && !kind.is_interim();
+        for change in changes.values().rev().filter(is_delivered_folder) {
+            let has_closing_mode = is_last && change.mode != working_mode(change);
+            let mode = if has_closing_mode { change.mode } else { ModeChange::Keep };
+            self.folder.adjust(&change.entry, mode);
         }
     }
 

@@ -90,10 +90,11 @@ impl<D: DestinationFolder> DeliveryPlanner<'_, D> {
         };
         let verdict = case.verdict();
         let mode = case.mode();
+        let modified_ns = case.modified_ns();
 
         let untouched = untouched.cloned();
         Ok(PlannedChange {
-            entry,
+            entry: TreeEntry { modified_ns, ..entry },
             offset,
             found,
             untouched,

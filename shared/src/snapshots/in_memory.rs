@@ -186,7 +186,9 @@ impl DestinationFolder for MemoryFolder {
         let mode = self.mode_after(entry, mode);
         if let Some(located) = self.entries.get_mut(&entry.path) {
             located.entry.mode = mode;
-            located.entry.modified_ns = entry.modified_ns;
+            if entry.has_time() {
+                located.entry.modified_ns = entry.modified_ns;
+            }
         }
     }
 

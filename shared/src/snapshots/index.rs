@@ -3,7 +3,7 @@
 
 use lote_types::protocol::codec;
 use lote_types::protocol::snapshot_results::ResultKind;
-use rustix::fs::{Mode, Timespec, Timestamps, fchmod, futimens};
+use rustix::fs::{AtFlags, Mode, Timespec, Timestamps, fchmod, futimens, utimensat};
 use rustix::io::Errno;
 use serde::de::{SeqAccess, Visitor};
 use serde::{Deserialize, Deserializer, Serialize};
@@ -11,6 +11,7 @@ use std::collections::BTreeSet;
 use std::ffi::OsStr;
 use std::fs::{File, Metadata};
 use std::io;
+use std::os::fd::AsFd;
 use std::os::unix::ffi::OsStrExt;
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
@@ -36,6 +37,7 @@ pub struct TreeEntry {
     /// The entry's content; `None` if a task has deleted the entry.
     pub content: Option<EntryContent>,
     pub mode: u32,
+    /// For a folder or link, zero means that the time is unknown.
     pub modified_ns: i64,
     /// The entry's content when the task started. Set only in a task's result.
     pub base: Option<EntryContent>,
@@ -164,18 +166,12 @@ impl TreeEntry {
         self.log_from.is_some() && !kind.is_round()
     }
 
-    /// Creates an entry, with a modification time only for a file. Each submission writes a marker
-    /// file into the folder, so a folder's time would make every snapshot differ.
     pub fn new(path: Vec<u8>, content: EntryContent, metadata: &Metadata) -> TreeEntry {
-        let modified_ns = match content {
-            EntryContent::File { .. } => modified_ns(metadata),
-            _ => 0,
-        };
         TreeEntry {
             path,
             content: Some(content),
             mode: metadata.mode() & 0o777,
-            modified_ns,
+            modified_ns: modified_ns(metadata),
             ..TreeEntry::default()
         }
     }
@@ -196,11 +192,28 @@ impl TreeEntry {
     }
 
     pub fn stamp_time(&self, file: &File) -> io::Result<()> {
+        Ok(futimens(file, &self.timestamps())?)
+    }
+
+    /// Gives the folder or link at `path` below `folder` the entry's time, if that is known.
+    pub fn stamp_time_at(&self, folder: impl AsFd, path: &[u8]) -> io::Result<()> {
+        if !self.has_time() {
+            return Ok(());
+        }
+        Ok(utimensat(folder, path, &self.timestamps(), AtFlags::SYMLINK_NOFOLLOW)?)
+    }
+
+    /// Environments, and the trees of older releases, have times only for files.
+    pub fn has_time(&self) -> bool {
+        self.modified_ns != 0 || matches!(self.content, Some(EntryContent::File { .. }))
+    }
+
+    fn timestamps(&self) -> Timestamps {
         let time = Timespec {
             tv_sec: self.modified_ns.div_euclid(NANOS_PER_SECOND),
             tv_nsec: self.modified_ns.rem_euclid(NANOS_PER_SECOND),
         };
-        Ok(futimens(file, &Timestamps { last_access: time, last_modification: time })?)
+        Timestamps { last_access: time, last_modification: time }
     }
 }
 

@@ -183,12 +183,7 @@ impl Layout {
             entries: merged.into_iter().map(|located| located.entry).collect(),
             ..TreeIndex::default()
         };
-        for folder in index.entries.iter().rev().filter(|entry| entry.is_folder()) {
-            fs::set_permissions(
-                files.join(as_path(&folder.path)),
-                Permissions::from_mode(folder.mode),
-            )?;
-        }
+        finish_folders_and_links(&files, &index)?;
 
         fs::write(layout_dir.join(INDEX_FILE), index.encode()?)?;
         fs::write(
@@ -196,4 +191,20 @@ impl Layout {
             (index.length() + ENTRY_BYTES * (index.entries.len() as u64 + 4)).to_string(),
         )
     }
+}
+
+/// Sets the times of folders and links, and the modes of folders. This comes last, because each
+/// new entry changes its folder's time, and a mode may forbid new entries.
+fn finish_folders_and_links(files: &Path, index: &TreeIndex) -> io::Result<()> {
+    let root = File::open(files)?;
+    for entry in index.entries.iter().rev() {
+        if !matches!(entry.content, Some(EntryContent::File { .. })) {
+            entry.stamp_time_at(&root, &entry.path)?;
+        }
+        if entry.is_folder() {
+            let mode = Permissions::from_mode(entry.mode);
+            fs::set_permissions(files.join(as_path(&entry.path)), mode)?;
+        }
+    }
+    Ok(())
 }

@@ -187,6 +187,12 @@ impl FolderScan {
         self.purpose.remedy()
     }
 
+    /// Whether the times of folders and links are sent. Tools leave temporary files in an
+    /// environment, so with those times workers would unpack it again for most jobs.
+    pub fn has_folder_times(&self) -> bool {
+        self.purpose == ScanPurpose::Snapshot && !is_python_environment(&self.root)
+    }
+
     /// Names the keys and the ignored files in a copy.
     pub fn warnings(&self) -> Vec<String> {
         let mut warnings = Vec::new();

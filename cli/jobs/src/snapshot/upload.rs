@@ -185,6 +185,8 @@ fn build_index(
     hashes: &mut HashCache,
     mode: Option<u32>,
 ) -> anyhow::Result<TreeIndex> {
+    let has_folder_times = scan.has_folder_times();
+
     let mut index = TreeIndex::default();
     for (name, metadata) in &scan.files {
         let path = scan.root.join(as_path(name));
@@ -201,7 +203,13 @@ fn build_index(
                 content.with_context(|| format!("reading {}", display_path(&path)))?,
                 metadata,
             );
-            index.entries.push(TreeEntry { mode: mode.unwrap_or(entry.mode), ..entry });
+            let has_time =
+                metadata.is_file() || (has_folder_times && !scan.environments.contains(&path));
+            index.entries.push(TreeEntry {
+                mode: mode.unwrap_or(entry.mode),
+                modified_ns: if has_time { entry.modified_ns } else { 0 },
+                ..entry
+            });
         }
     }
 

@@ -82,7 +82,7 @@ impl<'a, R: Read + Seek> DiskFolder<'a, R> {
                     return needs_publishing.map(drop);
                 }
             }
-            Some(EntryContent::Link { target }) => draft.create_link(target)?,
+            Some(EntryContent::Link { target }) => draft.create_link(target, item.0)?,
             None | Some(EntryContent::Folder) => return make_folder(folder, name, mode),
         }
 
@@ -224,12 +224,18 @@ impl<R: Read + Seek> DestinationFolder for DiskFolder<'_, R> {
     }
 
     fn adjust(&mut self, entry: &TreeEntry, mode: ModeChange) {
+        // Errors are expected on another user's files, whose time and mode the task could not have
+        // set in place either.
+        if let Some(EntryContent::Link { .. }) = entry.content {
+            let (folder, name) = split(&entry.path);
+            let _ = self.root.open_folder(folder).and_then(|at| entry.stamp_time_at(at, name));
+            return;
+        }
+
         let Ok(file) = self.root.open_file(&entry.path, OFlags::RDONLY) else { return };
         let Ok(metadata) = file.metadata() else { return };
-
-        // Errors are expected on another user's files, whose mode the task could not have changed
-        // in place either.
         if entry.is_folder() && metadata.is_dir() {
+            let _ = entry.stamp_time_at(&file, b".");
             let _ = change_mode(&file, mode);
         } else if !entry.is_folder() && metadata.is_file() && metadata.nlink() == 1 {
             // `make` relies on the time of a file that was written with the same content.

@@ -5,7 +5,7 @@
 //! since it was judged. Otherwise it is renamed back, and the method fails with `EEXIST`.
 
 use super::folder_descriptor::{SAFE_OPEN_FLAGS, open_in};
-use crate::snapshots::index::modified_ns;
+use crate::snapshots::index::{TreeEntry, modified_ns};
 use rustix::fs::{self, AtFlags, Mode, OFlags, RenameFlags};
 use rustix::io::Errno;
 use std::fs::{File, Metadata};
@@ -41,8 +41,12 @@ impl<'a> DraftFile<'a> {
         Ok(fs::openat(self.folder, &self.temporary, flags, Mode::from_raw_mode(mode))?.into())
     }
 
-    pub fn create_link(&self, target: &[u8]) -> io::Result<()> {
-        Ok(fs::symlinkat(target, self.folder, &self.temporary)?)
+    pub fn create_link(&self, target: &[u8], entry: &TreeEntry) -> io::Result<()> {
+        fs::symlinkat(target, self.folder, &self.temporary)?;
+
+        // Some network file systems cannot set the time of a link, which is no reason to omit it.
+        let _ = entry.stamp_time_at(self.folder, self.temporary.as_bytes());
+        Ok(())
     }
 
     pub fn discard(&self) {
