@@ -48,6 +48,7 @@ pub fn plan<'a>(
     planner.protect_private_paths();
     if !matches!(arrival.kind(), ResultKind::Output | ResultKind::Late) {
         planner.undo_rounds()?;
+        planner.respect_deletions();
     }
     Ok(planner.changes)
 }
@@ -168,6 +169,34 @@ impl<D: DestinationFolder> DeliveryPlanner<'_, D> {
             .of_rounds(&self.arrival.origin.author)
             .iter()
             .try_for_each(|path| self.plan_removal(path))
+    }
+
+    /// Leaves out the files that a round brought and the user then deleted, unless the task has
+    /// written them again. A deleted folder returns only for a file that does.
+    fn respect_deletions(&mut self) {
+        let mut needed_folders = BTreeSet::new();
+        let mut deleted = Vec::new();
+        for (path, change) in self.changes.iter().rev() {
+            if self.is_deleted_by_user(change) && !needed_folders.contains(&path[..]) {
+                deleted.push(path.clone());
+            } else if !change.is_removal() {
+                needed_folders.insert(split(path).0);
+            }
+        }
+
+        for path in deleted {
+            self.changes.remove(&path);
+        }
+    }
+
+    fn is_deleted_by_user(&self, change: &PlannedChange) -> bool {
+        let Some(record) = self.ledger.get(&change.entry.path) else { return false };
+        let DeliveredVersion::Hashed(delivered) = &record.version else { return false };
+
+        change.found == PathState::Nothing
+            && record.is_of_round
+            && record.author == self.arrival.origin.author
+            && change.entry.content.as_ref() == Some(delivered)
     }
 
     /// Plans to remove a file of an earlier delivery that this result lacks, if the rule allows

@@ -76,9 +76,13 @@ impl<'a> WriteBack<'a> {
         let report = deliver(&mut folder, self.ledger.ledger(), arrival);
         let report = report.map(|report| self.add_notices(report, arrival, &conflict_folder));
 
+        // A recorded file of a round that is missing counts as deleted by the user. So a power cut
+        // must not take the file and leave its record.
+        let synced = if arrival.kind() == ResultKind::Round { self.root.sync() } else { Ok(()) };
+
         // An interrupted delivery has changed files too.
         self.ledger.save();
-        report
+        report.and_then(|report| synced.map(|()| report))
     }
 
     pub fn sync(&mut self) -> io::Result<()> {
