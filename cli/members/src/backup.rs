@@ -10,7 +10,9 @@
 //! content/         the chunks that the state refers to, each named by its content
 //! ```
 
+mod room;
 pub(crate) mod rotation;
+mod schedule;
 
 use crate::locked_data_dir::LockedDataDir;
 use anyhow::{Context, bail, ensure};
@@ -22,10 +24,14 @@ use lote_coordinator::replication::recover::{read_snapshot, restore as restore_s
 use lote_core::state::{Cluster, ClusterVersion};
 use lote_keeper::remove_tree::remove_tree;
 use lote_shared::chunks::file_trailer::{self, Seal};
-use lote_shared::chunks::read::references;
+use lote_shared::chunks::read::{references, references_with_lengths};
+use lote_shared::chunks::store::DiskReservation;
 use lote_shared::chunks::{self, ChunkId, ChunkStore, Manifest};
 use lote_shared::clock;
 use lote_terminal::output::OutputFormat;
+use lote_types::parse::duration::Seconds;
+use room::BackupRoom;
+use schedule::Schedule;
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
@@ -33,6 +39,7 @@ use std::num::NonZeroUsize;
 use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
+use std::sync::Arc;
 use std::time::Duration;
 
 /// The version of the backup layout that this build writes.
@@ -59,11 +66,19 @@ const FETCH_RETRY_DELAY: Duration = Duration::from_secs(1);
 pub struct BackupArguments {
     /// Folder for the backup; must be empty, not exist, or have an interrupted backup, which is
     /// continued
-    destination: PathBuf,
+    #[arg(required_unless_present = "forget_schedule")]
+    destination: Option<PathBuf>,
     /// Make the backup in a new subfolder of the destination, then delete all but this many of the
     /// backups that were made so
     #[arg(long, value_name = "COUNT")]
     keep: Option<NonZeroUsize>,
+    /// How often your timer runs this backup, such as 1d. `lote status` then reports a run that
+    /// fails, and two periods without a success
+    #[arg(long, value_name = "DURATION", env = "LOTE_BACKUP_EVERY")]
+    every: Option<Seconds>,
+    /// Make no backup, and stop expecting the backups that --every has announced
+    #[arg(long, conflicts_with_all = ["destination", "keep"])]
+    forget_schedule: bool,
     /// Data folder of the running cluster
     #[arg(
         long,
@@ -104,12 +119,23 @@ struct BackupInfo {
 }
 
 pub fn backup(arguments: BackupArguments) -> anyhow::Result<ExitCode> {
+    let Some(destination) = &arguments.destination else {
+        Schedule::of(&arguments.data_dir)?.forget()?;
+        eprintln!("`lote status` no longer expects backups of this coordinator");
+        return Ok(ExitCode::SUCCESS);
+    };
+
     let create_in = |folder: &Path, previous: Option<&Path>| {
         crate::block_on(create_backup(&arguments, folder, previous))?
     };
-    let info = match arguments.keep {
-        Some(keep) => rotation::add(&arguments.destination, keep, create_in)?,
-        None => create_in(&arguments.destination, None)?,
+    let make_backup = || match arguments.keep {
+        Some(keep) => rotation::add(destination, keep, create_in),
+        None => create_in(destination, None),
+    };
+
+    let info = match arguments.every {
+        Some(period) => Schedule::of(&arguments.data_dir)?.run(period, make_backup)?,
+        None => make_backup()?,
     };
     print_summary(arguments.output, "backed up", &info)
 }
@@ -221,11 +247,17 @@ async fn create_backup(
     let (index, state_hash, cluster) = read_snapshot(&snapshot)?;
 
     create_private_dir(&folder.join(CONTENT_DIR))?;
-    let store = ChunkStore::open(&folder.join(CONTENT_DIR))?;
+    let mut store = ChunkStore::open(&folder.join(CONTENT_DIR))?;
+    let room = BackupRoom::of(folder, &arguments.data_dir)?;
+    if let Some(room) = &room {
+        // Uploads and tasks may take the room while the backup runs, so each chunk asks again.
+        store = store.with_disk_reservation(Arc::new(room.clone()));
+    }
+
     let mut manifests = Vec::new();
     cluster.blobs().for_each_manifest(|manifest| manifests.push(*manifest));
     let previous = previous.and_then(open_previous_content);
-    let chunks = fetch_content(&client, &store, previous.as_ref(), &manifests).await?;
+    let chunks = fetch_content(&client, &store, previous.as_ref(), room, &manifests).await?;
 
     let mut files = BTreeMap::from([(SNAPSHOT_FILE.to_owned(), hash_file(&snapshot)?)]);
     for name in CLUSTER_FILES.into_iter().filter(|name| arguments.data_dir.join(name).exists()) {
@@ -269,13 +301,14 @@ async fn fetch_content(
     client: &Client,
     store: &ChunkStore,
     previous: Option<&ChunkStore>,
+    room: Option<BackupRoom>,
     manifests: &[Manifest],
 ) -> anyhow::Result<u64> {
-    let mut needed = BTreeSet::new();
+    let mut needed = BTreeMap::new();
     for manifest in manifests {
         loop {
-            match references(store, manifest, &mut |id| {
-                needed.insert(id);
+            match references_with_lengths(store, manifest, &mut |id, length| {
+                needed.insert(id, length);
             }) {
                 Ok(()) => break,
                 // A chunk list is missing; its children are known only after it is fetched.
@@ -286,12 +319,16 @@ async fn fetch_content(
     }
 
     if let Some(previous) = previous {
-        needed.iter().try_for_each(|id| link_chunk(previous, store, *id))?;
+        needed.keys().try_for_each(|id| link_chunk(previous, store, *id))?;
     }
 
-    let missing = needed.iter().copied().filter(|id| !store.contains(*id));
+    let missing: Vec<_> = needed.iter().filter(|(id, _)| !store.contains(**id)).collect();
+    if let Some(room) = room {
+        room.ask(missing.iter().map(|(_, length)| **length).sum())?;
+    }
+
     futures::stream::iter(missing)
-        .map(|id| fetch_chunk(client, store, id))
+        .map(|(id, _)| fetch_chunk(client, store, *id))
         .buffer_unordered(CONCURRENT_FETCHES)
         .try_collect::<()>()
         .await?;

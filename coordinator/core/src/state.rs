@@ -59,6 +59,7 @@ pub use attempts::attempt_ends::INTERNAL_FAULTS_MAX;
 pub use attempts::gangs::INSTANCES_MAX;
 pub use attempts::rank_divisions::TaskPart;
 pub use attempts::{LatestRun, RunRecordKind, preemption};
+pub use backups::{BackupFault, BackupScheduleChange};
 pub use clock_correction::LEAP_MS;
 pub use cluster::{Cluster, DepartedNode, LoadError, LogStamp, StateEvent};
 pub use cluster_version::ClusterVersion;

@@ -4,6 +4,7 @@
 pub mod accounts;
 pub mod applications;
 pub mod azure_pool;
+pub mod backups;
 pub mod change_resources;
 pub mod command_codes;
 pub mod credentials;

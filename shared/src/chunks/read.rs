@@ -226,20 +226,30 @@ pub fn references(
     manifest: &Manifest,
     visit: &mut dyn FnMut(ChunkId),
 ) -> Result<(), Error> {
+    references_with_lengths(store, manifest, &mut |id, _| visit(id))
+}
+
+/// Like [`references`], and also gives `visit` the number of the file's bytes in each chunk, which
+/// is 0 for a list node.
+pub fn references_with_lengths(
+    store: &ChunkStore,
+    manifest: &Manifest,
+    visit: &mut dyn FnMut(ChunkId, u64),
+) -> Result<(), Error> {
     fn below(
         store: &ChunkStore,
         id: ChunkId,
         depth: u8,
         length: u64,
-        visit: &mut dyn FnMut(ChunkId),
+        visit: &mut dyn FnMut(ChunkId, u64),
     ) -> Result<(), Error> {
-        visit(id);
+        visit(id, 0);
         let (bytes, _) = store.read(id)?;
         let node = ChunkListNode::decode(&bytes, depth, length)
             .map_err(|why| Error::BadList { id, why })?;
         for entry in node.entries {
             match depth {
-                1 => visit(entry.id),
+                1 => visit(entry.id, entry.length),
                 _ => below(store, entry.id, depth - 1, entry.length, visit)?,
             }
         }
@@ -250,7 +260,7 @@ pub fn references(
         Some((top, depth)) => below(store, top, depth, manifest.length, visit),
         None if manifest.length == 0 => Ok(()),
         None => {
-            visit(manifest.root);
+            visit(manifest.root, manifest.length);
             Ok(())
         }
     }

@@ -75,7 +75,8 @@ impl PeerIdentity {
         &self.0
     }
 
-    fn load(path: &Path) -> Result<Self, Error> {
+    /// Reads an existing identity.
+    pub fn load(path: &Path) -> Result<Self, Error> {
         let io_error = |source| Error::Io { action: "read", path: path.to_owned(), source };
         let damaged = |reason: String| Error::Damaged { path: path.to_owned(), reason };
 

@@ -278,7 +278,30 @@ fn create_pool() -> anyhow::Result<()> {
 
 fn schedule_backups() -> anyhow::Result<()> {
     run(tool("install").args(["-d", "-m", "700", "-o", USER, install_paths::BACKUP_DIR]))?;
+    announce_backup_period()?;
     systemctl(&["enable", "--now", install_paths::BACKUP_TIMER])
+}
+
+/// Lets `lote status` expect a daily backup, unless the operator has changed the timer, or has set
+/// or commented out the variable.
+fn announce_backup_period() -> anyhow::Result<()> {
+    const VARIABLE: &str = "LOTE_BACKUP_EVERY";
+
+    let timer = |property| system_tools::property(install_paths::BACKUP_TIMER, property);
+    let is_modified =
+        timer("FragmentPath")?.starts_with("/etc/") || !timer("DropInPaths")?.is_empty();
+    let path = Path::new(install_paths::BACKUP_SETTINGS);
+    let mut text = system_tools::read_if_present(path)?.unwrap_or_default();
+    if is_modified || text.contains(VARIABLE) {
+        return Ok(());
+    }
+
+    if !text.is_empty() && !text.ends_with('\n') {
+        text.push('\n');
+    }
+    text.push_str("# The period of lote-backup.timer. If you change the timer, change this too.\n");
+    text.push_str(&environment_file::format_line(VARIABLE, "1d"));
+    system_tools::write(path, text.as_bytes(), 0o600)
 }
 
 fn finish_cluster() -> anyhow::Result<()> {

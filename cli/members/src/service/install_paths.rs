@@ -7,6 +7,7 @@ use std::path::{Path, PathBuf};
 pub const USER: &str = "lote";
 pub const DATA_ROOT: &str = "/var/lib/lote";
 pub const BACKUP_DIR: &str = "/var/backups/lote";
+pub const BACKUP_SETTINGS: &str = "/etc/default/lote-backup";
 /// Exists while a new cluster may still lack its worker or its pool.
 pub const UNFINISHED_MARKER: &str = "/var/lib/lote/install-unfinished";
 pub const POOL: &str = "main";

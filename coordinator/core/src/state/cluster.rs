@@ -15,6 +15,7 @@ use super::attempts::gangs::Gang;
 use super::attempts::idle_gpus::IdleParts;
 use super::attempts::rank_divisions::TaskPart;
 use super::attempts::restarts::RestartRecord;
+use super::backups::BackupSchedules;
 use super::blobs::BlobCatalog;
 use super::cluster_version::{Unsupported, UpgradeState};
 use super::command::{Action, CursorKey};
@@ -237,6 +238,7 @@ pub struct Cluster {
     pub(super) boots: BTreeMap<HostKey, BootRecord>,
     pub(super) reboots: BTreeMap<HostKey, PendingReboot>,
     pub(super) last_backup: Option<Timestamp>,
+    pub(super) backup_schedules: BackupSchedules,
     /// An index of the jobs whose start conditions have a `cluster_hold`.
     pub(super) cluster_holds: BTreeSet<JobKey>,
     /// The host lease that an operator has set; `None` while the cluster still uses its initial
@@ -491,6 +493,9 @@ impl Cluster {
             }
             Action::HostRebootDue { host } => self.issue_reboot(context, *host),
             Action::BackupTaken => self.record_backup(context),
+            Action::BackupSchedule { peer, change } => {
+                self.change_backup_schedule(context, peer, change)
+            }
             Action::RestoredJobs { jobs, are_held } => {
                 self.set_restore_holds(context, jobs, *are_held)
             }

@@ -56,7 +56,7 @@ impl ClusterVersion {
     /// grant trust; the time of the last backup.
     pub const V12: ClusterVersion = ClusterVersion(12);
     /// Adds: a limit on the failed tasks of a job; the table rows of tasks; dependencies on tasks
-    /// that `--resume` has added.
+    /// that `--resume` has added; backup schedules.
     pub const V13: ClusterVersion = ClusterVersion(13);
     /// The version of the simulated [next build](play_next_build). Tests recognise it by its
     /// behaviour: ETags go up by two, and it has one extra command.
@@ -285,6 +285,7 @@ impl Action {
             {
                 ClusterVersion::V13
             }
+            Action::BackupSchedule { .. } => ClusterVersion::V13,
             Action::HostHook { .. }
             | Action::HostBoot { .. }
             | Action::HostReboot { .. }

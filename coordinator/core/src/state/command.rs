@@ -14,6 +14,7 @@ pub use tasks::{FirstTasks, JobWithTasks, SteppedRange, TaskAdd, TaskArray};
 use super::accounts::access_tokens::AccessChange;
 use super::accounts::audit::AuditedChange;
 use super::accounts::certificates::CertificateChange;
+use super::backups::BackupScheduleChange;
 use super::blobs::BlobAction;
 #[cfg(debug_assertions)]
 use super::cluster_version;
@@ -696,6 +697,11 @@ pub enum Action {
         secret_hash: [u8; 32],
         expires: Timestamp,
         note: String,
+    },
+    /// Records a run of the scheduled backup of the coordinator `peer`, or ends that schedule.
+    BackupSchedule {
+        peer: String,
+        change: BackupScheduleChange,
     },
     /// A dummy command of the future release that upgrade tests simulate
     /// (`cluster_version::play_next_build`). Must stay the last variant.

@@ -163,6 +163,7 @@ impl Cluster {
                 &self.reboots,
                 &self.departed_hosts,
                 self.last_backup,
+                &self.backup_schedules,
             ));
         }
     }

@@ -204,6 +204,10 @@ pub fn last_backup() -> RowKey {
     key(CLUSTER, StoreTable::LastBackup, &[])
 }
 
+pub fn backup_schedules() -> RowKey {
+    key(CLUSTER, StoreTable::BackupSchedules, &[])
+}
+
 pub fn hook_faults(host: HostKey) -> RowKey {
     key(CLUSTER, StoreTable::HookFaults, &host.0.to_be_bytes())
 }

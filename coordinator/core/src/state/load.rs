@@ -186,6 +186,7 @@ impl Cluster {
             StoreTable::Meta => self.read_meta_row(row, pools)?,
             StoreTable::Clock => self.clock_correction = row.decode()?,
             StoreTable::LastBackup => self.last_backup = Some(row.decode()?),
+            StoreTable::BackupSchedules => self.backup_schedules = row.decode()?,
             StoreTable::Lease => self.lease = Some(row.decode()?),
             StoreTable::Membership => {
                 if !self.upgrade.load(rest, value).map_err(|reason| row.error(reason))? {

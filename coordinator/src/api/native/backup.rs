@@ -14,9 +14,11 @@ use crate::replication::recover::newest_snapshot;
 use actix_web::http::Method;
 use actix_web::{HttpResponse, web};
 use bytes::Bytes;
+use lote_api::backups::{BackupEvent, BackupScheduleReport, SCHEDULE_PATH};
 use lote_api::status::BACKUP_TAKEN_PATH;
-use lote_core::state::{Action, ClusterVersion};
+use lote_core::state::{Action, BackupScheduleChange, ClusterVersion};
 use lote_shared::chunks::{ChunkId, ChunkStore};
+use lote_types::format::printable;
 use std::io::Read;
 use std::path::PathBuf;
 use std::time::Duration;
@@ -31,6 +33,8 @@ const POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// Number of polls after which the wait for a snapshot times out.
 const POLLS_MAX: u32 = 30_000;
 const READ_BUFFER_BYTES: usize = 256 * 1024;
+/// How much of the reason for a failed backup is stored, in characters.
+const REASON_MAX: usize = 600;
 
 /// The sources of a backup's data.
 #[derive(Debug, Clone)]
@@ -50,6 +54,7 @@ pub fn service(config: &mut web::ServiceConfig, sources: BackupSources) {
         .app_data(web::Data::new(sources))
         .page(RouteAccess::Operator, Method::GET, "/lote/backup/snapshot", get_snapshot)
         .page(RouteAccess::Operator, Method::POST, BACKUP_TAKEN_PATH, record_backup)
+        .page(RouteAccess::Operator, Method::POST, SCHEDULE_PATH, record_schedule)
         .page(RouteAccess::Operator, Method::GET, "/lote/backup/chunks/{id}", get_chunk);
 }
 
@@ -69,6 +74,29 @@ async fn record_backup(
     }
 
     propose_change(&admin, Action::BackupTaken, || true).await
+}
+
+/// Records an event of a scheduled backup, and answers whether the cluster's version can do so.
+async fn record_schedule(
+    SignedJson(report): SignedJson<BackupScheduleReport>,
+    admin: web::Data<AdminContext>,
+) -> HttpResponse {
+    let change = match report.event {
+        BackupEvent::Started { period_seconds } => {
+            BackupScheduleChange::Started { period_ms: period_seconds.saturating_mul(1_000) }
+        }
+        BackupEvent::Succeeded => BackupScheduleChange::Succeeded,
+        BackupEvent::Failed { reason } => {
+            BackupScheduleChange::Failed { reason: printable(&reason, REASON_MAX) }
+        }
+        BackupEvent::Forget => BackupScheduleChange::Forget,
+    };
+
+    let action = Action::BackupSchedule { peer: report.coordinator, change };
+    if admin.engine.version() < action.since() {
+        return HttpResponse::Ok().json(false);
+    }
+    propose_change(&admin, action, || true).await
 }
 
 /// Streams a snapshot that contains every write acknowledged before the call.

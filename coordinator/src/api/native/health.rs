@@ -17,7 +17,7 @@ use crate::replication::{CLOCK_OFF_MS, MemberId, MemberStatus};
 use crate::version_upgrade::CoordinatorBuild;
 use lote_api::status::ClusterHealth;
 use lote_core::state::blobs::COPIES_DEFAULT;
-use lote_core::state::{Cluster, HostRecord, HostState, PoolRecord};
+use lote_core::state::{BackupFault, Cluster, HostRecord, HostState, PoolRecord};
 use lote_types::model::Timestamp;
 use lote_types::protocol::coordinator_health::{CoordinatorCondition, CopiesHealth};
 use std::collections::{BTreeMap, BTreeSet};
@@ -48,10 +48,11 @@ pub enum ProblemKind {
     UnusableNodes,
     UnfitWorker,
     HeldJobs,
+    Backup,
 }
 
 impl ProblemKind {
-    pub const ALL: [ProblemKind; 13] = [
+    pub const ALL: [ProblemKind; 14] = [
         ProblemKind::SilentCoordinator,
         ProblemKind::FullDisk,
         ProblemKind::FewVoters,
@@ -65,6 +66,7 @@ impl ProblemKind {
         ProblemKind::UnusableNodes,
         ProblemKind::UnfitWorker,
         ProblemKind::HeldJobs,
+        ProblemKind::Backup,
     ];
 
     pub fn label(self) -> &'static str {
@@ -82,6 +84,7 @@ impl ProblemKind {
             ProblemKind::UnusableNodes => "unusable_nodes",
             ProblemKind::UnfitWorker => "unfit_worker",
             ProblemKind::HeldJobs => "held_jobs",
+            ProblemKind::Backup => "backup",
         }
     }
 
@@ -158,6 +161,8 @@ struct HealthInputs {
     unfit_workers: BTreeMap<String, (u32, Option<String>)>,
     /// A sentence for each reason for which the cluster holds jobs.
     hold_descriptions: Vec<String>,
+    /// Names of the coordinators whose scheduled backup has a fault, with the faults.
+    backup_faults: Vec<(String, BackupFault)>,
     /// Whether the viewer is an operator and so may see file system paths.
     is_operator: bool,
 }
@@ -293,6 +298,10 @@ fn gather_inputs(sources: &StatusSources, viewer: StatusViewer) -> HealthInputs 
             machine_faults: fatal_machine_faults(cluster),
             unfit_workers: unfit_workers(cluster, viewer, now),
             hold_descriptions: held_jobs::describe(cluster, is_visible),
+            backup_faults: cluster
+                .backup_faults(now)
+                .map(|(coordinator, fault)| (coordinator.name.clone(), fault))
+                .collect(),
             is_operator: viewer.is_operator,
         }
     })

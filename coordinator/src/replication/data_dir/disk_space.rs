@@ -236,6 +236,12 @@ impl UploadSpaceCheck {
         UploadSpaceCheck { folder: folder.to_owned() }
     }
 
+    /// How many bytes may be written before uploads are refused.
+    pub fn spare_bytes(&self) -> std::io::Result<u64> {
+        let (free, total) = disk_trait::measure(&self.folder)?;
+        Ok(free.saturating_sub(FreeSpaceThresholds::for_disk_size(total).content))
+    }
+
     fn check(&self, free: u64, total: u64, bytes: u64) -> Result<(), chunks::Error> {
         let reserved = FreeSpaceThresholds::for_disk_size(total).content;
         if free >= reserved.saturating_add(bytes) {

@@ -119,6 +119,7 @@ pub enum StoreTable {
     /// The host of a removed node.
     DepartedHost = 93,
     LastBackup = 94,
+    BackupSchedules = 96,
     // This table and the next six hold rows in the format of older releases. They are written only
     // below cluster version 10 (`versions`).
     PoolCold = 4,
@@ -134,7 +135,7 @@ pub enum StoreTable {
 }
 
 impl StoreTable {
-    pub const ALL: [StoreTable; 73] = [
+    pub const ALL: [StoreTable; 74] = [
         StoreTable::Meta,
         StoreTable::Account,
         StoreTable::Host,
@@ -207,6 +208,7 @@ impl StoreTable {
         StoreTable::DepartedHost,
         StoreTable::LastBackup,
         StoreTable::HostSurvey,
+        StoreTable::BackupSchedules,
         StoreTable::Applied,
     ];
 

@@ -3,6 +3,7 @@
 use super::{CoordinatorHealth, HealthInputs, Problem, ProblemKind, spare_voters};
 use crate::health_exchange::refuses_clients;
 use crate::replication::CLOCK_OFF_MS;
+use lote_core::state::BackupFault;
 use lote_types::protocol::coordinator_health::{CoordinatorCondition, CopiesHealth};
 
 /// Do not report a cluster time that is ahead by less than this: it corrects itself within minutes.
@@ -17,6 +18,7 @@ pub(super) fn find_problems(inputs: &HealthInputs) -> Vec<Problem> {
     diagnosis.check_clocks();
     diagnosis.check_uploads();
     diagnosis.check_copies();
+    diagnosis.check_backups();
     diagnosis.check_lost_workers();
     diagnosis.check_unfit_workers();
     diagnosis.check_held_jobs();
@@ -183,6 +185,26 @@ impl Diagnosis<'_> {
                  costs files (`lote storage copies 2`)"
             );
             self.report(ProblemKind::SingleCopy, true, text);
+        }
+    }
+
+    fn check_backups(&mut self) {
+        let inputs = self.inputs;
+
+        for (name, fault) in &inputs.backup_faults {
+            let text = match fault {
+                // The reason names paths.
+                BackupFault::Failed { reason } if inputs.is_operator => {
+                    format!("the last scheduled backup on {name} failed: {reason}")
+                }
+                BackupFault::Failed { .. } => format!("the last scheduled backup on {name} failed"),
+                BackupFault::Late { without_success_ms } => format!(
+                    "no scheduled backup on {name} has succeeded for {} (check its timer, or run \
+                     `lote backup --forget-schedule` there)",
+                    lote_types::format::age(*without_success_ms)
+                ),
+            };
+            self.report(ProblemKind::Backup, false, text);
         }
     }
 

@@ -1,0 +1,78 @@
+//! `lote backup --every`: tells the cluster about each run, so that `lote status` reports a backup
+//! that has failed or is late. Lote does not start the runs; a timer or cron does.
+
+use anyhow::{Context, ensure};
+use lote_api::backups::{BackupEvent, BackupScheduleReport, SCHEDULE_PATH};
+use lote_client::api_error::UNKNOWN_ROUTE_CODES;
+use lote_client::env_file::ENV_FILE;
+use lote_client::{Client, error_code};
+use lote_shared::network::PeerIdentity;
+use lote_types::parse::duration::Seconds;
+use std::path::{Path, PathBuf};
+
+/// The backup schedule of the coordinator that owns a data folder.
+pub(super) struct Schedule {
+    data_dir: PathBuf,
+    coordinator: String,
+}
+
+impl Schedule {
+    pub(super) fn of(data_dir: &Path) -> anyhow::Result<Schedule> {
+        let identity = PeerIdentity::load(&data_dir.join("coordinator/identity"));
+        let identity = identity.with_context(|| {
+            format!(
+                "a backup schedule belongs to a coordinator, so --data-dir must name its data \
+                 folder, not {}",
+                data_dir.display()
+            )
+        })?;
+        Ok(Schedule { data_dir: data_dir.to_owned(), coordinator: identity.peer().to_string() })
+    }
+
+    /// Makes one backup, and reports its start and its result.
+    pub(super) fn run<T>(
+        &self,
+        period: Seconds,
+        make_backup: impl FnOnce() -> anyhow::Result<T>,
+    ) -> anyhow::Result<T> {
+        ensure!(period.0 > 0, "--every is 0; give the time between two backups, such as 1d");
+
+        // The backup matters more than its record.
+        let warn = |error| eprintln!("lote: `lote status` cannot watch this backup: {error:#}");
+        let has_started = self.report(BackupEvent::Started { period_seconds: period.0 });
+        let has_started = has_started.map_err(warn).is_ok();
+
+        let result = make_backup();
+        if has_started {
+            let end = match &result {
+                Ok(_) => BackupEvent::Succeeded,
+                Err(error) => BackupEvent::Failed { reason: format!("{error:#}") },
+            };
+            self.report(end).unwrap_or_else(warn);
+        }
+        result
+    }
+
+    pub(super) fn forget(&self) -> anyhow::Result<()> {
+        self.report(BackupEvent::Forget)
+    }
+
+    fn report(&self, event: BackupEvent) -> anyhow::Result<()> {
+        let report = BackupScheduleReport { coordinator: self.coordinator.clone(), event };
+        let body = serde_json::to_value(report)?;
+
+        let is_recorded = crate::block_on(async {
+            let client = Client::from_env_file(&self.data_dir.join(ENV_FILE))?;
+            match client.post_repeatable(SCHEDULE_PATH, &body).await {
+                Ok(answer) => Ok(serde_json::from_slice::<bool>(&answer)?),
+                Err(error) if UNKNOWN_ROUTE_CODES.contains(&error_code(&error)) => Ok(false),
+                Err(error) => Err(error),
+            }
+        })??;
+        ensure!(
+            is_recorded,
+            "the cluster records backup schedules only from version 13; see `lote upgrade status`"
+        );
+        Ok(())
+    }
+}

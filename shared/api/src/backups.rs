@@ -1,0 +1,30 @@
+//! The reports from which the cluster knows whether a scheduled backup has failed or is late.
+
+use serde::{Deserialize, Serialize};
+
+/// `lote backup --every` posts a [`BackupScheduleReport`] to this path before and after its work.
+/// The answer is `false` if the cluster's version cannot record it.
+pub const SCHEDULE_PATH: &str = "/lote/backup/schedule";
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub struct BackupScheduleReport {
+    /// The peer id of the coordinator on whose machine the backup runs.
+    pub coordinator: String,
+    #[serde(flatten)]
+    pub event: BackupEvent,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(tag = "event", rename_all = "camelCase", rename_all_fields = "camelCase")]
+pub enum BackupEvent {
+    Started {
+        period_seconds: u64,
+    },
+    Succeeded,
+    Failed {
+        reason: String,
+    },
+    /// The coordinator has no schedule any more.
+    Forget,
+}
