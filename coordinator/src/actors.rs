@@ -31,6 +31,7 @@ mod packages;
 pub mod panic_guard;
 mod pool_actor;
 mod pool_mounts;
+pub(crate) mod saved_ends;
 mod session_codec;
 pub mod signed_urls;
 mod task_users;

@@ -7,6 +7,7 @@ use crate::machine::address::AnnouncedAddress;
 use crate::machine::clock::HostClock;
 use crate::machine::known_folders::KnownFolders;
 use crate::session::outbox::HostOutbox;
+use crate::session::saved_ends::EndStore;
 use crate::snapshots::SnapshotStore;
 use crate::terminals::Terminals;
 use crate::transfer::{DownloadSource, Retries, UploadSink};
@@ -39,6 +40,7 @@ pub struct HostContext {
     pub clock: HostClock,
     pub keeper: KeeperLink,
     pub outgoing: HostOutbox,
+    pub(crate) ends: Arc<EndStore>,
     pub source: Arc<dyn DownloadSource>,
     pub sink: Arc<dyn UploadSink>,
     pub retries: Retries,

@@ -445,6 +445,7 @@ impl HostLoop {
             }
             SessionEvent::Message(message) => self.on_leader(message),
             SessionEvent::Acknowledged(acknowledged) => {
+                self.context.ends.acknowledge(&acknowledged);
                 for (node, attempts) in acknowledged {
                     if let Some(node) = self.nodes.get(&node) {
                         signal(&node.actor, ToNode::Acknowledged(attempts));
@@ -500,6 +501,7 @@ impl HostLoop {
         )));
 
         let keep: Arc<BTreeSet<AttemptRef>> = Arc::new(welcome.keep.into_iter().collect());
+        self.context.ends.retain(&keep);
         for node in self.nodes.values() {
             signal(&node.actor, ToNode::Session { keep: Arc::clone(&keep), restarted });
         }

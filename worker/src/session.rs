@@ -9,11 +9,14 @@
 pub mod coordinators;
 pub mod leader_search;
 pub mod outbox;
+pub mod saved_ends;
+mod unacknowledged_ends;
 
 use crate::machine::clock::HostClock;
 use crate::session::coordinators::KnownCoordinators;
 use crate::session::leader_search::{LeaderSearch, NextDial};
 use crate::session::outbox::{Acknowledged, HostOutbox, LeaderBuild};
+use crate::session::saved_ends::EndStore;
 use crate::transfer::cluster_store::StorageEndpoints;
 use lote_keeper::sys::boottime_ms;
 use lote_shared::network::{
@@ -21,8 +24,8 @@ use lote_shared::network::{
     SendHalf,
 };
 use lote_types::protocol::host::{
-    Greeting, Hello, HelloResponse, HostMessage, LeaderMessage, LeaderRedirect, LeaseRenewal,
-    SessionFrame, Welcome,
+    EndsRecorded, Greeting, Hello, HelloResponse, HostMessage, LeaderMessage, LeaderRedirect,
+    LeaseRenewal, SessionFrame, Welcome,
 };
 use lote_types::protocol::session;
 use lote_types::protocol::session::LeaseClock;
@@ -44,6 +47,8 @@ const OPEN_TIMEOUT: Duration = Duration::from_secs(1);
 const FRAME_BATCH_MAX: usize = 64;
 /// The host logs a warning if no coordinator has accepted it for this many milliseconds.
 const NO_SESSION_WARNING_MS: u64 = 30_000;
+/// A host that is refused asks again several times a second, but logs that only this often.
+const REFUSAL_LOG_INTERVAL_MS: u64 = 600_000;
 
 /// A coordinator and where it may be reached.
 pub type Coordinator = (PeerId, Vec<Multiaddr>);
@@ -111,6 +116,7 @@ impl SessionTask {
         let mut search = LeaderSearch::default();
         // Since when no coordinator has accepted the host; `None` once the warning was logged.
         let mut no_session_since_ms = Some(boottime_ms());
+        let mut next_refusal_log_ms = 0;
         loop {
             search.set_coordinators(&self.coordinators.peers());
             // There is always a coordinator to try, because an update with an empty list of
@@ -138,11 +144,14 @@ impl SessionTask {
                     if self.events.send(SessionEvent::Refused).await.is_err() {
                         return;
                     }
-                    tracing::error!(
-                        %peer,
-                        %error,
-                        "no session: the leader refused this host; retrying"
-                    )
+                    if boottime_ms() >= next_refusal_log_ms {
+                        next_refusal_log_ms = boottime_ms() + REFUSAL_LOG_INTERVAL_MS;
+                        tracing::error!(
+                            %peer,
+                            %error,
+                            "no session: the leader refused this host; retrying"
+                        );
+                    }
                 }
                 _ => tracing::info!(%peer, %error, "no session with the coordinator; retrying"),
             }
@@ -166,6 +175,7 @@ impl SessionTask {
             }
 
             if welcomed {
+                next_refusal_log_ms = 0;
                 no_session_since_ms = Some(boottime_ms());
                 search.set_coordinators(&self.coordinators.peers());
                 search.welcomed(peer);
@@ -228,6 +238,8 @@ impl SessionTask {
         let (restarted, acknowledged) = outgoing.on_answer(resume)?;
         self.send_event(SessionEvent::Acknowledged(acknowledged)).await?;
 
+        self.send_saved_ends(peer, timeout_ms).await?;
+
         let (reply, hello) = oneshot::channel();
         self.send_event(SessionEvent::NeedHello(reply)).await?;
         let hello = hello.await.map_err(|_| Error::HostGone)?;
@@ -268,6 +280,28 @@ impl SessionTask {
             result = self.read_loop(peer, &mut receive, &signals, lease_ms, is_released) => result,
             result = self.write_loop(&mut send, &signals, lease_ms, is_released) => result,
         }
+    }
+
+    /// Tells the leader which attempts ended before this machine restarted. This must come before
+    /// `Hello`, whose new boot id makes the leader run all other attempts again.
+    async fn send_saved_ends(&self, leader: PeerId, timeout_ms: u64) -> Result<(), Error> {
+        let Some(store) = self.outgoing.end_store() else { return Ok(()) };
+
+        for (file, ends) in store.of_earlier_boots().await {
+            match self.network.open(leader, Protocol::Ends).await {
+                Err(OpenError::NotServed) => tracing::warn!(
+                    "the leader's release cannot record tasks that ended before this machine \
+                     restarted; they will run again"
+                ),
+                stream => {
+                    let (mut send, mut receive) = stream?.split();
+                    send.send(&ends).await?;
+                    let EndsRecorded = receive_handshake(&mut receive, timeout_ms).await?;
+                }
+            }
+            EndStore::remove(file).await;
+        }
+        Ok(())
     }
 
     fn renew_lease(&self, lease: &LeaseRenewal) {

@@ -136,6 +136,7 @@ impl ConnectionHandler for StreamHandler {
                 Protocol::Condition => &[Protocol::Condition],
                 Protocol::Tunnel => &[Protocol::Tunnel],
                 Protocol::People => &[Protocol::People],
+                Protocol::Ends => &[Protocol::Ends],
             };
             return Poll::Ready(ConnectionHandlerEvent::OutboundSubstreamRequest {
                 protocol: SubstreamProtocol::new(Negotiation(offer), reply),

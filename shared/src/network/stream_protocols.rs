@@ -37,11 +37,14 @@ pub enum Protocol {
     Tunnel,
     /// A worker's requests on behalf of the users of its machine (`protocol::local_sign_in`).
     People,
+    /// The ends of attempts that a worker saved before its machine restarted
+    /// (`protocol::host::SavedEnds`).
+    Ends,
 }
 
 impl Protocol {
     /// Every protocol, in the order of [`Protocol::index`].
-    pub const ALL: [Protocol; 13] = [
+    pub const ALL: [Protocol; 14] = [
         Protocol::Session,
         Protocol::Files,
         Protocol::Data,
@@ -55,6 +58,7 @@ impl Protocol {
         Protocol::Condition,
         Protocol::Tunnel,
         Protocol::People,
+        Protocol::Ends,
     ];
 
     /// The name negotiated on the wire; the last part is the version of the protocol's framing.
@@ -73,13 +77,18 @@ impl Protocol {
             Protocol::Condition => "/lote/condition/1",
             Protocol::Tunnel => "/lote/tunnel/1",
             Protocol::People => "/lote/people/1",
+            Protocol::Ends => "/lote/ends/1",
         }
     }
 
     /// Whether a member of this role may open such a stream to another.
     pub const fn may_open(self, role: PeerRole) -> bool {
         match self {
-            Protocol::Session | Protocol::Output | Protocol::Swarm | Protocol::People => {
+            Protocol::Session
+            | Protocol::Output
+            | Protocol::Swarm
+            | Protocol::People
+            | Protocol::Ends => {
                 matches!(role, PeerRole::Worker)
             }
             Protocol::Files
@@ -106,7 +115,8 @@ impl Protocol {
             | Protocol::Output
             | Protocol::Storage
             | Protocol::Condition
-            | Protocol::People => matches!(role, PeerRole::Coordinator),
+            | Protocol::People
+            | Protocol::Ends => matches!(role, PeerRole::Coordinator),
             Protocol::Files | Protocol::Data | Protocol::Swarm | Protocol::Tunnel => true,
         }
     }
@@ -121,7 +131,8 @@ impl Protocol {
             | Protocol::Snapshot
             | Protocol::Build
             | Protocol::Storage
-            | Protocol::Condition => 4,
+            | Protocol::Condition
+            | Protocol::Ends => 4,
             // Allow several times one person's limit of tunnels, so that one person cannot block
             // other people.
             Protocol::Tunnel => 2_048,
@@ -139,7 +150,7 @@ impl Protocol {
     /// streams are refused as busy.
     pub(super) const fn accept_queue_max(self) -> usize {
         match self {
-            Protocol::Session | Protocol::Tunnel => 256,
+            Protocol::Session | Protocol::Tunnel | Protocol::Ends => 256,
             Protocol::Snapshot | Protocol::Build | Protocol::Storage | Protocol::Condition => 4,
             Protocol::Files
             | Protocol::Data
@@ -155,7 +166,9 @@ impl Protocol {
     /// header frame.
     pub const fn frame_bytes_max(self) -> u32 {
         match self {
-            Protocol::Session | Protocol::Raft | Protocol::Engine => 16 * 1024 * 1024,
+            Protocol::Session | Protocol::Raft | Protocol::Engine | Protocol::Ends => {
+                16 * 1024 * 1024
+            }
             Protocol::Snapshot | Protocol::Condition | Protocol::Tunnel | Protocol::People => {
                 64 * 1024
             }
@@ -216,6 +229,7 @@ mod tests {
             (Protocol::Condition, true, false, true, false),
             (Protocol::Tunnel, true, false, true, true),
             (Protocol::People, false, true, true, false),
+            (Protocol::Ends, false, true, true, false),
         ];
         for (protocol, coordinator_opens, worker_opens, coordinator_serves, worker_serves) in cases
         {

@@ -15,6 +15,7 @@ use crate::hooks::HookRunner;
 use crate::machine::clock::HostClock;
 use crate::machine::known_folders::KnownFolders;
 use crate::session::outbox::HostOutbox;
+use crate::session::saved_ends::EndStore;
 use crate::session::{SessionEvent, SessionTask};
 use crate::users::TaskUsers;
 use crate::users::local_users::LocalPeople;
@@ -140,7 +141,8 @@ impl Supervisor {
     ) -> HostContext {
         let config = &self.config;
         let store = Arc::new(self.store.clone());
-        let outgoing = HostOutbox::new();
+        let ends = EndStore::new(&config.data_dir, boot);
+        let outgoing = HostOutbox::with_end_store(Arc::clone(&ends));
         let hooks = HookRunner::new(config.hooks.clone(), &config.data_dir, outgoing.clone());
         let program = config.keeper_command.first();
 
@@ -152,6 +154,7 @@ impl Supervisor {
             clock,
             keeper,
             outgoing,
+            ends,
             source: store.clone(),
             sink: store,
             retries: config.retries,
@@ -225,6 +228,8 @@ impl Supervisor {
         events: mpsc::Sender<SessionEvent>,
         lease: Arc<Mutex<LeaseClock>>,
     ) {
+        actix_rt::spawn(Arc::clone(&context.ends).keep_saving());
+
         let session = SessionTask {
             network: self.network.clone(),
             coordinators: self.coordinators.clone(),

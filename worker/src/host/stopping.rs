@@ -69,8 +69,14 @@ impl HostLoop {
         }
     }
 
-    /// Runs the host until the leader has acknowledged the end of every attempt, or the time is up.
+    /// Reports the end of every attempt, and saves those that no leader acknowledges in time.
     async fn wind_down(&mut self, limit: Duration) {
+        self.run_until_quiet(limit).await;
+        self.context.ends.save().await;
+    }
+
+    /// Runs the host until the leader has acknowledged the end of every attempt, or the time is up.
+    async fn run_until_quiet(&mut self, limit: Duration) {
         let mut deadline = Instant::now() + limit;
         let mut poll = tokio::time::interval(QUIET_POLL_INTERVAL);
         while Instant::now() < deadline {

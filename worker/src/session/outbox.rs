@@ -5,6 +5,7 @@
 //! final report. When the leader acknowledges that message, the node is informed and lets the
 //! keeper discard the exit record.
 
+use super::saved_ends::EndStore;
 use lote_types::model::{
     AttemptRef, BootReport, FAULTS_PROTOCOL, HOOKS_PROTOCOL, HookReport, NodeKey, REBOOT_PROTOCOL,
     SURVEY_PROTOCOL,
@@ -64,6 +65,8 @@ struct OutboxState {
 pub struct HostOutbox {
     state: Arc<Mutex<OutboxState>>,
     wake: Arc<Notify>,
+    /// `None` for a host that has no disk.
+    ends: Option<Arc<EndStore>>,
 }
 
 impl HostOutbox {
@@ -77,7 +80,16 @@ impl HostOutbox {
             held_hook_reports: Vec::new(),
             last_sent: 0,
         };
-        HostOutbox { state: Arc::new(Mutex::new(state)), wake: Arc::default() }
+        HostOutbox { state: Arc::new(Mutex::new(state)), wake: Arc::default(), ends: None }
+    }
+
+    /// An outbox whose final reports outlive a restart of the machine.
+    pub(crate) fn with_end_store(ends: Arc<EndStore>) -> HostOutbox {
+        HostOutbox { ends: Some(ends), ..HostOutbox::new() }
+    }
+
+    pub(crate) fn end_store(&self) -> Option<&Arc<EndStore>> {
+        self.ends.as_ref()
     }
 
     /// Whether the leader understands all messages, that is, does not run an older release.
@@ -88,6 +100,10 @@ impl HostOutbox {
     /// Queues a message for the leader until it is acknowledged, even across reconnects. Drops
     /// content that the leader is too old to read.
     pub fn push(&self, message: HostMessage) {
+        if let Some(ends) = &self.ends {
+            ends.record(&message);
+        }
+
         let mut state = self.state.lock();
         let message = match (state.leader, message) {
             (LeaderBuild::Current { protocol }, HostMessage::Hook(report))

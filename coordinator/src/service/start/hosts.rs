@@ -4,7 +4,7 @@
 use super::StartContext;
 use crate::actors::input_locator::InputLocator;
 use crate::actors::message_builder::MessageBuilder;
-use crate::actors::{LeaderActors, LeaderDependencies};
+use crate::actors::{LeaderActors, LeaderDependencies, saved_ends};
 use crate::chunks::swarm::Holdings;
 use crate::node_files::{self, HostFiles};
 use crate::service::{Error, accept_sessions};
@@ -45,6 +45,12 @@ impl Scheduler {
 
     /// Accepts the sessions of hosts. A coordinator that does not lead redirects them.
     pub(super) fn serve_sessions(&self, context: &StartContext) -> Result<(), Error> {
+        // This comes first, because a host discards its saved ends if a coordinator that accepts
+        // its session does not serve them.
+        let incoming = context.network.accept(Protocol::Ends)?;
+        let serving = saved_ends::serve(incoming, context.engine.clone());
+        context.background.spawn("recording the saved ends of hosts", serving);
+
         let incoming = context.network.accept(Protocol::Session)?;
         let serving = accept_sessions(incoming, Arc::clone(&self.actors), context.members.clone());
         context.background.spawn("accepting sessions of hosts", serving);

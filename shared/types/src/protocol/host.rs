@@ -373,6 +373,18 @@ impl HostMessage {
     }
 }
 
+/// The final [`HostMessage::Report`] messages, and their [`HostMessage::Facts`], that no leader
+/// acknowledged before the host's machine restarted.
+///
+/// The host sends them on a stream of `Protocol::Ends` before its [`Hello`], whose new boot id
+/// would make the leader run these attempts again. The answer is [`EndsRecorded`].
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct SavedEnds(pub Vec<HostMessage>);
+
+/// Confirms that each message of [`SavedEnds`] is durable or outdated.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub struct EndsRecorded;
+
 /// A node's readiness as its host sees it; the node state that the API shows is derived from this
 /// and from the cluster state.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
