@@ -12,13 +12,16 @@ groups:
           description: "`lote storage status` shows more. Start every coordinator that is down."
 
       - alert: LoteNoMajority
-        expr: sum(up{job="lote"}) * 2 <= count(up{job="lote"})
+        # The second half is for coordinators that run, but cannot reach each other.
+        expr: >-
+          sum(up{job="lote"}) * 2 <= count(up{job="lote"})
+          or max(lote_coordinators{answers="true"} - ignoring (answers) lote_coordinators{answers="false"}) <= 0
         for: 2m
         labels:
           severity: critical
         annotations:
           summary: No majority of the coordinators answers, so nothing can be written
-          description: "Start the coordinators that are down: `lote status` names them."
+          description: "Start the coordinators that are down, or repair the network between them: `lote status` names them."
 
       - alert: LoteProblem
         expr: max by (kind) (lote_problems_by_kind{kind!="lost_files"}) > 0

@@ -6,6 +6,7 @@ pub mod batch;
 pub mod bearer;
 pub mod blob;
 mod jwt;
+pub mod own_clock;
 pub mod person_token;
 pub mod rights;
 pub mod task_token;

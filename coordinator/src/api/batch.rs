@@ -34,6 +34,7 @@ use super::is_secure;
 use super::native::PrometheusMetrics;
 use crate::auth::batch as auth;
 use crate::auth::bearer::Bearer;
+use crate::auth::own_clock::{OwnClock, WRONG_CLOCK_REASON};
 use crate::engine::Engine;
 use crate::{audit, clock};
 use access::AccessProperties;
@@ -81,6 +82,7 @@ pub struct BatchApi {
     /// The domain under which accounts have their own host names, as configured in
     /// [`PublicEndpoints`](crate::join::PublicEndpoints).
     pub domain: Option<String>,
+    pub own_clock: OwnClock,
 }
 
 impl std::fmt::Debug for BatchApi {
@@ -90,6 +92,15 @@ impl std::fmt::Debug for BatchApi {
 }
 
 impl BatchApi {
+    /// Replaces a failed authentication by `ServerBusy` while the cause may be this coordinator's
+    /// clock.
+    pub(crate) fn allow_for_own_clock(&self, error: Error) -> Error {
+        if error.code == Code::AuthenticationFailed && self.own_clock.is_wrong() {
+            return Error::new(Code::ServerBusy).because(WRONG_CLOCK_REASON);
+        }
+        error
+    }
+
     /// Creates the interface with the system's clock.
     pub fn new(
         engine: Engine,
@@ -102,6 +113,7 @@ impl BatchApi {
             metrics,
             clock: Arc::new(clock::wall),
             is_alone: false,
+            own_clock: OwnClock::default(),
             domain: None,
         }
     }
@@ -215,7 +227,7 @@ pub(crate) async fn authenticate_caller(
     request: &HttpRequest,
     api: &BatchApi,
 ) -> Result<BatchCaller, Error> {
-    match authenticate(request, api, (api.clock)()) {
+    let result = match authenticate(request, api, (api.clock)()) {
         Err(_) if auth::bearer_token(&signed_parts(request)).is_some() => {
             api.engine.linearize().await?;
             authenticate(request, api, (api.clock)())
@@ -231,7 +243,8 @@ pub(crate) async fn authenticate_caller(
             authenticate(request, api, (api.clock)())
         }
         result => result,
-    }
+    };
+    result.map_err(|error| api.allow_for_own_clock(error))
 }
 
 /// Runs a Batch operation on behalf of another API, such as the management API, which has already

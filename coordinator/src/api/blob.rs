@@ -44,12 +44,13 @@ mod tier_and_tags;
 mod unsupported_headers;
 pub(crate) mod xml;
 
+use crate::auth::own_clock::{OwnClock, WRONG_CLOCK_REASON};
 use crate::chunks::blob_address;
 use crate::chunks::storage::FileStorage;
 use crate::engine::Unavailable;
 use actix_web::web::{Data, Payload, ServiceConfig, to};
 use actix_web::{HttpRequest, HttpResponse};
-use error::Error;
+use error::{Code, Error};
 use lote_core::state::blobs::{AccessPolicy, BlobAction, BlobCatalog, owners};
 use lote_shared::keyed_lock::KeyedLock;
 use lote_types::model::{AccountId, Owner};
@@ -68,6 +69,7 @@ pub struct BlobApi {
     pub storage: FileStorage,
     /// The account to use when a request names no account.
     pub default_account: String,
+    pub own_clock: OwnClock,
     /// The memory budget for uploads, in MiB. An upload waits while the budget is used up.
     upload_memory: Arc<Semaphore>,
     /// Serialises the appends to each blob.
@@ -82,6 +84,7 @@ impl BlobApi {
         BlobApi {
             storage,
             default_account: default_account.to_owned(),
+            own_clock: OwnClock::default(),
             upload_memory: Arc::new(Semaphore::new(UPLOAD_MEMORY_MIB)),
             append_locks: Arc::default(),
         }
@@ -203,7 +206,13 @@ pub fn service(cfg: &mut ServiceConfig, state: BlobApi) {
 async fn handle(request: HttpRequest, payload: Payload, api: Data<BlobApi>) -> HttpResponse {
     let mut body = body::BodyStream::new(payload);
     let common_headers = respond::CommonHeaders::for_request(&request);
-    let result = dispatch(&request, &mut body, &api).await;
+    let result = dispatch(&request, &mut body, &api).await.map_err(|error| match error.code {
+        Code::AuthenticationFailed if api.own_clock.is_wrong() => {
+            Error::new(Code::ServerBusy).because(WRONG_CLOCK_REASON)
+        }
+        _ => error,
+    });
+
     match result {
         Ok(response) => common_headers.finish(response),
         Err(error) => {

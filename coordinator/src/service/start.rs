@@ -15,6 +15,7 @@ use self::http::{HttpServers, Listeners, RouteSources};
 use self::membership::Discovery;
 use self::storage::StorageServices;
 use super::{Coordinator, CoordinatorConfig, Error, StartConsole, TestOverrides};
+use crate::auth::own_clock::OwnClock;
 use crate::background::BackgroundTasks;
 use crate::chunks::copies_status::CopiesStatus;
 use crate::discovery::MemberDirectory;
@@ -140,6 +141,13 @@ fn replication_config(config: &CoordinatorConfig) -> ReplicationConfig {
         settings.elsewhere = joinable.peers.clone();
     }
     settings
+}
+
+impl StartContext {
+    fn own_clock(&self) -> OwnClock {
+        let replica = Arc::clone(&self.replica);
+        OwnClock::new(move || replica.clocks().is_off)
+    }
 }
 
 /// The checks of this coordinator's own health.

@@ -125,7 +125,8 @@ impl VouchedRequest {
         let VouchedRequest { request, voucher } = self;
         voucher
             .check(clock::wall(), request.as_bytes(), api.is_alone)
-            .map_err(|reason| authentication_failed(format!("The voucher: {reason}.")))?;
+            .map_err(|reason| authentication_failed(format!("The voucher: {reason}.")))
+            .map_err(|error| api.allow_for_own_clock(error))?;
 
         let (role, may_vouch) = api.engine.read(|cluster| {
             (

@@ -146,6 +146,7 @@ fn batch_api(context: &StartContext, files: &Arc<HostFiles>) -> BatchApi {
     BatchApi {
         is_alone: context.config.joinable.is_none(),
         domain: context.config.front.domain.clone(),
+        own_clock: context.own_clock(),
         ..BatchApi::new(context.engine.clone(), Arc::clone(files) as _, metrics)
     }
 }

@@ -53,7 +53,8 @@ impl StorageServices {
         let files = FileStorage::new(Arc::new(engine.clone()), chunks, clock::wall)
             .with_replicas(replicas.clone())
             .with_quota(engine.clone());
-        let blob_api = BlobApi::new(files.clone(), &config.account_name);
+        let mut blob_api = BlobApi::new(files.clone(), &config.account_name);
+        blob_api.own_clock = context.own_clock();
 
         let leadership = context.leadership.clone();
         let is_leader = move || leadership.borrow().is_ours;

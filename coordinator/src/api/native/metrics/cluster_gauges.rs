@@ -34,8 +34,12 @@ pub(super) fn gauges(cluster: &Cluster, now: Timestamp) -> Registry {
     add_gpus(&mut registry, cluster);
     add_queue(&mut registry, cluster, now);
 
-    let undelivered =
-        cluster.accounts().flat_map(|(account, _)| cluster.jobs_with_waiting_results(account));
+    // Count the jobs that `lote job list` marks. A marker alone may be left from an upload that
+    // an outage interrupted.
+    let undelivered = cluster
+        .accounts()
+        .flat_map(|(account, _)| cluster.jobs_with_waiting_results(account))
+        .filter(|job| cluster.results_delay(job.key, None, now).is_some());
     add_gauge(
         &mut registry,
         "jobs_with_undelivered_results",
