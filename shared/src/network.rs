@@ -17,6 +17,8 @@
 //!   again with jitter.
 //! * A broken connection is re-established by the next [`Network::open`]; nothing here redials by
 //!   itself.
+//! * After a failed dial, a coordinator is also tried at loopback. With
+//!   [`NetworkConfig::discover`], one that stays away is searched for (`discovery.rs`).
 //! * Everything is bounded: queues, streams per peer and protocol, handshakes, connections, frames.
 //!
 //! The identity file is all that survives a crash. The caller sets the allow-list and the addresses
@@ -28,6 +30,8 @@ mod allow_list;
 mod behaviour;
 mod config;
 mod connection_handler;
+mod dial_failures;
+mod discovery;
 mod driver;
 mod error;
 mod handle;
@@ -46,8 +50,8 @@ mod stream_transport;
 #[cfg(test)]
 mod tests;
 
-pub use addresses::multiaddr;
-pub use config::NetworkConfig;
+pub use addresses::{host_and_port, multiaddr};
+pub use config::{DiscoveryMode, NetworkConfig};
 pub use error::{Error, OpenError};
 pub use handle::{IncomingStreams, Network};
 pub use handshake_limit::address_group;
@@ -75,6 +79,7 @@ struct NetworkShared {
     members: allow_list::AllowList,
     acceptors: admission::Acceptors,
     addresses: addresses::AddressBook,
+    dial_failures: Mutex<dial_failures::DialFailures>,
     listen_addresses: Mutex<Vec<Multiaddr>>,
     connected: Mutex<BTreeSet<PeerId>>,
     /// Fires when the driver has ended.

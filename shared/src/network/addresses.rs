@@ -1,4 +1,5 @@
-//! Where peers can be reached: addresses given by the join token, the member list, or a setting.
+//! Where peers can be reached: addresses given by the join token, the member list, or a setting,
+//! and addresses that a search has found.
 //!
 //! Names are resolved at each dial, so that a machine that moved is found again.
 
@@ -6,7 +7,7 @@ use super::MultiaddrProtocol;
 use libp2p::{Multiaddr, PeerId};
 use parking_lot::Mutex;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
-use std::net::IpAddr;
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use std::time::Duration;
 
 /// The maximum number of addresses per peer; the oldest address is evicted first.
@@ -27,9 +28,11 @@ type AddressesByPeer = BTreeMap<PeerId, VecDeque<Multiaddr>>;
 #[derive(Default)]
 pub(super) struct AddressBook {
     configured: Mutex<AddressesByPeer>,
-    /// The addresses from multicast discovery. A forged address is harmless: every peer must prove
+    /// The addresses that a search has found. A forged address is harmless: every peer must prove
     /// its identity when it is dialled.
     discovered: Mutex<AddressesByPeer>,
+    /// The names that only a search looks up, because a look-up may delay a dial by seconds.
+    host_names: Mutex<BTreeMap<PeerId, String>>,
 }
 
 fn insert_address(
@@ -59,22 +62,10 @@ impl AddressBook {
         }
     }
 
-    /// Records an address that was announced by multicast.
+    /// Records an address that a search has found.
     pub(super) fn add_discovered(&self, peer: PeerId, address: Multiaddr) {
         if let Some(address) = without_peer(peer, address) {
             insert_address(&mut self.discovered.lock(), peer, address, DISCOVERED_MAX);
-        }
-    }
-
-    /// Removes a multicast address that has expired.
-    pub(super) fn remove_discovered(&self, peer: PeerId, address: Multiaddr) {
-        let address = strip_peer_id(address);
-        let mut discovered = self.discovered.lock();
-        if let Some(known) = discovered.get_mut(&peer) {
-            known.retain(|other| *other != address);
-            if known.is_empty() {
-                discovered.remove(&peer);
-            }
         }
     }
 
@@ -93,8 +84,18 @@ impl AddressBook {
         addresses
     }
 
+    pub(super) fn set_host_name(&self, peer: PeerId, name: String) {
+        self.host_names.lock().insert(peer, name);
+    }
+
+    pub(super) fn host_name(&self, peer: &PeerId) -> Option<String> {
+        self.host_names.lock().get(peer).cloned()
+    }
+
     pub(super) fn forget(&self, peer: &PeerId) {
         self.configured.lock().remove(peer);
+        self.discovered.lock().remove(peer);
+        self.host_names.lock().remove(peer);
     }
 }
 
@@ -105,6 +106,33 @@ pub fn multiaddr(host: &str, port: u16) -> Multiaddr {
         Err(_) => MultiaddrProtocol::Dns(host.into()),
     };
     Multiaddr::empty().with(host_part).with(MultiaddrProtocol::Tcp(port))
+}
+
+/// The reverse of [`multiaddr`]; `None` for an address of another form.
+pub fn host_and_port(address: &Multiaddr) -> Option<(String, u16)> {
+    let mut parts = address.iter();
+    let host = match parts.next()? {
+        MultiaddrProtocol::Ip4(ip) => ip.to_string(),
+        MultiaddrProtocol::Ip6(ip) => ip.to_string(),
+        _ => dns_name(address)?,
+    };
+
+    let MultiaddrProtocol::Tcp(port) = parts.next()? else { return None };
+    Some((host, port))
+}
+
+pub(super) fn is_loopback(address: &Multiaddr) -> bool {
+    host_and_port(address).is_some_and(|(host, _)| {
+        host == "localhost" || host.parse().is_ok_and(|ip: IpAddr| ip.is_loopback())
+    })
+}
+
+/// The address with the same port on this machine.
+pub(super) fn at_loopback(address: &Multiaddr) -> Option<Multiaddr> {
+    match address.iter().next()? {
+        MultiaddrProtocol::Ip6(_) => with_ip(address, Ipv6Addr::LOCALHOST.into()),
+        _ => with_ip(address, Ipv4Addr::LOCALHOST.into()),
+    }
 }
 
 /// Strips the final `/p2p/…` part; `None` if it names a different peer.
@@ -210,16 +238,19 @@ mod tests {
     }
 
     #[test]
-    fn what_was_heard_by_multicast_comes_last_and_goes_again() {
+    fn discovered_addresses_come_last_and_are_forgotten_with_their_peer() {
         let book = AddressBook::default();
         let peer = PeerId::random();
         let [told, heard] = [5, 6].map(|port| address(&format!("/ip4/10.0.0.1/tcp/{port}")));
         book.add_discovered(peer, heard.clone().with(MultiaddrProtocol::P2p(peer)));
         book.add_discovered(peer, told.clone());
         book.add(peer, told.clone());
-        assert_eq!(book.get(&peer), [told.clone(), heard.clone()]);
-        book.remove_discovered(peer, heard.with(MultiaddrProtocol::P2p(peer)));
-        assert_eq!((book.get(&peer), book.all_discovered().len()), (vec![told], 1));
+        assert_eq!(book.get(&peer), [told, heard]);
+
+        book.set_host_name(peer, "node1".to_owned());
+        book.forget(&peer);
+        assert_eq!((book.get(&peer), book.host_name(&peer)), (vec![], None));
+
         (0..2 * DISCOVERED_MAX)
             .for_each(|_| book.add_discovered(PeerId::random(), address("/ip4/10.0.0.1/tcp/7")));
         assert_eq!(book.all_discovered().len(), DISCOVERED_MAX);

@@ -67,6 +67,10 @@ impl AllowList {
         self.current.read().get(peer).cloned()
     }
 
+    pub(super) fn has_role(&self, peer: &PeerId, role: PeerRole) -> bool {
+        self.get(peer).is_some_and(|member| member.role == role)
+    }
+
     pub(super) fn get_removed(&self, peer: &PeerId) -> Option<Arc<AllowedPeer>> {
         self.removed.read().get(peer).cloned()
     }

@@ -5,7 +5,6 @@ use super::handshake_limit::HandshakeLimit;
 use super::{ConnectionEvent, NetworkShared};
 use libp2p::core::transport::PortUse;
 use libp2p::core::{Endpoint, Multiaddr};
-use libp2p::swarm::behaviour::toggle::Toggle;
 use libp2p::swarm::behaviour::{
     ConnectionClosed, ConnectionEstablished, DialFailure, ListenFailure,
 };
@@ -13,7 +12,7 @@ use libp2p::swarm::{
     ConnectionDenied, ConnectionId, FromSwarm, NetworkBehaviour, NotifyHandler, THandler,
     THandlerInEvent, THandlerOutEvent, ToSwarm,
 };
-use libp2p::{PeerId, connection_limits, mdns, ping};
+use libp2p::{PeerId, connection_limits, ping};
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 use std::task::{Context, Poll};
@@ -30,7 +29,6 @@ pub(super) struct Behaviour {
     handshake_limit: HandshakeLimit,
     limits: connection_limits::Behaviour,
     ping: ping::Behaviour,
-    discovery: Toggle<mdns::tokio::Behaviour>,
 }
 
 impl Behaviour {
@@ -39,14 +37,12 @@ impl Behaviour {
         handshake_limit: HandshakeLimit,
         limits: connection_limits::ConnectionLimits,
         ping: ping::Config,
-        discovery: Option<mdns::tokio::Behaviour>,
     ) -> Self {
         Self {
             streams: StreamsBehaviour::new(shared),
             handshake_limit,
             limits: connection_limits::Behaviour::new(limits),
             ping: ping::Behaviour::new(ping),
-            discovery: discovery.into(),
         }
     }
 }

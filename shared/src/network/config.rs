@@ -27,8 +27,22 @@ pub struct NetworkConfig {
     pub connect_timeout: Duration,
     /// The timeout of one [`super::Network::open`] with all its attempts.
     pub open_timeout: Duration,
-    /// Whether to announce this machine and discover peers by multicast on the local network.
+    /// Whether to use multicast and name look-ups to find peers.
     pub discover: bool,
+    /// What this member announces and looks for, if `discover` is set.
+    pub discovery_mode: DiscoveryMode,
+}
+
+/// The part that a machine takes in discovery.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum DiscoveryMode {
+    /// Announces itself, and searches for the coordinators that it has lost.
+    Coordinator,
+    /// Only searches for the coordinators that it has lost.
+    Worker,
+    /// Like `Coordinator`, but keeps the addresses of all peers for
+    /// [`super::Network::neighbours`], because it knows no peer id yet.
+    Newcomer,
 }
 
 impl NetworkConfig {
@@ -44,6 +58,7 @@ impl NetworkConfig {
             connect_timeout: Duration::from_secs(5),
             open_timeout: Duration::from_secs(15),
             discover: false,
+            discovery_mode: DiscoveryMode::Newcomer,
         }
     }
 }

@@ -1,26 +1,30 @@
 //! The one task that owns the swarm. It selects between the swarm's events and a bounded queue of
 //! commands, and awaits nothing else.
 
-use super::addresses::{need_resolving, resolve};
+use super::addresses::{at_loopback, is_loopback, need_resolving, resolve, strip_peer_id};
 use super::behaviour::{Behaviour, BehaviourEvent};
 use super::connection_handler::OpenStreamRequest;
 use super::error::OpenError;
-use super::{ConnectionEvent, NetworkShared};
+use super::{ConnectionEvent, NetworkShared, PeerRole};
 use futures::StreamExt as _;
 use libp2p::core::transport::ListenerId;
 use libp2p::swarm::dial_opts::{DialOpts, PeerCondition};
 use libp2p::swarm::{ConnectionId, DialError, ListenError, SwarmEvent};
-use libp2p::{Multiaddr, PeerId, Swarm, mdns, ping};
+use libp2p::{Multiaddr, PeerId, Swarm, ping};
 use std::collections::{BTreeMap, HashMap};
+use std::num::NonZeroU8;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::{broadcast, mpsc, oneshot};
 use tokio::task::JoinSet;
-use tokio::time::MissedTickBehavior;
+use tokio::time::{Instant, MissedTickBehavior};
 use tokio_util::sync::CancellationToken;
 
 /// The maximum number of requests that may wait for a connection to one peer.
 const WAITING_PER_PEER_MAX: usize = 256;
+/// How many addresses of a peer are tried at once. Each outdated address may take the whole timeout
+/// of a connection, and must not delay a newly found one.
+const CONCURRENT_ADDRESSES_MAX: NonZeroU8 = NonZeroU8::new(24).unwrap();
 
 /// A request from a handle to the driver.
 pub(super) enum NetworkCommand {
@@ -45,13 +49,13 @@ pub(super) struct NetworkDriver {
 }
 
 /// An attempt to connect to a peer, and the requests that wait for it.
-#[derive(Default)]
 pub(super) struct PendingDial {
+    began: Instant,
     waiting: Vec<OpenStreamRequest>,
     /// The id of the connection that is being dialled; `None` while DNS names are being resolved.
     connection: Option<ConnectionId>,
-    /// Addresses at which a different peer answered in this attempt.
-    wrong_addresses: Vec<Multiaddr>,
+    /// The addresses that are being dialled, without DNS names.
+    addresses: Vec<Multiaddr>,
 }
 
 impl NetworkDriver {
@@ -105,14 +109,28 @@ impl NetworkDriver {
             return;
         }
 
-        let addresses = self.shared.addresses.get(&peer);
-        let dial = PendingDial { waiting: vec![request], ..PendingDial::default() };
+        let addresses = self.addresses_to_try(peer);
+        let dial = PendingDial::new(request);
         if need_resolving(&addresses) {
             self.dials.insert(peer, dial);
             self.resolving.spawn(async move { (peer, resolve(addresses).await) });
         } else {
             self.dial(peer, dial, addresses);
         }
+    }
+
+    /// The known addresses of a peer. A coordinator that was not reached there is also tried at
+    /// loopback, since it may run on this machine, whose address has changed.
+    fn addresses_to_try(&self, peer: PeerId) -> Vec<Multiaddr> {
+        let mut addresses = self.shared.addresses.get(&peer);
+
+        let streams = &self.swarm.behaviour().streams;
+        let failures = self.shared.dial_failures.lock();
+        if failures.calls_for_loopback(&peer, |other| streams.is_connected(other)) {
+            let fallbacks: Vec<Multiaddr> = addresses.iter().filter_map(at_loopback).collect();
+            addresses.extend(fallbacks);
+        }
+        addresses
     }
 
     fn on_resolved(&mut self, peer: PeerId, addresses: Vec<Multiaddr>) {
@@ -123,11 +141,15 @@ impl NetworkDriver {
     }
 
     fn dial(&mut self, peer: PeerId, mut dial: PendingDial, addresses: Vec<Multiaddr>) {
+        dial.addresses.clone_from(&addresses);
+
+        // libp2p leaves out duplicates, and the addresses on which this member listens.
         let options = DialOpts::peer_id(peer)
             // Always dial: the driver has already decided that a dial is needed, from the same
             // events that libp2p would use.
             .condition(PeerCondition::Always)
             .addresses(addresses)
+            .override_dial_concurrency_factor(CONCURRENT_ADDRESSES_MAX)
             // Use a new port: two members that dial each other from their listening ports would
             // collide.
             .allocate_new_port()
@@ -138,7 +160,7 @@ impl NetworkDriver {
             Ok(()) => {
                 self.dials.insert(peer, dial);
             }
-            Err(error) => dial.fail(&open_error(peer, &error)),
+            Err(error) => self.give_up(peer, dial, &error),
         }
     }
 
@@ -149,17 +171,31 @@ impl NetworkDriver {
         }
 
         let Some(mut dial) = self.dials.remove(&peer) else { return };
-        if let DialError::WrongPeerId { address, .. } = error {
-            // A dial ends at the first address that connects, even to the wrong peer. So retry with
-            // the remaining addresses.
-            dial.wrong_addresses.push(super::addresses::strip_peer_id(address.clone()));
-            let mut remaining = self.shared.addresses.get(&peer);
-            remaining.retain(|address| !dial.wrong_addresses.contains(address));
-            if !remaining.is_empty() && !need_resolving(&remaining) {
+        if let DialError::WrongPeerId { address, obtained } = error
+            && is_loopback(address)
+        {
+            self.shared.dial_failures.lock().record_peer_at_loopback(peer, *obtained);
+        }
+
+        // A dial ends at the first address that connects, even to the wrong peer. So retry with the
+        // remaining addresses.
+        if let DialError::WrongPeerId { address, .. } | DialError::LocalPeerId { address } = error {
+            let wrong_address = strip_peer_id(address.clone());
+            let (wrong, remaining): (Vec<_>, Vec<_>) = std::mem::take(&mut dial.addresses)
+                .into_iter()
+                .partition(|address| *address == wrong_address);
+            if !wrong.is_empty() && !remaining.is_empty() {
                 return self.dial(peer, dial, remaining);
             }
         }
 
+        self.give_up(peer, dial, error);
+    }
+
+    fn give_up(&mut self, peer: PeerId, dial: PendingDial, error: &DialError) {
+        if self.shared.members.has_role(&peer, PeerRole::Coordinator) {
+            self.shared.dial_failures.lock().record(peer, dial.began, Instant::now());
+        }
         dial.fail(&open_error(peer, error));
     }
 
@@ -168,6 +204,7 @@ impl NetworkDriver {
         match event {
             ConnectionEvent::Connected(peer) => {
                 self.shared.connected.lock().insert(peer);
+                self.shared.dial_failures.lock().forget(&peer);
                 let waiting = self.dials.remove(&peer).map(|dial| dial.waiting).unwrap_or_default();
                 for request in waiting {
                     self.open(peer, request);
@@ -185,19 +222,6 @@ impl NetworkDriver {
     fn on_swarm_event(&mut self, event: SwarmEvent<BehaviourEvent>) {
         match event {
             SwarmEvent::Behaviour(BehaviourEvent::Streams(event)) => self.on_connection(event),
-            SwarmEvent::Behaviour(BehaviourEvent::Discovery(mdns::Event::Discovered(
-                discovered,
-            ))) => {
-                for (peer, address) in discovered {
-                    tracing::debug!(%peer, %address, "discovered a peer on the local network");
-                    self.shared.addresses.add_discovered(peer, address);
-                }
-            }
-            SwarmEvent::Behaviour(BehaviourEvent::Discovery(mdns::Event::Expired(expired))) => {
-                expired.into_iter().for_each(|(peer, address)| {
-                    self.shared.addresses.remove_discovered(peer, address)
-                });
-            }
             SwarmEvent::OutgoingConnectionError { peer_id: Some(peer), connection_id, error } => {
                 tracing::debug!(%peer, %error, "dial failed");
                 self.on_dial_failed(peer, connection_id, &error);
@@ -273,6 +297,11 @@ impl NetworkDriver {
 }
 
 impl PendingDial {
+    fn new(request: OpenStreamRequest) -> PendingDial {
+        let began = Instant::now();
+        PendingDial { began, waiting: vec![request], connection: None, addresses: Vec::new() }
+    }
+
     fn fail(self, error: &OpenError) {
         for request in self.waiting {
             request.reply.send(Err(error.clone())).ok();

@@ -4,6 +4,7 @@ use super::admission::{ACCEPTED, BUSY, NOT_ALLOWED, NOT_SERVED, REMOVED};
 use super::behaviour::Behaviour;
 use super::config::NetworkConfig;
 use super::connection_handler::{OpenStreamRequest, OpenedStream};
+use super::discovery::Discovery;
 use super::driver::{NetworkCommand, NetworkDriver};
 use super::error::{Error, OpenError};
 use super::handshake_limit::HandshakeLimit;
@@ -12,7 +13,7 @@ use super::stream_protocols::{PeerRole, Protocol};
 use super::{ConnectionEvent, MultiaddrProtocol, NetworkShared, muxer};
 use futures::future::BoxFuture;
 use libp2p::connection_limits::ConnectionLimits;
-use libp2p::{Multiaddr, PeerId, SwarmBuilder, mdns, noise, ping, tcp};
+use libp2p::{Multiaddr, PeerId, SwarmBuilder, noise, ping, tcp};
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::net::{IpAddr, TcpListener};
 use std::sync::Arc;
@@ -33,9 +34,6 @@ const STREAMS_PER_CONNECTION_MAX: usize = 256 + Protocol::Tunnel.streams_per_pee
 /// between members saves nothing.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(24 * 60 * 60);
 const LISTEN_TIMEOUT: Duration = Duration::from_secs(5);
-
-/// The interval between multicast queries, if discovery is enabled.
-const DISCOVERY_INTERVAL: Duration = Duration::from_secs(30);
 
 /// The maximum number of tries per `open` if the peer is busy or the connection breaks.
 const TRIES_MAX: u32 = 5;
@@ -96,20 +94,6 @@ impl Network {
         let multiplexer = || muxer::MuxerConfig::new(STREAMS_PER_CONNECTION_MAX);
         let behaviour_shared = shared.clone();
 
-        let discovery = config.discover.then(|| {
-            // A machine that moved is found again within a minute, and its old address expires in
-            // two.
-            let mdns_config = mdns::Config {
-                query_interval: DISCOVERY_INTERVAL,
-                ttl: 2 * DISCOVERY_INTERVAL,
-                ..Default::default()
-            };
-            mdns::tokio::Behaviour::new(mdns_config, config.identity.peer())
-        });
-        let discovery = discovery
-            .transpose()
-            .map_err(|error| Error::Transport(format!("multicast: {error}")))?;
-
         let handshakes_per_address_max = (config.handshakes_max as usize / 2).max(1);
         let mut swarm = SwarmBuilder::with_existing_identity(config.identity.keypair().clone())
             .with_tokio()
@@ -121,7 +105,6 @@ impl Network {
                     HandshakeLimit::new(handshakes_per_address_max),
                     limits,
                     ping,
-                    discovery,
                 )
             })
             .map_err(|error| Error::Transport(error.to_string()))?
@@ -174,10 +157,14 @@ impl Network {
             network.stop.cancel();
             return Err(Error::Listen { address, reason });
         }
+
+        if config.discover {
+            tokio::spawn(Discovery::new(network.shared.clone(), peer, config.discovery_mode).run());
+        }
         Ok(network)
     }
 
-    /// The addresses discovered by multicast on the local network; empty if discovery is disabled.
+    /// The addresses that discovery has found; empty if discovery is disabled.
     pub fn neighbours(&self) -> Vec<Multiaddr> {
         self.shared.addresses.all_discovered()
     }
@@ -198,6 +185,7 @@ impl Network {
     pub fn set_allowed(&self, peers: BTreeMap<PeerId, PeerRole>) {
         for peer in self.shared.members.replace(peers) {
             self.shared.addresses.forget(&peer);
+            self.shared.dial_failures.lock().forget(&peer);
         }
     }
 
@@ -215,6 +203,17 @@ impl Network {
     /// `/p2p/…`.
     pub fn add_address(&self, peer: PeerId, address: Multiaddr) {
         self.shared.addresses.add(peer, address);
+    }
+
+    /// Remembers the name that discovery looks up if this coordinator is lost.
+    pub fn set_host_name(&self, coordinator: PeerId, name: String) {
+        self.shared.addresses.set_host_name(coordinator, name);
+    }
+
+    /// Where a peer may be reached: the given addresses, newest first, and then those that
+    /// discovery has found.
+    pub fn addresses_of(&self, peer: PeerId) -> Vec<Multiaddr> {
+        self.shared.addresses.get(&peer)
     }
 
     /// Begins to serve a protocol. There is one [`IncomingStreams`] per protocol at a time.

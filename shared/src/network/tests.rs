@@ -2,6 +2,7 @@
 
 mod idle_connections;
 mod lost_peers;
+mod moved_coordinators;
 
 use super::*;
 use serde::{Deserialize, Serialize};
