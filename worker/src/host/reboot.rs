@@ -1,6 +1,8 @@
 //! Tells the leader which boot the machine is in, and runs the operator's reboot command on the
 //! leader's order.
 
+mod inhibitors;
+
 use crate::context::HostContext;
 use lote_keeper::systemd_scope::is_machine_stopping;
 use lote_shared::hook;
@@ -70,6 +72,8 @@ impl Rebooter {
         if !is_new {
             return Ok(());
         }
+
+        inhibitors::check().await?;
 
         tracing::warn!("rebooting this machine, as an operator has asked");
         let limit = Duration::from_millis(REBOOT_TIMEOUT_MS);
