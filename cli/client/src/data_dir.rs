@@ -12,6 +12,7 @@ use std::ffi::OsStr;
 use std::fs::{self, File};
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
+use std::sync::Once;
 
 #[doc(hidden)]
 pub use crate::released_paths::data_dir::*;
@@ -24,6 +25,10 @@ pub const ACCOUNT_FILE: &str = "account.json";
 pub const DEFAULT_DATA_DIR: &str = ".lote";
 /// The data folder of `lote-coordinator.service`.
 pub const SERVICE_DATA_DIR: &str = "/var/lib/lote/coordinator";
+
+/// Explains [`is_skipped`].
+const SKIPPED_REASON: &str =
+    "the .lote in this folder belongs to another user, and is used only with `--data-dir .lote`";
 
 /// The parser of a client's `--data-dir`. Only the default value may lead to the personal queue.
 pub fn parser() -> impl TypedValueParser<Value = PathBuf> {
@@ -69,7 +74,7 @@ pub fn from_env_or_default() -> PathBuf {
 /// The nearest `.lote`, or else the personal queue. Any other cluster of this user comes first even
 /// if it is down, because jobs must not go elsewhere during an outage.
 fn find_default() -> PathBuf {
-    let nearest = find(DEFAULT_DATA_DIR.into());
+    let nearest = find_nearest();
     match personal_queue::default_data_dir() {
         Some(queue)
             if is_unavailable(&nearest)
@@ -91,14 +96,45 @@ fn is_root_on_coordinator() -> bool {
     rustix::process::geteuid().is_root() && is_member(Path::new(SERVICE_DATA_DIR))
 }
 
-/// Returns `path`. For [`DEFAULT_DATA_DIR`], searches the current folder and its parents.
+/// Returns the folder that the user has named. For [`DEFAULT_DATA_DIR`], searches the current
+/// folder and its parents.
 pub fn find(path: PathBuf) -> PathBuf {
-    match std::env::current_dir() {
-        Ok(current_dir) if path == Path::new(DEFAULT_DATA_DIR) && !path.exists() => {
-            find_in_ancestors(&current_dir, rustix::process::geteuid().as_raw()).unwrap_or(path)
-        }
-        _ => path,
+    if path != Path::new(DEFAULT_DATA_DIR) {
+        return path;
     }
+
+    // Only the plain default name is skipped, so a longer one reaches a colleague's folder.
+    if is_skipped(&path) { Path::new(".").join(path) } else { find_nearest() }
+}
+
+/// The `.lote` of the current folder, or else of a folder above, for a user who has named none.
+pub fn find_nearest() -> PathBuf {
+    static NOTE: Once = Once::new();
+
+    let here = PathBuf::from(DEFAULT_DATA_DIR);
+    if is_skipped(&here) {
+        NOTE.call_once(|| eprintln!("lote: note: {SKIPPED_REASON}"));
+    } else if here.exists() {
+        return here;
+    }
+
+    let uid = rustix::process::geteuid().as_raw();
+    let current_dir = std::env::current_dir().ok();
+    current_dir.and_then(|current_dir| find_in_ancestors(&current_dir, uid)).unwrap_or(here)
+}
+
+/// Whether `data_dir` is the default folder, and would send this user's jobs to the cluster of a
+/// colleague who has left it readable. Root administers every cluster, and skips none.
+pub(crate) fn is_skipped(data_dir: &Path) -> bool {
+    let uid = rustix::process::geteuid().as_raw();
+    data_dir == Path::new(DEFAULT_DATA_DIR)
+        && uid != 0
+        && fs::symlink_metadata(data_dir).is_ok_and(|metadata| !is_own_or_roots(&metadata, uid))
+        && !is_access_denied(data_dir)
+}
+
+fn is_own_or_roots(metadata: &fs::Metadata, uid: u32) -> bool {
+    [0, uid].contains(&metadata.uid())
 }
 
 /// The folder in which programs keep this user's state.
@@ -114,7 +150,7 @@ pub fn state_home() -> Option<PathBuf> {
 fn find_in_ancestors(current_dir: &Path, uid: u32) -> Option<PathBuf> {
     let is_trusted = |folder: &PathBuf| {
         fs::symlink_metadata(folder)
-            .is_ok_and(|metadata| metadata.is_dir() && [0, uid].contains(&metadata.uid()))
+            .is_ok_and(|metadata| metadata.is_dir() && is_own_or_roots(&metadata, uid))
             && !is_access_denied(folder)
     };
     current_dir.ancestors().skip(1).map(|folder| folder.join(DEFAULT_DATA_DIR)).find(is_trusted)
@@ -123,7 +159,8 @@ fn find_in_ancestors(current_dir: &Path, uid: u32) -> Option<PathBuf> {
 /// Whether no data folder was named and no usable one was found. The command then tries to sign in
 /// through a saved login or a local worker.
 pub fn is_unavailable(data_dir: &Path) -> bool {
-    data_dir == Path::new(DEFAULT_DATA_DIR) && (!data_dir.exists() || is_access_denied(data_dir))
+    data_dir == Path::new(DEFAULT_DATA_DIR)
+        && (!data_dir.exists() || is_access_denied(data_dir) || is_skipped(data_dir))
 }
 
 /// Whether this user may not read the folder's key.

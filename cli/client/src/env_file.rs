@@ -1,6 +1,6 @@
 //! `lote.env`: the variables that tell clients where a cluster is, and its key.
 
-use crate::data_dir::{ACCOUNT_FILE, EmbeddedAccount, SERVICE_DATA_DIR};
+use crate::data_dir::{self, ACCOUNT_FILE, EmbeddedAccount, SERVICE_DATA_DIR};
 use crate::sign_in::is_loopback;
 use crate::{personal_queue, text_encoding};
 use anyhow::Context;
@@ -143,6 +143,11 @@ pub fn format_env(variables: &[(&str, String)]) -> String {
 
 /// Parses `lote.env` by shell rules, so that a file edited by hand also works.
 pub fn read_env(path: &Path) -> anyhow::Result<std::collections::BTreeMap<String, String>> {
+    anyhow::ensure!(
+        !path.parent().is_some_and(data_dir::is_skipped),
+        "no cluster of yours was found; start one with `lote up --detach`"
+    );
+
     let bytes =
         fs::read(path).map_err(|error| anyhow::anyhow!(read_error_message(path, &error)))?;
     let words = text_encoding::decode(&bytes).and_then(|text| Ok(shell_words::split(&text)?));

@@ -8,7 +8,7 @@ use crate::up_process::UpProcess;
 use crate::up_settings::{UpArguments, UpSettings};
 use crate::{allow_join, other_instances};
 use anyhow::{Context, ensure};
-use lote_client::data_dir::{self, ACCOUNT_FILE, DEFAULT_DATA_DIR};
+use lote_client::data_dir::{self, ACCOUNT_FILE};
 use lote_client::env_file::{ENV_FILE, read_env};
 use lote_client::personal_queue::{self, PersonalQueue};
 use std::fs::{self, File, OpenOptions, Permissions};
@@ -22,7 +22,7 @@ const EARLIER_LOG_FILE: &str = "lote.log.1";
 
 /// The nearest `.lote`, or else the folder of the personal queue.
 pub fn default_data_dir() -> anyhow::Result<PathBuf> {
-    let nearest = data_dir::find(DEFAULT_DATA_DIR.into());
+    let nearest = data_dir::find_nearest();
     if !data_dir::is_unavailable(&nearest) {
         return Ok(nearest);
     }
