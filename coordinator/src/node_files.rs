@@ -218,7 +218,9 @@ async fn exchange(
         NodeFileOperation::Folder(
             _,
             folder::FolderRequest {
-                action: folder::FolderAction::Deliver { .. } | folder::FolderAction::Write(_),
+                action: folder::FolderAction::Deliver { .. }
+                    | folder::FolderAction::Write(_)
+                    | folder::FolderAction::WriteWithNames(_),
                 ..
             }
         )

@@ -9,7 +9,9 @@ use futures::stream::FuturesUnordered;
 use lote_core::state::results::{CONTAINER_PREFIX, DeliveryOutcome, REASON_MAX, StoredResult};
 use lote_core::state::{Cluster, JobRecord};
 use lote_types::model::{AccountId, HostKey, JobKey};
-use lote_types::protocol::folder::{FolderAction, FolderRequest, FolderResponse};
+use lote_types::protocol::folder::{
+    FILE_NAMES_PROTOCOL, FolderAction, FolderRequest, FolderResponse,
+};
 use lote_types::protocol::results_delivery::Delivery;
 use lote_types::protocol::snapshot_results::{DeliveryRequest, DeliveryTarget, RESULTS_PROTOCOL};
 use lote_types::spec::folder_snapshot::Snapshot;
@@ -92,7 +94,9 @@ impl DeliveryBatch {
         let (outdated, mut results): (Vec<_>, Vec<_>) =
             due.into_iter().partition(|result| result.is_outdated(container));
 
-        let action = if cluster.host_speaks(host, RESULTS_PROTOCOL) {
+        let action = if cluster.host_speaks(host, FILE_NAMES_PROTOCOL) {
+            FolderAction::WriteWithNames(Box::new(delivery_order(cluster, job, snapshot, &results)))
+        } else if cluster.host_speaks(host, RESULTS_PROTOCOL) {
             FolderAction::Write(Box::new(delivery_order(cluster, job, snapshot, &results)))
         } else {
             results.retain(|result| cluster.can_deliver(job, result));
@@ -118,7 +122,9 @@ impl DeliveryBatch {
         let DeliveryBatch { account, host, request, job, results, outdated } = self;
         let folder = request.folder.clone();
         let outcomes: Vec<DeliveryOutcome> = match hosts.ask_about_folder(host, request).await {
-            Ok(FolderResponse::Written(outcomes)) => outcomes,
+            Ok(FolderResponse::Written(outcomes) | FolderResponse::WrittenWithNames(outcomes)) => {
+                outcomes
+            }
             Ok(FolderResponse::Delivered(outcomes)) => {
                 outcomes.into_iter().map(|outcome| outcome.map(Delivery::from)).collect()
             }

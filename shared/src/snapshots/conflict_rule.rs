@@ -120,11 +120,13 @@ impl PathCase<'_> {
             };
         }
 
-        if self.supersedes() {
-            DeliveryVerdict::Displace(Remark::Superseded)
-        } else {
-            DeliveryVerdict::KeepAside(None)
+        if !self.supersedes() {
+            return DeliveryVerdict::KeepAside(None);
         }
+
+        let is_of_own_task =
+            self.untouched.is_some_and(|record| record.author.is_of_same_task(&self.origin.author));
+        DeliveryVerdict::Displace(if is_of_own_task { Remark::Late } else { Remark::Superseded })
     }
 
     fn has_seen(&self, existing: &ExistingEntry) -> bool {

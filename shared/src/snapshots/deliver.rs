@@ -1,9 +1,9 @@
-//! Delivers one result to a folder: carries out its [plan](super::delivery_plan) in a safe order, keeps the
-//! ledger, and reports. Pure.
+//! Delivers one result to a folder: carries out its [plan](super::delivery_plan) in a safe order,
+//! keeps the ledger, and reports. Pure.
 //!
 //! The same code changes the user's folder ([`super::write_back`]) and the folder that a later task
-//! starts with ([`super::in_memory`]), so both get the same versions. Delivering a result twice loses
-//! nothing, so an interrupted delivery is simply repeated.
+//! starts with ([`super::in_memory`]), so both get the same versions. Delivering a result twice
+//! loses nothing, so an interrupted delivery is simply repeated.
 
 use super::WITH_FOLDERS;
 use super::conflict_rule::{DeliveryVerdict, ModeChange, PathState};
@@ -11,7 +11,7 @@ use super::delivery_ledger::{DeliveredVersion, DeliveryLedger, DeliveryRecord};
 use super::delivery_plan::{DeliveryPlan, PlannedChange, is_protected, plan};
 use super::index::{TreeEntry, TreeIndex, join};
 use lote_types::model::Timestamp;
-use lote_types::protocol::results_delivery::{Delivery, Remark};
+use lote_types::protocol::results_delivery::{Delivery, DifferenceKind, Remark};
 use lote_types::protocol::snapshot_results::{ResultKind, ResultOrigin};
 use std::collections::BTreeMap;
 use std::io;
@@ -131,11 +131,11 @@ impl<D: DestinationFolder> Deliverer<'_, D> {
             match item.0.path.strip_prefix(&join(WITH_FOLDERS, b"")[..]) {
                 Some(path) => {
                     let saved_at = self.folder.keep_aside(&join(b"with", path), *item)?;
-                    self.report.remarks.note(Remark::FromWith, &saved_at);
+                    self.report.note_remark(Remark::FromWith, &saved_at);
                 }
                 None => {
                     let saved_at = self.folder.keep_aside(&join(b"home", &item.0.path), *item)?;
-                    self.report.from_home.note(&saved_at);
+                    self.report.note(DifferenceKind::FromHome, &saved_at);
                 }
             }
         }
@@ -216,7 +216,7 @@ impl<D: DestinationFolder> Deliverer<'_, D> {
         }
 
         if change.found.present().is_some_and(|present| present.has_hard_links) {
-            self.report.remarks.note(Remark::HardLink, &entry.path);
+            self.report.note_remark(Remark::HardLink, &entry.path);
         }
         self.record(change, displaced);
         Ok(())
@@ -237,7 +237,7 @@ impl<D: DestinationFolder> Deliverer<'_, D> {
         let is_sibling = other
             .is_some_and(|other| other.is_of_same_job(author) && !other.is_of_same_task(author));
         if is_sibling && entry.length() > 0 && entry.base != entry.content {
-            self.report.remarks.note(Remark::Duplicate, &entry.path);
+            self.report.note_remark(Remark::Duplicate, &entry.path);
         }
 
         // An equal file of the user stays the user's, and a folder stays its creator's.
@@ -319,8 +319,8 @@ impl<D: DestinationFolder> Deliverer<'_, D> {
 
         let saved_at = self.folder.keep_aside(&entry.path, (entry, change.offset))?;
         match remark {
-            Some(remark) => self.report.remarks.note(remark, &saved_at),
-            None => self.report.conflicts.note(&saved_at),
+            Some(remark) => self.report.note_remark(remark, &saved_at),
+            None => self.report.note(DifferenceKind::Conflicts, &saved_at),
         }
         Ok(())
     }
@@ -337,13 +337,13 @@ impl<D: DestinationFolder> Deliverer<'_, D> {
         {
             self.ledger.set(path, None);
             if let Some((remark, saved_at)) = displaced {
-                self.report.remarks.note(remark, &saved_at);
+                self.report.note_remark(remark, &saved_at);
             }
             if change.is_listed && !change.found.is_folder() {
                 self.report.removed.note(path);
             }
         } else if change.is_listed {
-            self.report.kept.note(path);
+            self.report.note(DifferenceKind::Kept, path);
         }
         Ok(())
     }
@@ -357,7 +357,7 @@ impl<D: DestinationFolder> Deliverer<'_, D> {
 
         let displaced = displaced.or_else(|| own_earlier?.displaced.clone());
         if let Some((remark, saved_at)) = &displaced {
-            self.report.remarks.note(*remark, saved_at);
+            self.report.note_remark(*remark, saved_at);
         }
         if !entry.is_folder() {
             self.report.written.note(&entry.path);

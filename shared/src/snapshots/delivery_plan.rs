@@ -136,7 +136,10 @@ impl<D: DestinationFolder> DeliveryPlanner<'_, D> {
         }
 
         for (path, change) in &mut self.changes {
-            let is_unseen = change.verdict == DeliveryVerdict::Displace(Remark::Superseded);
+            let is_unseen = matches!(
+                change.verdict,
+                DeliveryVerdict::Displace(Remark::Superseded | Remark::Late)
+            );
             if ancestors_and_self(path)
                 .any(|ancestor| protected.contains(ancestor) || (is_unseen && is_private(ancestor)))
             {

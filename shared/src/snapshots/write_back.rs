@@ -113,7 +113,7 @@ impl<'a> WriteBack<'a> {
                 conflict_notice::edited_files(&self.root, snapshot, self.ledger.ledger())
             });
             for path in edited.iter().filter(|path| arrival.index.get(path).is_none()) {
-                report.remarks.note(Remark::ChangedMeanwhile, path);
+                report.note_remark(Remark::ChangedMeanwhile, path);
             }
         }
 

@@ -49,6 +49,8 @@ macro_rules! stored_as_text {
     };
 }
 
+pub(crate) use stored_as_text;
+
 pub mod folder_snapshot;
 mod job;
 mod patch;

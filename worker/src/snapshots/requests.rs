@@ -121,6 +121,9 @@ impl FolderRequests {
             (FolderAction::Write(order), user) => {
                 FolderResponse::Written(self.deliver(folder, user, *order).await)
             }
+            (FolderAction::WriteWithNames(order), user) => {
+                FolderResponse::WrittenWithNames(self.deliver(folder, user, *order).await)
+            }
             (FolderAction::Deliver { job, results }, user) => {
                 let outcomes =
                     self.deliver(folder, user, released::delivery_request(job, results)).await;

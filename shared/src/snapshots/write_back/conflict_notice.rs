@@ -52,7 +52,7 @@ pub fn conflict_line(report: &Delivery, conflict_folder: Option<String>) -> Opti
     let text = if report.has_conflict() {
         report.differences().join(". ")
     } else {
-        format!("conflict: versions from an earlier run of this job are in {}", conflict_folder?)
+        format!("files from an earlier run of this job are saved in {}", conflict_folder?)
     };
     Some(format!("lote: {}\n", text.replace(char::is_control, "?")))
 }

@@ -6,7 +6,7 @@ pub use super::results_delivery::{Delivery, FileTally};
 use super::snapshot_results::DeliveryRequest;
 use crate::content::Manifest;
 use crate::model::{JobId, Person, TaskId};
-use crate::versions::delivery::ReleasedDelivery;
+use crate::versions::delivery::{ReleasedDelivery, without_names};
 use serde::{Deserialize, Serialize};
 
 #[doc(hidden)]
@@ -14,6 +14,8 @@ pub use crate::released_paths::protocol_folder::*;
 
 /// The first version of the hosts' protocol with these requests.
 pub const FOLDER_PROTOCOL: u32 = 11;
+/// The first version of the hosts' protocol with [`FolderAction::WriteWithNames`].
+pub const FILE_NAMES_PROTOCOL: u32 = 13;
 /// The name prefix of the marker file by which hosts recognise the submitter's folder.
 pub const MARKER_PREFIX: &str = ".lote-look-";
 
@@ -33,13 +35,16 @@ pub enum FolderAction {
     Deliver { job: JobId, results: Vec<(TaskId, Manifest)> },
     /// Writes results into the folder, and stops at the first failure. Since protocol 12.
     Write(Box<DeliveryRequest>),
+    /// Like [`FolderAction::Write`], and the answer has [`Delivery::names`]. Since protocol 13.
+    WriteWithNames(Box<DeliveryRequest>),
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum FolderResponse {
     Seen(FolderVisibility),
     Delivered(Vec<Result<ReleasedDelivery, String>>),
-    Written(Vec<Result<Delivery, String>>),
+    Written(#[serde(with = "without_names")] Vec<Result<Delivery, String>>),
+    WrittenWithNames(Vec<Result<Delivery, String>>),
 }
 
 /// A host's view of the folder's path.

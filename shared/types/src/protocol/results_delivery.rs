@@ -1,6 +1,13 @@
 //! What happened when results were written into the submitter's folder, and the sentences that tell
 //! the user.
 
+mod named_files;
+#[cfg(test)]
+mod tests;
+
+pub use named_files::{DifferenceKind, NamedFiles};
+
+use crate::spec::stored_as_text;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 
@@ -9,6 +16,7 @@ pub use crate::released_paths::protocol_delivery::*;
 
 /// The outcome of copying task results into the submitter's folder.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(remote = "Self")]
 pub struct Delivery {
     pub written: FileTally,
     pub removed: FileTally,
@@ -24,7 +32,12 @@ pub struct Delivery {
     pub dropped: FileTally,
     #[serde(default)]
     pub remarks: Remarks,
+    /// Empty if a worker or command of an older release wrote the files.
+    #[serde(default, skip_serializing_if = "NamedFiles::is_empty")]
+    pub names: NamedFiles,
 }
+
+stored_as_text!(Delivery);
 
 /// A further way in which the outcome differs from a run in a shared folder.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -36,8 +49,9 @@ pub enum Remark {
     BeforeCrash,
     /// The task's versions were kept aside, because the files are open or protected.
     Blocked,
-    /// The files of a [late](super::snapshot_results::ResultKind::Late) result were saved as
-    /// conflict copies.
+    /// Files of an attempt were saved as conflict copies, because the task's next attempt started
+    /// without them. They came [late](super::snapshot_results::ResultKind::Late), or the next
+    /// attempt replaced them.
     Late,
     /// Changes in folders of `--with` were kept aside.
     FromWith,
@@ -137,7 +151,7 @@ impl ResultDelay {
             }
             ResultDelay::Failed { reason } => {
                 format!(
-                    "results wait, because they cannot be written: {reason}; mend that, or run \
+                    "results wait, because they cannot be written: {reason}; fix that, or run \
                      `lote job pull {job} --to FOLDER`"
                 )
             }
@@ -174,6 +188,22 @@ impl Delivery {
         }
 
         self.remarks.add(&other.remarks);
+        self.names.add(&other.names);
+    }
+
+    /// Counts a file that differs from a run in a shared folder.
+    pub fn note(&mut self, kind: DifferenceKind, path: &[u8]) {
+        match kind {
+            DifferenceKind::Conflicts => self.conflicts.note(path),
+            DifferenceKind::Kept => self.kept.note(path),
+            DifferenceKind::FromHome => self.from_home.note(path),
+            DifferenceKind::Remark(remark) => self.remarks.note(remark, path),
+        }
+        self.names.note(kind, &String::from_utf8_lossy(path));
+    }
+
+    pub fn note_remark(&mut self, remark: Remark, path: &[u8]) {
+        self.note(DifferenceKind::Remark(remark), path);
     }
 
     /// Says which files were written and removed.
@@ -187,20 +217,20 @@ impl Delivery {
     /// characters.
     pub fn differences(&self) -> Vec<String> {
         let mut sentences = Vec::new();
-        if let Some(files) = self.conflicts.files() {
+        if let Some(files) = self.names.list(DifferenceKind::Conflicts, &self.conflicts) {
             sentences.push(format!(
                 "conflict: your folder has other versions than the job found, and those stay; for \
                  the job's versions see {files}"
             ));
         }
 
-        if let Some(files) = self.kept.files() {
+        if let Some(files) = self.names.list(DifferenceKind::Kept, &self.kept) {
             sentences.push(format!(
                 "conflict: kept {files}, changed or in use here and deleted by the job"
             ));
         }
 
-        if let Some(files) = self.from_home.files() {
+        if let Some(files) = self.names.list(DifferenceKind::FromHome, &self.from_home) {
             sentences.push(format!(
                 "conflict: the job wrote to your home folder, which stays as it is; see {files}"
             ));
@@ -213,54 +243,54 @@ impl Delivery {
             ));
         }
 
-        let remarks = self.remarks.0.iter();
-        sentences
-            .extend(remarks.filter_map(|(remark, tally)| Some(remark.sentence(&tally.files()?))));
+        // Conflicts come first, so that a comment which joins the sentences begins with the word.
+        let (conflicts, notes): (Vec<_>, Vec<_>) =
+            self.remarks.0.iter().partition(|(remark, _)| remark.is_conflict());
+        for (remark, tally) in conflicts.into_iter().chain(notes) {
+            let prefix = if remark.is_conflict() { "conflict: " } else { "" };
+            if let Some(files) = self.names.list(DifferenceKind::Remark(*remark), tally) {
+                sentences.push(format!("{prefix}{}", remark.sentence(&files)));
+            }
+        }
         sentences
     }
 
-    /// Whether a version was kept aside or in place against the task, or the task worked with an
-    /// outdated file.
+    /// Whether a file is not where its writer left it.
     pub fn has_conflict(&self) -> bool {
-        use Remark::{BeforeCrash, Blocked, ChangedMeanwhile, FromWith, Late, Superseded};
-        let serious = [Superseded, BeforeCrash, Blocked, Late, FromWith, ChangedMeanwhile];
         [&self.conflicts, &self.kept, &self.from_home].iter().any(|tally| tally.0 > 0)
-            || serious.iter().any(|remark| self.remarks.0.contains_key(remark))
+            || self.remarks.0.keys().any(|remark| remark.is_conflict())
     }
 }
 
 impl Remark {
+    /// The other remarks are notes: the folder has the files that the task's last attempt wrote.
+    fn is_conflict(self) -> bool {
+        matches!(self, Remark::Superseded | Remark::Blocked | Remark::FromWith)
+    }
+
     fn sentence(self, files: &str) -> String {
         match self {
-            Remark::Superseded => {
-                format!(
-                    "conflict: the job replaced an earlier run's files, which it never saw; for \
-                     the older versions see {files}"
-                )
-            }
-            Remark::BeforeCrash => {
-                format!(
-                    "conflict: a run that crashed may have left half-written files; for the \
-                     versions before that run see {files}"
-                )
-            }
-            Remark::Blocked => {
-                format!(
-                    "conflict: files that are open for writing here, or that you may not write, \
-                     stay; for the job's versions see {files}"
-                )
-            }
+            Remark::Superseded => format!(
+                "the job replaced an earlier job's files, which it never saw; for the older \
+                 versions see {files}"
+            ),
+            Remark::BeforeCrash => format!(
+                "an interrupted run may have left half-written files; for the versions before \
+                 them see {files}"
+            ),
+            Remark::Blocked => format!(
+                "files that are open for writing here, or that you may not write, stay; for the \
+                 job's versions see {files}"
+            ),
             Remark::Late => format!(
-                "conflict: a run's machine returned after the task had started again; for that \
-                 run's files see {files}"
+                "a task started again without some files of its earlier run; for those see {files}"
             ),
-            Remark::FromWith => format!(
-                "conflict: the job wrote to a folder of --with, which stays as it is; see {files}"
-            ),
-            Remark::ChangedMeanwhile => format!(
-                "conflict: {files} changed after the submission, and the job used the older \
-                 content"
-            ),
+            Remark::FromWith => {
+                format!("the job wrote to a folder of --with, which stays as it is; see {files}")
+            }
+            Remark::ChangedMeanwhile => {
+                format!("{files} changed after the submission, and the job used the older content")
+            }
             Remark::Duplicate => format!(
                 "several tasks wrote the same content to {files}; if they appended, the lines are \
                  there only once"

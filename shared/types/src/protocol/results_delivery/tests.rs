@@ -1,0 +1,73 @@
+//! The sentences and the formats of a delivery's report.
+
+use super::*;
+use crate::protocol::codec;
+use crate::protocol::folder::FolderResponse;
+
+const EDITED: DifferenceKind = DifferenceKind::Remark(Remark::ChangedMeanwhile);
+
+/// The sum of one delivery for each path.
+fn sum_of(kind: DifferenceKind, paths: &[&str]) -> Delivery {
+    let mut sum = Delivery::default();
+    for path in paths {
+        let mut delivery = Delivery::default();
+        delivery.note(kind, path.as_bytes());
+        sum.add(&delivery);
+    }
+    sum
+}
+
+#[test]
+fn only_a_file_that_is_not_where_its_writer_left_it_is_a_conflict() {
+    use Remark::{BeforeCrash, Blocked, ChangedMeanwhile, Duplicate, FromWith, Late, Superseded};
+
+    let conflicts = [DifferenceKind::Conflicts, DifferenceKind::Kept, DifferenceKind::FromHome]
+        .into_iter()
+        .chain([Superseded, Blocked, FromWith].map(DifferenceKind::Remark));
+    for kind in conflicts {
+        let delivery = sum_of(kind, &["a"]);
+        assert!(delivery.has_conflict() && delivery.differences()[0].starts_with("conflict: "));
+    }
+
+    for remark in [BeforeCrash, Late, ChangedMeanwhile, Duplicate] {
+        let delivery = sum_of(DifferenceKind::Remark(remark), &["a"]);
+        assert!(!delivery.has_conflict() && !delivery.differences()[0].contains("conflict"));
+    }
+}
+
+#[test]
+fn a_sentence_names_up_to_three_files() {
+    for (kind, paths, expected) in [
+        (EDITED, &["README", "plot.py", "README", "plot.py"][..], "README, plot.py changed"),
+        (EDITED, &["a", "b", "c", "a"], "a, b, c changed"),
+        (EDITED, &["a", "b", "c", "d"], "a, b, c and more changed"),
+        (
+            DifferenceKind::Conflicts,
+            &["j/1", "j/2", "j/3", "j/4", "j/5"],
+            "j/1, j/2, j/3 and 2 more in j/",
+        ),
+    ] {
+        let sentence = &sum_of(kind, paths).differences()[0];
+        assert!(sentence.contains(expected), "{sentence}");
+    }
+}
+
+#[test]
+fn names_reach_only_the_readers_that_know_them() {
+    let delivery = sum_of(EDITED, &["a", "b"]);
+    let encode = |response: &FolderResponse| codec::encode(1, response).unwrap();
+    let decode = |bytes: &[u8]| codec::decode::<FolderResponse>(1, bytes, 4_096).unwrap();
+
+    let named = FolderResponse::WrittenWithNames(vec![Ok(delivery.clone())]);
+    assert_eq!(decode(&encode(&named)), named);
+
+    // The variant's number and its content, as release 5a9d32bd encodes them.
+    let tallies: [FileTally; 6] = Default::default();
+    let released = (2_u32, vec![Ok::<_, String>((tallies, delivery.remarks.clone()))]);
+    let bytes = encode(&FolderResponse::Written(vec![Ok(delivery.clone())]));
+    assert_eq!(bytes, codec::encode(1, &released).unwrap());
+
+    let unnamed = Delivery { names: NamedFiles::default(), ..delivery };
+    assert!(unnamed.differences()[0].starts_with("2 files changed"));
+    assert_eq!(decode(&bytes), FolderResponse::Written(vec![Ok(unnamed)]));
+}
