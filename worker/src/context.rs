@@ -6,6 +6,7 @@ use crate::machine::MachineResources;
 use crate::machine::address::AnnouncedAddress;
 use crate::machine::clock::HostClock;
 use crate::machine::known_folders::KnownFolders;
+use crate::node_files::usage_recorder::UsageRecorder;
 use crate::session::outbox::HostOutbox;
 use crate::session::saved_ends::EndStore;
 use crate::snapshots::SnapshotStore;
@@ -65,6 +66,7 @@ pub struct HostContext {
     pub hooks: Arc<HookRunner>,
     pub known_folders: KnownFolders,
     pub folders: Arc<SnapshotStore>,
+    pub(crate) usage_recorder: UsageRecorder,
 }
 
 impl HostContext {

@@ -15,7 +15,9 @@ pub mod node_log;
 mod pack_format;
 mod packing;
 mod packs;
+pub(crate) mod task_history;
 pub(crate) mod task_signals;
+pub(crate) mod usage_recorder;
 
 pub use packs::Packs;
 
@@ -138,6 +140,13 @@ fn execute(
         NodeFileOperation::Delete { path, recursive } => {
             files.delete(&path, recursive)?;
             without_file(NodeFileResponse::Deleted)
+        }
+        NodeFileOperation::ReadRecord { attempt, directory, record } => {
+            let content = task_history::read(&files, &directory, attempt, record)?;
+            let file = in_memory(&content).map_err(|error| Error::Io(error.to_string()))?;
+            let properties = properties(&fstat(&file).map_err(map_errno)?);
+            let length = properties.length;
+            Ok((NodeFileResponse::Content { properties, start: 0, length }, Some(file)))
         }
         NodeFileOperation::UploadLogs { .. }
         | NodeFileOperation::Login(_)

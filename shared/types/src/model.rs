@@ -39,6 +39,7 @@ pub mod task_resources;
 mod terminal;
 pub mod time;
 mod usage;
+mod usage_series;
 mod user;
 
 pub use application::{PackageReference, package_directory};
@@ -93,6 +94,7 @@ pub use task_resources::{TaskResources, is_gpu_type};
 pub use terminal::{Terminal, TerminalSize};
 pub use time::Timestamp;
 pub use usage::{GPU_PERCENT_PROPERTY, GpuUsage, LiveUsage, NOTABLE_RUN_MS, Usage};
+pub use usage_series::{UsageLevel, UsagePoint, UsageSample, UsageSeries};
 pub use user::{
     AutoUserScope, ElevationLevel, Person, USER_LABEL, USERS_LABEL, UserAccount, UserIdentity,
 };

@@ -48,6 +48,7 @@ mod process_tree;
 mod released_paths;
 pub mod remove_tree;
 mod requests;
+pub mod sample_usage;
 mod shutdown;
 mod sockets;
 pub mod spawn;

@@ -4,7 +4,7 @@
 use super::sockets::socket_path;
 use super::{Keeper, deadlines, memory_watch, priorities, process_tree, sys, wire};
 use serde::{Deserialize, Serialize};
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::os::unix::net::{UnixListener, UnixStream};
 use std::path::Path;
 use std::sync::Arc;
@@ -17,7 +17,7 @@ pub use crate::released_paths::measure::*;
 pub const SOCKET: &str = "measure.sock";
 /// The sampling interval for CPU usage.
 const CPU_SAMPLE_WINDOW: Duration = Duration::from_millis(300);
-const RESPONSE_TIMEOUT: Duration = Duration::from_secs(10);
+pub(super) const RESPONSE_TIMEOUT: Duration = Duration::from_secs(10);
 /// The number of requests that are served concurrently.
 pub(super) const THREADS: usize = 2;
 
@@ -114,6 +114,14 @@ fn io_bytes(pid: u32) -> u64 {
 }
 
 fn find_processes(keeper: &Keeper, keys: &[String]) -> Vec<u32> {
+    find_processes_by_key(keeper, keys).into_values().flatten().collect()
+}
+
+/// Finds the processes of each of these attempts that has any.
+pub(super) fn find_processes_by_key(
+    keeper: &Keeper,
+    keys: &[String],
+) -> BTreeMap<String, BTreeSet<u32>> {
     let processes = process_tree::list_processes();
     let (owners, has_container) = {
         let table = &keeper.lock().table;
@@ -125,16 +133,24 @@ fn find_processes(keeper: &Keeper, keys: &[String]) -> Vec<u32> {
     };
 
     let members = keeper.attribute_processes(&processes, &owners).by_key;
-    let mut pids: BTreeSet<u32> =
-        keys.iter().filter_map(|key| members.get(key)).flatten().map(|(id, _)| *id).collect();
+    let mut found: BTreeMap<String, BTreeSet<u32>> = BTreeMap::new();
+    for key in keys {
+        for (id, _) in members.get(key).into_iter().flatten() {
+            found.entry(key.clone()).or_default().insert(*id);
+        }
+    }
 
     // Find a container's processes by their marker variable: under docker they descend from its
     // daemon, not from the keeper.
     if has_container {
-        let markers: Vec<String> = keys.iter().map(|key| format!("{}/{key}", keeper.id)).collect();
-        pids.extend(processes.keys().filter(|id| {
-            process_tree::read_marker(**id).is_some_and(|marker| markers.contains(&marker))
-        }));
+        let keys_by_marker: BTreeMap<String, &String> =
+            keys.iter().map(|key| (format!("{}/{key}", keeper.id), key)).collect();
+        for id in processes.keys() {
+            let marker = process_tree::read_marker(*id);
+            if let Some(key) = marker.and_then(|marker| keys_by_marker.get(&marker).copied()) {
+                found.entry(key.clone()).or_default().insert(*id);
+            }
+        }
     }
-    pids.into_iter().collect()
+    found
 }

@@ -229,7 +229,7 @@ pub(super) fn pss_mib(processes: &[u32]) -> u64 {
     }))
 }
 
-fn resident_and_swap_kib(process: u32) -> u64 {
+pub(super) fn resident_and_swap_kib(process: u32) -> u64 {
     status_kib(process, &["RssAnon", "RssShmem", "VmSwap"])
 }
 

@@ -9,8 +9,8 @@ use super::sockets::listen;
 use super::wire::AttemptExit;
 use super::{
     BOOT_VARIABLE, Keeper, KeeperState, SOCKET, core_pinning, deadlines, exec_in_task,
-    measure_usage, memory_watch, priorities, private_tmp, process_tree, shutdown, spawner_threads,
-    sys, terminals,
+    measure_usage, memory_watch, priorities, private_tmp, process_tree, sample_usage, shutdown,
+    spawner_threads, sys, terminals,
 };
 use parking_lot::{Condvar, Mutex};
 use rustix::fs::{FlockOperation, flock};
@@ -162,6 +162,7 @@ fn start_threads(keeper: &Arc<Keeper>) -> Result<(), Error> {
     let worker_listener = listen(SOCKET)?;
     let terminal_listener = listen(terminals::SOCKET)?;
     let measure_listener = Arc::new(listen(measure_usage::SOCKET)?);
+    let sample_listener = listen(sample_usage::SOCKET)?;
     let guest_listener = listen(exec_in_task::SOCKET)?;
 
     let spawners = thread::available_parallelism().map_or(1, usize::from).min(4);
@@ -181,6 +182,7 @@ fn start_threads(keeper: &Arc<Keeper>) -> Result<(), Error> {
     for listener in std::iter::repeat_n(measure_listener, measure_usage::THREADS) {
         start_thread(keeper, "measure", move |keeper| measure_usage::serve(keeper, &listener))?;
     }
+    start_thread(keeper, "sample", move |keeper| sample_usage::serve(keeper, &sample_listener))?;
     start_thread(keeper, "guests", move |keeper| exec_in_task::serve(keeper, &guest_listener))
 }
 

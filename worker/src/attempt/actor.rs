@@ -8,6 +8,7 @@
 
 mod checks_before_start;
 mod ending;
+mod history;
 mod launching;
 mod preparing;
 mod reserve_resources;
@@ -30,6 +31,7 @@ use crate::context::{HostContext, NodeContext, catch_panic};
 use crate::disk::layout::{TaskLayout, safe_relative_path};
 use crate::machine::ResourceReservation;
 use crate::machine::clock::HostTime;
+use crate::node_files::usage_recorder::RecordingGuard;
 use crate::users::permissions::TreeOwnership;
 use crate::users::{TaskUser, TaskUsers, pool_group_id};
 use actix::dev::ToEnvelope;
@@ -176,6 +178,10 @@ pub struct AttemptActor {
     live_output: Option<SpawnHandle>,
     admission: checks_before_start::AdmissionState,
     idling: Option<Box<watch_idle_gpus::IdleMonitor>>,
+    /// Whether the keeper has been asked to start the attempt's process.
+    has_launched: bool,
+    /// Set while the attempt's usage is sampled.
+    recording: Option<RecordingGuard>,
     is_done: bool,
 }
 
@@ -291,6 +297,8 @@ impl AttemptActor {
             live_output: None,
             admission: checks_before_start::AdmissionState::default(),
             idling: None,
+            has_launched: false,
+            recording: None,
             is_done: false,
         })
     }
@@ -673,6 +681,7 @@ impl Actor for AttemptActor {
             self.watch_container(ctx);
             self.watch_terminal();
             self.watch_idleness(ctx);
+            self.record_usage(ctx);
             self.follow_output(ctx);
         } else if let AttemptSubject::Task(work) = &self.subject
             && let Some(&Assignment { restarts, cause: Some(cause), .. }) =

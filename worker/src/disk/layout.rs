@@ -3,6 +3,7 @@
 //! ```text
 //! <data dir>/keeper/                 socket, exit records
 //! <data dir>/nodes/<node id>/state   what the node knows about itself (`node::journal`)
+//! <data dir>/nodes/<node id>/history earlier logs and usage (`node_files::task_history`)
 //! <data dir>/nodes/<node id>/root    AZ_BATCH_NODE_ROOT_DIR:
 //!                                    applications fsmounts shared startup volatile workitems
 //! ```

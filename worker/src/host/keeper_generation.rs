@@ -14,6 +14,7 @@ use crate::context::{ClusterCaFile, HostContext};
 use crate::hooks::HookRunner;
 use crate::machine::clock::HostClock;
 use crate::machine::known_folders::KnownFolders;
+use crate::node_files::usage_recorder::UsageRecorder;
 use crate::session::outbox::HostOutbox;
 use crate::session::saved_ends::EndStore;
 use crate::session::{SessionEvent, SessionTask};
@@ -174,6 +175,10 @@ impl Supervisor {
             kept_logs: config.kept_logs.clone(),
             hooks: Arc::new(hooks),
             known_folders: KnownFolders::open(&config.data_dir),
+            usage_recorder: UsageRecorder::new(
+                config.data_dir.join("keeper"),
+                config.shares.clone(),
+            ),
             folders: Arc::clone(&self.folders),
         }
     }

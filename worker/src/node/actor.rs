@@ -18,7 +18,7 @@ use crate::disk::layout::{NODE_DIRECTORIES, NodeLayout, removed_directory, set_a
 use crate::disk::space::DiskStatus;
 use crate::machine::clock::HostTime;
 use crate::node_files::node_log::NodeLog;
-use crate::node_files::{Packs, ServedNode, ServedNodes, kept_logs};
+use crate::node_files::{Packs, ServedNode, ServedNodes, kept_logs, task_history};
 use crate::users::{TaskUsers, permissions, pool_group_id};
 use actix::{
     Actor, ActorContext, ActorFutureExt, Addr, AsyncContext, Context, Handler, Message,
@@ -394,11 +394,27 @@ impl NodeActor {
             directory_names.iter().filter_map(|name| task_path(&name.job_id, &name.task_id));
         let directories: Vec<(Option<PathBuf>, String)> =
             tasks.map(|task| (set_aside(&root.join(&task), &aside), task)).collect();
+        let histories: Vec<PathBuf> = directories
+            .iter()
+            .map(|(_, task)| task_history::folder(root, Path::new(task)))
+            .filter(|folder| folder.exists())
+            .filter_map(|folder| set_aside(&folder, &aside))
+            .collect();
 
         let packs = Arc::clone(&self.packs);
         let kept_logs_dir = self.host.kept_logs.clone();
         let node = self.context.grant.node_id.clone();
         self.removals.spawn_blocking(move || {
+            for history in histories {
+                if let Err(error) = remove_tree(&history) {
+                    tracing::warn!(
+                        directory = %history.display(),
+                        %error,
+                        "could not remove a task's history; it stays until the node is removed"
+                    );
+                }
+            }
+
             for (directory, task) in directories {
                 if let Err(error) = packs.erase(&task) {
                     tracing::warn!(

@@ -33,7 +33,7 @@ mod attempt_details;
 pub(super) mod attempt_ends;
 pub(super) mod containers;
 mod cut_off_workers;
-pub(super) mod earlier_attempts;
+mod earlier_attempts;
 pub(super) mod exit_conditions;
 pub(super) mod gang_ends;
 pub(super) mod gangs;

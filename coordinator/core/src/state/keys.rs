@@ -95,6 +95,14 @@ pub fn past_attempt(account: AccountId, task: TaskKey, attempt: Attempt) -> RowK
     key(account, StoreTable::PastAttempt, &attempt_bytes(task, attempt))
 }
 
+/// The key of a copy of the first attempt's row, which no later attempt overwrites. Since cluster
+/// version 13.
+pub fn first_attempt(account: AccountId, task: TaskKey) -> RowKey {
+    let mut rest = attempt_bytes(task, Attempt(0));
+    rest[8] = u8::MAX;
+    key(account, StoreTable::PastAttempt, &rest)
+}
+
 fn attempt_bytes(task: TaskKey, attempt: Attempt) -> [u8; 9] {
     let mut rest = [0; 9];
     rest[..8].copy_from_slice(&task.0.to_be_bytes());

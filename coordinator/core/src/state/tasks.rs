@@ -264,6 +264,7 @@ impl Cluster {
         // The task restarts; keep the time that it has taken so far.
         let took_ms = TaskTimes::for_task(task).took_ms;
         self.record_past_time(context, key, took_ms);
+        self.record_failed_attempt(context, key);
         self.remove_from_failure_group(context, (context.account, job, key));
         self.uncount_failure(context, key);
 
@@ -383,7 +384,7 @@ impl Cluster {
             context.delete_task_spec(task.account, key);
         }
 
-        super::attempts::earlier_attempts::delete_rows(context, task.account, key, task.attempt.0);
+        self.delete_past_attempts(context, &task);
         self.remove_past_time(context, &task);
         self.forget_restarts(context, task.account, key);
         self.forget_usage(context, task.account, key, task.attempt.0);

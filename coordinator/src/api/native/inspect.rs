@@ -405,6 +405,8 @@ fn past_attempt(past: &PastAttempt, may_read: bool) -> AttemptDetails {
         }
         PastOutcome::Interrupted(cause) => (format!("ended because {cause}"), None),
         PastOutcome::CannotStart { reason } => (format!("could not start there: {reason}"), None),
+        PastOutcome::Failed(_) if !may_read => ("failure".to_owned(), None),
+        PastOutcome::Failed(failure) => (format!("failure: {}", failure.message), None),
         PastOutcome::HostLost => ("its host was lost or restarted".to_owned(), None),
     };
 

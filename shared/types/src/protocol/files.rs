@@ -17,6 +17,8 @@ pub use crate::released_paths::protocol_files::*;
 /// Name of the host label that is set if users may log in to the host
 /// ([`NodeFileOperation::Login`]). Its value is the SSH server's port.
 pub const LOGINS_LABEL: &str = "lote.logins";
+/// The first version of the hosts' protocol that has [`NodeFileOperation::ReadRecord`].
+pub const HISTORY_PROTOCOL: u32 = 13;
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct NodeFileRequest {
@@ -77,6 +79,44 @@ pub enum NodeFileOperation {
     /// A folder request. It is routed to this host and ignores the node, because the submitting
     /// machine may have no node. Since protocol 11.
     Folder(HostKey, folder::FolderRequest),
+    /// Reads what the node has kept of an attempt, whose task has this directory. The answer is
+    /// [`NodeFileResponse::Content`]. Since protocol 13.
+    ReadRecord {
+        attempt: AttemptRef,
+        directory: String,
+        record: AttemptRecord,
+    },
+}
+
+/// Something that a node keeps of an attempt, even after the task has started again.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub enum AttemptRecord {
+    /// The end of the attempt's standard output.
+    Stdout,
+    /// The end of the attempt's standard error.
+    Stderr,
+    /// A [`UsageSeries`](crate::model::UsageSeries) as JSON.
+    Usage,
+}
+
+impl AttemptRecord {
+    /// The maximum size of a record.
+    pub const BYTES_MAX: u64 = 2 << 20;
+
+    /// The log that has this name in a task's directory.
+    pub fn from_log_name(name: &str) -> Option<AttemptRecord> {
+        let mut logs = [AttemptRecord::Stdout, AttemptRecord::Stderr].into_iter();
+        logs.find(|log| log.log_name() == Some(name))
+    }
+
+    /// The file name of a log in the task's directory; `None` for the usage.
+    pub fn log_name(self) -> Option<&'static str> {
+        match self {
+            AttemptRecord::Stdout => Some("stdout.txt"),
+            AttemptRecord::Stderr => Some("stderr.txt"),
+            AttemptRecord::Usage => None,
+        }
+    }
 }
 
 /// A change to the users who may log in to a node.

@@ -35,14 +35,18 @@ impl AttemptActor {
         let closing = self.close_slurm_job(&outcome);
         let epilog = self.epilog();
         self.live_output.take().into_iter().for_each(|handle| _ = ctx.cancel_future(handle));
+        self.recording = None;
+        let noting = self.note_end(&outcome);
         let saving = self.save_result(&outcome);
-        if closing.is_none() && saving.is_none() && epilog.is_none() {
+        if closing.is_none() && noting.is_none() && saving.is_none() && epilog.is_none() {
             return self.report_done(outcome, survivors, None, ctx);
         }
 
         let is_subtask = matches!(self.role(), AttemptRole::Coordination { .. });
         let work = async move {
             let result = OptionFuture::from(closing).await;
+            // Note the end before the result is saved, which removes a snapshot's output files.
+            OptionFuture::from(noting).await;
             let outcome = match (outcome, OptionFuture::from(saving).await.flatten()) {
                 (AttemptOutcome::Exited { exit_code, .. }, Some(failure)) => {
                     AttemptOutcome::Exited { exit_code, upload: Some(Box::new(failure)) }

@@ -38,6 +38,7 @@ impl AttemptActor {
         self.send_start_mail();
         self.watch_terminal();
         self.watch_idleness(ctx);
+        self.record_usage(ctx);
         self.follow_output(ctx);
         self.watch_marker(ctx);
         self.watch_container(ctx);

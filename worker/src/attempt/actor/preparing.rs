@@ -27,6 +27,7 @@ impl AttemptActor {
         let packages = self.private_packages();
         let user_failure = self.user.as_ref().err().cloned();
         let is_application = self.role() == AttemptRole::Application;
+        let save_earlier_logs = self.save_earlier_logs();
 
         let work = tokio::task::spawn_blocking(move || {
             user_failure.map_or(Ok(()), Err)?;
@@ -36,6 +37,9 @@ impl AttemptActor {
                 return Ok(());
             }
 
+            if let Some(save) = save_earlier_logs {
+                save();
+            }
             directories::prepare(&directories)?;
             packages
                 .map_or(Ok(()), |(folder, group)| directories::prepare_packages(&folder, group))?;

@@ -2,9 +2,11 @@
 
 use crate::state::apply_context::ApplyContext;
 use crate::state::cluster::Cluster;
-use crate::state::keys;
-use crate::state::records::{PAST_ATTEMPTS_MAX, PastAttempt, PastOutcome, TaskPlace};
-use lote_types::model::{AttemptOutcome, NodeKey, RestartCause, TaskKey, Timestamp};
+use crate::state::records::{PAST_ATTEMPTS_MAX, PastAttempt, PastOutcome, TaskPlace, TaskRecord};
+use crate::state::{ClusterVersion, keys};
+use lote_types::model::{
+    Attempt, AttemptOutcome, FailureInfo, NodeKey, RestartCause, TaskKey, TaskState, Timestamp,
+};
 
 impl PastOutcome {
     /// Converts an attempt's outcome to its stored form; `None` for an outcome that always
@@ -30,7 +32,7 @@ impl PastOutcome {
     /// The restart cause for this outcome; `None` if the attempt's command never ran.
     fn cause(&self) -> Option<RestartCause> {
         match self {
-            PastOutcome::Exited { .. } => Some(RestartCause::Failed),
+            PastOutcome::Exited { .. } | PastOutcome::Failed(_) => Some(RestartCause::Failed),
             PastOutcome::Killed => Some(RestartCause::Unknown),
             PastOutcome::Lost { .. } => Some(RestartCause::NodeFault),
             PastOutcome::HostLost => Some(RestartCause::HostLost),
@@ -62,15 +64,14 @@ impl Cluster {
                 .flatten();
         let started = started_at.or(reported_start);
 
-        let name = self.nodes.get(node).map(|node| node.record.id.clone());
         let past = PastAttempt {
             attempt: task.attempt,
-            node: name.unwrap_or_else(|| node.to_string()),
+            node: self.stored_node_name(node),
             started,
             ended: ended.max(started.unwrap_or(ended)),
             outcome,
         };
-        context.put(keys::past_attempt(task.account, key, task.attempt), &past);
+        self.store_past_attempt(context, task, &past);
 
         let took_ms = past.started.map_or(0, |started| past.ended.since_ms(started));
         self.record_past_time(context, key, took_ms);
@@ -78,16 +79,74 @@ impl Cluster {
             self.count_restart(context, key, cause);
         }
     }
+
+    /// Stores the attempt with which a task failed, before a user restarts the task.
+    pub(in crate::state) fn record_failed_attempt(&self, context: &mut ApplyContext, key: TaskKey) {
+        let Some(task) = self.tasks.get(key).filter(|_| self.version() >= ClusterVersion::V13)
+        else {
+            return;
+        };
+        // A task that was cancelled while it waited has no attempt that is not stored yet.
+        if !matches!(task.previous_state, Some((TaskState::Running, _))) {
+            return;
+        }
+        let Some((node, failure)) = task.last_node.zip(task.failure.as_ref()) else { return };
+
+        let outcome = match task.exit_code {
+            Some(exit_code) if **failure == FailureInfo::exit_code(exit_code) => {
+                PastOutcome::Exited { exit_code }
+            }
+            _ => PastOutcome::Failed(failure.clone()),
+        };
+        let past = PastAttempt {
+            attempt: task.attempt,
+            node: self.stored_node_name(node),
+            started: task.started,
+            ended: task.ended.unwrap_or(context.now),
+            outcome,
+        };
+        self.store_past_attempt(context, task, &past);
+    }
+
+    fn stored_node_name(&self, node: NodeKey) -> String {
+        self.nodes.get(node).map_or_else(|| node.to_string(), |node| node.record.id.clone())
+    }
+
+    fn store_past_attempt(
+        &self,
+        context: &mut ApplyContext,
+        task: &TaskRecord,
+        past: &PastAttempt,
+    ) {
+        context.put(keys::past_attempt(task.account, task.key, past.attempt), past);
+        if past.attempt == Attempt(1) && self.version() >= ClusterVersion::V13 {
+            context.put(keys::first_attempt(task.account, task.key), past);
+        }
+    }
+
+    /// Deletes the rows of a task's earlier attempts.
+    pub(in crate::state) fn delete_past_attempts(
+        &self,
+        context: &mut ApplyContext,
+        task: &TaskRecord,
+    ) {
+        if self.version() < ClusterVersion::V13 {
+            return delete_rows(context, task, task.attempt.0.saturating_sub(1));
+        }
+
+        // The latest attempt has a row too, if the task was to run again but never did.
+        let has_completed_task = matches!(task.previous_state, Some((TaskState::Running, _)))
+            && task.state() == TaskState::Completed;
+        let past_attempts = task.attempt.0.saturating_sub(has_completed_task.into());
+        delete_rows(context, task, past_attempts);
+        if past_attempts > 0 {
+            context.delete(keys::first_attempt(task.account, task.key));
+        }
+    }
 }
 
-/// Deletes the rows of the earlier attempts of a task that had `attempts` attempts.
-pub(in crate::state) fn delete_rows(
-    context: &mut ApplyContext,
-    account: lote_types::model::AccountId,
-    key: TaskKey,
-    attempts: u32,
-) {
-    for attempt in 1..attempts.min(PAST_ATTEMPTS_MAX + 1) {
-        context.delete(keys::past_attempt(account, key, lote_types::model::Attempt(attempt)));
+fn delete_rows(context: &mut ApplyContext, task: &TaskRecord, past_attempts: u32) {
+    for attempt in 1..=past_attempts.min(PAST_ATTEMPTS_MAX) {
+        context.delete(keys::past_attempt(task.account, task.key, Attempt(attempt)));
     }
 }

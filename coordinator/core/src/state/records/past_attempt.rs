@@ -1,13 +1,13 @@
 //! The record of an attempt that was not its task's last. It stays on disk, for
 //! `lote inspect task`.
 
-use lote_types::model::{Attempt, RestartCause, Timestamp};
+use lote_types::model::{Attempt, FailureInfo, RestartCause, Timestamp};
 use serde::{Deserialize, Serialize};
 
 /// Maximum number of earlier attempts stored per task; a newer attempt overwrites the oldest.
 pub const PAST_ATTEMPTS_MAX: u32 = 8;
 
-/// The outcome of an attempt that did not complete its task.
+/// The outcome of an attempt after which its task runs again.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum PastOutcome {
     /// The command failed, and the task is retried.
@@ -25,6 +25,9 @@ pub enum PastOutcome {
     Interrupted(RestartCause),
     /// The task could not start on the node, and was moved to another node.
     CannotStart { reason: String },
+    /// The attempt completed its task with a failure other than an exit code, and a user then
+    /// restarted the task. Since cluster version 13.
+    Failed(Box<FailureInfo>),
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]

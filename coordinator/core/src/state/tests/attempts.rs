@@ -425,10 +425,22 @@ fn what_became_of_earlier_attempts_is_kept_for_a_while() {
     }
     let kept = rows(&w);
     let attempts: Vec<u32> = kept.iter().map(|past| past.attempt.0).collect();
-    assert_eq!(attempts, [4, 5, 6, 7, 8, 9, 10, 11]);
-    assert_eq!(kept[0].outcome, PastOutcome::Exited { exit_code: 4 });
-    assert_eq!((kept[7].started, &kept[7].node), (Some(started[10]), &w.node(node).id));
-    assert!(kept[7].ended >= started[10]);
+    assert_eq!(attempts, [1, 4, 5, 6, 7, 8, 9, 10, 11]);
+    assert_eq!(kept[1].outcome, PastOutcome::Exited { exit_code: 4 });
+    assert_eq!((kept[8].started, &kept[8].node), (Some(started[10]), &w.node(node).id));
+    assert!(kept[8].ended >= started[10]);
+
+    w.ok(Action::TaskDelete {
+        job: job_id("j"),
+        task: task_id("often"),
+        condition: Default::default(),
+    });
+    let failed = w.task("j", "failed");
+    let attempt = w.run(node, failed);
+    w.exit(node, attempt, 3);
+    w.reactivate("j", "failed").unwrap();
+    assert_eq!(rows(&w)[0].outcome, PastOutcome::Exited { exit_code: 3 });
+
     w.delete("j").unwrap();
     w.obey();
     assert_eq!(rows(&w), [], "they go with their task");
