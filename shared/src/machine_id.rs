@@ -14,9 +14,14 @@ const HASH_CONTEXT: &str = "lote 2025 which machine a member was admitted on";
 /// Returns the hashed machine id as 32 hexadecimal digits; empty (unknown) if the system has no id,
 /// as in many containers.
 pub fn hash() -> String {
+    unhashed().map(|id| hash_id(&id)).unwrap_or_default()
+}
+
+/// The id of the operating system, for files that stay on this machine.
+pub fn unhashed() -> Option<String> {
     let mut id = String::new();
-    let read = File::open(ID_FILE).and_then(|file| file.take(ID_BYTES_MAX).read_to_string(&mut id));
-    if read.is_err() { String::new() } else { hash_id(&id) }
+    File::open(ID_FILE).ok()?.take(ID_BYTES_MAX).read_to_string(&mut id).ok()?;
+    (!hash_id(&id).is_empty()).then(|| id.trim().to_owned())
 }
 
 fn hash_id(id: &str) -> String {

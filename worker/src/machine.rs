@@ -11,11 +11,12 @@ mod gpus;
 pub(crate) mod known_folders;
 pub(crate) mod sendmail;
 
+pub use gpu_choice::VisibleGpuLists;
 pub(crate) use gpus::VISIBLE_GPUS;
 
 use cores::Cores;
 use gpu_choice::GpuChoice;
-use gpus::GpuAllocator;
+use gpus::{GpuAllocator, GpuRefusal};
 use lote_keeper::sys::boottime_ms;
 use lote_keeper::systemd_scope::memory_limit_mib;
 use lote_types::model::{
@@ -75,7 +76,11 @@ impl MachineResources {
     /// Detects this machine's cores and memory. It has only the GPUs that `gpus` or
     /// `CUDA_VISIBLE_DEVICES` states.
     pub fn detect(gpus: Option<u32>) -> MachineResources {
-        let gpus = GpuAllocator::new(GpuChoice::from_environment(gpus));
+        MachineResources::new(GpuChoice { count: gpus, lists: VisibleGpuLists::from_environment() })
+    }
+
+    fn new(gpu_choice: GpuChoice) -> MachineResources {
+        let gpus = GpuAllocator::new(gpu_choice);
         let memory_fault = read_memory_mib().err().map(|error| {
             let message = format!(
                 "only {ASSUMED_MEMORY_MIB} MiB are offered, because /proc/meminfo cannot be read: \
@@ -103,7 +108,15 @@ impl MachineResources {
     /// Like [`MachineResources::detect`], but also finds and monitors the GPUs, and fails if `gpus`
     /// exceeds the number that the worker may use.
     pub fn with_gpus(gpus: Option<u32>) -> Result<MachineResources, String> {
-        let machine = MachineResources::detect(gpus);
+        MachineResources::with_listed_gpus(gpus, VisibleGpuLists::from_environment())
+    }
+
+    /// Like [`MachineResources::with_gpus`], but `lists` replaces the lists of the environment.
+    pub fn with_listed_gpus(
+        gpus: Option<u32>,
+        lists: VisibleGpuLists,
+    ) -> Result<MachineResources, String> {
+        let machine = MachineResources::new(GpuChoice { count: gpus, lists });
         machine.watch_gpus(gpus).map_err(|error| format!("the GPUs cannot be watched: {error}"))?;
         machine.gpus().check_count()?;
         Ok(machine)
@@ -122,6 +135,14 @@ impl MachineResources {
     pub fn offering(mut self, cores: u32, memory_mib: u64) -> MachineResources {
         self.resources.cores = self.resources.cores.min(cores);
         self.resources.memory_mib = self.resources.memory_mib.min(memory_mib);
+        self
+    }
+
+    /// Offers each card this many times. The caller ensures that all tasks run as one Unix user,
+    /// because tasks on one card are not isolated from each other.
+    #[must_use]
+    pub fn sharing_gpus(self, tasks_per_gpu: u32) -> MachineResources {
+        self.gpus().set_tasks_per_gpu(tasks_per_gpu);
         self
     }
 
@@ -176,7 +197,8 @@ impl MachineResources {
         let number = (1..).find(|number| !reservations.slot_numbers.contains(number)).unwrap_or(1);
         let cores = reservations.cores.choose(requested.cores);
         let gpus = reservations.gpus.choose(requested.gpus);
-        let lacks_gpus = gpus.is_none();
+        let lacks_gpus = gpus == Err(GpuRefusal::Failed);
+        let splits_gpu_shares = gpus == Err(GpuRefusal::SplitsShares);
         let gpus = gpus.unwrap_or_default();
 
         reservations.register(ResourceReservation {
@@ -187,6 +209,7 @@ impl MachineResources {
             core_count: requested.cores,
             gpus,
             lacks_gpus,
+            splits_gpu_shares,
         })
     }
 
@@ -234,6 +257,7 @@ impl MachineResources {
             core_count,
             gpus,
             lacks_gpus: false,
+            splits_gpu_shares: false,
         };
         Some(self.reservations.lock().register(reservation))
     }
@@ -268,6 +292,8 @@ pub struct ResourceReservation {
     pub gpus: Vec<String>,
     /// Whether the task could not get its GPUs because a GPU has failed.
     pub lacks_gpus: bool,
+    /// Whether the task got no GPUs because it asked for several shares, but not for all.
+    pub(crate) splits_gpu_shares: bool,
 }
 
 impl ResourceReservation {

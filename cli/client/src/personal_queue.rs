@@ -1,5 +1,9 @@
 //! A personal queue: a cluster that `lote up --detach` has created for one user.
 
+mod machine_record;
+
+pub use machine_record::is_on_local_disk;
+
 use crate::private_file::write_private;
 use crate::{data_dir, text_encoding};
 use anyhow::Context;
@@ -10,6 +14,7 @@ use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
 const SETTINGS_FILE: &str = "personal.json";
+const FOLDER_PREFIX: &str = "queue-";
 
 /// The settings that a personal queue keeps in its data folder.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -50,9 +55,27 @@ pub fn is_own(data_dir: &Path) -> bool {
 }
 
 /// The default data folder. It includes the machine's name, because machines may share home
-/// folders.
+/// folders. A renamed machine keeps the folder with its earlier name.
 pub fn default_data_dir() -> Option<PathBuf> {
-    Some(data_dir::state_home()?.join(format!("lote/queue-{}", machine_id::name())))
+    let parent = data_dir::state_home()?.join("lote");
+    let by_name = parent.join(format!("{FOLDER_PREFIX}{}", machine_id::name()));
+    if by_name.exists() {
+        return Some(by_name);
+    }
+    Some(machine_record::find_queue(&parent, FOLDER_PREFIX).unwrap_or(by_name))
+}
+
+/// This machine's name in [`default_data_dir`].
+pub fn machine_name() -> String {
+    let name_in = |folder: PathBuf| {
+        Some(folder.file_name()?.to_str()?.strip_prefix(FOLDER_PREFIX)?.to_owned())
+    };
+    default_data_dir().and_then(name_in).unwrap_or_else(machine_id::name)
+}
+
+/// Lets [`default_data_dir`] find a personal queue after this machine is renamed.
+pub fn record_machine(data_dir: &Path) -> anyhow::Result<()> {
+    if is_personal(data_dir) { machine_record::write(data_dir) } else { Ok(()) }
 }
 
 /// Whether this user's jobs get all variables by default. That ends when `lote init` opens the

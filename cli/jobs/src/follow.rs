@@ -1,6 +1,7 @@
 //! Follows a job after its submission.
 
 pub mod failures;
+pub(crate) mod gpu_note;
 pub mod progress;
 pub mod task;
 pub mod usage_summary;

@@ -5,7 +5,7 @@
 
 use crate::locked_data_dir::LockedDataDir;
 use crate::up_process::UpProcess;
-use crate::up_settings::{UpArguments, UpSettings};
+use crate::up_settings::{ALL, UpArguments, UpSettings};
 use crate::{allow_join, other_instances};
 use anyhow::{Context, ensure};
 use lote_client::data_dir::{self, ACCOUNT_FILE};
@@ -182,6 +182,7 @@ pub fn enter_background(arguments: UpArguments) -> anyhow::Result<UpSettings> {
         let is_replaced = has_saved_port && port == crate::member_settings::P2P_BIND.port();
         !has_other_instance && !is_replaced && other_instances::is_port_free(port)
     };
+    let wants_all_gpus = arguments.gpus == Some(ALL);
     let mut settings =
         arguments.resolve_with_ports(|port| if is_usable(port) { port } else { 0 })?;
 
@@ -190,7 +191,9 @@ pub fn enter_background(arguments: UpArguments) -> anyhow::Result<UpSettings> {
             "lote: another Lote runs on this machine, and neither knows of the other's tasks. \
              This one takes free ports, and GPUs only with --gpus"
         );
-        settings.gpus.get_or_insert(0);
+        if !wants_all_gpus {
+            settings.gpus.get_or_insert(0);
+        }
     }
 
     settings.data_dir = data_dir;

@@ -16,6 +16,7 @@ pub mod member_settings;
 mod other_instances;
 pub mod recover;
 mod released_paths;
+mod remembered_options;
 pub mod saved_membership;
 pub mod service;
 pub mod sim;

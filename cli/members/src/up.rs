@@ -6,6 +6,7 @@ mod embedded_worker_shares;
 use self::embedded_worker_shares::{SharedMachine, WorkerTemplate};
 use crate::allow_join::{self, JoinEndpoints};
 use crate::locked_data_dir::LockedDataDir;
+use crate::remembered_options::RememberedOptions;
 use crate::up_process::UpProcess;
 use crate::up_settings::{UpArguments, UpSettings};
 use crate::write_env_file::write_when_ready;
@@ -21,6 +22,7 @@ use lote_core::state::AdmissionRequest;
 use lote_shared::network::PeerIdentity;
 use lote_types::model::MemberRole;
 use lote_worker::Worker;
+use lote_worker::users::TaskUsers;
 use std::collections::BTreeMap;
 use std::ffi::OsString;
 use std::io::{IsTerminal, Write};
@@ -50,6 +52,7 @@ pub fn main(arguments: UpArguments) -> anyhow::Result<ExitCode> {
         return detach::main(&arguments);
     }
 
+    let typed_options = RememberedOptions::typed(&arguments);
     let settings = if is_in_background {
         detach::enter_background(arguments)?
     } else {
@@ -70,6 +73,12 @@ pub fn main(arguments: UpArguments) -> anyhow::Result<ExitCode> {
         let _hangups = signal(SignalKind::hangup())?;
         if let Err(error) = UpProcess::record(&cluster.folder) {
             eprintln!("lote: warning: `lote down` will not find this cluster: {error:#}");
+        }
+        if let Err(error) = RememberedOptions::update(&cluster.folder, typed_options, &settings) {
+            eprintln!("lote: warning: the queue cannot remember its options: {error:#}");
+        }
+        if let Err(error) = personal_queue::record_machine(cluster.folder.path()) {
+            eprintln!("lote: warning: the queue cannot record its machine: {error:#}");
         }
 
         // Announce the cluster even if its workers cannot connect, because the operator needs
@@ -150,6 +159,11 @@ impl EmbeddedCluster {
         let machine = SharedMachine::detect(settings, &folder)?;
         let workers = embedded_worker_shares::prepare(settings, &folder)?;
         let task_users = embedded_worker_shares::choose_task_users(settings, &folder)?;
+        ensure!(
+            settings.tasks_per_gpu == 1 || task_users == TaskUsers::Worker,
+            "--tasks-per-gpu needs --task-users worker, because tasks on one card can disturb \
+             each other"
+        );
 
         let front = prepare_public_endpoints(settings, &folder, &account).await?;
         let ca_file = front.https.as_ref().map(|_| folder.path().join(CA_FILE));

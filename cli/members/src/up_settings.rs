@@ -1,11 +1,14 @@
-//! Settings of `lote up`. Flags override the environment, which overrides the file.
+//! Settings of `lote up`. Flags override the environment, which overrides the file. What a personal
+//! queue remembers comes last.
 
 use crate::member_settings::{JOIN_PORT, P2P_BIND};
+use crate::remembered_options::{ChosenGpus, RememberedOptions};
 use anyhow::Context;
 use lote_client::personal_queue;
 use lote_coordinator::chunks::maintenance;
 use lote_types::model::PortRange;
 use lote_types::spec::slurm;
+use lote_worker::machine::VisibleGpuLists;
 use lote_worker::users::TaskUsers;
 use serde::Deserialize;
 use std::ffi::OsString;
@@ -19,6 +22,10 @@ const DEFAULT_BATCH_PORT: u16 = 11_000;
 const DEFAULT_BLOB_PORT: u16 = 11_001;
 const DEFAULT_LEASE_SECONDS: u64 = 60;
 const DEFAULT_GRACE_SECONDS: u64 = 5;
+const TASKS_PER_GPU_MAX: u32 = 16;
+pub(crate) const TASKS_PER_GPU_VARIABLE: &str = "LOTE_TASKS_PER_GPU";
+/// What `--cores all` and `--gpus all` are parsed as.
+pub(crate) const ALL: u32 = u32::MAX;
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, clap::Args)]
 pub struct UpArguments {
@@ -59,12 +66,20 @@ pub struct UpArguments {
     #[arg(long, env = "LOTE_WORKERS")]
     pub workers: Option<u32>,
     /// Total cores that the workers offer to pools; may exceed the machine's, so that cloud node
-    /// sizes fit [default: 64; the machine's in a personal queue]
+    /// sizes fit. A personal queue remembers it until you give `all` [default: 64; the machine's in
+    /// a personal queue]
     #[arg(long, env = lote_worker::machine::unless_in_task("LOTE_CORES"))]
+    #[arg(value_parser = parse_count_or_all)]
     pub cores: Option<u32>,
-    /// GPUs to offer [default: all GPUs found]
+    /// GPUs to offer. A personal queue remembers it, with the cards in CUDA_VISIBLE_DEVICES, until
+    /// you give `all` [default: all GPUs found]
     #[arg(long, env = lote_worker::machine::unless_in_task("LOTE_GPUS"))]
+    #[arg(value_parser = parse_count_or_all)]
     pub gpus: Option<u32>,
+    /// Run up to this many tasks with `--gpus 1` on each card, 1 to 16; they share its memory. A
+    /// personal queue remembers it [default: 1]
+    #[arg(long, env = TASKS_PER_GPU_VARIABLE, value_name = "N")]
+    pub tasks_per_gpu: Option<u32>,
     /// Port of the Azure Batch API, 0 = any free [default: 11000]
     #[arg(long, env = "LOTE_BATCH_PORT")]
     pub batch_port: Option<u16>,
@@ -147,6 +162,7 @@ struct UpSettingsFile {
     workers: Option<u32>,
     cores: Option<u32>,
     gpus: Option<u32>,
+    tasks_per_gpu: Option<u32>,
     batch_port: Option<u16>,
     blob_port: Option<u16>,
     tls: Option<bool>,
@@ -179,6 +195,9 @@ pub struct UpSettings {
     pub workers: u32,
     pub cores: u32,
     pub gpus: Option<u32>,
+    /// The cards from which `gpus` are taken.
+    pub gpu_lists: VisibleGpuLists,
+    pub tasks_per_gpu: u32,
     pub batch_port: u16,
     pub blob_port: u16,
     pub tls: bool,
@@ -246,12 +265,28 @@ impl UpArguments {
         };
 
         let becomes_personal = self.detach && crate::detach::is_new(&data_dir);
+        let machine_cores: u32 =
+            std::thread::available_parallelism().map_or(1, usize::from).try_into()?;
         let (default_workers, default_cores) =
             if becomes_personal || personal_queue::is_personal(&data_dir) {
-                (1, std::thread::available_parallelism().map_or(1, usize::from).try_into()?)
+                (1, machine_cores)
             } else {
                 (DEFAULT_WORKERS, DEFAULT_CORES)
             };
+
+        let remembered = RememberedOptions::read(&data_dir)?;
+        let cores = match self.cores.or(file.cores).or(remembered.cores) {
+            Some(ALL) => machine_cores,
+            cores => cores.unwrap_or(default_cores),
+        };
+        let (gpus, gpu_lists) = match (self.gpus.or(file.gpus), remembered.gpus) {
+            (None, Some(ChosenGpus { count, lists })) => (Some(count), lists),
+            (given, _) => {
+                (given.filter(|count| *count != ALL), VisibleGpuLists::from_environment())
+            }
+        };
+        let tasks_per_gpu =
+            self.tasks_per_gpu.or(file.tasks_per_gpu).or(remembered.tasks_per_gpu).unwrap_or(1);
 
         let settings = UpSettings {
             join: allows_join.then(|| JoinSettings {
@@ -260,8 +295,10 @@ impl UpArguments {
             }),
             data_dir,
             workers: self.workers.or(file.workers).unwrap_or(default_workers),
-            cores: self.cores.or(file.cores).unwrap_or(default_cores),
-            gpus: self.gpus.or(file.gpus),
+            cores,
+            gpus,
+            gpu_lists,
+            tasks_per_gpu,
             batch_port: self
                 .batch_port
                 .or(file.batch_port)
@@ -324,6 +361,8 @@ impl UpSettings {
             workers: DEFAULT_WORKERS,
             cores: DEFAULT_CORES,
             gpus: None,
+            gpu_lists: VisibleGpuLists::from_environment(),
+            tasks_per_gpu: 1,
             batch_port: 0,
             blob_port: 0,
             tls: false,
@@ -355,6 +394,11 @@ impl UpSettings {
             "--cores {} must be at least one per worker ({}) and at most 65536",
             self.cores,
             self.workers
+        );
+        anyhow::ensure!(
+            (1..=TASKS_PER_GPU_MAX).contains(&self.tasks_per_gpu),
+            "--tasks-per-gpu {} must be 1 to {TASKS_PER_GPU_MAX}",
+            self.tasks_per_gpu
         );
         anyhow::ensure!(
             lote_core::state::LEASE_RANGE_MS.contains(&self.lease_ms),
@@ -392,6 +436,13 @@ impl UpSettings {
         anyhow::ensure!(distinct.len() == fixed.count(), "the ports must differ: {ports:?}");
         Ok(())
     }
+}
+
+pub(crate) fn parse_count_or_all(text: &str) -> Result<u32, String> {
+    if text == "all" {
+        return Ok(ALL);
+    }
+    text.parse().map_err(|_| "write a whole number, or `all`".to_owned())
 }
 
 /// Checks and returns the origins from the command line, or else from the file.
@@ -469,6 +520,8 @@ mod tests {
         };
         assert!(with(|a| a.workers = Some(0)).contains("--workers 0"));
         assert!(with(|a| a.cores = Some(1)).contains("--cores 1"));
+        assert!(with(|a| a.tasks_per_gpu = Some(0)).contains("--tasks-per-gpu 0"));
+        assert!(with(|a| a.tasks_per_gpu = Some(17)).contains("--tasks-per-gpu 17"));
         assert!(with(|a| a.blob_port = Some(11_000)).contains("must differ"));
         assert!(with(|a| a.lease_seconds = Some(1)).contains("--lease-seconds 1"));
         assert!(with(|a| a.certificate_name = vec!["lb.example".to_owned()]).contains("--tls"));

@@ -14,6 +14,8 @@ use super::{
     PageRequest, job_charts, job_failures, job_resources, job_tabs, job_tasks, results,
     retried_tasks,
 };
+use lote_api::resource_usage::SEES_NO_GPU_NOTE;
+use lote_coordinator::api::native::gpu_notes::has_task_without_gpu;
 use lote_coordinator::api::native::inspect::results_report;
 use lote_coordinator::api::native::job_overview::display_name;
 use lote_coordinator::auth::rights::Right;
@@ -74,6 +76,7 @@ pub async fn page(request: &PageRequest, address: &PageUrl, id: &str) -> Option<
     let progress = html! {
         @if address.get("view").is_empty() { (overview_html) }
         (section(|view| view.progress())?)
+        @if has_task_without_gpu(engine, key) { p.warning { (format::sentence(SEES_NO_GPU_NOTE)) } }
         (outlook.render_next_start(key).await)
         (section(|view| view.change_forms())?)
     };

@@ -13,6 +13,7 @@ pub mod events;
 pub mod failures;
 pub mod folder_probe;
 pub mod folder_snapshots;
+pub mod gpu_notes;
 pub mod health;
 pub mod host_show_and_reboot;
 pub mod inspect;

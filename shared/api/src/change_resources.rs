@@ -3,6 +3,10 @@
 use serde::{Deserialize, Serialize};
 use std::str::FromStr;
 
+/// The advice for a request for a part of a GPU.
+pub const HOW_TO_SHARE_GPUS: &str =
+    "to run several tasks on one card, start your own queue with `lote up --tasks-per-gpu N`";
+
 /// `job` is the URL-encoded job id.
 pub fn path(job: &str) -> String {
     format!("/lote/jobs/{job}/needs")
@@ -43,6 +47,9 @@ impl FromStr for GpuRequest {
         match count.parse() {
             Ok(count) if gpu_type != Some("") => {
                 Ok(GpuRequest { count, of_type: gpu_type.map(str::to_owned) })
+            }
+            _ if count.contains(['.', '/']) => {
+                Err(format!("`{text}` is not a whole number of GPUs; {HOW_TO_SHARE_GPUS}"))
             }
             _ => {
                 Err(format!("`{text}` is no number of GPUs; write it like 2, or a100:2 for a type"))

@@ -56,6 +56,9 @@ pub struct MachineSummary {
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub shares_machine: bool,
     pub gpu_type: Option<String>,
+    /// The worker's `--tasks-per-gpu`, if that is more than 1. Each share then counts as a GPU.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub tasks_per_gpu: Option<u32>,
     pub labels: Option<Vec<String>>,
     pub drain: Option<Drain>,
     pub nodes: Option<usize>,

@@ -78,7 +78,14 @@ pub struct JobUse {
     /// Warnings about running tasks that may be ended because they leave their GPUs idle.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub idle: Vec<String>,
+    /// See [`SEES_NO_GPU_NOTE`].
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub sees_no_gpu: bool,
 }
+
+/// Explains why a job that asked for no GPU did not get a free one either.
+pub const SEES_NO_GPU_NOTE: &str = "a task of this job could see no GPU, because other tasks held \
+                                    all of them when it started; with --gpus 1 it waits for one";
 
 impl fmt::Display for JobUse {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {

@@ -93,7 +93,9 @@ pub use task::{
 pub use task_resources::{TaskResources, is_gpu_type};
 pub use terminal::{Terminal, TerminalSize};
 pub use time::Timestamp;
-pub use usage::{GPU_PERCENT_PROPERTY, GpuUsage, LiveUsage, NOTABLE_RUN_MS, Usage};
+pub use usage::{
+    GPU_PERCENT_PROPERTY, GpuUsage, LiveUsage, NOTABLE_RUN_MS, SEES_NO_GPU_PROPERTY, Usage,
+};
 pub use usage_series::{UsageLevel, UsagePoint, UsageSample, UsageSeries};
 pub use user::{
     AutoUserScope, ElevationLevel, Person, USER_LABEL, USERS_LABEL, UserAccount, UserIdentity,

@@ -120,6 +120,8 @@ pub enum AttemptProgress {
     Coordinated(AttemptRef),
     /// The attempt runs in the container with this id.
     Contained(AttemptRef, String),
+    /// The attempt's process sees no GPU, because other tasks hold all of them.
+    SeesNoGpu(AttemptRef),
 }
 
 /// The addresses to which an attempt sends its `AttemptProgress` and `AttemptDone` messages.
@@ -667,11 +669,8 @@ impl Actor for AttemptActor {
 
     fn started(&mut self, ctx: &mut Self::Context) {
         let initial_effects = std::mem::take(&mut self.initial_effects);
-        if self.reservation.as_ref().is_some_and(|reservation| reservation.lacks_gpus) {
-            // Report the attempt as lost: the leader assigned the task before it learnt that a GPU
-            // had failed.
-            let reason = "a GPU of its machine, or the driver, has failed".to_owned();
-            return self.finish(AttemptOutcome::Lost { reason }, 0, ctx);
+        if let Some(outcome) = self.outcome_without_gpus() {
+            return self.finish(outcome, 0, ctx);
         }
 
         if initial_effects.is_empty() {

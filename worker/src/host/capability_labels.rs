@@ -5,7 +5,7 @@ use crate::machine::sendmail;
 use crate::users::TaskUsers;
 use crate::{Error, WorkerConfig};
 use lote_shared::machine_id;
-use lote_types::model::{CONTAINERS_LABEL, Machine, USER_LABEL, USERS_LABEL};
+use lote_types::model::{CONTAINERS_LABEL, HostCapacity, Machine, USER_LABEL, USERS_LABEL};
 use lote_types::protocol::files::LOGINS_LABEL;
 use lote_types::protocol::host::{PROTOCOL, PROTOCOL_LABEL};
 use lote_types::spec::slurm::mail::MAIL_LABEL;
@@ -23,6 +23,7 @@ pub fn built_in(config: &WorkerConfig, users: TaskUsers) -> Result<Vec<(String, 
 
     let machine = Machine { id: reported_machine_id(config), has: config.shares.has() };
     labels.push(machine.label());
+    labels.extend(HostCapacity::tasks_per_gpu_label(config.shares.gpus().tasks_per_gpu()));
     labels.push((CONTAINERS_LABEL.to_owned(), container::runtime_name()));
 
     labels.push((USERS_LABEL.to_owned(), users.name().to_owned()));

@@ -3,28 +3,49 @@
 
 use super::gpus::VISIBLE_GPUS;
 use lote_gpus::{AMD_GPUS, Card, GpuReading};
+use serde::{Deserialize, Serialize};
 
 /// The operator's choice of GPUs.
 #[derive(Debug, Clone, Default)]
 pub(super) struct GpuChoice {
     /// The value of `--gpus`.
     pub count: Option<u32>,
-    /// The worker's own lists of visible GPUs.
-    pub nvidia_list: Option<String>,
-    pub amd_list: Option<String>,
+    pub lists: VisibleGpuLists,
 }
 
-impl GpuChoice {
-    pub fn from_environment(count: Option<u32>) -> GpuChoice {
-        GpuChoice {
-            count,
-            nvidia_list: std::env::var(VISIBLE_GPUS).ok(),
-            amd_list: std::env::var(AMD_GPUS).ok(),
+/// The worker's own lists of visible GPUs, which choose the cards that it offers.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct VisibleGpuLists {
+    nvidia: Option<String>,
+    amd: Option<String>,
+}
+
+impl VisibleGpuLists {
+    pub fn from_environment() -> VisibleGpuLists {
+        VisibleGpuLists {
+            nvidia: std::env::var(VISIBLE_GPUS).ok(),
+            amd: std::env::var(AMD_GPUS).ok(),
         }
     }
 
+    /// The lists as a shell would set them: `CUDA_VISIBLE_DEVICES=1`.
+    pub fn assignments(&self) -> Vec<String> {
+        [(VISIBLE_GPUS, &self.nvidia), (AMD_GPUS, &self.amd)]
+            .into_iter()
+            .filter_map(|(variable, list)| Some(format!("{variable}={}", list.as_ref()?)))
+            .collect()
+    }
+
+    #[cfg(test)]
+    pub(super) fn for_nvidia(list: Option<&str>) -> VisibleGpuLists {
+        VisibleGpuLists { nvidia: list.map(str::to_owned), amd: None }
+    }
+}
+
+impl GpuChoice {
     fn list(&self, is_amd: bool) -> Option<Vec<String>> {
-        if is_amd { &self.amd_list } else { &self.nvidia_list }.as_deref().map(parse_visible_gpus)
+        let list = if is_amd { &self.lists.amd } else { &self.lists.nvidia };
+        list.as_deref().map(parse_visible_gpus)
     }
 
     pub fn wants_none(&self, is_amd: bool) -> bool {

@@ -1,10 +1,13 @@
 //! Allocates GPUs to tasks, names them inside each task, and detects their faults. The caller
 //! passes in the driver's readings.
+//!
+//! With `--tasks-per-gpu`, the worker offers each card several times. The leader counts these
+//! shares as GPUs, and only this module knows which card a task is on.
 
 use super::ReservationHolder;
 use super::gpu_choice::{self, GpuChoice};
 use lote_gpus::{AMD_GPUS, Card, GpuProbe, GpuReading, amd};
-use lote_types::model::{FaultSubject, GpuProblem, GpuUsage, MachineFault, NodeKey};
+use lote_types::model::{FaultSubject, GpuProblem, GpuUsage, MachineFault, NodeKey, Resources};
 use std::collections::BTreeSet;
 use std::path::Path;
 
@@ -16,9 +19,21 @@ const HIP_GPUS: &str = "HIP_VISIBLE_DEVICES";
 /// default CUDA puts the fastest first.
 const DEVICE_ORDER_VARIABLE: &str = "CUDA_DEVICE_ORDER";
 const BUS_ORDER: &str = "PCI_BUS_ID";
+/// By default, JAX and TensorFlow take most of a card's memory when they start.
+const NO_PREALLOCATION: [(&str, &str); 2] =
+    [("XLA_PYTHON_CLIENT_PREALLOCATE", "false"), ("TF_FORCE_GPU_ALLOW_GROWTH", "true")];
 const IDLE_AFTER_MS: u64 = 3_600_000;
 /// An older reading says nothing about the load now.
 const READING_VALID_MS: u64 = 30_000;
+
+/// Why a task cannot have the GPUs that the leader has granted it.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum GpuRefusal {
+    /// Too few remain after a GPU or the driver has failed.
+    Failed,
+    /// See [`Resources::splits_gpu_shares`].
+    SplitsShares,
+}
 
 /// One task's hold on a GPU.
 #[derive(Debug)]
@@ -37,7 +52,8 @@ struct Gpu {
     /// The physical card; `None` for a partition of a GPU, and for a GPU that is known only from
     /// `--gpus`.
     card: Option<Card>,
-    /// The tasks that hold the GPU: briefly two, if a task starts while its predecessor ends.
+    /// The tasks that hold the GPU: briefly one too many, if a task starts while its predecessor
+    /// ends.
     holds: Vec<GpuHold>,
     reading: GpuReading,
     /// When the GPU was last reserved or seen busy.
@@ -84,6 +100,8 @@ pub(crate) struct GpuAllocator {
     cards: Vec<Card>,
     is_amd: bool,
     choice: GpuChoice,
+    /// The value of `--tasks-per-gpu`, if that is more than 1.
+    shares_per_card: Option<u32>,
     model: Option<String>,
     /// The fault of the last probe.
     fault: Option<MachineFault>,
@@ -185,27 +203,52 @@ impl GpuAllocator {
     }
 
     pub fn usable(&self) -> u32 {
-        self.working().count().try_into().unwrap_or(u32::MAX)
+        let cards: u32 = self.working().count().try_into().unwrap_or(u32::MAX);
+        cards.saturating_mul(self.tasks_per_gpu())
+    }
+
+    pub fn tasks_per_gpu(&self) -> u32 {
+        self.shares_per_card.unwrap_or(1)
+    }
+
+    pub(super) fn set_tasks_per_gpu(&mut self, tasks: u32) {
+        self.shares_per_card = Some(tasks).filter(|tasks| *tasks > 1);
+    }
+
+    /// The variables that a task with `count` GPUs gets unless it sets them itself.
+    pub fn default_variables(&self, count: u32) -> &'static [(&'static str, &'static str)] {
+        if self.shares_per_card.is_some() && count == 1 { &NO_PREALLOCATION } else { &[] }
     }
 
     pub fn free(&self) -> Vec<String> {
         self.working().filter(|gpu| gpu.holds.is_empty()).map(|gpu| gpu.name.clone()).collect()
     }
 
-    /// Chooses `count` GPUs for a task; `None` if too few remain after a GPU has failed.
-    pub(super) fn choose(&self, count: u32) -> Option<Vec<String>> {
+    /// Chooses the cards for a task that was granted `count` GPUs.
+    pub(super) fn choose(&self, count: u32) -> Result<Vec<String>, GpuRefusal> {
+        let shares = self.tasks_per_gpu() as usize;
         let mut gpus: Vec<(usize, &Gpu)> = self.working().enumerate().collect();
+
         let is_short = gpus.len() < self.offered.len() || self.has_failed();
-        if is_short && self.free().len() < count as usize {
-            return None;
+        let free_shares: usize =
+            gpus.iter().map(|(_, gpu)| shares.saturating_sub(gpu.holds.len())).sum();
+        if is_short && free_shares < count as usize {
+            return Err(GpuRefusal::Failed);
         }
 
+        let offered = Resources { gpus: self.usable(), ..Resources::default() };
+        if self.shares_per_card.is_some() && offered.splits_gpu_shares(count) {
+            return Err(GpuRefusal::SplitsShares);
+        }
+
+        // Full cards come last, and before them those that are also used outside Lote.
         gpus.sort_by_key(|(_, gpu)| {
-            (gpu.holds.len(), gpu.reading.has_foreign_process, gpu.reading.has_processes)
+            let tasks = gpu.holds.len();
+            (tasks / shares, gpu.reading.has_foreign_process, tasks, gpu.reading.has_processes)
         });
         gpus.truncate(count as usize);
         gpus.sort_by_key(|(index, _)| *index);
-        Some(gpus.into_iter().map(|(_, gpu)| gpu.name.clone()).collect())
+        Ok(gpus.into_iter().map(|(_, gpu)| gpu.name.clone()).collect())
     }
 
     pub(super) fn reserve(&mut self, names: &[String], holder: ReservationHolder, now_ms: u64) {
@@ -361,6 +404,7 @@ fn indices_as_text(count: usize) -> Vec<String> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::machine::VisibleGpuLists;
     use lote_types::model::TaskKey;
 
     const HOLDER: ReservationHolder = (NodeKey(1), TaskKey(7));
@@ -379,7 +423,7 @@ mod tests {
 
     fn three(is_amd: bool, named: Option<&str>) -> GpuAllocator {
         let mut gpus = GpuAllocator::new(GpuChoice {
-            nvidia_list: named.map(str::to_owned),
+            lists: VisibleGpuLists::for_nvidia(named),
             ..GpuChoice::default()
         });
         gpus.update(GpuProbe { is_amd, ..look_at(&[0, 1, 2]) }, 0);
@@ -397,7 +441,10 @@ mod tests {
             lote_gpus::reader_process::failed_probe(&std::io::ErrorKind::TimedOut.into()),
             0,
         );
-        assert_eq!((gpus.usable(), gpus.choose(1), gpus.choose(0)), (0, None, Some(Vec::new())));
+        assert_eq!(
+            (gpus.usable(), gpus.choose(1), gpus.choose(0)),
+            (0, Err(GpuRefusal::Failed), Ok(Vec::new()))
+        );
 
         gpus.update(look_at(&[1, 2]), 0);
         assert_eq!(gpus.free(), ["2"]);
@@ -454,7 +501,44 @@ mod tests {
             assert_eq!(chosen, [expected]);
             gpus.reserve(&chosen, HOLDER, 0);
         }
-        assert_eq!((gpus.choose(1), gpus.choose(0), gpus.usable()), (None, Some(Vec::new()), 2));
+        assert_eq!(
+            (gpus.choose(1), gpus.choose(0), gpus.usable()),
+            (Err(GpuRefusal::Failed), Ok(Vec::new()), 2)
+        );
+    }
+
+    #[test]
+    fn a_task_takes_one_share_of_the_emptiest_card_or_all_cards() {
+        let mut gpus = three(false, Some("0,1"));
+        gpus.set_tasks_per_gpu(3);
+        assert_eq!(gpus.usable(), 6);
+        assert_eq!(gpus.choose(6).unwrap(), ["0", "1"]);
+        for count in 2..6 {
+            assert_eq!(gpus.choose(count), Err(GpuRefusal::SplitsShares));
+        }
+
+        for (task, expected) in (0..).zip(["0", "1", "0", "1", "0", "1"]) {
+            let chosen = gpus.choose(1).unwrap();
+            assert_eq!(chosen, [expected]);
+            gpus.reserve(&chosen, (NodeKey(1), TaskKey(task)), 0);
+        }
+        gpus.release(&["1".to_owned()], (NodeKey(1), TaskKey(3)));
+        assert_eq!(gpus.choose(1).unwrap(), ["1"]);
+    }
+
+    #[test]
+    fn a_lost_card_takes_all_its_shares_along() {
+        let mut gpus = three(false, Some("0,1"));
+        gpus.set_tasks_per_gpu(2);
+        gpus.update(look_at(&[1, 2]), 0);
+        assert_eq!((gpus.usable(), gpus.choose(4)), (2, Err(GpuRefusal::Failed)));
+
+        for task in 0..2 {
+            let chosen = gpus.choose(1).unwrap();
+            assert_eq!(chosen, ["1"]);
+            gpus.reserve(&chosen, (NodeKey(1), TaskKey(task)), 0);
+        }
+        assert_eq!(gpus.choose(1), Err(GpuRefusal::Failed));
     }
 
     #[test]

@@ -676,6 +676,9 @@ impl Handler<AttemptProgress> for NodeActor {
             AttemptProgress::Contained(attempt, id) => {
                 self.step(ctx, |machine, now| machine.on_contained(now, attempt, id))
             }
+            AttemptProgress::SeesNoGpu(attempt) => {
+                self.step(ctx, |machine, now| machine.on_sees_no_gpu(now, attempt))
+            }
         }
     }
 }

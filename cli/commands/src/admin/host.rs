@@ -60,6 +60,7 @@ fn render_properties(details: &HostDetails) -> String {
         ("reboot", details.reboot.map(describe_reboot_phase)),
         ("machine", summary.machine.clone()),
         ("GPU type", summary.gpu_type.clone()),
+        ("GPUs", summary.tasks_per_gpu.map(describe_gpu_shares)),
         ("free", summary.free.clone()),
         ("in use", load),
         ("labels", summary.labels.as_ref().map(|labels| labels.join(", "))),
@@ -77,6 +78,10 @@ fn render_properties(details: &HostDetails) -> String {
         Some(format!("{name:<9} {}", one_line(&value)))
     });
     lines.collect::<Vec<_>>().join("\n")
+}
+
+pub(super) fn describe_gpu_shares(tasks_per_gpu: u32) -> String {
+    format!("each GPU is one of {tasks_per_gpu} shares of a card")
 }
 
 fn describe_reboot_phase(phase: RebootPhase) -> String {

@@ -531,6 +531,7 @@ fn member_table(
         gpu_type
             .clone()
             .into_iter()
+            .chain(member.tasks_per_gpu.map(super::host::describe_gpu_shares))
             .chain(labels)
             .chain(drain)
             .chain(mounts)

@@ -40,8 +40,11 @@ async fn check_use(target: &CheckTarget<'_>, identity: ProbeIdentity) -> CheckOu
 
     // Only a task with some of the GPUs shows a wrong numbering.
     let with_one = with_gpus(1).await;
+
+    // Where GPUs are shares of cards, several of them are not several cards.
+    let has_whole_cards = target.machine.member.tasks_per_gpu.is_none();
     match target.placement.available_gpus {
-        all @ 2.. if with_one.has_passed() => with_gpus(all).await,
+        all @ 2.. if with_one.has_passed() && has_whole_cards => with_gpus(all).await,
         _ => with_one,
     }
 }

@@ -85,7 +85,13 @@ pub async fn run_attached(
     on_start(arguments);
 
     let mut printing = pin!(async {
-        let task = follow::task::print_output(client, &job, "1").await?;
+        let output = follow::task::print_output(client, &job, "1");
+        let task = if arguments.batch.is_none() && arguments.wants.gpus.is_none() {
+            follow::gpu_note::print_during(client, &job, output).await?
+        } else {
+            output.await?
+        };
+
         crate::snapshot::pull::pull_and_report(client, &job, arguments.batch.is_some())
             .await
             .map(|()| task)

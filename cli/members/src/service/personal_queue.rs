@@ -9,7 +9,7 @@ use crate::up_process::UpProcess;
 use crate::up_settings::UpArguments;
 use anyhow::{Context, anyhow, ensure};
 use clap::{Args, FromArgMatches};
-use lote_client::data_dir;
+use lote_client::{data_dir, personal_queue};
 use lote_shared::{clock, machine_id};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -99,7 +99,8 @@ impl QueueService {
             );
         }
 
-        let folder = std::path::absolute(parsed.resolve()?.data_dir)?;
+        let settings = parsed.resolve()?;
+        let folder = std::path::absolute(&settings.data_dir)?;
         ensure!(
             !data_dir::is_member(&folder),
             "{} belongs to a lab; run this command as root",
@@ -111,9 +112,11 @@ impl QueueService {
             // At boot the queue may come first, and would then take the other cluster's ports and
             // GPUs.
             variables.extend(
-                ["BATCH_PORT", "BLOB_PORT", "P2P_PORT", "GPUS"]
-                    .map(|name| format!("LOTE_{name}=0")),
+                ["BATCH_PORT", "BLOB_PORT", "P2P_PORT"].map(|name| format!("LOTE_{name}=0")),
             );
+            if settings.gpus.is_none() {
+                variables.push("LOTE_GPUS=0".to_owned());
+            }
         }
 
         let names = parser.get_arguments().filter_map(|option| option.get_env()?.to_str());
@@ -136,7 +139,7 @@ impl QueueService {
 [Unit]
 Description=Personal queue of Lote
 # Machines may share home folders.
-ConditionHost={machine}
+{conditions}
 
 [Service]
 Type=oneshot
@@ -150,11 +153,21 @@ TasksMax=infinity
 [Install]
 WantedBy=default.target
 ",
-            machine = machine_id::name(),
+            conditions = host_conditions(&self.data_dir),
             variables = quote_for_unit(&self.variables),
             up = quote_for_unit(&self.up_command).replace('$', "$$"),
             down = quote_for_unit(&self.down_command).replace('$', "$$"),
         )
+    }
+}
+
+/// The conditions that start the unit only on this machine. The id outlasts a change of the name,
+/// but machines that share a folder over the network may all have the same id.
+fn host_conditions(data_dir: &Path) -> String {
+    let name = machine_id::name();
+    match machine_id::unhashed().filter(|_| personal_queue::is_on_local_disk(data_dir)) {
+        Some(id) => format!("ConditionHost=|{name}\nConditionHost=|{id}"),
+        None => format!("ConditionHost={name}"),
     }
 }
 
@@ -172,7 +185,7 @@ fn quote_for_unit(words: &[String]) -> String {
 }
 
 fn unit_name() -> String {
-    format!("lote-queue-{}.service", machine_id::name())
+    format!("lote-queue-{}.service", personal_queue::machine_name())
 }
 
 /// Ignores `XDG_CONFIG_HOME`, because systemd does not see a shell's variables at boot.

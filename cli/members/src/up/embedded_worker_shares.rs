@@ -31,7 +31,13 @@ impl SharedMachine {
         folder: &LockedDataDir,
     ) -> anyhow::Result<SharedMachine> {
         let mut resources =
-            MachineResources::with_gpus(settings.gpus).map_err(anyhow::Error::msg)?;
+            MachineResources::with_listed_gpus(settings.gpus, settings.gpu_lists.clone())
+                .map_err(anyhow::Error::msg)?
+                .sharing_gpus(settings.tasks_per_gpu);
+        if settings.tasks_per_gpu > 1 && resources.has().gpus == 0 {
+            eprintln!("lote: warning: --tasks-per-gpu has no effect, because no GPU is offered");
+        }
+
         let is_personal_queue = personal_queue::is_personal(folder.path());
         if is_personal_queue {
             ensure!(

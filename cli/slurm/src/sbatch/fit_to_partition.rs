@@ -3,6 +3,7 @@
 use super::{COMMAND, JobScript, dependency_problem, failure, submission_failure};
 use crate::invocation::{self, EarlyExit};
 use crate::{array_elements, partitions, user_names};
+use lote_api::change_resources::HOW_TO_SHARE_GPUS;
 use lote_api::partitions::{Partition, Partitions};
 use lote_client::Client;
 use lote_jobs::submit::SubmitArguments;
@@ -110,8 +111,12 @@ impl JobDraft {
                 .map_or_else(|| failure(&error), dependency_problem)
         })?;
         if let Some(directive) = request.size.unsupported.first() {
+            let is_part_of_gpu =
+                ["shard", "mps", "."].iter().any(|word| directive.value.contains(word));
+            let advice =
+                if is_part_of_gpu { format!("; {HOW_TO_SHARE_GPUS}") } else { String::new() };
             return Err(failure(format!(
-                "{} has no equal here: GPUs alone are counted, of one type",
+                "{} has no equal here: GPUs alone are counted, of one type{advice}",
                 directive.location()
             )));
         }

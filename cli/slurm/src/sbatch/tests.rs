@@ -94,6 +94,8 @@ fn what_would_change_results_is_refused() {
         ("", "#SBATCH hetjob", "submit a job for each"),
         ("--gres=fpga:1", "", "GPUs alone are counted"),
         ("--gpus=a100:1,t4:1", "", "of one type"),
+        ("--gres=shard:1", "", "--tasks-per-gpu"),
+        ("--gpus=0.25", "", "--tasks-per-gpu"),
         ("-d afterok:x", "", "Job dependency problem: `x` is no number"),
         ("--propagate=HEAP", "", "`HEAP` is no limit"),
         ("-Ntwo", "", "Invalid numeric value"),

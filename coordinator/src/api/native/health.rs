@@ -366,6 +366,13 @@ fn unfit_workers(
         let host = cluster
             .host(host)
             .filter(|host| host.state == HostState::Joined && !cluster.is_draining(host.key))?;
+
+        // A worker that shares its cards refuses some numbers of GPUs on purpose.
+        let request = cluster.job(job).and_then(|job| job.spec.request.as_ref());
+        if request.is_some_and(|request| host.capacity.refuses_gpu_count(request.resources.gpus)) {
+            return None;
+        }
+
         Some((host.name.clone(), (job.0, viewer.is_operator.then(|| failure.reason.clone()))))
     });
     unfit.collect()

@@ -304,6 +304,7 @@ pub(super) fn member_views(cluster: &Cluster, leaving: &LeavingCoordinators) -> 
             is_reserved: host.is_some_and(|host| forecast.is_reserved(host.key)),
             shares_machine: host.is_some_and(|host| sharing.contains(&host.key)),
             gpu_type: host.and_then(|host| host.capacity.gpu_type()).map(str::to_owned),
+            tasks_per_gpu: host.and_then(|host| host.capacity.tasks_per_gpu()),
             labels: host.map(|host| host.capacity.operator_labels().collect::<Vec<_>>()),
             drain: host.and_then(|host| drain_view(cluster, host)),
             nodes: host.map(|host| cluster.nodes_on_host(host.key).count()),

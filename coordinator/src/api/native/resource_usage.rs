@@ -143,7 +143,7 @@ fn idle_warnings(cluster: &Cluster, job: JobKey) -> Vec<String> {
 
 /// Sums the usage of a job's ended tasks. Reads from disk.
 pub fn job_usage(engine: &Engine, account: AccountId, id: &str) -> Result<JobUse, Error> {
-    let (mut total, tasks) = engine.read(|cluster| {
+    let (key, mut total, tasks) = engine.read(|cluster| {
         let job = cluster.job(lookup::job_key(cluster, account, id)?).ok_or(Code::JobNotFound)?;
         let tasks = cluster.latest_tasks(job.key, None).take(TASKS_MAX);
         let tasks = tasks
@@ -156,8 +156,9 @@ pub fn job_usage(engine: &Engine, account: AccountId, id: &str) -> Result<JobUse
             idle: idle_warnings(cluster, job.key),
             ..JobUse::default()
         };
-        Ok::<_, Error>((total, tasks.cloned().collect::<Vec<_>>()))
+        Ok::<_, Error>((job.key, total, tasks.cloned().collect::<Vec<_>>()))
     })?;
+    total.sees_no_gpu = super::gpu_notes::has_task_without_gpu(engine, key);
 
     let mut gpu_loads = Vec::new();
     for task in tasks {

@@ -257,6 +257,7 @@ pub(crate) fn warnings(cluster: &Cluster, key: JobKey) -> Vec<String> {
     let obstacle = cluster.waiting(key).map(|waiting| waiting.reason).find(is_about_request);
     gpu_warning
         .into_iter()
+        .chain(super::gpu_notes::warning_about_shares(cluster, job))
         .chain(obstacle.map(|reason| format!("nothing runs: {reason}")))
         .collect()
 }

@@ -13,6 +13,8 @@ use std::fmt;
 pub const MACHINE_LABEL: &str = "lote.machine";
 /// The host label that reports the GPU model, as the driver names it.
 pub const GPU_MODEL_LABEL: &str = "lote.gpu";
+/// The host label that reports `--tasks-per-gpu`, if that is more than 1.
+const TASKS_PER_GPU_LABEL: &str = "lote.tasks-per-gpu";
 /// The label by which an operator names the type of a host's GPUs. It overrides the driver's name.
 const GPU_TYPE_LABEL: &str = "gpu";
 
@@ -48,6 +50,13 @@ impl Resources {
             memory_mib: self.memory_mib.saturating_mul(count.into()),
             gpus: self.gpus.saturating_mul(count),
         }
+    }
+
+    /// Whether a task that asks for `gpus` would take several of these GPUs, but not all. A machine
+    /// that shares its cards refuses that: the shares might be on one card, while the task expects
+    /// several.
+    pub fn splits_gpu_shares(&self, gpus: u32) -> bool {
+        (2..self.gpus).contains(&gpus)
     }
 
     /// The larger amount of each resource.
@@ -186,6 +195,24 @@ impl HostCapacity {
         self.labels.retain(|(name, _)| name != GPU_MODEL_LABEL);
         self.labels.extend(model.map(|model| (GPU_MODEL_LABEL.to_owned(), model.to_owned())));
         true
+    }
+
+    /// The label of a host that offers each card `tasks` times; `None` for a host that does not
+    /// share its cards.
+    pub fn tasks_per_gpu_label(tasks: u32) -> Option<(String, String)> {
+        (tasks > 1).then(|| (TASKS_PER_GPU_LABEL.to_owned(), tasks.to_string()))
+    }
+
+    /// How many tasks share each card, if the host shares its cards. Each share counts as a GPU.
+    pub fn tasks_per_gpu(&self) -> Option<u32> {
+        self.labels.iter().find(|(name, _)| name == TASKS_PER_GPU_LABEL)?.1.parse().ok()
+    }
+
+    /// Whether the host has this many GPUs, but cannot give them to one task because they are
+    /// shares.
+    pub fn refuses_gpu_count(&self, gpus: u32) -> bool {
+        self.tasks_per_gpu().is_some()
+            && Machine::of(self).is_some_and(|machine| machine.has.splits_gpu_shares(gpus))
     }
 
     /// The type of the host's GPUs, if the operator or the driver names one.

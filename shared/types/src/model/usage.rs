@@ -41,6 +41,10 @@ pub const NOTABLE_RUN_MS: u64 = 1_000;
 /// The property of an attempt's result that has the mean load of its GPUs.
 pub const GPU_PERCENT_PROPERTY: &str = "gpuPercent";
 
+/// The property of an attempt's result that is `true` if the attempt would have seen the free GPUs
+/// of its machine, but other tasks held all of them.
+pub const SEES_NO_GPU_PROPERTY: &str = "seesNoGpu";
+
 /// A running task's current resource usage on one machine. A worker measures it on request; it is
 /// never stored.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]

@@ -20,7 +20,7 @@ use std::time::Duration;
 /// How long a file server may take to show the task's folder.
 const FOLDER_CHECK_TIMEOUT: Duration = Duration::from_secs(60);
 /// The exit code that shells use for a program that cannot be executed.
-const CANNOT_RUN: i32 = 126;
+pub(super) const CANNOT_RUN: i32 = 126;
 
 #[derive(Debug, Default)]
 pub(super) struct AdmissionState {

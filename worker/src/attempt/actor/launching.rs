@@ -27,7 +27,10 @@ use std::path::PathBuf;
 impl AttemptActor {
     pub(super) fn launch(&mut self, ctx: &mut Context<Self>) {
         match self.describe_process() {
-            Ok(spec) => self.host.send_to_keeper(KeeperRequest::Start(Box::new(spec))),
+            Ok(spec) => {
+                self.report_if_no_gpu_is_free(&spec);
+                self.host.send_to_keeper(KeeperRequest::Start(Box::new(spec)));
+            }
             Err(message) => {
                 let end = ProcessEnd::NotSpawned { error: SpawnError::Launch, message };
                 return ctx.notify(AttemptInput(AttemptEvent::Process(end)));

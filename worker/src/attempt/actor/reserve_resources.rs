@@ -1,12 +1,13 @@
 //! Reserves an attempt's cores, memory, GPUs and temporary folders, and enforces these limits.
 
-use super::{AttemptActor, AttemptSubject};
+use super::checks_before_start::CANNOT_RUN;
+use super::{AttemptActor, AttemptProgress, AttemptSubject};
 use crate::attempt::container::{GpuAccess, ResourceLimits};
 use crate::machine::{MachineResources, ReservationHolder, ResourceReservation, VISIBLE_GPUS};
 use crate::users::{TaskUsers, pool_group_id};
 use lote_gpus::GPU_UUIDS;
 use lote_keeper::process::ProcessSpec;
-use lote_types::model::VisibleGpus;
+use lote_types::model::{AttemptOutcome, InaccessibleResource, SetupFailure, VisibleGpus};
 use lote_types::protocol::host::{AttemptRole, TaskLaunch};
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -73,6 +74,50 @@ impl AttemptActor {
         }
     }
 
+    /// The outcome of an attempt that did not get the GPUs that the leader granted it.
+    pub(super) fn outcome_without_gpus(&mut self) -> Option<AttemptOutcome> {
+        let reservation = self.reservation.as_ref()?;
+        if reservation.lacks_gpus {
+            // The leader assigned the task before it learnt that a GPU had failed.
+            let reason = "a GPU of its machine, or the driver, has failed".to_owned();
+            return Some(AttemptOutcome::Lost { reason });
+        }
+        if !reservation.splits_gpu_shares {
+            return None;
+        }
+
+        self.failure_line = format!(
+            "{} shares its GPUs (--tasks-per-gpu), so a task can have one share with --gpus 1, or \
+             all cards with --exclusive",
+            self.host.name
+        );
+        // As with a missing path, the leader then tries the other machines, even busy ones.
+        Some(AttemptOutcome::SetupFailed(Box::new(SetupFailure {
+            exit_code: CANNOT_RUN,
+            upload: None,
+            reason: self.failure_line.clone(),
+            lack: InaccessibleResource::Path,
+        })))
+    }
+
+    /// Reports a process that would have seen the free GPUs, but starts while none is free. Many
+    /// programs then use the processor without a word.
+    pub(super) fn report_if_no_gpu_is_free(&self, process: &ProcessSpec) {
+        let AttemptSubject::Task(work) = &self.subject else { return };
+        if self.visible_gpus() != VisibleGpus::Free || self.host.machine.gpus().usable() == 0 {
+            return;
+        }
+
+        let sees_none = process
+            .environment
+            .iter()
+            .any(|(name, value)| name == VISIBLE_GPUS && value.is_empty());
+        let mut own_variables = work.job.environment.iter().chain(&work.launch.spec.environment);
+        if sees_none && !own_variables.any(|variable| variable.name == VISIBLE_GPUS) {
+            self.parent.progress.do_send(AttemptProgress::SeesNoGpu(work.launch.attempt));
+        }
+    }
+
     fn cores(&self) -> Vec<u32> {
         self.reservation.iter().flat_map(|reservation| reservation.cores.clone()).collect()
     }
@@ -134,6 +179,12 @@ impl AttemptActor {
 
         if let Some(uuids) = gpus.uuids(self.gpus()).filter(|uuids| !uuids.is_empty()) {
             variables.insert(GPU_UUIDS.to_owned(), uuids.join(","));
+        }
+
+        if let AttemptSubject::Task(work) = &self.subject {
+            for (name, value) in gpus.default_variables(work.launch.grant.resources.gpus) {
+                variables.entry((*name).to_owned()).or_insert_with(|| (*value).to_owned());
+            }
         }
     }
 

@@ -5,7 +5,8 @@
 use super::{FLUSH_AT_COUNT, NodeEffect, NodeMachine};
 use crate::machine::clock::HostTime;
 use lote_types::model::{
-    AttemptRef, ExtraProperties, NOTABLE_RUN_MS, ReportedAttemptDetails, Usage,
+    AttemptRef, ExtraProperties, NOTABLE_RUN_MS, ReportedAttemptDetails, SEES_NO_GPU_PROPERTY,
+    Usage,
 };
 use lote_types::protocol::host::HostMessage;
 use std::collections::BTreeMap;
@@ -95,6 +96,17 @@ impl NodeMachine {
     ) -> Vec<NodeEffect> {
         self.add_result(now, attempt, properties);
         self.pending_details.due_ms = now.ms;
+        self.finish_step(now, Vec::new())
+    }
+
+    /// Records that an attempt sees no GPU. It is reported promptly, because its user may be
+    /// watching it start.
+    pub fn on_sees_no_gpu(&mut self, now: HostTime, attempt: AttemptRef) -> Vec<NodeEffect> {
+        let mut properties = ExtraProperties::default();
+        properties.set(SEES_NO_GPU_PROPERTY, true.into());
+        self.add_result(now, attempt, &properties);
+
+        self.pending_details.due_ms = self.pending_details.due_ms.min(now.ms + PROMPT_DELAY_MS);
         self.finish_step(now, Vec::new())
     }
 

@@ -261,6 +261,8 @@ pub fn parse_gpus(text: &str) -> Option<(&str, u32)> {
     let (kind, count) = text.rsplit_once(':').unwrap_or(("", text));
     match count.parse() {
         Ok(count) => Some((kind, count)),
+        // A fraction is not the name of a type.
+        Err(_) if count.contains('.') && count.parse::<f64>().is_ok() => None,
         Err(_) => Some((text, 1)),
     }
 }

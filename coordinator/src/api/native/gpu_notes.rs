@@ -1,0 +1,59 @@
+//! Tells a job's owner about GPUs that its tasks do not get, although they might expect them.
+
+use super::resource_usage::read_row;
+use crate::engine::Engine;
+use lote_core::state::{Cluster, JobRecord, keys};
+use lote_types::model::{Attempt, ExtraProperties, JobKey, Machine, SEES_NO_GPU_PROPERTY, TaskKey};
+
+/// This many of a job's running tasks are examined, and as many of its first tasks.
+const EXAMINED_MAX: usize = 16;
+
+/// Whether a task of the job started while other tasks held all GPUs of its machine, so that it
+/// could see none. Reads from disk.
+pub fn has_task_without_gpu(engine: &Engine, job: JobKey) -> bool {
+    let rows: Vec<_> = engine.read(|cluster| {
+        let Some(run) = cluster.job(job).map(|job| cluster.current_run(job)) else {
+            return Vec::new();
+        };
+
+        let running = cluster.tasks_on_nodes(run.key, TaskKey::default()).take(EXAMINED_MAX);
+        let first = cluster.tasks_of(run.key, None).take(EXAMINED_MAX);
+        running
+            .chain(first)
+            .filter(|task| task.last_node.is_some())
+            .map(|task| (keys::result(task.account, task.key, task.attempt), task.attempt))
+            .collect()
+    });
+
+    rows.iter().any(|(key, attempt)| {
+        read_row::<(Attempt, ExtraProperties)>(engine, key).is_some_and(|(stored, result)| {
+            stored == *attempt && result.get(SEES_NO_GPU_PROPERTY) == Some(true)
+        })
+    })
+}
+
+/// Warns if the only machines that have enough GPUs for the job offer them as shares, and refuse
+/// that number.
+pub(super) fn warning_about_shares(cluster: &Cluster, job: &JobRecord) -> Option<String> {
+    let request = job.spec.request.as_ref()?;
+    let gpus = request.resources.gpus;
+    let pool = cluster.pool_by_id(job.account, &job.spec.pool)?;
+    // The worker sees another number if the task takes the whole machine, or only a part of it.
+    if gpus < 2 || request.ranks.is_some() || (request.is_exclusive && pool.spec.follows_machines) {
+        return None;
+    }
+
+    let mut large_enough = cluster
+        .nodes_of(pool.key, None)
+        .filter_map(|node| cluster.host(node.host))
+        .filter(|host| Machine::of(&host.capacity).is_some_and(|machine| machine.has.gpus >= gpus))
+        .peekable();
+    let name = large_enough.peek()?.name.clone();
+
+    large_enough.all(|host| host.capacity.refuses_gpu_count(gpus)).then(|| {
+        format!(
+            "its tasks will fail, because {name} shares its GPUs (--tasks-per-gpu); ask for one \
+             share with --gpus 1, or for all cards with --exclusive"
+        )
+    })
+}
