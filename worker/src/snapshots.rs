@@ -26,6 +26,7 @@ mod store_changes;
 mod tests;
 mod unsent_results;
 mod upper_layer;
+mod uv_lock;
 
 use crate::transfer::cluster_store::ClusterStore;
 use crate::transfer::{Retries, retrying};
@@ -36,6 +37,7 @@ use lote_keeper::mounts::NamespacePlan;
 use lote_keeper::remove_tree::remove_tree;
 use lote_shared::keyed_lock::KeyedLock;
 use lote_shared::snapshots::is_python_environment;
+use lote_types::spec::folder_snapshot::{SentTree, Snapshot};
 use lower_layer::Layout;
 use parking_lot::Mutex;
 use staging_folder::{Stage, StageRecord};
@@ -207,6 +209,24 @@ impl SnapshotStore {
             self.root.join(LAYOUTS_FOLDER).join(&keys[number]).join(lower_layer::FILES_FOLDER)
         };
         (1..keys.len()).filter(|number| is_python_environment(&files(*number))).collect()
+    }
+
+    /// Whether `uv run` has to update the virtualenv of a prepared stage. If that cannot be found
+    /// out, uv checks for itself. Blocking.
+    pub(crate) fn needs_uv_sync(&self, stage: &Stage, snapshot: &Snapshot) -> bool {
+        let unpacked = |(tree, key): (&SentTree, String)| uv_lock::UnpackedTree {
+            path: PathBuf::from(&tree.path),
+            files: self.root.join(LAYOUTS_FOLDER).join(key).join(lower_layer::FILES_FOLDER),
+        };
+
+        let outcome = stage.layouts().and_then(|keys| {
+            let trees: Vec<_> = snapshot.trees().zip(keys).map(unpacked).collect();
+            uv_lock::contradicts_virtualenv(&trees)
+        });
+        outcome.unwrap_or_else(|error| {
+            tracing::info!(%error, "could not compare a task's uv.lock with its virtualenv");
+            true
+        })
     }
 
     /// Unpacks an attempt's snapshot and prepares its staging folder. The paths in `needed` stay

@@ -174,6 +174,8 @@ pub struct AttemptActor {
     tick: Option<SpawnHandle>,
     /// The mounts for the attempt's folder snapshot; set once the snapshot is unpacked.
     mounts: Option<Box<lote_keeper::mounts::NamespacePlan>>,
+    /// Whether the snapshot's `uv.lock` contradicts its virtualenv.
+    needs_uv_sync: bool,
     /// The result of comparing the sent files with their hashes, once that is done.
     sent_files_verdict: Option<Result<(), String>>,
     /// The background future that sends new output lines to the submitter's folder.
@@ -295,6 +297,7 @@ impl AttemptActor {
             transfer,
             tick,
             mounts: None,
+            needs_uv_sync: false,
             sent_files_verdict: None,
             live_output: None,
             admission: checks_before_start::AdmissionState::default(),

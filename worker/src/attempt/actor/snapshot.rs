@@ -128,10 +128,12 @@ impl AttemptActor {
         let work = async move {
             // The submitter names these paths, so they are looked up with the submitter's rights.
             let lookup_user = user.clone();
+            let snapshot = Arc::new(snapshot);
+            let checked = Arc::clone(&snapshot);
             let has_requirements = !snapshot.interpreters.is_empty() || snapshot.libc.is_some();
             if has_requirements
                 && let Some(reason) = blocking(move || {
-                    as_user(lookup_user.as_ref(), || Ok(unmet_requirement(&snapshot)))
+                    as_user(lookup_user.as_ref(), || Ok(unmet_requirement(&checked)))
                 })
                 .await?
             {
@@ -143,16 +145,20 @@ impl AttemptActor {
             let record = StageRecord { contents: contents.map_err(io::Error::other)?, ..record };
 
             let needed_paths = vec![host.data_dir.clone(), host.program.clone().into()];
-            Arc::clone(&host.folders)
-                .prepare(stage, record, (user, needed_paths), host.retries)
-                .await
-                .map(Ok)
+            let plan = Arc::clone(&host.folders)
+                .prepare(stage.clone(), record, (user, needed_paths), host.retries)
+                .await?;
+
+            let needs_uv_sync =
+                blocking(move || Ok(host.folders.needs_uv_sync(&stage, &snapshot))).await?;
+            Ok::<_, io::Error>(Ok((plan, needs_uv_sync)))
         };
 
         self.transfer =
             Some(ctx.spawn(work.into_actor(self).map(|prepared, actor, ctx| match prepared {
-                Ok(Ok(plan)) => {
+                Ok(Ok((plan, needs_uv_sync))) => {
                     actor.mounts = Some(Box::new(plan));
+                    actor.needs_uv_sync = needs_uv_sync;
                     actor.on_input(AttemptEvent::Fetched(Ok(())), ctx);
                 }
                 Ok(Err(reason)) => actor.refuse_environment(&reason, ctx),

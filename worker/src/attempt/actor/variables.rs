@@ -67,8 +67,12 @@ impl AttemptActor {
 
         if let Some(mounted) = self.mounted() {
             variables.insert(SNAPSHOT_VARIABLE.to_owned(), mounted.snapshot.folder.id.clone());
-            // Stop `uv run` from rebuilding editable packages, which fails offline.
-            variables.entry("UV_NO_SYNC".to_owned()).or_insert_with(|| "1".to_owned());
+
+            // Stop `uv run` from rebuilding editable packages, which fails offline. The worker has
+            // checked only the virtualenv at uv's default path.
+            if !self.needs_uv_sync || variables.contains_key("UV_PROJECT_ENVIRONMENT") {
+                variables.entry("UV_NO_SYNC".to_owned()).or_insert_with(|| "1".to_owned());
+            }
         }
 
         self.add_resource_variables(&mut variables);
