@@ -16,7 +16,7 @@ use lote_types::model::{
 use lote_types::protocol::host::{AttemptRole, KillReason};
 use lote_types::protocol::snapshot_results::{ResultKind, ResultMetadata};
 use lote_types::spec::folder_snapshot::{MountedSnapshot, NOT_STORED, Snapshot, SnapshotContents};
-use std::io;
+use std::io::{self, Write};
 use std::os::unix::ffi::OsStringExt;
 use std::path::{Component, Path, PathBuf};
 use std::sync::Arc;
@@ -42,6 +42,15 @@ fn unmet_requirement(snapshot: &Snapshot) -> Option<String> {
          or use conda",
         installed.0, installed.1, needed.0, needed.1
     ))
+}
+
+/// Starts the log of a task that gets no process. An earlier attempt may have left a link at the
+/// path, so the file is created afresh.
+fn write_error_log(path: &Path, reason: &str) -> io::Result<()> {
+    match std::fs::remove_file(path) {
+        Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
+        _ => writeln!(std::fs::File::create_new(path)?, "lote: {reason}"),
+    }
 }
 
 fn result_kind(outcome: &AttemptOutcome, killed: Option<KillReason>) -> ResultKind {
@@ -181,6 +190,12 @@ impl AttemptActor {
 
     fn refuse_environment(&mut self, reason: &str, ctx: &mut Context<Self>) {
         self.failure_line = format!("{} {reason}", self.host.name);
+
+        // Commands that show a task's output expect the reason for an exit code there.
+        if let Err(error) = write_error_log(&self.directories.stderr(), &self.failure_line) {
+            tracing::warn!(%error, "could not write the reason for a refusal to the task's log");
+        }
+
         let failure = SetupFailure {
             exit_code: 127,
             upload: None,
