@@ -136,7 +136,9 @@ impl SnapshotStore {
             "it needs Linux 5.11, user namespaces or root, and its data folder on a local disk"
         };
         let obstacle = mount_trial.err().map(|error| {
-            format!("its worker cannot mount an overlay ({}); {remedy}", error.kind())
+            let cause =
+                error.get_ref().map_or_else(|| error.kind().to_string(), |own| own.to_string());
+            format!("its worker cannot mount an overlay ({cause}); {remedy}")
         });
 
         SnapshotStore {
@@ -259,7 +261,8 @@ impl SnapshotStore {
         let planning = blocking(move || {
             record.environments = self.environments_among(&keys);
             claimed_stage.write_record(&record)?;
-            mounting::prepare(&claimed_stage, &record, user.as_ref(), &needed)
+            let all_boots = self.root.parent().unwrap_or(&self.root);
+            mounting::prepare(&claimed_stage, &record, user.as_ref(), &needed, all_boots)
         });
         let plan = planning.await?;
         tokio::spawn(sync_record_soon(stage));

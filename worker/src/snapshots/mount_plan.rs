@@ -2,8 +2,8 @@
 //!
 //! Tree `N` is an overlay: `upperN` holds the task's writes, and `pointsN` adds mount points. If
 //! the machine lacks a tree's path, a substitute folder (stand-in) is mounted over the nearest
-//! existing ancestor, whose entries are then bind-mounted into the stand-in. The machine's own
-//! folders never change. Relative paths are below the attempt's stage.
+//! existing ancestor, whose entries are then bind-mounted into the stand-in. The mounts change
+//! none of the machine's own folders. Relative paths are below the attempt's stage.
 
 use super::staging_folder::HOME_FOLDER;
 use lote_keeper::mounts::MountStep;

@@ -9,22 +9,39 @@ use crate::users::TaskUser;
 use crate::users::output_files::as_user;
 use crate::users::permissions::{self, TreeOwnership};
 use crate::users::user_namespace::is_real_root;
-use lote_keeper::mounts::NamespacePlan;
+use lote_keeper::mounts::{MountStep, NamespacePlan};
 use std::collections::BTreeMap;
 use std::ffi::{CString, OsString};
-use std::fs::{self, File, FileType};
+use std::fs::{self, DirBuilder, File, FileType};
 use std::io;
-use std::os::unix::fs::symlink;
+use std::os::unix::fs::{DirBuilderExt, MetadataExt, symlink};
 use std::path::{Path, PathBuf};
 use std::time::UNIX_EPOCH;
 
+/// The folder in the stage that is mounted over the worker's own copies of the snapshot.
+const EMPTY_FOLDER: &str = "empty";
+
+/// The paths in `needed` stay visible to the attempt. `hidden` has the worker's stages and layouts.
 pub fn prepare(
     stage: &Stage,
     record: &StageRecord,
     user: Option<&TaskUser>,
     needed: &[PathBuf],
+    hidden: &Path,
 ) -> io::Result<NamespacePlan> {
-    let plan = as_user(user, || MountPlan::new(&ThisMachine, &record.snapshot, needed))?;
+    let mut plan = as_user(user, || {
+        create_user_cache(record);
+        MountPlan::new(&ThisMachine, &record.snapshot, needed)
+    })?;
+
+    // A data folder may be in the home folder, where `find ~` would meet every file again.
+    make_folder(&stage.0.join(EMPTY_FOLDER), 0o555)?;
+    plan.steps.push(MountStep::Bind {
+        source: c_path(EMPTY_FOLDER)?,
+        target: c_path(hidden)?,
+        is_optional: true,
+    });
+
     for (point, entry) in &plan.points {
         let path = stage.0.join(point);
         match entry {
@@ -63,6 +80,18 @@ pub fn prepare(
     Ok(NamespacePlan { stage: c_path(&stage.0)?, overlays, steps: plan.steps })
 }
 
+/// Creates `~/.cache` if the user has a home folder on this machine. Created in a stand-in for that
+/// folder, it would end with the task, and each task would download its models again.
+fn create_user_cache(record: &StageRecord) {
+    let Some(home) = record.snapshot.home.as_deref().map(Path::new) else { return };
+    let user = record.owner.map_or_else(|| rustix::process::geteuid().as_raw(), |(user, _)| user);
+
+    if home.metadata().is_ok_and(|metadata| metadata.uid() == user) {
+        // Usually the folder exists. Without it, the task still gets a temporary one.
+        let _ = DirBuilder::new().mode(0o700).create(home.join(".cache"));
+    }
+}
+
 /// Tests whether this machine can mount an overlay.
 pub fn try_mount(stage: &Stage) -> io::Result<()> {
     stage.remove();
@@ -75,7 +104,16 @@ pub fn try_mount(stage: &Stage) -> io::Result<()> {
     };
     let result = plan.execute(None, None).map(drop);
     stage.remove();
-    result
+
+    // The stage was just created, so the disk is not full. Linux gives this error for a namespace
+    // beyond its limit, which is how administrators switch user namespaces off.
+    result.map_err(|error| match error.kind() {
+        io::ErrorKind::StorageFull => io::Error::new(
+            io::ErrorKind::Unsupported,
+            "namespaces are switched off or used up; see `sysctl user.max_user_namespaces`",
+        ),
+        _ => error,
+    })
 }
 
 /// Returns an overlay's mount options and target. Paths are relative, because mount options cannot
