@@ -14,6 +14,7 @@ pub mod queue_position;
 
 use self::job_group::JobGroup;
 use crate::state::Cluster;
+use crate::state::people::borrowers::BorrowerCache;
 use crate::state::people::run_time_estimates::RunTimeRank;
 use crate::state::people::{HeldAmounts, HeldResources, Person};
 use crate::state::query::{ReadyJob, ReadyPool};
@@ -42,7 +43,7 @@ enum UrgencyClass {
 pub(super) struct OrderEntry {
     /// Whether the job would borrow beyond its owner's limit. It then goes last, or it would take
     /// back the room that it had to give up.
-    is_beyond_limit: bool,
+    pub is_beyond_limit: bool,
     priority: Reverse<i16>,
     class: UrgencyClass,
     is_interactive: Reverse<bool>,
@@ -77,6 +78,10 @@ impl OrderEntry {
 
     pub fn is_overdue(&self) -> bool {
         matches!(self.class, UrgencyClass::Overdue { .. })
+    }
+
+    pub fn is_preemptible(&self) -> bool {
+        self.class == UrgencyClass::Preemptible
     }
 
     pub fn shape(&self) -> ShapeKey {
@@ -129,6 +134,7 @@ pub(super) struct QueueOrder<'a> {
     last_sequence: u64,
     /// Empty resources, returned for a user who is not in the order.
     no_resources: HeldResources,
+    pub borrowers: BorrowerCache,
 }
 
 impl<'a> QueueOrder<'a> {
@@ -144,6 +150,7 @@ impl<'a> QueueOrder<'a> {
             accounts: BTreeMap::new(),
             last_sequence: FIRST_LOCAL_SEQUENCE,
             no_resources: HeldResources::default(),
+            borrowers: BorrowerCache::default(),
         }
     }
 
@@ -279,7 +286,7 @@ impl<'a> QueueOrder<'a> {
         let candidates = self.accounts.values_mut().filter_map(|users| {
             let Reverse((.., user)) = *users.peek()?;
             let Reverse(first) = self.users[user].entries.peek()?;
-            Some(((first.class == UrgencyClass::Preemptible, first.since), users))
+            Some(((first.is_preemptible(), first.since), users))
         });
         let (_, users) = candidates.min_by_key(|(rank, _)| *rank)?;
         let Reverse((.., user)) = users.pop()?;
@@ -288,16 +295,14 @@ impl<'a> QueueOrder<'a> {
 
     fn goes_beyond_limit(&self, entry: OrderEntry) -> bool {
         let Some(view) = entry.group.map(|group| &self.groups[group].view) else { return false };
-        if entry.class != UrgencyClass::Preemptible
-            || entry.is_beyond_limit
-            || !view.pool.spec.rules.lends
-        {
+        if !entry.is_preemptible() || entry.is_beyond_limit || !view.pool.spec.rules.lends {
             return false;
         }
 
         view.first_tasks(entry.job).next().zip(view.nodes().next()).is_some_and(|(task, node)| {
             let held = self.held(view.pool.account, task.owner);
-            self.cluster.borrows_beyond_limit(view.task_work(&task, node), held.work)
+            let work = view.task_work(&task, node);
+            self.borrowers.would_be_beyond_limit(self.cluster, entry.job, work, held.work)
         })
     }
 

@@ -144,7 +144,7 @@ impl<'a> ResourcePlanner<'a> {
             purpose,
             order: QueueOrder::new(now, cluster),
             ready: ReadyTasks::default(),
-            machines: MachineTable::new(&pools, local),
+            machines: MachineTable::new(cluster, &pools, local, purpose),
             reservations: ReservationTable::default(),
             limit_usage: HeldResources::default(),
             misses: BTreeMap::new(),

@@ -1,12 +1,13 @@
 //! Chooses the running tasks to preempt, whether for resources, for slots or for a job manager.
 //!
-//! On a node, idle tasks go first, then the lowest priority, then the youngest task. A victim must
-//! hold something that the waiting task lacks, and no task is preempted unless the waiting task
-//! then fits. `state::preemption` says which tasks may be victims at all.
+//! On a node, idle tasks go first, then tasks beyond their owners' limits, then the lowest
+//! priority, then the youngest task. A victim is spared if the others are enough, and no task is
+//! preempted unless the waiting task then fits. `state::preemption` says which tasks may be victims
+//! at all.
 
 use super::resources_and_slots::Footprint;
 use crate::state::preemption::Victim;
-use lote_types::model::Timestamp;
+use lote_types::model::{AttemptRef, Timestamp};
 use std::cmp::Reverse;
 
 /// How full a node is, and which of its tasks could give way.
@@ -14,36 +15,50 @@ pub(super) struct Occupancy {
     capacity: Footprint,
     used: Footprint,
     /// The best victim comes first.
-    candidates: Vec<(Victim, Footprint)>,
+    candidates: Vec<Candidate>,
+}
+
+/// A running task that could give way.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct Candidate {
+    pub victim: Victim,
+    pub footprint: Footprint,
+    pub is_beyond_limit: bool,
+    /// Whether the task may not be preempted yet, so that the waiting task would have to wait for
+    /// it.
+    pub is_protected: bool,
+}
+
+impl Candidate {
+    /// Candidates of lower worth go first.
+    fn worth(&self) -> (bool, bool, bool, i16) {
+        (!self.is_idle(), !self.is_beyond_limit, self.is_protected, self.victim.priority)
+    }
+
+    fn is_idle(&self) -> bool {
+        self.victim.idle_until.is_some()
+    }
 }
 
 /// The preemptions that make a task fit on one node. There are none if the task fits as it is.
 pub(super) struct PreemptionSet {
-    pub victims: Vec<Victim>,
+    /// The victim of the highest worth comes last.
+    pub victims: Vec<Candidate>,
     pub freed: Footprint,
-}
-
-/// Victims of lower worth go first.
-fn worth(victim: &Victim) -> (bool, i16) {
-    (victim.idle_until.is_none(), victim.priority)
 }
 
 impl Occupancy {
     /// `used` must leave out the tasks that are already ending, so that their room is not freed
     /// twice.
-    pub fn new(
-        now: Timestamp,
-        capacity: Footprint,
-        used: Footprint,
-        mut candidates: Vec<(Victim, Footprint)>,
-    ) -> Occupancy {
-        candidates.retain(|(victim, _)| now >= victim.earliest());
-        candidates
-            .sort_by_key(|(victim, _)| (worth(victim), Reverse((victim.started, victim.attempt))));
+    pub fn new(capacity: Footprint, used: Footprint, mut candidates: Vec<Candidate>) -> Occupancy {
+        candidates.sort_by_key(|candidate| {
+            (candidate.worth(), Reverse((candidate.victim.started, candidate.victim.attempt)))
+        });
         Occupancy { capacity, used, candidates }
     }
 
-    /// Like [`Occupancy::new`], where only slots count.
+    /// Like [`Occupancy::new`], where only slots count. Leaves out the tasks that may not be
+    /// preempted yet.
     pub fn from_slots(
         now: Timestamp,
         capacity: u16,
@@ -51,12 +66,16 @@ impl Occupancy {
         victims: impl Iterator<Item = Victim>,
     ) -> Occupancy {
         let candidates =
-            victims.map(|victim| (victim, Footprint::from_slots(victim.slots))).collect();
+            victims.filter(|victim| now >= victim.earliest()).map(|victim| Candidate {
+                victim,
+                footprint: Footprint::from_slots(victim.slots),
+                is_beyond_limit: false,
+                is_protected: false,
+            });
         Occupancy::new(
-            now,
             Footprint::from_slots(capacity),
             Footprint { slots: used, ..Footprint::default() },
-            candidates,
+            candidates.collect(),
         )
     }
 
@@ -71,25 +90,23 @@ impl Occupancy {
         // On an overfull node a victim may help although nothing comes free yet.
         let helps = |footprint: Footprint, missing: Footprint| missing.minus(footprint) != missing;
 
-        let mut chosen = Vec::new();
+        let mut victims = Vec::new();
         let mut freed = Footprint::default();
-        let mut candidates = self.candidates.iter().filter(|(victim, _)| is_eligible(victim));
+        let mut candidates = self.candidates.iter().filter(|found| is_eligible(&found.victim));
         while missing(freed) != Footprint::default() {
-            let &(victim, footprint) =
-                candidates.find(|(_, footprint)| helps(*footprint, missing(freed)))?;
-            chosen.push((victim, footprint));
-            freed = freed.plus(footprint);
+            let candidate = *candidates.find(|found| helps(found.footprint, missing(freed)))?;
+            victims.push(candidate);
+            freed = freed.plus(candidate.footprint);
         }
 
-        // An idle task ends for good, so it is spared if the other victims are enough.
-        let mut victims = Vec::new();
-        for (victim, footprint) in chosen {
-            if victim.idle_until.is_some()
-                && missing(freed.minus(footprint)) == Footprint::default()
-            {
-                freed = freed.minus(footprint);
-            } else {
-                victims.push(victim);
+        // Spare each victim without which the others are enough. Idle tasks get the first chance,
+        // because they would end for good. The others follow from the highest worth down.
+        let (idle, busy): (Vec<Candidate>, Vec<Candidate>) =
+            victims.iter().copied().partition(Candidate::is_idle);
+        for candidate in idle.iter().chain(busy.iter().rev()) {
+            if missing(freed.minus(candidate.footprint)) == Footprint::default() {
+                freed = freed.minus(candidate.footprint);
+                victims.retain(|other| other.victim != candidate.victim);
             }
         }
 
@@ -98,7 +115,9 @@ impl Occupancy {
 
     /// Replaces the victims with the task that they make room for.
     pub fn replace(&mut self, preemption: &PreemptionSet, needs: Footprint) {
-        self.candidates.retain(|(victim, _)| !preemption.victims.contains(victim));
+        self.candidates.retain(|candidate| {
+            preemption.attempts().all(|attempt| attempt != candidate.victim.attempt)
+        });
         self.used = self.used.minus(preemption.freed).plus(needs);
     }
 }
@@ -107,6 +126,11 @@ impl PreemptionSet {
     /// Ranks the preemption sets of several nodes, least harm first: by the highest worth among the
     /// victims, their number, and their age.
     pub fn harm(&self) -> impl Ord + use<> {
-        self.victims.last().map(|last| (worth(last), self.victims.len(), Reverse(last.started)))
+        let last = self.victims.last();
+        last.map(|last| (last.worth(), self.victims.len(), Reverse(last.victim.started)))
+    }
+
+    pub fn attempts(&self) -> impl Iterator<Item = AttemptRef> {
+        self.victims.iter().map(|candidate| candidate.victim.attempt)
     }
 }

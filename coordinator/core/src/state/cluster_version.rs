@@ -57,6 +57,7 @@ impl ClusterVersion {
     pub const V12: ClusterVersion = ClusterVersion(12);
     /// Adds: a limit on the failed tasks of a job; the table rows of tasks; dependencies on tasks
     /// that `--resume` has added; backup schedules.
+    /// Tasks beyond a limit give way to other users' borrowers, and are chosen by priority and age.
     pub const V13: ClusterVersion = ClusterVersion(13);
     /// The version of the simulated [next build](play_next_build). Tests recognise it by its
     /// behaviour: ETags go up by two, and it has one extra command.

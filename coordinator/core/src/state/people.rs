@@ -4,6 +4,7 @@
 //! A `Person` is the user name of a job's owner. Jobs without an owner belong to the account
 //! itself, which counts as one more user.
 
+pub(crate) mod borrowers;
 pub mod fair_share;
 pub mod known_people;
 mod lending;

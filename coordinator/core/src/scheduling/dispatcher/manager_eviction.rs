@@ -112,7 +112,7 @@ impl Dispatcher {
 
         let (node, preemption) =
             candidates.into_iter().min_by_key(|(_, preemption)| preemption.harm())?;
-        let victim = preemption.victims.first()?.attempt;
+        let victim = preemption.attempts().next()?;
         let queued = cluster.attempts_on(node).filter(|assigned| {
             !assigned.started && assigned.ending.is_none() && assigned.slots > 0
         });

@@ -114,8 +114,8 @@ impl Dispatcher {
                 let (node, occupancy) = &mut nodes[index];
                 occupancy.replace(&preemption, Footprint::from_slots(tasks.needs.slots));
                 victims_left -= preemption.victims.len();
-                for victim in preemption.victims {
-                    victims.entry((node.key, tasks.priority)).or_default().push(victim.attempt);
+                for attempt in preemption.attempts() {
+                    victims.entry((node.key, tasks.priority)).or_default().push(attempt);
                 }
             }
         }

@@ -19,6 +19,8 @@ use std::collections::BTreeSet;
 
 /// Tracks who has overtaken one reservation without a time limit.
 pub(super) struct BackfillWindow<'a> {
+    /// Whether time limits guarantee the reservation's start, and no estimate may delay it.
+    is_start_promised: bool,
     waiting_since: Timestamp,
     overdue_since: Option<Timestamp>,
     /// The users who have a task in the way whose estimate is a guess.
@@ -28,8 +30,9 @@ pub(super) struct BackfillWindow<'a> {
 }
 
 impl BackfillWindow<'_> {
-    pub fn new(waiter: OrderEntry, view: &ReadyPool) -> Self {
+    pub fn new(waiter: OrderEntry, view: &ReadyPool, is_start_promised: bool) -> Self {
         BackfillWindow {
+            is_start_promised,
             waiting_since: waiter.since,
             overdue_since: waiter
                 .is_overdue()
@@ -164,17 +167,20 @@ impl<'a> ResourcePlanner<'a> {
         start: Timestamp,
     ) -> Option<BackfillPermit> {
         let reservation = &self.reservations.list[index];
-        let is_start_promised = reservation.is_overdue && !reservation.is_estimate;
-        if is_start_promised || task.record.time_limit_ms().is_some() {
-            return None;
-        }
-
-        let estimate = self.cluster.estimate(task.record.job, self.now);
-        if start.plus_ms(estimate.ms()) >= reservation.needed_from {
-            return None;
-        }
-
         let window = &self.reservations.backfill_windows[index];
+        if window.is_start_promised || task.record.time_limit_ms().is_some() {
+            return None;
+        }
+
+        // Later plans expect a task that gives way to stay until its protection ends, however short
+        // its estimate is. Each such start would otherwise move the reservation.
+        let gives_way = self.cluster.gives_way(task.record, start, reservation.job);
+        let protected_ms = if gives_way { RUN_BEFORE_PREEMPTION_MS } else { 0 };
+        let estimate = self.cluster.estimate(task.record.job, self.now);
+        if start.plus_ms(estimate.ms().max(protected_ms)) >= reservation.needed_from {
+            return None;
+        }
+
         let owner = (task.record.account, task.owner);
         let mut overruns = reservation
             .hosts

@@ -4,14 +4,15 @@
 //! A *site* is a node of a pool. Sites of several pools share a machine, and draw on the same free
 //! resources.
 
-use super::LocalView;
+use super::{LocalView, PlanPurpose};
 use crate::scheduling::order::{OrderEntry, ShapeKey};
 use crate::scheduling::resources_and_slots::Footprint;
 use crate::state::people::HeldResources;
 use crate::state::planner_view::{PlannedNode, WaitingTask};
 use crate::state::query::ReadyPool;
-use crate::state::{Cluster, TaskRecord};
+use crate::state::{AwaitedEnd, Cluster, TaskPlace, TaskRecord};
 use lote_types::model::{FillType, HostKey, NodeKey, Resources};
+use std::cell::OnceCell;
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BinaryHeap};
 
@@ -36,6 +37,8 @@ pub(super) struct PlannedMachine<'a> {
     /// The tasks that this plan has added.
     booked: Vec<(&'a TaskRecord, SiteIndex, Footprint)>,
     pub reservations: Vec<MachineReservation>,
+    /// Whether a preempted task is still ending on the machine; found when it is first needed.
+    has_ending_victim: OnceCell<bool>,
 }
 
 /// A reservation that holds a machine, and the resources that it leaves spare there.
@@ -97,8 +100,9 @@ const MEMORY_FOR_GPU_MIB: u64 = 4_096;
 /// is rechecked before use.
 type SiteRanking = BinaryHeap<Reverse<SiteRank>>;
 
-#[derive(Default)]
 pub(super) struct MachineTable<'a> {
+    cluster: &'a Cluster,
+    purpose: PlanPurpose,
     sites: Vec<NodeSite<'a>>,
     by_node: BTreeMap<NodeKey, SiteIndex>,
     machines: Vec<PlannedMachine<'a>>,
@@ -110,8 +114,22 @@ pub(super) struct MachineTable<'a> {
 }
 
 impl<'a> MachineTable<'a> {
-    pub fn new(pools: &[ReadyPool<'a>], local: Option<&LocalView>) -> MachineTable<'a> {
-        let mut table = MachineTable::default();
+    pub fn new(
+        cluster: &'a Cluster,
+        pools: &[ReadyPool<'a>],
+        local: Option<&LocalView>,
+        purpose: PlanPurpose,
+    ) -> MachineTable<'a> {
+        let mut table = MachineTable {
+            cluster,
+            purpose,
+            sites: Vec::new(),
+            by_node: BTreeMap::new(),
+            machines: Vec::new(),
+            pools: Vec::new(),
+            has_sized_pool: false,
+            rankings: BTreeMap::new(),
+        };
         let mut by_host = BTreeMap::new();
 
         for view in pools {
@@ -132,6 +150,7 @@ impl<'a> MachineTable<'a> {
                         used: node.taken,
                         booked: Vec::new(),
                         reservations: Vec::new(),
+                        has_ending_victim: OnceCell::new(),
                     });
                     table.machines.len() - 1
                 });
@@ -202,11 +221,8 @@ impl<'a> MachineTable<'a> {
     }
 
     /// The tasks that hold a part of the site's capacity, including those that this plan has added.
-    pub fn holders(
-        &self,
-        cluster: &'a Cluster,
-        site: SiteIndex,
-    ) -> Vec<(&'a TaskRecord, Footprint)> {
+    pub fn holders(&self, site: SiteIndex) -> Vec<(&'a TaskRecord, Footprint)> {
+        let cluster = self.cluster;
         let mut slots = BTreeMap::new();
         if self.sites[site].counts_slots {
             let attempts = cluster.attempts_on(self.node(site).record.key);
@@ -266,7 +282,27 @@ impl<'a> MachineTable<'a> {
 
     /// Whether the site has the free resources for a task that takes one slot.
     pub fn fits_now(&self, task: &WaitingTask, site: SiteIndex) -> bool {
-        self.sites[site].free_slots > 0 && task.fits_in(self.node(site), &self.free(site))
+        self.sites[site].free_slots > 0
+            && task.fits_in(self.node(site), &self.free(site))
+            && !self.must_wait_for_victims(task, site)
+    }
+
+    /// No preemptible task starts on a machine while a preempted task is ending there. Victims exit
+    /// one by one, so each could otherwise take its room back before the waiting job fits. Other
+    /// plans ignore this short delay, or they would seek further victims elsewhere.
+    fn must_wait_for_victims(&self, task: &WaitingTask, site: SiteIndex) -> bool {
+        if self.purpose != PlanPurpose::Dispatch || !task.is_preemptible {
+            return false;
+        }
+
+        // A multi-node task is ready again while its parts on further machines are still ending.
+        let is_victim = |holder: &TaskRecord| {
+            holder.ending == Some(AwaitedEnd::Requeue) || holder.place == TaskPlace::Ready
+        };
+        let machine = self.machine(site);
+        *machine.has_ending_victim.get_or_init(|| {
+            self.cluster.claims_on_machine(machine.host).any(|(holder, _)| is_victim(holder))
+        })
     }
 
     /// Whether the site's machine is reserved or has a drain planned, so that only backfilling may
@@ -328,7 +364,10 @@ impl<'a> MachineTable<'a> {
         let NodeSite { node, free_slots, .. } = &self.sites[site];
         let has_slots = u32::from(task.needs.slots(node.record.slots)) <= *free_slots
             && (node.is_empty || !task.needs.is_alone);
-        if !has_slots || !self.has_resources(view, site, task, held) {
+        if !has_slots
+            || !self.has_resources(view, site, task, held)
+            || self.must_wait_for_victims(task, site)
+        {
             return None;
         }
 

@@ -9,8 +9,10 @@ use lote_types::model::{TaskKey, Timestamp};
 pub(super) enum Certainty {
     /// The time follows from time limits.
     Guaranteed,
-    /// The time follows from the run times of ended tasks.
+    /// The time follows from the run times of ended tasks of the same job.
     Estimate,
+    /// The time follows from the run times of the owner's other jobs.
+    Guess,
     /// Nothing is known. The time serves for backfilling, and is not shown.
     Assumption,
 }

@@ -5,10 +5,12 @@ use super::ResourcePlanner;
 use super::free_resources::SiteIndex;
 use super::rank_division::Division;
 use crate::scheduling::order::OrderEntry;
-use crate::scheduling::preemption_victims::{Occupancy, PreemptionSet};
+use crate::scheduling::preemption_victims::{Candidate, Occupancy, PreemptionSet};
 use crate::scheduling::resources_and_slots::Footprint;
+use crate::state::TaskRecord;
 use crate::state::planner_view::WaitingTask;
-use lote_types::model::{AttemptRef, HostKey, JobKey, TaskKey};
+use crate::state::preemption::{PreemptionGround, RUN_BEFORE_PREEMPTION_MS};
+use lote_types::model::{AttemptRef, HostKey, JobKey, Resources, TaskKey, Timestamp};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// Maximum number of waiting tasks for which one plan seeks tasks to preempt. Each search reads all
@@ -33,6 +35,32 @@ struct SitePreemption {
 }
 
 impl<'a> ResourcePlanner<'a> {
+    /// Whether `holder`, which started at `started`, is to be preempted for a waiting task with
+    /// this claim. The state allows more, but the order must put the waiting job ahead of its
+    /// victim, or the victim would take the room back.
+    pub(super) fn gives_way(
+        &self,
+        holder: &TaskRecord,
+        started: Timestamp,
+        waiter: OrderEntry,
+        claim: &Resources,
+    ) -> bool {
+        let borrowers = &self.order.borrowers;
+        let exceeded_limits = || borrowers.exceeded_limits(self.cluster, holder);
+
+        match self.cluster.preemption_ground(holder, started, waiter.job, borrowers) {
+            None => false,
+            Some(PreemptionGround::Outranked) => {
+                !waiter.is_beyond_limit || exceeded_limits().is_some()
+            }
+            Some(PreemptionGround::BeyondLimit) if !waiter.is_preemptible() => true,
+            Some(PreemptionGround::BeyondLimit) => {
+                !waiter.is_beyond_limit
+                    && exceeded_limits().is_some_and(|limits| limits.concern(claim))
+            }
+        }
+    }
+
     /// Chooses victims on as many sites as the task needs, and returns these sites; `None` if too
     /// few tasks can be preempted.
     pub(super) fn preempt_on_sites(
@@ -50,7 +78,7 @@ impl<'a> ResourcePlanner<'a> {
             !self.machines.is_promised(*site) && self.may_start(task, *site, self.now)
         });
         let mut found: Vec<SitePreemption> =
-            sites.filter_map(|site| self.find_site_preemption(task, site)).collect();
+            sites.filter_map(|site| self.find_site_preemption(entry, task, site)).collect();
         found.sort_by_key(|found| found.preemption.harm());
         let best = found.get(..task.machines.into())?;
 
@@ -71,7 +99,8 @@ impl<'a> ResourcePlanner<'a> {
         }
 
         let find_preemption = |part: &WaitingTask<'a>, site| {
-            self.may_start(part, site, self.now).then(|| self.find_site_preemption(part, site))?
+            self.may_start(part, site, self.now)
+                .then(|| self.find_site_preemption(entry, part, site))?
         };
         let view = &self.pools[entry.pool];
         let rank_capacity = |site, may_preempt: bool| {
@@ -115,6 +144,10 @@ impl<'a> ResourcePlanner<'a> {
     }
 
     fn preempt(&mut self, entry: OrderEntry, chosen: &[SitePreemption]) {
+        // Preempting only some of the victims would not let the task start.
+        let mut victims = chosen.iter().flat_map(|found| &found.preemption.victims);
+        let is_due = !victims.any(|victim| victim.is_protected);
+
         for SitePreemption { site, preemption, leaving } in chosen {
             let host = self.machines.machine(*site).host;
             for (task, footprint) in leaving {
@@ -123,21 +156,51 @@ impl<'a> ResourcePlanner<'a> {
             }
 
             self.machines.release(*site, preemption.freed);
-            for victim in &preemption.victims {
-                self.victims.released.insert((host, victim.attempt.task));
-                if self.victims.chosen.insert(victim.attempt.task) {
-                    self.victims.by_waiter.entry(entry.job).or_default().push(victim.attempt);
+            for attempt in preemption.attempts() {
+                self.victims.released.insert((host, attempt.task));
+                if self.victims.chosen.insert(attempt.task) && is_due {
+                    self.victims.by_waiter.entry(entry.job).or_default().push(attempt);
                 }
             }
         }
     }
 
-    fn find_site_preemption(&self, task: &WaitingTask, site: SiteIndex) -> Option<SitePreemption> {
+    /// Returns `holder` as a candidate for preemption, if it gives way to a task with this claim.
+    fn preemption_candidate(
+        &self,
+        waiter: OrderEntry,
+        claim: &Resources,
+        holder: &TaskRecord,
+        footprint: Footprint,
+    ) -> Option<Candidate> {
+        let victim =
+            self.cluster.victim_if(holder.attempt_ref(), waiter.job, |task, started| {
+                self.gives_way(task, started, waiter, claim)
+            })?;
+        let is_beyond_limit = self.order.borrowers.exceeded_limits(self.cluster, holder).is_some();
+        let is_protected = self.now < victim.earliest();
+
+        // A job waits for the protection of a task beyond a limit to end, rather than preempt a
+        // task within one. Only a new job does so, or a sweep of short tasks could keep it waiting.
+        let is_worth_waiting = is_beyond_limit
+            && victim.idle_until.is_none()
+            && self.now.since_ms(waiter.since) < RUN_BEFORE_PREEMPTION_MS;
+        let candidate = Candidate { victim, footprint, is_beyond_limit, is_protected };
+        (!is_protected || is_worth_waiting).then_some(candidate)
+    }
+
+    fn find_site_preemption(
+        &self,
+        entry: OrderEntry,
+        task: &WaitingTask,
+        site: SiteIndex,
+    ) -> Option<SitePreemption> {
+        let claim = task.claim(self.machines.node(site));
         let host = self.machines.machine(site).host;
         let mut used = Footprint::default();
         let mut leaving = Vec::new();
         let mut candidates = Vec::new();
-        for (holder, footprint) in self.machines.holders(self.cluster, site) {
+        for (holder, footprint) in self.machines.holders(site) {
             if self.victims.released.contains(&(host, holder.key)) {
                 continue;
             }
@@ -147,12 +210,11 @@ impl<'a> ResourcePlanner<'a> {
             }
 
             used = used.plus(footprint);
-            let victim = self.cluster.victim_for(holder.attempt_ref(), task.record.job);
-            candidates.extend(victim.map(|victim| (victim, footprint)));
+            candidates.extend(self.preemption_candidate(entry, &claim, holder, footprint));
         }
 
         let capacity = self.machines.capacity(site);
-        let occupancy = Occupancy::new(self.now, capacity, used, candidates);
+        let occupancy = Occupancy::new(capacity, used, candidates);
         let mut needs = self.required_free(task, site, capacity.minus(used));
         loop {
             let preemption = occupancy.choose_victims(needs, |_| true)?;

@@ -2,7 +2,8 @@
 //! `backfill` says which other tasks may still start there.
 //!
 //! End times come from time limits, or from estimates for tasks without a limit. An overdue job
-//! relies on time limits alone if they are enough to give it a start.
+//! relies on time limits alone if they are enough to give it a start. So does any job that they
+//! give a start within a few hours, if its sooner start would rest on a guess.
 
 use super::ResourcePlanner;
 use super::backfill::BackfillWindow;
@@ -24,6 +25,9 @@ const RESERVATIONS_MAX: usize = 8;
 const RESERVATIONS_PER_USER_MAX: usize = 2;
 /// Maximum number of blocked tasks that a plan considers for a reservation.
 const BLOCKED_MAX: usize = 64;
+/// A start that time limits guarantee within this time beats a sooner one that rests on a guess.
+/// With a longer time, jobs in simulated labs waited longer on average.
+const GUARANTEE_PREFERRED_MS: u64 = 4 * 3_600_000;
 
 /// Machines that are reserved for a waiting task.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -88,6 +92,13 @@ pub(super) struct ReservationCandidate<'a> {
     earliest_fit: EarliestFit,
 }
 
+/// The sites that a task reserves. The one that becomes free last comes first.
+struct ChosenSites<'a> {
+    candidates: Vec<ReservationCandidate<'a>>,
+    /// Whether the sites were chosen by time limits alone, so that no estimate may delay the start.
+    is_start_promised: bool,
+}
+
 impl<'a> ResourcePlanner<'a> {
     /// Makes reservations for the blocked tasks. Returns whether any reservation was made.
     pub(super) fn reserve_for_blocked(&mut self) -> bool {
@@ -101,13 +112,13 @@ impl<'a> ResourcePlanner<'a> {
     }
 
     fn reserve(&mut self, entry: OrderEntry, task: WaitingTask<'a>) {
-        let Some(chosen) = self.choose_sites(entry, &task) else { return };
-        let last = chosen[0].earliest_fit;
-        // A preemptible task reserves only the room that others are giving up now.
-        if task.yields_to_later_jobs && last.at > self.now {
+        let Some(ChosenSites { candidates: chosen, is_start_promised }) =
+            self.choose_sites(entry, &task)
+        else {
             return;
-        }
+        };
 
+        let last = chosen[0].earliest_fit;
         let fits = chosen.iter().map(|candidate| candidate.earliest_fit);
         let least_certain = fits.min_by_key(|fit| Reverse(fit.certainty)).unwrap_or(last);
         let nodes = || chosen.iter().map(|candidate| self.machines.node(candidate.site));
@@ -128,7 +139,7 @@ impl<'a> ResourcePlanner<'a> {
             unlimited: least_certain.unlimited,
         };
 
-        let mut window = BackfillWindow::new(entry, &self.pools[entry.pool]);
+        let mut window = BackfillWindow::new(entry, &self.pools[entry.pool], is_start_promised);
         for ReservationCandidate { part, site, timeline, .. } in chosen {
             let free = timeline.free_at(last.at);
             let needs = self.required_free(&part, site, free);
@@ -157,40 +168,71 @@ impl<'a> ResourcePlanner<'a> {
         self.reservations.list.push(reservation);
     }
 
-    /// Returns as many sites as the task needs. The one that becomes free last comes first.
     fn choose_sites(
         &mut self,
         entry: OrderEntry,
         task: &WaitingTask<'a>,
-    ) -> Option<Vec<ReservationCandidate<'a>>> {
-        let site_count = usize::from(task.machines);
+    ) -> Option<ChosenSites<'a>> {
         let is_available = |site: &SiteIndex| self.may_reserve(entry, task, *site);
         let smallest = task.part(1);
         let sites = self.machines.suitable_sites(&self.pools[entry.pool], entry.pool, &smallest);
         let sites: Vec<SiteIndex> = sites.filter(is_available).collect();
-        if sites.len() < site_count {
+        if sites.len() < usize::from(task.machines) {
             return None;
         }
 
         let timelines: Vec<_> =
-            sites.into_iter().map(|site| (site, self.timeline(entry, site))).collect();
+            sites.into_iter().map(|site| (site, self.timeline(entry, task, site))).collect();
+        let by_limits: Vec<_> =
+            timelines.iter().map(|(site, timeline)| (*site, timeline.by_time_limits())).collect();
+        let promised_by = |latest: Timestamp| {
+            let candidates = self.find_soonest_sites(entry, task, by_limits)?;
+            let is_in_time = candidates[0].earliest_fit.at <= latest;
+            is_in_time.then_some(ChosenSites { candidates, is_start_promised: true })
+        };
+
+        // A preemptible task reserves only room that is about to come free. Within its limits it
+        // can wait out the protection of its victims, or their successors would always be new.
+        if task.yields_to_later_jobs {
+            let wait_ms = if entry.is_beyond_limit { 0 } else { RUN_BEFORE_PREEMPTION_MS };
+            return promised_by(self.now.plus_ms(wait_ms));
+        }
+
+        let soonest = self.find_soonest_sites(entry, task, timelines);
+        let rests_on_guess = soonest
+            .iter()
+            .flatten()
+            .any(|candidate| candidate.earliest_fit.certainty >= Certainty::Guess);
+        let promised = if entry.is_overdue() {
+            promised_by(Timestamp::MAX)
+        } else if rests_on_guess {
+            promised_by(self.now.plus_ms(GUARANTEE_PREFERRED_MS))
+        } else {
+            None
+        };
+        promised.or(soonest.map(|candidates| ChosenSites { candidates, is_start_promised: false }))
+    }
+
+    /// Returns the sites on which the task can start soonest, as many as it needs. The one that
+    /// becomes free last comes first.
+    fn find_soonest_sites(
+        &self,
+        entry: OrderEntry,
+        task: &WaitingTask<'a>,
+        timelines: Vec<(SiteIndex, Timeline)>,
+    ) -> Option<Vec<ReservationCandidate<'a>>> {
         if task.ranks.is_some() {
-            return self.choose_parts(entry, task, timelines);
+            let mut parts =
+                self.find_soonest_parts(entry, task, timelines.into_iter().collect())?;
+            parts.sort_by_key(|candidate| Reverse(candidate.earliest_fit.at));
+            return Some(parts);
         }
 
-        let mut candidates = Vec::new();
-        if entry.is_overdue() {
-            candidates.extend(timelines.iter().filter_map(|(site, timeline)| {
-                self.candidate(task, *site, timeline.by_time_limits())
-            }));
-        }
-        if candidates.len() < site_count {
-            candidates = timelines
-                .into_iter()
-                .filter_map(|(site, timeline)| self.candidate(task, site, timeline))
-                .collect();
-        }
-
+        let site_count = usize::from(task.machines);
+        let mut candidates: Vec<_> = timelines
+            .into_iter()
+            .filter_map(|(site, timeline)| self.candidate(task, site, timeline))
+            .collect();
         candidates.sort_by_key(|candidate| candidate.earliest_fit.at);
         let start = candidates.get(site_count - 1)?.earliest_fit.at;
         candidates.retain(|candidate| candidate.earliest_fit.at <= start);
@@ -203,26 +245,6 @@ impl<'a> ResourcePlanner<'a> {
         });
         candidates.truncate(site_count);
         Some(candidates)
-    }
-
-    /// Like [`ResourcePlanner::choose_sites`], for a task that may be divided.
-    fn choose_parts(
-        &self,
-        entry: OrderEntry,
-        task: &WaitingTask<'a>,
-        timelines: Vec<(SiteIndex, Timeline)>,
-    ) -> Option<Vec<ReservationCandidate<'a>>> {
-        let by_limits = timelines.iter().map(|(site, timeline)| (*site, timeline.by_time_limits()));
-        let promised = if entry.is_overdue() {
-            self.find_soonest_parts(entry, task, by_limits.collect())
-        } else {
-            None
-        };
-
-        let mut parts = promised
-            .or_else(|| self.find_soonest_parts(entry, task, timelines.into_iter().collect()))?;
-        parts.sort_by_key(|candidate| Reverse(candidate.earliest_fit.at));
-        Some(parts)
     }
 
     /// A machine has one reservation, because more would leave little to backfill. But a job that
@@ -278,21 +300,23 @@ impl<'a> ResourcePlanner<'a> {
         Footprint { resources, ..self.machines.footprint(task, site, site) }
     }
 
-    fn timeline(&mut self, waiter: OrderEntry, site: SiteIndex) -> Timeline {
+    fn timeline(&mut self, waiter: OrderEntry, task: &WaitingTask, site: SiteIndex) -> Timeline {
+        let claim = task.claim(self.machines.node(site));
         let capacity = self.machines.capacity(site);
-        let releases =
-            self.machines.holders(self.cluster, site).into_iter().map(|(holder, footprint)| {
-                let (at, certainty) = self.expected_release(holder, waiter);
-                ResourceRelease { at, certainty, task: holder.key, footprint }
-            });
+        let releases = self.machines.holders(site).into_iter().map(|(holder, footprint)| {
+            let (at, certainty) = self.expected_release(holder, waiter, &claim);
+            ResourceRelease { at, certainty, task: holder.key, footprint }
+        });
         Timeline::new(capacity, releases.collect())
     }
 
-    /// Returns when `holder` is expected to release its resources to the waiting job.
+    /// Returns when `holder` is expected to release its resources to a waiting task with this
+    /// claim.
     fn expected_release(
         &mut self,
         holder: &TaskRecord,
         waiter: OrderEntry,
+        claim: &Resources,
     ) -> (Timestamp, Certainty) {
         let idle_until = self.cluster.reclaimable_from(holder, waiter.job);
         if self.is_leaving(holder) || idle_until.is_some_and(|until| until <= self.now) {
@@ -304,7 +328,7 @@ impl<'a> ResourcePlanner<'a> {
         let started = holder.running_since().unwrap_or(Timestamp(self.now.0.saturating_sub(1)));
         let by_limit = holder.time_limit_ms().map(|ms| started.plus_ms(ms));
         let gives_way =
-            self.cluster.gives_way(holder, holder.running_since().unwrap_or(self.now), waiter.job);
+            self.gives_way(holder, holder.running_since().unwrap_or(self.now), waiter, claim);
         let by_preemption = gives_way.then(|| started.plus_ms(RUN_BEFORE_PREEMPTION_MS));
         if let Some(end) = by_limit.into_iter().chain(by_preemption).min() {
             return (end.max(self.now), Certainty::Guaranteed);
@@ -316,11 +340,14 @@ impl<'a> ResourcePlanner<'a> {
         }
 
         let estimate = self.estimate(holder.job);
-        let has_evidence = estimate.has_evidence_for(self.now.since_ms(started));
-        (
-            estimate.end(started, self.now),
-            if has_evidence { Certainty::Estimate } else { Certainty::Assumption },
-        )
+        let certainty = if !estimate.has_evidence_for(self.now.since_ms(started)) {
+            Certainty::Assumption
+        } else if estimate.is_guess {
+            Certainty::Guess
+        } else {
+            Certainty::Estimate
+        };
+        (estimate.end(started, self.now), certainty)
     }
 
     pub(super) fn is_leaving(&self, holder: &TaskRecord) -> bool {

@@ -1,6 +1,7 @@
 mod backfill_estimates;
 mod division;
 mod fairness;
+mod giving_way;
 mod lab;
 mod lending;
 mod random;

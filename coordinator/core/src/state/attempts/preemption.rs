@@ -11,6 +11,7 @@ use crate::state::apply_context::ApplyContext;
 use crate::state::cluster::Cluster;
 use crate::state::cluster_version::ClusterVersion;
 use crate::state::index::IndexedJob;
+use crate::state::people::borrowers::BorrowerCache;
 use crate::state::records::{AwaitedEnd, JobRecord, TaskPlace, TaskRecord};
 use crate::state::reply::{CommandOutcome, Reply};
 use lote_types::model::{AttemptRef, JobKey, NodeKey, TaskKey, Timestamp};
@@ -32,6 +33,15 @@ pub struct Victim {
     pub started: Timestamp,
     /// Set if the task gives way only because it is idle: the time from which it may be ended.
     pub idle_until: Option<Timestamp>,
+}
+
+/// Why a task may be preempted for a waiting job.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum PreemptionGround {
+    /// The waiting job has a higher priority, or is an ordinary job while the task is preemptible.
+    Outranked,
+    /// The task is beyond its owner's limit, and the waiting job is another user's.
+    BeyondLimit,
 }
 
 impl IndexedJob {
@@ -113,47 +123,76 @@ impl Cluster {
     }
 
     /// Whether a task with the start time `started` may be preempted for the waiting job `waiter`.
+    pub fn gives_way(&self, task: &TaskRecord, started: Timestamp, waiter: JobKey) -> bool {
+        self.preemption_ground(task, started, waiter, &BorrowerCache::default()).is_some()
+    }
+
+    /// Says why a task with the start time `started` may be preempted for the waiting job `waiter`.
     ///
     /// A task with `allowTaskPreemption` yields to a higher-priority job in its pool. A preemptible
     /// task yields to a higher-priority job in its account, and to every ordinary job but those of
-    /// a lower priority there. Beyond its owner's limit it yields to these too, if they are another
-    /// person's. A job from before cluster version 12 yields only to ordinary jobs that waited when
-    /// the task started.
-    pub fn gives_way(&self, task: &TaskRecord, started: Timestamp, waiter: JobKey) -> bool {
-        let Some(job) = self.jobs.get(&task.job).filter(|job| job.may_be_preempted()) else {
-            return false;
-        };
-        let Some(waiter) = self.jobs.get(&waiter).filter(|waiter| waiter.may_start()) else {
-            return false;
-        };
+    /// a lower priority there. A job from before cluster version 12 yields only to ordinary jobs
+    /// that waited when the task started.
+    ///
+    /// Beyond its owner's limit, a task also yields to every job of another user in its account;
+    /// before version 13, only to ordinary jobs. The planner asks for less if the waiting job is a
+    /// borrower too, because only a plan knows whether that job stays within its own limits.
+    pub(crate) fn preemption_ground(
+        &self,
+        task: &TaskRecord,
+        started: Timestamp,
+        waiter: JobKey,
+        borrowers: &BorrowerCache,
+    ) -> Option<PreemptionGround> {
+        let job = self.jobs.get(&task.job).filter(|job| job.may_be_preempted())?;
+        let waiter = self.jobs.get(&waiter).filter(|waiter| waiter.may_start())?;
+        if self.version() < ClusterVersion::V11 {
+            return None;
+        }
 
         let running_job = &job.record;
         let waiting_job = &waiter.record;
-        let gives_way = match (running_job.account == waiting_job.account)
-            .then(|| running_job.spec.priority.cmp(&waiting_job.spec.priority))
-        {
+        let is_same_account = running_job.account == waiting_job.account;
+        let priorities =
+            is_same_account.then(|| running_job.spec.priority.cmp(&waiting_job.spec.priority));
+        let is_outranked = match priorities {
             Some(Ordering::Less) => {
                 job.is_preemptible() || running_job.spec.pool == waiting_job.spec.pool
             }
-            Some(Ordering::Greater) => {
-                !waiter.is_preemptible() && job.owner != waiter.owner && self.is_beyond_limit(task)
-            }
+            Some(Ordering::Greater) => false,
             Some(Ordering::Equal) | None => {
                 job.is_preemptible()
                     && !waiter.is_preemptible()
                     && (self.yields_to_later_jobs(job) || waiter.waiting_since() <= started)
             }
         };
+        if is_outranked {
+            return Some(PreemptionGround::Outranked);
+        }
 
-        gives_way && self.version() >= ClusterVersion::V11
+        let loses_by_limit = is_same_account
+            && job.owner != waiter.owner
+            && (!waiter.is_preemptible() || self.version() >= ClusterVersion::V13)
+            && borrowers.exceeded_limits(self, task).is_some();
+        loses_by_limit.then_some(PreemptionGround::BeyondLimit)
     }
 
     /// Returns the attempt as a preemption candidate if it is running, and is idle or [gives
     /// way](Cluster::gives_way) to the job `waiter`.
     pub fn victim_for(&self, attempt: AttemptRef, waiter: JobKey) -> Option<Victim> {
+        self.victim_if(attempt, waiter, |task, started| self.gives_way(task, started, waiter))
+    }
+
+    /// Like [`Cluster::victim_for`], with the caller's test of whether a task gives way.
+    pub(crate) fn victim_if(
+        &self,
+        attempt: AttemptRef,
+        waiter: JobKey,
+        gives_way: impl FnOnce(&TaskRecord, Timestamp) -> bool,
+    ) -> Option<Victim> {
         let task = self.tasks.get(attempt.task)?;
         let victim = self.preemption_candidate(attempt)?;
-        if self.gives_way(task, victim.started, waiter) {
+        if gives_way(task, victim.started) {
             return Some(victim);
         }
         Some(Victim { idle_until: Some(self.reclaimable_from(task, waiter)?), ..victim })
@@ -177,11 +216,15 @@ impl Cluster {
         attempts: &[AttemptRef],
     ) -> Reply {
         context.spend_all(attempts.len())?;
+
+        // A requeued task stays on its node until the worker reports its end, so one cache serves
+        // all attempts.
+        let borrowers = BorrowerCache::default();
         for attempt in attempts {
-            match self
-                .victim_for(*attempt, waiter)
-                .filter(|victim| context.now >= victim.earliest())
-            {
+            let victim = self.victim_if(*attempt, waiter, |task, started| {
+                self.preemption_ground(task, started, waiter, &borrowers).is_some()
+            });
+            match victim.filter(|victim| context.now >= victim.earliest()) {
                 Some(Victim { idle_until: Some(_), .. }) => {
                     self.request_idle_confirmation(context, attempt.task, waiter)
                 }

@@ -1,15 +1,15 @@
 //! Lending: in a pool that lends, preemptible tasks *borrow* their resources, and do not count
 //! against their owner's limits on cores, memory and GPUs. The tasks by which an owner then exceeds
-//! a limit lose the protection of their priority.
+//! a limit lose the protection of their priority; `borrowers` finds them.
 
 use super::HeldAmounts;
-use super::user_limits::{CORES, GPUS, UserLimit};
+use super::borrowers::ExceededLimits;
+use super::user_limits::{CORES, GPUS, MEMORY, UserLimit};
 use crate::state::apply_context::ApplyContext;
 use crate::state::cluster::Cluster;
 use crate::state::index::IndexedJob;
 use crate::state::keys;
 use crate::state::query::WaitReason;
-use crate::state::records::TaskRecord;
 use lote_types::model::{PoolKey, TaskKey};
 
 impl Cluster {
@@ -62,41 +62,28 @@ impl Cluster {
     /// Whether a task that needs `amounts` borrows beyond a limit of an owner who holds `held`
     /// besides it.
     pub fn borrows_beyond_limit(&self, amounts: HeldAmounts, held: HeldAmounts) -> bool {
-        let borrowed = amounts.minus(amounts.without_borrowed());
-        self.user_limits.iter().any(|(name, per_user)| {
-            self.limit_thousandths(name, borrowed) > 0
-                && self.limit_thousandths(name, held.plus(amounts)) > u64::from(*per_user) * 1_000
-        })
+        self.exceeded_limits(amounts, held) != ExceededLimits::default()
     }
 
-    /// Whether a task on a node is beyond its owner's limit. Ordinary tasks fill the limit first,
-    /// and then borrowers in the order in which they were submitted.
-    pub fn is_beyond_limit(&self, task: &TaskRecord) -> bool {
-        let owner = self.person(task.job);
-        let Some(account) = self.accounts.get(&task.account) else { return false };
-        let Some((recent, amounts)) =
-            account.recent_usage.get(owner).zip(self.borrowed_work(task.key))
-        else {
-            return false;
+    /// The limits beyond which such a task borrows.
+    pub(super) fn exceeded_limits(
+        &self,
+        amounts: HeldAmounts,
+        held: HeldAmounts,
+    ) -> ExceededLimits {
+        let borrowed = amounts.minus(amounts.without_borrowed());
+        let total = held.plus(amounts);
+        let exceeds = |name: &str| {
+            self.user_limits.get(name).is_some_and(|per_user| {
+                self.limit_thousandths(name, borrowed) > 0
+                    && self.limit_thousandths(name, total) > u64::from(*per_user) * 1_000
+            })
         };
-
-        let jobs = account.jobs_on_nodes.iter().filter_map(|job| self.jobs.get(job));
-        let jobs = jobs.filter(|job| job.is_preemptible() && job.owner == *owner);
-        let mut later = jobs
-            .flat_map(|job| job.held.after(task.key))
-            .filter_map(|later| self.borrowed_work(later));
-
-        let mut held_before = recent.held.work.minus(amounts);
-        while self.borrows_beyond_limit(amounts, held_before) {
-            let Some(next) = later.next() else { return true };
-            held_before = held_before.minus(next);
-        }
-
-        false
+        ExceededLimits { cores: exceeds(CORES), memory: exceeds(MEMORY), gpus: exceeds(GPUS) }
     }
 
     /// The resources that a task holds, if it borrows them.
-    fn borrowed_work(&self, key: TaskKey) -> Option<HeldAmounts> {
+    pub(super) fn borrowed_work(&self, key: TaskKey) -> Option<HeldAmounts> {
         let task = self.tasks.get(key)?;
         let job = self.jobs.get(&task.job)?;
         let node = self.node(task.held_by()?).filter(|node| self.borrows(job, node.pool))?;

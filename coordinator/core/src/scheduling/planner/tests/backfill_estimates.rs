@@ -97,3 +97,18 @@ fn a_start_is_shown_only_while_ended_tasks_support_it() {
     lab.pass(21);
     assert_eq!(start(&lab), None);
 }
+
+#[test]
+fn a_start_that_limits_guarantee_within_four_hours_beats_a_sooner_guess() {
+    for (limit, reserved, passing) in [(260, "large on m0", 0), (261, "large on m1", 1)] {
+        let mut lab = Lab::new(&[size(8, 4); 2]);
+        lab.submit("limited", Ask::of("anna", size(1, 3)).limit(limit).runs(limit));
+        lab.submit("notebook", Ask::of("anna", size(1, 4)).runs(9_000));
+        lab.pass(20);
+        lab.submit("large", Ask::of("ben", size(1, 4)));
+        assert_eq!(lab.reserved(), [reserved]);
+
+        lab.submit("guess", gpu("carl"));
+        assert_eq!(lab.starts("guess").len(), passing, "limit {limit}");
+    }
+}

@@ -141,6 +141,9 @@ pub struct Lab {
     queued: BTreeMap<NodeKey, VecDeque<AttemptRef>>,
     /// The job of each task that was preempted.
     pub preempted: Vec<String>,
+    /// The minutes that the next preempted tasks take to exit. Further tasks exit at once.
+    pub exit_minutes: VecDeque<u64>,
+    exits: BTreeSet<(Timestamp, NodeKey, AttemptRef)>,
     /// The attempts that workers find idle when they are asked.
     pub idle: BTreeMap<AttemptRef, IdleSpan>,
 }
@@ -184,6 +187,8 @@ impl Lab {
             started,
             queued,
             preempted: Vec::new(),
+            exit_minutes: VecDeque::new(),
+            exits: BTreeSet::new(),
             idle: BTreeMap::new(),
         };
         lab.add_pool(PoolSpec { follows_machines: true, ..pool_spec("main", 0, SLOTS_MAX) });
@@ -286,6 +291,13 @@ impl Lab {
                 self.w.exit(node, attempt, 0);
                 self.start_queued(node);
             }
+            while let Some((_, node, attempt)) =
+                self.exits.first().copied().filter(|exit| exit.0 <= self.w.now)
+            {
+                self.exits.pop_first();
+                self.w.end(node, attempt, killed());
+                self.start_queued(node);
+            }
             for (_, action) in due_commands::commands(self.w.now, &self.w.cluster) {
                 self.w.ok(action);
             }
@@ -365,6 +377,12 @@ impl Lab {
                             .task(attempt.task)
                             .and_then(|task| self.w.cluster.job(task.job));
                         self.preempted.extend(job.map(|job| job.id.to_string()));
+
+                        if let Some(minutes @ 1..) = self.exit_minutes.pop_front() {
+                            let at = self.w.now.plus_ms(minutes * MINUTE_MS);
+                            self.exits.insert((at, node, attempt));
+                            continue;
+                        }
                         self.w.end(node, attempt, killed());
                         self.start_queued(node);
                     }
@@ -427,6 +445,13 @@ impl Lab {
     /// The minutes at which the job's tasks started.
     pub fn starts(&self, job: &str) -> Vec<u64> {
         self.started(job).map(|(minute, _)| *minute).collect()
+    }
+
+    /// The number of the job's tasks that are running.
+    pub fn running(&self, job: &str) -> usize {
+        let job = self.w.job_record(job).key;
+        let tasks = self.w.cluster.all_tasks().filter(|task| task.job == job);
+        tasks.filter(|task| task.running_since().is_some()).count()
     }
 
     fn names(&self, hosts: impl Iterator<Item = HostKey>) -> Vec<&str> {

@@ -1,4 +1,5 @@
-//! Tests with seeded random workloads that the planner keeps the start times that it promises.
+//! Tests with seeded random workloads that the planner keeps the start times that it promises, and
+//! that preemption comes to an end.
 
 use super::lab::*;
 use crate::scheduling::tests::Dice;
@@ -155,4 +156,50 @@ fn the_state_stays_sound_under_drains_rules_preemption_and_successors() {
         successors > 100 && preempted > 10,
         "too few to prove anything: {successors}, {preempted}"
     );
+}
+
+/// A job that runs for the whole test, and is mostly a borrower.
+fn endless_job(dice: &mut Dice) -> Ask {
+    let owner = PEOPLE[dice.below(3) as usize];
+    let resources = size(1 << dice.below(3), [0, 1, 1, 1, 2, 3, 4, 6][dice.below(8) as usize]);
+    let ask = Ask::of(owner, resources)
+        .runs(10_000)
+        .tasks(1 + dice.below(8) as usize)
+        .priority(dice.below(3) as i16 - 1);
+    match dice.below(12) {
+        0 | 1 => ask.tasks(1),
+        2 => ask.preemptible().machines(2),
+        _ => ask.preemptible(),
+    }
+}
+
+#[test]
+fn preemption_stops_once_submissions_do() {
+    let mut preempted = 0;
+    for seed in 0..SEEDS * 5 {
+        let mut dice = Dice(seed);
+        let machines = [size(16, 8), size(8, 4), size(16, 4)];
+        let mut lab = Lab::new(&machines[..1 + dice.below(3) as usize]);
+        lab.rules(PoolRulesPatch { lends: Some(true), ..PoolRulesPatch::default() });
+        lab.w.ok(Action::LimitEach {
+            name: "gpus".to_owned(),
+            each: Some(2 + dice.below(5) as u32),
+        });
+        if dice.below(3) == 0 {
+            lab.w.ok(Action::LimitEach { name: "cores".to_owned(), each: Some(8) });
+        }
+        lab.exit_minutes.extend((0..1_000).map(|_| dice.below(3)));
+
+        for number in 0..3 + dice.below(8) {
+            lab.add(&format!("j{number}"), endless_job(&mut dice));
+            lab.pass(dice.below(3));
+        }
+        lab.pass(30);
+        let settled = lab.preempted.len();
+
+        lab.pass(10);
+        assert_eq!(lab.preempted[settled..], [""; 0], "seed {seed}");
+        preempted += settled;
+    }
+    assert!(preempted > 300, "too few preemptions to prove anything: {preempted}");
 }
