@@ -3,8 +3,8 @@
 //!
 //! * [`Dispatcher`], one per pool: assigns ready tasks, in chunks, to the slots that nodes ask for.
 //! * `planner`: tells the dispatchers where tasks that claim cores, memory or GPUs start, and
-//!   reserves machines for those that wait. [`Forecast`] is its plan as users see it; [`job_log_replay`]
-//!   runs it on a job log.
+//!   reserves machines for those that wait. [`Forecast`] is its plan as users see it;
+//!   [`job_log_replay`] runs it on a job log.
 //! * `order`: which job is served next; `victims`: which running tasks give way. The planner and
 //!   the dispatchers share both.
 //! * [`Allocator`]: grants and revokes nodes according to pool targets and host capacity, and ends
@@ -27,6 +27,7 @@ mod launch_batch;
 pub mod locality;
 pub mod locality_rank;
 mod order;
+mod owner_slots;
 mod planner;
 mod preemption_victims;
 mod resources_and_slots;

@@ -24,6 +24,7 @@ mod ended_jobs;
 mod full_disk;
 mod inventory_reports;
 mod leader_messages;
+mod owner_slots;
 mod reboot;
 mod startup;
 mod stopping;
@@ -36,11 +37,12 @@ use super::prefetch::{Prefetch, is_worth_reporting};
 use super::retention::{DirectoryName, DirectoryRetention, RetainedDirectory};
 use super::start_task::{StartTaskProgress, StartTaskVerdict};
 use litemap::LiteMap;
-use lote_types::model::{AttemptOutcome, AttemptRef, NodeError, StartTaskState, TaskKey};
+use lote_types::model::{AttemptOutcome, AttemptRef, NodeError, Owner, StartTaskState, TaskKey};
 use lote_types::protocol::host::{
     AttemptEnd, AttemptReport, AttemptRole, HostMessage, KillReason, NodeGrant, NodePhase,
     SharedJobData, TaskChunk,
 };
+use owner_slots::{OwnerSlots, user_of};
 use startup::MissingPrerequisites;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
@@ -69,6 +71,9 @@ const PREFETCH_INTERVAL_MS: u64 = 120;
 /// The maximum number of queued tasks. A node never requests this many, so exceeding it indicates a
 /// bug in the leader.
 const QUEUE_MAX: usize = 8_192;
+/// The maximum number of queued tasks that a node adds to its request while their owners may
+/// fill no further slot.
+const HELD_BACK_MAX: u32 = 1_024;
 
 /// An attempt that holds slots.
 #[derive(Debug)]
@@ -79,6 +84,8 @@ struct RunningAttempt {
     directory: DirectoryName,
     /// The task that owns the directory.
     owner: TaskKey,
+    /// The user who owns the job.
+    user: Option<Owner>,
     /// Whether the attempt's coordination command has exited with 0.
     coordinated: bool,
     start_reported: bool,
@@ -111,6 +118,7 @@ pub struct NodeMachine {
     start: Option<StartTaskProgress>,
     start_retry_ms: Option<u64>,
     queue: VecDeque<Arc<AssignedAttempt>>,
+    owner_slots: OwnerSlots,
     /// The running attempts: at most one per slot, plus job preparation and release tasks. For so
     /// few, a sorted list beats a tree.
     running: LiteMap<AttemptRef, RunningAttempt>,
@@ -197,6 +205,7 @@ impl NodeMachine {
             start,
             start_retry_ms: None,
             queue: VecDeque::new(),
+            owner_slots: OwnerSlots::default(),
             running: LiteMap::new(),
             slots_held: 0,
             starts_due: BTreeSet::new(),
@@ -439,6 +448,7 @@ impl NodeMachine {
                     self.queue.push_front(AssignedAttempt { job: Arc::clone(job), launch }.into());
                 }
                 (Some(job), None) => {
+                    self.owner_slots.update(&launch);
                     self.queue.push_back(AssignedAttempt { job: Arc::clone(job), launch }.into())
                 }
                 (_, reason) => {
@@ -458,6 +468,7 @@ impl NodeMachine {
             retention_ms: work.launch.retention_ms,
             directory: work.directory_name(),
             owner: work.owner(),
+            user: user_of(&work.launch).cloned(),
             coordinated: false,
             start_reported: true,
             is_start_deferred: false,
@@ -657,7 +668,8 @@ impl NodeMachine {
     }
 
     /// Starts queued tasks in the order of arrival, which is the leader's order of priority; a
-    /// large task at the head is not overtaken.
+    /// large task at the head is not overtaken. Skips the tasks of users who may fill no further
+    /// slot.
     fn start_queued(&mut self, now: HostTime, effects: &mut Vec<NodeEffect>) {
         let is_full = self.is_full();
         if (self.phase != NodePhase::Ready && !is_full)
@@ -667,7 +679,8 @@ impl NodeMachine {
             return;
         }
 
-        while let Some(work) = self.queue.front() {
+        while let Some(position) = self.next_in_queue() {
+            let work = &self.queue[position];
             let slots = work.launch.slots;
             let exceeds_slots = self.slots_held + u32::from(slots) > u32::from(self.grant.slots);
             if exceeds_slots || (is_full && slots > 0) {
@@ -683,7 +696,7 @@ impl NodeMachine {
                 break;
             }
 
-            let Some(work) = self.queue.pop_front() else { break };
+            let Some(work) = self.queue.remove(position) else { break };
             self.slots_held += u32::from(slots);
             let attempt = work.launch.attempt;
             self.retention.forget(&directory);
@@ -695,6 +708,7 @@ impl NodeMachine {
                 retention_ms: work.launch.retention_ms,
                 directory,
                 owner: work.owner(),
+                user: user_of(&work.launch).cloned(),
                 coordinated: false,
                 start_reported: false,
                 is_start_deferred: false,
@@ -706,12 +720,17 @@ impl NodeMachine {
             self.running.insert(attempt, running);
             effects.push(NodeEffect::Start(work));
         }
+
+        if self.queue.is_empty() {
+            self.owner_slots.clear();
+        }
     }
 
     fn flush_due_ms(&self) -> u64 {
         let prefetch = self.requested_slots.saturating_sub(self.grant.slots.into()) as usize;
         let pause_ms = match self.queue.len() {
             0 => FLUSH_AFTER_MS,
+            _ if self.keeps_slot_for_other_user() => FLUSH_AFTER_MS,
             queued if prefetch > 0 && queued > prefetch / 2 => FLUSH_AFTER_STOCKED_MS,
             _ => FLUSH_AFTER_BUSY_MS,
         };
@@ -757,7 +776,11 @@ impl NodeMachine {
             let busy = if self.slots_held >= node_slots { self.running.len() } else { 0 };
             let ages_ms =
                 self.running.values().map(|running| now.ms.saturating_sub(running.started.ms));
-            self.prefetch.level(node_slots, ages_ms.take(busy))
+
+            // Tasks that may not start must not keep the leader from sending those of other users.
+            let held_back = if self.keeps_slot_for_other_user() { self.queue.len() } else { 0 };
+            let held_back = u32::try_from(held_back).unwrap_or(u32::MAX).min(HELD_BACK_MAX);
+            self.prefetch.level(node_slots, ages_ms.take(busy)).saturating_add(held_back)
         } else {
             0
         };

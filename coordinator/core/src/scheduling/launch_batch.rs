@@ -2,6 +2,7 @@
 //! sent once. Does no I/O: the caller reads the task specs from the store.
 
 use super::GangMember;
+use super::owner_slots::owner_slots;
 use crate::state::{
     ChoreKind, Cluster, ClusterVersion, JobRecord, LatestRun, RunRecordKind, TaskPlace, TaskRecord,
 };
@@ -80,8 +81,9 @@ enum SharedDataRef {
 impl LaunchBatch {
     /// Collects the attempts' data. Omits attempts that are no longer valid or may not start yet.
     pub fn for_attempts(cluster: &Cluster, attempts: &[AttemptRef]) -> LaunchBatch {
-        let launches: Vec<AttemptLaunch> =
+        let mut launches: Vec<AttemptLaunch> =
             attempts.iter().filter_map(|attempt| attempt_launch(cluster, *attempt)).collect();
+        state_owner_slots(cluster, &mut launches);
 
         let mut shared_data: Vec<(SharedDataKey, SharedDataRef)> = Vec::with_capacity(1);
         for launch in &launches {
@@ -166,6 +168,20 @@ impl LaunchBatch {
         }
 
         (!chunk.tasks.is_empty()).then_some(LeaderMessage::Run(chunk))
+    }
+}
+
+/// Adds to the launches, which are all for one node, how many slots their owners may fill there.
+fn state_owner_slots(cluster: &Cluster, launches: &mut [AttemptLaunch]) {
+    let Some(node) = launches.first().and_then(|first| cluster.run(first.launch)?.node) else {
+        return;
+    };
+
+    let slots = owner_slots(cluster, node);
+    for launch in launches {
+        if let Some(assignment) = &mut launch.assignment {
+            assignment.owner_slots = slots.get(cluster.person(launch.job)).copied();
+        }
     }
 }
 

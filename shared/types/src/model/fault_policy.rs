@@ -17,6 +17,8 @@ pub const FAULTS_PROTOCOL: u32 = 11;
 pub const SHUTDOWN_PROTOCOL: u32 = 12;
 /// The first version of the hosts' protocol with [`HookReport`].
 pub const HOOKS_PROTOCOL: u32 = 12;
+/// The first version whose workers keep to [`Assignment::owner_slots`].
+pub const OWNER_SLOTS_PROTOCOL: u32 = 13;
 /// The time after which a prolog or epilog counts as failed.
 pub const TASK_HOOK_TIMEOUT_MS: u64 = 300_000;
 
@@ -189,6 +191,10 @@ pub struct Assignment {
     /// idle.
     #[serde(skip_serializing_if = "is_default")]
     pub reclaim_idle_s: Option<u32>,
+    /// The number of the node's slots that the owner's tasks may fill, while tasks of several users
+    /// wait on the node. The number in an owner's latest assignment applies to all of them.
+    #[serde(skip_serializing_if = "is_default")]
+    pub owner_slots: Option<u16>,
 }
 
 /// The GPUs that are visible to a task that has requested no GPUs.

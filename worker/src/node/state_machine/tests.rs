@@ -2,6 +2,7 @@
 //! checks the effects as short strings.
 
 mod directories;
+mod owner_slots;
 
 use super::*;
 use lote_types::model::{

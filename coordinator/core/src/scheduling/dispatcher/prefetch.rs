@@ -10,15 +10,15 @@ use super::{DispatchDecision, Dispatcher, IN_FLIGHT_MAX, TasksByNode, excess_slo
 use crate::scheduling::order::{QueueOrder, TurnOutcome};
 use crate::state::query::ReadyPool;
 use crate::state::{Cluster, ClusterVersion, held_slots_max, task_set};
-use lote_types::model::{AttemptRef, JobKey, NodeKey, TaskKey, Timestamp};
+use lote_types::model::{AttemptRef, JobKey, NodeKey, OWNER_SLOTS_PROTOCOL, TaskKey, Timestamp};
 use std::collections::BTreeMap;
 use std::iter::Peekable;
 
 /// With more waiting jobs than this, no task is prefetched, because each plan would look at all of
 /// them for each node.
 const JOBS_MAX: usize = 16;
-/// Jobs share a node's queue only while none of their tasks has run longer than this. Long tasks
-/// would keep every slot that they get from the queue, beyond their owner's fair share.
+/// Jobs share a node's queue only while none of their tasks has run longer than this. Successors
+/// count as held cores, so a job with long tasks would gain slots beyond its owner's fair share.
 const SHORT_TASK_MAX_MS: u64 = 2_000;
 
 /// The prefetched tasks of one node.
@@ -168,6 +168,8 @@ impl Dispatcher {
             return Vec::new();
         }
 
+        let has_one_owner =
+            waiting.windows(2).all(|jobs| cluster.person(jobs[0]) == cluster.person(jobs[1]));
         let open_slot_count = |node: NodeKey| {
             let dispatch_node = cluster.dispatch_node(node)?;
             let slots = dispatch_node.record.slots;
@@ -177,7 +179,12 @@ impl Dispatcher {
                 .min(*self.requested_slots.get(&node)?)
                 .saturating_sub(held_slots);
 
+            // An older worker gives each free slot to the next task, whoever owns it.
+            let keeps_fair_share = has_one_owner
+                || cluster.host_speaks(dispatch_node.record.host, OWNER_SLOTS_PROTOCOL);
+
             let accepts_all = count > 0
+                && keeps_fair_share
                 && held_slots >= u32::from(slots)
                 && self.prefetched.get(&node).is_none_or(|prefetched| {
                     !prefetched.is_recalled && !prefetched.overtakes_any(waiting)

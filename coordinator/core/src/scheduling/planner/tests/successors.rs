@@ -1,6 +1,7 @@
 //! Tests the prefetching of tasks on full nodes.
 
 use super::lab::*;
+use crate::scheduling::owner_slots::owner_slots;
 use crate::state::Action;
 use lote_types::model::Resources;
 
@@ -70,7 +71,7 @@ fn the_state_refuses_a_successor_behind_a_task_of_several_cores() {
 
 /// Anna's and Ben's sweeps, after a first round of tasks that took `ms`.
 fn lab_with_two_sweeps(of_ben: Resources, ms: u64) -> Lab {
-    let mut lab = Lab::new(&[size(4, 1)]);
+    let mut lab = Lab::new(&[size(4, 1)]).upgraded(1);
     lab.ask_ahead(6);
     lab.add("anna", Ask::of("anna", size(1, 0)).tasks(200));
     lab.submit("ben", Ask::of("ben", of_ben).tasks(200));
@@ -115,5 +116,30 @@ fn the_successors_of_two_jobs_return_when_a_third_waits() {
 
         lab.end_all_after(5);
         assert_eq!(lab.starts("large").len(), 1);
+    }
+}
+
+#[test]
+fn a_node_learns_each_user_s_slots_only_while_several_users_have_successors() {
+    let slots = |lab: &Lab| -> Vec<u16> {
+        owner_slots(&lab.w.cluster, lab.w.nodes("main")[0]).into_values().collect()
+    };
+    assert_eq!(slots(&lab_with_two_sweeps(size(1, 0), 5)), [2, 2]);
+
+    let mut lab = Lab::new(&[size(4, 0)]).upgraded(1);
+    lab.ask_ahead(6);
+    lab.submit("alone", Ask::of("anna", size(1, 0)).tasks(30));
+    assert_eq!((lab.successors(), slots(&lab)), (6, vec![]));
+}
+
+#[test]
+fn an_older_worker_gets_successors_of_one_user_only() {
+    for (second_owner, successors) in [("anna", 6), ("ben", 0)] {
+        let mut lab = Lab::new(&[size(4, 0)]);
+        lab.ask_ahead(6);
+        lab.add("first", Ask::of("anna", size(1, 0)).tasks(200));
+        lab.submit("second", Ask::of(second_owner, size(1, 0)).tasks(200));
+        lab.end_all_after(5);
+        assert_eq!(lab.successors(), successors, "{second_owner}");
     }
 }
