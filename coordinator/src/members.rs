@@ -439,8 +439,17 @@ impl MemberPublisher {
         }
 
         self.network.set_removed(self.engine.read(removed_workers).into_iter());
+        for (peer, name) in self.engine.read(coordinator_names) {
+            self.network.set_host_name(peer, name);
+        }
         self.publisher.publish(members);
     }
+}
+
+/// The coordinators' names, which by default are those of their machines.
+fn coordinator_names(cluster: &Cluster) -> Vec<(PeerId, String)> {
+    let with_name = |record: &MemberRecord| Some((record.peer.parse().ok()?, record.name.clone()));
+    cluster.coordinators().filter_map(with_name).collect()
 }
 
 /// Returns the most recently removed workers. They must be told of their removal, so that they end

@@ -60,7 +60,7 @@ pub struct CoordinatorConfig {
     pub batch_bind: SocketAddr,
     pub blob_bind: SocketAddr,
     pub p2p_bind: SocketAddr,
-    /// Whether to discover other members on the local network.
+    /// Whether to answer members that search for this coordinator, and to search for lost ones.
     pub discover: bool,
     /// Members admitted without a token because the caller starts them itself, such as the workers
     /// of `lote up`.

@@ -20,7 +20,7 @@ use lote_keeper::client::KeeperLink;
 use lote_keeper::versions::KeeperFeatures;
 use lote_keeper::wire::KeeperRequest;
 use lote_shared::ca_bundle;
-use lote_types::model::{BootId, PortRange};
+use lote_types::model::{BootId, MachineFault, PortRange};
 use lote_types::protocol::host::NodeGrant;
 use lote_types::spec::folder_snapshot::MOUNTS_LABEL;
 use std::collections::BTreeMap;
@@ -28,6 +28,7 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use tokio::sync::watch;
 
 /// The context that the host's actors share. It is created when the keeper connects, and dropped
 /// when any part of the host fails.
@@ -59,6 +60,7 @@ pub struct HostContext {
     pub machine: MachineResources,
     pub step_ports: PortRange,
     pub address: AnnouncedAddress,
+    pub(crate) external_faults: watch::Receiver<Vec<MachineFault>>,
     pub trust: ClusterCaFile,
     pub reserved_disk_bytes: u64,
     /// The directory to which logs are copied before they are deleted.

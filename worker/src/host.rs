@@ -173,6 +173,8 @@ struct NodeHandle {
 struct HostLoop {
     config: WorkerConfig,
     context: Arc<HostContext>,
+    coordinators: KnownCoordinators,
+    network: Network,
     roots: ServedNodes,
     nodes: BTreeMap<NodeKey, NodeHandle>,
     /// Nodes that cannot start yet, because an earlier node's directory of the same name is still
@@ -430,7 +432,10 @@ impl HostLoop {
     async fn on_session(&mut self, event: SessionEvent) {
         match event {
             SessionEvent::NeedHello(reply) => {
-                self.config.address.resolve_guess().await;
+                let peers = self.coordinators.peers().into_iter();
+                let addresses = peers.flat_map(|peer| self.network.addresses_of(peer)).collect();
+                self.config.address.renew(addresses).await;
+
                 let hello = self.hello().await;
                 let _ = reply.send(hello);
             }

@@ -52,7 +52,7 @@ use host::{Control, Supervisor, capability_labels, startup};
 use lote_shared::chunks;
 use lote_shared::network::{self, Multiaddr, Network, PeerId, PeerIdentity};
 use lote_shared::voucher::SOCKETS_FOLDER;
-use lote_types::model::{HostCapacity, PortRange};
+use lote_types::model::{HostCapacity, MachineFault, PortRange};
 use node_files::ServedNodes;
 use services::identity_socket::IdentitySocket;
 use session::coordinators::KnownCoordinators;
@@ -64,7 +64,7 @@ use std::sync::Arc;
 use std::thread::JoinHandle;
 use std::time::Duration;
 use terminals::Terminals;
-use tokio::sync::{mpsc, oneshot};
+use tokio::sync::{mpsc, oneshot, watch};
 use tokio::task::JoinSet;
 use transfer::Retries;
 use transfer::http::HttpLimits;
@@ -122,8 +122,12 @@ pub struct WorkerConfig {
     /// The machine's resources, for tasks that request more than slots (such as cores or memory).
     /// Shared by all workers in one process.
     pub shares: machine::MachineResources,
-    /// Whether coordinators are looked for on the local network.
+    /// Whether a lost coordinator is searched for, by multicast and by its name.
     pub discover: bool,
+    /// The names that such a search looks up.
+    pub coordinator_names: Vec<(PeerId, String)>,
+    /// Faults of this machine that the caller has found, to be reported with the worker's own.
+    pub external_faults: watch::Receiver<Vec<MachineFault>>,
     /// The host's network identity; if `None`, it is stored in `<data dir>/identity`.
     pub identity: Option<PeerIdentity>,
     /// Identifies this machine; see [`lote_shared::machine_id`].

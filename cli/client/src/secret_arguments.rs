@@ -3,9 +3,10 @@
 use anyhow::Context;
 use lote_api::credentials::join_token::JoinToken;
 use rustix::io::{FdFlags, fcntl_setfd};
+use std::convert::Infallible;
 use std::ffi::OsString;
 use std::fs;
-use std::io::Write;
+use std::io::{PipeReader, Write};
 use std::os::fd::AsRawFd;
 use std::os::unix::process::CommandExt;
 use std::process::Command;
@@ -43,19 +44,38 @@ pub fn take_token(argument: Option<String>) -> anyhow::Result<Option<String>> {
         return Ok(Some(token));
     }
 
-    // Validate first, because an oversized token would fill the pipe and block.
-    JoinToken::parse(&argument)?;
-    let (reader, mut writer) = std::io::pipe().context("handing the token over")?;
-    writer.write_all(argument.as_bytes()).context("handing the token over")?;
-    fcntl_setfd(&reader, FdFlags::empty()).context("handing the token over")?;
+    let Err(error) = restart(Some(&argument));
+    Err(error)
+}
 
+/// Re-executes this program with the same options, and hands it the join token through a pipe.
+pub fn restart(token: Option<&str>) -> anyhow::Result<Infallible> {
     let arguments: Vec<OsString> = std::env::args_os().collect();
     let remaining =
         take_argument(&arguments, "--join").map_or(arguments, |(_, remaining)| remaining);
+
+    // The path of a program that an upgrade has replaced does not exist.
     let program = std::env::current_exe().context("looking for this program")?;
-    let pipe = format!("{PIPE_PREFIX}{}", reader.as_raw_fd());
-    let error = Command::new(program).args(remaining.iter().skip(1)).env("LOTE_JOIN", pipe).exec();
-    Err(error).context("starting anew without the token")
+    let program = if program.exists() { program } else { "/proc/self/exe".into() };
+    let mut command = Command::new(program);
+    command.args(remaining.iter().skip(1));
+
+    let pipe = token.map(pipe_with_token).transpose()?;
+    if let Some(pipe) = &pipe {
+        command.env("LOTE_JOIN", format!("{PIPE_PREFIX}{}", pipe.as_raw_fd()));
+    }
+    Err(command.exec()).context("restarting this program")
+}
+
+/// A pipe that holds the token, and stays open in the next program.
+fn pipe_with_token(token: &str) -> anyhow::Result<PipeReader> {
+    // Validate first, because an oversized token would fill the pipe and block.
+    JoinToken::parse(token)?;
+
+    let (reader, mut writer) = std::io::pipe().context("handing the token over")?;
+    writer.write_all(token.as_bytes()).context("handing the token over")?;
+    fcntl_setfd(&reader, FdFlags::empty()).context("handing the token over")?;
+    Ok(reader)
 }
 
 /// Splits an option's value from the other arguments. Words after `--` belong to the task's

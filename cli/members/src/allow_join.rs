@@ -4,6 +4,7 @@
 //! certificate authority, by which joined workers recognise the cluster after a restart and after
 //! `lote init`.
 
+use super::guessed_address::GuessedAddress;
 use super::https;
 use super::locked_data_dir::LockedDataDir;
 use super::saved_membership::{self, SavedCoordinator};
@@ -59,7 +60,7 @@ impl JoinEndpoints {
         settings: &UpSettings,
         join: &JoinSettings,
     ) -> anyhow::Result<JoinEndpoints> {
-        let host = join.advertise.clone().map_or_else(outward_host, Ok)?;
+        let host = join.advertise.clone().map_or_else(|| guess_host(data_dir), Ok)?;
         let unspecified = match host.parse() {
             Ok(IpAddr::V6(_)) => IpAddr::V6(Ipv6Addr::UNSPECIFIED),
             _ => IpAddr::V4(Ipv4Addr::UNSPECIFIED),
@@ -106,8 +107,8 @@ impl JoinEndpoints {
     }
 }
 
-fn outward_host() -> anyhow::Result<String> {
-    let address = saved_membership::outward_address();
+fn guess_host(data_dir: &LockedDataDir) -> anyhow::Result<String> {
+    let address = GuessedAddress::choose(data_dir).address;
     ensure!(
         !address.is_loopback(),
         "--allow-join: this machine has no IPv4 address besides {address}; connect it to a \

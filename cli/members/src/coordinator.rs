@@ -1,13 +1,15 @@
 //! `lote coordinator`: runs one coordinator, which creates a new cluster or joins an existing one.
 
-use crate::discover;
+use crate::guessed_address::GuessedAddress;
 use crate::locked_data_dir::LockedDataDir;
 use crate::member_settings::{CoordinatorArguments, CoordinatorSettings};
 use crate::saved_membership::{self, SavedCoordinator, SavedJoin};
 use crate::stop_signals::StopSignals;
 use crate::workers_after_init::EmbeddedWorkers;
 use crate::write_env_file::write_when_ready;
+use crate::{discover, discovery_switch};
 use anyhow::{Context, bail, ensure};
+use futures::FutureExt as _;
 use lote_client::data_dir::{CA_FILE, EmbeddedAccount};
 use lote_client::env_file::{self, ClientEndpoints};
 use lote_client::secret_arguments;
@@ -20,6 +22,7 @@ use lote_core::state::AdmissionRequest;
 use lote_shared::network::{PeerIdentity, multiaddr};
 use lote_types::model::MemberRole;
 use std::convert::Infallible;
+use std::net::Ipv4Addr;
 use std::process::ExitCode;
 use std::sync::Arc;
 use std::time::Duration;
@@ -31,17 +34,38 @@ const PROGRESS_INTERVAL: Duration = Duration::from_secs(3);
 pub fn main(mut arguments: CoordinatorArguments) -> anyhow::Result<ExitCode> {
     arguments.join = secret_arguments::take_token(arguments.join)?;
     let settings = arguments.resolve()?;
-    crate::block_on(run(settings))?
-}
+    let token = settings.join.clone();
 
-/// Chooses the address to advertise, if the settings imply none.
-pub(crate) fn choose_address(settings: &mut CoordinatorSettings) {
-    if settings.advertise.is_none() && settings.p2p_bind.ip().is_unspecified() {
-        settings.advertise = Some(saved_membership::outward_address().to_string());
+    match crate::block_on(run(settings))?? {
+        RunEnd::Stopped => Ok(ExitCode::SUCCESS),
+        RunEnd::AddressChanged => match secret_arguments::restart(token.as_deref())? {},
     }
 }
 
-async fn run(settings: CoordinatorSettings) -> anyhow::Result<ExitCode> {
+/// Why a coordinator has shut down without a failure.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum RunEnd {
+    Stopped,
+    /// The certificate, `lote.env` and the member list all get the address at the start, so the
+    /// process starts again. Workers in this process then adopt their tasks from the keeper.
+    AddressChanged,
+}
+
+/// Chooses the address to advertise, if the settings imply none.
+pub(crate) fn choose_address(
+    settings: &mut CoordinatorSettings,
+    data_dir: &LockedDataDir,
+) -> Option<GuessedAddress> {
+    if settings.advertise.is_some() || !settings.p2p_bind.ip().is_unspecified() {
+        return None;
+    }
+
+    let guess = GuessedAddress::choose(data_dir);
+    settings.advertise = Some(guess.address.to_string());
+    Some(guess)
+}
+
+async fn run(settings: CoordinatorSettings) -> anyhow::Result<RunEnd> {
     let setup = CoordinatorSetup::prepare(settings).await?;
     let CoordinatorSetup { settings, data_dir, saved, account, .. } = &setup;
     let embedded_workers = EmbeddedWorkers::find(data_dir.path())?;
@@ -68,16 +92,20 @@ async fn run(settings: CoordinatorSettings) -> anyhow::Result<ExitCode> {
         keep_env_file_current(&coordinator, data_dir, account.clone(), endpoints.clone()).await
     };
 
-    let failure = tokio::select! {
-        result = serving => result.err(),
-        _ = signals.next() => None,
+    let end = tokio::select! {
+        result = serving => result.map(|never| match never {}),
+        _ = signals.next() => Ok(RunEnd::Stopped),
+        address = setup.new_address() => {
+            eprintln!("lote: this machine's address has changed to {address}; restarting");
+            Ok(RunEnd::AddressChanged)
+        }
         reason = coordinator.stopped() => {
-            Some(anyhow::anyhow!("the coordinator stopped by itself: {reason}"))
+            Err(anyhow::anyhow!("the coordinator stopped by itself: {reason}"))
         }
     };
 
     println!("stopping ...");
-    if failure.is_none() {
+    if matches!(end, Ok(RunEnd::Stopped)) {
         // Only wait for the workers: they have received the same signal and stop by themselves.
         futures::future::join_all(workers).await;
     }
@@ -87,7 +115,10 @@ async fn run(settings: CoordinatorSettings) -> anyhow::Result<ExitCode> {
         format!("the coordinator did not stop within {} s", STOP_TIMEOUT.as_secs())
     })?;
     println!("stopped");
-    failure.map_or(Ok(ExitCode::SUCCESS), Err)
+
+    // A signal that arrived during the shutdown cancels a restart.
+    let is_signalled = signals.next().now_or_never().is_some();
+    end.map(|end| if is_signalled { RunEnd::Stopped } else { end })
 }
 
 /// What a coordinator starts from: its settings, its locked data folder, and what that folder says
@@ -98,27 +129,46 @@ struct CoordinatorSetup {
     saved: SavedCoordinator,
     account: EmbeddedAccount,
     joinable: JoinConfig,
+    /// `None` if the settings name the address.
+    guess: Option<GuessedAddress>,
 }
 
 impl CoordinatorSetup {
     /// Locks and reads the data folder. A folder that belongs to no cluster joins one first.
     async fn prepare(mut settings: CoordinatorSettings) -> anyhow::Result<CoordinatorSetup> {
-        choose_address(&mut settings);
         let token = settings.join.as_deref().map(JoinToken::parse).transpose()?;
         let data_dir = LockedDataDir::open(&settings.data_dir)?;
         data_dir.remove_env()?;
+        let guess = choose_address(&mut settings, &data_dir);
 
         let saved = read_membership_or_join(&settings, &data_dir, token.as_ref()).await?;
         let account = data_dir.account()?;
         let joinable = build_joinable(&settings, &data_dir, &saved)?;
-        Ok(CoordinatorSetup { settings, data_dir, saved, account, joinable })
+        Ok(CoordinatorSetup { settings, data_dir, saved, account, joinable, guess })
+    }
+
+    /// Waits until another address should replace the guessed one.
+    async fn new_address(&self) -> Ipv4Addr {
+        match &self.guess {
+            Some(guess) => guess.superseded().await,
+            None => std::future::pending().await,
+        }
     }
 
     fn coordinator_config(
         &self,
         admit: Vec<AdmissionRequest>,
     ) -> anyhow::Result<CoordinatorConfig> {
-        let CoordinatorSetup { settings, data_dir, saved, account, joinable } = self;
+        let CoordinatorSetup { settings, data_dir, saved, account, joinable, guess } = self;
+
+        let discover = discovery_switch::for_coordinator(
+            data_dir,
+            settings.allows_discovery,
+            settings.discover,
+        );
+        let mut names = settings.certificate_names.clone();
+        names.extend(guess.iter().flat_map(GuessedAddress::earlier));
+
         Ok(CoordinatorConfig {
             data_dir: data_dir.path().join("coordinator"),
             account_name: account.name.clone(),
@@ -126,7 +176,7 @@ impl CoordinatorSetup {
             batch_bind: settings.batch_bind,
             blob_bind: settings.blob_bind,
             p2p_bind: settings.p2p_bind,
-            discover: settings.discover,
+            discover,
             admit,
             front: PublicEndpoints {
                 https: settings.https.then(|| HttpsConfig {
@@ -134,7 +184,7 @@ impl CoordinatorSetup {
                     authority: saved.authority.certificate.clone(),
                 }),
                 domain: settings.domain.clone(),
-                names: settings.certificate_names.clone(),
+                names,
                 origins: settings.origins.clone(),
             },
             joinable: Some(joinable.clone()),

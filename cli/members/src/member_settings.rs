@@ -1,8 +1,8 @@
 //! Settings of `lote coordinator` and `lote worker`. Flags override the environment, which
 //! overrides the file.
 
-use crate::locked_data_dir;
 use crate::up_settings::{self, read_settings_file};
+use crate::{discovery_switch, locked_data_dir};
 use anyhow::{Context, bail, ensure};
 use lote_client::data_dir;
 use lote_coordinator::chunks::maintenance;
@@ -54,8 +54,8 @@ pub struct CoordinatorArguments {
     /// Address for machines that join [default: the IP address of --p2p-bind, port 11012]
     #[arg(long, env = "LOTE_JOIN_BIND")]
     pub join_bind: Option<SocketAddr>,
-    /// Name or address by which others reach this machine [default: the bound address, or that of
-    /// the default route]
+    /// Name or address by which others reach this machine [default: the bound address, or this
+    /// machine's address in the network that had the default route at the first start]
     #[arg(long, env = "LOTE_ADVERTISE")]
     pub advertise: Option<String>,
     /// Domain for names as in Azure: ACCOUNT.blob.DOMAIN and ACCOUNT.batch.DOMAIN. Some clients
@@ -74,9 +74,18 @@ pub struct CoordinatorArguments {
     /// repeated
     #[arg(long, env = "LOTE_PEER", value_delimiter = ',')]
     pub peer: Vec<String>,
-    /// Find other members on the local network by multicast, if addresses have changed
-    #[arg(long, env = "LOTE_DISCOVER", value_parser = clap::builder::BoolishValueParser::new())]
+    /// Also search the local network when joining, and announce this coordinator even if its folder
+    /// comes from another machine
+    #[arg(
+        long,
+        env = discovery_switch::VARIABLE,
+        value_parser = clap::builder::BoolishValueParser::new()
+    )]
     pub discover: bool,
+    /// Use neither multicast nor name look-ups to find members whose address has changed; the same
+    /// as LOTE_DISCOVER=false
+    #[arg(long)]
+    pub no_discover: bool,
     /// Serve Batch and Blob to other machines over plain HTTP.
     #[arg(
         long,
@@ -133,9 +142,17 @@ pub struct WorkerArguments {
     /// route to the coordinators]
     #[arg(long, env = "LOTE_ADVERTISE")]
     pub advertise: Option<String>,
-    /// Find other members on the local network by multicast, if addresses have changed
-    #[arg(long, env = "LOTE_DISCOVER", value_parser = clap::builder::BoolishValueParser::new())]
+    /// Also search the local network when joining, if no coordinator answers where the token says
+    #[arg(
+        long,
+        env = discovery_switch::VARIABLE,
+        value_parser = clap::builder::BoolishValueParser::new()
+    )]
     pub discover: bool,
+    /// Use neither multicast nor name look-ups to find members whose address has changed; the same
+    /// as LOTE_DISCOVER=false
+    #[arg(long)]
+    pub no_discover: bool,
     /// Seconds between SIGTERM and SIGKILL when a task is ended, 0 to 60 [default: 5, and 30 for
     /// jobs from Slurm's commands]
     #[arg(long, env = "LOTE_GRACE_SECONDS")]
@@ -239,8 +256,10 @@ pub struct CoordinatorSettings {
     pub advertise: Option<String>,
     /// Addresses to try for other coordinators, in addition to their last known ones.
     pub peers: Vec<Multiaddr>,
-    /// Whether to discover other members on the local network.
+    /// Whether the operator has asked for discovery, which a join and a moved folder require.
     pub discover: bool,
+    /// Whether discovery is on, by request or by default.
+    pub allows_discovery: bool,
     /// The domain under which each account has a host name.
     pub domain: Option<String>,
     /// The origins whose web pages may use the interfaces.
@@ -267,7 +286,10 @@ pub struct WorkerSettings {
     pub step_ports: PortRange,
     pub p2p_bind: Option<SocketAddr>,
     pub advertise: Option<String>,
+    /// Whether the operator has asked for discovery, which a join requires.
     pub discover: bool,
+    /// Whether discovery is on, by request or by default.
+    pub allows_discovery: bool,
     pub grace_ms: u64,
     pub slurm_grace_ms: u64,
     pub cache_mib: Option<u64>,
@@ -359,6 +381,7 @@ impl CoordinatorArguments {
         let blob_bind = self.blob_bind.or(file.blob_bind).unwrap_or(BLOB_BIND);
         let is_loopback_only = batch_bind.ip().is_loopback() && blob_bind.ip().is_loopback();
         let insecure = self.insecure_http || file.insecure_http.unwrap_or(false);
+        let discovery = discovery_switch::resolve(self.discover, self.no_discover, file.discover);
         let peers = if self.peer.is_empty() { file.peer.unwrap_or_default() } else { self.peer };
 
         let data_dir = self.data_dir.or(file.data_dir).or_else(default_coordinator_dir);
@@ -390,7 +413,8 @@ impl CoordinatorArguments {
                 .iter()
                 .map(|peer| parse_peer_address(peer))
                 .collect::<anyhow::Result<_>>()?,
-            discover: self.discover || file.discover.unwrap_or(false),
+            discover: discovery == Some(true),
+            allows_discovery: discovery != Some(false),
             https: !is_loopback_only && !insecure,
             storage: storage_settings(self.storage_grace_seconds.or(file.storage_grace_seconds))?,
             status_command: self.status_command.or(file.status_command),
@@ -412,6 +436,7 @@ impl WorkerArguments {
         let is_joining = self.join.is_some() || file.join.is_some();
         let data_dir =
             self.data_dir.or(file.data_dir).map_or_else(|| default_worker_dir(is_joining), Ok)?;
+        let discovery = discovery_switch::resolve(self.discover, self.no_discover, file.discover);
 
         let settings = WorkerSettings {
             data_dir,
@@ -424,7 +449,8 @@ impl WorkerArguments {
             labels: if self.label.is_empty() { file.label.unwrap_or_default() } else { self.label },
             p2p_bind: self.p2p_bind.or(file.p2p_bind),
             advertise: self.advertise.or(file.advertise),
-            discover: self.discover || file.discover.unwrap_or(false),
+            discover: discovery == Some(true),
+            allows_discovery: discovery != Some(false),
             slurm_grace_ms: self
                 .grace_seconds
                 .or(file.grace_seconds)

@@ -7,6 +7,7 @@
 //!            server.json   this coordinator's certificate and key
 //! ```
 
+pub use crate::local_networks::{address_towards, local_addresses, outward_address};
 use crate::locked_data_dir::LockedDataDir;
 use crate::{allow_join, https};
 use anyhow::{Context, bail, ensure};
@@ -23,7 +24,7 @@ use lote_shared::protocol_io::members as protocol;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use std::fs;
-use std::net::{IpAddr, Ipv4Addr, SocketAddr, UdpSocket};
+use std::net::{IpAddr, SocketAddr};
 use std::path::Path;
 use std::sync::Arc;
 
@@ -248,58 +249,10 @@ pub fn certificate_names(
     names
 }
 
-/// This machine's address on the route to the internet, or else in a local network. Falls back to
-/// loopback.
-pub fn outward_address() -> IpAddr {
-    // 192.0.2.1 is reserved for documentation, so it takes the default route.
-    let outward = address_towards(Ipv4Addr::new(192, 0, 2, 1));
-    outward
-        .or_else(|| local_addresses().first().copied())
-        .unwrap_or(IpAddr::V4(Ipv4Addr::LOCALHOST))
-}
-
-/// This machine's address in each network to which it has a route.
-pub fn local_addresses() -> Vec<IpAddr> {
-    let routes = fs::read_to_string("/proc/net/route").unwrap_or_default();
-    network_addresses(&routes).into_iter().filter_map(address_towards).collect()
-}
-
-/// One address in each network of the kernel's routing table. Physical devices come first, before
-/// virtual ones such as container bridges.
-fn network_addresses(routes: &str) -> Vec<Ipv4Addr> {
-    let network = |line: &str| {
-        let mut fields = line.split_ascii_whitespace();
-        let device = fields.next()?.to_owned();
-        let network = fields.next()?;
-        let network = u32::from_be(u32::from_str_radix(network, 16).ok()?);
-        Some((!Path::new("/sys/class/net").join(device).join("device").exists(), network))
-    };
-
-    let mut networks: Vec<_> =
-        routes.lines().filter_map(network).filter(|(_, network)| *network != 0).collect();
-    networks.sort_by_key(|(is_virtual, _)| *is_virtual);
-    networks.into_iter().map(|(_, network)| Ipv4Addr::from_bits(network | 1)).collect()
-}
-
-/// This machine's source address on the route to `destination`, if a route exists. Only consults
-/// the routing table; sends no packet.
-pub fn address_towards(destination: Ipv4Addr) -> Option<IpAddr> {
-    let socket = UdpSocket::bind((Ipv4Addr::UNSPECIFIED, 0)).ok()?;
-    socket.connect((destination, 9)).ok()?;
-    Some(socket.local_addr().ok()?.ip())
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
     use lote_client::tls::pem_fingerprint;
-
-    #[test]
-    fn a_network_without_a_way_out_has_neighbours() {
-        let routes = "Iface\tDestination\tGateway \
-                      \tFlags\ngone0\t00000000\t01004D0A\t0003\ngone0\t00014D0A\t00000000\t0001\n";
-        assert_eq!(network_addresses(routes), [Ipv4Addr::new(10, 77, 1, 1)]);
-    }
 
     #[test]
     fn a_certificate_is_kept_until_its_names_change() {

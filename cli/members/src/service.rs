@@ -13,6 +13,7 @@ mod machine_survey;
 mod personal_queue;
 mod plan;
 mod running_members;
+pub(crate) mod settings_watch;
 mod system_tools;
 
 use crate::member_settings::{CoordinatorArguments, WorkerArguments};

@@ -10,7 +10,7 @@ use crate::remembered_options::RememberedOptions;
 use crate::up_process::UpProcess;
 use crate::up_settings::{UpArguments, UpSettings};
 use crate::write_env_file::write_when_ready;
-use crate::{detach, https};
+use crate::{detach, discovery_switch, https};
 use anyhow::{Context, ensure};
 use lote_client::data_dir::{self, CA_FILE, DEFAULT_DATA_DIR, EmbeddedAccount};
 use lote_client::env_file::ClientEndpoints;
@@ -175,6 +175,9 @@ impl EmbeddedCluster {
             Some(join_endpoints) => join_endpoints.p2p_bind,
             None => loopback(settings.p2p_port),
         };
+        let discover = settings.join.as_ref().is_some_and(|join| {
+            discovery_switch::for_coordinator(&folder, join.allows_discovery, join.discover)
+        });
 
         let config = CoordinatorConfig {
             data_dir: folder.path().join("coordinator"),
@@ -183,7 +186,7 @@ impl EmbeddedCluster {
             batch_bind: loopback(settings.batch_port),
             blob_bind: loopback(settings.blob_port),
             p2p_bind,
-            discover: false,
+            discover,
             admit: workers.iter().map(|worker| worker.admission.clone()).collect(),
             front,
             joinable: join_endpoints.as_ref().map(|join_endpoints| join_endpoints.joinable.clone()),

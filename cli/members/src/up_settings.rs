@@ -1,6 +1,7 @@
 //! Settings of `lote up`. Flags override the environment, which overrides the file. What a personal
 //! queue remembers comes last.
 
+use crate::discovery_switch;
 use crate::member_settings::{JOIN_PORT, P2P_BIND};
 use crate::remembered_options::{ChosenGpus, RememberedOptions};
 use anyhow::Context;
@@ -54,14 +55,25 @@ pub struct UpArguments {
     /// root, unless --task-users allows it
     #[arg(long, env = "LOTE_ALLOW_JOIN", value_parser = clap::builder::BoolishValueParser::new())]
     pub allow_join: bool,
-    /// With --allow-join: name or address by which other machines reach this one [default: that of
-    /// the default route]
+    /// With --allow-join: name or address by which other machines reach this one [default: its
+    /// address in the network that had the default route at the first start]
     #[arg(long, value_name = "HOST")]
     pub advertise: Option<String>,
     /// With --allow-join: TLS port for machines that join and for their tasks, 0 = any free
     /// [default: 11012]
     #[arg(long, env = "LOTE_JOIN_PORT")]
     pub join_port: Option<u16>,
+    /// With --allow-join: announce this cluster even if its folder comes from another machine
+    #[arg(
+        long,
+        env = discovery_switch::VARIABLE,
+        value_parser = clap::builder::BoolishValueParser::new()
+    )]
+    pub discover: bool,
+    /// With --allow-join: do not answer workers that search for this machine by multicast; the same
+    /// as LOTE_DISCOVER=false
+    #[arg(long)]
+    pub no_discover: bool,
     /// Worker hosts in this process [default: 2; 1 in a personal queue]
     #[arg(long, env = "LOTE_WORKERS")]
     pub workers: Option<u32>,
@@ -159,6 +171,7 @@ struct UpSettingsFile {
     allow_join: Option<bool>,
     advertise: Option<String>,
     join_port: Option<u16>,
+    discover: Option<bool>,
     workers: Option<u32>,
     cores: Option<u32>,
     gpus: Option<u32>,
@@ -184,6 +197,10 @@ struct UpSettingsFile {
 pub struct JoinSettings {
     pub advertise: Option<String>,
     pub port: u16,
+    /// Whether the operator has asked for discovery, which a moved folder requires.
+    pub discover: bool,
+    /// Whether discovery is on, by request or by default.
+    pub allows_discovery: bool,
 }
 
 /// The resolved settings of an embedded cluster.
@@ -258,6 +275,14 @@ impl UpArguments {
             "--advertise and --join-port are for other machines; add --allow-join"
         );
 
+        // The variable may be meant for other members, so only the flag is refused.
+        let is_flag = self.discover && std::env::var_os(discovery_switch::VARIABLE).is_none();
+        anyhow::ensure!(
+            allows_join || !is_flag,
+            "--discover is for other machines; add --allow-join"
+        );
+        let discovery = discovery_switch::resolve(self.discover, self.no_discover, file.discover);
+
         let data_dir = match self.data_dir.or(file.data_dir) {
             Some(named) => named,
             None if self.detach => crate::detach::default_data_dir()?,
@@ -292,6 +317,8 @@ impl UpArguments {
             join: allows_join.then(|| JoinSettings {
                 advertise,
                 port: join_port.unwrap_or_else(|| choose_port(JOIN_PORT)),
+                discover: discovery == Some(true),
+                allows_discovery: discovery != Some(false),
             }),
             data_dir,
             workers: self.workers.or(file.workers).unwrap_or(default_workers),

@@ -98,7 +98,9 @@ pub(super) async fn run(
     config.slurm_grace_ms = settings.slurm_grace_ms;
     config.grace = Duration::from_millis(settings.grace_ms);
     config.identity = Some(identity);
-    config.discover = settings.discover;
+    config.discover = settings.allows_discovery;
+    config.coordinator_names = saved.coordinators.iter().filter_map(peer_and_name).collect();
+    config.external_faults = crate::service::settings_watch::start(folder.path());
     config.task_users = Some(task_users);
     config.login_port = settings.node_users;
     config.hooks = settings.hooks.clone();
@@ -188,6 +190,10 @@ pub(crate) async fn join(
 fn parse_coordinator(member: &ListedMember) -> anyhow::Result<(PeerId, Vec<Multiaddr>)> {
     let peer = member.peer.parse().with_context(|| format!("`{}` is no peer id", member.peer))?;
     Ok((peer, member.addresses.iter().filter_map(|address| address.parse().ok()).collect()))
+}
+
+fn peer_and_name(member: &ListedMember) -> Option<(PeerId, String)> {
+    Some((member.peer.parse().ok()?, member.name.clone()))
 }
 
 /// The address at which peers fetch content. A host with a loopback address listens only on

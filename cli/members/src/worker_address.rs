@@ -1,8 +1,9 @@
 //! Finds the address that a worker announces: the one in the network over which the machines reach
 //! the coordinators.
 
+use crate::local_networks::{address_towards, local_addresses, outward_address};
 use crate::member_settings::WorkerSettings;
-use crate::saved_membership::{address_towards, local_addresses, outward_address};
+use lote_shared::network::{Multiaddr, host_and_port, is_loopback};
 use lote_worker::Coordinator;
 use lote_worker::machine::address::AnnouncedAddress;
 use std::net::{IpAddr, Ipv4Addr, ToSocketAddrs};
@@ -13,16 +14,9 @@ pub async fn find(settings: &WorkerSettings, coordinators: &[Coordinator]) -> An
         return AnnouncedAddress::fixed(address.clone());
     }
 
-    let addresses = coordinators.iter().flat_map(|(_, addresses)| addresses);
-    let mut hosts: Vec<String> = addresses
-        .filter_map(|address| Some(address.to_string().split('/').nth(2)?.to_owned()))
-        .collect();
-
-    let has_hosts = !hosts.is_empty();
-    hosts.retain(|host| {
-        host != "localhost" && !host.parse().is_ok_and(|ip: IpAddr| ip.is_loopback())
-    });
-    if has_hosts && hosts.is_empty() {
+    let addresses: Vec<Multiaddr> =
+        coordinators.iter().flat_map(|(_, addresses)| addresses).cloned().collect();
+    if !addresses.is_empty() && remote_hosts(&addresses).is_empty() {
         return AnnouncedAddress::fixed(Ipv4Addr::LOCALHOST.to_string());
     }
 
@@ -31,28 +25,31 @@ pub async fn find(settings: &WorkerSettings, coordinators: &[Coordinator]) -> An
             AnnouncedAddress::fixed(bound.ip().to_string())
         }
         _ => {
-            AnnouncedAddress::find(
-                outward_address().to_string(),
-                Arc::new(move || find_route_address(&hosts)),
-            )
-            .await
+            let guess = outward_address().to_string();
+            AnnouncedAddress::following(guess, Arc::new(find_route_address), addresses).await
         }
     }
 }
 
-/// This machine's address on the route to one of the coordinators' hosts.
-fn find_route_address(hosts: &[String]) -> Result<String, String> {
+/// The names and IP addresses that are not loopback.
+fn remote_hosts(addresses: &[Multiaddr]) -> Vec<String> {
+    let remote = addresses.iter().filter(|address| !is_loopback(address));
+    remote.filter_map(host_and_port).map(|(host, _)| host).collect()
+}
+
+/// This machine's address on the route to one of the coordinators.
+fn find_route_address(coordinators: &[Multiaddr]) -> Result<String, String> {
     let mut own_name = None;
     let mut reason = "no IPv4 route leads to a coordinator".to_owned();
 
-    for host in hosts {
+    for host in remote_hosts(coordinators) {
         let Ok(addresses) = (host.as_str(), 0).to_socket_addrs() else {
             reason = format!("the name `{host}` cannot be resolved");
             continue;
         };
         for address in addresses {
             if address.ip().is_loopback() {
-                own_name = Some(host);
+                own_name = Some(host.clone());
             } else if let IpAddr::V4(ip) = address.ip()
                 && let Some(local_address) = address_towards(ip)
             {
@@ -67,5 +64,5 @@ fn find_route_address(hosts: &[String]) -> Result<String, String> {
     let outward = outward_address();
     let has_one_network = !outward.is_loopback()
         && local_addresses().iter().all(|local_address| *local_address == outward);
-    Ok(if has_one_network { outward.to_string() } else { name.clone() })
+    Ok(if has_one_network { outward.to_string() } else { name })
 }

@@ -122,6 +122,8 @@ fn worker_arguments(
         join: None,
         name: None,
         advertise: settings.advertise.clone(),
+        discover: settings.discover,
+        no_discover: !settings.allows_discovery,
         ..WorkerArguments::from_arg_matches(&matches)?
     })
 }

@@ -121,7 +121,8 @@ pub fn host_and_port(address: &Multiaddr) -> Option<(String, u16)> {
     Some((host, port))
 }
 
-pub(super) fn is_loopback(address: &Multiaddr) -> bool {
+/// Whether the address leads to this machine on every machine.
+pub fn is_loopback(address: &Multiaddr) -> bool {
     host_and_port(address).is_some_and(|(host, _)| {
         host == "localhost" || host.parse().is_ok_and(|ip: IpAddr| ip.is_loopback())
     })

@@ -34,6 +34,8 @@ impl WorkerConfig {
             machine: lote_shared::machine_id::hash(),
             shares: MachineResources::detect(None),
             discover: false,
+            coordinator_names: Vec::new(),
+            external_faults: tokio::sync::watch::channel(Vec::new()).1,
             grace: Duration::from_secs(5),
             slurm_grace_ms: lote_types::spec::slurm::GRACE_MS,
             transfers: HttpLimits::default(),

@@ -30,8 +30,10 @@ pub fn current_condition(host: &HostContext, roots: &ServedNodes) -> HostHealth 
 }
 
 pub fn survey(host: &HostContext) -> HostSurvey {
-    let faults =
+    let mut faults: Vec<_> =
         host.machine.faults().into_iter().chain(host.address.fault()).chain(ids::fault()).collect();
+    faults.extend_from_slice(&host.external_faults.borrow());
+
     let gpu_model = host.machine.gpus().model().map(str::to_owned);
     HostSurvey { faults, gpu_model, step_ports: host.step_ports }
 }

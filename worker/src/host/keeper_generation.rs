@@ -170,6 +170,7 @@ impl Supervisor {
             machine: config.shares.clone(),
             step_ports: config.step_ports,
             address: config.address.clone(),
+            external_faults: config.external_faults.clone(),
             trust: ClusterCaFile::new(&config.data_dir),
             reserved_disk_bytes: config.reserved_disk_bytes,
             kept_logs: config.kept_logs.clone(),
@@ -201,6 +202,8 @@ impl Supervisor {
         HostLoop {
             config: self.config.clone(),
             context: Arc::clone(context),
+            coordinators: self.coordinators.clone(),
+            network: self.network.clone(),
             roots: self.roots.clone(),
             nodes: BTreeMap::new(),
             waiting_grants: Vec::new(),

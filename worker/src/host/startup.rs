@@ -15,7 +15,7 @@ use crate::transfer::swarm::HostSwarm;
 use crate::users::{TaskUsers, permissions};
 use crate::{Error, WorkerConfig};
 use lote_shared::chunks::ChunkStore;
-use lote_shared::network::{Network, NetworkConfig, PeerIdentity, Protocol};
+use lote_shared::network::{DiscoveryMode, Network, NetworkConfig, PeerIdentity, Protocol};
 use rustix::fs::Mode;
 use std::io;
 use std::path::{Path, PathBuf};
@@ -66,8 +66,17 @@ pub async fn start_network(
     config: &WorkerConfig,
     identity: PeerIdentity,
 ) -> Result<Network, Error> {
-    let defaults = NetworkConfig::new(identity, config.listen.clone());
-    Ok(Network::start(NetworkConfig { discover: config.discover, ..defaults }).await?)
+    let network_config = NetworkConfig {
+        discover: config.discover,
+        discovery_mode: DiscoveryMode::Worker,
+        ..NetworkConfig::new(identity, config.listen.clone())
+    };
+    let network = Network::start(network_config).await?;
+
+    for (peer, name) in &config.coordinator_names {
+        network.set_host_name(*peer, name.clone());
+    }
+    Ok(network)
 }
 
 /// Opens the chunk cache, serves it to other workers, and returns the client of the cluster's

@@ -21,8 +21,8 @@ pub fn coordinator(arguments: CoordinatorArguments) -> anyhow::Result<()> {
     }
     let Some(token) = token else { return Ok(()) };
 
-    crate::coordinator::choose_address(&mut settings);
     let data_dir = LockedDataDir::open(&settings.data_dir)?;
+    crate::coordinator::choose_address(&mut settings, &data_dir);
     crate::block_on(crate::coordinator::join(&settings, &data_dir, &token))?.map(drop)
 }
 

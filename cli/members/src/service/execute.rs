@@ -119,7 +119,8 @@ fn service_command(role: MemberRole) -> anyhow::Result<Command> {
     Ok(command)
 }
 
-fn prepare(role: MemberRole, token: Option<&JoinToken>) -> anyhow::Result<()> {
+/// Checks the settings of a service as the service would read them, and joins if there is a token.
+pub fn prepare(role: MemberRole, token: Option<&JoinToken>) -> anyhow::Result<()> {
     let mut command = service_command(role)?;
     if let Some(token) = token {
         command.env("LOTE_JOIN", token.text()?);

@@ -159,6 +159,11 @@ fn as_variables(
         }
     }
 
+    // This flag has no variable of its own.
+    if matches.get_flag("no_discover") {
+        variables.insert(crate::discovery_switch::VARIABLE.to_owned(), "false".to_owned());
+    }
+
     variables.retain(|name, _| !DROPPED_VARIABLES.contains(&name.as_str()));
     Ok(variables)
 }
@@ -180,5 +185,12 @@ mod tests {
                 "LOTE_LOG=info\nLOTE_DISCOVER=true\nLOTE_PEER=a,b\nLOTE_NAME=new\nLOTE_DOMAIN=lab"
             )
         );
+    }
+
+    #[test]
+    fn discovery_stays_off() {
+        let words = shell_words::split("lote worker --no-discover").unwrap();
+        let variables = as_variables(MemberRole::Worker, words, &parse("LOTE_DISCOVER=true"));
+        assert_eq!(variables.unwrap(), parse("LOTE_DISCOVER=false"));
     }
 }

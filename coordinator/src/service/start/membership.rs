@@ -10,7 +10,9 @@ use crate::service::{CoordinatorConfig, Error};
 use crate::version_upgrade::VersionTracker;
 use crate::{hold_after_restore, join};
 use lote_core::state::CoordinatorEndpoints;
-use lote_shared::network::{Multiaddr, Network, NetworkConfig, PeerIdentity, multiaddr};
+use lote_shared::network::{
+    DiscoveryMode, Multiaddr, Network, NetworkConfig, PeerIdentity, multiaddr,
+};
 use std::sync::Arc;
 use tokio::task::JoinHandle;
 
@@ -18,8 +20,12 @@ use tokio::task::JoinHandle;
 pub(super) async fn start_network(config: &CoordinatorConfig) -> Result<Network, Error> {
     let identity = PeerIdentity::load_or_create(&config.data_dir.join("identity"))?;
     let listen = multiaddr(&config.p2p_bind.ip().to_string(), config.p2p_bind.port());
-    let defaults = NetworkConfig::new(identity, vec![listen]);
-    Ok(Network::start(NetworkConfig { discover: config.discover, ..defaults }).await?)
+    let network_config = NetworkConfig {
+        discover: config.discover,
+        discovery_mode: DiscoveryMode::Coordinator,
+        ..NetworkConfig::new(identity, vec![listen])
+    };
+    Ok(Network::start(network_config).await?)
 }
 
 /// The name and addresses by which the other members know this coordinator.

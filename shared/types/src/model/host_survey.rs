@@ -54,6 +54,8 @@ pub enum FaultSubject {
     Address,
     Memory,
     Users,
+    /// The settings of the machine's services.
+    Settings,
     /// A subject of a later release, as a client reads it.
     #[serde(other)]
     Other,

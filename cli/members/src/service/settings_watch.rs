@@ -1,0 +1,68 @@
+//! Reports settings in `/etc/default` with which a service of this machine would not start again.
+//!
+//! Such a mistake shows only at the next restart, possibly weeks later. Only root can read the
+//! files, so the worker checks them, and `lote doctor` shows its findings.
+
+use super::{execute, install_paths};
+use lote_client::data_dir;
+use lote_types::model::{FaultSubject, MachineFault, MemberRole};
+use std::path::Path;
+use std::time::{Duration, SystemTime};
+use tokio::sync::watch;
+
+const POLL_INTERVAL: Duration = Duration::from_secs(2);
+
+/// Starts to watch the settings, if `worker_dir` is the folder of the worker's service. Must be
+/// called on a tokio runtime.
+pub(crate) fn start(worker_dir: &Path) -> watch::Receiver<Vec<MachineFault>> {
+    let (faults, receiver) = watch::channel(Vec::new());
+
+    let service_dir = install_paths::member_dir(MemberRole::Worker).canonicalize();
+    let is_service = service_dir.is_ok_and(|service_dir| service_dir == worker_dir);
+    if is_service && rustix::process::geteuid().is_root() {
+        tokio::spawn(check_after_changes(faults));
+    }
+    receiver
+}
+
+async fn check_after_changes(faults: watch::Sender<Vec<MachineFault>>) {
+    let mut checked = Vec::new();
+    while !faults.is_closed() {
+        let files = settings_in_use();
+        if files != checked {
+            checked.clone_from(&files);
+            let check =
+                move || files.into_iter().filter_map(|(role, _)| check_role(role)).collect();
+            let Ok(found) = tokio::task::spawn_blocking(check).await else { return };
+            faults.send_replace(found);
+        }
+        tokio::time::sleep(POLL_INTERVAL).await;
+    }
+}
+
+/// The members of this machine that have a settings file, each with the time of its last change.
+fn settings_in_use() -> Vec<(MemberRole, SystemTime)> {
+    let with_time = |role| {
+        let metadata = install_paths::settings_file(role).metadata().ok()?;
+        Some((role, metadata.modified().ok()?))
+    };
+
+    [MemberRole::Coordinator, MemberRole::Worker]
+        .into_iter()
+        .filter(|role| data_dir::is_member(install_paths::member_dir(*role)))
+        .filter_map(with_time)
+        .collect()
+}
+
+/// The error stays in the log, because it may quote a secret and every user can read a fault.
+fn check_role(role: MemberRole) -> Option<MachineFault> {
+    let error = execute::prepare(role, None).err()?;
+    let file = install_paths::settings_file(role).display().to_string();
+    eprintln!("lote: warning: {file}: {error:#}");
+
+    let message = format!(
+        "the {role} will not start again with the settings in {file}; correct the error that \
+         `journalctl -u lote-worker` shows"
+    );
+    Some(MachineFault::warning(FaultSubject::Settings, &message))
+}
