@@ -5,6 +5,7 @@ mod base_python;
 pub mod doctor_folder;
 mod hash_cache;
 mod ignore_rules;
+mod missing_program;
 mod placement;
 mod probe_hosts;
 pub mod pull;
@@ -203,6 +204,14 @@ pub async fn choose_placement(
         } else {
             print_note(submission, &message);
         }
+    }
+
+    let mut usable_hosts = hosts.iter().chain(&probe.lost).filter(|host| needs.fits(host));
+    if usable_hosts.all(|host| host.is_own)
+        && hosts.iter().any(|host| host.is_own && needs.fits(host))
+        && let Some(warning) = missing_program::warning(submission, Path::new(&folder))
+    {
+        print_note(submission, &format!("warning: {warning}"));
     }
 
     let mut obstacle = None;

@@ -2,7 +2,7 @@
 
 use crate::hostlist;
 use crate::job_states::{SlurmState, StateReason};
-use lote_api::job_views::{JobList, JobView, WaitCause, WaitingTasks};
+use lote_api::job_views::{JobList, JobView, WaitingTasks};
 use lote_client::encode_segment;
 use lote_types::model::{JobState, Resources};
 use lote_types::spec::slurm::SlurmJobOptions;
@@ -122,10 +122,8 @@ fn build_rows(job: &Rc<SlurmJob>, now: u64, expand_array: bool) -> Vec<JobRow> {
     let waiting_state = |waiting: &WaitingTasks| {
         if job.is_over() {
             SlurmState::for_unstarted(job.standing)
-        } else if job.is_behind && waiting.why == WaitCause::Resources {
-            (SlurmState::Pending, StateReason::Priority)
         } else {
-            SlurmState::from_wait_cause(waiting.why)
+            SlurmState::from_wait_cause(waiting.why, job)
         }
     };
 
@@ -248,9 +246,21 @@ impl JobRow {
         self.task.started.or(self.job.starts_at)
     }
 
-    /// The actual end time, or the time at which a running task reaches its limit.
+    /// The actual end time, or the time at which a running task reaches its limit or its job's
+    /// deadline.
     pub fn end(&self) -> Option<u64> {
-        self.task.ended.or_else(|| Some(self.task.started? + self.job.time_limit_ms?))
+        self.task.ended.or_else(|| {
+            let started = self.task.started?;
+            let by_limit = self.job.time_limit_ms.map(|ms| started + ms);
+            by_limit.into_iter().chain(self.job.deadline).min()
+        })
+    }
+
+    /// The seconds until the task's limit or its job's deadline, whichever comes first.
+    pub fn time_left_s(&self) -> Option<u64> {
+        let until_limit = self.limit_s().map(|limit| limit.saturating_sub(self.elapsed()));
+        let until_deadline = self.job.deadline.map(|at| at.saturating_sub(self.now) / 1_000);
+        until_limit.into_iter().chain(until_deadline).min()
     }
 
     pub fn limit_s(&self) -> Option<u64> {

@@ -2,7 +2,7 @@
 //! values.
 
 use crate::job_rows::{SlurmJob, Task};
-use lote_api::job_views::{FailureCause, JobStatus, WaitCause};
+use lote_api::job_views::{FailureCause, JobStatus, JobView, WaitCause, WaitDetail};
 use lote_types::model::TaskState;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -64,6 +64,11 @@ pub enum StateReason {
     Begin,
     ArrayLimit,
     Licenses,
+    CoreLimit,
+    MemoryLimit,
+    GpuLimit,
+    FitsNoMachine,
+    MachineUnavailable,
     ExitCode,
     TimeLimit,
     NodeDown,
@@ -83,6 +88,11 @@ impl StateReason {
             StateReason::Begin => "BeginTime",
             StateReason::ArrayLimit => "JobArrayTaskLimit",
             StateReason::Licenses => "Licenses",
+            StateReason::CoreLimit => "QOSMaxCpuPerUserLimit",
+            StateReason::MemoryLimit => "QOSMaxMemoryPerUser",
+            StateReason::GpuLimit => "QOSMaxGRESPerUser",
+            StateReason::FitsNoMachine => "PartitionConfig",
+            StateReason::MachineUnavailable => "ReqNodeNotAvail",
             StateReason::ExitCode => "NonZeroExitCode",
             StateReason::TimeLimit => "TimeLimit",
             StateReason::NodeDown => "NodeDown",
@@ -151,7 +161,7 @@ impl SlurmState {
         }
     }
 
-    pub fn from_wait_cause(cause: WaitCause) -> (SlurmState, StateReason) {
+    pub fn from_wait_cause(cause: WaitCause, job: &JobView) -> (SlurmState, StateReason) {
         let reason = match cause {
             WaitCause::Never => StateReason::DependencyNever,
             WaitCause::Dependency => StateReason::Dependency,
@@ -159,8 +169,19 @@ impl SlurmState {
             WaitCause::HeldByCluster => StateReason::HeldByCluster,
             WaitCause::Backoff => StateReason::Begin,
             WaitCause::Parallel => StateReason::ArrayLimit,
-            WaitCause::Limit => StateReason::Licenses,
-            WaitCause::Pool | WaitCause::Resources => StateReason::Resources,
+            WaitCause::Pool => StateReason::Resources,
+            WaitCause::Limit => match job.wait_detail {
+                Some(WaitDetail::CoreLimit) => StateReason::CoreLimit,
+                Some(WaitDetail::MemoryLimit) => StateReason::MemoryLimit,
+                Some(WaitDetail::GpuLimit) => StateReason::GpuLimit,
+                _ => StateReason::Licenses,
+            },
+            WaitCause::Resources => match job.wait_detail {
+                Some(WaitDetail::FitsNoMachine) => StateReason::FitsNoMachine,
+                Some(WaitDetail::FitsNoAvailableMachine) => StateReason::MachineUnavailable,
+                _ if job.is_behind => StateReason::Priority,
+                _ => StateReason::Resources,
+            },
         };
         (SlurmState::Pending, reason)
     }
@@ -206,6 +227,23 @@ mod tests {
             Ok(vec![SlurmState::Pending, SlurmState::Configuring])
         );
         assert_eq!(SlurmState::parse_list("gone"), Err("GONE".to_owned()));
+    }
+
+    #[test]
+    fn only_a_named_limit_is_a_licence_and_only_a_job_that_fits_waits_for_its_turn() {
+        for (cause, wait_detail, expected) in [
+            (WaitCause::Limit, None, "Licenses"),
+            (WaitCause::Limit, Some(WaitDetail::CoreLimit), "QOSMaxCpuPerUserLimit"),
+            (WaitCause::Limit, Some(WaitDetail::MemoryLimit), "QOSMaxMemoryPerUser"),
+            (WaitCause::Limit, Some(WaitDetail::GpuLimit), "QOSMaxGRESPerUser"),
+            (WaitCause::Resources, None, "Priority"),
+            (WaitCause::Resources, Some(WaitDetail::FitsNoMachine), "PartitionConfig"),
+            (WaitCause::Resources, Some(WaitDetail::FitsNoAvailableMachine), "ReqNodeNotAvail"),
+            (WaitCause::Held, Some(WaitDetail::GpuLimit), "JobHeldUser"),
+        ] {
+            let job = JobView { is_behind: true, wait_detail, ..JobView::default() };
+            assert_eq!(SlurmState::from_wait_cause(cause, &job).1.text(), expected);
+        }
     }
 
     #[test]

@@ -16,6 +16,7 @@ mod job_states;
 mod job_wrapper;
 mod json;
 mod machine_as_node;
+mod own_jobs;
 mod partitions;
 #[cfg(test)]
 mod reference_docs;

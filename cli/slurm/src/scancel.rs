@@ -73,6 +73,7 @@ async fn run(invocation: &SlurmInvocation) -> anyhow::Result<()> {
     if invocation.has("me") {
         selection.filter.users = vec![user_names::caller_name(&client)];
     }
+    crate::own_jobs::widen(&mut selection.filter);
 
     let steps: Vec<_> = selection.ids.extract_if(.., |id| id.step.is_some()).collect();
     let mut results = Vec::new();

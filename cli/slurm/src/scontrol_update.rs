@@ -338,7 +338,10 @@ async fn set_time_limit(
 ) -> Result<(), EarlyExit> {
     let needs = TaskNeeds { time_limit_s: Some(limit.unwrap_or(0)), ..TaskNeeds::default() };
     // In Slurm, a limit that has passed ends the job.
-    jobs::change_resources(client, job, &NeedsChange { needs, tasks, may_end_tasks: true }).await?;
+    let change = NeedsChange { needs, tasks, may_end_tasks: true };
+    for warning in jobs::change_resources(client, job, &change).await?.warnings {
+        eprintln!("scontrol: warning: {}", lote_terminal::output::one_line(&warning));
+    }
     Ok(())
 }
 

@@ -3,7 +3,7 @@
 use crate::invocation::SlurmInvocation;
 use crate::job_rows::{FetchedJobs, JobRow, RowScope};
 use crate::job_states::SlurmState;
-use crate::{array_elements, hostlist};
+use crate::{array_elements, hostlist, own_jobs};
 use anyhow::{Context, anyhow};
 use lote_api::job_filter::{QueueFilter, TaskDetail};
 use lote_api::job_views::JobView;
@@ -187,7 +187,8 @@ impl JobSelection {
         let is_own = |job: &JobView, task| {
             own_task.as_ref().is_some_and(|own_task| (&own_task.0, own_task.1) == (&job.id, task))
         };
-        Ok(client.jobs_once_started(self.filter.clone().with(detail), is_own).await?.into())
+        let query = self.filter.clone().with(detail);
+        own_jobs::fetch(query, async |query| client.jobs_once_started(query, is_own).await).await
     }
 
     /// Narrows the selection to running jobs, and fetches them.
@@ -204,10 +205,10 @@ impl JobSelection {
         detail: TaskDetail,
     ) -> anyhow::Result<Vec<JobRow>> {
         self.resolve(client).await?;
-        Ok(self.select_rows(
-            client.jobs_once_started(self.filter.clone().with(detail), |_, _| true).await?.into(),
-            false,
-        ))
+
+        let request = async |query| client.jobs_once_started(query, |_, _| true).await;
+        let jobs = own_jobs::fetch(self.filter.clone().with(detail), request).await?;
+        Ok(self.select_rows(jobs, false))
     }
 
     /// The selected rows. With `expand_arrays`, every waiting task gets its own row.

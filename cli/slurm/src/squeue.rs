@@ -201,7 +201,7 @@ pub fn main(arguments: &[String]) -> ExitCode {
 
 /// Fetches all jobs of a query. Unknown job numbers are ignored.
 pub async fn fetch_jobs(client: &Client, query: JobQuery) -> Result<FetchedJobs, EarlyExit> {
-    Ok(client.jobs(query).await?.into())
+    Ok(crate::own_jobs::fetch(query, async |query| client.jobs(query).await).await?)
 }
 
 const VARIABLES: [(&str, &str); 6] = [
@@ -321,9 +321,7 @@ fn sort_value(row: &JobRow, name: &str) -> String {
     match name {
         "timeused" => row.elapsed().to_string(),
         "timelimit" => row.limit_s().unwrap_or(u64::MAX).to_string(),
-        "timeleft" => {
-            row.limit_s().map_or(u64::MAX, |limit| limit.saturating_sub(row.elapsed())).to_string()
-        }
+        "timeleft" => row.time_left_s().unwrap_or(u64::MAX).to_string(),
         "starttime" => row.start().unwrap_or(u64::MAX).to_string(),
         "endtime" => row.end().unwrap_or(u64::MAX).to_string(),
         _ => {
@@ -425,11 +423,10 @@ pub fn field_value(row: &JobRow, name: &str, style: &ValueStyle) -> String {
         "partition" => job.pool.clone(),
         "timeused" => times::short(row.elapsed()),
         "timelimit" => row.limit_s().map_or_else(|| "UNLIMITED".to_owned(), times::short),
-        "timeleft" => match row.limit_s() {
-            None => "UNLIMITED".to_owned(),
-            Some(limit) if row.elapsed() > limit => "INVALID".to_owned(),
-            Some(limit) => times::short(limit - row.elapsed()),
-        },
+        "timeleft" if row.limit_s().is_some_and(|limit| row.elapsed() > limit) => {
+            "INVALID".to_owned()
+        }
+        "timeleft" => row.time_left_s().map_or_else(|| "UNLIMITED".to_owned(), times::short),
         "starttime" => time(row.start()),
         "submittime" => time(Some(job.created)),
         "endtime" => time(row.end()),

@@ -129,6 +129,14 @@ impl JobPageContext<'_> {
         self.job.id.as_str()
     }
 
+    /// Whether a pause would keep any task from starting. It leaves running tasks alone. A job of
+    /// Azure's interface may get more tasks at any time.
+    fn has_tasks_to_start(&self) -> bool {
+        let run = self.cluster.current_run(self.job);
+        let may_get_more = !run.spec.faults.is_native() || run.spec.is_partial;
+        may_get_more || self.job.counts.active > 0 || self.cluster.array_left(run.key) > 0
+    }
+
     fn head(&self) -> Markup {
         let request = self.request;
         let job = self.job;
@@ -198,7 +206,9 @@ impl JobPageContext<'_> {
                         ))
                     }
                     @match job.state {
-                        JobState::Active => { (button(request, "Pause", &action("pause", None))) }
+                        JobState::Active if self.has_tasks_to_start() => {
+                            (button(request, "Pause", &action("pause", None)))
+                        }
                         JobState::Disabled | JobState::Disabling => {
                             (button(request, "Resume", &action("resume", None)))
                         }

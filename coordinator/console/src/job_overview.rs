@@ -31,6 +31,7 @@ pub fn render(job_overview: &JobOverview, has_one_task: bool) -> Markup {
             folder: job_overview.folder,
             resources: job_overview.resources,
             time_limit_ms: job_overview.time_limit_ms,
+            deadline_in_ms: job_overview.deadline_in_ms,
             max_failures: job_overview.max_failures,
             has_reached_max_failures: job_overview.has_reached_max_failures,
             ..JobOverview::default()

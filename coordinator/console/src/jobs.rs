@@ -30,7 +30,11 @@ pub fn render_status(cluster: &Cluster, job: &JobRecord) -> Markup {
 
     let results_wait =
         cluster.results_delay(job.key, None, lote_coordinator::clock::wall()).is_some();
-    html! { (status) @if results_wait { ", results wait" } }
+    html! {
+        (status)
+        @if results_wait { ", results wait" }
+        @if jobs::is_rest_held(cluster, job) { ", rest held" }
+    }
 }
 
 /// Whether the job will start no more tasks.

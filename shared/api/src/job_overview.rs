@@ -25,8 +25,12 @@ pub struct JobOverview {
     /// What each task asks for.
     pub resources: Resources,
     pub time_limit_ms: Option<u64>,
-    /// Set while the job's only task runs with a time limit.
+    /// Set while the job's only task runs: the time until its limit or the job's deadline,
+    /// whichever comes first.
     pub time_left_ms: Option<u64>,
+    /// The time until the job's deadline.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub deadline_in_ms: Option<u64>,
     /// Where tasks run now. If none runs and the job is small, where its tasks ran.
     pub machines: Vec<String>,
     /// The time from the first start to the end, or to now; it leaves out the wait before.
@@ -70,6 +74,7 @@ impl JobOverview {
             ("machine", self.machines_text()),
             ("run time", self.run_ms.map(duration)),
             ("time limit", self.time_limit_ms.map(duration)),
+            ("deadline", self.deadline_in_ms.map(|ms| format!("in {}", duration(ms)))),
             ("time left", self.time_left_ms.map(duration)),
             ("max failures", self.max_failures_text()),
             ("exit code", self.exit_code.map(|code| code.to_string())),

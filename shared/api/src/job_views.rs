@@ -47,6 +47,7 @@ impl JobList {
                 earlier.waiting.append(&mut job.waiting);
                 job.starting.append(&mut earlier.starting);
                 let omitted = earlier.omitted + job.omitted;
+                job.wait_detail = job.wait_detail.or(earlier.wait_detail);
                 job = JobView { tasks: earlier.tasks, waiting: earlier.waiting, omitted, ..job };
             }
 
@@ -104,6 +105,9 @@ pub struct JobView {
     #[serde(skip_serializing_if = "Option::is_none")]
     pub gpu_type: Option<String>,
     pub time_limit_ms: Option<u64>,
+    /// When the whole job is ended, whether its tasks run or wait.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub deadline: Option<u64>,
     pub limits: Vec<String>,
     /// The numbers of the jobs that this job waits for.
     pub after: Vec<u64>,
@@ -122,6 +126,9 @@ pub struct JobView {
     /// Whether another job in the pool has a reservation of machines while this job has no
     /// reservation.
     pub is_behind: bool,
+    /// Refines the [`WaitCause`] of the tasks that wait for a limit or for resources.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub wait_detail: Option<WaitDetail>,
     /// Whether the job was submitted with `--no-requeue`.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub runs_once: bool,
@@ -235,6 +242,23 @@ pub enum WaitCause {
     /// variant.
     #[serde(other)]
     Resources,
+}
+
+/// Which limit or lack of resources keeps a task from starting.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub enum WaitDetail {
+    /// The task would exceed its owner's limit on cores.
+    CoreLimit,
+    MemoryLimit,
+    GpuLimit,
+    /// No machine of the pool could run the task, even if it were empty.
+    FitsNoMachine,
+    /// The machines that take tasks could not run the task, but some machines take none.
+    FitsNoAvailableMachine,
+    /// A detail from a later build.
+    #[serde(other)]
+    Other,
 }
 
 /// The reason why a task failed.

@@ -53,6 +53,9 @@ pub struct JobSummary {
     /// Whether results of the job are held up on their way to the submitter's folder.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub results_wait: bool,
+    /// Whether tasks of the job run, while a hold keeps the others from starting.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub is_rest_held: bool,
     pub pool: String,
     /// The job's task counts; `None` if the CLI could not fetch them from a coordinator of an early
     /// release.
@@ -68,11 +71,13 @@ pub struct JobSummary {
 }
 
 impl JobSummary {
-    /// Like [`JobSummary::status_name`], but a job whose results are held up does not look simply
-    /// done.
+    /// Like [`JobSummary::status_name`], but a job does not look simply done while its results are
+    /// held up, or simply running while its other tasks are held.
     pub fn status_text(&self) -> String {
         if self.results_wait {
             format!("{}, results wait", self.status_name())
+        } else if self.is_rest_held {
+            format!("{}, rest held", self.status_name())
         } else {
             self.status_name().to_owned()
         }
@@ -192,6 +197,8 @@ impl JobStatusInputs<'_> {
         match (self.state, self.terminate_reason) {
             (JobState::Deleting, _) => JobStatus::Deleting,
             (JobState::Terminating, _) => JobStatus::Ending,
+            // A hold only keeps tasks from starting.
+            (JobState::Disabled | JobState::Disabling, _) if self.running > 0 => JobStatus::Running,
             (JobState::Disabled | JobState::Disabling, _) if self.waits_for_jobs => {
                 JobStatus::Waiting
             }

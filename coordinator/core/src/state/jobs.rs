@@ -85,13 +85,9 @@ fn check_not_ended(state: JobState) -> Result<(), Refusal> {
 /// preparation directories, the time at which it is enabled automatically, and its begin time.
 fn deadlines(job: &IndexedJob) -> [Option<(Timestamp, Deadline)>; 5] {
     let record = &job.record;
-    let limit = record.spec.constraints.max_wall_clock.as_limit_ms();
-    let wall_clock = limit
-        .filter(|_| check_not_ended(record.state).is_ok())
-        .map(|ms| record.created.plus_ms(ms));
     let enable_at = job.hosts_and_start.enable_at.filter(|_| record.state == JobState::Disabled);
     [
-        wall_clock.map(|at| (at, Deadline::JobWallClock(record.key))),
+        record.deadline().map(|at| (at, Deadline::JobWallClock(record.key))),
         record.empty_grace_until.map(|at| (at, Deadline::JobEmptyGrace(record.key))),
         directory_cleanup::preparation_removal_deadline(record),
         enable_at.map(|at| (at, Deadline::JobEnable(record.key))),
@@ -100,6 +96,13 @@ fn deadlines(job: &IndexedJob) -> [Option<(Timestamp, Deadline)>; 5] {
 }
 
 impl JobRecord {
+    /// When the whole job is ended, whether its tasks run or wait; `None` if the job has no such
+    /// limit, or has ended.
+    pub fn deadline(&self) -> Option<Timestamp> {
+        let limit_ms = self.spec.constraints.max_wall_clock.as_limit_ms()?;
+        check_not_ended(self.state).is_ok().then(|| self.created.plus_ms(limit_ms))
+    }
+
     /// Returns the terminate reason to show to callers who may not read the job. The default reason
     /// replaces any user-written text.
     pub fn public_reason(&self) -> Option<String> {

@@ -74,10 +74,11 @@ pub async fn change(
         None => None,
     };
 
-    let warnings =
+    let mut warnings =
         resize(api, caller.account, job, |spec| slurm_changes(&request.needs, spec)).await?;
     if let Some(time_limit) = time_limit {
         time_limit.apply(&api.engine, caller.account).await?;
+        warnings.extend(api.engine.read(|cluster| time_limit.warning_about_deadline(cluster)));
     }
 
     Ok(ChangedNeeds { warnings })
@@ -378,6 +379,29 @@ impl NewTimeLimit {
             }
         }
         Ok(())
+    }
+
+    /// Warns if the job's deadline would end a task before it reaches this limit. Only the first
+    /// tasks are examined, because all tasks of a run have one deadline.
+    fn warning_about_deadline(&self, cluster: &Cluster) -> Option<String> {
+        let now = clock::wall();
+        let tasks = self.tasks.iter().take(TASK_BATCH_SIZE).filter_map(|key| cluster.task(*key));
+
+        for task in tasks {
+            let run = cluster.job(task.job)?;
+            let start = task.running_since().unwrap_or(now);
+            if let Some(deadline) = run.deadline()
+                && self.limit.as_limit_ms().is_none_or(|ms| deadline < start.plus_ms(ms))
+            {
+                return Some(format!(
+                    "the job's deadline still ends it in {}; `lote job set @{} --deadline none` \
+                     removes the deadline",
+                    duration(deadline.since_ms(now)),
+                    run.first_run().0
+                ));
+            }
+        }
+        None
     }
 
     /// The commands for these tasks, or the reason why one of them may not get the limit.

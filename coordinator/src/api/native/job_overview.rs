@@ -108,6 +108,7 @@ fn public_overview(cluster: &Cluster, job: &JobRecord, now: Timestamp) -> JobOve
     let mut overview = JobOverview {
         resources: run.spec.request.as_ref().map(|request| request.resources).unwrap_or_default(),
         time_limit_ms: time_limit_ms(cluster, job),
+        deadline_in_ms: run.deadline().map(|deadline| deadline.since_ms(now)),
         machines: machine_names(cluster, run),
         max_failures: run.spec.failure_limit.map(|limit| limit.max.get()),
         has_reached_max_failures,
@@ -127,10 +128,10 @@ fn public_overview(cluster: &Cluster, job: &JobRecord, now: Timestamp) -> JobOve
         }
         Some(task) => {
             overview.run_ms = task.running_since().map(|start| now.since_ms(start));
-            overview.time_left_ms = overview
-                .time_limit_ms
-                .zip(overview.run_ms)
-                .map(|(limit, used)| limit.saturating_sub(used));
+            overview.time_left_ms = overview.run_ms.and_then(|run_ms| {
+                let until_limit = overview.time_limit_ms.map(|limit| limit.saturating_sub(run_ms));
+                until_limit.into_iter().chain(overview.deadline_in_ms).min()
+            });
         }
     }
 

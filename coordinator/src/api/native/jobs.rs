@@ -40,7 +40,7 @@ fn describe_awaited_jobs(
 pub fn job_status(cluster: &Cluster, job: &JobRecord) -> JobStatus {
     let job = &*cluster.with_retries(job);
     if cluster.start_conditions(job).cluster_hold.is_some() {
-        return JobStatus::Disabled;
+        return if job.counts.running > 0 { JobStatus::Running } else { JobStatus::Disabled };
     }
 
     let counts = job.counts;
@@ -62,6 +62,14 @@ pub fn job_status(cluster: &Cluster, job: &JobRecord) -> JobStatus {
         },
     }
     .status()
+}
+
+/// Whether tasks of the job run, while a hold keeps the others from starting.
+pub fn is_rest_held(cluster: &Cluster, job: &JobRecord) -> bool {
+    let job = &*cluster.with_retries(job);
+    let conditions = cluster.start_conditions(job);
+    let is_held = conditions.cluster_hold.is_some() || conditions.hold.is_whole();
+    is_held && job.counts.active > 0 && job_status(cluster, job) == JobStatus::Running
 }
 
 pub(super) fn task_counts(job: &JobRecord) -> ReportedTaskCounts {
@@ -87,6 +95,7 @@ pub fn job_summary(cluster: &Cluster, job: &JobRecord) -> JobSummary {
         state: job.state.into(),
         standing: Some(job_status(cluster, job).into()),
         results_wait: cluster.results_delay(job.key, None, crate::clock::wall()).is_some(),
+        is_rest_held: is_rest_held(cluster, job),
         waits_for: describe_awaited_jobs(cluster, job, |other| other.id.to_string()),
         waits_for_label: describe_awaited_jobs(cluster, job, |other| {
             cluster.job_label(other).to_string()
@@ -376,6 +385,8 @@ mod tests {
         assert_eq!(job(JobState::Active, "", [5, 0, 0, 0]), "waiting");
         assert_eq!(job(JobState::Active, "", [0, 0, 9, 0]), "idle");
         assert_eq!(job(JobState::Disabled, "", [5, 0, 0, 0]), "disabled");
+        assert_eq!(job(JobState::Disabled, "", [0, 1, 0, 0]), "running");
+        assert_eq!(job(JobState::Disabling, "", [5, 1, 0, 0]), "running");
         let awaits = JobStatusInputs {
             state: JobState::Disabled,
             waits_for_jobs: true,

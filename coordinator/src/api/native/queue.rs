@@ -17,8 +17,11 @@ use crate::engine::Engine;
 use actix_web::http::Method;
 use actix_web::{HttpResponse, web};
 use lote_api::job_filter::{CANCEL_PATH, JOBS_PATH, JobCursor, JobQuery, TaskDetail};
-use lote_api::job_views::{FailureCause, JobPage, JobView, TaskView, WaitCause, WaitingTasks};
+use lote_api::job_views::{
+    FailureCause, JobPage, JobView, TaskView, WaitCause, WaitDetail, WaitingTasks,
+};
 use lote_core::scheduling::Forecast;
+use lote_core::state::people::user_limits;
 use lote_core::state::query::WaitReason;
 use lote_core::state::{
     AwaitedEnd, Cluster, JobRecord, StartObstacle, TaskPlace, TaskRecord, keys,
@@ -179,12 +182,17 @@ fn job_view(cluster: &Cluster, caller: &BatchCaller, job: &JobRecord) -> JobView
         gpus: resources.gpus,
         gpu_type: request.and_then(|request| request.gpu_type.clone()),
         time_limit_ms: super::job_overview::time_limit_ms(cluster, job),
+        deadline: cluster
+            .job(job.key)
+            .and_then(|job| cluster.current_run(job).deadline())
+            .map(|at| at.0),
         limits: request.map(|request| request.limits.clone()).unwrap_or_default(),
         starts_at: cluster.start_conditions(job).not_before.map(|at| at.0),
         eligible: cluster.eligible_since(job.key).map(|at| at.0),
         ranks: request.and_then(|request| request.ranks),
         is_preemptible: request.is_some_and(|request| request.is_preemptible),
         is_behind: false,
+        wait_detail: None,
         has_snapshot: job.spec.snapshot.is_some(),
         runs_once: job.spec.faults.runs_once,
         start: cluster.start_conditions(job).into_owned(),
@@ -248,10 +256,12 @@ async fn add_tasks(
             match (array_number(task), task.state()) {
                 (Some(number), TaskState::Active) if task.ending.is_none() => {
                     let is_ready = task.place == TaskPlace::Ready;
-                    let find_cause = || {
-                        cluster
-                            .explain_task(task.key)
-                            .map_or(WaitCause::Resources, |cached_cause| wait_cause(&cached_cause))
+                    let mut find_cause = || {
+                        let Some(reason) = cluster.explain_task(task.key) else {
+                            return WaitCause::Resources;
+                        };
+                        view.wait_detail = wait_detail(cluster, task, &reason).or(view.wait_detail);
+                        wait_cause(&reason)
                     };
                     waiting.add(
                         number.into(),
@@ -406,6 +416,31 @@ fn failure_cause(failure: &FailureInfo) -> FailureCause {
         "TaskEnded" | FailureInfo::SKIPPED => FailureCause::Ended,
         "MaxInternalRetryCountReached" | FailureInfo::INTERRUPTED => FailureCause::Host,
         _ => FailureCause::Start,
+    }
+}
+
+fn wait_detail(cluster: &Cluster, task: &TaskRecord, reason: &WaitReason) -> Option<WaitDetail> {
+    match reason {
+        WaitReason::Share { share, .. } if share.is_memory => Some(WaitDetail::MemoryLimit),
+        WaitReason::Share { share, .. } if share.name == user_limits::CORES => {
+            Some(WaitDetail::CoreLimit)
+        }
+        WaitReason::Share { share, .. } if share.name == user_limits::GPUS => {
+            Some(WaitDetail::GpuLimit)
+        }
+        WaitReason::MachineTooSmall { .. }
+        | WaitReason::TooLarge { .. }
+        | WaitReason::TooFewNodes { .. }
+        | WaitReason::NoGpuType { .. }
+        | WaitReason::Ranks { is_too_large: true, .. } => {
+            let pool = cluster.pool_by_id(task.account, &cluster.job(task.job)?.spec.pool)?;
+            if cluster.nodes_of(pool.key, None).all(|node| cluster.node_accepts(node.key)) {
+                Some(WaitDetail::FitsNoMachine)
+            } else {
+                Some(WaitDetail::FitsNoAvailableMachine)
+            }
+        }
+        _ => None,
     }
 }
 
