@@ -185,9 +185,9 @@ impl ApiError {
                                                    makes one for each line, `--array 1-1000` for \
                                                    each number"
                 .to_owned(),
-            "TaskFilesUnavailable" => "files of tasks are on their nodes: this one is gone or \
-                                       does not answer now (`lote node list POOL`); what is to \
-                                       outlive its node is uploaded by the task"
+            "TaskFilesUnavailable" => "the task's node is gone or does not answer (`lote node \
+                                       list POOL`); files on a node are deleted with it, so \
+                                       upload the ones that you need"
                 .to_owned(),
             "AuthenticationFailed" => {
                 "`lote.env` in the cluster's data folder has the key that counts".to_owned()

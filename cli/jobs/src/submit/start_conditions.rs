@@ -109,8 +109,8 @@ fn refusal_message(dependencies: &[AfterSpec], detail: &str) -> String {
         .find(|dependency| dependency.task.as_ref().is_some_and(is_about_task))
         .or_else(|| candidates.next())
     else {
-        return "a job that this one was to wait for did not end as --after has it; `lote job \
-                list` shows them"
+        return "a job in --after has already ended in another way than this job requires; `lote \
+                queue` shows how"
             .to_owned();
     };
 

@@ -3,7 +3,9 @@
 use super::resource_usage::read_row;
 use crate::engine::Engine;
 use lote_core::state::{Cluster, JobRecord, keys};
-use lote_types::model::{Attempt, ExtraProperties, JobKey, Machine, SEES_NO_GPU_PROPERTY, TaskKey};
+use lote_types::model::{
+    Attempt, ExtraProperties, HostChoice, JobKey, Machine, SEES_NO_GPU_PROPERTY, TaskKey,
+};
 
 /// This many of a job's running tasks are examined, and as many of its first tasks.
 const EXAMINED_MAX: usize = 16;
@@ -43,9 +45,11 @@ pub(super) fn warning_about_shares(cluster: &Cluster, job: &JobRecord) -> Option
         return None;
     }
 
+    let choice: HostChoice = job.spec.others.get("hosts").unwrap_or_default();
     let mut large_enough = cluster
         .nodes_of(pool.key, None)
         .filter_map(|node| cluster.host(node.host))
+        .filter(|host| choice.admits(&host.name, &host.capacity))
         .filter(|host| Machine::of(&host.capacity).is_some_and(|machine| machine.has.gpus >= gpus))
         .peekable();
     let name = large_enough.peek()?.name.clone();

@@ -9,6 +9,8 @@ use std::collections::BTreeSet;
 
 /// Maximum number of host names listed in a message.
 const LISTED_HOSTS_MAX: usize = 4;
+/// Stands for a task in the way that belongs to the waiting job itself.
+const OWN_TASK: &str = "an earlier task of the same job";
 
 #[derive(Debug, Default)]
 pub struct Forecast {
@@ -126,10 +128,16 @@ impl Forecast {
 
         let describe = |reservation: &TaskReservation| {
             let job = cluster.job(reservation.job).filter(|job| job.account == account)?;
+            let other = cluster.task(reservation.unlimited?)?.job;
+            let unlimited = if other == job.key {
+                OWN_TASK.to_owned()
+            } else {
+                format!("a task of {}", describe_job(job, cluster, other)?)
+            };
+
             Some(format!(
-                "{} is overdue, and waits for a task of {}, which has no time limit",
-                describe_job(job, cluster, job.key)?,
-                describe_job(job, cluster, cluster.task(reservation.unlimited?)?.job)?
+                "{} is overdue, and waits for {unlimited}, which has no time limit",
+                describe_job(job, cluster, job.key)?
             ))
         };
 
@@ -188,7 +196,13 @@ impl TaskReservation {
         let message = format!("{} reserved for it", format_hosts_with_verb(cluster, &self.hosts));
         let after = if self.start.is_some() { self.after } else { self.unlimited };
         let after = after.and_then(|task| cluster.task(task)).zip(cluster.job(self.job));
-        let after = after.and_then(|(task, own_job)| describe_job(own_job, cluster, task.job));
+        let after = after.and_then(|(task, own_job)| {
+            if task.job == own_job.key {
+                Some(OWN_TASK.to_owned())
+            } else {
+                describe_job(own_job, cluster, task.job)
+            }
+        });
 
         match (self.start, after) {
             (None, Some(after)) => format!("{message}, behind {after}, which has no time limit"),

@@ -11,7 +11,7 @@ pub(super) enum Certainty {
     Guaranteed,
     /// The time follows from the run times of ended tasks of the same job.
     Estimate,
-    /// The time follows from the run times of the owner's other jobs.
+    /// The time follows from the run times of the owner's other jobs. It is not shown.
     Guess,
     /// Nothing is known. The time serves for backfilling, and is not shown.
     Assumption,

@@ -37,8 +37,8 @@ pub struct TaskReservation {
     pub hosts: Vec<HostKey>,
     /// The task's claim on each of `hosts`.
     pub claims: Vec<Resources>,
-    /// When all reserved machines have room; `None` if nothing is known about the end of a task in
-    /// the way.
+    /// When all reserved machines have room; `None` if the end of a task in the way is only
+    /// guessed.
     pub start: Option<Timestamp>,
     /// The time by which backfilled tasks must end: `start`, or else an assumption.
     pub needed_from: Timestamp,
@@ -131,7 +131,7 @@ impl<'a> ResourcePlanner<'a> {
                 .zip(nodes())
                 .map(|(candidate, node)| candidate.part.claim(node))
                 .collect(),
-            start: (least_certain.certainty < Certainty::Assumption).then_some(last.at),
+            start: (least_certain.certainty < Certainty::Guess).then_some(last.at),
             needed_from: last.at,
             is_estimate: least_certain.certainty > Certainty::Guaranteed,
             is_overdue: entry.is_overdue(),

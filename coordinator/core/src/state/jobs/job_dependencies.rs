@@ -652,7 +652,7 @@ mod tests {
         assert_eq!(state(&w, "after"), JobState::Disabled);
         assert_eq!(
             w.cluster.explain_task(late).unwrap().to_string(),
-            "its job begins when job `good` has ended"
+            "job `good` has not ended yet"
         );
         let circle = wait(&mut w, "good", &[("after", JobEnd::Any)]);
         assert_eq!(code(circle), RefusalCode::InvalidPropertyValue);

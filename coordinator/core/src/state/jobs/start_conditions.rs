@@ -58,13 +58,13 @@ impl fmt::Display for StartObstacle {
             ),
             StartObstacle::NotBefore(at) => write!(f, "its job begins at {at}"),
             StartObstacle::Awaits { job, task: Some(task), until: DependencyEvent::Each } => {
-                write!(f, "it begins when task `{task}` of job `{job}` has succeeded")
+                write!(f, "task `{task}` of job `{job}` has not succeeded yet")
             }
             StartObstacle::Awaits { job, task, until } => {
                 let task =
                     task.as_ref().map_or_else(String::new, |task| format!("task `{task}` of "));
                 let event = if *until == DependencyEvent::Started { "started" } else { "ended" };
-                write!(f, "its job begins when {task}job `{job}` has {event}")
+                write!(f, "{task}job `{job}` has not {event} yet")
             }
             StartObstacle::Never(outcome) => write!(
                 f,

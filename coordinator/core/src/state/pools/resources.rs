@@ -593,7 +593,7 @@ mod tests {
         assert_eq!(w.assign(node, &tasks).len(), 2);
         assert_eq!(
             why(&w, tasks[2]),
-            "needs 3 GiB of memory; the machine with most of it has 2.2 GiB of memory free"
+            "needs 3 GiB of memory; no machine has that much free (at best 2.2 GiB of memory)"
         );
         // A job without a request takes only slots.
         w.job("free", "p");

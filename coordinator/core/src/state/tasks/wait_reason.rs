@@ -289,7 +289,7 @@ impl fmt::Display for WaitReason {
             WaitReason::MachineBusy { needs, free } => {
                 write!(
                     f,
-                    "needs {needs}; the machine with most of it has {} free",
+                    "needs {needs}; no machine has that much free (at best {})",
                     free.short_of(needs)
                 )
             }

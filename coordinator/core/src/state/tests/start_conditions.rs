@@ -125,7 +125,7 @@ fn azure_disables_by_a_hold_and_enables_by_lifting_everything() {
     w.enable("enabled").unwrap();
     assert!(is_ready(&w, "enabled", "1"));
     change(&mut w, "released", StartChange::Proceed).unwrap();
-    assert_eq!(why(&w, "released", "1"), "its job begins when job `first` has ended");
+    assert_eq!(why(&w, "released", "1"), "job `first` has not ended yet");
     change(&mut w, "released", StartChange::Proceed).unwrap();
     assert!(is_ready(&w, "released", "1"));
     end(&mut w, "first", "1", 0);
@@ -170,8 +170,8 @@ fn a_job_waits_for_a_start_for_one_task_or_for_any() {
     make(&mut w, "either", 1, either());
     end(&mut w, "a", "1", 0);
     assert!(is_ready(&w, "task", "1") && w.job_record("not").is_skipped());
-    assert_eq!(why(&w, "started", "1"), "its job begins when job `a` has started");
-    assert_eq!(why(&w, "either", "1"), "its job begins when job `b` has ended");
+    assert_eq!(why(&w, "started", "1"), "job `a` has not started yet");
+    assert_eq!(why(&w, "either", "1"), "job `b` has not ended yet");
     start(&mut w, "a", "2");
     end(&mut w, "b", "1", 0);
     assert!(is_ready(&w, "started", "1") && is_ready(&w, "either", "1"));
@@ -256,7 +256,7 @@ fn singletons_of_one_name_and_owner_run_one_after_the_other() {
         [true, true, false, false]
     );
     w.terminate("two").unwrap();
-    assert_eq!(why(&w, "three", "1"), "its job begins when job `one` has ended");
+    assert_eq!(why(&w, "three", "1"), "job `one` has not ended yet");
     end(&mut w, "one", "1", 1);
     assert!(is_ready(&w, "three", "1"));
 }
@@ -289,8 +289,8 @@ fn each_task_waits_for_its_counterpart() {
     end(&mut w, "a", "1", 0);
     make(&mut w, "b", 4, after([on("a", DependencyEvent::Each)]));
     assert!(is_ready(&w, "b", "1"));
-    assert_eq!(why(&w, "b", "2"), "it begins when task `2` of job `a` has succeeded");
-    assert_eq!(why(&w, "b", "4"), "its job begins when job `a` has ended");
+    assert_eq!(why(&w, "b", "2"), "task `2` of job `a` has not succeeded yet");
+    assert_eq!(why(&w, "b", "4"), "job `a` has not ended yet");
     end(&mut w, "a", "3", 1);
     let failure = w.task_named("b", "3").failure.as_deref().unwrap();
     assert_eq!(*failure, FailureInfo::skipped("a: task 3 failed"));
@@ -339,7 +339,7 @@ fn a_retry_repairs_its_job_for_those_that_wait() {
     assert_eq!(followers(&w), ["skipped"]);
     make_with(&mut w, JobSpec { retry_of: Some(a), ..spec("a-1", free()) }, 2, 2).unwrap();
     assert_eq!((counts(&w), state(&w, "a")), ((2, 1, 0), JobState::Completed));
-    assert_eq!(why(&w, "waits", "1"), "its job begins when job `a` has ended");
+    assert_eq!(why(&w, "waits", "1"), "job `a` has not ended yet");
     end(&mut w, "a-1", "2", 0);
     end(&mut w, "a-1", "3", 1);
     assert_eq!(counts(&w), (0, 2, 1));
