@@ -1,6 +1,7 @@
 //! The options and helpers that all client commands share: the cluster's data folder, and JSON
 //! output.
 
+use crate::jobs::labels;
 use crate::{Client, data_dir};
 use lote_api::wording;
 use lote_terminal::output::{OutputFormat, one_line};
@@ -38,9 +39,14 @@ pub fn stdout_is_terminal() -> bool {
     std::io::stdout().is_terminal()
 }
 
-/// One line of the cluster's own text; in a terminal, without the names of Azure's interface.
+/// One line of the cluster's own text; in a terminal, without the names of Azure's interface, and
+/// with the labels of the jobs that have been looked up.
 pub fn plain_sentence(text: &str) -> String {
-    if stdout_is_terminal() { one_line(&wording::sentence(text)) } else { one_line(text) }
+    if stdout_is_terminal() {
+        one_line(&labels::reword(&wording::sentence(text)))
+    } else {
+        one_line(text)
+    }
 }
 
 /// The code of a task's failure; in a terminal, plain words for it.

@@ -2,6 +2,7 @@
 //! followed by one line of JSON with a stable code; standard output stays as it is.
 
 use crate::api_error::{ApiError, format_error};
+use crate::jobs::labels;
 use crate::sign_in::LoginEnded;
 use crate::{UnansweredKind, unanswered_kind};
 use lote_api::command_codes::CommandCode;
@@ -69,7 +70,7 @@ impl<'a> CodedMessage<'a> {
 
     /// Prints the message as a note, and as a line of JSON too if `output` asks for it.
     pub fn print_as_note(&self, output: OutputFormat) {
-        eprintln!("lote: {}", self.message);
+        eprintln!("lote: {}", labels::reword(&self.message));
         if output == OutputFormat::Json {
             eprintln!("{}", json!({ "note": self }));
         }

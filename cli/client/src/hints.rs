@@ -1,5 +1,6 @@
 //! The next steps that commands suggest.
 
+use crate::jobs::labels;
 use std::io::{self, IsTerminal};
 use std::path::Path;
 
@@ -21,6 +22,6 @@ pub fn next_step(commands: String, log_subpath: &str) -> String {
                 )
             }
         }
-        _ => commands,
+        _ => labels::reword(&commands),
     }
 }

@@ -1,5 +1,6 @@
 //! Requests about jobs that several commands make.
 
+pub mod labels;
 pub mod latest_runs;
 pub mod python_calls;
 pub mod reference;
@@ -30,7 +31,10 @@ pub async fn first_task(client: &Client, job: &str) -> anyhow::Result<Value> {
 
 /// Returns the reason why the job's first waiting tasks wait, if it is known.
 pub async fn waiting_reason(client: &Client, job: &str) -> Option<String> {
-    Some(plain_sentence(&details(client, job).await.ok()?.waiting.first()?.because))
+    let details = details(client, job).await.ok()?;
+    let reason = &details.waiting.first()?.because;
+    labels::look_up_mentioned(client, reason).await;
+    Some(plain_sentence(reason))
 }
 
 /// Changes the time limit or the resources of a job's tasks.

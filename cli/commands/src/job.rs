@@ -3,6 +3,7 @@
 
 pub mod cancel_delete_hold;
 pub mod cat;
+pub mod clean;
 pub mod list;
 pub mod retention;
 pub mod retry;
@@ -10,6 +11,8 @@ pub mod set;
 pub mod signal;
 pub mod tasks;
 mod terminal_table;
+mod wait;
+mod watch;
 
 use crate::times;
 use anyhow::bail;
@@ -18,7 +21,6 @@ use lote_client::common_options::{ClientOptions, client};
 use lote_client::jobs::{latest_runs, reference};
 use lote_client::{Client, encode_segment};
 use lote_jobs::follow::failures;
-use lote_jobs::follow::progress::wait_for_all;
 use lote_jobs::sent_files::collect;
 use lote_jobs::snapshot::pull;
 use lote_jobs::submit::{self, SubmitArguments};
@@ -43,16 +45,20 @@ pub enum JobCommand {
     /// Show the state of a job, and why its tasks wait.
     #[command(visible_alias = "status", alias = "info")]
     Show {
-        /// Id of the job, @NUMBER or @last
+        /// The job: @NUMBER, @last, its id or its name. The default applies only in a terminal
+        #[arg(default_value = "@last")]
         job: String,
         #[command(flatten)]
         common: ClientOptions,
     },
     /// Follow jobs until their tasks are completed. Exits with 1 if one of them failed.
     Wait {
-        /// Ids of the jobs, @NUMBER or @last
-        #[arg(required = true)]
+        /// The jobs: @NUMBER, @last, their ids or their names
+        #[arg(required_unless_present = "all")]
         job: Vec<String>,
+        /// Wait until none of your jobs is running or waiting
+        #[arg(long, conflicts_with = "job")]
+        all: bool,
         #[command(flatten)]
         common: ClientOptions,
     },
@@ -60,7 +66,7 @@ pub enum JobCommand {
     Tasks(tasks::JobTasksArguments),
     /// Show why tasks failed, grouped by reason.
     Failures {
-        /// Id of the job, @NUMBER or @last
+        /// The job: @NUMBER, @last, its id or its name
         job: String,
         #[command(flatten)]
         common: ClientOptions,
@@ -81,7 +87,7 @@ pub enum JobCommand {
     Retention(retention::RetentionArguments),
     /// List the files of a task.
     Files {
-        /// Id of the job, @NUMBER or @last
+        /// The job: @NUMBER, @last, its id or its name
         job: String,
         /// Id of the task; tasks of a range have their number
         #[arg(default_value = "1")]
@@ -91,7 +97,7 @@ pub enum JobCommand {
     },
     /// Download files of a job's tasks; with several tasks, into a folder for each.
     Collect {
-        /// Id of the job, @NUMBER or @last
+        /// The job: @NUMBER, @last, its id or its name
         job: String,
         /// Files relative to the task's working directory, e.g. `out/*.png`
         #[arg(required = true)]
@@ -112,6 +118,8 @@ pub enum JobCommand {
     /// Delete jobs with their tasks and files; running tasks are ended.
     #[command(alias = "rm")]
     Delete(cancel_delete_hold::JobIdsArguments),
+    /// Delete your ended jobs that match some filters, with their retries.
+    Clean(clean::CleanArguments),
     /// Start no more tasks of these jobs until `lote job release`; running tasks continue.
     Hold(cancel_delete_hold::JobIdsArguments),
     /// Lift the hold of jobs; a job that is not held starts without waiting for other jobs or its
@@ -123,13 +131,9 @@ pub fn main(command: JobCommand) -> anyhow::Result<ExitCode> {
     lote_client::async_runtime::block_on(async move {
         match command {
             JobCommand::Submit(submit) => return submit::submit(*submit).await,
-            JobCommand::Wait { job, common } => {
-                let client = client(&common)?;
-                let mut ids = Vec::new();
-                for argument in &job {
-                    ids.push(reference::resolve_lenient(&client, argument).await?);
-                }
-                return wait_for_all(&client, &ids, common.output).await;
+            JobCommand::Wait { all: true, common, .. } => return wait::wait_for_own(&common).await,
+            JobCommand::Wait { job, common, .. } => {
+                return wait::wait_for_named(&common, &job).await;
             }
             JobCommand::List(list) => list::main(&list).await?,
             JobCommand::Show { job, common } => {
@@ -145,6 +149,7 @@ pub fn main(command: JobCommand) -> anyhow::Result<ExitCode> {
             JobCommand::Delete(jobs) => {
                 return cancel_delete_hold::main(JobAction::Delete, &jobs).await;
             }
+            JobCommand::Clean(clean) => clean::main(&clean).await?,
             JobCommand::Hold(jobs) => {
                 return cancel_delete_hold::main(JobAction::Hold, &jobs).await;
             }

@@ -2,6 +2,7 @@
 
 pub mod admin;
 pub mod app;
+mod confirmation;
 pub mod console;
 pub mod job;
 pub mod login;

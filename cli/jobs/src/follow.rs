@@ -4,6 +4,7 @@ pub mod failures;
 pub(crate) mod gpu_note;
 pub mod progress;
 pub mod task;
+mod time_left;
 pub mod usage_summary;
 
 #[doc(hidden)]

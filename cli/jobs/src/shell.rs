@@ -12,6 +12,7 @@ use anyhow::bail;
 use futures::SinkExt;
 use lote_api::running_tasks::StreamStart;
 use lote_client::interrupts::Interrupts;
+use lote_client::jobs::labels;
 use lote_client::websocket::{
     WebSocketMessage, WebSocketReceiver, WebSocketSender, wait_with_keep_alive,
 };
@@ -126,10 +127,12 @@ async fn detach(client: &Client, job: &str, on_hangup: OnHangup) -> anyhow::Resu
 }
 
 fn print_reattach_hint(job: &str) {
+    let hint =
+        format!("`lote shell --attach {job}` goes back to it, `lote job cancel {job}` ends it");
     eprintln!(
-        "lote: the shell runs on for {} minutes; `lote shell --attach {job}` goes back to it, \
-         `lote job cancel {job}` ends it",
-        RECONNECT_TIMEOUT.as_secs() / 60
+        "lote: the shell runs on for {} minutes; {}",
+        RECONNECT_TIMEOUT.as_secs() / 60,
+        labels::reword(&hint)
     );
 }
 

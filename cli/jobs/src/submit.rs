@@ -38,11 +38,11 @@ use crate::{follow, local_time, snapshot};
 use anyhow::{bail, ensure};
 use clap::builder::TypedValueParser;
 use lote_client::common_options::{ClientOptions, client, print_json_value};
-use lote_client::jobs::reference;
+use lote_client::jobs::{labels, reference};
 use lote_client::{Client, error_code, hints};
 use lote_shared::clock;
 use lote_terminal::output::OutputFormat;
-use lote_types::model::Terminal;
+use lote_types::model::{JobLabel, Terminal};
 use lote_types::parse::array_ranges::TaskNumbers;
 use lote_types::parse::duration::Seconds;
 use prepare::{PreparedJob, SubmitDestination};
@@ -259,7 +259,7 @@ pub async fn submit(mut arguments: SubmitArguments) -> anyhow::Result<ExitCode> 
                 "`lote job wait {id}` follows it, `lote job cat {id}{all_flag}` shows what it wrote"
             );
             let hint = hints::next_step(hint, &format!("tasks/{id}"));
-            println!("job {id}: {count} task(s); {hint}")
+            println!("job {}: {count} task(s); {hint}", labels::label(&id))
         }
     }
     Ok(ExitCode::SUCCESS)
@@ -276,7 +276,10 @@ fn job_id_from_name(name: &str) -> String {
         name.chars().take(ID_PREFIX_MAX).map(|c| if is_plain(c) { c } else { '-' }).collect();
     // Commands would take an id with a leading `-` for an option.
     let prefix = if name.starts_with('-') { "job" } else { "" };
-    format!("{prefix}{name}-{}", &uuid::Uuid::new_v4().simple().to_string()[..8])
+    format!(
+        "{prefix}{name}-{}",
+        &uuid::Uuid::new_v4().simple().to_string()[..JobLabel::RANDOM_DIGITS]
+    )
 }
 
 impl SubmitArguments {
@@ -321,10 +324,10 @@ impl SubmitArguments {
         }
     }
 
-    /// Replaces `@17` and `@last` in the options that name an existing job.
+    /// Replaces `@17`, `@last` and names in the options that refer to an existing job.
     async fn resolve_jobs(&mut self, client: &Client) -> anyhow::Result<()> {
         for after in &mut self.after {
-            after.id = reference::resolve_exact(client, &after.id).await?;
+            after.id = reference::resolve_exact_or_name(client, &after.id).await?;
         }
 
         if self.resume
@@ -384,12 +387,8 @@ pub async fn create_job(
         resumed.apply(&mut submission);
     }
 
-    if !arguments.wait
-        && submission.snapshot.as_ref().is_some_and(|snapshot| snapshot.courier.is_none())
-    {
-        snapshot::pull::note_pull_needed(&id).print_as_note(arguments.common.output);
-    }
-
+    let needs_pull =
+        submission.snapshot.as_ref().is_some_and(|snapshot| snapshot.courier.is_none());
     let run_id = submission.id.clone();
     let receipt = match send::send_submission(client, person.as_ref(), submission, &arguments.after)
         .await
@@ -407,10 +406,16 @@ pub async fn create_job(
         origin.remember(client, &run_id, container);
     }
 
+    labels::look_up(client, &id).await;
+    if needs_pull && !arguments.wait {
+        snapshot::pull::note_pull_needed(&id).print_as_note(arguments.common.output);
+    }
     if let Some(slurm) = &arguments.batch {
         let _ = slurm.number.set(receipt.number);
     } else if arguments.when.hold {
-        eprintln!("lote: the job is held; `lote job release {run_id}` lets it start");
+        labels::look_up(client, &run_id).await;
+        let hint = labels::reword(&format!("`lote job release {run_id}` lets it start"));
+        eprintln!("lote: the job is held; {hint}");
     }
     if let Some(begin) = arguments.when.begin {
         eprintln!("lote: the job starts no earlier than {}", local_time::format_local(begin));

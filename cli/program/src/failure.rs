@@ -4,6 +4,7 @@ use clap::ArgMatches;
 use lote_api::command_codes::CommandCode;
 use lote_client::api_error::ApiError;
 use lote_client::error_report::CodedMessage;
+use lote_client::jobs::labels;
 use lote_jobs::submit::send::UnconfirmedSubmission;
 use lote_shared::manual::Manual;
 use lote_terminal::output::OutputFormat;
@@ -48,12 +49,12 @@ pub fn print_error(error: &anyhow::Error, output: OutputFormat) {
         report.code = CommandCode::SubmissionUnconfirmed.as_str();
     }
 
-    eprintln!("lote: {}", report.message);
+    eprintln!("lote: {}", labels::reword(&report.message));
     if std::io::stderr().is_terminal() && Manual::installed().explains(&report.message) {
         eprintln!("lote: `lote docs troubleshooting` explains this");
     }
     if let Some(hint) = error.downcast_ref::<ApiError>().and_then(ApiError::next_step) {
-        eprintln!("lote: {hint}");
+        eprintln!("lote: {}", labels::reword(&hint));
     }
 
     report.report_as_error(output);

@@ -23,8 +23,8 @@ const COMMAND_GROUPS: [(&str, &[&str]); 7] = [
     (
         "Run commands",
         &[
-            "submit", "run", "job", "queue", "logs", "cancel", "shell", "forward", "schedule",
-            "storage", "slurm",
+            "submit", "run", "queue", "logs", "show", "wait", "retry", "cancel", "job", "shell",
+            "forward", "schedule", "storage", "slurm",
         ],
     ),
     ("Start on this machine", &["up", "down", "demo"]),
@@ -138,7 +138,7 @@ const SHELL_COMMAND_HELP: &str =
 const RUN_COMMAND_HELP: &str =
     "Command and arguments, run without a shell. Without a command, standard input is the script";
 
-const EXAMPLES: [(&str, &str); 21] = [
+const EXAMPLES: [(&str, &str); 24] = [
     (
         "run",
         "lote run -- python3 train.py data.csv
@@ -153,16 +153,16 @@ lote shell -- python3",
     ("forward", "lote forward notebook 8888"),
     (
         "job submit",
-        "lote job submit --wait -- ./render {} ::: *.blend
-lote job submit --array 1-100 --cores 2 --memory 4G -- ./simulate {}
-lote job submit --id fit --resume --table samples.csv --stdout 'logs/{sample}.log' ./fit {reads}
-lote job submit --shell 'sort {} > {.}.sorted' ::: *.txt
-lote job submit --time-limit 2h --after prepare < fit.sh",
+        "lote submit --wait -- ./render {} ::: *.blend
+lote submit --array 1-100 --cores 2 --memory 4G -- ./simulate {}
+lote submit --id fit --resume --table samples.csv --stdout 'logs/{sample}.log' ./fit {reads}
+lote submit --shell 'sort {} > {.}.sorted' ::: *.txt
+lote submit --time-limit 2h --after prepare < fit.sh",
     ),
     (
         "job retry",
-        "lote job retry frames --wait
-lote job retry frames --tasks 10-20",
+        "lote retry frames --wait
+lote retry frames --tasks 10-20",
     ),
     (
         "schedule create",
@@ -170,7 +170,22 @@ lote job retry frames --tasks 10-20",
          report.py
 lote schedule create sync --every 10m --window 2m < sync.sh",
     ),
-    ("job cat", "lote job cat sweep --all --tag"),
+    ("job cat", "lote logs sweep --all --tag"),
+    (
+        "job list",
+        "lote queue --watch
+lote queue --search train.py --state failed",
+    ),
+    (
+        "job wait",
+        "lote wait @3 @4
+lote wait --all",
+    ),
+    (
+        "job clean",
+        "lote job clean --state failed,cancelled
+lote job clean --older-than 30d --yes",
+    ),
     ("job collect", "lote job collect frames 'out/*.png' --to pictures"),
     (
         "pool create",
@@ -193,7 +208,7 @@ lote app package add tools 1.0 tools.zip --default",
     (
         "limit set",
         "lote limit set arnold 10
-lote job submit --needs arnold -- ./render",
+lote submit --needs arnold -- ./render",
     ),
     ("inspect", "lote inspect job frames"),
     (
@@ -280,9 +295,13 @@ fn with_help(command: Command, path: &str) -> Command {
         }
     }
 
-    if let Some((_, examples)) = EXAMPLES.iter().find(|(example_path, _)| {
-        *example_path == path || (*example_path, path) == ("job submit", "submit")
-    }) {
+    let long_path = match path {
+        "submit" | "wait" | "retry" => format!("job {path}"),
+        "queue" => "job list".to_owned(),
+        "logs" => "job cat".to_owned(),
+        _ => path.to_owned(),
+    };
+    if let Some((_, examples)) = EXAMPLES.iter().find(|(example, _)| *example == long_path) {
         let mut text = render_heading(command.get_styles(), "Examples");
         examples.lines().for_each(|line| write!(text, "\n  {line}").expect("text grows"));
         command = command.after_help(StyledStr::from(text));

@@ -6,8 +6,11 @@ mod help;
 mod released_paths;
 
 use anyhow::Context;
-use clap::{CommandFactory, FromArgMatches, Parser, Subcommand};
+use clap::error::ErrorKind;
+use clap::parser::ValueSource;
+use clap::{ArgMatches, CommandFactory, FromArgMatches, Parser, Subcommand};
 use help::{docs_command, name_completion};
+use lote_client::common_options::{ClientOptions, stdout_is_terminal};
 use lote_commands::admin::{
     account, events, fairshare, inspect, limit, members, node, person, status, upgrade, usage,
 };
@@ -78,6 +81,27 @@ enum LoteCommand {
     /// Print the output of a job's tasks; the same as `lote job cat`.
     #[command(aliases = ["log", "cat"])]
     Logs(job::cat::CatArguments),
+    /// Show the state of a job; the same as `lote job show`.
+    Show {
+        /// The job: @NUMBER, @last, its id or its name. The default applies only in a terminal
+        #[arg(default_value = "@last")]
+        job: String,
+        #[command(flatten)]
+        common: ClientOptions,
+    },
+    /// Wait for jobs to end; the same as `lote job wait`.
+    Wait {
+        /// The jobs: @NUMBER, @last, their ids or their names
+        #[arg(required_unless_present = "all")]
+        job: Vec<String>,
+        /// Wait until none of your jobs is running or waiting
+        #[arg(long, conflicts_with = "job")]
+        all: bool,
+        #[command(flatten)]
+        common: ClientOptions,
+    },
+    /// Run failed tasks again; the same as `lote job retry`.
+    Retry(job::retry::RetryArguments),
     /// End jobs or tasks; the same as `lote job cancel`.
     #[command(alias = "kill")]
     Cancel(job::cancel_delete_hold::JobCancelArguments),
@@ -208,8 +232,25 @@ fn parse(argv: &[OsString]) -> Result<(LoteArguments, OutputFormat), clap::Error
         .try_get_matches_from(argv)
         .or_else(|_| help::command_for_arguments(argv).try_get_matches_from(argv))?;
 
+    // A script whose variable is empty must fail, and not read another job.
+    if has_default_job(&matches) && !stdout_is_terminal() {
+        let message = "name the job; it defaults to @last only in a terminal\n";
+        return Err(clap::Error::raw(ErrorKind::MissingRequiredArgument, message));
+    }
+
     let output = failure::output_format(&matches);
     Ok((LoteArguments::from_arg_matches_mut(&mut matches)?, output))
+}
+
+/// Whether the command's job is the default one, because the command line names none.
+fn has_default_job(matches: &ArgMatches) -> bool {
+    match matches.subcommand() {
+        Some((_, below)) => has_default_job(below),
+        None => {
+            matches.ids().any(|id| id.as_str() == "job")
+                && matches.value_source("job") == Some(ValueSource::DefaultValue)
+        }
+    }
 }
 
 /// Runs a command of a crate that depends on this one. Returns `None` if the first word names no
@@ -307,6 +348,11 @@ fn run_command(command: LoteCommand, slurm: ExternalSubcommands) -> anyhow::Resu
         LoteCommand::Job(job) => job::main(job),
         LoteCommand::Queue(list) => job::main(job::JobCommand::List(list)),
         LoteCommand::Logs(cat) => job::main(job::JobCommand::Cat(cat)),
+        LoteCommand::Show { job, common } => job::main(job::JobCommand::Show { job, common }),
+        LoteCommand::Wait { job, all, common } => {
+            job::main(job::JobCommand::Wait { job, all, common })
+        }
+        LoteCommand::Retry(retry) => job::main(job::JobCommand::Retry(retry)),
         LoteCommand::Cancel(cancel) => job::main(job::JobCommand::Cancel(cancel)),
         LoteCommand::Schedule(schedule) => schedule::main(schedule),
         LoteCommand::Person(person) => person::main(person),

@@ -3,16 +3,16 @@
 
 use super::first_task;
 use crate::Client;
+use anyhow::Context;
 
 /// What to do instead of `lote job retry`.
 pub const RETRY_ADVICE: &str = "to repeat a call of lote.Executor, submit it again from Python; \
                                 `retries=N` repeats failed calls automatically";
 
-/// Whether `lote.Executor` has submitted the job. A job whose tasks cannot be read counts as an
-/// ordinary one.
-pub async fn is_executor_job(client: &Client, job: &str) -> bool {
-    let task = first_task(client, job).await.unwrap_or_default();
-    task["commandLine"].as_str().is_some_and(runs_a_call)
+/// Whether `lote.Executor` has submitted the job.
+pub async fn is_executor_job(client: &Client, job: &str) -> anyhow::Result<bool> {
+    let task = first_task(client, job).await.context("reading the job's first task")?;
+    Ok(task["commandLine"].as_str().is_some_and(runs_a_call))
 }
 
 /// The program of its tasks identifies such a job, whichever release of the module submitted it.

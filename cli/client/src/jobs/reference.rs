@@ -1,13 +1,22 @@
-//! How a command line names a job: by its id, as `@17` by its number, or as `@last`. No id contains
-//! `@`.
+//! How a command line names a job: by its id, as `@17` by its number, as `@last`, or by its name.
+//! No id contains `@`, and an id comes before a name.
+//!
+//! A script that tests whether an id exists must not find a job with that name instead, so most
+//! commands take names only in a terminal. A script inherits its terminal, so commands that change
+//! a job take none.
 
+use super::labels::{self, OPTIONAL_LOOKUP_TIMEOUT};
+use crate::common_options::stdout_is_terminal;
 use crate::error_report::cluster_error;
 use crate::{Client, encode_segment, error_code};
 use anyhow::bail;
 use lote_api::errors::Code;
 use lote_api::job_filter::{QueueFilter, TaskDetail};
-use lote_api::jobs::NewestJobs;
-use lote_types::model::{JobId, NOTIFY_METADATA};
+use lote_api::job_names::JobMatches;
+use lote_api::jobs::{JobSummary, NewestJobs};
+use lote_terminal::output::one_line;
+use lote_types::model::{JobId, JobLabel, NOTIFY_METADATA};
+use tokio::time::timeout;
 
 #[doc(hidden)]
 pub use crate::released_paths::jobs_reference::*;
@@ -15,30 +24,107 @@ pub use crate::released_paths::jobs_reference::*;
 /// The latest job is looked for among this many, and then among the larger number.
 const LATEST_SEARCH_LIMITS: [usize; 2] = [20, lote_api::jobs::LISTED_JOBS_MAX];
 
-/// Returns the id for a command that only reads. A bare number that is no job's id counts as a
-/// job's number.
+/// Returns the id for a command that reads or waits. A bare number that is no job's id counts as a
+/// job's number, and in a terminal a name selects its job.
 pub async fn resolve_lenient(client: &Client, argument: &str) -> anyhow::Result<String> {
-    if argument.parse::<u64>().is_ok() {
-        return Ok(guess_reference(client, argument).await.unwrap_or_else(|| argument.to_owned()));
+    resolve_to_read(client, argument, stdout_is_terminal()).await
+}
+
+/// Like [`resolve_lenient`], but takes a name in a pipe too, as in `lote logs align | less`.
+pub async fn resolve_for_logs(client: &Client, argument: &str) -> anyhow::Result<String> {
+    resolve_to_read(client, argument, true).await
+}
+
+/// Like [`resolve_exact`], but in a terminal a name selects its job.
+pub async fn resolve_exact_or_name(client: &Client, argument: &str) -> anyhow::Result<String> {
+    if stdout_is_terminal()
+        && let Some(id) = find_by_name(client, argument).await?
+    {
+        return Ok(id);
     }
     resolve_exact(client, argument).await
+}
+
+async fn resolve_to_read(
+    client: &Client,
+    argument: &str,
+    takes_names: bool,
+) -> anyhow::Result<String> {
+    let is_number = argument.parse::<u64>().is_ok();
+    if is_number && let Some(id) = guess_reference(client, argument).await {
+        labels::look_up(client, &id).await;
+        return Ok(id);
+    }
+
+    if takes_names && let Some(id) = find_by_name(client, argument).await? {
+        return Ok(id);
+    }
+    if is_number { Ok(argument.to_owned()) } else { resolve_exact(client, argument).await }
 }
 
 /// Returns the id for a command that changes something. A bare word stays an id, so that a script
 /// never hits another job by chance.
 pub async fn resolve_exact(client: &Client, argument: &str) -> anyhow::Result<String> {
     if let Some(reference) = argument.strip_prefix('@') {
-        let found = find(client, reference).await?;
-        return found.ok_or_else(|| {
+        let id = find(client, reference).await?.ok_or_else(|| {
             let message = format!("there is no job {argument}; `lote queue` shows the jobs");
             cluster_error(Code::JobNotFound, message)
-        });
+        })?;
+        labels::look_up(client, &id).await;
+        return Ok(id);
     }
 
     if let Some(id) = guess_reference(client, argument).await {
-        eprintln!("lote: `{argument}` is read as an id; write `@{argument}` for the job {id}");
+        labels::look_up(client, &id).await;
+        let job = labels::label(&id);
+        eprintln!("lote: `{argument}` is read as an id; write `@{argument}` for the job {job}");
+    } else if stdout_is_terminal() || JobLabel::generated_stem(argument).is_none() {
+        suggest_numbers(client, argument).await;
     }
     Ok(argument.to_owned())
+}
+
+/// The id of the job that has `word` as its id, or else of the caller's only job with that name.
+async fn find_by_name(client: &Client, word: &str) -> anyhow::Result<Option<String>> {
+    if word.starts_with('@') {
+        return Ok(None);
+    }
+
+    let matches = labels::fetch_matches(client, word).await?;
+    match matches.by_name.as_slice() {
+        [] => Ok(matches.by_id.is_some().then(|| word.to_owned())),
+        [job] => Ok(Some(job.job.clone())),
+        _ => {
+            let message = format!(
+                "several of your jobs are named `{}`; write the number of one: {}",
+                one_line(word),
+                list_namesakes(&matches)
+            );
+            Err(cluster_error(Code::JobNotFound, message))
+        }
+    }
+}
+
+/// Says what to write instead, if `word` is a name. The command's own request reports that no job
+/// has this id, and any failure of the cluster.
+async fn suggest_numbers(client: &Client, word: &str) {
+    let lookup = timeout(OPTIONAL_LOOKUP_TIMEOUT, labels::fetch_matches(client, word));
+    let Ok(Ok(matches)) = lookup.await else { return };
+
+    let advice = match matches.by_name.as_slice() {
+        [] => return,
+        [job] => format!("write `@{}` for your job of that name", job.number),
+        _ => format!("write the number of a job of that name: {}", list_namesakes(&matches)),
+    };
+    eprintln!("lote: `{}` is read as an id here; {advice}", one_line(word));
+}
+
+/// Lists jobs that have the same name: `@5 (running), @3 (failed)`.
+fn list_namesakes(matches: &JobMatches) -> String {
+    let describe = |job: &JobSummary| format!("@{} ({})", job.number, one_line(job.status_name()));
+    let listed: Vec<String> = matches.by_name.iter().map(describe).collect();
+    let more = if matches.has_more { ", and more that `lote queue` shows" } else { "" };
+    format!("{}{more}", listed.join(", "))
 }
 
 /// The job that `argument` would name with an `@` before it, if no job has that id. A failed

@@ -1,5 +1,6 @@
 //! Changes the start conditions of a job: its hold, its begin time and its dependencies.
 
+use super::labels;
 use crate::{Client, encode_segment, error_code};
 use anyhow::{Context, bail};
 use lote_types::spec::{DependencyTarget, StartChange, StartConditions};
@@ -30,7 +31,7 @@ pub async fn change(
 /// Describes the effect of `lote job release` on a job that had these start conditions.
 pub fn describe_release(before: &StartConditions) -> String {
     let awaited_job = before.unmet().next().map(|dependency| match &dependency.on {
-        DependencyTarget::Id(id) => format!("the job {id}"),
+        DependencyTarget::Id(id) => format!("the job {}", labels::label(id.as_str())),
         DependencyTarget::Number(_) | DependencyTarget::Singleton => {
             "earlier jobs of its name".to_owned()
         }

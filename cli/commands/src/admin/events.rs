@@ -5,7 +5,7 @@ use lote_api::states::AgentKind;
 use lote_client::common_options::{
     ClientOptions, client, plain_failure_with_cause, plain_sentence,
 };
-use lote_client::jobs::reference;
+use lote_client::jobs::{labels, reference};
 use lote_client::{Client, is_transient};
 use lote_terminal::output::{OutputFormat, one_line, or_dash};
 use serde::Deserialize;
@@ -68,14 +68,14 @@ pub fn main(mut arguments: EventsArguments) -> anyhow::Result<ExitCode> {
         }
 
         let first = arguments.tail.map_or(0, |tail| backlog.len().saturating_sub(tail));
-        print_events(arguments.common.output, &backlog[first..])?;
+        print_events(&client, arguments.common.output, &backlog[first..]).await?;
         if !arguments.follow {
             return Ok(ExitCode::SUCCESS);
         }
 
         loop {
             match fetch_page(&client, &arguments, &mut after, LONG_POLL_SECONDS).await {
-                Ok(events) => print_events(arguments.common.output, &events)?,
+                Ok(events) => print_events(&client, arguments.common.output, &events).await?,
                 // The coordinator may be restarting, so retry transient errors only.
                 Err(error) if is_transient(&error) => {
                     eprintln!("lote: {error:#}");
@@ -123,12 +123,18 @@ fn format_audit_entry(entry: &AuditEntry) -> String {
 }
 
 /// The events are raw, so that `--output json` keeps the fields of other builds.
-fn print_events(output: OutputFormat, events: &[Value]) -> anyhow::Result<()> {
+async fn print_events(
+    client: &Client,
+    output: OutputFormat,
+    events: &[Value],
+) -> anyhow::Result<()> {
     for event in events {
         match output {
             OutputFormat::Json => println!("{event}"),
             OutputFormat::Text => {
-                println!("{}", format_event(&DiagnosticEvent::deserialize(event)?))
+                let event = DiagnosticEvent::deserialize(event)?;
+                labels::look_up(client, &event.properties.job_id).await;
+                println!("{}", format_event(&event));
             }
         }
     }
@@ -162,7 +168,10 @@ fn format_event(event: &DiagnosticEvent) -> String {
     let name = event.operation_name.trim_end_matches("Event");
     let mut line = format!(
         "{} {name:<18} {}/{} attempt {}",
-        event.time, task.job_id, task.id, task.system_task_version
+        event.time,
+        labels::label(&task.job_id),
+        task.id,
+        task.system_task_version
     );
 
     if let Some(node) = &task.node_info.node_id {

@@ -9,9 +9,10 @@ use lote_api::resource_usage::{JobUse, MachineUse, SEES_NO_GPU_NOTE};
 use lote_api::task_table::TaskStatus;
 use lote_api::wording;
 use lote_client::common_options::{ClientOptions, plain_sentence, stdout_is_terminal};
-use lote_client::jobs::{details, latest_runs, reference};
+use lote_client::jobs::{details, labels, latest_runs, reference};
 use lote_client::{Client, api_error, encode_segment, error_code};
 use lote_terminal::output::{OutputFormat, one_line, or_dash, plain, print_result, table};
+use lote_types::model::JobLabel;
 use serde::Deserialize;
 use serde_json::Value;
 use std::path::PathBuf;
@@ -43,12 +44,12 @@ pub struct InspectArguments {
 enum InspectSubject {
     /// Show what the tasks of a job wait for, and which will never start.
     Job {
-        /// Id of the job, @NUMBER or @last
+        /// The job: @NUMBER, @last, its id or its name
         job: String,
     },
     /// Show why a task waits, or how each of its attempts ended.
     Task {
-        /// Id of the job, @NUMBER or @last
+        /// The job: @NUMBER, @last, its id or its name
         job: String,
         /// Id of the task
         task: String,
@@ -96,7 +97,11 @@ async fn show(arguments: InspectArguments) -> anyhow::Result<()> {
         InspectSubject::Node { pool, node } => {
             let node = super::node::resolve_node_id(&client, pool, node).await?;
             let response = inspect(&client, &format!("nodes/{pool}/{node}")).await?;
-            print_result(output, &response, &render_node(&NodeDetails::deserialize(&response)?))
+            let details = NodeDetails::deserialize(&response)?;
+            for job in details.holds.iter().filter_map(|held| held.job.as_ref()) {
+                labels::look_up(&client, job).await;
+            }
+            print_result(output, &response, &render_node(&details))
         }
     }
 }
@@ -128,6 +133,10 @@ async fn print_job(client: &Client, id: &str, output: OutputFormat) -> anyhow::R
 
     let mut job = JobDetails::deserialize(&response)?;
     let active_in_run = add_retries(client, id, &mut job).await?;
+    for message in job.waiting.iter().map(|group| &group.because).chain(&job.turn) {
+        labels::look_up_mentioned(client, message).await;
+    }
+
     let mut lines = match &overview {
         Some(overview) if stdout_is_terminal() => {
             render_job_for_terminal(&job, overview, active_in_run)
@@ -135,7 +144,7 @@ async fn print_job(client: &Client, id: &str, output: OutputFormat) -> anyhow::R
         _ => [render_job_counts(&job), render_waiting_tasks(&job, active_in_run)].concat(),
     };
     if overview.is_some_and(|overview| overview.has_reached_max_failures) {
-        lines.push(one_line(&wording::failure_limit_reached(&job.job)));
+        lines.push(plain_sentence(&wording::failure_limit_reached(&job.job)));
     }
     lines.extend(render_job_notes(&job, JobUse::deserialize(&usage).ok()));
     println!("{}", lines.join("\n"));
@@ -167,7 +176,12 @@ async fn print_task(
     let usage = fetch_usage(client, &path).await;
 
     let machines = Vec::<MachineUse>::deserialize(&usage).unwrap_or_default();
-    let text = render_task(TaskDetails::deserialize(&response)?, &command, &machines);
+    let task_details = TaskDetails::deserialize(&response)?;
+    labels::look_up(client, &run).await;
+    if let Some(reason) = &task_details.waits_because {
+        labels::look_up_mentioned(client, reason).await;
+    }
+    let text = render_task(task_details, &command, &machines);
 
     response["command"] = command.command_line.into();
     response["name"] = command.display_name.into();
@@ -224,8 +238,10 @@ fn render_job_for_terminal(
     overview: &JobOverview,
     active_in_run: u64,
 ) -> Vec<String> {
-    let mut pairs = vec![("job", format!("@{} ({})", job.number, job.job))];
-    pairs.extend(overview.name.clone().filter(|name| *name != job.job).map(|name| ("name", name)));
+    let mut pairs = vec![(
+        "job",
+        JobLabel::new(job.number, overview.name.as_ref().unwrap_or(&job.job)).to_string(),
+    )];
     pairs.extend(
         job.with_retries.as_ref().and_then(|summary| Some(("owner", summary.owner.clone()?))),
     );
@@ -236,7 +252,11 @@ fn render_job_for_terminal(
         let counts: Vec<String> = counts.map(|(label, count)| format!("{count} {label}")).collect();
         pairs.push(("tasks", counts.join(", ")));
     }
-    pairs.extend([("pool", job.pool.clone()), ("priority", job.priority.to_string())]);
+    pairs.extend([
+        ("id", job.job.clone()),
+        ("pool", job.pool.clone()),
+        ("priority", job.priority.to_string()),
+    ]);
     pairs.extend(overview.facts());
 
     let mut lines: Vec<String> = align_pairs(&pairs).iter().map(|line| one_line(line)).collect();
@@ -277,14 +297,19 @@ fn render_job_notes(job: &JobDetails, usage: Option<JobUse>) -> Vec<String> {
     if usage.as_ref().is_some_and(|usage| usage.sees_no_gpu) {
         lines.push(SEES_NO_GPU_NOTE.to_owned());
     }
-    lines.extend(usage.iter().flat_map(|usage| &usage.idle).map(|warning| one_line(warning)));
+    lines.extend(
+        usage
+            .iter()
+            .flat_map(|usage| &usage.idle)
+            .map(|warning| one_line(&labels::reword(warning))),
+    );
     lines.extend(usage.filter(|usage| usage.measured > 0).map(|usage| usage.to_string()));
-    lines.extend(job.turn.clone());
+    lines.extend(job.turn.as_deref().map(labels::reword));
     lines.extend(
         job.results
             .iter()
             .flat_map(|report| report.sentences(&job.job))
-            .map(|line| one_line(&line)),
+            .map(|line| one_line(&labels::reword(&line))),
     );
 
     for waiting in &job.waiting {
@@ -302,7 +327,7 @@ fn render_task(
 ) -> String {
     let mut lines = align_pairs(&[
         ("task", one_line(&task.task)),
-        ("job", one_line(&task.job)),
+        ("job", one_line(&labels::label(&task.job))),
         ("pool", one_line(&task.pool)),
         ("state", one_line(task.standing.map_or(task.state.as_str(), |status| status.word()))),
         ("since", one_line(&task.state_changed)),
@@ -466,7 +491,7 @@ fn render_node(node: &NodeDetails) -> String {
 
     let rows = node.holds.iter().map(|held| {
         vec![
-            or_dash(held.job.as_ref()),
+            or_dash(held.job.as_deref().map(labels::label)),
             one_line(&held.task),
             held.attempt.to_string(),
             held.slots.to_string(),

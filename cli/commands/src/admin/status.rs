@@ -7,6 +7,7 @@ use lote_api::status::{
     ClusterStatus, CoordinatorReport, HostStatusReport, MemberReport, PATH, PoolReport,
 };
 use lote_client::Client;
+use lote_client::jobs::labels;
 use lote_terminal::output::{OutputFormat, TableColumn, one_line, or_dash, table};
 use lote_types::format;
 use lote_types::model::PoolState;
@@ -142,11 +143,15 @@ async fn fetch_status(data_dir: &Path) -> anyhow::Result<FetchedStatus> {
     let client = Client::for_own_coordinator(data_dir)?;
     let json = client.get(PATH).await.context("asking the coordinator")?;
     let status = ClusterStatus::deserialize(&json).context("reading the coordinator's answer")?;
+
+    for message in status.health.problems.iter().chain(&status.held_up).chain(&status.notes) {
+        labels::look_up_mentioned(&client, message).await;
+    }
     Ok(FetchedStatus { client, json, status })
 }
 
 fn print_status(client: &Client, status: &ClusterStatus) {
-    println!("{}\n", status.health.line());
+    println!("{}\n", labels::reword(&status.health.line()));
     println!("batch    {}", one_line(&client.batch_endpoint));
     println!("blob     {}", one_line(&client.blob_endpoint));
     println!("account  {}", one_line(&client.account));
@@ -192,7 +197,7 @@ fn print_status(client: &Client, status: &ClusterStatus) {
         if status.jobs.is_empty() { "no jobs".to_owned() } else { job::list::table(&status.jobs) }
     );
     for line in status.held_up.iter().chain(&status.notes) {
-        println!("\n{}", one_line(line));
+        println!("\n{}", one_line(&labels::reword(line)));
     }
 }
 

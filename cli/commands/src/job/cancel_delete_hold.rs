@@ -8,12 +8,12 @@ use lote_api::job_views::JobStatus;
 use lote_api::jobs::{JobSummary, LISTED_JOBS_MAX, RELEASE_RESTORED_PATH, ReleasedJobs};
 use lote_client::common_options::{ClientOptions, client};
 use lote_client::error_report::CodedMessage;
-use lote_client::jobs::latest_runs::LatestRuns;
-use lote_client::jobs::reference;
+use lote_client::jobs::latest_runs::{self, LatestRuns};
+use lote_client::jobs::{labels, reference, start_conditions};
 use lote_client::{Client, api_error, encode_segment, error_code};
 use lote_jobs::sent_files;
 use lote_terminal::output::{self, OutputFormat};
-use lote_types::spec::StartChange;
+use lote_types::spec::{DependencyTarget, StartChange};
 use serde_json::{Value, json};
 use std::process::ExitCode;
 
@@ -76,7 +76,7 @@ impl JobAction {
                 let mut outcome = "had ended already";
                 for run in [job.to_owned()]
                     .into_iter()
-                    .chain(lote_client::jobs::latest_runs::fetch(client, job).await?.retries)
+                    .chain(latest_runs::fetch(client, job).await?.retries)
                 {
                     match client
                         .post(&format!("/jobs/{}/terminate", encode_segment(&run)), &json!({}))
@@ -94,7 +94,9 @@ impl JobAction {
             JobAction::Delete => {
                 let batch_job = client.get(&path).await.unwrap_or_default();
                 let details = lote_client::jobs::details(client, job).await.ok();
+                let retries = latest_runs::fetch(client, job).await?.retries;
                 client.delete(&path).await?;
+                report_remaining_retries(client, job, &retries).await;
 
                 if let Some(container) = sent_files::job_container(&batch_job) {
                     let cleaned = sent_files::delete_container_if_unused(client, container).await;
@@ -105,26 +107,27 @@ impl JobAction {
                     details.and_then(|details| details.with_retries)
                 {
                     eprintln!(
-                        "lote: results of job {job} have not come back. Stored ones stay for \
-                         seven days: `lote job pull {number}` takes `--to FOLDER` or `--discard`"
+                        "lote: results of job {} have not come back. Stored ones stay for \
+                         seven days: `lote job pull {number}` takes `--to FOLDER` or `--discard`",
+                        labels::label(job)
                     );
                 }
 
                 Ok("is being removed".to_owned())
             }
             JobAction::Hold => {
-                lote_client::jobs::start_conditions::change(
-                    client,
-                    job,
-                    &StartChange::Hold(Vec::new()),
-                )
-                .await?;
+                start_conditions::change(client, job, &StartChange::Hold(Vec::new())).await?;
                 Ok("starts no more tasks; `lote job release` lets it continue".to_owned())
             }
-            JobAction::Release => Ok(lote_client::jobs::start_conditions::describe_release(
-                &lote_client::jobs::start_conditions::change(client, job, &StartChange::Proceed)
-                    .await?,
-            )),
+            JobAction::Release => {
+                let before = start_conditions::change(client, job, &StartChange::Proceed).await?;
+                if let Some(dependency) = before.unmet().next()
+                    && let DependencyTarget::Id(awaited) = &dependency.on
+                {
+                    labels::look_up(client, awaited.as_str()).await;
+                }
+                Ok(start_conditions::describe_release(&before))
+            }
         }
     }
 
@@ -136,6 +139,18 @@ impl JobAction {
             JobAction::Hold => "held",
             JobAction::Release => "released",
         }
+    }
+}
+
+/// Says that the retries of a deleted job stay, because the queue shows them from now on.
+async fn report_remaining_retries(client: &Client, job: &str, retries: &[String]) {
+    for retry in retries {
+        labels::look_up(client, retry).await;
+        let note = format!(
+            "job `{job}` has a retry, which stays as job `{retry}`; `lote job delete {retry}` \
+             deletes it"
+        );
+        eprintln!("lote: {}", labels::reword(&note));
     }
 }
 
@@ -181,12 +196,16 @@ pub async fn release(
         return main(JobAction::Release, &JobIdsArguments { job, common }).await;
     }
 
-    let response = client(&common)?.post(RELEASE_RESTORED_PATH, &json!({})).await?;
+    let client = client(&common)?;
+    let response = client.post(RELEASE_RESTORED_PATH, &json!({})).await?;
     let response: ReleasedJobs =
         serde_json::from_slice(&response).context("reading the released jobs")?;
 
-    let lines: Vec<String> =
-        response.released.iter().map(|job| format!("job {job} is released")).collect();
+    let mut lines = Vec::new();
+    for job in &response.released {
+        labels::look_up(&client, job).await;
+        lines.push(format!("job {} is released", labels::label(job)));
+    }
     let text = if lines.is_empty() {
         "no job is held since a restore".to_owned()
     } else {
@@ -222,7 +241,7 @@ async fn apply_to_one(
     output::print_result(
         output,
         &json!({ action.json_key(): job }),
-        &format!("job {job} {outcome}"),
+        &format!("job {} {outcome}", labels::label(job)),
     )?;
     Ok(ExitCode::SUCCESS)
 }
@@ -249,14 +268,17 @@ async fn apply_to_each(
             Ok(outcome) => {
                 succeeded.push(job.clone());
                 if output == OutputFormat::Text {
-                    println!("job {job} {outcome}");
+                    println!("job {} {outcome}", labels::label(&job));
                 }
             }
             Err(error) => {
                 exit_code = ExitCode::FAILURE;
                 match error_code(&error) {
                     "JobNotFound" => eprintln!("lote: there is no job {job}"),
-                    _ => eprintln!("lote: job {job}: {}", api_error::format_error(&error)),
+                    _ => {
+                        let reason = labels::reword(&api_error::format_error(&error));
+                        eprintln!("lote: job {}: {reason}", labels::label(&job));
+                    }
                 }
                 CodedMessage::from_error(&error).about_job(&job).report_as_error(output);
             }
@@ -276,7 +298,7 @@ async fn is_task(client: &Client, job: &str, argument: &str) -> anyhow::Result<b
         exists => exists.map(|_| true),
     };
 
-    let run = lote_client::jobs::latest_runs::find_latest_run(client, job, argument).await?;
+    let run = latest_runs::find_latest_run(client, job, argument).await?;
     if exists(
         client
             .get(&format!("/jobs/{}/tasks/{}", encode_segment(&run), encode_segment(argument)))
@@ -326,14 +348,14 @@ async fn cancel_tasks(
             }
             "TaskNotFound" => {
                 exit_code = ExitCode::FAILURE;
-                eprintln!("lote: job {job} has no task {task}");
+                eprintln!("lote: job {} has no task {task}", labels::label(job));
                 CodedMessage::from_error(&error).about_job(job).report_as_error(output);
             }
             _ => return Err(error).context(format!("ending task {task}")),
         }
     }
 
-    let text = format!("{} task(s) of job {job} end", ended.len());
+    let text = format!("{} task(s) of job {} end", ended.len(), labels::label(job));
     output::print_result(output, &json!({ "cancelled": ended }), &text)?;
     Ok(exit_code)
 }

@@ -4,7 +4,7 @@ mod all_tasks;
 
 use anyhow::bail;
 use lote_client::common_options::stdout_is_terminal;
-use lote_client::jobs::{latest_runs, reference};
+use lote_client::jobs::{labels, latest_runs, reference};
 use lote_client::{Client, encode_segment, error_code};
 use lote_jobs::follow::task::{FollowedFile, ensure_can_run, stream_output};
 use lote_types::model::OutputTo;
@@ -18,7 +18,8 @@ pub use crate::released_paths::job_cat::*;
 
 #[derive(Debug, Clone, clap::Args)]
 pub struct CatArguments {
-    /// Id of the job, @NUMBER or @last
+    /// The job: @NUMBER, @last, its id or its name. The default applies only in a terminal
+    #[arg(default_value = "@last")]
     job: String,
     /// Id of the task; tasks of a range have their number [default: 1]
     task: Option<String>,
@@ -54,7 +55,7 @@ pub struct CatArguments {
 pub async fn main(arguments: &CatArguments) -> anyhow::Result<()> {
     let client = Client::from_data_dir(&arguments.data_dir)?;
     let arguments = &CatArguments {
-        job: reference::resolve_lenient(&client, &arguments.job).await?,
+        job: reference::resolve_for_logs(&client, &arguments.job).await?,
         ..arguments.clone()
     };
     if arguments.all || arguments.tag {
@@ -73,9 +74,9 @@ pub async fn main(arguments: &CatArguments) -> anyhow::Result<()> {
     {
         let count = runs.active + runs.running + runs.succeeded + runs.failed;
         if count > 1 {
+            let command = labels::reword(&format!("`lote job cat {job} --all`"));
             eprintln!(
-                "lote: the job has more tasks, {count} in all; `lote job cat {job} --all` prints \
-                 the output of each"
+                "lote: the job has more tasks, {count} in all; {command} prints the output of each"
             );
         }
     }

@@ -2,6 +2,7 @@
 
 use crate::times::{self, Since};
 use anyhow::{Context, ensure};
+use clap::builder::NonEmptyStringValueParser;
 use futures::{StreamExt, stream};
 use lote_api::inspect_job_and_task::JobDetails;
 use lote_api::job_views::JobStatus;
@@ -41,6 +42,9 @@ const COLUMNS: [TableColumn<'_>; 9] = [
 const OWNERS_UNSUPPORTED: &str =
     "the coordinator is of an earlier build, which knows no owners of jobs; upgrade it";
 
+const SEARCH_UNSUPPORTED: &str =
+    "the coordinator is of an earlier build, which cannot search commands; upgrade it";
+
 /// The options that select jobs.
 #[derive(Debug, Clone, Default, clap::Args)]
 pub struct JobListFilter {
@@ -56,6 +60,12 @@ pub struct JobListFilter {
     /// Only jobs with this in their id or name
     #[arg(long, value_name = "TEXT")]
     pub name: Option<String>,
+    /// Only jobs with this in their name or command; for a job with several tasks, in the command
+    /// that the queue shows
+    #[arg(long, value_name = "TEXT", value_parser = NonEmptyStringValueParser::new())]
+    pub search: Option<String>,
+    #[arg(skip)]
+    pub ended_before: Option<Timestamp>,
     #[arg(skip)]
     pub standing: Vec<JobStatus>,
     // Whether to ask for the overview of each job.
@@ -73,6 +83,8 @@ impl JobListFilter {
         self.needs_owners()
             || self.since.is_some()
             || self.name.is_some()
+            || self.search.is_some()
+            || self.ended_before.is_some()
             || !self.standing.is_empty()
     }
 
@@ -88,7 +100,14 @@ impl JobListFilter {
             query.push_str("&overview=true");
         }
         let since = self.since.map(|Since(at)| at.0.to_string());
-        for (name, value) in [("owner", &self.owner), ("since", &since), ("name", &self.name)] {
+        let ended_before = self.ended_before.map(|at| at.0.to_string());
+        for (name, value) in [
+            ("owner", &self.owner),
+            ("since", &since),
+            ("name", &self.name),
+            ("search", &self.search),
+            ("endedBefore", &ended_before),
+        ] {
             if let Some(value) = value {
                 let _ = write!(query, "&{name}={}", value.replace('&', "%26"));
             }
@@ -116,6 +135,9 @@ pub struct JobListArguments {
     /// Show only this many of the newest [default: all; in a terminal, as many as fit]
     #[arg(long, value_name = "COUNT")]
     limit: Option<usize>,
+    /// Keep the table up to date until Ctrl-C, with the cores and GPUs in use on each machine
+    #[arg(long)]
+    watch: bool,
     #[command(flatten)]
     filter: JobListFilter,
     #[command(flatten)]
@@ -123,7 +145,6 @@ pub struct JobListArguments {
 }
 
 pub async fn main(arguments: &JobListArguments) -> anyhow::Result<()> {
-    let client = client(&arguments.common)?;
     let visible_rows =
         output::visible_rows().filter(|_| arguments.common.output == OutputFormat::Text);
     let limit = arguments.limit.or(visible_rows).unwrap_or(LISTED_JOBS_MAX);
@@ -133,6 +154,11 @@ pub async fn main(arguments: &JobListArguments) -> anyhow::Result<()> {
         with_overview,
         ..arguments.filter.clone()
     };
+    if arguments.watch {
+        return super::watch::run(&arguments.common, &filter, arguments.limit).await;
+    }
+
+    let client = client(&arguments.common)?;
     let (mut jobs, more) = fetch_newest(&client, &filter, limit).await?;
 
     if arguments.common.output == OutputFormat::Json {
@@ -148,13 +174,7 @@ pub async fn main(arguments: &JobListArguments) -> anyhow::Result<()> {
     let listed = jobs.len() as u64;
     // Hide retries, because the row of the original job includes them.
     jobs.retain(|job| !job.is_retry);
-    if jobs.is_empty() {
-        println!("no jobs");
-    } else if jobs.iter().any(|job| job.overview.is_some()) {
-        println!("{}", super::terminal_table::table(&jobs));
-    } else {
-        println!("{}", table(&jobs));
-    }
+    println!("{}", render(&jobs));
 
     if more > 0 {
         let total = listed + more;
@@ -166,6 +186,17 @@ pub async fn main(arguments: &JobListArguments) -> anyhow::Result<()> {
         eprintln!("lote: {more} older ones are not shown; {hint}");
     }
     Ok(())
+}
+
+/// Formats the terminal's table if the jobs have overviews, and otherwise the table for pipes.
+pub(super) fn render(jobs: &[JobSummary]) -> String {
+    if jobs.is_empty() {
+        "no jobs".to_owned()
+    } else if jobs.iter().any(|job| job.overview.is_some()) {
+        super::terminal_table::table(jobs)
+    } else {
+        table(jobs)
+    }
 }
 
 /// The status of the newest jobs, in the format of `/lote/inspect/jobs`, and the number of jobs
@@ -183,8 +214,9 @@ pub async fn fetch_newest(
         response => response.context("listing jobs")?,
     };
 
-    let NewestJobs { mut jobs, more, .. } =
+    let NewestJobs { mut jobs, more, is_searched } =
         NewestJobs::deserialize(&response).context("reading the job list")?;
+    ensure!(is_searched || filter.search.is_none(), SEARCH_UNSUPPORTED);
 
     // A coordinator of an earlier build filters by state only.
     if response["jobs"].get(0).is_some_and(|job| job.get("owner").is_none()) {
@@ -202,6 +234,7 @@ async fn fetch_newest_one_by_one(
     limit: usize,
 ) -> anyhow::Result<(Vec<JobSummary>, u64)> {
     ensure!(!filter.needs_owners(), OWNERS_UNSUPPORTED);
+    ensure!(filter.search.is_none(), SEARCH_UNSUPPORTED);
 
     let mut jobs = client.list("/jobs", usize::MAX).await.context("listing jobs")?;
     jobs.sort_by_cached_key(|job| Reverse(job["creationTime"].as_str().and_then(Timestamp::parse)));
@@ -332,8 +365,9 @@ pub(super) fn format_queue_position(QueuePosition { place, in_ms }: QueuePositio
 }
 
 pub(super) fn state_label(job: &JobSummary) -> String {
-    match &job.waits_for {
-        Some(other) => format!("waiting for {other}"),
+    let awaited_label = job.waits_for_label.as_ref().filter(|_| stdout_is_terminal());
+    match awaited_label.or(job.waits_for.as_ref()) {
+        Some(other) => format!("waiting for {}", one_line(other)),
         None => one_line(&job.status_text()),
     }
 }
@@ -344,8 +378,9 @@ fn row(job: &JobSummary) -> Vec<String> {
     let waiting =
         job.counts.map(|counts| counts.active).filter(|active| job.ended.is_none() || *active == 0);
     let created = json!(job.created);
+    let label = job.label.as_ref().filter(|_| stdout_is_terminal());
     vec![
-        one_line(&job.job),
+        one_line(&label.map_or_else(|| job.job.clone(), ToString::to_string)),
         state_label(job),
         one_line(&job.pool),
         or_dash(waiting),

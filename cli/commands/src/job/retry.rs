@@ -7,7 +7,7 @@ use anyhow::ensure;
 use lote_api::retry::{RetryRequest, RetryResponse, RetrySelection};
 use lote_client::common_options::{ClientOptions, client};
 use lote_client::jobs::retry::{plan, run};
-use lote_client::jobs::{python_calls, reference};
+use lote_client::jobs::{labels, python_calls, reference};
 use lote_client::{Client, encode_segment, hints};
 use lote_jobs::sent_files::origin_record::{CollectRecord, FileChanges};
 use lote_jobs::submit::table_rows;
@@ -26,7 +26,7 @@ const SELECTED_TASKS_MAX: u64 = 10_000;
 
 #[derive(Debug, clap::Args)]
 pub struct RetryArguments {
-    /// Id of the job, @NUMBER or @last
+    /// The job: @NUMBER, @last, its id or its name
     job: String,
     /// Make a job of its own with this id [default: the retry is a part of the job, and is also
     /// known as JOB-retry-1]
@@ -55,7 +55,8 @@ pub struct RetryArguments {
 
 pub async fn main(arguments: &RetryArguments) -> anyhow::Result<ExitCode> {
     let client = client(&arguments.common)?;
-    let name = &reference::resolve_exact(&client, &arguments.job).await?;
+    let name = &reference::resolve_exact_or_name(&client, &arguments.job).await?;
+    let label = labels::label(name);
     let output = arguments.common.output;
 
     let which = match (&arguments.tasks, arguments.group) {
@@ -77,15 +78,15 @@ pub async fn main(arguments: &RetryArguments) -> anyhow::Result<ExitCode> {
         output::print_result(
             output,
             &json!({ "job": name, "tasks": 0 }),
-            &format!("no task of {name} failed"),
+            &format!("no task of {label} failed"),
         )?;
         return Ok(ExitCode::SUCCESS);
     }
 
     ensure!(
-        !python_calls::is_executor_job(&client, name).await,
-        "job {name} cannot be retried, because its calls exist only while their program waits for \
-         them; {}",
+        !python_calls::is_executor_job(&client, name).await?,
+        "job {label} cannot be retried, because its calls exist only while their program waits \
+         for them; {}",
         python_calls::RETRY_ADVICE
     );
 
@@ -104,9 +105,9 @@ pub async fn main(arguments: &RetryArguments) -> anyhow::Result<ExitCode> {
     };
     if let Some(collected) = CollectRecord::load(&client, name) {
         let command = collected.command(arguments.id.as_ref().unwrap_or(name));
+        let command = labels::reword(&format!("`{command}`"));
         eprintln!(
-            "lote: a retry does not repeat --collect; when it has ended, `{command}` brings its \
-             files"
+            "lote: a retry does not repeat --collect; when it has ended, {command} brings its files"
         );
     }
 
@@ -114,9 +115,10 @@ pub async fn main(arguments: &RetryArguments) -> anyhow::Result<ExitCode> {
         return follow::progress::wait(&client, &job, output).await;
     }
 
+    labels::look_up(&client, &job).await;
     let hint =
         hints::next_step(format!("`lote job wait {job}` follows it"), &format!("tasks/{job}"));
-    let text = format!("job {job}: {tasks} task(s) run again; {hint}");
+    let text = format!("job {}: {tasks} task(s) run again; {hint}", labels::label(&job));
     output::print_result(
         output,
         &json!({ "job": job, "tasks": tasks, "waitingAgain": waiting_again }),
@@ -194,10 +196,20 @@ async fn retry_with_changed_files(
         );
     }
 
-    for note in retried.notes() {
-        eprintln!("lote: {}", output::plain(&note));
-    }
+    print_notes(client, retried.clone()).await;
     Ok(retried)
+}
+
+async fn print_notes(client: &Client, mut retried: RetryResponse) {
+    for job in &mut retried.waiting_again {
+        labels::look_up(client, job).await;
+        *job = labels::label(job);
+    }
+
+    for note in retried.notes() {
+        labels::look_up_mentioned(client, &note).await;
+        eprintln!("lote: {}", output::plain(&labels::reword(&note)));
+    }
 }
 
 /// The ids of the tasks that `--tasks` names.

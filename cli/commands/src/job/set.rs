@@ -5,7 +5,7 @@ use lote_api::change_resources::{GpuRequest, NeedsChange, TaskNeeds};
 use lote_api::pools::may_idle_path;
 use lote_api::retry::JobRuns;
 use lote_client::common_options::{ClientOptions, client};
-use lote_client::jobs::{change_resources, first_task, latest_runs, reference};
+use lote_client::jobs::{change_resources, first_task, labels, latest_runs, reference};
 use lote_client::{Client, encode_segment, error_code, personal_queue};
 use lote_shared::clock;
 use lote_terminal::output;
@@ -138,9 +138,10 @@ pub async fn main(arguments: &JobSetArguments) -> anyhow::Result<()> {
         patch_runs(&client, &job, &runs, &patch).await?;
     }
 
-    output::print_result(arguments.common.output, &changed, &format!("job {job} is changed"))?;
+    let text = format!("job {} is changed", labels::label(&job));
+    output::print_result(arguments.common.output, &changed, &text)?;
     for note in notes {
-        eprintln!("lote: {}", output::one_line(&note));
+        eprintln!("lote: {}", output::one_line(&labels::reword(&note)));
     }
     Ok(())
 }

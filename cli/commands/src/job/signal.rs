@@ -6,8 +6,8 @@ use lote_api::job_filter::{QueueFilter, TaskDetail};
 use lote_api::running_tasks;
 use lote_client::common_options::{ClientOptions, client};
 use lote_client::error_report::cluster_error;
-use lote_client::jobs::reference;
 use lote_client::jobs::signal::{parse, send};
+use lote_client::jobs::{labels, reference};
 use lote_terminal::output;
 use lote_types::model::{SignalTarget, TaskState};
 use serde_json::json;
@@ -36,6 +36,7 @@ pub async fn main(arguments: &JobSignalArguments) -> anyhow::Result<()> {
     let JobSignalArguments { job: id, signal, task: selected, common, .. } = arguments;
     let client = client(common)?;
     let id = &reference::resolve_exact(&client, id).await?;
+    let label = labels::label(id);
 
     let query =
         QueueFilter { ids: vec![id.clone()], ..QueueFilter::default() }.with(TaskDetail::Open);
@@ -51,7 +52,7 @@ pub async fn main(arguments: &JobSignalArguments) -> anyhow::Result<()> {
     for name in selected {
         ensure!(
             tasks.iter().any(|task| task.task == *name),
-            "task {name} of job {id} does not run"
+            "task {name} of job {label} does not run"
         );
     }
 
@@ -62,11 +63,11 @@ pub async fn main(arguments: &JobSignalArguments) -> anyhow::Result<()> {
         running_tasks::SignalRequest { signal: *signal, to },
     )
     .await?;
-    ensure!(count > 0, "no task of job {id} runs; `lote job tasks {id}` shows their states");
+    ensure!(count > 0, "no task of job {label} runs; `lote job tasks {id}` shows their states");
 
     output::print_result(
         common.output,
         &json!({ "tasks": count }),
-        &format!("{count} of the tasks of job {id} got the signal"),
+        &format!("{count} of the tasks of job {label} got the signal"),
     )
 }

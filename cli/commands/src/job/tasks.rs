@@ -50,7 +50,7 @@ impl TaskStateFilter {
 
 #[derive(Debug, clap::Args)]
 pub struct JobTasksArguments {
-    /// Id of the job, @NUMBER or @last
+    /// The job: @NUMBER, @last, its id or its name
     job: String,
     /// Only tasks in this state.
     #[arg(long, value_enum)]

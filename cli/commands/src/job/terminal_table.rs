@@ -44,7 +44,15 @@ pub fn table(jobs: &[JobSummary]) -> String {
 }
 
 fn title(job: &JobSummary, overview: &JobOverview) -> Option<String> {
-    overview.name.as_ref().or(overview.command.as_ref()).or(Some(&job.job)).cloned()
+    name(job, overview).or(overview.command.as_ref()).or(Some(&job.job)).cloned()
+}
+
+/// The job's name. For another user's job the overview has the whole id, and the label its stem.
+pub(super) fn name<'a>(job: &'a JobSummary, overview: &'a JobOverview) -> Option<&'a String> {
+    match &job.label {
+        Some(label) if overview.name.as_ref() == Some(&job.job) => label.name.as_ref(),
+        _ => overview.name.as_ref(),
+    }
 }
 
 fn age(job: &JobSummary, _: &JobOverview) -> Option<String> {

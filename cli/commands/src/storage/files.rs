@@ -2,6 +2,7 @@
 
 use super::copy::list_remote;
 use super::location::{RemotePath, parse_remote};
+use crate::confirmation;
 use anyhow::{bail, ensure};
 use futures::{StreamExt, TryStreamExt, stream};
 use indicatif::BinaryBytes;
@@ -11,7 +12,7 @@ use lote_terminal::output::{self, OutputFormat, TableColumn};
 use lote_types::parse::duration::Seconds;
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
-use std::io::{IsTerminal, Write};
+use std::io::IsTerminal;
 
 const CONCURRENT_DELETES_MAX: usize = 8;
 
@@ -84,11 +85,7 @@ fn confirm(question: &str) -> anyhow::Result<bool> {
         return Ok(true);
     }
 
-    eprint!("{question} [y/N] ");
-    std::io::stderr().flush()?;
-    let mut answer = String::new();
-    std::io::stdin().read_line(&mut answer)?;
-    Ok(["y", "yes"].contains(&answer.trim().to_lowercase().as_str()))
+    confirmation::ask(question)
 }
 
 pub async fn remove(client: &Client, location: &str, is_confirmed: bool) -> anyhow::Result<String> {

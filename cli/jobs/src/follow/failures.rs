@@ -1,9 +1,11 @@
 //! Shows why tasks failed, with their last output. The cluster groups equal failures.
 
 use lote_api::jobs::{FailedTasks, FailureGroupList, FailureSummary};
-use lote_client::common_options::{ClientOptions, client, plain_failure_with_cause};
+use lote_client::common_options::{
+    ClientOptions, choose_wording, client, plain_failure_with_cause,
+};
 use lote_client::jobs::latest_runs::LatestRuns;
-use lote_client::jobs::{python_calls, reference};
+use lote_client::jobs::{labels, python_calls, reference};
 use lote_client::{Client, encode_segment, error_code};
 use lote_terminal::output::{self, cell, one_line, table};
 use serde_json::{Value, json};
@@ -165,10 +167,12 @@ pub async fn show(common: &ClientOptions, job: &str) -> anyhow::Result<()> {
 
     output::print_list(common.output, "groups", &groups, &HEADINGS, row)?;
     if !groups.is_empty() && common.output == output::OutputFormat::Text {
-        if python_calls::is_executor_job(&client, job).await {
+        if python_calls::is_executor_job(&client, job).await? {
             println!("{}", python_calls::RETRY_ADVICE);
         } else {
-            println!("`lote job retry {job} --group N` runs those of one again");
+            let effect =
+                choose_wording("runs the tasks of group N again", "runs those of one again");
+            println!("{}", labels::reword(&format!("`lote job retry {job} --group N` {effect}")));
         }
     }
     Ok(())

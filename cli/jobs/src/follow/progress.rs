@@ -1,21 +1,22 @@
 //! Waits for a job with a progress bar, and reports its outcome.
 
+use super::time_left::Countdown;
 use super::{failures, usage_summary};
 use crate::snapshot::pull;
 use anyhow::{Context, ensure};
 use indicatif::{ProgressBar, ProgressStyle};
 use lote_api::command_codes::CommandCode;
 use lote_api::inspect_job_and_task::JobDetails;
-use lote_api::jobs::{JobSummary, ReportedTaskCounts};
+use lote_api::jobs::{FailureSummary, JobSummary, ReportedTaskCounts};
 use lote_api::retry::JobRuns;
 use lote_api::states::Reported;
 use lote_api::wording;
-use lote_client::common_options::print_json_value;
+use lote_client::common_options::{choose_wording, print_json_value};
 use lote_client::error_report::{CodedMessage, command_error};
-use lote_client::jobs::{details, python_calls, waiting_reason};
+use lote_client::jobs::{details, labels, python_calls, waiting_reason};
 use lote_client::{Client, api_error, encode_segment, error_code, hints};
 use lote_terminal::output::OutputFormat;
-use lote_types::model::JobState;
+use lote_types::model::{FailureInfo, JobState};
 use lote_types::spec::FailureLimit;
 use serde::Deserialize;
 use serde_json::{Value, json};
@@ -28,7 +29,7 @@ const POLL_INTERVAL_MAX: Duration = Duration::from_millis(300);
 /// After this many polls without a running task, the command prints why the job waits.
 const IDLE_POLLS_BEFORE_REASON: u32 = 10;
 /// The exit code that shells report after Ctrl-C.
-const INTERRUPTED_EXIT_CODE: u8 = 130;
+pub const INTERRUPTED_EXIT_CODE: u8 = 130;
 
 /// The outcome of following a job.
 enum WaitOutcome {
@@ -52,24 +53,29 @@ pub async fn wait_for_all(
     jobs: &[String],
     output: OutputFormat,
 ) -> anyhow::Result<ExitCode> {
-    if let [job] = jobs {
-        return wait(client, job, output).await;
+    match jobs {
+        [job] => wait(client, job, output).await,
+        _ => Ok(wait_for_each(client, jobs, output).await),
     }
+}
 
+/// Like [`wait_for_all`], but prints the error of a single job too, instead of returning it.
+pub async fn wait_for_each(client: &Client, jobs: &[String], output: OutputFormat) -> ExitCode {
     let mut code = ExitCode::SUCCESS;
     for job in jobs {
         match wait_and_report(client, job, output).await {
             Ok(WaitOutcome::Succeeded) => {}
             Ok(WaitOutcome::Failed) => code = ExitCode::FAILURE,
-            Ok(WaitOutcome::Interrupted) => return Ok(ExitCode::from(INTERRUPTED_EXIT_CODE)),
+            Ok(WaitOutcome::Interrupted) => return ExitCode::from(INTERRUPTED_EXIT_CODE),
             Err(error) => {
-                eprintln!("lote: job {job}: {}", api_error::format_error(&error));
+                let reason = labels::reword(&api_error::format_error(&error));
+                eprintln!("lote: job {}: {reason}", labels::label(job));
                 CodedMessage::from_error(&error).about_job(job).report_as_error(output);
                 code = ExitCode::FAILURE;
             }
         }
     }
-    Ok(code)
+    code
 }
 
 async fn wait_and_report(
@@ -77,8 +83,10 @@ async fn wait_and_report(
     job: &str,
     output: OutputFormat,
 ) -> anyhow::Result<WaitOutcome> {
-    let bar = ProgressBar::new(0);
-    bar.set_style(ProgressStyle::with_template("{bar:40} {pos}/{len} tasks completed{msg}")?);
+    labels::look_up(client, job).await;
+    let label = labels::label(job);
+    let style = ProgressStyle::with_template("{prefix} {bar:20} {pos}/{len} completed{wide_msg}")?;
+    let bar = ProgressBar::new(0).with_style(style).with_prefix(label.clone());
 
     let completion = async {
         let ended = poll_until_complete(client, job, &bar).await;
@@ -92,10 +100,8 @@ async fn wait_and_report(
         ended = completion => ended?,
         _ = tokio::signal::ctrl_c() => {
             bar.finish_and_clear();
-            eprintln!(
-                "lote: the job runs on; `lote job wait {job}` follows it, \
-                 `lote job cancel {job}` ends it"
-            );
+            let hint = format!("`lote job wait {job}` follows it, `lote job cancel {job}` ends it");
+            eprintln!("lote: the job runs on; {}", labels::reword(&hint));
             return Ok(WaitOutcome::Interrupted);
         }
     };
@@ -119,27 +125,12 @@ async fn wait_and_report(
             } else {
                 String::new()
             };
-            println!("job {job}: {} succeeded, {failed} failed{not_run}", counts.succeeded);
+            println!("job {label}: {} succeeded, {failed} failed{not_run}", counts.succeeded);
             usage_summary::print(client, job).await;
 
             if !groups.is_empty() {
                 println!("{}", failures::render_table(&groups));
-                let hint = if groups
-                    .iter()
-                    .all(|group| group.code == lote_types::model::FailureInfo::SKIPPED)
-                {
-                    "tasks of an earlier job failed; `lote job retry` of the first job that failed \
-                     runs those tasks and then these"
-                        .to_owned()
-                } else if python_calls::is_executor_job(client, job).await {
-                    python_calls::RETRY_ADVICE.to_owned()
-                } else {
-                    format!(
-                        "`lote job cat {job} TASK --stderr` shows what one wrote, `lote inspect \
-                         task {job} TASK` tells of each attempt, `lote job retry {job}` runs them \
-                         again"
-                    )
-                };
+                let hint = failure_hint(client, job, &groups).await?;
                 println!("{}", hints::next_step(hint, &format!("tasks/{job}")));
             }
         }
@@ -150,6 +141,35 @@ async fn wait_and_report(
         return Err(command_error(CommandCode::MaxFailuresReached, message));
     }
     Ok(if failed > 0 { WaitOutcome::Failed } else { WaitOutcome::Succeeded })
+}
+
+/// Suggests what to do about the failed tasks of a job.
+async fn failure_hint(
+    client: &Client,
+    job: &str,
+    groups: &[FailureSummary],
+) -> anyhow::Result<String> {
+    if groups.iter().all(|group| group.code == FailureInfo::SKIPPED) {
+        return Ok(
+            "tasks of an earlier job failed; `lote job retry` of the first job that failed \
+                   runs those tasks and then these"
+                .to_owned(),
+        );
+    }
+    if python_calls::is_executor_job(client, job).await? {
+        return Ok(python_calls::RETRY_ADVICE.to_owned());
+    }
+
+    Ok(choose_wording(
+        format!(
+            "`lote logs {job} --failed` shows the output of the failed tasks, `lote retry {job}` \
+             runs them again"
+        ),
+        format!(
+            "`lote job cat {job} TASK --stderr` shows what one wrote, `lote inspect task {job} \
+             TASK` tells of each attempt, `lote job retry {job}` runs them again"
+        ),
+    ))
 }
 
 /// A job that has run all of its tasks, or as many as its `--max-failures` allows.
@@ -210,6 +230,7 @@ async fn poll_until_complete(
     let mut idle_polls = 0;
     let mut pause = FIRST_POLL_INTERVAL / 2;
     let mut last_reason = String::new();
+    let mut countdown = Countdown::default();
     loop {
         let JobProgressReport { run, state, terminate_reason, counts } =
             fetch_progress(client, job).await.context("looking how far it is")?;
@@ -218,10 +239,9 @@ async fn poll_until_complete(
         ensure!(total > 0, "the job `{job}` has no tasks");
 
         bar.set_length(total);
-        bar.set_message(match counts.failed {
-            0 => format!(", {} running", counts.running),
-            failed => format!(", {} running, {failed} failed", counts.running),
-        });
+        let time_left =
+            if bar.is_hidden() { None } else { countdown.describe(client, job, counts).await };
+        bar.set_message(bar_message(counts, time_left));
 
         let has_reached_max_failures =
             terminate_reason.as_deref() == Some(FailureLimit::TERMINATE_REASON);
@@ -239,13 +259,7 @@ async fn poll_until_complete(
             return Ok(CompletedJob { counts, has_reached_max_failures });
         }
 
-        if state == JobState::Disabled && !starts_automatically(client, &run).await {
-            // The job's dependency may have ended a moment ago, so the state is read again.
-            let current = client.get(&format!("/jobs/{run}")).await.unwrap_or_default();
-            if current["state"] != "disabled" {
-                continue;
-            }
-
+        if state == JobState::Disabled && is_held(client, &run).await? {
             bar.finish_and_clear();
             let message = format!(
                 "the job `{job}` is held, {completed} of its {total} tasks are completed; \
@@ -301,22 +315,37 @@ async fn poll_until_complete(
     }
 }
 
+/// The end of the progress bar. A narrow terminal cuts it, so the least important part is last.
+fn bar_message(counts: ReportedTaskCounts, time_left: Option<String>) -> String {
+    let failed = (counts.failed > 0).then(|| format!("{} failed", counts.failed));
+    let running = Some(format!("{} running", counts.running));
+    let parts: Vec<String> = [failed, time_left, running].into_iter().flatten().collect();
+    format!(", {}", parts.join(", "))
+}
+
 /// Names the ended jobs that a skipped job waited for, with their states.
 async fn skip_reason(client: &Client, job: &str) -> String {
     let job_details = details(client, job).await.unwrap_or_default();
+    job_details.skipped_by.iter().flatten().for_each(labels::remember);
+
     let describe = |other: &JobSummary| format!("job `{}` ({})", other.job, other.status_name());
     let ended: Vec<String> = job_details.skipped_by.iter().flatten().map(describe).collect();
     let dependencies = if ended.is_empty() { "a job".to_owned() } else { ended.join(" and ") };
     // Scripts written for earlier releases match the end of this sentence.
-    format!("was skipped because {dependencies} did not end as --after has it")
+    let requirement = choose_wording("--after requires", "--after has it");
+    format!("was skipped because {dependencies} did not end as {requirement}")
 }
 
-/// Whether a disabled job will start automatically, after its dependencies or at its begin time.
-async fn starts_automatically(client: &Client, job: &str) -> bool {
-    let job_details = client.get_patiently(&format!("/lote/inspect/jobs/{job}")).await;
-    let Ok(Ok(job_details)) = job_details.map(JobDetails::deserialize) else { return false };
+/// Whether a job that was disabled a moment ago is held, so that it does not start by itself after
+/// its dependencies or at its begin time.
+async fn is_held(client: &Client, job: &str) -> anyhow::Result<bool> {
+    let path = format!("/lote/inspect/jobs/{}", encode_segment(job));
+    let job_details = JobDetails::deserialize(client.get_patiently(&path).await?)?;
+
     // Coordinators of earlier releases report only `awaits`.
-    job_details.start.map_or(!job_details.awaits.is_empty(), |start| !start.hold.is_whole())
+    let has_hold =
+        job_details.start.map_or(job_details.awaits.is_empty(), |start| start.hold.is_whole());
+    Ok(job_details.state == JobState::Disabled && has_hold)
 }
 
 /// Task counts in the format of the Batch API.

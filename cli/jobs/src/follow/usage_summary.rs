@@ -1,6 +1,7 @@
 //! The summary line after a job: the resources that it requested and used.
 
 use lote_api::resource_usage::JobUse;
+use lote_client::jobs::labels;
 use lote_client::{Client, encode_segment};
 use std::io::IsTerminal;
 use std::time::Duration;
@@ -31,6 +32,6 @@ pub async fn print(client: &Client, job: &str) {
     }
 
     if usage.measured > 0 {
-        eprintln!("lote: job {job} {usage}");
+        eprintln!("lote: job {} {usage}", labels::label(job));
     }
 }

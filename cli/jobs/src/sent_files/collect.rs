@@ -3,6 +3,7 @@
 use crate::sent_files::{self, keep_attributes};
 use anyhow::{Context, ensure};
 use futures::{StreamExt, TryStreamExt, stream};
+use lote_client::jobs::labels;
 use lote_client::jobs::latest_runs::LatestRuns;
 use lote_client::{Client, encode_path, encode_segment};
 use lote_shared::clock;
@@ -104,10 +105,8 @@ pub async fn collect_files(
         .iter()
         .filter(|pattern| !downloads.iter().any(|task| task.matched.contains(*pattern)))
     {
-        eprintln!(
-            "lote: no file matches `{pattern}`; `lote job files {job} TASK` lists what there is \
-             in wd/"
-        );
+        let command = labels::reword(&format!("`lote job files {job} TASK`"));
+        eprintln!("lote: no file matches `{pattern}`; {command} lists what there is in wd/");
     }
 
     let kept: Vec<String> = downloads
@@ -117,10 +116,10 @@ pub async fn collect_files(
         .collect();
     if !kept.is_empty() {
         let more = if kept.len() > NAMES_SHOWN_MAX { ", …" } else { "" };
+        let command = labels::reword(&format!("`lote job collect {job} PATTERN --to FOLDER`"));
         eprintln!(
             "lote: {} file(s) stay as they are, for they were changed here after the job was \
-             submitted: {}{more}; `lote job collect {job} PATTERN --to FOLDER` brings what the \
-             task has",
+             submitted: {}{more}; {command} brings what the task has",
             kept.len(),
             kept[..kept.len().min(NAMES_SHOWN_MAX)].join(", ")
         );

@@ -48,7 +48,7 @@ impl FromStr for PortMapping {
 
 #[derive(Debug, clap::Args)]
 pub struct ForwardArguments {
-    /// Id of the job, @NUMBER or @last
+    /// The job: @NUMBER, @last, its id or its name
     job: String,
     /// Port on the task's machine, or LOCAL:REMOTE, e.g. `9000:8888`
     #[arg(value_name = "[HERE:]PORT")]
@@ -72,7 +72,7 @@ pub struct ForwardArguments {
 pub async fn main(arguments: &ForwardArguments) -> anyhow::Result<()> {
     let ForwardArguments { job, ports: PortMapping { local, remote }, task, .. } = arguments;
     let client = Client::from_data_dir(&arguments.data_dir)?;
-    let job = &reference::resolve_exact(&client, job).await?;
+    let job = &reference::resolve_exact_or_name(&client, job).await?;
     let path =
         format!("/lote/jobs/{}/tasks/{}/ports/{remote}", encode_segment(job), encode_segment(task));
 

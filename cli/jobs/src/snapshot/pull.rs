@@ -13,7 +13,7 @@ use lote_api::submitter_folder::{
 use lote_client::api_error::UNKNOWN_ROUTE_CODES;
 use lote_client::common_options::{ClientOptions, client};
 use lote_client::error_report::{CodedMessage, command_error};
-use lote_client::jobs::reference;
+use lote_client::jobs::{labels, reference};
 use lote_client::{Client, encode_segment, error_code, error_status};
 use lote_shared::clock;
 use lote_shared::snapshots::write_back::{LedgerCache, WriteBack};
@@ -33,7 +33,7 @@ const POLL_INTERVAL_MAX: Duration = Duration::from_millis(300);
 
 #[derive(Debug, clap::Args)]
 pub struct PullArguments {
-    /// Id of the job, @NUMBER or @last; the job may be deleted
+    /// The job: @NUMBER, @last, its id or its name; the job may be deleted
     job: String,
     /// Write all stored results into this folder instead, also those that have come back already
     #[arg(long, value_name = "FOLDER")]
@@ -60,7 +60,7 @@ pub async fn main(
     PullArguments { job, to, restore, discard, common }: &PullArguments,
 ) -> anyhow::Result<()> {
     let client = client(common)?;
-    let run = RunResults::list_including_deleted(&client, job).await?;
+    let run = RunResults::list_including_deleted(&client, job, !*discard).await?;
     let job = &run.id.clone();
 
     if run.listing.runs.is_empty() {
@@ -77,7 +77,7 @@ pub async fn main(
         return output::print_result(
             common.output,
             &json!({ "discarded": job }),
-            &format!("the waiting results of job {job} are deleted"),
+            &format!("the waiting results of job {} are deleted", labels::label(job)),
         );
     }
 
@@ -103,7 +103,7 @@ pub async fn main(
         .map(|line| one_line(line))
         .collect();
     let text = if lines.is_empty() {
-        format!("job {job} has no stored results")
+        format!("job {} has no stored results", labels::label(job))
     } else {
         lines.join("\n")
     };
@@ -206,8 +206,17 @@ impl RunResults {
         Ok(RunResults { id: id.to_owned(), path, listing })
     }
 
-    async fn list_including_deleted(client: &Client, job: &str) -> anyhow::Result<RunResults> {
-        let id = &match reference::resolve_exact(client, job).await {
+    async fn list_including_deleted(
+        client: &Client,
+        job: &str,
+        takes_names: bool,
+    ) -> anyhow::Result<RunResults> {
+        let resolved = if takes_names {
+            reference::resolve_exact_or_name(client, job).await
+        } else {
+            reference::resolve_exact(client, job).await
+        };
+        let id = &match resolved {
             Ok(id) => id,
             // A deleted job's results keep its number.
             Err(error) => {

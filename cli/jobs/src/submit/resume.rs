@@ -11,7 +11,7 @@ use anyhow::{Context, ensure};
 use earlier_stages::EarlierStage;
 use lote_api::submission::{NextRun, ResumeTarget, Submission, SubmissionTasks};
 use lote_api::task_table::{TaskRow, TaskStatus};
-use lote_client::jobs::latest_runs;
+use lote_client::jobs::{labels, latest_runs};
 use lote_client::{Client, encode_segment, error_code};
 use lote_terminal::output::one_line;
 use lote_types::parse::array_ranges::NumberRange;
@@ -61,7 +61,8 @@ impl ResumedJob {
         let done = matcher.done;
         let remaining = task_set.tasks.count();
         eprintln!(
-            "lote: resuming {job}: {done} done, {} waiting or running, {remaining} to run",
+            "lote: resuming {}: {done} done, {} waiting or running, {remaining} to run",
+            labels::label(job),
             total - done - remaining
         );
 

@@ -44,7 +44,7 @@ pub async fn main(arguments: ShellArguments) -> anyhow::Result<ExitCode> {
 
     let client = client(&submit.common)?;
     if let Some(job) = attach {
-        let job = reference::resolve_exact(&client, &job).await?;
+        let job = reference::resolve_exact_or_name(&client, &job).await?;
         follow::task::wait_until_started(&client, &job, SHELL_TASK_ID).await?;
         return attach_terminal(
             &client,

@@ -10,10 +10,13 @@ Usage: lote COMMAND [OPTIONS]
   up --detach   Start a queue on this machine, which stays when you log out
   submit        Queue a command, once or for each input
   run           Run one command, and print its output
-  queue         List the jobs
+  queue         List the jobs; --watch keeps the list up to date
   logs          Print the output of a job
+  show          Show the state of a job, and why it waits or failed
+  wait          Wait for jobs to end
+  retry         Run the failed tasks of a job again
   cancel        End a job
-  job           Show, change, retry and wait for jobs
+  job           Change, hold, delete and clean up jobs
   shell         Open a shell on a machine of the cluster
   schedule      Run a command at set times
   status        Show the machines, and what is wrong

@@ -1,0 +1,13 @@
+//! Asks the user before a deletion.
+
+use std::io::Write;
+
+/// Asks a question on the terminal, and returns whether the answer is yes.
+pub(crate) fn ask(question: &str) -> anyhow::Result<bool> {
+    eprint!("{question} [y/N] ");
+    std::io::stderr().flush()?;
+
+    let mut answer = String::new();
+    std::io::stdin().read_line(&mut answer)?;
+    Ok(["y", "yes"].contains(&answer.trim().to_lowercase().as_str()))
+}
