@@ -1,14 +1,15 @@
 //! Shows up to three alerts above the job list. Each names a problem that needs a user's action,
 //! and links to a page that helps.
 
-use super::PageRequest;
 use super::format::count;
 use super::job_failures::result_text;
 use super::page_url::link;
 use super::specs::SpecRedaction;
+use super::{PageRequest, job_labels};
 use lote_coordinator::api::batch::BatchCaller;
 use lote_coordinator::api::native::health::{self, ProblemKind};
 use lote_coordinator::api::native::inspect::describe_wait;
+use lote_coordinator::api::native::job_names;
 use lote_coordinator::api::native::jobs::{JobListOrder, jobs_after};
 use lote_coordinator::api::native::status::StatusViewer;
 use lote_coordinator::api::retries;
@@ -52,14 +53,15 @@ fn cluster_alerts(request: &PageRequest) -> Vec<Alert> {
             _ => ("See cluster", "cluster"),
         };
         // Cut off the suggested command, which is meant for a terminal.
-        let text = problem.text.split(" (`").next().unwrap_or_default().to_owned();
+        let text = problem.text.split(" (`").next().unwrap_or_default();
+        let text = job_labels::reword(request, text);
         Alert { subject: String::new(), text, button: (name, link(&[page])) }
     };
     problems.map(to_alert).collect()
 }
 
-/// Maps each reason why jobs cannot start to the number of such jobs, the first job's id, and the
-/// button to show.
+/// Maps each reason why jobs cannot start to the number of such jobs, the first job's label, and
+/// the button to show.
 type BlockedJobsByReason = BTreeMap<String, (usize, String, (&'static str, String))>;
 
 #[derive(Default)]
@@ -79,6 +81,7 @@ impl JobProblems {
         redaction: &SpecRedaction,
     ) {
         let id = job.id.as_str();
+        let label = || job_names::label(cluster, caller, job).to_string();
         let groups = cluster.failure_groups(job.key).filter(|(.., tasks)| *tasks > 1);
         let is_retried = || {
             let next = JobId::new(&retries::retry_id(id, 1)).ok();
@@ -94,8 +97,7 @@ impl JobProblems {
             };
             let text = format!("{} tasks failed for one reason: {line}", count(tasks));
             let page = format!("{}?group={number}", link(&["jobs", id]));
-            self.failed
-                .push((tasks, Alert { subject: id.to_owned(), text, button: ("See why", page) }));
+            self.failed.push((tasks, Alert { subject: label(), text, button: ("See why", page) }));
         }
 
         if job.counts.active == 0
@@ -123,7 +125,8 @@ impl JobProblems {
                 _ => ("See job", link(&["jobs", id])),
             };
             let reason_text = describe_wait(cluster, caller, Some(job), &first.reason);
-            self.blocked.entry(reason_text).or_insert_with(|| (0, id.to_owned(), button)).0 += 1;
+            let reason_text = job_names::label_jobs(cluster, caller, &reason_text);
+            self.blocked.entry(reason_text).or_insert_with(|| (0, label(), button)).0 += 1;
         }
     }
 

@@ -2,6 +2,7 @@
 //! visitor.
 
 use super::format::counted;
+use super::job_labels;
 use super::layout::{self, HtmlPage};
 use super::page_url::link;
 use super::retry::retry_tasks;
@@ -97,12 +98,13 @@ pub async fn handle_action(
         Err(error) => {
             let status =
                 StatusCode::from_u16(error.status).unwrap_or(StatusCode::INTERNAL_SERVER_ERROR);
+            let message = job_labels::reword(&request, &error.text());
             if is_script {
                 return with_security_headers(HttpResponse::build(status))
-                    .json(json!({ "said": error.text() }));
+                    .json(json!({ "said": message }));
             }
 
-            let text = html! { h1 { "That was not done" } p.warning { (error.text()) } };
+            let text = html! { h1 { "That was not done" } p.warning { (message) } };
             layout::respond(
                 &request,
                 HttpResponse::build(status),
@@ -434,13 +436,16 @@ async fn retry(
         job: retry_job, tasks: count, waiting_again, still_skipped, warnings, ..
     } = retry_tasks(request, job, selection).await?;
 
+    let waiting_again: Vec<String> =
+        waiting_again.iter().map(|job| job_labels::label(request, job)).collect();
     let mut sentences = vec![format!("{} will run again.", task_count(count))];
     sentences.extend(
         (!waiting_again.is_empty())
             .then(|| format!("These jobs wait again: {}.", waiting_again.join(", "))),
     );
-    sentences
-        .extend(still_skipped.iter().map(|(job, reason)| format!("{job} stays skipped. {reason}")));
+    sentences.extend(still_skipped.iter().map(|(job, reason)| {
+        format!("{} stays skipped. {reason}", job_labels::label(request, job))
+    }));
     sentences.extend(warnings.iter().map(|warning| format!("Note: {warning}")));
 
     let text = sentences.join(" ");

@@ -3,6 +3,7 @@
 
 use super::format::{self, DisplayState, count, timestamp};
 use super::forms::copy_job;
+use super::job_labels;
 use super::job_overview::{self, OnlyTask};
 use super::job_tasks::TaskFilter;
 use super::jobs::{blocked_reason, estimate_time_left, is_over, job_wording, render_status};
@@ -17,6 +18,7 @@ use super::{
 use lote_api::resource_usage::SEES_NO_GPU_NOTE;
 use lote_coordinator::api::native::gpu_notes::has_task_without_gpu;
 use lote_coordinator::api::native::inspect::results_report;
+use lote_coordinator::api::native::job_names;
 use lote_coordinator::api::native::job_overview::display_name;
 use lote_coordinator::auth::rights::Right;
 use lote_core::state::{Cluster, JobRecord};
@@ -84,7 +86,7 @@ pub async fn page(request: &PageRequest, address: &PageUrl, id: &str) -> Option<
     let mut sections = vec![("head", section(|view| view.head())?), ("progress", progress)];
     if let Err(error) = request.check(Right::Read, id.as_str()) {
         sections.push(("closed", html! { p.note { (error.detail) } }));
-        return Some(HtmlPage::new(id.as_str(), sections));
+        return Some(HtmlPage::new(job_labels::label(request, id.as_str()), sections));
     }
 
     match address.get("view") {
@@ -121,7 +123,7 @@ pub async fn page(request: &PageRequest, address: &PageUrl, id: &str) -> Option<
         _ => return None,
     }
 
-    Some(HtmlPage::new(name, sections))
+    Some(HtmlPage::new(job_labels::label(request, &name), sections))
 }
 
 impl JobPageContext<'_> {
@@ -177,16 +179,20 @@ impl JobPageContext<'_> {
 
         html! {
             div.head {
-                h1 { (name.unwrap_or(id)) }
+                h1 { @if let Some(name) = name { (name) } @else { "@" (job.key.0) } }
                 p.note {
-                    "@" (job.key.0) " · "
+                    @if name.is_some() { "@" (job.key.0) } @else { "id " (id) }
+                    " · "
                     (render_status(self.cluster, job))
                     @if let Some(owner) = self.cluster.owner(job.key) { " · owner " (owner) }
                     " · pool " a href=(link(&["pools", job.spec.pool.as_str()])) { (job.spec.pool) }
                     " · priority " (job.spec.priority) " · created " (timestamp(job.created))
                     @if let Some(ended) = job.ended { " · ended " (timestamp(ended)) }
                     @if let Some(first) = first_run {
-                        " · retries " a href=(link(&["jobs", first.id.as_str()])) { (first.id) }
+                        " · retries "
+                        a href=(link(&["jobs", first.id.as_str()])) {
+                            (job_names::label(self.cluster, &request.visitor.caller, first))
+                        }
                     }
                     @for retry in self.cluster.runs(job.key).skip(1) {
                         " · " a href=(link(&["jobs", retry.id.as_str()])) { (retry.id) }

@@ -6,7 +6,9 @@ use super::page_url::{PageUrl, link};
 use super::wait_reasons::PageForecast;
 use super::{PageRequest, alerts, job_charts, job_overview, retried_tasks};
 use lote_api::job_overview::JobOverview;
+use lote_api::jobs::estimate_left_ms;
 use lote_coordinator::api::batch::BatchCaller;
+use lote_coordinator::api::native::job_names;
 use lote_coordinator::api::native::jobs::{self, JobCursor, JobListOrder, JobStatus, find};
 use lote_core::state::{Cluster, JobRecord};
 use lote_types::format::duration;
@@ -63,13 +65,24 @@ pub fn blocked_reason(
             job.spec.environment.iter().find(|variable| variable.name == AFTER_VARIABLE);
         let dependency = dependency.filter(|_| caller.may_read(cluster, job.id.as_str()));
         let dependency = dependency.map_or_else(String::new, |dependency| {
-            format!(" ({})", dependency.value.replace('\n', "; "))
+            let outcomes = dependency.value.lines();
+            let outcomes: Vec<String> =
+                outcomes.map(|outcome| label_outcome(cluster, caller, outcome)).collect();
+            format!(" ({})", outcomes.join("; "))
         });
         return Some(format!("Never started, because of how another job ended{dependency}"));
     }
 
     let is_stuck = job.counts.active > 0 && job.counts.running == 0 && !is_over(job);
     is_stuck.then(|| outlook.explain_wait(cluster, cluster.current_run(job)))?
+}
+
+/// Replaces the id in the outcome of a dependency, such as `align-56afa406: failed`, with a label.
+fn label_outcome(cluster: &Cluster, caller: &BatchCaller, outcome: &str) -> String {
+    let labelled = outcome.split_once(": ").and_then(|(id, rest)| {
+        Some(format!("{}: {rest}", job_names::label_by_id(cluster, caller, id)?))
+    });
+    labelled.unwrap_or_else(|| outcome.to_owned())
 }
 
 /// Describes the job's completion rate so far and the time left at that rate.
@@ -86,10 +99,8 @@ pub fn estimate_time_left(cluster: &Cluster, job: &JobRecord, now: Timestamp) ->
         0 => format!("{} an hour", count(done.saturating_mul(3_600_000) / took_ms)),
         per_minute => format!("{} a minute", count(per_minute)),
     };
-    let left_ms = u128::from(took_ms) * u128::from(remaining) / u128::from(done.max(1));
-    is_progressing.then(|| {
-        format!("{rate}, about {} left", duration(u64::try_from(left_ms).unwrap_or(u64::MAX)))
-    })
+    let left_ms = estimate_left_ms(took_ms, done, remaining)?;
+    is_progressing.then(|| format!("{rate}, about {} left", duration(left_ms)))
 }
 
 /// Parses a pagination token: the position in the job list at which a page begins.
@@ -279,7 +290,7 @@ fn render_list(
         } @else {
             p {
                 "No jobs here. "
-                code { "lote job submit --pool POOL -- /bin/echo hello" } " makes one."
+                code { "lote submit --pool POOL -- /bin/echo hello" } " makes one."
             }
         }
         (pagination_links(

@@ -120,7 +120,7 @@ pub fn respond(
                         a href=(link(&["help"])) { "Help" }
                     }
                     form role="search" action=(link(&["find"])) {
-                        input type="search" name="q" placeholder="Job, task, node …   /"
+                        input type="search" name="q" placeholder="Job, command, node …   /"
                             aria-label="Find a job, a task or a node";
                     }
                     details.menu {

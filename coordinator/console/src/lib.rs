@@ -19,6 +19,7 @@ mod forms;
 mod job;
 mod job_charts;
 mod job_failures;
+mod job_labels;
 mod job_overview;
 mod job_resources;
 mod job_tabs;

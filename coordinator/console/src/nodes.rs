@@ -4,7 +4,7 @@
 use super::format::{self, count, counted, node_class, optional_timestamp, timestamp};
 use super::layout::{FormAction, HtmlPage, button};
 use super::page_url::{PageUrl, encode, link};
-use super::{PageRequest, ROOT, task_inputs};
+use super::{PageRequest, ROOT, job_labels, task_inputs};
 use lote_api::inspect_pool_and_node::NodeDetails;
 use lote_api::wording;
 use lote_coordinator::api::batch::operations::Operation;
@@ -362,7 +362,8 @@ fn running_tasks_section(request: &PageRequest, details: &NodeDetails) -> Markup
                         tr {
                             th scope="row" {
                                 a href=(link(&["jobs", job, task])) {
-                                    (job) " › " (task_inputs::name_by_id(request, job, task))
+                                    (job_labels::label(request, job)) " › "
+                                    (task_inputs::name_by_id(request, job, task))
                                 }
                             }
                             td.number { (held.attempt) } td.number { (held.slots) }
@@ -398,7 +399,8 @@ fn recent_tasks_section(request: &PageRequest, node: &Value) -> Markup {
                         tr {
                             th scope="row" {
                                 a href=(link(&["jobs", job, task])) {
-                                    (job) " › " (task_inputs::name_by_id(request, job, task))
+                                    (job_labels::label(request, job)) " › "
+                                    (task_inputs::name_by_id(request, job, task))
                                 }
                             }
                             td { (text(&recent["taskState"])) }

@@ -62,7 +62,7 @@ impl Retryable {
 
 /// Renders the command that takes the place of a Retry button. `arguments` begin with the job.
 pub fn render_command_hint(request: &PageRequest, arguments: &str) -> Markup {
-    let command = format!("lote job retry {arguments}");
+    let command = format!("lote retry {arguments}");
     html! {
         @if request.visitor.may_act {
             p.instead {

@@ -5,7 +5,7 @@ use super::format::{state, timestamp};
 use super::layout::{FormAction, HtmlPage, button};
 use super::page_url::link;
 use super::specs::SpecRedaction;
-use super::{PageRequest, jobs};
+use super::{PageRequest, job_labels, jobs};
 use lote_coordinator::api::batch::access::AccessProperties;
 use lote_coordinator::api::batch::errors::{Code, Error};
 use lote_coordinator::api::batch::operations::Operation;
@@ -57,14 +57,15 @@ pub async fn page(request: &PageRequest) -> HtmlPage {
         @match response {
             Err(error) => { p.warning { (error.text()) } }
             Ok(response) => {
-                (render_list(response["value"].as_array().map(Vec::as_slice).unwrap_or_default()))
+                @let schedules = response["value"].as_array().map(Vec::as_slice);
+                (render_list(request, schedules.unwrap_or_default()))
             }
         }
     };
     HtmlPage::new("Schedules", vec![("schedules", html)])
 }
 
-fn render_list(schedules: &[Value]) -> Markup {
+fn render_list(request: &PageRequest, schedules: &[Value]) -> Markup {
     html! {
         @if schedules.is_empty() { p { "None. A schedule creates jobs at set times." } }
         @else {
@@ -91,7 +92,7 @@ fn render_list(schedules: &[Value]) -> Markup {
                     td { (render_time(&info["nextRunTime"])) }
                     td {
                         @if let Some(job) = info["recentJob"]["id"].as_str() {
-                            a href=(link(&["jobs", job])) { (job) }
+                            a href=(link(&["jobs", job])) { (job_labels::label(request, job)) }
                         }
                     }
                 } } }
@@ -186,10 +187,11 @@ async fn render_jobs(request: &PageRequest, id: &str) -> Markup {
     let account = request.visitor.caller.account;
     let row = |job: &Value| {
         let id = JobId::new(text(&job["id"])).ok()?;
+        let label = job_labels::label(request, id.as_str());
         request.console.api.engine.read(|cluster| {
             let job: &JobRecord = cluster.job_by_id(account, &id)?;
             Some(html! { tr {
-                th scope="row" { a href=(link(&["jobs", id.as_str()])) { (id) } }
+                th scope="row" { a href=(link(&["jobs", id.as_str()])) { (label) } }
                 td { (jobs::render_status(cluster, job)) }
                 td { (timestamp(job.created)) }
                 td { @if let Some(ended) = job.ended { (duration(ended.since_ms(job.created))) } }

@@ -1,59 +1,85 @@
-//! The search page: finds jobs, tasks, pools and nodes by name.
+//! The search page: finds jobs by name or command, and tasks, pools and nodes by name.
 
 use super::layout::HtmlPage;
 use super::nodes::for_each_node;
 use super::page_url::{PageUrl, link};
-use super::{PageRequest, task_inputs};
+use super::{PageRequest, job_labels, job_overview, task_inputs};
 use lote_api::wording;
-use lote_coordinator::api::native::job_overview;
+use lote_coordinator::api::batch::errors::Error;
+use lote_coordinator::api::native::job_search;
 use lote_core::state::{Cluster, JobRecord};
-use lote_types::model::{JobId, PoolKey, TaskId};
+use lote_types::model::{JobId, JobKey, PoolKey, TaskId};
 use maud::html;
+use std::cmp::Reverse;
 use std::ops::ControlFlow;
 
 /// Maximum number of hits of each kind.
 const HITS_MAX: usize = 50;
+/// Maximum length of a command in a hit, in characters.
+const COMMAND_CHARS_MAX: usize = 100;
 
 type SearchHits = Vec<(String, String)>;
 
-fn job_hit(job: &JobRecord) -> (String, String) {
-    (format!("job {}", job.id), link(&["jobs", job.id.as_str()]))
+fn job_hit(request: &PageRequest, job: JobKey) -> Option<(String, String)> {
+    let id = request.console.api.engine.read(|cluster| Some(cluster.job(job)?.id.to_string()))?;
+    let mut text = format!("job {}", job_labels::label(request, &id));
+    if let Some(command) = job_overview::read(request, job).command {
+        let is_cut = command.chars().nth(COMMAND_CHARS_MAX).is_some();
+        text.push_str(": ");
+        text.extend(command.chars().take(COMMAND_CHARS_MAX).chain(is_cut.then_some('…')));
+    }
+    Some((text, link(&["jobs", &id])))
 }
 
 fn task_hit(request: &PageRequest, (job, task): (JobId, TaskId)) -> (String, String) {
     let job = job.as_str();
     let task = task.as_str();
     (
-        format!("task {} of {job}", task_inputs::name_by_id(request, job, task)),
+        format!(
+            "task {} of {}",
+            task_inputs::name_by_id(request, job, task),
+            job_labels::label(request, job)
+        ),
         link(&["jobs", job, task]),
     )
 }
 
-/// Whether `query` is the job's number, or a part of its id, name or owner.
-fn is_match(request: &PageRequest, cluster: &Cluster, job: &JobRecord, query: &str) -> bool {
-    let matches_query = |text: &str| text.to_lowercase().contains(query);
-    // The check of rights is slow, so it comes only after the name has matched.
-    let has_name = cluster.job_name(job.key).is_some_and(matches_query)
-        && job_overview::display_name(cluster, &request.visitor.caller, job)
-            .is_some_and(matches_query);
-    has_name
-        || matches_query(job.id.as_str())
-        || cluster.owner(job.key).is_some_and(matches_query)
+/// Finds the jobs whose name, id or command contains `query`. Commands are compared as the visitor
+/// sees them, so a search cannot guess a secret that the console hides.
+async fn search_job_texts(request: &PageRequest, query: &str) -> Result<Vec<JobKey>, Error> {
+    let engine = &request.console.api.engine;
+    let is_listed = |cluster: &Cluster, job: &JobRecord| !cluster.is_part_of_another(job);
+    let shown_command = |job| Ok(job_overview::read(request, job).command);
+    job_search::search(
+        engine,
+        &request.visitor.caller,
+        query,
+        is_listed,
+        shown_command,
+        HITS_MAX + 1,
+    )
+    .await
+}
+
+/// Whether `query` is the job's number or id, or a part of its owner's name.
+fn is_match(cluster: &Cluster, job: &JobRecord, query: &str) -> bool {
+    job.id.as_str().eq_ignore_ascii_case(query)
+        || cluster.owner(job.key).is_some_and(|owner| owner.to_lowercase().contains(query))
         || query.trim_start_matches('@').parse() == Ok(job.key.0)
 }
 
-/// Finds the jobs that match `query`, and the tasks with exactly that name.
-async fn search_jobs(request: &PageRequest, query: &str) -> (SearchHits, SearchHits) {
+/// Finds the jobs for which [`is_match`] holds, and the tasks whose name is exactly `query`.
+async fn search_exact(request: &PageRequest, query: &str) -> (Vec<JobKey>, SearchHits) {
     let task = TaskId::new(query).ok();
-    let mut jobs = SearchHits::new();
+    let mut jobs = Vec::new();
     let mut tasks = Vec::new();
     let mut cursor = None;
 
     let scan = request.console.api.engine.read_in_batches(|cluster, budget| {
         let after: Option<JobId> = cursor.take();
         for job in cluster.jobs(request.visitor.caller.account, after.as_ref()) {
-            if jobs.len() <= HITS_MAX && is_match(request, cluster, job, query) {
-                jobs.push(job_hit(job));
+            if jobs.len() <= HITS_MAX && is_match(cluster, job, query) {
+                jobs.push(job.key);
             }
 
             let task = task.as_ref().filter(|_| tasks.len() <= HITS_MAX);
@@ -113,6 +139,7 @@ pub async fn page(request: &PageRequest, address: &PageUrl) -> HtmlPage {
     let query = address.get("q").trim().to_lowercase();
     let mut hits = SearchHits::new();
     let mut has_more = false;
+    let mut failure = None;
     if !query.is_empty() {
         // Look up a query of the form `job task` or `job/task` as a task.
         let exact_task = request.console.api.engine.read(|cluster| {
@@ -126,7 +153,15 @@ pub async fn page(request: &PageRequest, address: &PageUrl) -> HtmlPage {
         });
         hits.extend(exact_task.map(|ids| task_hit(request, ids)));
 
-        let (jobs, tasks) = search_jobs(request, &query).await;
+        let (mut jobs, tasks) = search_exact(request, &query).await;
+        match search_job_texts(request, &query).await {
+            Ok(found) => jobs.extend(found),
+            Err(error) => failure = Some(error.text()),
+        }
+        jobs.sort_by_key(|job| Reverse(*job));
+        jobs.dedup();
+
+        let jobs: SearchHits = jobs.into_iter().filter_map(|job| job_hit(request, job)).collect();
         for kind in [jobs, tasks, search_nodes(request, &query).await] {
             has_more |= kind.len() > HITS_MAX;
             hits.extend(kind.into_iter().take(HITS_MAX));
@@ -135,6 +170,9 @@ pub async fn page(request: &PageRequest, address: &PageUrl) -> HtmlPage {
 
     let html = html! {
         h1 { "Found for “" (address.get("q")) "”" }
+        @if let Some(failure) = failure {
+            p.warning { "The jobs could not be searched: " (failure) }
+        }
         @if hits.is_empty() {
             p { "Nothing has this name. A task of a certain job is found as JOB/TASK." }
         } @else { ul { @for (text, url) in &hits { li { a href=(url) { (text) } } } } }

@@ -5,7 +5,7 @@ use super::format::{self, count};
 use super::layout::{FormAction, HtmlPage, button};
 use super::page_url::{PageUrl, link};
 use super::retry::Retryable;
-use super::{PageRequest, task_inputs};
+use super::{PageRequest, job_labels, task_inputs};
 use futures::future::join_all;
 use lote_types::format::duration;
 use lote_types::model::{JobKey, NodeKey, TaskKey, Timestamp, task_directory};
@@ -156,7 +156,7 @@ pub async fn page(request: &PageRequest, address: &PageUrl) -> HtmlPage {
                         tr {
                             th scope="row" {
                                 a href=(link(&["jobs", &task.job, &task.task])) {
-                                    (task.job) " › "
+                                    (job_labels::label(request, &task.job)) " › "
                                     (task_inputs::name_by_id(request, &task.job, &task.task))
                                 }
                             }

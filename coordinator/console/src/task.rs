@@ -8,7 +8,7 @@ use super::results::{ResultFile, ResultLocation, preview};
 use super::retry::{self, Retryable};
 use super::specs::{self, SpecRedaction};
 use super::task_files::{self, TaskFileEntry};
-use super::{PageRequest, task_inputs};
+use super::{PageRequest, job_labels, task_inputs};
 use lote_api::inspect_job_and_task::{AttemptDetails, TaskDetails};
 use lote_api::resource_usage::MachineUse;
 use lote_api::wording;
@@ -113,7 +113,7 @@ pub async fn page(
         sections.insert(5, ("file", preview));
     }
 
-    Some(HtmlPage::new(format!("{name} of {job}"), sections))
+    Some(HtmlPage::new(format!("{name} of {}", job_labels::label(request, job)), sections))
 }
 
 fn render_head(
@@ -142,7 +142,7 @@ fn render_head(
     html! {
         div.head {
             h1 {
-                a href=(link(&["jobs", job])) { (job) }
+                a href=(link(&["jobs", job])) { (job_labels::label(request, job)) }
                 " › " (task_inputs::name_by_id(request, job, task))
             }
             p.note {
@@ -165,6 +165,7 @@ fn render_head(
             }
         }
         @if has_failed && retryable == Retryable::None {
+            @let job = job_labels::argument(request, job);
             (retry::render_command_hint(request, &format!("{job} --tasks {task}")))
         }
         @if let Some(code) = exit_code { p.warning { "The task ended with exit code " (code) "." } }
@@ -172,6 +173,7 @@ fn render_head(
             p.warning { (format::sentence(&redaction.redact(failure))) }
         }
         @if let Some(reason) = &details.waits_because {
+            @let reason = &job_labels::reword(request, reason);
             @if is_job_over { p.warning { "It never ran: " (format::sentence(reason)) "." } }
             @else { p.warning { "It waits: " (format::sentence(reason)) } }
         }

@@ -12,8 +12,10 @@ use super::jobs::pagination_links;
 use super::layout::HtmlPage;
 use super::page_url::{PageUrl, link};
 use super::wait_reasons::PageForecast;
-use draw::{Bar, JobLabel, ReservationBar, SPANS, Scale, TimelineRow};
+use draw::{Bar, BarHolder, ReservationBar, SPANS, Scale, TimelineRow};
 use lote_api::states::MemberState;
+use lote_coordinator::api::batch::BatchCaller;
+use lote_coordinator::api::native::job_names;
 use lote_coordinator::api::native::status::host_state;
 use lote_core::scheduling::{Forecast, TaskReservation};
 use lote_core::state::{Cluster, HostRecord, TaskPlace};
@@ -79,7 +81,8 @@ pub async fn page(request: &PageRequest, address: &PageUrl) -> Option<HtmlPage> 
     let mut blocks = 0;
     for machine in machines.iter().skip(from).take(ROWS_MAX) {
         let row = engine.read(|cluster| {
-            TimelineReader { cluster, account, now: outlook.now }.row(machine, forecast)
+            TimelineReader { cluster, caller: &request.visitor.caller, now: outlook.now }
+                .row(machine, forecast)
         });
         blocks += row.running.len();
         rows.push(row);
@@ -143,10 +146,10 @@ fn list_machines(
     matching.map(|hosts| TimelineMachine::from_hosts(cluster, &hosts)).collect()
 }
 
-/// Copies the timeline data that a visitor of `account` may see from the state.
+/// Copies the timeline data that `caller` may see from the state.
 struct TimelineReader<'a> {
     cluster: &'a Cluster,
-    account: AccountId,
+    caller: &'a BatchCaller,
     now: Timestamp,
 }
 
@@ -216,15 +219,18 @@ impl TimelineReader<'_> {
         Some(ReservationBar { holder: self.holder(reservation.job), bar })
     }
 
-    /// Returns a job's id and user for display. Both are hidden if the job belongs to another
+    /// Returns a job and its user for display. Both are hidden if the job belongs to another
     /// account.
-    fn holder(&self, job: JobKey) -> JobLabel {
-        match self.cluster.job(job).filter(|job| job.account == self.account) {
-            Some(record) => JobLabel {
-                job: Some(record.id.to_string()),
+    fn holder(&self, job: JobKey) -> BarHolder {
+        match self.cluster.job(job).filter(|job| job.account == self.caller.account) {
+            Some(record) => BarHolder {
+                job: Some((
+                    record.id.to_string(),
+                    job_names::label(self.cluster, self.caller, record),
+                )),
                 owner: self.cluster.owner(job).map(str::to_owned),
             },
-            None => JobLabel { job: None, owner: None },
+            None => BarHolder { job: None, owner: None },
         }
     }
 }

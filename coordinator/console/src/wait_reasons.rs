@@ -6,6 +6,7 @@ use super::jobs::is_over;
 use super::page_url::{PageUrl, link};
 use lote_api::jobs::QueuePosition;
 use lote_coordinator::api::native::inspect::describe_wait;
+use lote_coordinator::api::native::job_names;
 use lote_coordinator::api::native::jobs::{JobListOrder, find};
 use lote_coordinator::api::native::queue_position;
 use lote_core::scheduling::{Forecast, TaskReservation};
@@ -50,11 +51,13 @@ impl<'a> PageForecast<'a> {
     /// Explains why the next task of a job, or of one retry, waits.
     pub fn explain_wait(&self, cluster: &Cluster, run: &JobRecord) -> Option<String> {
         let first = self.reason(cluster, run.key)?;
-        Some(if Forecast::explains(&first) {
+        let caller = &self.request.visitor.caller;
+        let reason = if Forecast::explains(&first) {
             self.forecast(cluster).explain(cluster, run.key, &first)
         } else {
-            describe_wait(cluster, &self.request.visitor.caller, Some(run), &first)
-        })
+            describe_wait(cluster, caller, Some(run), &first)
+        };
+        Some(job_names::label_jobs(cluster, caller, &reason))
     }
 
     /// Renders when the job's next task starts, and the job's position in the queue.
@@ -181,9 +184,10 @@ impl<'a> PageForecast<'a> {
     }
 
     fn row(&self, cluster: &Cluster, job: &JobRecord, position: Option<&QueuePosition>) -> Markup {
+        let label = job_names::label(cluster, &self.request.visitor.caller, job);
         html! {
             tr {
-                th scope="row" { a href=(link(&["jobs", job.id.as_str()])) { (job.id) } }
+                th scope="row" { a href=(link(&["jobs", job.id.as_str()])) { (label) } }
                 td { (cluster.owner(job.key).unwrap_or_default()) }
                 td.number { (count(cluster.task_counts(job).active)) }
                 td { (self.render_start(cluster, job.key, position)) }

@@ -1,5 +1,5 @@
-//! `lote job clean`: lists the caller's ended jobs that match some filters, and deletes them after a
-//! confirmation. The coordinator decides which of them are still needed.
+//! `lote job clean`: lists the caller's ended jobs that match some filters, and deletes them after
+//! a confirmation. The coordinator decides which of them are still needed.
 
 use super::list::{self, JobListFilter, fetch_newest};
 use super::terminal_table;
@@ -37,10 +37,12 @@ pub struct CleanArguments {
     #[arg(long, value_delimiter = ',', value_parser = parse_ended_status, group = "filters")]
     state: Vec<JobStatus>,
     /// Only jobs with this in their name
-    #[arg(long, value_name = "TEXT", value_parser = NonEmptyStringValueParser::new(), group = "filters")]
+    #[arg(long, value_name = "TEXT", group = "filters")]
+    #[arg(value_parser = NonEmptyStringValueParser::new())]
     name: Option<String>,
     /// Only jobs with this in their name or command
-    #[arg(long, value_name = "TEXT", value_parser = NonEmptyStringValueParser::new(), group = "filters")]
+    #[arg(long, value_name = "TEXT", group = "filters")]
+    #[arg(value_parser = NonEmptyStringValueParser::new())]
     search: Option<String>,
     /// Only jobs that ended longer ago than this, e.g. 12h or 30d
     #[arg(long, value_name = "TIME", group = "filters")]

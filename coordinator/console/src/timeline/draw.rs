@@ -8,7 +8,7 @@ use crate::format::{counted, planned_time, state, timestamp};
 use crate::page_url::link;
 use crate::usage::chart::{COLORS, ChartUser, color, format_amount};
 use lote_types::format::{age, duration};
-use lote_types::model::Timestamp;
+use lote_types::model::{JobLabel, Timestamp};
 use maud::{Markup, html};
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -41,14 +41,14 @@ pub struct TimelineRow {
     /// The machine's state, if it takes no tasks.
     pub inactive_state: Option<&'static str>,
     pub drains_at: Option<Timestamp>,
-    pub running: Vec<(JobLabel, Vec<Bar>)>,
+    pub running: Vec<(BarHolder, Vec<Bar>)>,
     pub reserved: Option<ReservationBar>,
 }
 
 /// The job that holds or reserves a part of a machine.
-pub struct JobLabel {
-    /// The job's id; `None` for a job of another account.
-    pub job: Option<String>,
+pub struct BarHolder {
+    /// The job's id and label; `None` for a job of another account.
+    pub job: Option<(String, JobLabel)>,
     pub owner: Option<String>,
 }
 
@@ -62,12 +62,12 @@ pub struct Bar {
 }
 
 pub struct ReservationBar {
-    pub holder: JobLabel,
+    pub holder: BarHolder,
     /// The bar that shows the reservation; `None` if the planner has no start time.
     pub bar: Option<Bar>,
 }
 
-impl JobLabel {
+impl BarHolder {
     fn chart_user(&self) -> ChartUser {
         if self.job.is_some() {
             ChartUser::from_owner(self.owner.as_deref())
@@ -78,14 +78,14 @@ impl JobLabel {
 
     fn name(&self) -> String {
         match (&self.job, &self.owner) {
-            (Some(job), Some(owner)) => format!("{job} ({owner})"),
-            (Some(job), None) => job.clone(),
+            (Some((_, label)), Some(owner)) => format!("{label} ({owner})"),
+            (Some((_, label)), None) => label.to_string(),
             (None, _) => "a job of another account".to_owned(),
         }
     }
 
     fn page_url(&self) -> Option<String> {
-        self.job.as_deref().map(|job| link(&["jobs", job]))
+        self.job.as_ref().map(|(id, _)| link(&["jobs", id]))
     }
 }
 
@@ -183,7 +183,7 @@ struct Painter {
 
 /// Tasks of one job that are drawn as one shape with one label.
 struct TaskBlock<'a> {
-    holder: &'a JobLabel,
+    holder: &'a BarHolder,
     bars: Vec<Bar>,
     is_reserved: bool,
     /// The label is cut off here, where a reservation begins.
