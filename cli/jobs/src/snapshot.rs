@@ -12,6 +12,7 @@ pub mod pull;
 mod python_environments;
 pub mod scan;
 mod stored_snapshot;
+mod submission_notes;
 mod take_snapshot;
 pub mod upload;
 mod warnings;
@@ -187,8 +188,15 @@ pub async fn choose_placement(
     let Some(folder) = submission.process.folder.clone() else { return Ok(()) };
     let sync_patterns = options.sync_patterns(&folder)?;
 
-    let needs = JobRequirements::new(submission, policy);
-    let probe = probe_hosts::probe(client, person, submission, &folder, &needs).await?;
+    let mut needs = JobRequirements::new(submission, policy);
+    needs.is_on_local_disk = probe_hosts::is_on_local_disk(&folder);
+
+    let mut probe = probe_hosts::probe(client, person, submission, &folder, &needs).await?;
+    let takes_snapshot = needs.choose(&probe) == FolderPlacement::Snapshot;
+    if takes_snapshot {
+        probe.unseen = probe_hosts::find_unseen_jobs(client, submission, &folder).await?;
+    }
+
     let hosts = &probe.hosts[..];
     if hosts.iter().any(is_silent) {
         let message = format!(
@@ -215,12 +223,13 @@ pub async fn choose_placement(
     }
 
     let mut obstacle = None;
-    if needs.choose(&probe) == FolderPlacement::Snapshot {
+    if takes_snapshot {
         let has_alternative = policy == SnapshotPolicy::Auto
             && (probe.after.is_empty() || hosts.iter().any(lacks_folder));
         match list_snapshot(&folder, options, &probe, submission) {
             Ok(listing) => {
-                return upload_snapshot(client, listing, sync_patterns, &probe, submission).await;
+                return upload_snapshot(client, listing, sync_patterns, &needs, &probe, submission)
+                    .await;
             }
             Err(error) if has_alternative => {
                 obstacle = Some(format!("it cannot come along: {error:#}"))
@@ -407,6 +416,7 @@ async fn upload_snapshot(
     client: &Client,
     listing: SnapshotListing,
     sync_patterns: Vec<String>,
+    needs: &JobRequirements,
     probe: &FolderProbeResults,
     submission: &mut Submission,
 ) -> anyhow::Result<()> {
@@ -416,7 +426,8 @@ async fn upload_snapshot(
     );
 
     submission.process.folder = Some(listing.folder().display().to_string());
-    for warning in warnings::for_job(submission, &listing) {
+    let dependency_warning = submission_notes::dependency_warning(&probe.unseen);
+    for warning in warnings::for_job(submission, &listing).into_iter().chain(dependency_warning) {
         eprintln!("lote: warning: {warning}");
     }
 
@@ -425,11 +436,8 @@ async fn upload_snapshot(
     }
 
     let (snapshot, summary) = listing.upload(client, probe).await?;
-    let mut subject = display_path(&snapshot.folder.path);
-    if probe.hosts.iter().any(lacks_folder) {
-        subject = format!("{subject} is not on {}, so it", host_names(&probe.hosts, lacks_folder));
-    }
-    print_note(submission, &format!("{subject} comes along {summary}"));
+    let note = submission_notes::snapshot_note(&snapshot.folder.path, needs, probe, &summary);
+    print_note(submission, &note);
 
     submission.snapshot = Some(Snapshot { sync: sync_patterns, ..snapshot });
     Ok(())

@@ -1,7 +1,7 @@
 //! Requests about the folder from which a job was submitted: which machines can access it, and
 //! which task results were copied into it.
 
-use lote_types::model::{HostChoice, HostKey, Resources, TaskId, Timestamp};
+use lote_types::model::{HostChoice, HostKey, JobLabel, Resources, TaskId, Timestamp};
 use lote_types::protocol::folder::{Delivery, FolderVisibility};
 use lote_types::protocol::results_delivery::ResultDelay;
 use lote_types::protocol::snapshot_results::ResultOrigin;
@@ -18,6 +18,9 @@ pub const PROBE_PATH: &str = "/lote/folders/look";
 /// The query with which [`PROBE_PATH`] waits longer, and for all hosts. It is no member of
 /// [`FolderProbe`], because release 7732dae would refuse that.
 pub const WAIT_FOR_ALL_QUERY: &str = "patient=true";
+/// The query with which [`PROBE_PATH`] fills in [`FolderProbeResults::unseen`]. That reads from
+/// disk, so a client asks only for a job that takes a snapshot.
+pub const UNSEEN_JOBS_QUERY: &str = "unseen=true";
 
 /// The path that lists a job's [`FolderResults`]. A `GET` passes the name of the last known result
 /// in the parameter `after`. A `DELETE` discards the results that have not reached the folder.
@@ -71,6 +74,18 @@ pub struct FolderProbeResults {
     pub is_courier_silent: bool,
     /// The jobs whose results the new job's tasks will see, for [`Snapshot::after`].
     pub after: Vec<AwaitedResults>,
+    /// The jobs whose results the new job's tasks will not see, the newest first.
+    pub unseen: Vec<UnseenJob>,
+}
+
+/// An unfinished or undelivered job of the caller in the probed folder, above it or below it.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
+pub struct UnseenJob {
+    pub id: String,
+    pub label: JobLabel,
+    /// Whether the new job depends on it. It then runs in place, or in another folder.
+    pub is_dependency: bool,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]

@@ -47,6 +47,8 @@ pub struct JobRequirements {
     request: TaskResources,
     slots: u16,
     machines: usize,
+    /// Whether the job's folder is on a disk that no machine which joins later can mount.
+    pub is_on_local_disk: bool,
 }
 
 impl JobRequirements {
@@ -56,6 +58,7 @@ impl JobRequirements {
             request: submission.request.clone().unwrap_or_default(),
             slots: submission.slots.unwrap_or(1),
             machines: submission.nodes() as usize,
+            is_on_local_disk: false,
         }
     }
 
@@ -102,6 +105,23 @@ impl JobRequirements {
             && (probe.is_courier_silent || !self.needs_snapshot(probe, is_folder_missing))
     }
 
+    /// Whether the job has to wait for a machine that has not joined yet. The worker of the
+    /// submitting machine may be restarting, so it counts even while it is lost.
+    pub fn needs_new_machine(&self, probe: &FolderProbeResults) -> bool {
+        let own_lost = probe.lost.iter().filter(|host| host.is_own);
+        // A coordinator without a container is too old to list its hosts.
+        probe.container.is_some() && !self.can_run_on(probe.hosts.iter().chain(own_lost))
+    }
+
+    /// Whether the job takes a snapshot only because of machines that are too small for it.
+    pub fn fits_only_own_machine(&self, probe: &FolderProbeResults) -> bool {
+        let fitting = || probe.hosts.iter().filter(|host| self.fits(host));
+        self.policy == SnapshotPolicy::Auto
+            && probe.after.is_empty()
+            && self.can_run_on(fitting())
+            && fitting().all(|host| host.is_own && has_folder(host))
+    }
+
     fn needs_snapshot(
         &self,
         probe: &FolderProbeResults,
@@ -119,7 +139,8 @@ impl JobRequirements {
 
         let hosts = || probe.hosts.iter();
         if !hosts().any(|host| has_folder(host) && !host.is_own) {
-            return hosts().any(is_lacking);
+            return hosts().any(is_lacking)
+                || (self.is_on_local_disk && self.needs_new_machine(probe));
         }
 
         // The folder is shared, so the job stays on the hosts that have it, unless those are too
@@ -168,6 +189,7 @@ mod tests {
         };
         FolderProbeResults {
             hosts: [&SAME].into_iter().chain(others).zip(0..).map(host).collect(),
+            container: Some(String::new()),
             ..FolderProbeResults::default()
         }
     }
@@ -210,6 +232,42 @@ mod tests {
             let needs =
                 JobRequirements { request: demand, machines, ..needs(SnapshotPolicy::Auto) };
             assert_eq!(needs.choose(&sights(&others)), expected, "{needs:?} {others:?}");
+        }
+    }
+
+    #[test]
+    fn a_job_that_waits_for_a_new_machine_takes_a_snapshot_of_a_local_folder() {
+        for (count, is_on_local_disk, others, expected) in [
+            (0, true, &[][..], FolderPlacement::InPlace),
+            (1, true, &[], FolderPlacement::Snapshot),
+            (1, false, &[], FolderPlacement::InPlace),
+            (2, true, &[SAME], FolderPlacement::InPlace),
+        ] {
+            let request = TaskResources { resources: gpus(count), ..TaskResources::default() };
+            let needs =
+                JobRequirements { request, is_on_local_disk, ..needs(SnapshotPolicy::Auto) };
+            assert_eq!(needs.choose(&sights(others)), expected, "{needs:?} {others:?}");
+        }
+
+        let needs = JobRequirements { is_on_local_disk: true, ..needs(SnapshotPolicy::Auto) };
+        let mut probe = sights(&[]);
+        let own_host = std::mem::take(&mut probe.hosts);
+        assert_eq!(needs.choose(&probe), FolderPlacement::Snapshot, "no host has its label");
+
+        probe.lost = own_host;
+        assert_eq!(needs.choose(&probe), FolderPlacement::InPlace, "its own worker restarts");
+    }
+
+    #[test]
+    fn a_job_that_only_its_own_machine_fits_keeps_its_snapshot() {
+        let mut probe = sights(&[Missing]);
+        probe.hosts[0].size.resources = Some(gpus(2));
+
+        for (count, fits_only_own) in [(1, false), (2, true), (3, false)] {
+            let request = TaskResources { resources: gpus(count), ..TaskResources::default() };
+            let needs = JobRequirements { request, ..needs(SnapshotPolicy::Auto) };
+            assert_eq!(needs.choose(&probe), FolderPlacement::Snapshot);
+            assert_eq!(needs.fits_only_own_machine(&probe), fits_only_own, "{count} GPUs");
         }
     }
 

@@ -3,7 +3,9 @@
 use super::placement::{JobRequirements, is_silent};
 use anyhow::Context;
 use lote_api::submission::Submission;
-use lote_api::submitter_folder::{FolderProbe, FolderProbeResults, PROBE_PATH, WAIT_FOR_ALL_QUERY};
+use lote_api::submitter_folder::{
+    FolderProbe, FolderProbeResults, PROBE_PATH, UNSEEN_JOBS_QUERY, UnseenJob, WAIT_FOR_ALL_QUERY,
+};
 use lote_client::api_error::UNKNOWN_ROUTE_CODES;
 use lote_client::run_as_submitter::{self, VouchedSubmitter};
 use lote_client::{Client, error_code, outage_retry};
@@ -11,6 +13,24 @@ use lote_shared::machine_id;
 use lote_types::protocol::folder::marker_name;
 use std::fs::{self, File};
 use std::path::{Path, PathBuf};
+
+/// The `statfs` types of the file systems that several machines can mount.
+const SHARED_FILE_SYSTEMS: [u32; 14] = [
+    0x0000_6969, // NFS
+    0xFF53_4D42, // CIFS
+    0xFE53_4D42, // SMB2
+    0x6573_5546, // FUSE, as for sshfs and GlusterFS
+    0x0BD0_0BD0, // Lustre
+    0x4750_4653, // GPFS
+    0x1983_0326, // BeeGFS
+    0x00C3_6400, // Ceph
+    0x5346_414F, // OpenAFS
+    0x6B41_4653, // kAFS
+    0x0116_1970, // GFS2
+    0x7461_636F, // OCFS2
+    0xAAD7_AAEA, // PanFS
+    0x1803_1977, // WekaFS
+];
 
 /// A marker file that tells the submitter's folder apart from a copy or a cloned disk.
 struct MarkerFile(PathBuf);
@@ -40,9 +60,9 @@ pub async fn probe(
 
     // A lost host counts only if the job has to wait for it.
     if !requirements.can_run_on(results.hosts.iter()) {
-        results.hosts.extend(
-            results.lost.drain(..).filter(|host| is_silent(host) && requirements.fits(host)),
-        );
+        let awaited =
+            results.lost.extract_if(.., |host| is_silent(host) && requirements.fits(host));
+        results.hosts.extend(awaited);
     }
     Ok(results)
 }
@@ -69,15 +89,46 @@ fn prepare_probe(submission: &Submission, folder: &str) -> (FolderProbe, Option<
         id => vec![machine_id::with_name(&id), id],
     };
     let request = FolderProbe {
-        folder: folder.to_owned(),
         marker: marker.is_some().then_some(number),
         machine,
+        ..describe_job(submission, folder)
+    };
+    (request, marker)
+}
+
+/// A request without a marker, for which the coordinator asks no host.
+fn describe_job(submission: &Submission, folder: &str) -> FolderProbe {
+    FolderProbe {
+        folder: folder.to_owned(),
         pool: submission.pool.clone(),
         hosts: submission.hosts.clone().unwrap_or_default(),
         name: submission.name.clone().unwrap_or_default(),
         after: submission.start.after.clone(),
-    };
-    (request, marker)
+        ..FolderProbe::default()
+    }
+}
+
+/// Lists the jobs whose results the job would lack in a snapshot. Ask before the folder is read, or
+/// a job that ends in between would be neither listed nor in the snapshot.
+pub async fn find_unseen_jobs(
+    client: &Client,
+    submission: &Submission,
+    folder: &str,
+) -> anyhow::Result<Vec<UnseenJob>> {
+    let path = format!("{PROBE_PATH}?{UNSEEN_JOBS_QUERY}");
+    let mut unseen =
+        send_probe(client, None, &path, &describe_job(submission, folder)).await?.unseen;
+
+    // A job that is resumed sees its own earlier runs.
+    unseen.retain(|job| !job.id.eq_ignore_ascii_case(&submission.id));
+    Ok(unseen)
+}
+
+/// Whether a machine that joins later will lack the folder, and results can be written into it.
+pub fn is_on_local_disk(folder: &str) -> bool {
+    rustix::fs::access(folder, rustix::fs::Access::WRITE_OK).is_ok()
+        && rustix::fs::statfs(folder)
+            .is_ok_and(|disk| !SHARED_FILE_SYSTEMS.contains(&(disk.f_type as u32)))
 }
 
 /// Returns what the coordinator knows about a pool's hosts without asking them.

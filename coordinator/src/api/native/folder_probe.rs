@@ -6,21 +6,26 @@ use super::vouched_tasks::VouchedRequest;
 use crate::api::batch::errors::Error;
 use crate::api::batch::{BatchApi, BatchCaller, GuardedRoutes, RouteAccess, SignedJson};
 use crate::auth::rights::Right;
+use crate::engine::Engine;
 use crate::node_files::HostFiles;
 use actix_web::http::Method;
 use actix_web::{HttpRequest, HttpResponse, web};
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
 use lote_api::submitter_folder::{
-    FolderProbe, FolderProbeResults, HostProbeResult, HostSize, PROBE_PATH, WAIT_FOR_ALL_QUERY,
+    FolderProbe, FolderProbeResults, HostProbeResult, HostSize, PROBE_PATH, UNSEEN_JOBS_QUERY,
+    UnseenJob, WAIT_FOR_ALL_QUERY,
 };
+use lote_core::state::results::PendingJob;
 use lote_core::state::{Cluster, ClusterVersion, HostRecord, HostState};
 use lote_types::model::{HostKey, Machine, PoolId};
 use lote_types::protocol::folder::{
     FOLDER_PROTOCOL, FolderAction, FolderRequest, FolderResponse, FolderVisibility,
 };
+use lote_types::spec::folder_snapshot::AwaitedResults;
 use serde_json::Value;
 use std::collections::{BTreeMap, BTreeSet};
+use std::path::Path;
 use std::time::Duration;
 use tokio::time::{Instant, sleep, timeout_at};
 
@@ -62,9 +67,15 @@ async fn probe_folder(
             (CandidateHosts::new(cluster, &caller, &probe), cluster.clock(), after)
         });
 
+        let has_query = |wanted: &str| http.query_string().split('&').any(|pair| pair == wanted);
+        let unseen = if has_query(UNSEEN_JOBS_QUERY) {
+            find_unseen_jobs(&api.engine, &caller, &probe, &after)?
+        } else {
+            Vec::new()
+        };
+
         if let Some(marker) = probe.marker {
-            let waits_longer =
-                http.query_string().split('&').any(|pair| pair == WAIT_FOR_ALL_QUERY);
+            let waits_longer = has_query(WAIT_FOR_ALL_QUERY);
             let request = FolderRequest {
                 folder: probe.folder,
                 person,
@@ -93,10 +104,52 @@ async fn probe_folder(
             courier,
             is_courier_silent,
             after,
+            unseen,
         })
     };
 
     response.await.map_or_else(|error| refuse(&error), |results| HttpResponse::Ok().json(results))
+}
+
+/// Lists the caller's jobs in the probed folder, above it or below it, whose results a snapshot job
+/// will not see. Reads from disk, because only the tasks of a job in place name its folder.
+fn find_unseen_jobs(
+    engine: &Engine,
+    caller: &BatchCaller,
+    probe: &FolderProbe,
+    awaited: &[AwaitedResults],
+) -> Result<Vec<UnseenJob>, Error> {
+    let candidates: Vec<_> = engine.read(|cluster| {
+        let principal = caller.who(cluster);
+        let owner = (caller.account, principal.person());
+        let pending = cluster.unseen_jobs(owner, &probe.name, &probe.after, awaited);
+
+        let describe = |PendingJob { job, is_dependency }| {
+            let label = cluster.job_label(job);
+            let folder = job.spec.snapshot.as_ref().map(|snapshot| snapshot.folder.path.clone());
+            let unseen = UnseenJob { id: job.id.to_string(), label, is_dependency };
+            (unseen, folder, cluster.first_task(job.key))
+        };
+        pending.into_iter().map(describe).collect()
+    });
+
+    let own_folder = Path::new(&probe.folder);
+    let mut unseen = Vec::new();
+    for (job, snapshot_folder, first_task) in candidates {
+        let folder = match (snapshot_folder, first_task) {
+            (None, Some(task)) => {
+                engine.task_spec(caller.account, task)?.and_then(|spec| spec.process?.folder)
+            }
+            (folder, _) => folder,
+        };
+
+        if let Some(folder) = folder.as_deref().map(Path::new)
+            && (own_folder.starts_with(folder) || folder.starts_with(own_folder))
+        {
+            unseen.push(job);
+        }
+    }
+    Ok(unseen)
 }
 
 /// The hosts that matter to a new job.

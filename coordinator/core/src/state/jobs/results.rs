@@ -10,10 +10,12 @@ mod expiry;
 mod initial_contents;
 mod report;
 mod store_rule;
+mod unseen_jobs;
 
 pub use container_layout::{CONTAINER_PREFIX, DeliveryOutcome, StoredResult};
 pub use expiry::JobResults;
 pub use store_rule::{REASON_MAX, ResultSlot};
+pub use unseen_jobs::PendingJob;
 
 use crate::state::blobs::BlobContainer;
 use crate::state::records::SubtaskRecord;

@@ -34,16 +34,7 @@ impl Cluster {
 
         let mut awaited = Vec::new();
         for dependency in after {
-            let jobs: Vec<&JobRecord> = match &dependency.on {
-                DependencyTarget::Id(id) => self.job_by_id(account, id).into_iter().collect(),
-                DependencyTarget::Number(key) => self.job(*key).into_iter().collect(),
-                DependencyTarget::Singleton => self
-                    .jobs_in(account, JobFilter::Named(name), Timestamp(0), None)
-                    .map(|(_, job)| job)
-                    .take(SINGLETONS_MAX)
-                    .collect(),
-            };
-
+            let jobs = self.dependency_targets(account, name, dependency);
             let is_each = dependency.until == DependencyEvent::Each;
             awaited.extend(
                 jobs.into_iter()
@@ -53,6 +44,24 @@ impl Cluster {
         }
 
         awaited
+    }
+
+    /// The jobs that a dependency of a new job called `name` refers to.
+    pub(super) fn dependency_targets(
+        &self,
+        account: AccountId,
+        name: &str,
+        dependency: &JobDependency,
+    ) -> Vec<&JobRecord> {
+        match &dependency.on {
+            DependencyTarget::Id(id) => self.job_by_id(account, id).into_iter().collect(),
+            DependencyTarget::Number(key) => self.job(*key).into_iter().collect(),
+            DependencyTarget::Singleton => self
+                .jobs_in(account, JobFilter::Named(name), Timestamp(0), None)
+                .map(|(_, job)| job)
+                .take(SINGLETONS_MAX)
+                .collect(),
+        }
     }
 
     /// Returns the manifests of a snapshot's folder trees.
