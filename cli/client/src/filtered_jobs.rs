@@ -77,6 +77,7 @@ impl Client {
             totals.cancelled += response.cancelled;
             totals.refused += response.refused;
             totals.reasons.append(&mut response.reasons);
+            totals.with_pending_files.append(&mut response.with_pending_files);
 
             request.after = response.next;
             if request.after.is_none() {

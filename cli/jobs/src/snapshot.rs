@@ -2,6 +2,7 @@
 //! else in a snapshot (`docs/folder.md`).
 
 mod base_python;
+pub mod cancelled_files;
 pub mod doctor_folder;
 mod hash_cache;
 mod ignore_rules;

@@ -11,6 +11,7 @@ use lote_api::running_tasks::SignalRequest;
 use lote_client::jobs::latest_runs::LatestRuns;
 use lote_client::jobs::signal;
 use lote_client::{Client, encode_segment, error_code};
+use lote_jobs::snapshot::cancelled_files;
 use lote_jobs::submit::getopt::ValueKind::{Nothing, Value};
 use lote_jobs::submit::getopt::{OptionSpec, ignored, refused, works};
 use lote_types::model::SignalTarget;
@@ -205,6 +206,8 @@ fn is_already_ended(error: &anyhow::Error) -> bool {
 /// Asks the coordinator to cancel all jobs that match the filter.
 async fn cancel_jobs(client: &Client, filter: QueueFilter) -> anyhow::Result<()> {
     let response = client.cancel(filter).await?;
+    cancelled_files::wait_for(client, &response.with_pending_files).await;
+
     let mut lines = response.reasons;
     let unnamed = response.refused.saturating_sub(lines.len() as u64);
     if unnamed > 0 {

@@ -102,6 +102,10 @@ pub struct CancelResponse {
     pub refused: u64,
     /// The reasons for the first few refusals.
     pub reasons: Vec<String>,
+    /// The ids of the caller's cancelled jobs that ran in a snapshot, and whose files have yet to
+    /// reach their folder.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub with_pending_files: Vec<String>,
     /// The position at which to continue, if more jobs match. Repeat the request with this value.
     pub next: Option<JobCursor>,
 }

@@ -119,6 +119,8 @@ pub struct HostSize {
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub struct FolderResults {
+    /// `None` for a deleted job, and from a coordinator of an older release.
+    pub label: Option<JobLabel>,
     /// The copy of the submitter's folder in which the job runs; `None` if the job runs directly in
     /// that folder.
     pub snapshot: Option<Snapshot>,

@@ -12,6 +12,7 @@ use lote_client::jobs::latest_runs::{self, LatestRuns};
 use lote_client::jobs::{labels, reference, start_conditions};
 use lote_client::{Client, api_error, encode_segment, error_code};
 use lote_jobs::sent_files;
+use lote_jobs::snapshot::cancelled_files;
 use lote_terminal::output::{self, OutputFormat};
 use lote_types::spec::{DependencyTarget, StartChange};
 use serde_json::{Value, json};
@@ -131,6 +132,13 @@ impl JobAction {
         }
     }
 
+    /// Waits for the effects on the user's folder, after the action was applied to all `jobs`.
+    async fn settle(self, client: &Client, jobs: &[String]) {
+        if matches!(self, JobAction::Cancel) {
+            cancelled_files::wait_for(client, jobs).await;
+        }
+    }
+
     /// The action's name in JSON output.
     fn json_key(self) -> &'static str {
         match self {
@@ -243,6 +251,8 @@ async fn apply_to_one(
         &json!({ action.json_key(): job }),
         &format!("job {} {outcome}", labels::label(job)),
     )?;
+
+    action.settle(client, &[job.to_owned()]).await;
     Ok(ExitCode::SUCCESS)
 }
 
@@ -288,6 +298,8 @@ async fn apply_to_each(
     if output == OutputFormat::Json {
         output::print_result(output, &json!({ action.json_key(): succeeded }), "")?;
     }
+
+    action.settle(client, &succeeded).await;
     Ok(exit_code)
 }
 

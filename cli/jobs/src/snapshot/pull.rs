@@ -367,7 +367,7 @@ impl RunResults {
     }
 }
 
-fn is_hidden_or_missing(error: &anyhow::Error) -> bool {
+pub(super) fn is_hidden_or_missing(error: &anyhow::Error) -> bool {
     matches!(error_status(error), Some(403 | 404))
         || UNKNOWN_ROUTE_CODES.contains(&error_code(error))
 }

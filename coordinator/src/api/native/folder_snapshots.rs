@@ -210,6 +210,7 @@ fn describe(cluster: &Cluster, caller: &BatchCaller, job: &JobRecord) -> FolderR
         .and_then(|subtask| Some(subtask.failure.as_ref()?.message.clone()));
 
     FolderResults {
+        label: Some(cluster.job_label(job)),
         snapshot: job.spec.snapshot.as_deref().cloned(),
         is_busy: is_delivering || cluster.is_saving(job),
         runs: if has_snapshot {

@@ -74,7 +74,11 @@ async fn cancel_all(
     let mut outcomes = cancellations.buffered(CONCURRENT_PROPOSALS_MAX);
     while let Some(outcome) = outcomes.next().await {
         match outcome? {
-            JobCancelOutcome::Cancelled => summary.cancelled += 1,
+            JobCancelOutcome::Cancelled(key) => {
+                summary.cancelled += 1;
+                let pending = api.engine.read(|cluster| id_if_files_pending(cluster, caller, key));
+                summary.with_pending_files.extend(pending);
+            }
             JobCancelOutcome::AlreadyEnded => {}
             JobCancelOutcome::Refused(error) => {
                 summary.refused += 1;
@@ -92,7 +96,7 @@ async fn cancel_all(
 }
 
 enum JobCancelOutcome {
-    Cancelled,
+    Cancelled(JobKey),
     AlreadyEnded,
     Refused(Error),
 }
@@ -130,12 +134,22 @@ async fn cancel_job(
         force: false,
     };
     Ok(match api.engine.propose(caller.account, action).await? {
-        Ok(_) => JobCancelOutcome::Cancelled,
+        Ok(_) => JobCancelOutcome::Cancelled(key),
         Err(_) if !api.engine.read(|cluster| cluster.job(key).is_some_and(is_open)) => {
             JobCancelOutcome::AlreadyEnded
         }
         Err(refusal) => JobCancelOutcome::Refused(refusal.into()),
     })
+}
+
+/// Returns the id of the caller's own job, if files of its snapshot are on their way back.
+fn id_if_files_pending(cluster: &Cluster, caller: &BatchCaller, key: JobKey) -> Option<String> {
+    let job = cluster.job(key)?;
+    let is_pending =
+        |run: &JobRecord| cluster.is_saving(run) || cluster.has_waiting_results(run, None);
+    let is_callers = || cluster.exact_owner(key).as_ref() == caller.who(cluster).person();
+
+    (cluster.runs(key).any(is_pending) && is_callers()).then(|| job.id.to_string())
 }
 
 fn is_open(job: &JobRecord) -> bool {
