@@ -7,6 +7,7 @@ pub mod doctor_folder;
 mod hash_cache;
 mod ignore_rules;
 mod missing_program;
+mod needed_libc;
 mod placement;
 mod probe_hosts;
 pub mod pull;

@@ -4,11 +4,12 @@
 use super::ignore_rules::IGNORE_FILE;
 use super::python_environments::{self, RequiredFolders};
 use super::scan::{FolderScan, ScanPurpose};
-use super::{abbreviated_list, base_python, display_path, home_dir, upload, warnings};
+use super::{abbreviated_list, base_python, display_path, home_dir, needed_libc, upload, warnings};
 use anyhow::Context;
 use indicatif::DecimalBytes;
 use lote_api::submitter_folder::FolderProbeResults;
 use lote_client::Client;
+use lote_shared::c_library::libc_version;
 use lote_shared::snapshots::is_python_environment;
 use lote_shared::snapshots::write_back::folder_identity;
 use lote_types::spec::folder_snapshot::{SentTree, Snapshot, is_sendable_folder};
@@ -191,6 +192,10 @@ impl SnapshotListing {
             ),
         ];
 
+        let libc = libc_version()
+            .filter(|_| required.has_virtualenv)
+            .and_then(|installed| needed_libc::highest_version(&scans, installed));
+
         let mut trees = Vec::new();
         let mut bytes = 0;
         let mut new_bytes = 0;
@@ -226,7 +231,7 @@ impl SnapshotListing {
                 .and_then(|home| home.into_os_string().into_string().ok()),
             courier: probe.courier,
             interpreters: required.interpreters.into_iter().collect(),
-            libc: lote_shared::c_library::libc_version().filter(|_| required.has_virtualenv),
+            libc,
             ..Snapshot::default()
         };
         Ok((snapshot, summary))

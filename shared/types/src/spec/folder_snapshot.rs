@@ -46,7 +46,7 @@ pub struct Snapshot {
     /// The system's interpreters that the environments use.
     #[serde(skip_serializing_if = "is_default")]
     pub interpreters: Vec<String>,
-    /// The version of the C library for which the environments were built.
+    /// The version of glibc that the sent programs and libraries need, if a virtualenv is sent.
     pub libc: Option<(u32, u32)>,
     /// The storage container that holds the sent folders. The coordinator sets this field, and
     /// ignores its value in a request.

@@ -38,8 +38,8 @@ fn unmet_requirement(snapshot: &Snapshot) -> Option<String> {
     let (needed, installed) =
         snapshot.libc.zip(libc_version()).filter(|(needed, installed)| installed < needed)?;
     Some(format!(
-        "has glibc {}.{}, and the environment was made for {}.{}; submit from the oldest system, \
-         or use conda",
+        "has glibc {}.{}, and a program or library of the snapshot needs {}.{}; build the \
+         environment on the oldest system, or use conda",
         installed.0, installed.1, needed.0, needed.1
     ))
 }
