@@ -73,6 +73,13 @@ impl VouchedSubmitter {
         hosts.filter_map(|host| check_task_user(host, own_uid).err()).next()
     }
 
+    /// Whether at least one host runs all its tasks as the current user.
+    pub async fn any_host_runs_as_caller(client: &Client) -> bool {
+        let own_uid = rustix::process::geteuid().as_raw();
+        let hosts = find_members::hosts(client).await;
+        hosts.is_ok_and(|hosts| hosts.iter().any(|host| check_task_user(host, own_uid).is_ok()))
+    }
+
     fn find_among(
         hosts: &[HostStatusReport],
         own_uid: u32,
