@@ -83,8 +83,15 @@ pub fn refuse_key_folder(folder: &Path, remedy: &str) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Whether a folder entry contains keys and must not be sent. If so, prints a note.
+/// Whether a folder entry contains keys, or cannot be checked for them, and must not be sent. If
+/// so, prints a note.
 pub fn should_withhold(entry: &walkdir::DirEntry) -> bool {
+    let is_denied = |error: std::io::Error| error.kind() == std::io::ErrorKind::PermissionDenied;
+    if entry.file_type().is_dir() && entry.path().join(".").metadata().is_err_and(is_denied) {
+        eprintln!("lote: {} stays here: you may not enter it", entry.path().display());
+        return true;
+    }
+
     let has_keys = if entry.file_type().is_dir() {
         find_key_file(entry.path()).is_some()
     } else {

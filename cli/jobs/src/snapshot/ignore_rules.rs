@@ -63,7 +63,7 @@ impl IgnoreRules {
     pub fn exclusion(&self, path: &Path, is_folder: bool) -> Option<Exclusion> {
         let name = &*path.file_name()?.to_string_lossy();
         let is_top_folder = is_folder && path.parent() == Some(&self.root);
-        if (is_top_folder && is_conflicts_folder(name.as_bytes()))
+        if (is_folder && is_conflicts_folder(name.as_bytes()))
             || name.starts_with(MARKER_PREFIX)
             || name.starts_with(DRAFT_PREFIX)
         {

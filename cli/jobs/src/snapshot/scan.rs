@@ -51,6 +51,8 @@ pub struct FolderScan {
     pub environments: Vec<PathBuf>,
     /// The subfolders that are left out because the job cannot use them.
     pub unused: Vec<PathBuf>,
+    /// Whether a `.git` at any depth is left out.
+    pub lacks_repository: bool,
     /// The entries of a copy that a snapshot would leave out.
     excludable: Vec<(PathBuf, Exclusion)>,
 }
@@ -108,6 +110,7 @@ impl FolderScan {
             files: BTreeMap::new(),
             environments: Vec::new(),
             unused,
+            lacks_repository: false,
             excludable: Vec::new(),
         };
 
@@ -170,6 +173,7 @@ impl FolderScan {
             ScanPurpose::Copy => NEVER_COPIED.iter().any(|name| entry.file_name() == *name),
         };
 
+        self.lacks_repository |= is_left_out && entry.file_name() == ".git";
         if is_left_out
             || self.unused.iter().any(|folder| folder == entry.path())
             || withhold_credentials::should_withhold(entry)

@@ -101,6 +101,11 @@ impl SnapshotListing {
         &self.scans[0].root
     }
 
+    /// Whether the project's folder has a `.git`, at any depth, that is not sent.
+    pub fn lacks_repository(&self) -> bool {
+        self.scans[0].lacks_repository
+    }
+
     /// Whether a path lies in one of the snapshot's folders. It need not exist.
     pub fn covers(&self, path: &Path) -> bool {
         let canonical =

@@ -2,6 +2,7 @@
 //!
 //! Paths are found by their look, in any language, so the findings are warnings and never refusals.
 
+use super::ignore_rules::IGNORE_FILE;
 use super::python_environments::{self, normalize};
 use super::take_snapshot::SnapshotListing;
 use super::{abbreviated_list, display_path, first_command, first_program, home_dir, scan};
@@ -18,6 +19,7 @@ pub fn for_job(submission: &Submission, listing: &SnapshotListing) -> Vec<String
         outside_paths_warning(submission, listing),
         outside_output_warning(submission, listing),
         serial_tasks_warning(submission),
+        git_warning(submission, listing),
     ];
     listing
         .warnings(first_program(submission))
@@ -152,6 +154,30 @@ fn outside_output_warning(submission: &Submission, listing: &SnapshotListing) ->
     ))
 }
 
+fn git_warning(submission: &Submission, listing: &SnapshotListing) -> Option<String> {
+    let folder = listing.folder();
+    let (script, arguments) = script_and_arguments(submission, folder);
+    if !reads_repository(&arguments.join(" ")) && !script.as_deref().is_some_and(reads_repository) {
+        return None;
+    }
+
+    let remedy = if listing.lacks_repository() {
+        format!("a line `!.git` in {IGNORE_FILE} sends it")
+    } else {
+        let top = folder.ancestors().find(|ancestor| ancestor.join(".git").exists());
+        let top = top.filter(|top| *top != folder)?;
+        format!("submit from {}, with a line `!.git` in {IGNORE_FILE}", display_path(top))
+    };
+    Some(format!("the job uses git, and its snapshot lacks `.git`; {remedy}"))
+}
+
+/// Whether a command or script calls git for more than a repository that it creates itself.
+fn reads_repository(text: &str) -> bool {
+    let words: Vec<&str> = split_words(text).filter(|word| !word.is_empty()).collect();
+    let first_call = words.windows(2).find(|pair| pair[0] == "git");
+    first_call.is_some_and(|call| !["clone", "init"].contains(&call[1]))
+}
+
 /// Warns of tasks that run one at a time, because each often goes on from the checkpoint of the one
 /// before.
 fn serial_tasks_warning(submission: &Submission) -> Option<String> {
@@ -170,6 +196,18 @@ fn serial_tasks_warning(submission: &Submission) -> Option<String> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn calls_of_git_are_found_unless_the_job_makes_its_own_repository() {
+        for (text, expected) in [
+            ("echo $(git rev-parse HEAD) >commit", true),
+            ("check_output(['git', 'describe'])", true),
+            ("git clone $URL lib && git -C lib checkout v2", false),
+            ("# git pull first\npip install git+https://example.org/x", false),
+        ] {
+            assert_eq!(reads_repository(text), expected, "{text}");
+        }
+    }
 
     #[test]
     fn paths_above_the_folder_and_in_the_home_are_found() {

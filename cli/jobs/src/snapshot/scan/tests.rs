@@ -37,7 +37,7 @@ fn only_a_line_that_names_a_key_sends_it() {
         ("!./src/.aws", "src/.aws/key src/a.py"),
     ] {
         let root = project(
-            ".git/HEAD .netrc .ssh/id src/.aws/key src/a.py lote-conflicts/x",
+            ".git/HEAD .netrc .ssh/id src/.aws/key src/a.py lote-conflicts/x src/lote-conflicts/x",
             &[("", lines)],
         );
         assert_eq!(sent(&root, ScanPurpose::Snapshot), expected, "{lines:?}");
