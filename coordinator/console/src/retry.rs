@@ -1,5 +1,5 @@
-//! Retries tasks of a job from the console. A browser cannot prove a Unix identity, so tasks that
-//! ran as a user need `lote job retry`.
+//! Retries tasks of a job from the console. A browser can neither prove a Unix identity nor take a
+//! new snapshot, so tasks that ran as a user or in a snapshot need `lote job retry`.
 
 use super::PageRequest;
 use lote_api::retry::{RetryRequest, RetryResponse, RetrySelection};
@@ -44,6 +44,11 @@ impl Retryable {
         });
         let Some(runs) = runs else { return Retryable::None };
 
+        // The tasks would run with the old files, although the user has probably corrected them.
+        if runs.iter().any(|(run, _)| run.spec.snapshot.is_some()) {
+            return Retryable::None;
+        }
+
         for (run, task) in &runs {
             let spec = task.and_then(|task| engine.task_spec(caller.account, task).ok()?);
             if let Some(spec) = spec
@@ -66,7 +71,7 @@ pub fn render_command_hint(request: &PageRequest, arguments: &str) -> Markup {
     html! {
         @if request.visitor.may_act {
             p.instead {
-                "Its tasks run as their submitter, so retry from a terminal: "
+                "Retry from a terminal, so that the tasks run as you and with your current files: "
                 code { (command) } " "
                 button type="button" data-copy=(command) { "Copy" }
             }
