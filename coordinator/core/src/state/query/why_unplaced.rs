@@ -6,7 +6,7 @@
 use super::{ReadyPool, WaitReason};
 use crate::state::attempts::prepare_release::PreparationStatus;
 use crate::state::cluster::Cluster;
-use crate::state::index::{IndexedJob, IndexedPool, NodeRequirements};
+use crate::state::index::{IndexedJob, IndexedNode, IndexedPool, NodeRequirements};
 use crate::state::records::TaskRecord;
 use lote_types::model::{AllocationState, PoolState};
 
@@ -54,7 +54,8 @@ impl Cluster {
         if !accepting.has_gpu_type
             && let Some(gpu_type) = job.request().and_then(|demand| demand.gpu_type.clone())
         {
-            return WaitReason::NoGpuType { wanted: gpu_type };
+            let reason = self.explain_unsuited_workers(job, task, pool);
+            return reason.unwrap_or(WaitReason::NoGpuType { wanted: gpu_type });
         }
         if !accepting.is_prepared {
             return WaitReason::PreparationFailed { nodes: accepting.count };
@@ -65,7 +66,12 @@ impl Cluster {
             return WaitReason::NoNodeForManager;
         }
 
-        self.explain_lack_of_room(job, task, pool, &accepting, largest_slots)
+        match self.explain_lack_of_room(job, task, pool, &accepting, largest_slots) {
+            reason @ WaitReason::MachineTooSmall { .. } => {
+                self.explain_unsuited_workers(job, task, pool).unwrap_or(reason)
+            }
+            reason => reason,
+        }
     }
 
     fn survey_accepting_nodes(
@@ -123,13 +129,31 @@ impl Cluster {
 
         let is_too_old =
             nodes.any(|node| self.accepts_tasks(node) && self.matches_host_choice(job, node));
-        if !is_too_old {
-            WaitReason::NoChosenHost
-        } else if job.record.spec.snapshot.is_some() {
-            WaitReason::NoMounts
-        } else {
-            WaitReason::OldWorkers
-        }
+        if is_too_old { unsuited_worker_reason(job) } else { WaitReason::NoChosenHost }
+    }
+
+    /// Explains the wait of a task if a machine is large enough for it, but that machine's worker
+    /// cannot run it.
+    fn explain_unsuited_workers(
+        &self,
+        job: &IndexedJob,
+        task: &TaskRecord,
+        pool: &IndexedPool,
+    ) -> Option<WaitReason> {
+        let is_large_enough = |node: &IndexedNode| {
+            let has = self.resource_accounting.total_resources(node.record.host);
+            let needs = self.claimed_on(job, task.key, job.node_requirements(task), node);
+            needs.is_some_and(|needs| needs.fit_in(&has)) && self.has_gpu_type(job, node)
+        };
+
+        let mut nodes = pool.nodes.iter().filter_map(|key| self.nodes.get(*key));
+        let is_held_back = nodes.any(|node| {
+            self.accepts_tasks(node)
+                && self.matches_host_choice(job, node)
+                && !self.has_worker_for(job, node)
+                && is_large_enough(node)
+        });
+        is_held_back.then(|| unsuited_worker_reason(job))
     }
 
     /// Explains the wait of a task that some node suits: by the machines' resources, its owner's
@@ -190,4 +214,8 @@ impl Cluster {
             _ => WaitReason::Dispatching,
         }
     }
+}
+
+fn unsuited_worker_reason(job: &IndexedJob) -> WaitReason {
+    if job.record.spec.snapshot.is_some() { WaitReason::NoMounts } else { WaitReason::OldWorkers }
 }

@@ -231,7 +231,7 @@ impl fmt::Display for WaitReason {
                  has the reasons",
             ),
             WaitReason::NoMounts => f.write_str(
-                "no machine that it may use can mount its folder; `lote host list` has the reasons",
+                "no machine that suits it can mount its folder; `lote host list` has the reasons",
             ),
             WaitReason::OldWorkers => f.write_str(
                 "the workers of its pool are too old for Slurm's scripts, terminals and warning \
