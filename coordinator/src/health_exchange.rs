@@ -3,6 +3,7 @@
 
 use crate::auth::CLOCK_SKEW_MAX_MS;
 use crate::chunks::copies_status::CopiesStatus;
+use crate::replaced_coordinators::ReplacedCoordinators;
 use crate::replication::{CLOCK_OFF_MS, Replica, UploadSpaceCheck};
 use lote_shared::chunks::CHUNK;
 use lote_shared::chunks::store::DiskReservation;
@@ -26,6 +27,7 @@ pub struct OwnHealth {
     replica: Arc<Replica>,
     disk_space: Arc<UploadSpaceCheck>,
     copies: CopiesStatus,
+    replaced: ReplacedCoordinators,
 }
 
 impl OwnHealth {
@@ -34,7 +36,12 @@ impl OwnHealth {
         disk_space: Arc<UploadSpaceCheck>,
         copies: CopiesStatus,
     ) -> OwnHealth {
-        OwnHealth { replica, disk_space, copies }
+        OwnHealth { replica, disk_space, copies, replaced: ReplacedCoordinators::default() }
+    }
+
+    /// The coordinators that this one has replaced. Other coordinators are not told about them.
+    pub(crate) fn replaced(&self) -> &ReplacedCoordinators {
+        &self.replaced
     }
 
     pub fn condition(&self) -> CoordinatorCondition {

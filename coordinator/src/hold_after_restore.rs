@@ -25,11 +25,16 @@ pub fn mark(folder: &Path) -> io::Result<()> {
     File::open(folder)?.sync_all()
 }
 
+/// Whether no coordinator has started on the folder since its restore.
+pub fn is_marked(folder: &Path) -> io::Result<bool> {
+    folder.join(MARKER_FILE).try_exists()
+}
+
 /// Holds the open jobs if the folder has the mark.
 pub(crate) async fn hold_jobs(engine: &Engine, folder: &Path) -> Result<(), Error> {
     let marker = folder.join(MARKER_FILE);
     let failed = |source| Error::Folder { path: marker.clone(), source };
-    if !marker.try_exists().map_err(failed)? {
+    if !is_marked(folder).map_err(failed)? {
         return Ok(());
     }
 

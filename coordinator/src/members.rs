@@ -162,9 +162,7 @@ pub async fn initialise_cluster(
     }
 
     let own = own_member.admission();
-    let recorded =
-        engine.read(|cluster| cluster.member(&own.peer).and_then(|record| record.member));
-    if let Some(member) = sole_voter.filter(|_| recorded != sole_voter) {
+    if let Some(member) = engine.read(|cluster| founding_number(cluster, &own.peer, sole_voter)) {
         let admission = Box::new(own.clone());
         propose_with_retry(engine, Action::CoordinatorFounded { admission, member }).await??;
         if setup.settings.is_none() {
@@ -181,6 +179,17 @@ pub async fn initialise_cluster(
         .await??;
     }
     Ok(())
+}
+
+/// The number under which the coordinator `peer` is about to replace all others; `None` if the
+/// state already knows it as `sole_voter`.
+pub(crate) fn founding_number(
+    cluster: &Cluster,
+    peer: &str,
+    sole_voter: Option<MemberId>,
+) -> Option<MemberId> {
+    let recorded = cluster.member(peer).and_then(|record| record.member);
+    if recorded == sole_voter { None } else { sole_voter }
 }
 
 /// Removes all workers except `own` from the state. Used when a cluster started by `lote up` is

@@ -21,10 +21,14 @@ pub const CLUSTER_FILE: &str = "cluster.json";
 pub const CA_FILE: &str = "ca.pem";
 pub const JOINABLE_FILE: &str = "joinable.json";
 pub const ACCOUNT_FILE: &str = "account.json";
+/// Marks the folder of a coordinator that the cluster of its machine's worker does not list.
+pub const SUPERSEDED_FILE: &str = "superseded";
 /// Where commands look for the cluster if no folder is named.
 pub const DEFAULT_DATA_DIR: &str = ".lote";
 /// The data folder of `lote-coordinator.service`.
 pub const SERVICE_DATA_DIR: &str = "/var/lib/lote/coordinator";
+/// The data folder of `lote-worker.service`.
+pub const SERVICE_WORKER_DIR: &str = "/var/lib/lote/worker";
 
 /// Explains [`is_skipped`].
 const SKIPPED_REASON: &str =

@@ -7,6 +7,7 @@ use anyhow::Context;
 use lote_api::credentials::access_token::AccessTokenClaims;
 use lote_shared::ca_bundle;
 use lote_shared::sign_in::CoordinatorUrls;
+use lote_types::model::Person;
 use std::collections::BTreeMap;
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -18,6 +19,8 @@ pub use crate::released_paths::env_file::*;
 pub const ENV_FILE: &str = "lote.env";
 /// The `lote.env` of a stopped coordinator whose cluster has other coordinators.
 pub const STOPPED_ENV_FILE: &str = "stopped.lote.env";
+const OPERATOR_ELSEWHERE_ADVICE: &str =
+    "run this command as an ordinary user, or as root on the machine of a running coordinator";
 
 /// The variable of `lote.env` that lists the other coordinators, each as `BATCH_URL,BLOB_URL`, with
 /// spaces between them.
@@ -171,6 +174,12 @@ fn read_error_message(path: &Path, error: &std::io::Error) -> String {
         return message;
     }
 
+    if path.with_file_name(data_dir::SUPERSEDED_FILE).exists() {
+        return format!(
+            "the coordinator of {folder} was replaced or removed; {OPERATOR_ELSEWHERE_ADVICE}"
+        );
+    }
+
     if path.parent() == Some(Path::new(SERVICE_DATA_DIR))
         && path.with_file_name(ACCOUNT_FILE).exists()
     {
@@ -195,10 +204,37 @@ fn read_error_message(path: &Path, error: &std::io::Error) -> String {
         );
     }
 
+    if path.parent().is_some_and(data_dir::is_unavailable)
+        && let Some(message) = lab_machine_message()
+    {
+        return message;
+    }
+
     format!(
         "no cluster seems to run here: there is no {file}; start one with `lote up` or `lote up \
          --detach`, or name its folder with --data-dir or LOTE_DATA_DIR"
     )
+}
+
+/// Explains why a command has found no cluster on a machine of a lab; `None` on other machines.
+fn lab_machine_message() -> Option<String> {
+    let has_worker = data_dir::is_member(Path::new(data_dir::SERVICE_WORKER_DIR));
+    if !has_worker && !data_dir::is_member(Path::new(SERVICE_DATA_DIR)) {
+        return None;
+    }
+
+    let message = if rustix::process::geteuid().as_raw() < Person::FIRST_USER {
+        format!("this machine's lab signs in only ordinary users; {OPERATOR_ELSEWHERE_ADVICE}")
+    } else if has_worker {
+        "this machine's worker signs users in, but does not answer; `systemctl status \
+         lote-worker` shows why"
+            .to_owned()
+    } else {
+        "this machine has a lab's coordinator, but no worker to sign users in; an operator adds \
+         one with the line that `lote service invite --trust` prints"
+            .to_owned()
+    };
+    Some(message)
 }
 
 #[cfg(test)]

@@ -6,7 +6,7 @@ use rustix::io::{FdFlags, fcntl_setfd};
 use std::convert::Infallible;
 use std::ffi::OsString;
 use std::fs;
-use std::io::{PipeReader, Write};
+use std::io::{BufRead, IsTerminal, PipeReader, Read, Write};
 use std::os::fd::AsRawFd;
 use std::os::unix::process::CommandExt;
 use std::process::Command;
@@ -31,12 +31,18 @@ pub fn hide_argument(option: &str, variable: &str, command_length: usize) -> any
 
 /// Prefix of the pipe descriptor that replaces a token.
 const PIPE_PREFIX: &str = "pipe:";
+/// Stands for a token that arrives on standard input.
+const STANDARD_INPUT: &str = "-";
+const TOKEN_BYTES_MAX: u64 = 16 * 1024;
 
 /// Returns the join token that a member was started with. Tasks of the same user can read a
 /// process's original arguments and environment, so the process re-executes itself without the
 /// token and receives it through a pipe.
 pub fn take_token(argument: Option<String>) -> anyhow::Result<Option<String>> {
     let Some(argument) = argument else { return Ok(None) };
+    if argument == STANDARD_INPUT {
+        return read_token_line().map(Some);
+    }
     if let Some(pipe) = argument.strip_prefix(PIPE_PREFIX) {
         let descriptor: u32 = pipe.parse().context("--join names no pipe")?;
         let token = fs::read_to_string(format!("/proc/self/fd/{descriptor}"))
@@ -76,6 +82,18 @@ fn pipe_with_token(token: &str) -> anyhow::Result<PipeReader> {
     writer.write_all(token.as_bytes()).context("handing the token over")?;
     fcntl_setfd(&reader, FdFlags::empty()).context("handing the token over")?;
     Ok(reader)
+}
+
+fn read_token_line() -> anyhow::Result<String> {
+    let input = std::io::stdin().lock();
+    if input.is_terminal() {
+        eprint!("Paste the join token: ");
+    }
+
+    let mut line = String::new();
+    input.take(TOKEN_BYTES_MAX).read_line(&mut line).context("reading the token")?;
+    anyhow::ensure!(!line.trim().is_empty(), "--join -: standard input has no token");
+    Ok(line.trim().to_owned())
 }
 
 /// Splits an option's value from the other arguments. Words after `--` belong to the task's

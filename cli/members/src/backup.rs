@@ -15,6 +15,7 @@ pub(crate) mod rotation;
 mod schedule;
 
 use crate::locked_data_dir::LockedDataDir;
+use crate::saved_membership::{self, SavedCoordinator};
 use anyhow::{Context, bail, ensure};
 use futures::{StreamExt, TryStreamExt};
 use lote_client::api_error::UNKNOWN_ROUTE_CODES;
@@ -141,15 +142,17 @@ pub fn backup(arguments: BackupArguments) -> anyhow::Result<ExitCode> {
 }
 
 pub fn restore(arguments: RestoreArguments) -> anyhow::Result<ExitCode> {
-    let (info, cluster) = restore_backup(&arguments.source, &arguments.data_dir)?;
-    let code = print_summary(arguments.output, "restored", &info)?;
+    let backup = VerifiedBackup::open(&arguments.source)?;
+    backup.restore_into(&arguments.data_dir, |_| Ok(()))?;
+
+    let code = print_summary(arguments.output, "restored", &backup.info)?;
     if arguments.output == OutputFormat::Text {
-        print_held_jobs(&cluster);
+        print_held_jobs(&backup.cluster);
     }
     Ok(code)
 }
 
-fn print_held_jobs(cluster: &Cluster) {
+pub(crate) fn print_held_jobs(cluster: &Cluster) {
     let mut jobs = cluster.jobs_to_hold_after_restore().peekable();
     if jobs.peek().is_none() {
         return;
@@ -379,7 +382,59 @@ async fn fetch_chunk(client: &Client, store: &ChunkStore, id: ChunkId) -> anyhow
     Ok(group.commit()?)
 }
 
-fn restore_backup(source: &Path, data_dir: &Path) -> anyhow::Result<(BackupInfo, Cluster)> {
+/// A backup whose state and settings match their hashes. Its content is checked as it is copied.
+pub(crate) struct VerifiedBackup {
+    folder: PathBuf,
+    info: BackupInfo,
+    cluster: Cluster,
+}
+
+impl VerifiedBackup {
+    pub fn open(folder: &Path) -> anyhow::Result<VerifiedBackup> {
+        let info = read_verified_info(folder)?;
+        let (_, _, cluster) = read_snapshot(&folder.join(SNAPSHOT_FILE))?;
+        Ok(VerifiedBackup { folder: folder.to_owned(), info, cluster })
+    }
+
+    pub fn folder(&self) -> &Path {
+        &self.folder
+    }
+
+    pub fn created(&self) -> &str {
+        &self.info.created
+    }
+
+    pub fn state_hash(&self) -> &str {
+        &self.info.state_hash
+    }
+
+    pub fn cluster(&self) -> &Cluster {
+        &self.cluster
+    }
+
+    /// The settings of the coordinator that made the backup; `None` for `lote up`.
+    pub fn membership(&self) -> anyhow::Result<Option<SavedCoordinator>> {
+        saved_membership::read_membership(&self.folder)
+    }
+
+    /// Fills a data folder. `adjust` may change it before a cluster can start on it.
+    pub fn restore_into(
+        &self,
+        data_dir: &Path,
+        adjust: impl FnOnce(&LockedDataDir) -> anyhow::Result<()>,
+    ) -> anyhow::Result<()> {
+        let destination = LockedDataDir::open_to_fill(data_dir)?;
+        let filled = fill_data_dir(&destination, &self.folder, &self.info, &self.cluster)
+            .and_then(|()| adjust(&destination))
+            .and_then(|()| destination.set_filled());
+        filled.with_context(|| {
+            format!("{} cannot be started until it is restored in full", data_dir.display())
+        })
+    }
+}
+
+/// Reads a backup's description, and compares the files that it names with their hashes.
+fn read_verified_info(source: &Path) -> anyhow::Result<BackupInfo> {
     let path = source.join(INFO_FILE);
     let text = fs::read(&path).with_context(|| {
         format!(
@@ -411,15 +466,7 @@ fn restore_backup(source: &Path, data_dir: &Path) -> anyhow::Result<(BackupInfo,
             "{name} in the backup is damaged: its hash is {actual}, not {expected}"
         );
     }
-
-    let (_, _, cluster) = read_snapshot(&source.join(SNAPSHOT_FILE))?;
-    let destination = LockedDataDir::open_to_fill(data_dir)?;
-    let filled = fill_data_dir(&destination, source, &info, &cluster)
-        .and_then(|()| destination.set_filled());
-    filled.with_context(|| {
-        format!("{} cannot be started until it is restored in full", data_dir.display())
-    })?;
-    Ok((info, cluster))
+    Ok(info)
 }
 
 fn fill_data_dir(

@@ -138,6 +138,7 @@ impl CoordinatorSetup {
     async fn prepare(mut settings: CoordinatorSettings) -> anyhow::Result<CoordinatorSetup> {
         let token = settings.join.as_deref().map(JoinToken::parse).transpose()?;
         let data_dir = LockedDataDir::open(&settings.data_dir)?;
+        check_not_superseded(&data_dir)?;
         data_dir.remove_env()?;
         let guess = choose_address(&mut settings, &data_dir);
 
@@ -232,6 +233,17 @@ impl CoordinatorSetup {
             data_dir.path().display()
         );
     }
+}
+
+fn check_not_superseded(data_dir: &LockedDataDir) -> anyhow::Result<()> {
+    let mark = data_dir.path().join(lote_client::data_dir::SUPERSEDED_FILE);
+    ensure!(
+        !mark.try_exists()?,
+        "this coordinator was replaced or removed, and would run its old jobs again; to start it \
+         anyway, delete {}",
+        mark.display()
+    );
+    Ok(())
 }
 
 /// Returns the membership that the data folder has saved. If it has none, joins with `token`.

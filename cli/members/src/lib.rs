@@ -13,6 +13,7 @@ pub mod down;
 mod guessed_address;
 pub mod https;
 pub mod init;
+mod leave_cluster;
 mod local_networks;
 pub mod locked_data_dir;
 pub mod member_settings;

@@ -9,6 +9,7 @@
 //!            joinable.json   id, authority and port, once started with --allow-join
 //!            personal.json   the settings of a cluster that `lote up --detach` has created
 //!            process.json    the process of the latest `lote up`, for `lote down`
+//!            lote.pid        the id of that process, for systemd
 //!            lote.log        the log of `lote up --detach`;
 //!                            `lote.log.1` is that of the start before
 //!            coordinator/    identity, raft, state, chunks
@@ -34,6 +35,9 @@ const ACCOUNT_NAME: &str = "lote";
 const KEY_BYTES: usize = 64;
 /// Marker file in a folder that `lote restore` has not finished.
 const RESTORE_MARKER_FILE: &str = "restore-unfinished";
+/// What a folder without data may contain: the files of a start that found no cluster there, and
+/// the folder that a new file system has.
+const DATALESS_ENTRIES: [&str; 4] = ["lock", "format-version", ".gitignore", "lost+found"];
 
 /// The default data folder of a worker. The path includes the machine's name, because machines may
 /// share home folders. Root uses `/var/lib`, because the users that tasks run as cannot enter
@@ -57,7 +61,7 @@ impl LockedDataDir {
     pub fn open(path: &Path) -> anyhow::Result<LockedDataDir> {
         let folder = LockedDataDir::lock(path)?;
         ensure!(
-            !folder.path.join(RESTORE_MARKER_FILE).exists(),
+            !is_half_restored(&folder.path),
             "{0} has a part of a backup alone, as `lote restore` has not come to its end; run it \
              again with --data-dir {0}",
             folder.path.display()
@@ -69,20 +73,14 @@ impl LockedDataDir {
     /// [filled](LockedDataDir::set_filled), and an interrupted restore can be repeated.
     pub fn open_to_fill(path: &Path) -> anyhow::Result<LockedDataDir> {
         let error_context = || format!("making {}", path.display());
-        if !path.join(RESTORE_MARKER_FILE).exists() {
+        if !is_half_restored(path) {
             if !path.exists() {
                 create_traversable(path).with_context(error_context)?;
                 fs::set_permissions(path, Permissions::from_mode(0o700))
                     .with_context(error_context)?;
             }
 
-            let mut entries =
-                fs::read_dir(path).with_context(|| format!("reading {}", path.display()))?;
-            ensure!(
-                entries.next().is_none(),
-                "{} is not empty; choose another --data-dir",
-                path.display()
-            );
+            ensure!(!has_data(path)?, "{} is not empty; choose another --data-dir", path.display());
 
             File::create_new(path.join(RESTORE_MARKER_FILE))
                 .and_then(|_| sync_directory(path))
@@ -202,6 +200,27 @@ impl LockedDataDir {
     }
 }
 
+/// Whether a restore has begun to fill the folder, and has not finished.
+pub(crate) fn is_half_restored(path: &Path) -> bool {
+    path.join(RESTORE_MARKER_FILE).exists()
+}
+
+/// Whether a restore into this folder could overwrite anything of value.
+pub(crate) fn has_data(path: &Path) -> anyhow::Result<bool> {
+    let context = || format!("reading {}", path.display());
+    if !path.try_exists().with_context(context)? {
+        return Ok(false);
+    }
+
+    for entry in fs::read_dir(path).with_context(context)? {
+        let name = entry.with_context(context)?.file_name();
+        if !DATALESS_ENTRIES.iter().any(|dataless| name == *dataless) {
+            return Ok(true);
+        }
+    }
+    Ok(false)
+}
+
 pub(super) fn remove_if_exists(path: &Path) -> anyhow::Result<()> {
     match fs::remove_file(path) {
         Err(error) if error.kind() != std::io::ErrorKind::NotFound => {
@@ -286,13 +305,15 @@ mod tests {
     fn half_a_restore_is_not_started_and_can_be_repeated() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("new");
+        // A service that finds no cluster in its folder leaves a lock there.
+        LockedDataDir::open(&path).unwrap();
         for _ in 0..2 {
             LockedDataDir::open_to_fill(&path).unwrap();
             let refused = LockedDataDir::open(&path).unwrap_err().to_string();
             assert!(refused.contains("run it again with --data-dir"), "{refused}");
         }
         LockedDataDir::open_to_fill(&path).unwrap().set_filled().unwrap();
-        LockedDataDir::open(&path).unwrap();
+        LockedDataDir::open(&path).unwrap().account().unwrap();
         assert!(
             LockedDataDir::open_to_fill(&path).unwrap_err().to_string().contains("is not empty")
         );

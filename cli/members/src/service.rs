@@ -12,16 +12,18 @@ mod invite;
 mod machine_survey;
 mod personal_queue;
 mod plan;
+mod restore;
 mod running_members;
 pub(crate) mod settings_watch;
+mod superseded;
 mod system_tools;
 
 use crate::member_settings::{CoordinatorArguments, WorkerArguments};
-use anyhow::ensure;
+use anyhow::{bail, ensure};
 use lote_client::secret_arguments;
 use lote_coordinator::join::token::JoinToken;
 use machine_survey::Survey;
-use plan::{InstallRequest, InstallStep};
+use plan::{InstallPlan, InstallRequest, InstallStep};
 use std::path::Path;
 use std::process::ExitCode;
 
@@ -35,6 +37,8 @@ pub enum ServiceCommand {
     Install(InstallArguments),
     /// Print the line that adds machines to the lab.
     Invite(invite::InviteArguments),
+    /// As root: make this machine the first machine of a lab that is lost, from its backup.
+    Restore(restore::RestoreArguments),
     /// Undo `install`, and keep all data. As root, this ends the tasks on this machine.
     Uninstall {
         /// Print the steps, and change nothing
@@ -51,9 +55,20 @@ pub enum ServiceCommand {
 
 #[derive(Debug, clap::Args)]
 pub struct InstallArguments {
-    /// Join the cluster of this token, as a worker or as a coordinator, whichever the token is for
+    /// Join the cluster of this token, as a worker or as a coordinator, whichever the token is for.
+    /// With `-`, the token is read from standard input
     #[arg(long, env = "LOTE_JOIN", value_name = "TOKEN")]
     join: Option<String>,
+    #[command(flatten)]
+    options: SetUpOptions,
+    /// For a personal queue, after `--`: options of `lote up`
+    #[arg(last = true, value_name = "OPTION")]
+    up_options: Vec<String>,
+}
+
+/// The options that `install` and `restore` share.
+#[derive(Debug, clap::Args)]
+struct SetUpOptions {
     /// Name or address by which other machines reach this one [default: as for `lote coordinator`
     /// and `lote worker`]
     #[arg(long, value_name = "HOST")]
@@ -64,9 +79,18 @@ pub struct InstallArguments {
     /// Print the steps, and change nothing
     #[arg(long)]
     dry_run: bool,
-    /// For a personal queue, after `--`: options of `lote up`
-    #[arg(last = true, value_name = "OPTION")]
-    up_options: Vec<String>,
+}
+
+impl SetUpOptions {
+    fn check(&self) -> anyhow::Result<()> {
+        if let Some(host) = &self.advertise {
+            ensure!(
+                crate::up_settings::is_host(host),
+                "--advertise {host}: give a name or an address, without a port"
+            );
+        }
+        Ok(())
+    }
 }
 
 pub fn main(command: ServiceCommand) -> anyhow::Result<ExitCode> {
@@ -74,6 +98,11 @@ pub fn main(command: ServiceCommand) -> anyhow::Result<ExitCode> {
     match command {
         ServiceCommand::Install(arguments) if is_root => install(arguments),
         ServiceCommand::Install(arguments) => personal_queue::install(&arguments),
+        ServiceCommand::Restore(arguments) if is_root => restore::main(arguments),
+        ServiceCommand::Restore(_) => bail!(
+            "only root can restore a lab; run this command with sudo. `lote restore` restores a \
+             personal queue"
+        ),
         ServiceCommand::Uninstall { dry_run } if is_root => uninstall(dry_run),
         ServiceCommand::Uninstall { dry_run } => personal_queue::uninstall(dry_run),
         ServiceCommand::Invite(arguments) => invite::main(&arguments),
@@ -84,34 +113,34 @@ pub fn main(command: ServiceCommand) -> anyhow::Result<ExitCode> {
 }
 
 fn install(arguments: InstallArguments) -> anyhow::Result<()> {
-    let token = secret_arguments::take_token(arguments.join)?
-        .as_deref()
-        .map(JoinToken::parse)
-        .transpose()?;
+    let InstallArguments { join, options, up_options } = arguments;
+    let token = secret_arguments::take_token(join)?.as_deref().map(JoinToken::parse).transpose()?;
     ensure!(
-        arguments.up_options.is_empty(),
+        up_options.is_empty(),
         "options after `--` are for a personal queue; those of a lab go into \
          /etc/default/lote-coordinator and /etc/default/lote-worker"
     );
-    if let Some(host) = &arguments.advertise {
-        ensure!(
-            crate::up_settings::is_host(host),
-            "--advertise {host}: give a name or an address, without a port"
-        );
-    }
+    options.check()?;
 
     let _lock = system_tools::lock()?;
     let survey = Survey::collect()?;
     let request =
-        InstallRequest { token, advertise: arguments.advertise, links_slurm: !arguments.no_slurm };
+        InstallRequest { token, advertise: options.advertise, links_slurm: !options.no_slurm };
     let plan = plan::install(&survey, &request)?;
-    for note in &plan.notes {
-        eprintln!("lote: {note}");
+    run_plan(&plan, options.dry_run)?;
+
+    if options.dry_run {
+        if plan.awaits_join {
+            println!(
+                "The cluster's answer to the join decides about this machine's coordinator: it \
+                 runs only if the cluster lists it."
+            );
+        }
+        return Ok(());
     }
 
-    run_steps(&plan.steps, arguments.dry_run)?;
-    if arguments.dry_run {
-        return Ok(());
+    if plan.awaits_join {
+        run_plan(&plan::coordinator_after_join(&survey, superseded::is_marked()?)?, false)?;
     }
 
     println!("Lote runs on this machine, and starts at boot.");
@@ -136,6 +165,13 @@ fn uninstall(dry_run: bool) -> anyhow::Result<()> {
         install_paths::BACKUP_DIR
     );
     Ok(())
+}
+
+fn run_plan(plan: &InstallPlan, dry_run: bool) -> anyhow::Result<()> {
+    for note in &plan.notes {
+        eprintln!("lote: {note}");
+    }
+    run_steps(&plan.steps, dry_run)
 }
 
 fn run_steps(steps: &[InstallStep], dry_run: bool) -> anyhow::Result<()> {

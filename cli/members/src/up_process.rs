@@ -3,12 +3,15 @@
 use crate::locked_data_dir::LockedDataDir;
 use crate::saved_membership;
 use anyhow::Context;
+use lote_client::private_file::write_private;
 use lote_keeper::process_stat::ProcessStat;
 use rustix::process::{Pid, Signal, getpid, kill_process};
 use serde::{Deserialize, Serialize};
 use std::path::Path;
 
 const PROCESS_FILE: &str = "process.json";
+/// Holds the bare process id, by which systemd finds the process of `lote up --detach`.
+pub const PID_FILE: &str = "lote.pid";
 
 /// A process id alone could mean another process: after a crash, after a reboot, or on another
 /// machine that shares the folder.
@@ -23,7 +26,8 @@ impl UpProcess {
     pub fn record(folder: &LockedDataDir) -> anyhow::Result<()> {
         let process = UpProcess::from_pid(getpid().as_raw_nonzero().get())
             .context("/proc does not list this process")?;
-        saved_membership::write(folder, PROCESS_FILE, &process)
+        saved_membership::write(folder, PROCESS_FILE, &process)?;
+        write_private(&folder.path().join(PID_FILE), format!("{}\n", process.id).as_bytes())
     }
 
     /// The `lote up` that runs on this folder and on this machine.

@@ -6,6 +6,7 @@
 //! while systemd shuts the machine down.
 
 use crate::discover;
+use crate::leave_cluster;
 use crate::locked_data_dir::LockedDataDir;
 use crate::member_settings::{WorkerArguments, WorkerSettings};
 use crate::saved_membership::{self, SavedWorker};
@@ -17,13 +18,14 @@ use lote_coordinator::join::client::JoiningMember;
 use lote_coordinator::join::message::{ListedMember, check_name};
 use lote_coordinator::join::token::JoinToken;
 use lote_keeper::systemd_scope::is_machine_stopping;
-use lote_shared::network::{Multiaddr, PeerId, PeerIdentity, multiaddr};
+use lote_shared::network::{PeerId, PeerIdentity, multiaddr};
 use lote_types::model::{HostCapacity, MemberRole};
 use lote_worker::machine::address::AnnouncedAddress;
 use lote_worker::machine::{MachineResources, memory_mib};
+use lote_worker::session::coordinators;
 use lote_worker::transfer::swarm::Rates;
 use lote_worker::users::TaskUsers;
-use lote_worker::{Worker, WorkerConfig};
+use lote_worker::{Coordinator, Worker, WorkerConfig};
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::path::Path;
 use std::process::ExitCode;
@@ -70,7 +72,10 @@ pub(super) async fn run(
         (Some(saved), None) => saved,
         (Some(saved), Some(token)) if saved.tokens().contains(&token.id.to_string()) => saved,
         (previous, Some(token)) => {
-            join(&settings, &folder, &identity, &token, previous.as_ref()).await?
+            let previous = previous.as_ref();
+            let joined = request_join(&settings, &folder, &identity, &token, previous).await?;
+            save_join(&settings, &folder, &joined, previous).await?;
+            joined
         }
         (None, None) => bail!(
             "{} belongs to no cluster; join one with --join TOKEN (`lote token create` on a \
@@ -79,8 +84,7 @@ pub(super) async fn run(
         ),
     };
 
-    let coordinators =
-        saved.coordinators.iter().map(parse_coordinator).collect::<anyhow::Result<Vec<_>>>()?;
+    let coordinators = coordinators::to_serve(folder.path(), parse_coordinators(&saved)?);
     let capacity = host_capacity(&settings, folder.path())?;
     let machine = machine.offering(capacity.cores, capacity.memory_mib);
 
@@ -140,8 +144,8 @@ pub(super) async fn run(
     Ok(ExitCode::SUCCESS)
 }
 
-/// Joins the cluster, and saves the cluster's id and coordinators.
-pub(crate) async fn join(
+/// Asks the cluster to admit this worker. Changes nothing in the data folder.
+pub(crate) async fn request_join(
     settings: &WorkerSettings,
     folder: &LockedDataDir,
     identity: &PeerIdentity,
@@ -175,19 +179,36 @@ pub(crate) async fn join(
         );
     }
 
-    let saved = SavedWorker {
+    Ok(SavedWorker {
         name,
         cluster_id: response.cluster_id,
         coordinators: response.members,
         token: token.id.to_string(),
         earlier_tokens: previous.map(SavedWorker::tokens).unwrap_or_default(),
         authority: Some(token.authority),
-    };
-    saved.write(folder)?;
-    Ok(saved)
+    })
 }
 
-fn parse_coordinator(member: &ListedMember) -> anyhow::Result<(PeerId, Vec<Multiaddr>)> {
+/// Makes the data folder serve the cluster that has admitted it, and no other.
+pub(crate) async fn save_join(
+    settings: &WorkerSettings,
+    folder: &LockedDataDir,
+    joined: &SavedWorker,
+    previous: Option<&SavedWorker>,
+) -> anyhow::Result<()> {
+    let coordinators = parse_coordinators(joined)?;
+    let previously_joined = previous.map(parse_coordinators).transpose()?.unwrap_or_default();
+    let grace = Duration::from_millis(settings.grace_ms);
+
+    leave_cluster::leave_for(&coordinators, folder.path(), previously_joined, grace).await?;
+    joined.write(folder)
+}
+
+fn parse_coordinators(saved: &SavedWorker) -> anyhow::Result<Vec<Coordinator>> {
+    saved.coordinators.iter().map(parse_coordinator).collect()
+}
+
+fn parse_coordinator(member: &ListedMember) -> anyhow::Result<Coordinator> {
     let peer = member.peer.parse().with_context(|| format!("`{}` is no peer id", member.peer))?;
     Ok((peer, member.addresses.iter().filter_map(|address| address.parse().ok()).collect()))
 }

@@ -382,7 +382,7 @@ fn read_small_file(path: &Path) -> Result<Option<String>, Error> {
 }
 
 /// Replaces a small file atomically: a crash leaves either the old or the new text.
-pub(super) fn write_small_file(path: &Path, text: &str) -> Result<(), Error> {
+pub(crate) fn write_small_file(path: &Path, text: &str) -> Result<(), Error> {
     let temporary = path.with_extension("new");
     let parent = path.parent().unwrap_or(Path::new("."));
     File::create(&temporary)

@@ -72,6 +72,7 @@ impl Coordinator {
         let health = HealthChecks::start(&context)?;
         let versions = serve_build(&context)?;
         membership::register(&context, &own_member, &versions).await?;
+        health.watch_replaced_coordinators(&context);
         let leaving = membership::keep_raft_members(&context);
         let member_publisher = membership::publish(&context, own_member, discovery.publisher);
 
@@ -171,6 +172,12 @@ impl HealthChecks {
         let serving = health_exchange::serve(network.accept(Protocol::Condition)?, own.clone());
         background.spawn("telling others what is wrong here", serving);
         Ok(HealthChecks { upload_space, copies_status, own })
+    }
+
+    /// Call this after [`membership::register`], which writes down the replaced coordinators.
+    fn watch_replaced_coordinators(&self, context: &StartContext) {
+        let watching = self.own.replaced().clone().watch(context.config.data_dir.clone());
+        context.background.spawn("calling replaced coordinators", watching);
     }
 }
 

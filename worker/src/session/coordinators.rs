@@ -25,6 +25,33 @@ const CHECKSUM_BYTES: usize = 32;
 /// The maximum number of coordinators to remember from the hints of non-leaders.
 const HINTS_MAX: usize = 32;
 
+/// The coordinators that the worker of this data folder serves: those of the leader's last list.
+/// `joined` are the coordinators at the time of the join. Once a list is stored, they only add
+/// addresses, because a coordinator that has been dropped since may run a cluster of its own.
+pub fn to_serve(directory: &Path, joined: Vec<Coordinator>) -> Vec<Coordinator> {
+    // `KnownCoordinators::open` reports a list that cannot be read.
+    let stored = read_file(&directory.join(FILE_NAME)).unwrap_or_default();
+    let mut served = parse_coordinators(&stored);
+    if served.is_empty() {
+        return joined;
+    }
+
+    for (peer, addresses) in &joined {
+        if let Some(known) = served.get_mut(peer) {
+            add_missing(known, addresses);
+        }
+    }
+    served.into_iter().collect()
+}
+
+/// Deletes the stored list of a stopped worker, durably.
+pub fn forget(directory: &Path) -> io::Result<()> {
+    match fs::remove_file(directory.join(FILE_NAME)) {
+        Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
+        _ => File::open(directory)?.sync_all(),
+    }
+}
+
 #[derive(Debug)]
 struct MemberList {
     /// The addresses of each coordinator, in the order in which they were learnt.
@@ -57,22 +84,9 @@ impl KnownCoordinators {
             Vec::new()
         });
 
-        let mut coordinators: BTreeMap<PeerId, Vec<Multiaddr>> = BTreeMap::new();
-        for entry in
-            members::read(&stored).into_iter().filter(|entry| entry.role == PeerRole::Coordinator)
-        {
-            coordinators.insert(entry.peer, entry.addresses);
-        }
-
+        let mut coordinators = parse_coordinators(&stored);
         for (peer, addresses) in configured {
-            let entry = coordinators.entry(*peer).or_default();
-            entry.extend(
-                addresses
-                    .iter()
-                    .filter(|address| !entry.contains(address))
-                    .cloned()
-                    .collect::<Vec<_>>(),
-            );
+            add_missing(coordinators.entry(*peer).or_default(), addresses);
         }
 
         let state = MemberList { coordinators, workers: Vec::new(), stored };
@@ -153,6 +167,20 @@ impl KnownCoordinators {
             for address in addresses.iter().rev() {
                 self.network.add_address(*peer, address.clone());
             }
+        }
+    }
+}
+
+fn parse_coordinators(list: &[Member]) -> BTreeMap<PeerId, Vec<Multiaddr>> {
+    let coordinators =
+        members::read(list).into_iter().filter(|member| member.role == PeerRole::Coordinator);
+    coordinators.map(|member| (member.peer, member.addresses)).collect()
+}
+
+fn add_missing(known: &mut Vec<Multiaddr>, addresses: &[Multiaddr]) {
+    for address in addresses {
+        if !known.contains(address) {
+            known.push(address.clone());
         }
     }
 }
@@ -242,6 +270,23 @@ mod tests {
         assert_eq!(again.peers(), both);
         again.update_from_leader(new, &[member(new, PeerRole::Coordinator, &[])]);
         assert_eq!(again.state.lock().coordinators, BTreeMap::from([(new, vec![address(2)])]));
+    }
+
+    #[test]
+    fn a_dropped_coordinator_is_not_served_until_the_next_join() {
+        let folder = tempfile::tempdir().unwrap();
+        let [dropped, kept] = [(); 2].map(|()| PeerId::random());
+        let joined = vec![(dropped, vec![address(1)]), (kept, vec![address(2)])];
+        let served = || to_serve(folder.path(), joined.clone());
+        assert_eq!(served(), joined);
+
+        write_file(folder.path(), &[member(kept, PeerRole::Coordinator, &[address(3)])]).unwrap();
+        assert_eq!(served(), [(kept, vec![address(3), address(2)])]);
+
+        for _ in 0..2 {
+            forget(folder.path()).unwrap();
+            assert_eq!(served(), joined);
+        }
     }
 
     #[tokio::test]

@@ -3,9 +3,11 @@
 //! `install` runs this in a child with the service's user and variables. So the settings are read
 //! as the service reads them, and no file ever holds the token.
 
+use super::superseded;
 use crate::locked_data_dir::LockedDataDir;
 use crate::member_settings::{CoordinatorArguments, WorkerArguments};
 use crate::saved_membership::{self, SavedWorker};
+use crate::worker::{request_join, save_join};
 use lote_client::data_dir;
 use lote_coordinator::join::token::JoinToken;
 use lote_shared::network::PeerIdentity;
@@ -35,7 +37,13 @@ pub fn worker(arguments: WorkerArguments) -> anyhow::Result<()> {
     TaskUsers::choose(settings.task_users, data_dir.path()).map_err(anyhow::Error::msg)?;
 
     let identity = PeerIdentity::load_or_create(&data_dir.path().join("identity"))?;
-    let saved = saved_membership::read_membership::<SavedWorker>(data_dir.path())?;
-    crate::block_on(crate::worker::join(&settings, &data_dir, &identity, &token, saved.as_ref()))?
-        .map(drop)
+    let previous = saved_membership::read_membership::<SavedWorker>(data_dir.path())?;
+    let previous = previous.as_ref();
+
+    crate::block_on(async {
+        let joined = request_join(&settings, &data_dir, &identity, &token, previous).await?;
+        // Mark before saving, because a second run does not repeat a saved join.
+        superseded::mark_unless_listed(&joined.coordinators)?;
+        save_join(&settings, &data_dir, &joined, previous).await
+    })?
 }

@@ -5,14 +5,17 @@ use super::install_paths::{self, USER};
 use super::plan::InstallStep;
 use super::system_tools::{self, run, systemctl, tool};
 use super::{invite, machine_survey, running_members};
+use crate::backup::VerifiedBackup;
 use crate::locked_data_dir::remove_if_exists;
-use crate::saved_membership::{self, SavedWorker};
+use crate::saved_membership::{self, SavedCoordinator, SavedWorker};
 use crate::up_process::UpProcess;
 use anyhow::{Context, anyhow, ensure};
 use lote_api::status::{self, ClusterStatus};
 use lote_client::async_runtime::block_on_current_thread;
-use lote_client::{Client, data_dir, local_worker, sign_in};
+use lote_client::{Client, data_dir, find_members, local_worker, sign_in};
+use lote_coordinator::join::message::check_name;
 use lote_coordinator::join::token::JoinToken;
+use lote_coordinator::replaced_coordinators;
 use lote_shared::network::PeerIdentity;
 use lote_shared::sign_in::people_socket_name;
 use lote_shared::voucher::SOCKETS_FOLDER;
@@ -42,6 +45,12 @@ pub fn step(execute_step: &InstallStep) -> anyhow::Result<()> {
         InstallStep::StopProcess(_, id) => running_members::stop(*id, Signal::TERM),
         InstallStep::HandOverFolder => hand_over_folder(),
         InstallStep::CreateCluster => create_cluster(),
+        InstallStep::RestoreBackup(backup) => restore_backup(backup),
+        InstallStep::MarkSuccessor => {
+            Ok(replaced_coordinators::mark(&install_paths::coordinator_state_dir())?)
+        }
+        InstallStep::RemoveEarlierWorker => remove_earlier_worker(),
+        InstallStep::FinishRestore => remove_if_exists(Path::new(install_paths::RESTORE_MARKER)),
         InstallStep::Join(token) => join(token),
         InstallStep::JoinOwnCluster => join_own_cluster(),
         InstallStep::Start { role, restarts } => start(*role, *restarts),
@@ -125,7 +134,10 @@ pub fn prepare(role: MemberRole, token: Option<&JoinToken>) -> anyhow::Result<()
     if let Some(token) = token {
         command.env("LOTE_JOIN", token.text()?);
     }
-    run(command.args(["service", &format!("prepare-{role}")])).map(drop)
+
+    let notes = run(command.args(["service", &format!("prepare-{role}")]))?;
+    notes.lines().for_each(|note| println!("  {note}"));
+    Ok(())
 }
 
 /// Also checks the unit as systemd has loaded it, because files in `/etc/systemd` override ours.
@@ -175,6 +187,53 @@ fn create_cluster() -> anyhow::Result<()> {
     run(service_command(Coordinator)?.arg("init").args(name)).map(drop)
 }
 
+/// Restores the backup as the cluster's first coordinator, under this machine's name.
+fn restore_backup(folder: &Path) -> anyhow::Result<()> {
+    let name = read_settings(Coordinator)?.remove("LOTE_NAME");
+    let name = name.unwrap_or_else(saved_membership::machine_name);
+    check_name(&name).map_err(anyhow::Error::msg)?;
+
+    let backup = VerifiedBackup::open(folder)?;
+    let membership = backup.membership()?.context("the backup has no cluster's settings")?;
+
+    // The folder is open to operators, as in a new lab. Its files protect themselves.
+    claim_data_folder()?;
+    fs::create_dir_all(install_paths::member_dir(Coordinator))?;
+
+    backup.restore_into(install_paths::member_dir(Coordinator), |data_dir| {
+        SavedCoordinator { name, joined: None, ..membership }.write(data_dir)?;
+        let marker = Path::new(install_paths::RESTORE_MARKER);
+        system_tools::write(marker, backup.state_hash().as_bytes(), 0o644)
+    })
+}
+
+/// Removes each other worker that has the name of this machine's worker. Its node would keep the
+/// new worker from getting one.
+fn remove_earlier_worker() -> anyhow::Result<()> {
+    let name = read_worker_membership()?.name;
+    let peer = worker_peer()?;
+    let client = Client::for_own_coordinator(install_paths::member_dir(Coordinator))?;
+
+    block_on_current_thread(async {
+        for member in find_members::members(&client).await? {
+            if member.public.is_worker() && member.public.name == name && member.peer != peer {
+                client.delete(&format!("/lote/members/{}?force=true", member.peer)).await?;
+            }
+        }
+        anyhow::Ok(())
+    })?
+}
+
+fn read_worker_membership() -> anyhow::Result<SavedWorker> {
+    saved_membership::read_membership(install_paths::member_dir(Worker))?
+        .context("the worker has not joined")
+}
+
+fn worker_peer() -> anyhow::Result<String> {
+    let identity = install_paths::member_dir(Worker).join("identity");
+    Ok(PeerIdentity::load_or_create(&identity)?.peer().to_string())
+}
+
 fn join(token: &JoinToken) -> anyhow::Result<()> {
     let unit = install_paths::unit(token.role);
     let was_member = data_dir::is_member(install_paths::member_dir(token.role));
@@ -205,9 +264,7 @@ fn start(role: MemberRole, restarts: bool) -> anyhow::Result<()> {
         return wait_for(role, fetch_cluster_status).map(drop);
     }
 
-    let peer =
-        PeerIdentity::load_or_create(&install_paths::member_dir(Worker).join("identity"))?.peer();
-    let socket = Path::new(SOCKETS_FOLDER).join(people_socket_name(&peer.to_string()));
+    let socket = Path::new(SOCKETS_FOLDER).join(people_socket_name(&worker_peer()?));
 
     wait_for(role, || {
         ensure!(local_worker::is_listening(&socket), "the worker does not answer");
@@ -219,8 +276,7 @@ fn start(role: MemberRole, restarts: bool) -> anyhow::Result<()> {
 
 /// Joining uses another port than all later traffic, so a firewall may allow only the former.
 fn check_connection() -> anyhow::Result<()> {
-    let saved: SavedWorker = saved_membership::read_membership(install_paths::member_dir(Worker))?
-        .context("the worker has not joined")?;
+    let saved = read_worker_membership()?;
     let addresses = saved.coordinators.iter().flat_map(|coordinator| &coordinator.addresses);
     let endpoints: Vec<String> = addresses.filter_map(|address| host_and_port(address)).collect();
 

@@ -10,6 +10,8 @@ pub const BACKUP_DIR: &str = "/var/backups/lote";
 pub const BACKUP_SETTINGS: &str = "/etc/default/lote-backup";
 /// Exists while a new cluster may still lack its worker or its pool.
 pub const UNFINISHED_MARKER: &str = "/var/lib/lote/install-unfinished";
+/// Exists until `lote service restore` has finished, and holds the hash of the restored state.
+pub const RESTORE_MARKER: &str = "/var/lib/lote/coordinator/service-restore-unfinished";
 pub const POOL: &str = "main";
 
 pub const LOCAL_BIN: &str = "/usr/local/bin";
@@ -69,8 +71,13 @@ pub fn unit(role: MemberRole) -> &'static str {
 pub fn member_dir(role: MemberRole) -> &'static Path {
     Path::new(match role {
         MemberRole::Coordinator => lote_client::data_dir::SERVICE_DATA_DIR,
-        MemberRole::Worker => "/var/lib/lote/worker",
+        MemberRole::Worker => lote_client::data_dir::SERVICE_WORKER_DIR,
     })
+}
+
+/// The folder of the coordinator's identity, log and state.
+pub fn coordinator_state_dir() -> PathBuf {
+    member_dir(MemberRole::Coordinator).join("coordinator")
 }
 
 pub fn settings_file(role: MemberRole) -> PathBuf {

@@ -55,6 +55,12 @@ pub fn print(data_dir: &Path, grants_trust: bool) -> anyhow::Result<()> {
         );
     }
 
+    // Not on standard output, where scripts look for the one line with `--join`.
+    eprintln!(
+        "sudo shows its arguments to all users, and logs them. With sudo, end the line with \
+         `--join -`, and paste the token when asked."
+    );
+
     let is_loopback = |address: &String| {
         address.parse().is_ok_and(|parsed: SocketAddr| parsed.ip().is_loopback())
     };

@@ -2,11 +2,13 @@
 
 use super::environment_file::Variables;
 use super::install_paths::{self, ShippedFile};
-use super::{running_members, system_tools};
+use super::{running_members, superseded, system_tools};
 use crate::backup::{hash_file, rotation};
+use crate::locked_data_dir;
 use crate::saved_membership::{self, SavedCoordinator, SavedWorker};
 use anyhow::{Context, bail, ensure};
 use lote_client::data_dir;
+use lote_coordinator::hold_after_restore;
 use lote_types::model::MemberRole;
 use lote_types::spec::slurm;
 use std::fs;
@@ -24,10 +26,27 @@ pub struct Survey {
     /// Whether the coordinator has run, and no `install` was interrupted while it created the
     /// cluster.
     pub is_cluster_set_up: bool,
+    pub coordinator_folder: CoordinatorFolder,
+    /// Whether the coordinator's folder comes from a backup, and has not been started since.
+    pub is_freshly_restored: bool,
     pub has_backups: bool,
     pub slurm: SlurmLinkState,
     pub coordinator: MemberSurvey,
     pub worker: MemberSurvey,
+}
+
+#[derive(Debug, PartialEq, Eq)]
+pub enum CoordinatorFolder {
+    Empty,
+    /// A restore was interrupted while it copied the backup.
+    HalfCopied,
+    /// `lote service restore` was interrupted after it had copied the backup with this state.
+    Copied {
+        state_hash: String,
+    },
+    /// The cluster of this machine's worker does not list the folder's coordinator.
+    Superseded,
+    InUse,
 }
 
 #[derive(Debug)]
@@ -49,6 +68,7 @@ pub struct MemberSurvey {
 
 #[derive(Debug)]
 pub struct SavedMembership {
+    pub cluster_id: String,
     pub authority: Option<[u8; 32]>,
     /// The ids of the tokens with which the member has joined.
     pub tokens: Vec<String>,
@@ -64,8 +84,8 @@ pub enum MemberProcess {
 impl Survey {
     pub fn collect() -> anyhow::Result<Survey> {
         check_no_other_set_up()?;
-        let has_run =
-            install_paths::member_dir(MemberRole::Coordinator).join("coordinator").exists();
+        let state_dir = install_paths::coordinator_state_dir();
+        let has_run = state_dir.exists();
         let backups = Path::new(install_paths::BACKUP_DIR);
 
         Ok(Survey {
@@ -73,12 +93,34 @@ impl Survey {
             needs_user: system_tools::user_database().user(install_paths::USER)?.is_none(),
             outdated_files: outdated_files()?,
             is_cluster_set_up: has_run && !Path::new(install_paths::UNFINISHED_MARKER).exists(),
+            coordinator_folder: CoordinatorFolder::find()?,
+            is_freshly_restored: hold_after_restore::is_marked(&state_dir)?,
             has_backups: backups.exists()
                 && !rotation::list_backups(backups).context(install_paths::BACKUP_DIR)?.is_empty(),
             slurm: find_slurm_commands(),
             coordinator: MemberSurvey::collect(MemberRole::Coordinator)?,
             worker: MemberSurvey::collect(MemberRole::Worker)?,
         })
+    }
+}
+
+impl CoordinatorFolder {
+    fn find() -> anyhow::Result<CoordinatorFolder> {
+        let folder = install_paths::member_dir(MemberRole::Coordinator);
+        if !locked_data_dir::has_data(folder)? {
+            return Ok(CoordinatorFolder::Empty);
+        }
+        if locked_data_dir::is_half_restored(folder) {
+            return Ok(CoordinatorFolder::HalfCopied);
+        }
+        if superseded::is_marked()? {
+            return Ok(CoordinatorFolder::Superseded);
+        }
+
+        match system_tools::read_if_present(Path::new(install_paths::RESTORE_MARKER))? {
+            Some(state_hash) => Ok(CoordinatorFolder::Copied { state_hash }),
+            None => Ok(CoordinatorFolder::InUse),
+        }
     }
 }
 
@@ -107,15 +149,19 @@ fn read_membership(role: MemberRole) -> anyhow::Result<Option<SavedMembership>> 
     let data_dir = install_paths::member_dir(role);
     if role == MemberRole::Worker {
         let saved = saved_membership::read_membership::<SavedWorker>(data_dir)?;
-        return Ok(saved
-            .map(|saved| SavedMembership { authority: saved.authority, tokens: saved.tokens() }));
+        return Ok(saved.map(|saved| SavedMembership {
+            tokens: saved.tokens(),
+            cluster_id: saved.cluster_id,
+            authority: saved.authority,
+        }));
     }
 
     let Some(saved) = saved_membership::read_membership::<SavedCoordinator>(data_dir)? else {
         return Ok(None);
     };
     let tokens = saved.joined.into_iter().map(|joined| joined.token).collect();
-    Ok(Some(SavedMembership { authority: Some(saved.authority.fingerprint()?), tokens }))
+    let authority = Some(saved.authority.fingerprint()?);
+    Ok(Some(SavedMembership { cluster_id: saved.cluster_id, authority, tokens }))
 }
 
 /// Refuses the set-ups that the services would harm.

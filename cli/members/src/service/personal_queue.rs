@@ -1,11 +1,12 @@
 //! Starts a user's personal queue at boot, by a unit of that user's own systemd.
 //!
-//! The unit only runs `lote up --detach` and `lote down`, so both commands keep working by hand.
+//! The unit only runs `lote up --detach`, so that command and `lote down` keep working by hand.
+//! systemd restarts the queue after a crash, but not after `lote down`, which ends it with success.
 
 use super::system_tools::{self, run, tool};
 use super::{InstallArguments, print_and_run};
 use crate::detach;
-use crate::up_process::UpProcess;
+use crate::up_process::{PID_FILE, UpProcess};
 use crate::up_settings::UpArguments;
 use anyhow::{Context, anyhow, ensure};
 use clap::{Args, FromArgMatches};
@@ -18,7 +19,9 @@ const MANAGER_START_TIMEOUT: Duration = Duration::from_secs(30);
 
 pub fn install(arguments: &InstallArguments) -> anyhow::Result<()> {
     ensure!(
-        arguments.join.is_none() && arguments.advertise.is_none() && !arguments.no_slurm,
+        arguments.join.is_none()
+            && arguments.options.advertise.is_none()
+            && !arguments.options.no_slurm,
         "only root can set up a lab; run this command with sudo"
     );
 
@@ -30,7 +33,7 @@ pub fn install(arguments: &InstallArguments) -> anyhow::Result<()> {
          add this line with `crontab -e`:\n  @reboot {command_line}"
     );
 
-    let dry_run = arguments.dry_run;
+    let dry_run = arguments.options.dry_run;
     let unit = unit_name();
     let path = unit_path()?;
 
@@ -45,7 +48,7 @@ pub fn install(arguments: &InstallArguments) -> anyhow::Result<()> {
     if UpProcess::find(&queue.data_dir).is_some() {
         println!("Your queue is already up, and keeps its present options until the next boot.");
     } else {
-        print_and_run("start your queue", dry_run, || systemctl(&["restart", &unit]))?;
+        print_and_run("start your queue", dry_run, || start(&unit))?;
     }
 
     if !dry_run {
@@ -80,7 +83,6 @@ pub fn uninstall(dry_run: bool) -> anyhow::Result<()> {
 struct QueueService {
     data_dir: PathBuf,
     up_command: Vec<String>,
-    down_command: Vec<String>,
     variables: Vec<String>,
 }
 
@@ -107,6 +109,11 @@ impl QueueService {
             folder.display()
         );
 
+        ensure!(
+            !folder.to_string_lossy().contains('\n'),
+            "a unit cannot name a folder with a line break; choose another with --data-dir"
+        );
+
         let mut variables = Vec::new();
         if ["coordinator", "worker", "up"].iter().any(|name| is_enabled_for_machine(name)) {
             // At boot the queue may come first, and would then take the other cluster's ports and
@@ -129,8 +136,7 @@ impl QueueService {
             std::env::current_exe().context("looking for this program")?.display().to_string();
         let mut up = [program.as_str(), "up", "--detach"].map(str::to_owned).to_vec();
         up.extend_from_slice(options);
-        let down = [program.as_str(), "down", "--force"].map(str::to_owned).to_vec();
-        Ok(QueueService { data_dir: folder, up_command: up, down_command: down, variables })
+        Ok(QueueService { data_dir: folder, up_command: up, variables })
     }
 
     fn unit_text(&self) -> String {
@@ -140,13 +146,19 @@ impl QueueService {
 Description=Personal queue of Lote
 # Machines may share home folders.
 {conditions}
+StartLimitIntervalSec=1h
+StartLimitBurst=5
 
 [Service]
-Type=oneshot
-RemainAfterExit=yes
+Type=forking
+PIDFile={pid_file}
 Environment={variables}
 ExecStart={up}
-ExecStop={down}
+TimeoutStartSec=infinity
+Restart=on-failure
+RestartSec=1
+# Tasks outlive a crash of the queue. On SIGTERM, the queue itself ends them.
+KillMode=process
 OOMPolicy=continue
 TasksMax=infinity
 
@@ -156,7 +168,7 @@ WantedBy=default.target
             conditions = host_conditions(&self.data_dir),
             variables = quote_for_unit(&self.variables),
             up = quote_for_unit(&self.up_command).replace('$', "$$"),
-            down = quote_for_unit(&self.down_command).replace('$', "$$"),
+            pid_file = self.data_dir.join(PID_FILE).to_string_lossy().replace('%', "%%"),
         )
     }
 }
@@ -215,6 +227,12 @@ fn enable(unit: &str) -> anyhow::Result<()> {
             "your own systemd does not answer (on Debian it needs the package libpam-systemd)",
         )?;
     systemctl(&["enable", unit])
+}
+
+fn start(unit: &str) -> anyhow::Result<()> {
+    // Earlier crashes may have used up the unit's limit of starts.
+    systemctl(&["reset-failed", unit])?;
+    systemctl(&["restart", unit])
 }
 
 fn systemctl(arguments: &[&str]) -> anyhow::Result<()> {

@@ -1,12 +1,14 @@
-//! Decides the steps of `install` and `uninstall` from a survey of the machine.
+//! Decides the steps of `install`, `restore` and `uninstall` from a survey of the machine.
 //!
-//! Only a new cluster gets a trusted worker and a pool. An existing member keeps its options, and
-//! its cluster stays as it is.
+//! Only a new or restored cluster gets a trusted worker, and only a new one gets a pool. An
+//! existing member keeps its options, and its cluster stays as it is.
 
 use super::environment_file::{self, Variables};
 use super::install_paths::{self, ShippedFile};
-use super::machine_survey::{Installation, MemberProcess, MemberSurvey, SlurmLinkState, Survey};
-use anyhow::ensure;
+use super::machine_survey::{
+    CoordinatorFolder, Installation, MemberProcess, MemberSurvey, SlurmLinkState, Survey,
+};
+use anyhow::{bail, ensure};
 use lote_coordinator::join::token::JoinToken;
 use lote_types::model::MemberRole;
 use std::fmt;
@@ -19,9 +21,20 @@ pub struct InstallRequest {
     pub links_slurm: bool,
 }
 
+#[derive(Debug)]
+pub struct RestoreRequest {
+    pub backup: PathBuf,
+    pub state_hash: String,
+    pub cluster_id: String,
+    pub advertise: Option<String>,
+    pub links_slurm: bool,
+}
+
 #[derive(Debug, Default)]
 pub struct InstallPlan {
     pub creates_cluster: bool,
+    /// Whether the machine's coordinator is left to [`coordinator_after_join`].
+    pub awaits_join: bool,
     pub steps: Vec<InstallStep>,
     pub notes: Vec<String>,
 }
@@ -37,92 +50,164 @@ pub enum InstallStep {
     StopProcess(MemberRole, i32),
     HandOverFolder,
     CreateCluster,
+    RestoreBackup(PathBuf),
+    MarkSuccessor,
     Join(JoinToken),
     JoinOwnCluster,
+    RemoveEarlierWorker,
     Start { role: MemberRole, restarts: bool },
     CreatePool,
     ScheduleBackups,
     LinkSlurm,
     FinishCluster,
+    FinishRestore,
     EndTasks,
     Disable(&'static str),
     Delete(PathBuf),
 }
 
 pub fn install(survey: &Survey, request: &InstallRequest) -> anyhow::Result<InstallPlan> {
-    if let Some(token) = &request.token {
-        check_token(survey, token)?;
-    }
+    let token = request.token.as_ref();
+    let joins_as = token.map(|token| token.role);
+    let is_superseded = survey.coordinator_folder == CoordinatorFolder::Superseded;
+    let creates_cluster = token.is_none() && !is_superseded && needs_new_cluster(survey);
+    check_install(survey, token, creates_cluster)?;
 
-    let joins_as = request.token.as_ref().map(|token| token.role);
-    let creates_cluster = joins_as.is_none() && needs_new_cluster(survey);
-    ensure!(
-        !(creates_cluster && survey.coordinator.membership.is_none() && survey.has_backups),
-        "{0} has backups, but {1} has no cluster; mount its disk, or run `lote restore BACKUP \
-         --data-dir {1}`. For a new cluster, move the backups away",
-        install_paths::BACKUP_DIR,
-        install_paths::member_dir(MemberRole::Coordinator).display()
-    );
-
+    // The token may be one of a restored cluster, beside which the old coordinator must not start.
+    let awaits_join = survey.coordinator.membership.is_some()
+        && token.is_some_and(|token| must_join(&survey.worker, token));
     let needs_service = |member: &MemberSurvey| {
         creates_cluster || member.membership.is_some() || joins_as == Some(member.role)
     };
-    let has_coordinator = needs_service(&survey.coordinator);
+    let has_coordinator = needs_service(&survey.coordinator) && !is_superseded && !awaits_join;
+    let has_worker = needs_service(&survey.worker);
+
     let advertiser = joins_as.unwrap_or(if has_coordinator {
         MemberRole::Coordinator
     } else {
         MemberRole::Worker
     });
-
-    let mut plan = InstallPlan { creates_cluster, ..InstallPlan::default() };
-    plan.steps.extend(survey.needs_program.then_some(InstallStep::CopyProgram));
-    plan.steps.extend((has_coordinator && survey.needs_user).then_some(InstallStep::CreateUser));
-    plan.steps.extend(survey.outdated_files.iter().copied().map(InstallStep::WriteFile));
-    plan.steps.push(InstallStep::ReloadSystemd);
-
-    // All settings are checked before any member stops.
-    let is_upgrade = survey.needs_program || !survey.outdated_files.is_empty();
-    let mut start_steps = Vec::new();
-    for member in
-        [&survey.coordinator, &survey.worker].into_iter().filter(|member| needs_service(member))
-    {
-        let advertise = if member.role == advertiser { request.advertise.as_deref() } else { None };
-        let has_new_settings = plan.configure(member, advertise)?;
-        start_steps.extend(start_steps_for(
-            member,
-            request,
-            creates_cluster,
-            is_upgrade || has_new_settings,
-        ));
-    }
-
-    let restarts_coordinator = start_steps.iter().any(|step| {
-        matches!(step, InstallStep::Start { role: MemberRole::Coordinator, restarts: true })
+    let coordinator = has_coordinator.then_some(&survey.coordinator);
+    let worker = has_worker.then_some(&survey.worker);
+    let services = coordinator.into_iter().chain(worker).map(|member| Service {
+        member,
+        advertise: if member.role == advertiser { request.advertise.as_deref() } else { None },
+        entry: entry_step(member, token, creates_cluster),
     });
-    if restarts_coordinator && survey.is_cluster_set_up {
-        plan.notes.push(
-            "the coordinator starts with this build; older builds can open its data again only \
-             after an earlier `lote upgrade hold`"
-                .to_owned(),
-        );
-    }
-    plan.steps.extend(start_steps);
 
-    match &survey.slurm {
-        SlurmLinkState::Missing if request.links_slurm => plan.steps.push(InstallStep::LinkSlurm),
-        SlurmLinkState::Foreign(path) if request.links_slurm => plan.notes.push(format!(
-            "{} belongs to another program, so Slurm's commands are not linked; `lote slurm \
-             install FOLDER` links them elsewhere",
-            path.display()
-        )),
-        _ => {}
+    let mut plan = InstallPlan { creates_cluster, awaits_join, ..InstallPlan::default() };
+    plan.install_files(survey);
+    plan.run_services(survey, services.collect())?;
+    if request.links_slurm {
+        plan.link_slurm(survey);
     }
 
-    plan.steps.extend(has_coordinator.then_some(InstallStep::ScheduleBackups));
+    if has_coordinator {
+        plan.steps.push(InstallStep::ScheduleBackups);
+    } else if is_superseded && !awaits_join {
+        plan.retire_coordinator();
+    }
     if creates_cluster {
         plan.steps.extend([InstallStep::CreatePool, InstallStep::FinishCluster]);
     }
     Ok(plan)
+}
+
+/// The steps for the machine's coordinator, once its worker has joined. `survey` is the one from
+/// before the installation.
+pub fn coordinator_after_join(survey: &Survey, is_superseded: bool) -> anyhow::Result<InstallPlan> {
+    let mut plan = InstallPlan::default();
+    if is_superseded {
+        plan.retire_coordinator();
+        return Ok(plan);
+    }
+
+    let coordinator = Service { member: &survey.coordinator, advertise: None, entry: None };
+    plan.run_services(survey, vec![coordinator])?;
+    plan.steps.push(InstallStep::ScheduleBackups);
+    Ok(plan)
+}
+
+/// The steps that turn a backup into a lab's first machine. They make no backup, because its
+/// rotation could delete the source.
+pub fn restore(survey: &Survey, request: &RestoreRequest) -> anyhow::Result<InstallPlan> {
+    check_restore(survey, request)?;
+
+    let is_copied = matches!(survey.coordinator_folder, CoordinatorFolder::Copied { .. });
+    let coordinator = Service {
+        member: &survey.coordinator,
+        advertise: request.advertise.as_deref(),
+        entry: (!is_copied).then(|| InstallStep::RestoreBackup(request.backup.clone())),
+    };
+    let worker = Service {
+        member: &survey.worker,
+        advertise: None,
+        entry: Some(InstallStep::JoinOwnCluster),
+    };
+
+    let mut plan = InstallPlan::default();
+    plan.install_files(survey);
+    plan.run_services(survey, vec![coordinator, worker])?;
+    plan.steps.push(InstallStep::RemoveEarlierWorker);
+    if request.links_slurm {
+        plan.link_slurm(survey);
+    }
+    plan.steps.extend([InstallStep::ScheduleBackups, InstallStep::FinishRestore]);
+    Ok(plan)
+}
+
+fn check_install(
+    survey: &Survey,
+    token: Option<&JoinToken>,
+    creates_cluster: bool,
+) -> anyhow::Result<()> {
+    let folder = install_paths::member_dir(MemberRole::Coordinator).display();
+    match survey.coordinator_folder {
+        CoordinatorFolder::HalfCopied | CoordinatorFolder::Copied { .. } => bail!(
+            "a restore into {folder} was interrupted; complete it with `lote service restore \
+             BACKUP`, or move that folder away"
+        ),
+        CoordinatorFolder::Superseded => ensure!(
+            token.is_some() || survey.worker.membership.is_some(),
+            "the coordinator in {folder} was replaced or removed, and this machine has no worker; \
+             join the cluster with the line that `lote service invite` prints"
+        ),
+        CoordinatorFolder::Empty | CoordinatorFolder::InUse => {}
+    }
+
+    ensure!(
+        !(creates_cluster && survey.coordinator.membership.is_none() && survey.has_backups),
+        "{0} has backups, but {folder} has no cluster; mount its disk, or run `lote service \
+         restore {0}`. To test a backup, use `lote restore`. For a new cluster, move the backups \
+         away",
+        install_paths::BACKUP_DIR
+    );
+    token.map_or(Ok(()), |token| check_token(survey, token))
+}
+
+fn check_restore(survey: &Survey, request: &RestoreRequest) -> anyhow::Result<()> {
+    let folder = install_paths::member_dir(MemberRole::Coordinator).display();
+    match &survey.coordinator_folder {
+        CoordinatorFolder::Empty | CoordinatorFolder::HalfCopied => {}
+        CoordinatorFolder::Copied { state_hash } => ensure!(
+            *state_hash == request.state_hash,
+            "{folder} holds the interrupted restore of another backup; name that backup, or run \
+             `lote service uninstall` and move that folder away"
+        ),
+        CoordinatorFolder::Superseded | CoordinatorFolder::InUse => bail!(
+            "{folder} already holds a coordinator's data; to replace it with the backup, run \
+             `lote service uninstall`, and move that folder away"
+        ),
+    }
+
+    let worker = survey.worker.membership.as_ref();
+    ensure!(
+        worker.is_none_or(|worker| worker.cluster_id == request.cluster_id),
+        "the worker of this machine belongs to another cluster than the backup; to leave that \
+         cluster, run `lote service uninstall`, and move {} away",
+        install_paths::member_dir(MemberRole::Worker).display()
+    );
+    Ok(())
 }
 
 fn needs_new_cluster(survey: &Survey) -> bool {
@@ -147,7 +232,9 @@ fn check_token(survey: &Survey, token: &JoinToken) -> anyhow::Result<()> {
 
     ensure!(
         survey.coordinator.membership.is_none() || !must_join(&survey.coordinator, token),
-        "this machine has a coordinator already; leave out --join"
+        "this machine has a coordinator already; leave out --join. If the cluster has replaced or \
+         removed that coordinator, stop it and move {} away",
+        install_paths::member_dir(MemberRole::Coordinator).display()
     );
     Ok(())
 }
@@ -160,7 +247,89 @@ fn must_join(member: &MemberSurvey, token: &JoinToken) -> bool {
     token.role == member.role && !has_joined
 }
 
+/// A member that is to run as a service.
+struct Service<'a> {
+    member: &'a MemberSurvey,
+    advertise: Option<&'a str>,
+    /// The step that makes it a member of its cluster, if it needs one.
+    entry: Option<InstallStep>,
+}
+
+/// The step of `install` that makes a member part of its cluster, if it needs one.
+fn entry_step(
+    member: &MemberSurvey,
+    token: Option<&JoinToken>,
+    creates_cluster: bool,
+) -> Option<InstallStep> {
+    match (token, member.role) {
+        (Some(token), _) if must_join(member, token) => Some(InstallStep::Join(token.clone())),
+        (None, MemberRole::Coordinator) if creates_cluster => Some(InstallStep::CreateCluster),
+        (None, MemberRole::Worker) if member.membership.is_none() => {
+            Some(InstallStep::JoinOwnCluster)
+        }
+        _ => None,
+    }
+}
+
 impl InstallPlan {
+    fn install_files(&mut self, survey: &Survey) {
+        self.steps.extend(survey.needs_program.then_some(InstallStep::CopyProgram));
+        self.steps.extend(survey.outdated_files.iter().copied().map(InstallStep::WriteFile));
+        self.steps.push(InstallStep::ReloadSystemd);
+    }
+
+    /// Adds the steps after which these members run. All their settings are checked before any of
+    /// them stops.
+    fn run_services(&mut self, survey: &Survey, services: Vec<Service>) -> anyhow::Result<()> {
+        let is_upgrade = survey.needs_program || !survey.outdated_files.is_empty();
+        let mut start_steps = Vec::new();
+        for Service { member, advertise, entry } in services {
+            if member.role == MemberRole::Coordinator && survey.needs_user {
+                self.steps.push(InstallStep::CreateUser);
+            }
+
+            let has_new_settings = self.configure(member, advertise)?;
+            let has_changes = is_upgrade || has_new_settings;
+            start_steps.extend(start_steps_for(survey, member, entry, has_changes));
+        }
+
+        let restarts_coordinator = start_steps.iter().any(|step| {
+            matches!(step, InstallStep::Start { role: MemberRole::Coordinator, restarts: true })
+        });
+        if restarts_coordinator && survey.is_cluster_set_up {
+            self.notes.push(
+                "the coordinator starts with this build; older builds can open its data again \
+                 only after an earlier `lote upgrade hold`"
+                    .to_owned(),
+            );
+        }
+
+        self.steps.extend(start_steps);
+        Ok(())
+    }
+
+    fn link_slurm(&mut self, survey: &Survey) {
+        match &survey.slurm {
+            SlurmLinkState::Missing => self.steps.push(InstallStep::LinkSlurm),
+            SlurmLinkState::Foreign(path) => self.notes.push(format!(
+                "{} belongs to another program, so Slurm's commands are not linked; `lote slurm \
+                 install FOLDER` links them elsewhere",
+                path.display()
+            )),
+            SlurmLinkState::Linked => {}
+        }
+    }
+
+    fn retire_coordinator(&mut self) {
+        self.notes.push(format!(
+            "the cluster has replaced or removed this machine's coordinator, so it is not \
+             started; its data stays in {}",
+            install_paths::member_dir(MemberRole::Coordinator).display()
+        ));
+        let units = [install_paths::BACKUP_TIMER, install_paths::unit(MemberRole::Coordinator)];
+        self.steps.extend(units.map(InstallStep::Disable));
+    }
+
     /// Adds the steps for a member's settings. Returns whether the settings change.
     fn configure(
         &mut self,
@@ -231,38 +400,39 @@ fn missing_settings(
 
 /// The steps after which a member runs as a service.
 fn start_steps_for(
+    survey: &Survey,
     member: &MemberSurvey,
-    request: &InstallRequest,
-    creates_cluster: bool,
+    entry: Option<InstallStep>,
     has_changes: bool,
 ) -> Vec<InstallStep> {
     let role = member.role;
-    let is_current = member.process == MemberProcess::Service { runs_installed_program: true };
-    let mut restarts = has_changes || !is_current;
+    if let Some(restore @ InstallStep::RestoreBackup(_)) = entry {
+        return vec![
+            // A service that has lost its folder keeps restarting, and would hold the lock.
+            InstallStep::Disable(install_paths::unit(role)),
+            restore,
+            InstallStep::MarkSuccessor,
+            InstallStep::HandOverFolder,
+            InstallStep::Start { role, restarts: true },
+        ];
+    }
 
     let mut steps = Vec::new();
     if let MemberProcess::ByHand { id, .. } = member.process {
         steps.push(InstallStep::StopProcess(role, id));
     }
     if role == MemberRole::Coordinator && !matches!(member.process, MemberProcess::Service { .. }) {
+        steps.extend(survey.is_freshly_restored.then_some(InstallStep::MarkSuccessor));
         steps.push(InstallStep::HandOverFolder);
     }
 
-    match (&request.token, role) {
-        (Some(token), _) if must_join(member, token) => {
-            steps.push(InstallStep::Join(token.clone()));
-            // The step has restarted an earlier member.
-            restarts = member.membership.is_none();
-        }
-        (None, MemberRole::Coordinator) if creates_cluster => {
-            steps.push(InstallStep::CreateCluster)
-        }
-        (None, MemberRole::Worker) if member.membership.is_none() => {
-            steps.push(InstallStep::JoinOwnCluster)
-        }
-        _ => {}
-    }
-
+    let is_current = member.process == MemberProcess::Service { runs_installed_program: true };
+    let restarts = match entry {
+        // These steps restart an earlier member themselves.
+        Some(InstallStep::Join(_) | InstallStep::JoinOwnCluster) => member.membership.is_none(),
+        _ => has_changes || !is_current,
+    };
+    steps.extend(entry);
     steps.push(InstallStep::Start { role, restarts });
     steps
 }
@@ -303,10 +473,17 @@ impl fmt::Display for InstallStep {
                 )
             }
             Self::CreateCluster => write!(f, "create the cluster"),
+            Self::RestoreBackup(backup) => write!(f, "restore {}", backup.display()),
+            Self::MarkSuccessor => {
+                write!(f, "let `lote status` report any of the backup's coordinators that runs")
+            }
             Self::Join(token) => {
                 write!(f, "join the cluster at {} as a {}", token.addresses.join(", "), token.role)
             }
             Self::JoinOwnCluster => write!(f, "add this machine as a trusted worker"),
+            Self::RemoveEarlierWorker => {
+                write!(f, "remove any earlier worker with this machine's name")
+            }
             Self::Start { role, restarts: true } => {
                 write!(f, "enable and (re)start {}", install_paths::unit(*role))
             }
@@ -319,9 +496,13 @@ impl fmt::Display for InstallStep {
             Self::ScheduleBackups => write!(f, "enable the daily {}", install_paths::BACKUP_TIMER),
             Self::LinkSlurm => write!(f, "link Slurm's commands into {}", install_paths::LOCAL_BIN),
             Self::FinishCluster => write!(f, "make the first backup"),
+            Self::FinishRestore => write!(f, "mark the restore as complete"),
             Self::EndTasks => write!(f, "end the tasks on this machine"),
             Self::Disable(unit) => write!(f, "stop and disable {unit}"),
             Self::Delete(path) => write!(f, "delete {}", path.display()),
         }
     }
 }
+
+#[cfg(test)]
+mod tests;

@@ -13,6 +13,7 @@ use super::status::{StatusSources, StatusViewer};
 use crate::chunks::copies_status;
 use crate::chunks::peer_coordinators::holders_hash;
 use crate::health_exchange::refuses_clients;
+use crate::replaced_coordinators::OldCoordinator;
 use crate::replication::{CLOCK_OFF_MS, MemberId, MemberStatus};
 use crate::version_upgrade::CoordinatorBuild;
 use lote_api::status::ClusterHealth;
@@ -49,10 +50,11 @@ pub enum ProblemKind {
     UnfitWorker,
     HeldJobs,
     Backup,
+    ReplacedCoordinator,
 }
 
 impl ProblemKind {
-    pub const ALL: [ProblemKind; 14] = [
+    pub const ALL: [ProblemKind; 15] = [
         ProblemKind::SilentCoordinator,
         ProblemKind::FullDisk,
         ProblemKind::FewVoters,
@@ -67,6 +69,7 @@ impl ProblemKind {
         ProblemKind::UnfitWorker,
         ProblemKind::HeldJobs,
         ProblemKind::Backup,
+        ProblemKind::ReplacedCoordinator,
     ];
 
     pub fn label(self) -> &'static str {
@@ -85,6 +88,7 @@ impl ProblemKind {
             ProblemKind::UnfitWorker => "unfit_worker",
             ProblemKind::HeldJobs => "held_jobs",
             ProblemKind::Backup => "backup",
+            ProblemKind::ReplacedCoordinator => "replaced_coordinator",
         }
     }
 
@@ -126,6 +130,8 @@ impl CoordinatorHealth {
 #[derive(Debug, Clone, Default)]
 struct HealthInputs {
     coordinators: Vec<CoordinatorHealth>,
+    /// The coordinators that this one has replaced, and that run nevertheless.
+    replaced_coordinators: Vec<OldCoordinator>,
     /// Whether this coordinator has the newest state.
     is_current: bool,
     /// How far the cluster's time is ahead of this coordinator's clock, if that clock agrees with
@@ -270,6 +276,7 @@ fn gather_inputs(sources: &StatusSources, viewer: StatusViewer) -> HealthInputs 
 
         HealthInputs {
             coordinators,
+            replaced_coordinators: sources.own.replaced().running(),
             is_current: true,
             ahead_ms: if reports.own.clock_off_ms.unsigned_abs() > CLOCK_OFF_MS {
                 0

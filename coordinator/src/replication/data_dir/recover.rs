@@ -11,6 +11,7 @@ use super::log::salvage::{SalvagedLog, salvage};
 use super::log::{self, EntryId, FolderDisk, RaftLog};
 use super::{CoordinatorDataDir, io_error};
 use crate::engine::Engine;
+use crate::replaced_coordinators;
 use crate::replication::apply::applied_position::Applied;
 use crate::replication::apply::applier::{self, Applier, MemoryStoreFactory};
 use crate::replication::apply::command_machine::{CommandMachine, EngineMachine, load_cluster};
@@ -153,6 +154,8 @@ pub fn force_single(root: &Path) -> Result<Recovery, Error> {
 
     let term =
         salvaged.vote.map_or(0, |vote| vote.term).max(salvaged.greatest.map_or(0, |id| id.term));
+    // Mark first: a repeated recovery finds a complete one unchanged.
+    replaced_coordinators::mark(root).map_err(io_error(root))?;
     create_cluster(root, recovery.member, term, &applied, &*store)?;
     Ok(recovery)
 }

@@ -6,6 +6,7 @@ use crate::background::BackgroundTasks;
 use crate::chunks::peer_coordinators::LeavingCoordinators;
 use crate::discovery::{self, DirectoryPublisher, MemberDirectory};
 use crate::members::{self, CoordinatorRoster, InitialClusterSetup, MemberPublisher, OwnMember};
+use crate::replaced_coordinators::{self, OldCoordinator};
 use crate::service::{CoordinatorConfig, Error};
 use crate::version_upgrade::VersionTracker;
 use crate::{hold_after_restore, join};
@@ -105,6 +106,7 @@ async fn initialise_cluster(
         settings: if config.is_embedded() { None } else { settings.cloned() },
         admit: config.admit.clone(),
     };
+    record_replaced_coordinators(context)?;
     members::initialise_cluster(engine, own_member, &setup, replica.only_voter()).await?;
 
     // A single-coordinator cluster starts at the newest supported cluster version, unless an
@@ -116,6 +118,20 @@ async fn initialise_cluster(
         join::open_embedded_cluster::prepare(engine, undecided, settings).await?;
     }
     Ok(())
+}
+
+/// Writes down the other coordinators, if this start is about to drop them from the state.
+fn record_replaced_coordinators(context: &StartContext) -> Result<(), Error> {
+    let own_peer = context.network.peer().to_string();
+    let sole_voter = context.replica.only_voter();
+    let dropped = context.engine.read(|cluster| {
+        members::founding_number(cluster, &own_peer, sole_voter)?;
+        let others = cluster.coordinators().filter(|member| member.peer != own_peer);
+        Some(others.map(OldCoordinator::from).collect())
+    });
+
+    let Some(dropped) = dropped else { return Ok(()) };
+    replaced_coordinators::record(&context.config.data_dir, dropped, crate::clock::wall())
 }
 
 /// Makes Raft's members follow the coordinators in the cluster's state. Returns the counts in which

@@ -2,6 +2,7 @@
 
 use super::{CoordinatorHealth, HealthInputs, Problem, ProblemKind, spare_voters};
 use crate::health_exchange::refuses_clients;
+use crate::replaced_coordinators::STOP_COMMAND;
 use crate::replication::CLOCK_OFF_MS;
 use lote_core::state::BackupFault;
 use lote_types::protocol::coordinator_health::{CoordinatorCondition, CopiesHealth};
@@ -13,6 +14,7 @@ const AHEAD_MAX_MS: u64 = 60_000;
 pub(super) fn find_problems(inputs: &HealthInputs) -> Vec<Problem> {
     let mut diagnosis = Diagnosis { inputs, problems: Vec::new() };
 
+    diagnosis.check_replaced_coordinators();
     diagnosis.check_coordinators();
     diagnosis.check_quorum();
     diagnosis.check_clocks();
@@ -36,6 +38,16 @@ struct Diagnosis<'a> {
 impl Diagnosis<'_> {
     fn report(&mut self, kind: ProblemKind, is_risky: bool, text: String) {
         self.problems.push(Problem { kind, text, is_risky });
+    }
+
+    fn check_replaced_coordinators(&mut self) {
+        for coordinator in &self.inputs.replaced_coordinators {
+            let text = format!(
+                "the replaced coordinator {coordinator} is running, and may run jobs a second time \
+                 (stop it with `{STOP_COMMAND}` on that machine)"
+            );
+            self.report(ProblemKind::ReplacedCoordinator, false, text);
+        }
     }
 
     /// Reports the coordinators that do not answer or have a full disk.

@@ -1,0 +1,108 @@
+//! `lote service restore`: brings a lab's first machine back from a backup.
+//!
+//! All checks come before the first step. A mark in the restored folder stays until the last step,
+//! so that a second run can complete an interrupted one.
+
+use super::machine_survey::Survey;
+use super::plan::{self, RestoreRequest};
+use super::{SetUpOptions, install_paths, invite, run_plan, system_tools};
+use crate::backup::{self, VerifiedBackup, rotation};
+use anyhow::{Context, ensure};
+use lote_coordinator::replaced_coordinators::{self, OldCoordinator, STOP_COMMAND};
+use lote_core::state::{Cluster, ClusterVersion};
+use lote_types::model::MemberRole;
+use std::path::{Path, PathBuf};
+
+#[derive(Debug, clap::Args)]
+pub struct RestoreArguments {
+    /// Folder of a backup, or a folder of backups such as /var/backups/lote, for the newest one
+    backup: PathBuf,
+    #[command(flatten)]
+    options: SetUpOptions,
+}
+
+pub fn main(arguments: RestoreArguments) -> anyhow::Result<()> {
+    let RestoreArguments { backup, options } = arguments;
+    options.check()?;
+    let _lock = system_tools::lock()?;
+
+    let backup = VerifiedBackup::open(&choose_backup(&backup)?)?;
+    let request = describe_request(&backup, &options)?;
+    println!("The backup {} was made at {}.", backup.folder().display(), backup.created());
+
+    let plan = plan::restore(&Survey::collect()?, &request)?;
+    check_old_coordinators(backup.cluster())?;
+    run_plan(&plan, options.dry_run)?;
+    if options.dry_run {
+        return Ok(());
+    }
+
+    print_next_steps(backup.cluster())
+}
+
+/// The newest backup if `source` is a series, or else `source` itself.
+fn choose_backup(source: &Path) -> anyhow::Result<PathBuf> {
+    let mut series =
+        rotation::list_backups(source).with_context(|| format!("reading {}", source.display()))?;
+    Ok(series.pop().map_or_else(|| source.to_owned(), |(_, newest)| newest))
+}
+
+/// Fails for a backup that cannot become a lab in one command.
+fn describe_request(
+    backup: &VerifiedBackup,
+    options: &SetUpOptions,
+) -> anyhow::Result<RestoreRequest> {
+    let folder = backup.folder().display();
+    let membership = backup.membership()?.with_context(|| {
+        format!("{folder} is a backup of `lote up`, not of a lab; use `lote restore` for it")
+    })?;
+
+    let cluster = backup.cluster();
+    ensure!(
+        cluster.version_held().is_none() || cluster.version() >= ClusterVersion::V12,
+        "{folder} was made during `lote upgrade hold`, at a cluster version without tokens that \
+         grant trust; run `lote restore {folder} --data-dir {}` and `lote service install`, and \
+         let this machine's worker join with a token",
+        install_paths::member_dir(MemberRole::Coordinator).display()
+    );
+
+    Ok(RestoreRequest {
+        backup: backup.folder().to_owned(),
+        state_hash: backup.state_hash().to_owned(),
+        cluster_id: membership.cluster_id,
+        advertise: options.advertise.clone(),
+        links_slurm: !options.no_slurm,
+    })
+}
+
+/// Fails if a coordinator of the backup's cluster runs, because both would run the same jobs.
+fn check_old_coordinators(cluster: &Cluster) -> anyhow::Result<()> {
+    let coordinators = cluster.coordinators().map(OldCoordinator::from).collect();
+    let running = crate::block_on(replaced_coordinators::find_running(coordinators))?
+        .context("checking whether the backup's coordinators still run")?;
+
+    let names: Vec<String> = running.iter().map(ToString::to_string).collect();
+    ensure!(
+        names.is_empty(),
+        "the backup's cluster still has a running coordinator: {}. To replace that cluster, first \
+         run `{STOP_COMMAND}` there. To test the backup, use `lote restore BACKUP --data-dir \
+         FOLDER`",
+        names.join(", ")
+    );
+    Ok(())
+}
+
+fn print_next_steps(cluster: &Cluster) -> anyhow::Result<()> {
+    println!("The lab is restored. Lote runs on this machine, and starts at boot.");
+    println!("No backup has the options in /etc/default/lote-*, so add yours again.");
+    println!(
+        "If an old coordinator's machine is repaired, boot it with the kernel option \
+         `systemd.unit=rescue.target`, and run `{STOP_COMMAND}` there. Otherwise it runs its old \
+         jobs.\n"
+    );
+
+    println!("Each other machine has to join again, and stays trusted if it was before.");
+    invite::print(install_paths::member_dir(MemberRole::Coordinator), false)?;
+    backup::print_held_jobs(cluster);
+    Ok(())
+}
