@@ -10,6 +10,7 @@ mod mpi;
 mod network;
 mod shared_folder;
 mod user_ids;
+mod writable_folders;
 
 use crate::DoctorArguments;
 use crate::find_machines::{CheckedMachine, PoolPlacement};
@@ -17,11 +18,13 @@ use crate::probe_jobs::{ProbeError, ProbeIdentity, ProbeJob, ProbeRunner};
 use crate::probe_programs::Probe;
 use crate::probe_programs::machine_survey::SystemProbeResult;
 use crate::report::{CheckOutcome, DoctorCheck, Finding, Topic};
+use clap::ValueEnum;
 use futures::future::join_all;
 use lote_shared::clock;
 use serde::de::DeserializeOwned;
-use std::cell::RefCell;
+use std::cell::{OnceCell, RefCell};
 use std::ops::RangeInclusive;
+use std::path::PathBuf;
 
 /// The most machines that are checked at once, and compared with each other.
 const GROUP_SIZE_MAX: usize = 32;
@@ -37,6 +40,8 @@ struct CheckTarget<'a> {
     probe_window_ms: RangeInclusive<u64>,
     /// Whether a task ran as the caller; `None` if the caller's tasks never do that here.
     as_person: Option<Result<(), ProbeError>>,
+    /// The caller's current folder, if the machine has it and runs tasks as the caller.
+    own_folder: OnceCell<PathBuf>,
 }
 
 #[derive(Default)]
@@ -44,7 +49,22 @@ struct Findings(RefCell<Vec<Finding>>);
 
 impl Findings {
     fn add(&self, machine: &CheckedMachine, check: DoctorCheck, outcome: CheckOutcome) {
-        self.0.borrow_mut().push(Finding { check, host: machine.name.clone(), outcome });
+        let host = machine.name.clone();
+        self.0.borrow_mut().push(Finding { check, host, outcome, is_listed: true });
+    }
+
+    /// Records the checks that a machine without tasks misses, so that the report counts them.
+    fn skip_all(&self, machine: &CheckedMachine, arguments: &DoctorArguments) {
+        let topics = Topic::value_variants().iter().filter(|topic| arguments.includes(**topic));
+        let checks = topics.flat_map(|topic| topic.checks()).copied();
+        let mail = arguments.mail.as_ref().map(|_| DoctorCheck::Mail);
+
+        self.0.borrow_mut().extend(checks.chain(mail).map(|check| Finding {
+            check,
+            host: machine.name.clone(),
+            outcome: CheckOutcome::skipped("no task ran on the machine"),
+            is_listed: false,
+        }));
     }
 }
 
@@ -74,6 +94,9 @@ pub async fn run_all(
         let reached =
             join_all(group.iter().map(|machine| CheckTarget::connect(runner, machine, &findings)))
                 .await;
+        for (machine, _) in group.iter().zip(&reached).filter(|(_, target)| target.is_none()) {
+            findings.skip_all(machine, arguments);
+        }
         let targets: Vec<CheckTarget> = reached.into_iter().flatten().collect();
 
         compare_machines(&targets, arguments).await;
@@ -121,6 +144,9 @@ async fn check_machine(target: &CheckTarget<'_>, arguments: &DoctorArguments) {
         );
     }
 
+    if arguments.includes(Topic::Network) {
+        target.record(DoctorCheck::Coordinator, network::check_coordinator(target).await);
+    }
     if arguments.includes(Topic::Services) {
         machine_setup::check(target).await;
     }
@@ -131,6 +157,7 @@ async fn check_machine(target: &CheckTarget<'_>, arguments: &DoctorArguments) {
         target.record(DoctorCheck::MemoryLimit, memory_limit::check(target).await);
     }
     if arguments.includes(Topic::Folder) {
+        target.record(DoctorCheck::Write, writable_folders::check(target).await);
         target.record(DoctorCheck::Snapshot, shared_folder::check_snapshot(target).await);
     }
 
@@ -190,6 +217,7 @@ impl<'a> CheckTarget<'a> {
             system,
             probe_window_ms,
             as_person,
+            own_folder: OnceCell::new(),
         })
     }
 

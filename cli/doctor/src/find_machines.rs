@@ -32,6 +32,8 @@ pub struct CheckedMachine {
     pub has_one_user: bool,
     /// Whether the machine does not answer, although no operator has drained it.
     pub is_down: bool,
+    /// What `lote status` reports about the scheduled backups of the cluster.
+    pub backup_problem: Option<String>,
     pub member: members::MachineSummary,
     /// The error says why the machine takes no tasks.
     pub placement: Result<PoolPlacement, String>,
@@ -76,6 +78,8 @@ pub async fn find(
 
     // The cluster's health leaves out drained machines, which may be switched off on purpose.
     let misses_workers = health.kinds.iter().any(|kind| kind == "lost_worker");
+    let mut problems = health.kinds.iter().zip(&health.problems);
+    let backup_problem = problems.find(|(kind, _)| *kind == "backup").map(|(_, text)| text);
     let listed: MemberListing<members::MachineSummary> = client.fetch("/lote/machines").await?;
 
     let describe = |host: status::HostStatusReport| {
@@ -90,6 +94,7 @@ pub async fn find(
             serves_people: host.task_users.as_deref() == Some("people"),
             has_one_user: host.user().is_some(),
             is_down: is_silent(&host) && misses_workers,
+            backup_problem: backup_problem.cloned(),
             name: host.name,
             software: host.software,
         }
@@ -144,7 +149,11 @@ fn find_placement(
         return Err("the machine does not answer".to_owned());
     }
     if host.state != MemberState::Joined {
-        return Err(format!("the machine is {}", host.state));
+        let reason = host.drain.as_ref().map(|drain| drain.reason.as_str());
+        return Err(match reason.filter(|reason| !reason.is_empty()) {
+            Some(reason) => format!("the machine is {}: {reason}", host.state),
+            None => format!("the machine is {}", host.state),
+        });
     }
 
     let pool_hosts = pools

@@ -13,7 +13,9 @@ use lote_api::submission::Submission;
 use lote_client::run_as_submitter::VouchedSubmitter;
 use lote_client::{Client, api_error, error_code, is_transient, outage_retry};
 use lote_jobs::submit::send;
-use lote_types::model::{EndCause, HostChoice, Resources, SignalTarget, TaskResources};
+use lote_types::model::{
+    EndCause, HostChoice, Resources, RestartCause, SignalTarget, TaskResources, TaskState,
+};
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 use std::cell::Cell;
@@ -62,6 +64,7 @@ pub enum ProbeError {
     OverMemory,
     /// The worker could not start the task.
     NotStarted(String),
+    PrologFailed,
     /// The task's user cannot run the worker's `lote`.
     NoProgram(String),
     Failed(String),
@@ -83,6 +86,11 @@ impl From<ProbeError> for CheckOutcome {
             ProbeError::NotStarted(reason) => CheckOutcome::failed(
                 format!("a task cannot start: {reason}"),
                 "remove that cause on the machine; `journalctl -u lote-worker` has more",
+            ),
+            ProbeError::PrologFailed => CheckOutcome::failed(
+                "a task cannot start, because the worker's prolog fails",
+                "fix the prolog, whose error `lote host show NAME` has; if the machine is drained, \
+                 run `lote host resume NAME`",
             ),
             ProbeError::NoProgram(reason) => CheckOutcome::failed(
                 format!("a task cannot run the worker's `lote`, which `sbatch` needs: {reason}"),
@@ -224,8 +232,10 @@ impl ProbeRunner {
 
         let submitted = Instant::now();
         let path = format!("/lote/inspect/tasks/{}/{TASK_ID}", job.submission.id);
+        let inspect =
+            async || outage_retry::with_retries(|| self.client.fetch::<TaskDetails>(&path)).await;
         self.poll(async || {
-            let task: TaskDetails = outage_retry::with_retries(|| self.client.fetch(&path)).await?;
+            let task = inspect().await?;
             if task.attempts_given == 0 && submitted.elapsed() > PLACEMENT_TIMEOUT {
                 let reason = task.waits_because.unwrap_or_else(|| "its job has ended".to_owned());
                 return Err(ProbeError::NotRun(format!("there is no room for a task: {reason}")));
@@ -234,8 +244,13 @@ impl ProbeRunner {
         })
         .await?;
 
-        let started = self
-            .poll(async || Ok((self.fetch_task(job).await?["state"] != "active").then_some(())));
+        let started = self.poll(async || {
+            let task = inspect().await?;
+            if has_failed_prolog(&task) {
+                return Err(ProbeError::PrologFailed);
+            }
+            Ok((task.state != TaskState::Active).then_some(()))
+        });
         timeout(START_TIMEOUT, started).await.map_err(|_| {
             self.has_given_up.set(true);
             let seconds = START_TIMEOUT.as_secs();
@@ -342,7 +357,13 @@ impl ProbeRunner {
     }
 }
 
-fn unsupported_by_worker() -> ProbeError {
+/// Such a task waits again, although it may run only on that machine.
+fn has_failed_prolog(task: &TaskDetails) -> bool {
+    let cause = RestartCause::PrologFailed.to_string();
+    task.attempts.iter().any(|attempt| attempt.outcome.ends_with(&cause))
+}
+
+pub fn unsupported_by_worker() -> ProbeError {
     ProbeError::NotRun("the worker's build lacks these checks; upgrade it".to_owned())
 }
 

@@ -12,11 +12,13 @@ pub(crate) mod network;
 pub(crate) mod snapshot_round_trip;
 pub(crate) mod systemd;
 pub(crate) mod user_ids;
+pub(crate) mod writable_folders;
 
 use anyhow::{Context, anyhow};
 use lote_client::async_runtime::block_on_current_thread;
 use serde::{Deserialize, Serialize};
 use std::io::Write;
+use std::path::PathBuf;
 use std::process::{ExitCode, Output};
 use std::time::Duration;
 
@@ -40,6 +42,8 @@ pub(crate) enum Probe {
     Folder,
     Addresses,
     Connections(network::ConnectionTest),
+    Coordinator,
+    Write(Vec<PathBuf>),
 }
 
 impl Probe {
@@ -63,6 +67,8 @@ impl Probe {
             Probe::Folder => snapshot_round_trip::change(),
             Probe::Addresses => print_answer(&network::probe_addresses().await),
             Probe::Connections(meeting) => network::run_connection_test(meeting).await,
+            Probe::Coordinator => print_answer(&network::probe_coordinator()?),
+            Probe::Write(folders) => print_answer(&writable_folders::probe(&folders)),
         }
     }
 }

@@ -18,6 +18,23 @@ pub enum Topic {
     Services,
 }
 
+impl Topic {
+    /// The checks of this topic that every machine gets.
+    pub fn checks(self) -> &'static [DoctorCheck] {
+        use DoctorCheck::*;
+
+        match self {
+            Topic::Gpu => &[GpuUse],
+            Topic::Network => &[Connections, HostName, Coordinator],
+            Topic::Mpi => &[Pmix, LockedMemory],
+            Topic::Folder => &[SharedFolder, Write, Snapshot],
+            Topic::People => &[UserIds, Directory],
+            Topic::Limits => &[MemoryLimit],
+            Topic::Services => &[Units, RemoveIpc, Nosuid, Clock],
+        }
+    }
+}
+
 /// The checks, in the order of the report.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum DoctorCheck {
@@ -27,14 +44,17 @@ pub enum DoctorCheck {
     GpuHidden,
     Connections,
     HostName,
+    Coordinator,
     Pmix,
     LockedMemory,
     SharedFolder,
+    Write,
     Snapshot,
     UserIds,
     Directory,
     MemoryLimit,
     Units,
+    Backup,
     RemoveIpc,
     Nosuid,
     Clock,
@@ -50,14 +70,17 @@ impl DoctorCheck {
             DoctorCheck::GpuHidden => "gpu.hidden",
             DoctorCheck::Connections => "network.connections",
             DoctorCheck::HostName => "network.name",
+            DoctorCheck::Coordinator => "network.coordinator",
             DoctorCheck::Pmix => "mpi.pmix",
             DoctorCheck::LockedMemory => "mpi.memlock",
             DoctorCheck::SharedFolder => "folder.shared",
+            DoctorCheck::Write => "folder.write",
             DoctorCheck::Snapshot => "folder.snapshot",
             DoctorCheck::UserIds => "people.ids",
             DoctorCheck::Directory => "people.directory",
             DoctorCheck::MemoryLimit => "limits.memory",
             DoctorCheck::Units => "services.units",
+            DoctorCheck::Backup => "services.backup",
             DoctorCheck::RemoveIpc => "services.logind",
             DoctorCheck::Nosuid => "services.nosuid",
             DoctorCheck::Clock => "services.clock",
@@ -138,6 +161,9 @@ pub struct Finding {
     pub host: String,
     #[serde(flatten)]
     pub outcome: CheckOutcome,
+    /// False if the text report only counts it, because the line of `tasks` has the reason.
+    #[serde(skip)]
+    pub is_listed: bool,
 }
 
 #[derive(Debug, Serialize)]
@@ -183,7 +209,7 @@ impl DoctorReport {
     /// shows them.
     pub fn render(&self) -> String {
         let mut groups: Vec<(&Finding, Vec<&str>)> = Vec::new();
-        for finding in &self.checks {
+        for finding in self.checks.iter().filter(|finding| finding.is_listed) {
             let is_same =
                 |first: &Finding| first.check == finding.check && first.outcome == finding.outcome;
             match groups.iter_mut().find(|(first, _)| is_same(first)) {

@@ -1,14 +1,19 @@
-//! Whether a machine is set up to last: units, logind, the worker's mount, the clock and mail.
+//! Whether a machine is set up to last: units, backups, logind, the worker's mount, the clock and
+//! mail.
 
 use super::CheckTarget;
+use crate::probe_jobs::unsupported_by_worker;
 use crate::probe_programs::Probe;
-use crate::probe_programs::systemd::{COORDINATOR_UNIT, ServiceProbeResult, UnitStatus};
+use crate::probe_programs::systemd::{
+    BACKUP_SERVICE, BACKUP_TIMER, COORDINATOR_UNIT, ServiceProbeResult, UnitStatus,
+};
 use crate::report::{CheckOutcome, DoctorCheck};
 use lote_types::model::member::CLOCK_OFF_MS;
 use lote_types::spec::process::{ProcessSettings, ProgramKind};
 use lote_types::spec::slurm::mail::Mail;
 use lote_types::spec::slurm::{RareOptions, SlurmJobOptions};
 use std::ops::RangeInclusive;
+use std::path::PathBuf;
 
 pub async fn check(target: &CheckTarget<'_>) {
     target.record(DoctorCheck::Clock, judge_clock(target.system.clock_ms, &target.probe_window_ms));
@@ -19,10 +24,16 @@ pub async fn check(target: &CheckTarget<'_>) {
     else {
         return;
     };
-    target.record(
-        DoctorCheck::Units,
-        result.units.map_or_else(CheckOutcome::skipped, |units| judge_units(&units)),
-    );
+
+    let is_backup_timer =
+        |unit: &UnitStatus| unit.name == BACKUP_TIMER && unit.is_enabled == Some(true);
+    if result.units.iter().flatten().any(is_backup_timer) {
+        let problem = target.machine.backup_problem.as_deref();
+        target.record(DoctorCheck::Backup, judge_backup(result.has_backup_failed, problem));
+    }
+
+    let judge = |units: Vec<UnitStatus>| judge_units(&units, &result.hiding_units);
+    target.record(DoctorCheck::Units, result.units.map_or_else(CheckOutcome::skipped, judge));
 
     if target.machine.serves_people {
         target.record(
@@ -53,7 +64,7 @@ fn judge_clock(clock_ms: u64, probe_window_ms: &RangeInclusive<u64>) -> CheckOut
     )
 }
 
-fn judge_units(units: &[UnitStatus]) -> CheckOutcome {
+fn judge_units(units: &[UnitStatus], hiding_units: &[PathBuf]) -> CheckOutcome {
     let has_coordinator =
         units.iter().any(|unit| unit.name == COORDINATOR_UNIT && unit.is_running == Some(true));
 
@@ -76,12 +87,37 @@ fn judge_units(units: &[UnitStatus]) -> CheckOutcome {
         }
     }
 
+    if !hiding_units.is_empty() {
+        let files: Vec<_> = hiding_units.iter().map(|file| file.to_string_lossy()).collect();
+        return CheckOutcome::warning(
+            format!("systemd uses {} instead of Lote's own unit", files.join(" and ")),
+            "delete the file, run `systemctl daemon-reload`, and make your own changes with \
+             `systemctl edit`",
+        );
+    }
+
     if enabled.is_empty() {
         return CheckOutcome::skipped(
             "no system unit of Lote is in use; `lote service install` starts Lote at boot",
         );
     }
     CheckOutcome::passed(format!("enabled: {}", enabled.join(", ")))
+}
+
+/// `problem` is what `lote status` says about backups, which includes a late one.
+fn judge_backup(has_failed: Option<Result<bool, String>>, problem: Option<&str>) -> CheckOutcome {
+    let remedy = format!(
+        "remove the cause that `journalctl -u {BACKUP_SERVICE}` shows, and run `systemctl start \
+         {BACKUP_SERVICE}`"
+    );
+
+    match (has_failed, problem) {
+        (Some(Ok(true)), _) => CheckOutcome::failed(format!("{BACKUP_SERVICE} has failed"), remedy),
+        (_, Some(problem)) => CheckOutcome::failed(problem, remedy),
+        (Some(Ok(false)), None) => CheckOutcome::passed(format!("{BACKUP_SERVICE} has not failed")),
+        (Some(Err(reason)), None) => CheckOutcome::skipped(reason),
+        (None, None) => unsupported_by_worker().into(),
+    }
 }
 
 fn judge_logind(removes_ipc: bool) -> CheckOutcome {
@@ -142,4 +178,25 @@ pub async fn send_mail(target: &CheckTarget<'_>, mail: &Mail) -> CheckOutcome {
              agent",
         )
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_failed_backup_is_found_by_systemd_or_by_the_status() {
+        let refused = || Some(Err("no answer".to_owned()));
+        for (has_failed, problem, expected) in [
+            (Some(Ok(false)), None, "passed"),
+            (Some(Ok(true)), None, "failed"),
+            (Some(Ok(false)), Some("late"), "failed"),
+            (refused(), Some("failed"), "failed"),
+            (refused(), None, "notMade"),
+            (None, None, "notMade"),
+        ] {
+            let outcome = serde_json::json!(judge_backup(has_failed, problem));
+            assert_eq!(outcome["result"], expected, "{outcome}");
+        }
+    }
 }

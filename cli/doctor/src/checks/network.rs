@@ -1,18 +1,21 @@
-//! Whether the machines reach each other as the parts of a job must.
+//! Whether the machines reach each other as the parts of a job must, and the coordinator.
 
 use super::{CheckTarget, probe_all};
 use crate::probe_jobs::{ProbeError, ProbeJob};
 use crate::probe_programs::Probe;
 use crate::probe_programs::network::{
-    AddressProbeResult, ConnectionResult, ConnectionTest, Endpoint, START_SIGNAL,
+    AddressProbeResult, ConnectionResult, ConnectionTest, CoordinatorProbeResult, Endpoint,
+    START_SIGNAL,
 };
 use crate::report::{CheckOutcome, DoctorCheck};
 use futures::future::join_all;
+use lote_client::sign_in::is_loopback;
 use std::net::IpAddr;
 use std::time::Duration;
 use tokio::time::{Instant, timeout_at};
 
 const NO_SECOND_MACHINE: &str = "no second machine runs the check";
+const NOT_CONNECTED: &str = "it needs network.connections to pass first";
 const READY_TIMEOUT: Duration = Duration::from_secs(16);
 
 /// A machine that takes part in the connection test.
@@ -21,9 +24,11 @@ struct Peer<'a> {
     endpoint: Endpoint,
     /// The machine's range of ports for steps.
     ports: String,
+    /// The warning if the machine resolves its own name wrongly.
+    own_name: Option<CheckOutcome>,
 }
 
-/// A machine's connections to all peers, in their order.
+/// A machine's connections to all peers in their order: first by address, and then by name.
 type PeerConnections = Result<Vec<ConnectionResult>, ProbeError>;
 
 pub async fn check(targets: &[CheckTarget<'_>]) {
@@ -42,26 +47,63 @@ pub async fn check(targets: &[CheckTarget<'_>]) {
         probe_all::<AddressProbeResult>(targets, &checks, |target| target.job(&Probe::Addresses))
             .await
     {
-        let address = target.placement.host.address.clone();
-        target.record(DoctorCheck::HostName, judge_host_name(result.of_own_name));
-
+        let own_name = judge_own_name(result.of_own_name);
         match result.free_port {
             Ok(port) => {
-                let endpoint =
-                    Endpoint { address, port, greeting: uuid::Uuid::new_v4().to_string() };
-                peers.push(Peer { target, endpoint, ports: result.ports });
+                let endpoint = Endpoint {
+                    address: target.placement.host.address.clone(),
+                    port,
+                    greeting: uuid::Uuid::new_v4().to_string(),
+                    has_payload: result.sends_payload,
+                };
+                peers.push(Peer { target, endpoint, ports: result.ports, own_name });
             }
-            Err(reason) => target.record(
-                DoctorCheck::Connections,
-                CheckOutcome::failed(reason, "give the worker a wider range with --step-ports"),
-            ),
+            Err(reason) => {
+                let remedy = "give the worker a wider range with --step-ports";
+                target.record(DoctorCheck::Connections, CheckOutcome::failed(reason, remedy));
+
+                let untested = CheckOutcome::skipped(NOT_CONNECTED);
+                target.record(DoctorCheck::HostName, own_name.unwrap_or(untested));
+            }
         }
     }
 
     let connections = test_connections(&peers).await;
     for (index, peer) in peers.iter().enumerate() {
-        peer.target
-            .record(DoctorCheck::Connections, judge_connections(index, &peers, &connections));
+        let by_address = judge_connections(index, &peers, &connections);
+        peer.target.record(DoctorCheck::Connections, by_address);
+
+        let by_name = || judge_connections_by_name(index, &peers, &connections);
+        peer.target.record(DoctorCheck::HostName, peer.own_name.clone().unwrap_or_else(by_name));
+    }
+}
+
+/// Whether the commands of this machine's users and tasks reach the coordinator. The worker's own
+/// connection does not show that, because it may use another address.
+pub async fn check_coordinator(target: &CheckTarget<'_>) -> CheckOutcome {
+    let answer = target.runner.run_probe(&target.job(&Probe::Coordinator)).await;
+    let judge = |result| judge_coordinator(result, target.machine.serves_people);
+    answer.map_or_else(CheckOutcome::from, judge)
+}
+
+fn judge_coordinator(
+    CoordinatorProbeResult { url, is_reachable }: CoordinatorProbeResult,
+    serves_people: bool,
+) -> CheckOutcome {
+    if is_reachable {
+        return CheckOutcome::passed(format!("commands reach the coordinator at {url}"));
+    }
+    if is_loopback(&url) {
+        return CheckOutcome::skipped("the coordinator takes commands only on its own machine");
+    }
+
+    let cause = format!("commands on this machine cannot connect to the coordinator at {url}");
+    let remedy = "open that port to this machine, or start the coordinator with --advertise and a \
+                  name or address that all machines reach";
+    if serves_people {
+        CheckOutcome::failed(cause, remedy)
+    } else {
+        CheckOutcome::warning(cause, remedy)
     }
 }
 
@@ -74,7 +116,14 @@ fn is_one_machine(targets: &[CheckTarget]) -> bool {
 }
 
 async fn test_connections(peers: &[Peer<'_>]) -> Vec<PeerConnections> {
-    let all: Vec<Endpoint> = peers.iter().map(|peer| peer.endpoint.clone()).collect();
+    let by_name = |peer: &Peer| Endpoint {
+        address: peer.target.machine.name.clone(),
+        has_payload: false,
+        ..peer.endpoint.clone()
+    };
+    let by_address = peers.iter().map(|peer| peer.endpoint.clone());
+    let all: Vec<Endpoint> = by_address.chain(peers.iter().map(by_name)).collect();
+
     let job_for = |peer: &Peer| {
         peer.target.job(&Probe::Connections(ConnectionTest {
             own: peer.endpoint.clone(),
@@ -136,10 +185,10 @@ fn judge_connections(
     let cause = |reason: &str| {
         format!("{} cannot connect to {address} port {port}: {reason}", hosts.join(", "))
     };
-    let is_loopback = address.parse().is_ok_and(|address: IpAddr| address.is_loopback());
+    let is_local = address.parse().is_ok_and(|address: IpAddr| address.is_loopback());
 
     match failures.first() {
-        Some(ConnectionResult::Blocked(reason)) if !is_loopback => CheckOutcome::failed(
+        Some(ConnectionResult::Blocked(reason)) if !is_local => CheckOutcome::failed(
             cause(reason),
             format!(
                 "open the TCP ports {ports} of this machine to the others, if {address} is on \
@@ -152,6 +201,13 @@ fn judge_connections(
                 "start this worker with --advertise and an address that the other machines reach",
             )
         }
+        Some(ConnectionResult::Stalled) => CheckOutcome::failed(
+            format!(
+                "small packets from {address} reach {}, but large ones do not",
+                hosts.join(", ")
+            ),
+            "give all machines and switches of that network the same MTU; `ip link` shows it",
+        ),
         _ if incoming.is_empty() => CheckOutcome::skipped(NO_SECOND_MACHINE),
         _ => CheckOutcome::passed(format!(
             "reached by all other checked machines ({}), at a port of {ports}",
@@ -160,13 +216,56 @@ fn judge_connections(
     }
 }
 
-/// PyTorch's gloo listens at the first address of the machine's name, and at loopback if there is
-/// none.
-fn judge_host_name(addresses: Result<Vec<IpAddr>, String>) -> CheckOutcome {
-    let cause = match addresses.as_deref() {
-        Ok([first, ..]) if !first.is_loopback() => {
-            return CheckOutcome::passed("the host name resolves to a network address");
+/// Jobs pass the names of their machines on, as in `MASTER_ADDR`. Only a machine that reaches the
+/// target by its address can tell that the name is the cause of a failure.
+fn judge_connections_by_name(
+    target_index: usize,
+    peers: &[Peer],
+    connections: &[PeerConnections],
+) -> CheckOutcome {
+    let target = &peers[target_index];
+    let mut has_other_witness = false;
+    let mut failures = Vec::new();
+
+    for (index, results) in connections.iter().enumerate() {
+        let Ok(results) = results else { continue };
+        let by_address = results.get(target_index);
+        if !matches!(by_address, Some(ConnectionResult::Works | ConnectionResult::Stalled)) {
+            continue;
         }
+
+        has_other_witness |= index != target_index;
+        if let Some(ConnectionResult::WrongAddress(reason) | ConnectionResult::Blocked(reason)) =
+            results.get(peers.len() + target_index)
+        {
+            failures.push((peers[index].target.machine.name.as_str(), reason));
+        }
+    }
+
+    let Some((_, reason)) = failures.first() else {
+        return if has_other_witness {
+            CheckOutcome::passed("the other checked machines reach it by its name")
+        } else {
+            CheckOutcome::skipped(NOT_CONNECTED)
+        };
+    };
+
+    let hosts: Vec<&str> = failures.iter().map(|(host, _)| *host).collect();
+    let name = &target.target.machine.name;
+    CheckOutcome::warning(
+        format!("{} cannot connect to the name {name}: {reason}", hosts.join(", ")),
+        format!(
+            "in DNS or in /etc/hosts of those machines, give {name} the address {}",
+            target.endpoint.address
+        ),
+    )
+}
+
+/// Returns a warning if the machine resolves its own name wrongly. PyTorch's gloo listens at the
+/// first address of that name, and at loopback if there is none.
+fn judge_own_name(addresses: Result<Vec<IpAddr>, String>) -> Option<CheckOutcome> {
+    let cause = match addresses.as_deref() {
+        Ok([first, ..]) if !first.is_loopback() => return None,
         Ok([first, ..]) => {
             format!(
                 "the host name resolves to {first}, which breaks PyTorch's gloo on several \
@@ -176,8 +275,8 @@ fn judge_host_name(addresses: Result<Vec<IpAddr>, String>) -> CheckOutcome {
         Ok([]) => "the host name does not resolve".to_owned(),
         Err(reason) => format!("the host name does not resolve: {reason}"),
     };
-    CheckOutcome::warning(
+    Some(CheckOutcome::warning(
         cause,
         "in the machine's /etc/hosts, give its name only the address that the others reach",
-    )
+    ))
 }

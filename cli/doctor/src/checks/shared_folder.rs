@@ -26,6 +26,14 @@ pub async fn check_sharing(targets: &[CheckTarget<'_>]) {
         .any(|(host, _)| !host.is_own && matches!(host.sight, FolderVisibility::Same { .. }));
 
     for (target, answer) in targets.iter().zip(answers) {
+        if let Ok((host, _)) = &answer
+            && let FolderVisibility::Same { is_owner, .. } = host.sight
+            && (is_owner || target.identity() == ProbeIdentity::Person)
+            && let Ok(current_dir) = std::env::current_dir()
+        {
+            target.own_folder.get_or_init(|| current_dir);
+        }
+
         let judge = |(host, delay)| judge_visibility(&host, delay, is_shared, target.identity());
         target.record(DoctorCheck::SharedFolder, answer.map_or_else(CheckOutcome::from, judge));
     }

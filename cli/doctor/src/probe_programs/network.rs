@@ -1,4 +1,5 @@
-//! Connects the machines in pairs, at their announced addresses and at ports that steps use.
+//! Connects the machines in pairs, at their announced addresses and at ports that steps use, and
+//! connects each machine to the coordinator.
 //!
 //! Each task listens, answers that it is ready, and connects to the others after [`START_SIGNAL`].
 //! So a refused connection never means that the other task is late. A task listens until its job is
@@ -7,6 +8,7 @@
 use super::{print_answer, run_tool};
 use anyhow::Context;
 use futures::future::join_all;
+use lote_client::sign_in::accepts_connections;
 use lote_steps::hosts::ports;
 use serde::{Deserialize, Serialize};
 use std::io;
@@ -19,6 +21,8 @@ use tokio::signal::unix::{SignalKind, signal};
 pub const START_SIGNAL: u8 = SignalKind::user_defined1().as_raw_value() as u8;
 /// Long enough for TCP to repeat a lost packet twice.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(4);
+/// Several packets of the largest size that a network card sends.
+const PAYLOAD_BYTES: usize = 64 * 1_024;
 
 #[derive(Debug, Serialize, Deserialize)]
 pub struct AddressProbeResult {
@@ -27,6 +31,16 @@ pub struct AddressProbeResult {
     /// The range of ports for steps, as text.
     pub ports: String,
     pub free_port: Result<u16, String>,
+    /// Whether the worker's build sends a payload after its greeting.
+    #[serde(default)]
+    pub sends_payload: bool,
+}
+
+#[derive(Debug, Serialize, Deserialize)]
+pub struct CoordinatorProbeResult {
+    /// The URL that the cluster gives to this machine's tasks and users.
+    pub url: String,
+    pub is_reachable: bool,
 }
 
 #[derive(Debug, Serialize, Deserialize)]
@@ -41,6 +55,9 @@ pub struct Endpoint {
     pub port: u16,
     /// Random text that the listener sends, because an address may lead to another machine.
     pub greeting: String,
+    /// Whether to wait for the payload that follows the greeting.
+    #[serde(default)]
+    pub has_payload: bool,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -50,6 +67,8 @@ pub enum ConnectionResult {
     WrongAddress(String),
     /// The address may be right, and a firewall in the way.
     Blocked(String),
+    /// The greeting arrived, but the payload did not.
+    Stalled,
 }
 
 pub async fn probe_addresses() -> AddressProbeResult {
@@ -58,7 +77,14 @@ pub async fn probe_addresses() -> AddressProbeResult {
         // A range that cannot be read also fails the search for a port.
         ports: ports::range().unwrap_or_default().to_string(),
         free_port: free_port().map_err(|error| format!("{error:#}")),
+        sends_payload: true,
     }
+}
+
+/// Connects to the coordinator as a user's command does.
+pub fn probe_coordinator() -> anyhow::Result<CoordinatorProbeResult> {
+    let url = std::env::var("AZ_BATCH_ACCOUNT_URL").context("reading AZ_BATCH_ACCOUNT_URL")?;
+    Ok(CoordinatorProbeResult { is_reachable: accepts_connections(&url), url })
 }
 
 /// Searches from a random port, because steps and MPI take the ports at the ends of the range
@@ -100,8 +126,13 @@ pub async fn run_connection_test(
 async fn greet(listener: TcpListener, greeting: String) -> io::Result<()> {
     loop {
         let (mut stream, _) = listener.accept().await?;
-        // The other side reports a greeting that does not arrive.
-        let _ = stream.write_all(greeting.as_bytes()).await;
+        let greeting = greeting.clone();
+
+        // The other side reports data that does not arrive.
+        tokio::spawn(async move {
+            stream.write_all(greeting.as_bytes()).await?;
+            stream.write_all(&vec![0; PAYLOAD_BYTES]).await
+        });
     }
 }
 
@@ -114,11 +145,13 @@ async fn connect(endpoint: &Endpoint) -> ConnectionResult {
         let mut stream = TcpStream::connect(address).await?;
         let mut received = vec![0; endpoint.greeting.len()];
         stream.read_exact(&mut received).await?;
-        io::Result::Ok(received)
+        io::Result::Ok((stream, received))
     };
 
     match tokio::time::timeout(CONNECT_TIMEOUT, read_greeting).await {
-        Ok(Ok(received)) if received == endpoint.greeting.as_bytes() => ConnectionResult::Works,
+        Ok(Ok((stream, received))) if received == endpoint.greeting.as_bytes() => {
+            if endpoint.has_payload { read_payload(stream).await } else { ConnectionResult::Works }
+        }
         Ok(Ok(_)) => ConnectionResult::WrongAddress("another machine answers".to_owned()),
         Ok(Err(error)) if error.kind() == io::ErrorKind::NetworkUnreachable => {
             ConnectionResult::WrongAddress(error.kind().to_string())
@@ -131,5 +164,14 @@ async fn connect(endpoint: &Endpoint) -> ConnectionResult {
         Err(_) => {
             ConnectionResult::Blocked(format!("no answer in {} s", CONNECT_TIMEOUT.as_secs()))
         }
+    }
+}
+
+async fn read_payload(mut stream: TcpStream) -> ConnectionResult {
+    let mut payload = vec![0; PAYLOAD_BYTES];
+    match tokio::time::timeout(CONNECT_TIMEOUT, stream.read_exact(&mut payload)).await {
+        Ok(Ok(_)) => ConnectionResult::Works,
+        Ok(Err(error)) => ConnectionResult::Blocked(error.to_string()),
+        Err(_) => ConnectionResult::Stalled,
     }
 }

@@ -1,23 +1,37 @@
 //! Looks at systemd's units, logind and the worker's mount.
 //!
-//! The system bus refuses a user without a name, such as a pool's user. So each probe also works
-//! from systemd's files.
+//! The system bus refuses a user without a name, such as a pool's user. So the probes also work
+//! from systemd's files, where those have the answer.
 
 use super::run_tool;
 use anyhow::{Context, ensure};
+use lote_client::text_encoding::read_bytes;
 use lote_shared::machine_id::is_nosuid;
 use serde::{Deserialize, Serialize};
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 pub const COORDINATOR_UNIT: &str = "lote-coordinator.service";
-const UNITS: [&str; 4] =
-    ["lote-worker.service", COORDINATOR_UNIT, "lote-backup.timer", "lote-up.service"];
+pub const BACKUP_SERVICE: &str = "lote-backup.service";
+pub const BACKUP_TIMER: &str = "lote-backup.timer";
+const UNITS: [&str; 4] = ["lote-worker.service", COORDINATOR_UNIT, BACKUP_TIMER, "lote-up.service"];
+
+/// The folder whose units take precedence over those that Lote installs.
+const LOCAL_UNITS_DIR: &str = "/etc/systemd/system";
+const INSTALLED_UNITS_DIRS: [&str; 3] =
+    ["/usr/local/lib/systemd/system", "/usr/lib/systemd/system", "/lib/systemd/system"];
+const UNIT_BYTES_MAX: u64 = 1 << 20;
 
 #[derive(Debug, Serialize, Deserialize)]
 pub struct ServiceProbeResult {
     pub units: Result<Vec<UnitStatus>, String>,
     pub removes_ipc: Result<bool, String>,
     pub is_nosuid: bool,
+    /// The files that replace an installed unit with another content.
+    #[serde(default)]
+    pub hiding_units: Vec<PathBuf>,
+    /// Whether the last run of the backup's service has failed; `None` from an earlier build.
+    #[serde(default)]
+    pub has_backup_failed: Option<Result<bool, String>>,
 }
 
 #[derive(Debug, Serialize, Deserialize)]
@@ -35,6 +49,10 @@ pub async fn probe() -> ServiceProbeResult {
         removes_ipc: removes_ipc().await.map_err(|error| format!("{error:#}")),
         // The task's directory is in the worker's data folder.
         is_nosuid: is_nosuid(Path::new(".")),
+        hiding_units: UNITS.into_iter().chain([BACKUP_SERVICE]).filter_map(hiding_file).collect(),
+        has_backup_failed: Some(
+            has_failed(BACKUP_SERVICE).await.map_err(|error| format!("{error:#}")),
+        ),
     }
 }
 
@@ -67,6 +85,27 @@ async fn units() -> anyhow::Result<Vec<UnitStatus>> {
         }
     };
     Ok(UNITS.map(describe).into())
+}
+
+/// The file in [`LOCAL_UNITS_DIR`] that hides the installed unit of this name, if there is one.
+fn hiding_file(unit: &str) -> Option<PathBuf> {
+    let read = |folder: &str| read_bytes(&Path::new(folder).join(unit), UNIT_BYTES_MAX).ok();
+    let installed = INSTALLED_UNITS_DIRS.into_iter().find_map(read)?;
+
+    // A masked unit is a link to /dev/null. A file that the task may not read counts as different.
+    let local = Path::new(LOCAL_UNITS_DIR).join(unit);
+    let is_hiding = local.is_file() && read(LOCAL_UNITS_DIR) != Some(installed);
+    is_hiding.then_some(local)
+}
+
+/// Needs the system bus, because systemd keeps no file about a failure.
+async fn has_failed(unit: &str) -> anyhow::Result<bool> {
+    check_booted()?;
+
+    let output = run_tool("systemctl", &["is-failed", unit]).await?;
+    let state = output.stdout.trim_ascii();
+    ensure!(!state.is_empty(), "systemd does not answer the task's user");
+    Ok(state == b"failed")
 }
 
 async fn removes_ipc() -> anyhow::Result<bool> {
