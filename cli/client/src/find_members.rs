@@ -9,6 +9,7 @@ use lote_api::members::{MachineSummary, MaintenanceRequest, MemberDetails, Membe
 use lote_api::states::MemberState;
 use lote_api::status::{ClusterStatus, HostStatusReport, PATH};
 use lote_terminal::output::one_line;
+use lote_types::model::{MemberName, MemberRole};
 use serde::Deserialize;
 use serde_json::{Value, json};
 use std::time::Duration;
@@ -96,27 +97,27 @@ async fn find_worker(
 /// Narrows down an ambiguous name for commands that apply only to workers. A machine's coordinator
 /// and worker usually have the same name, and so do a lost worker and its replacement.
 pub fn prefer_workers(members: &mut Vec<MemberDetails>, name: &str) {
-    let is_worker =
-        |member: &MemberDetails| member.public.name == name && member.public.is_worker();
+    let wanted = MemberName::parse(name);
+    let is_worker = |member: &MemberDetails| is_named(member, wanted) && member.public.is_worker();
     let is_live_worker =
         |member: &MemberDetails| is_worker(member) && !member.public.is_in(MemberState::Lost);
     for is_preferred in [&is_worker as &dyn Fn(&MemberDetails) -> bool, &is_live_worker] {
         if members.iter().any(is_preferred) {
-            members.retain(|member| member.public.name != name || is_preferred(member));
+            members.retain(|member| !is_named(member, wanted) || is_preferred(member));
         }
     }
 }
 
 /// The peer id of the member with this name or id. If the name is ambiguous, `suggest_command`
-/// builds the suggested command for a peer id.
+/// builds the suggested command for an unambiguous name.
 pub fn find(
     members: &[MemberDetails],
     name_or_id: &str,
     suggest_command: impl Fn(&str) -> String,
 ) -> anyhow::Result<String> {
-    let matching = members
-        .iter()
-        .filter(|member| member.peer == name_or_id || member.public.name == name_or_id);
+    let wanted = MemberName::parse(name_or_id);
+    let matching =
+        members.iter().filter(|member| member.peer == name_or_id || is_named(member, wanted));
     let matching: Vec<&MemberDetails> = matching.collect();
 
     match matching.as_slice() {
@@ -129,12 +130,29 @@ pub fn find(
                     role_and_state(&member.public),
                     one_line(&member.admitted)
                 );
-                format!("\n  {description}:\n    {}", suggest_command(&member.peer))
+                format!(
+                    "\n  {description}:\n    {}",
+                    suggest_command(&unique_name(member, members))
+                )
             };
             let lines: String = matching.iter().map(line).collect();
             bail!("{} members are called `{name_or_id}`. Say which one:{lines}", matching.len())
         }
     }
+}
+
+fn is_named(member: &MemberDetails, wanted: MemberName) -> bool {
+    wanted.matches(role_of(member), &member.public.name)
+}
+
+fn role_of(member: &MemberDetails) -> MemberRole {
+    if member.public.is_worker() { MemberRole::Worker } else { MemberRole::Coordinator }
+}
+
+fn unique_name(member: &MemberDetails, members: &[MemberDetails]) -> String {
+    let names = members.iter().map(|other| (role_of(other), other.public.name.as_str()));
+    MemberName::unique(role_of(member), &member.public.name, names)
+        .map_or_else(|| member.peer.clone(), |name| name.to_string())
 }
 
 pub fn role_and_state(member: &MachineSummary) -> String {

@@ -20,7 +20,7 @@ use lote_coordinator::join::{HttpsConfig, JoinConfig, PublicEndpoints, base_url}
 use lote_coordinator::service::{Coordinator, CoordinatorConfig};
 use lote_core::state::AdmissionRequest;
 use lote_shared::network::{PeerIdentity, multiaddr};
-use lote_types::model::MemberRole;
+use lote_types::model::{MemberName, MemberRole};
 use std::convert::Infallible;
 use std::net::Ipv4Addr;
 use std::process::ExitCode;
@@ -362,6 +362,16 @@ fn build_joinable(
     })
 }
 
+/// The argument of `--replace` without its role, which the cluster does not expect.
+fn coordinator_name(argument: &str) -> anyhow::Result<String> {
+    let replaced = MemberName::parse(argument);
+    ensure!(
+        replaced.allows(MemberRole::Coordinator),
+        "--replace {argument}: a coordinator can replace only a coordinator"
+    );
+    Ok(replaced.name.to_owned())
+}
+
 /// Joins the cluster, and saves the membership in the data folder.
 pub(crate) async fn join(
     settings: &CoordinatorSettings,
@@ -389,7 +399,7 @@ pub(crate) async fn join(
         name: name.clone(),
         addresses: vec![multiaddr(&host, port).to_string()],
         machine: lote_shared::machine_id::hash(),
-        replaces: settings.replace.clone(),
+        replaces: settings.replace.as_deref().map(coordinator_name).transpose()?,
     };
     let response = discover::join(token, &identity, &joining_member, settings.discover).await?;
     let (Some(member), Some(authority), Some(account)) =

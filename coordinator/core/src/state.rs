@@ -78,6 +78,7 @@ pub use jobs::{EMPTY_GRACE_MS, JOBS_ACTIVE_MAX, results, retention};
 pub use members::hook_faults::PrologFailure;
 pub use members::lease_length::{LEASE_RANGE_MS, LeaseTerms};
 pub use members::planned_drain::PlannedDrain;
+pub use pools::blocked_workers::BlockedWorker;
 pub use pools::node_changes::NodeOrder;
 pub use pools::nodes::{DEPARTED_MAX, DispatchNode};
 pub use pools::{POOLS_MAX, autoscale, per_machine_pools};

@@ -73,7 +73,7 @@ pub use machine_boot::{
     BootReport, KernelBootId, MachineBoot, REBOOT_PROTOCOL, REBOOT_TIMEOUT_MS, RebootOrder,
 };
 pub use machine_load::{MachineLoad, SpaceUsage};
-pub use member::{MemberRole, TokenId};
+pub use member::{MemberName, MemberRole, TokenId};
 pub use node::{
     HostCapacity, NodeError, NodeState, SchedulingState, StartTaskInfo, StartTaskState,
 };

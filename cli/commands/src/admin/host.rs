@@ -2,7 +2,7 @@
 
 use super::members::format_load;
 use crate::times;
-use anyhow::{Context, bail};
+use anyhow::{Context, bail, ensure};
 use lote_api::hosts::{HostDetails, JobOnHost, RebootPhase, path};
 use lote_client::api_error::UNKNOWN_ROUTE_CODES;
 use lote_client::common_options::{ClientOptions, client};
@@ -10,7 +10,7 @@ use lote_client::{Client, encode_segment, error_code, find_members, is_transient
 use lote_shared::clock;
 use lote_terminal::output::{self, TableColumn, one_line, or_dash};
 use lote_types::format;
-use lote_types::model::REBOOT_TIMEOUT_MS;
+use lote_types::model::{MemberName, MemberRole, REBOOT_TIMEOUT_MS};
 use serde::Deserialize;
 use serde_json::{Value, json};
 use std::time::Duration;
@@ -18,7 +18,13 @@ use std::time::Duration;
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 pub async fn show(common: &ClientOptions, host: &str) -> anyhow::Result<()> {
-    let response = fetch_details(&client(common)?, host).await?;
+    let host = MemberName::parse(host);
+    ensure!(
+        host.allows(MemberRole::Worker),
+        "this command shows only workers; `lote status` shows the coordinators"
+    );
+
+    let response = fetch_details(&client(common)?, host.name).await?;
     let details =
         HostDetails::deserialize(&response).context("reading the coordinator's answer")?;
 

@@ -145,7 +145,7 @@ pub enum HostCommand {
     },
     /// Remove a host from the cluster; its tasks are requeued on other workers first.
     Remove {
-        /// Name or peer id of the host.
+        /// Name or peer id of the host; `worker/NAME` or `coordinator/NAME` if a machine has both.
         host: String,
         /// Disconnect a worker at once; its tasks start elsewhere when its lease ends.
         #[arg(long)]
@@ -685,8 +685,12 @@ mod tests {
         assert_eq!(
             find("b").unwrap_err().to_string(),
             "2 members are called `b`. Say which one:\n  coordinator, a member since Monday:\n    \
-             lote host remove p2\n  worker, lost, a member since Tuesday:\n    lote host remove p3"
+             lote host remove coordinator/b\n  worker, lost, a member since Tuesday:\n    \
+             lote host remove worker/b"
         );
+        assert_eq!(find("coordinator/b").unwrap(), "p2");
+        assert_eq!(find("worker/b").unwrap(), "p3");
+        assert!(find("coordinator/a").is_err() && find("other/a").is_err());
     }
 
     #[test]

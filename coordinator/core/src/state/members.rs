@@ -25,7 +25,9 @@ use super::long_operations::AttemptEndCause;
 use super::records::{ClusterSettings, HostState, MemberRecord, TokenRecord};
 use super::reply::{CommandOutcome, MembershipCode as Code, Refusal, RefusalCode, Reply};
 use super::spec_rows::PoolRowChange;
-use lote_types::model::{AllocationState, HostKey, MemberRole, PoolState, Timestamp, TokenId};
+use lote_types::model::{
+    AllocationState, HostKey, MemberName, MemberRole, PoolState, Timestamp, TokenId,
+};
 use lote_types::protocol::codec;
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -146,6 +148,15 @@ impl Cluster {
 
     pub fn member(&self, peer: &str) -> Option<&MemberRecord> {
         self.membership.members.get(peer)
+    }
+
+    /// The text that names this member, and no other, in `lote host` commands.
+    pub fn unique_member_name(&self, peer: &str) -> String {
+        let Some(member) = self.member(peer) else { return peer.to_owned() };
+        let members = self.membership.members.values();
+        let names = members.map(|other| (other.role, other.name.as_str()));
+        MemberName::unique(member.role, &member.name, names)
+            .map_or_else(|| peer.to_owned(), |name| name.to_string())
     }
 
     pub fn coordinators(&self) -> impl Iterator<Item = &MemberRecord> {

@@ -2,6 +2,7 @@
 //! (`pools-and-nodes.md` §4–§6).
 
 pub mod autoscale;
+pub(super) mod blocked_workers;
 pub(super) mod hosts;
 pub(super) mod node_changes;
 pub(super) mod node_preemption;

@@ -456,6 +456,10 @@ impl Cluster {
         }
 
         let reason = self.explain_placement(job, task);
+        if let Some(worker) = self.blocked_worker_for(job, &reason) {
+            return Some(WaitReason::BlockedWorker(worker));
+        }
+
         Some(match (self.instances(key), &reason) {
             (
                 Some(needs),

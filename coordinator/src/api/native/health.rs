@@ -8,7 +8,6 @@ mod diagnosis;
 mod held_jobs;
 
 use self::diagnosis::find_problems;
-use super::members::unique_name;
 use super::status::{StatusSources, StatusViewer};
 use crate::chunks::copies_status;
 use crate::chunks::peer_coordinators::holders_hash;
@@ -18,7 +17,7 @@ use crate::replication::{CLOCK_OFF_MS, MemberId, MemberStatus};
 use crate::version_upgrade::CoordinatorBuild;
 use lote_api::status::ClusterHealth;
 use lote_core::state::blobs::COPIES_DEFAULT;
-use lote_core::state::{BackupFault, Cluster, HostRecord, HostState, PoolRecord};
+use lote_core::state::{BackupFault, BlockedWorker, Cluster, HostRecord, HostState, PoolRecord};
 use lote_types::model::Timestamp;
 use lote_types::protocol::coordinator_health::{CoordinatorCondition, CopiesHealth};
 use std::collections::{BTreeMap, BTreeSet};
@@ -146,8 +145,9 @@ struct HealthInputs {
     single_copy_accounts: Vec<String>,
     /// Names of the member workers whose lease has expired.
     lost_workers: Vec<String>,
-    /// The name or peer id that identifies the first lost worker in a CLI command.
+    /// The text that identifies the first lost worker in a CLI command.
     first_lost: Option<String>,
+    blocked_workers: BTreeSet<BlockedWorker>,
     /// The viewer's pools with unusable nodes, and the node counts. Nodes of other accounts are
     /// only summed, in `unusable_elsewhere`.
     unusable_nodes: Vec<(String, usize)>,
@@ -291,8 +291,12 @@ fn gather_inputs(sources: &StatusSources, viewer: StatusViewer) -> HealthInputs 
             single_copy_accounts: single_copy_accounts
                 .map(|(_, account)| account.name.clone())
                 .collect(),
-            first_lost: lost.first().map(|host| unique_name(cluster, &host.peer).to_owned()),
+            first_lost: lost.first().map(|host| cluster.unique_member_name(&host.peer)),
             lost_workers: lost.iter().map(|host| host.name.clone()).collect(),
+            blocked_workers: cluster
+                .all_pools()
+                .flat_map(|pool| cluster.blocked_workers(pool.key))
+                .collect(),
             unusable_nodes: own
                 .into_iter()
                 .map(|pool| (pool.id.to_string(), failed_nodes(pool)))

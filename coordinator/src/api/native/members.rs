@@ -345,14 +345,6 @@ pub(super) fn member_views(cluster: &Cluster, leaving: &LeavingCoordinators) -> 
     members.collect()
 }
 
-/// Identifies a member uniquely in `lote host` commands: its name, or its peer id if another member
-/// has the same name.
-pub(super) fn unique_name<'a>(cluster: &'a Cluster, peer: &'a str) -> &'a str {
-    let Some(member) = cluster.member(peer) else { return peer };
-    let namesakes = cluster.members().filter(|other| other.name == member.name).count();
-    if namesakes == 1 { &member.name } else { peer }
-}
-
 /// The number of chunks for which a leaving coordinator is still needed; `None` if this coordinator
 /// has not checked yet.
 fn chunks_needed(leaving: &LeavingCoordinators, peer: &str) -> Option<u64> {

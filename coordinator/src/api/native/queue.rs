@@ -458,9 +458,10 @@ fn wait_cause(reason: &WaitReason) -> WaitCause {
         }
         WaitReason::ParallelLimit { .. } => WaitCause::Parallel,
         WaitReason::Limit { .. } | WaitReason::Share { .. } => WaitCause::Limit,
-        WaitReason::NoPool { .. } | WaitReason::PoolDeleting | WaitReason::NoReadyNode { .. } => {
-            WaitCause::Pool
-        }
+        WaitReason::NoPool { .. }
+        | WaitReason::PoolDeleting
+        | WaitReason::BlockedWorker(_)
+        | WaitReason::NoReadyNode { .. } => WaitCause::Pool,
         _ => WaitCause::Resources,
     }
 }

@@ -248,10 +248,14 @@ pub(crate) fn warnings(cluster: &Cluster, key: JobKey) -> Vec<String> {
     });
 
     let is_about_request = |reason: &WaitReason| {
-        use WaitReason::{MachineTooSmall, NoGpuType, Share, TooFewNodes};
+        use WaitReason::{BlockedWorker, MachineTooSmall, NoGpuType, Share, TooFewNodes};
         matches!(
             reason,
-            MachineTooSmall { .. } | NoGpuType { .. } | Share { .. } | TooFewNodes { .. }
+            BlockedWorker(_)
+                | MachineTooSmall { .. }
+                | NoGpuType { .. }
+                | Share { .. }
+                | TooFewNodes { .. }
         ) && reason.needs_a_change()
     };
     let obstacle = cluster.waiting(key).map(|waiting| waiting.reason).find(is_about_request);

@@ -35,6 +35,54 @@ impl fmt::Display for MemberRole {
     }
 }
 
+/// A member's name as commands take it: `NAME`, or `worker/NAME` and `coordinator/NAME`. The two
+/// members of one machine usually have the same name.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct MemberName<'a> {
+    pub role: Option<MemberRole>,
+    pub name: &'a str,
+}
+
+impl<'a> MemberName<'a> {
+    pub fn parse(text: &'a str) -> MemberName<'a> {
+        let with_role = text
+            .split_once('/')
+            .and_then(|(role, name)| Some(MemberName { role: Some(role.parse().ok()?), name }));
+        with_role.unwrap_or(MemberName { role: None, name: text })
+    }
+
+    /// The shortest form that matches only this one of `members`; `None` if another member has the
+    /// same role and name.
+    pub fn unique<'b>(
+        role: MemberRole,
+        name: &'a str,
+        members: impl Iterator<Item = (MemberRole, &'b str)> + Clone,
+    ) -> Option<MemberName<'a>> {
+        let forms = [None, Some(role)].map(|role| MemberName { role, name });
+        forms.into_iter().find(|form| {
+            members.clone().filter(|(role, name)| form.matches(*role, name)).count() == 1
+        })
+    }
+
+    pub fn matches(&self, role: MemberRole, name: &str) -> bool {
+        self.name == name && self.allows(role)
+    }
+
+    /// Whether a member of this role can be meant.
+    pub fn allows(&self, role: MemberRole) -> bool {
+        self.role.is_none_or(|named| named == role)
+    }
+}
+
+impl fmt::Display for MemberName<'_> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self.role {
+            Some(role) => write!(f, "{role}/{}", self.name),
+            None => f.write_str(self.name),
+        }
+    }
+}
+
 /// The text is not a valid role or token id.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum InvalidRoleOrToken {

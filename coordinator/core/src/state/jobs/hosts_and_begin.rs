@@ -18,7 +18,7 @@ const ENABLE_AT_PROPERTY: &str = "enableAt";
 /// dispatcher needs them for each task.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(in crate::state) struct JobHostsAndStart {
-    hosts: Option<Box<HostChoice>>,
+    pub hosts: Option<Box<HostChoice>>,
     /// When to enable the job, if it is disabled at that time.
     pub enable_at: Option<Timestamp>,
 }

@@ -3,6 +3,7 @@
 use crate::state::jobs::start_conditions::StartObstacle;
 use crate::state::jobs::task_dependencies::Dependency;
 use crate::state::people::user_limits::UserLimit;
+use crate::state::pools::blocked_workers::BlockedWorker;
 use lote_types::model::{JobState, Mib, NodeKey, PoolId, Resources, TaskState, Timestamp};
 use std::fmt;
 
@@ -142,6 +143,8 @@ pub enum WaitReason {
     CannotStart,
     /// The task is about to be assigned.
     Dispatching,
+    /// The only worker that suits the task gets no node.
+    BlockedWorker(BlockedWorker),
 }
 
 impl WaitReason {
@@ -159,6 +162,7 @@ impl WaitReason {
             | WaitReason::NoGpuType { .. }
             | WaitReason::Start(StartObstacle::Never(_) | StartObstacle::HeldByCluster(_))
             | WaitReason::PoolDeleting
+            | WaitReason::BlockedWorker(_)
             | WaitReason::TooOld
             | WaitReason::TooLarge { .. }
             | WaitReason::PreparationFailed { .. }
@@ -314,6 +318,7 @@ impl fmt::Display for WaitReason {
             WaitReason::MachineUnknown => f.write_str(
                 "the workers of its pool do not say what their machines have; upgrade them",
             ),
+            WaitReason::BlockedWorker(worker) => worker.fmt(f),
             WaitReason::Dispatching => f.write_str("it is about to be given to a node"),
         }
     }

@@ -232,6 +232,9 @@ impl Diagnosis<'_> {
             );
             self.report(ProblemKind::LostWorker, false, text);
         }
+        for worker in &inputs.blocked_workers {
+            self.report(ProblemKind::LostWorker, false, worker.to_string());
+        }
         if !inputs.unresponsive_workers.is_empty() {
             let names = inputs.unresponsive_workers.join(", ");
             let verb = if inputs.unresponsive_workers.len() == 1 { "does" } else { "do" };
