@@ -6,6 +6,8 @@
 //!   the changes. They ask the [`delivery_ledger`] what Lote wrote before.
 //! * [`write_back`] is the user's folder as their destination, and [`in_memory`] the folder with
 //!   which a later task starts.
+//! * [`sync_patterns`], [`sqlite_files`] and [`unfinished_files`] are what workers and deliveries
+//!   share about the rounds of `--sync`.
 
 pub mod archive;
 pub mod conflict_rule;
@@ -15,7 +17,9 @@ pub mod delivery_plan;
 pub mod in_memory;
 pub mod index;
 pub mod open_writers;
+pub mod sqlite_files;
 pub mod sync_patterns;
+pub mod unfinished_files;
 pub mod write_back;
 
 use std::path::Path;

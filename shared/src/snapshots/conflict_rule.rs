@@ -8,7 +8,7 @@
 //! | open for writing, or protected | is kept aside |
 //! | as the task found it, or as this attempt delivered it | replaces it |
 //! | as an earlier attempt of the task delivered it | replaces it, and saves a conflict copy |
-//! | as an earlier job delivered it, and this task succeeded or the file is its output | the same |
+//! | as an earlier job delivered it, and the result is a success, output or a round | the same |
 //! | anything else | is kept aside |
 
 use super::delivery_ledger::DeliveryRecord;
@@ -141,8 +141,9 @@ impl PathCase<'_> {
             return other.attempt < author.attempt;
         }
 
-        let is_output = self.entry.is_output(facts.kind);
-        other.is_of_earlier_job(author) && (facts.kind == ResultKind::Succeeded || is_output)
+        let is_sent_while_running = self.entry.is_output(facts.kind) || facts.kind.is_round();
+        other.is_of_earlier_job(author)
+            && (facts.kind == ResultKind::Succeeded || is_sent_while_running)
     }
 
     /// A folder keeps its own time if that is later than the task's. So a result that arrives late

@@ -10,6 +10,7 @@ use super::conflict_rule::{DeliveryVerdict, ModeChange, PathState};
 use super::delivery_ledger::{DeliveredVersion, DeliveryLedger, DeliveryRecord};
 use super::delivery_plan::{DeliveryPlan, PlannedChange, is_protected, plan};
 use super::index::{TreeEntry, TreeIndex, join};
+use super::sqlite_files;
 use lote_types::model::Timestamp;
 use lote_types::protocol::results_delivery::{Delivery, DifferenceKind, Remark};
 use lote_types::protocol::snapshot_results::{ResultKind, ResultOrigin};
@@ -63,6 +64,15 @@ impl ArrivingResult<'_> {
     pub fn kind(&self) -> ResultKind {
         self.origin.facts.kind
     }
+
+    /// The user's own files are removed only when the task has ended. A journal cannot wait,
+    /// because it would corrupt the next version of its database.
+    fn is_deferred(&self, entry: &TreeEntry) -> bool {
+        let database = sqlite_files::database_of(&entry.path).and_then(|path| self.index.get(path));
+        self.kind().is_interim()
+            && entry.content.is_none()
+            && !database.is_some_and(sqlite_files::may_be_database)
+    }
 }
 
 pub fn deliver(
@@ -76,9 +86,7 @@ pub fn deliver(
 
     let mut to_plan = Vec::new();
     for item in inside {
-        // The user's own files stay until the task has ended.
-        let is_deferred = arrival.kind().is_interim() && item.0.content.is_none();
-        if !is_deferred && !deliverer.continue_output(*item)? {
+        if !arrival.is_deferred(item.0) && !deliverer.continue_output(*item)? {
             to_plan.push(*item);
         }
     }
@@ -328,14 +336,14 @@ impl<D: DestinationFolder> Deliverer<'_, D> {
     fn remove(&mut self, change: &PlannedChange) -> io::Result<()> {
         let path = &change.entry.path;
         if change.verdict == DeliveryVerdict::Done {
-            self.ledger.set(path, None);
+            self.forget(path);
             return Ok(());
         }
 
         if let Ok(displaced) = self.displace_existing(change)?
             && self.folder.remove(path)?
         {
-            self.ledger.set(path, None);
+            self.forget(path);
             if let Some((remark, saved_at)) = displaced {
                 self.report.note_remark(remark, &saved_at);
             }
@@ -348,6 +356,24 @@ impl<D: DestinationFolder> Deliverer<'_, D> {
         Ok(())
     }
 
+    /// Why and where an earlier delivery of this attempt saved a conflict copy of the path.
+    fn displaced_earlier(&self, path: &[u8]) -> Displaced {
+        let record = self.ledger.get(path)?;
+        if record.author == self.arrival.origin.author { record.displaced.clone() } else { None }
+    }
+
+    /// Drops the record of a removed path. If a round has saved a conflict copy of it, the record
+    /// stays until the attempt's last result reports that copy.
+    fn forget(&mut self, path: &[u8]) {
+        if let Some((remark, saved_at)) = self.displaced_earlier(path) {
+            if self.arrival.kind().is_interim() {
+                return;
+            }
+            self.report.note_remark(remark, &saved_at);
+        }
+        self.ledger.set(path, None);
+    }
+
     /// Notes that the folder now has the task's version.
     fn record(&mut self, change: &PlannedChange, displaced: Displaced) {
         let entry = &change.entry;
@@ -355,7 +381,7 @@ impl<D: DestinationFolder> Deliverer<'_, D> {
         let author = self.arrival.origin.author.clone();
         let own_earlier = change.untouched.as_ref().filter(|record| record.author == author);
 
-        let displaced = displaced.or_else(|| own_earlier?.displaced.clone());
+        let displaced = displaced.or_else(|| self.displaced_earlier(&entry.path));
         if let Some((remark, saved_at)) = &displaced {
             self.report.note_remark(*remark, saved_at);
         }

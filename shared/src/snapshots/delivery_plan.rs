@@ -5,7 +5,8 @@ use super::conflict_rule::{DeliveryVerdict, ModeChange, PathCase, PathState};
 use super::deliver::{ArrivingResult, DestinationFolder};
 use super::delivery_ledger::{DeliveredVersion, DeliveryLedger, DeliveryRecord};
 use super::index::{EntryContent, TreeEntry, parents, split};
-use super::{PRIVATE_NAMES, is_conflicts_folder};
+use super::unfinished_files::UnfinishedFile;
+use super::{PRIVATE_NAMES, is_conflicts_folder, sqlite_files};
 use lote_types::protocol::results_delivery::Remark;
 use lote_types::protocol::snapshot_results::ResultKind;
 use std::collections::{BTreeMap, BTreeSet};
@@ -49,6 +50,8 @@ pub fn plan<'a>(
     if !matches!(arrival.kind(), ResultKind::Output | ResultKind::Late) {
         planner.undo_rounds()?;
         planner.respect_deletions();
+        planner.keep_closed_versions();
+        planner.keep_databases_whole()?;
     }
     Ok(planner.changes)
 }
@@ -200,6 +203,89 @@ impl<D: DestinationFolder> DeliveryPlanner<'_, D> {
             && record.is_of_round
             && record.author == self.arrival.origin.author
             && change.entry.content.as_ref() == Some(delivered)
+            && !self.has_journal(&change.entry.path)
+    }
+
+    /// Whether the result has a journal at this path or beside it.
+    fn has_journal(&self, path: &[u8]) -> bool {
+        let [_, journals @ ..] = sqlite_files::group_of(path);
+        journals.iter().any(|journal| self.arrival.index.get(journal).is_some())
+    }
+
+    /// Saves a copy of the last closed version of a file that a round took half written.
+    fn keep_closed_versions(&mut self) {
+        if !self.arrival.kind().is_round() {
+            return;
+        }
+
+        for file in UnfinishedFile::all_in(self.arrival.index) {
+            if let Some(change) = self.changes.get_mut(&file.path)
+                && let Some(existing) = change.found.present()
+                && change.verdict == DeliveryVerdict::Apply
+                && file.is_preceded_by(existing, &change.entry)
+            {
+                change.verdict = DeliveryVerdict::Displace(Remark::BeforeCrash);
+            }
+        }
+    }
+
+    /// Delivers an SQLite database together with its journals, or none of them.
+    fn keep_databases_whole(&mut self) -> io::Result<()> {
+        let databases =
+            self.changes.values().filter(|change| sqlite_files::may_be_database(&change.entry));
+        let groups: Vec<_> =
+            databases.map(|change| sqlite_files::group_of(&change.entry.path)).collect();
+
+        for group in groups {
+            let [database, journals @ ..] = &group;
+            let Some(change) = self.changes.get(database) else { continue };
+            let is_written =
+                matches!(change.verdict, DeliveryVerdict::Apply | DeliveryVerdict::Displace(_));
+            for journal in journals {
+                self.plan_journal(journal, is_written)?;
+            }
+
+            let mut verdicts =
+                group.iter().filter_map(|path| Some(self.changes.get(path)?.verdict));
+            let refusal = verdicts.find(|verdict| matches!(verdict, DeliveryVerdict::KeepAside(_)));
+            let Some(refusal) = refusal else { continue };
+            for path in &group {
+                self.changes.entry(path.clone()).and_modify(|change| change.verdict = refusal);
+            }
+        }
+        Ok(())
+    }
+
+    /// Judges a journal in the folder as part of its database. An empty one, which a reader leaves
+    /// behind, may be replaced. Any other must not stay beside a new version of the database.
+    fn plan_journal(&mut self, path: &[u8], is_database_written: bool) -> io::Result<()> {
+        if is_protected(path) {
+            return Ok(());
+        }
+
+        if let Some(change) = self.changes.get_mut(path) {
+            let is_empty = change
+                .found
+                .present()
+                .is_some_and(|file| matches!(file.content, EntryContent::File { length: 0, .. }));
+            if change.verdict == DeliveryVerdict::KeepAside(None) && is_empty {
+                change.verdict = DeliveryVerdict::Apply;
+            }
+        } else if is_database_written {
+            let removal = TreeEntry { path: path.to_vec(), ..TreeEntry::default() };
+            let change = self.plan_entry(removal, 0)?;
+
+            let sent = self.arrival.snapshot.and_then(|snapshot| snapshot.get(path));
+            let is_foreign = change.found.present().is_some_and(|file| {
+                let is_as_sent =
+                    sent.is_some_and(|sent| sent.content.as_ref() == Some(&file.content));
+                file.content.length() > 0 && !is_as_sent
+            });
+            if is_foreign {
+                self.changes.insert(path.to_vec(), PlannedChange { is_listed: false, ..change });
+            }
+        }
+        Ok(())
     }
 
     /// Plans to remove a file of an earlier delivery that this result lacks, if the rule allows

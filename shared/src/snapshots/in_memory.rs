@@ -5,6 +5,7 @@ use super::conflict_rule::{ExistingEntry, ModeChange, PathState, WriteAccess};
 use super::deliver::{ArrivingResult, DestinationFolder, EntryWithOffset, FileGrowth, deliver};
 use super::delivery_ledger::{DeliveredVersion, DeliveryLedger, DeliveryRecord};
 use super::index::{EntryContent, TreeEntry, TreeIndex, join, split};
+use super::sqlite_files;
 use lote_types::model::Timestamp;
 use lote_types::protocol::snapshot_results::{ResultKind, ResultOrigin};
 use std::collections::{BTreeMap, BTreeSet};
@@ -106,8 +107,10 @@ impl SnapshotMerge {
         };
         deliver(&mut self.folder, &mut self.ledger, arrival)?;
 
-        // A file that was still open may end in the middle of a record, so it reaches no later
-        // attempt.
+        self.drop_outdated_journals(&index);
+
+        // A worker of release 5a9d32bd sent open files only for watching. They may not match the
+        // rest of their round, so they reach no later attempt.
         for path in open_files {
             if self
                 .folder
@@ -122,6 +125,20 @@ impl SnapshotMerge {
         self.changed.append(&mut self.ledger.take_changed());
         self.folder.aside.clear();
         Ok(())
+    }
+
+    /// Removes the snapshot's journals beside a database that this result has written. They came
+    /// with an early round of the same task.
+    fn drop_outdated_journals(&mut self, index: &TreeIndex) {
+        let tree_of = |folder: &MemoryFolder, path: &[u8]| Some(folder.entries.get(path)?.tree);
+
+        for database in index.entries.iter().filter(|entry| sqlite_files::may_be_database(entry)) {
+            for journal in sqlite_files::journals_of(&database.path) {
+                if index.get(&journal).is_none() && tree_of(&self.folder, &journal) == Some(0) {
+                    self.folder.entries.remove(&journal);
+                }
+            }
+        }
     }
 
     pub fn finish(self) -> Vec<LocatedEntry> {

@@ -52,7 +52,8 @@ pub struct TreeIndex {
     #[serde(deserialize_with = "bounded")]
     pub entries: Vec<TreeEntry>,
     /// The files that the task created in the home folder, and below [`super::WITH_FOLDERS`] those
-    /// that it wrote in folders of `--with`. Set only in a task's result.
+    /// that it wrote in folders of `--with`. Set only in a task's result. A round of `--sync` lists
+    /// its [unfinished files](super::unfinished_files) here.
     #[serde(deserialize_with = "bounded")]
     pub home: Vec<TreeEntry>,
     /// The job's other sent folders in which changes of the task are discarded. Set only in a

@@ -38,7 +38,7 @@ impl WriterDetector {
 
 /// The kernel grants a read lease only if no process writes. Returns `None` where leases tell
 /// nothing, as for another user's file.
-fn probe_with_lease(file: &File) -> Option<bool> {
+pub fn probe_with_lease(file: &File) -> Option<bool> {
     if NETWORK_FILE_SYSTEMS.contains(&(rustix::fs::fstatfs(file).ok()?.f_type as u32)) {
         return None;
     }

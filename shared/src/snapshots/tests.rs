@@ -1,4 +1,5 @@
 mod histories;
+mod rounds;
 
 use super::archive;
 use super::index::{EntryContent, TreeEntry, TreeIndex, split};

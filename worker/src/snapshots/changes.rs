@@ -1,17 +1,21 @@
 //! Lists an attempt's changed files, and writes them as a tree straight from its stage. Blocking.
 
 use super::lower_layer::{self, FILES_FOLDER};
+use super::periodic_sync::live_file::LiveFile;
 use super::staging_folder::{Stage, StageRecord};
 use super::upper_layer::{LayerEntry, Listing, UpperLayer, is_unreadable};
 use lote_shared::chunks::read::StoredFileReader;
-use lote_shared::snapshots::index::{EntryContent, TreeEntry, TreeIndex, as_path, join, parents};
+use lote_shared::snapshots::index::{
+    EntryContent, TreeEntry, TreeIndex, as_path, join, parents, split,
+};
 use lote_shared::snapshots::sync_patterns::SyncPatterns;
+use lote_shared::snapshots::unfinished_files::UnfinishedFile;
 use lote_shared::snapshots::write_back::has_acl;
-use lote_shared::snapshots::{WITH_FOLDERS, archive};
+use lote_shared::snapshots::{WITH_FOLDERS, archive, sqlite_files};
 use lote_types::protocol::results_delivery::{Remark, Remarks};
 use parking_lot::Mutex;
 use rustix::fs::OFlags;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{File, Metadata};
 use std::io::{self, Read, Seek, SeekFrom, Write};
 use std::os::unix::fs::MetadataExt;
@@ -34,6 +38,8 @@ pub struct StageChanges {
     dropped: Vec<String>,
     pub remarks: Remarks,
     pub is_interim: bool,
+    /// Set only in a round, and ordered by path.
+    pub unfinished: Vec<UnfinishedFile>,
 }
 
 pub struct FileChange {
@@ -48,6 +54,10 @@ pub enum ContentSource {
         found: Metadata,
     },
     Layout(PathBuf),
+    /// A file of a running task, which is checked while it is read.
+    Live(LiveFile),
+    /// The offset in a file of copies.
+    Copy(Arc<File>, u64),
     /// The offset in an earlier round's tree.
     Round(Arc<Mutex<StoredFileReader>>, u64),
 }
@@ -122,6 +132,10 @@ impl FileChange {
             Some(ContentSource::Layout(path)) => {
                 archive::extract(&mut File::open(path)?, (&entry, 0), &mut tree)?
             }
+            Some(ContentSource::Live(live)) => entry.content = Some(live.copy_to(tree)?),
+            Some(ContentSource::Copy(copies, offset)) => {
+                archive::extract(&mut &**copies, (&entry, *offset), &mut tree)?
+            }
             Some(ContentSource::Round(round, offset)) => {
                 archive::extract(&mut *round.lock(), (&entry, *offset), &mut tree)?
             }
@@ -155,16 +169,31 @@ impl StageChanges {
         base: &BaseFiles,
     ) -> io::Result<StageChanges> {
         let upper = Arc::new(UpperLayer::at(&stage.upper(0))?);
-        let mut changes =
-            StageChanges::from_listing(&upper, upper.list(&base.index, is_bytecode_folder)?, base)?;
+        let listing = upper.list(&base.index, is_bytecode_folder)?;
+        let mut changes = StageChanges::from_listing(&upper, listing, base)?;
 
-        // A round may have delivered another version of a file that is now as it was.
+        let journals: BTreeSet<Vec<u8>> = changes
+            .inside
+            .keys()
+            .filter(|path| sqlite_files::database_of(path).is_some())
+            .cloned()
+            .collect();
+        changes.inside.retain(|path, change| {
+            change.entry.content.is_none()
+                || !sqlite_files::is_shared_memory(path, |log| journals.contains(log))
+        });
+
+        // A round may have delivered another version of a file that is now as it was. And a journal
+        // is only delivered with its database.
         let synced = SyncPatterns::new(&record.snapshot.sync).map_err(io::Error::other)?;
+        let with_journal: BTreeSet<Vec<u8>> =
+            journals.iter().flat_map(|journal| sqlite_files::group_of(journal)).collect();
         for (path, mut change) in std::mem::take(&mut changes.inside) {
             let old = base.index.get(&path);
             if record.logs.contains(&path) && change.metadata().is_some() {
                 change.entry.log_from = Some(0);
             } else if !synced.matches(&path, false)
+                && !with_journal.contains(&path)
                 && old.map_or(Ok(false), |old| change.equals(old))?
             {
                 continue;
@@ -211,6 +240,17 @@ impl StageChanges {
             }
         }
         Ok(changes)
+    }
+
+    /// Adds a change, unless its parent folder is missing. Returns whether it was added.
+    pub fn insert_below_parent(&mut self, change: FileChange) -> bool {
+        let (parent, _) = split(&change.entry.path);
+        let has_parent = parent.is_empty()
+            || self.inside.get(parent).is_some_and(|parent| parent.entry.is_folder());
+        if has_parent {
+            self.inside.insert(change.entry.path.clone(), change);
+        }
+        has_parent
     }
 
     /// Describes an entry that the layer itself has, or notes why the entry cannot come back.
@@ -347,8 +387,9 @@ impl StageChanges {
     pub fn write(&self, tree: &mut dyn Write) -> io::Result<TreeIndex> {
         let entries =
             self.inside.values().map(|change| change.write(tree)).collect::<io::Result<_>>()?;
-        let home =
+        let mut home: Vec<_> =
             self.outside.values().map(|change| change.write(tree)).collect::<io::Result<_>>()?;
+        home.extend(self.unfinished.iter().map(UnfinishedFile::to_entry));
 
         let index =
             TreeIndex { entries, home, dropped: self.dropped.clone(), is_interim: self.is_interim };

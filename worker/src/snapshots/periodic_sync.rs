@@ -1,29 +1,36 @@
 //! Stores the files that `--sync` names while their attempt runs.
 //!
-//! Each *round* is a tree with all of these files, so the last round alone lets another machine
-//! resume. A round holds only versions that no process was writing. The exception is a file that
-//! only grows: it is marked with `log_from`, and delivered for watching.
+//! Each *round* is a tree with all of these files at one moment, open or not, so the last round
+//! alone lets another machine resume. A round is stored whole or not at all.
+//!
+//! * [`named_files`] looks at the files, and [`activity`] decides whether a round has to wait.
+//! * [`moment`] captures the files, and [`live_file`] reads one that the task may still write.
+//! * [`rounds`] combines these steps. This module keeps the time, uploads and reports.
 
-use super::changes::{BaseFiles, ContentSource, FileChange, StageChanges, is_bytecode_folder};
+mod activity;
+pub(super) mod live_file;
+mod moment;
+mod named_files;
+mod rounds;
+#[cfg(test)]
+mod tests;
+
+use super::changes::BaseFiles;
 use super::staging_folder::{Stage, StageRecord};
-use super::upper_layer::{LayerEntry, UpperLayer};
 use super::{SnapshotStore, blocking};
 use crate::transfer::Error;
-use lote_shared::chunks::Manifest;
-use lote_shared::chunks::read::StoredFileReader;
-use lote_shared::snapshots::archive;
-use lote_shared::snapshots::index::{EntryContent, TreeEntry, TreeIndex, as_path, parents};
-use lote_shared::snapshots::open_writers::WriterDetector;
-use lote_shared::snapshots::sync_patterns::SyncPatterns;
+use activity::{DueRound, RoundDelay, SAVE_TIME_MAX};
+use live_file::Spoiled;
+use lote_shared::clock;
+use lote_shared::snapshots::index::as_path;
 use lote_types::protocol::snapshot_results::ResultKind;
+use named_files::NamedFiles;
 use parking_lot::Mutex;
-use std::collections::{BTreeMap, BTreeSet};
-use std::fs::Metadata;
-use std::io::{self, Read};
-use std::os::unix::fs::MetadataExt;
+use rounds::{PreparedRound, RoundStep, Rounds};
+use std::io;
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::time::Instant;
+use tokio::time::sleep;
 
 const ROUND_INTERVAL: Duration = Duration::from_secs(60);
 /// The pauses double from this one, so that the user soon sees that `--sync` works.
@@ -31,241 +38,235 @@ const FIRST_PAUSE: Duration = Duration::from_secs(2);
 /// A pause is this many times as long as the work before it, so that rounds take at most a tenth of
 /// the time.
 const PAUSE_PER_WORK: u32 = 9;
-const TRIES_MAX: u32 = 3;
-const RETRY_DELAY: Duration = Duration::from_secs(1);
+/// The time between two looks at the files while a round waits, and between two tries.
+const POLL_INTERVAL: Duration = Duration::from_millis(250);
+const OPEN_FILES_POLL_INTERVAL: Duration = Duration::from_secs(1);
 
-/// What the earlier rounds of an attempt have found.
-#[derive(Default)]
-pub(super) struct SyncState {
-    /// The files that were open at the last check, with their content then.
-    open: BTreeMap<Vec<u8>, Option<EntryContent>>,
-    /// The entries of the last stored round, without hashes.
-    stored: Vec<(TreeEntry, Option<FileStamp>)>,
-    /// The stage has a copy for the next worker, unless the disk was full.
-    last_round: Option<Manifest>,
-}
+const TRIES_MIN: u32 = 3;
+/// A round gets this many tries if they take less than [`QUICK_TRIES_TIME`] together.
+const TRIES_MAX: u32 = 12;
+const QUICK_TRIES_TIME: Duration = Duration::from_secs(5);
+/// A rewrite that delays a round for this long is named in the job's state.
+const REWRITE_REPORT_DELAY: Duration = Duration::from_secs(5);
 
-/// Metadata that changes with every write.
-type FileStamp = (u64, u64, i64, i64);
-
-fn stamp(metadata: &Metadata) -> FileStamp {
-    (metadata.ino(), metadata.len(), metadata.ctime(), metadata.ctime_nsec())
-}
-
-fn changed_meanwhile(path: &[u8]) -> io::Error {
-    io::Error::other(format!(
-        "{} changes faster than it can be stored; save it less often",
-        as_path(path).display()
-    ))
+/// The rounds of one attempt.
+struct RoundLoop {
+    store: Arc<SnapshotStore>,
+    stage: Stage,
+    record: Arc<StageRecord>,
+    /// `None` until the round of an earlier worker has been read.
+    rounds: Option<Arc<Mutex<Rounds>>>,
+    /// The time that the current round has spent reading and uploading.
+    work_time: Duration,
 }
 
 impl SnapshotStore {
     /// Runs until it is dropped.
     pub async fn store_rounds(self: Arc<Self>, stage: Stage, record: StageRecord) {
         let record = Arc::new(record);
-        let state = Arc::default();
+        let work_time = Duration::ZERO;
+        RoundLoop { store: self, stage, record, rounds: None, work_time }.run().await
+    }
+}
+
+impl RoundLoop {
+    async fn run(mut self) {
         let mut pause = FIRST_PAUSE;
-        let mut work_time = Duration::ZERO;
+        let mut due = clock::monotonic() + pause;
 
         loop {
-            tokio::time::sleep(pause.max(work_time * PAUSE_PER_WORK)).await;
+            self.pause_until(due).await;
+            let round = DueRound { since: clock::monotonic(), pause };
+            self.work_time = Duration::ZERO;
+            if let Err(error) = self.store_round(round).await {
+                self.report(&error).await;
+            }
+
+            // The time that a round has waited counts towards the next pause.
             pause = ROUND_INTERVAL.min(pause * 2);
-            work_time = Duration::ZERO;
+            due = (round.since + pause).max(clock::monotonic() + self.work_time * PAUSE_PER_WORK);
+        }
+    }
 
-            for tries_left in (0..TRIES_MAX).rev() {
-                let started = Instant::now();
-                let outcome = self.store_round(&stage, &record, &state, tries_left > 0).await;
-                // Waiting for a coordinator is no work, and must not delay the next round.
-                if !outcome.as_ref().is_err_and(Error::is_transient) {
-                    work_time += started.elapsed();
-                }
+    async fn pause_until(&self, due: Duration) {
+        while let Some(rounds) = self.rounds.clone().filter(|rounds| rounds.lock().has_open_files())
+            && clock::monotonic() + OPEN_FILES_POLL_INTERVAL < due
+        {
+            sleep(OPEN_FILES_POLL_INTERVAL).await;
 
-                match outcome {
-                    Ok(()) => break,
-                    Err(Error::Read(_)) if tries_left > 0 => tokio::time::sleep(RETRY_DELAY).await,
-                    Err(error) => {
-                        self.report_unsent(&record, ResultKind::Round, &error).await;
-                        state.lock().stored.clear();
-                        break;
-                    }
+            let stage = self.stage.clone();
+            let record = Arc::clone(&self.record);
+            // The next round meets the same error, and reports it.
+            let _ = blocking(move || {
+                let files = NamedFiles::open(&stage, &record, BaseFiles::default())?;
+                rounds.lock().check_open_files(&files);
+                Ok(())
+            })
+            .await;
+        }
+        sleep(due.saturating_sub(clock::monotonic())).await;
+    }
+
+    async fn store_round(&mut self, round: DueRound) -> Result<(), Error> {
+        let (rounds, files) = self.open().await.map_err(Error::Read)?;
+        self.work_time += clock::monotonic() - round.since;
+        rounds.lock().on_due();
+
+        let mut tries = 0;
+        loop {
+            let error = match self.try_round(&rounds, &files, round).await {
+                Err(Error::Read(error)) => error,
+                outcome => return outcome,
+            };
+
+            tries += 1;
+            let is_last_try =
+                tries >= TRIES_MAX || (tries >= TRIES_MIN && self.work_time > QUICK_TRIES_TIME);
+            if let Some(Spoiled(paths)) = Spoiled::inside(&error) {
+                let mut rounds = rounds.lock();
+                rounds.on_spoiled_try(paths);
+                if is_last_try {
+                    rounds.on_spoiled_round(paths);
                 }
             }
+
+            if is_last_try {
+                return Err(Error::Read(error));
+            }
+            // The random part keeps the tries out of step with a task that writes at fixed times.
+            sleep(POLL_INTERVAL.mul_f64(rand::random_range(0.5..1.5))).await;
         }
     }
 
-    async fn store_round(
-        self: &Arc<Self>,
-        stage: &Stage,
-        record: &Arc<StageRecord>,
-        state: &Arc<Mutex<SyncState>>,
-        may_wait: bool,
-    ) -> Result<(), Error> {
-        let shared = (Arc::clone(self), stage.clone(), Arc::clone(record), Arc::clone(state));
-        let listing = blocking(move || {
-            let (this, stage, record, state) = shared;
-            let mut changes = list_synced(&stage, &record, &this.read_base(&stage)?)?;
-            let last_round =
-                state.lock().last_round(&stage)?.map(|content| this.store.remote_reader(content));
-            state.lock().settle_open_files(&mut changes, last_round, may_wait)?;
-            Ok(changes)
+    async fn open(&mut self) -> io::Result<(Arc<Mutex<Rounds>>, Arc<NamedFiles>)> {
+        let store = Arc::clone(&self.store);
+        let stage = self.stage.clone();
+        let record = Arc::clone(&self.record);
+        let known = self.rounds.clone();
+
+        let opening = blocking(move || {
+            let open_round = |content| store.store.remote_reader(content);
+            let rounds = match known {
+                Some(rounds) => rounds,
+                None => Arc::new(Mutex::new(Rounds::resume(&stage, open_round)?)),
+            };
+            let files = NamedFiles::open(&stage, &record, store.read_base(&stage)?)?;
+            Ok((rounds, Arc::new(files)))
         });
-        let changes = listing.await.map_err(Error::Read)?;
+        let (rounds, files) = opening.await?;
 
-        let entries: Vec<_> = changes
-            .inside
-            .values()
-            .map(|change| (change.entry.clone(), change.metadata().map(stamp)))
-            .collect();
-        if entries == state.lock().stored {
-            return Ok(());
-        }
-
-        let content = self.upload_changes(record, ResultKind::Round, Arc::new(changes)).await?;
-        state.lock().stored = entries;
-        let stage = stage.clone();
-        let state = Arc::clone(state);
-        blocking(move || state.lock().set_last_round(&stage, content)).await.map_err(Error::Write)
-    }
-}
-
-/// Lists the changes that the patterns name, with their parent folders. Output files travel on
-/// their own.
-pub(super) fn list_synced(
-    stage: &Stage,
-    record: &StageRecord,
-    base: &BaseFiles,
-) -> io::Result<StageChanges> {
-    let patterns = SyncPatterns::new(&record.snapshot.sync).map_err(io::Error::other)?;
-    let upper = Arc::new(UpperLayer::at(&stage.upper(0))?);
-    let mut listing = upper.list(&base.index, is_bytecode_folder)?;
-
-    let mut synced_paths = BTreeSet::new();
-    for (path, layer_entry) in &listing {
-        let is_folder = !matches!(layer_entry, LayerEntry::Upper(metadata) if !metadata.is_dir());
-        if patterns.matches(path, is_folder) && !record.logs.contains(path) {
-            synced_paths.extend(parents(path).chain([&path[..]]).map(<[u8]>::to_vec));
-        }
-    }
-    listing.retain(|path, _| synced_paths.contains(path));
-
-    let mut changes = StageChanges::from_listing(&upper, listing, base)?;
-    changes.is_interim = true;
-    Ok(changes)
-}
-
-impl SyncState {
-    /// The round that has the closed versions of open files. A round made without it would remove
-    /// those files from the user's folder.
-    pub(super) fn last_round(&self, stage: &Stage) -> io::Result<Option<Manifest>> {
-        match self.last_round {
-            None => stage.last_round(),
-            known => Ok(known),
-        }
+        self.rounds = Some(Arc::clone(&rounds));
+        Ok((rounds, files))
     }
 
-    pub(super) fn set_last_round(&mut self, stage: &Stage, content: Manifest) -> io::Result<()> {
-        self.last_round = Some(content);
-        stage.write_last_round(content)
-    }
-
-    /// Replaces each open file by its last closed version, marks it for watching, or leaves it out.
-    /// With `may_wait`, a newly opened file fails the round instead, because the task is probably
-    /// in the middle of a checkpoint.
-    pub(super) fn settle_open_files(
+    /// Waits until the task is not saving, and then captures and uploads the files once.
+    async fn try_round(
         &mut self,
-        changes: &mut StageChanges,
-        last_round: Option<StoredFileReader>,
-        may_wait: bool,
-    ) -> io::Result<()> {
-        let open = open_files(changes)?;
-        if let Some(new) = open.iter().find(|path| may_wait && !self.open.contains_key(*path)) {
-            return Err(changed_meanwhile(new));
+        rounds: &Arc<Mutex<Rounds>>,
+        files: &Arc<NamedFiles>,
+        round: DueRound,
+    ) -> Result<(), Error> {
+        let mut reported = None;
+        loop {
+            let started = clock::monotonic();
+            let step = self.step(rounds, files, round).await;
+            let step_time = clock::monotonic() - started;
+            if !matches!(step, Ok(RoundStep::Wait(_))) {
+                self.work_time += step_time;
+            }
+
+            let delay = match step.map_err(Error::Read)? {
+                RoundStep::Skip => return Ok(()),
+                RoundStep::Store(prepared) => return self.upload(rounds, prepared).await,
+                RoundStep::Wait(delay) => delay,
+            };
+
+            // Each report is a write to the cluster's log, and a save moves from file to file.
+            let kind = Some(std::mem::discriminant(&delay));
+            if reported != kind
+                && let Some(reason) = delay_reason(&delay, clock::monotonic() - round.since)
+            {
+                self.report(&Error::Read(io::Error::other(reason))).await;
+                reported = kind;
+            }
+            sleep(POLL_INTERVAL.max(step_time * PAUSE_PER_WORK)).await;
+        }
+    }
+
+    async fn step(
+        &self,
+        rounds: &Arc<Mutex<Rounds>>,
+        files: &Arc<NamedFiles>,
+        round: DueRound,
+    ) -> io::Result<RoundStep> {
+        let store = Arc::clone(&self.store);
+        let rounds = Arc::clone(rounds);
+        let files = Arc::clone(files);
+
+        blocking(move || {
+            let open_round = |content| store.store.remote_reader(content);
+            rounds.lock().step(&files, round, clock::monotonic, open_round)
+        })
+        .await
+    }
+
+    async fn upload(
+        &mut self,
+        rounds: &Arc<Mutex<Rounds>>,
+        prepared: PreparedRound,
+    ) -> Result<(), Error> {
+        let started = clock::monotonic();
+        let changes = Arc::clone(&prepared.changes);
+        let outcome = self.store.upload_changes(&self.record, ResultKind::Round, changes).await;
+        // Waiting for a coordinator is no work, and must not delay the next round.
+        if !outcome.as_ref().is_err_and(Error::is_transient) {
+            self.work_time += clock::monotonic() - started;
         }
 
-        let previously_open = std::mem::take(&mut self.open);
-        let mut closed_versions = match last_round {
-            Some(round) if !open.is_empty() => closed_versions(round)?,
-            _ => BTreeMap::new(),
+        let stored = match outcome {
+            Err(Error::Read(error)) if Spoiled::inside(&error).is_some() => {
+                return Err(Error::Read(with_all_spoiled_files(error, prepared).await));
+            }
+            outcome => outcome?,
         };
 
-        for path in open {
-            let Some(mut change) = changes.inside.remove(&path) else { continue };
-            self.open.insert(path.clone(), None);
+        let rounds = Arc::clone(rounds);
+        let stage = self.stage.clone();
+        blocking(move || rounds.lock().on_stored(&stage, prepared, stored))
+            .await
+            .map_err(Error::Write)
+    }
 
-            if let Some(closed) = closed_versions.remove(&path) {
-                changes.inside.insert(path, closed);
-            } else if change.entry.base.is_none() {
-                let earlier = previously_open.get(&path).and_then(Option::as_ref);
-                let has_only_grown =
-                    earlier.map_or(Ok(false), |earlier| begins_with(&change, earlier))?;
-                self.open.insert(path.clone(), change.write(&mut io::sink())?.content);
-                if has_only_grown {
-                    change.entry.log_from = Some(0);
-                    changes.inside.insert(path, change);
-                }
-            }
+    /// Lets the job's state say why no round is stored.
+    async fn report(&self, error: &Error) {
+        if let Some(rounds) = &self.rounds {
+            rounds.lock().on_reported_delay();
         }
-        Ok(())
+        self.store.report_unsent(&self.record, ResultKind::Round, error).await;
     }
 }
 
-fn open_files(changes: &StageChanges) -> io::Result<Vec<Vec<u8>>> {
-    let writers = WriterDetector::default();
-    let mut open = Vec::new();
-    for change in changes.inside.values() {
-        let Some(ContentSource::Layer { layer, path, found }) = &change.source else { continue };
-        let file = layer.file(path)?;
-        // A writer that has closed the file since the listing was still at work then.
-        if writers.has_writer(&file)? || stamp(&file.metadata()?) != stamp(found) {
-            open.push(path.clone());
-        }
+/// An upload stops at the first spoiled file. This adds the others to its error.
+async fn with_all_spoiled_files(error: io::Error, prepared: PreparedRound) -> io::Error {
+    let mut paths = blocking(move || Ok(prepared.spoiled_files())).await.unwrap_or_default();
+    paths.extend(Spoiled::inside(&error).into_iter().flat_map(|Spoiled(first)| first.clone()));
+    Spoiled(paths).into()
+}
+
+/// The reason for the job's owner, once a round has waited for unusually long.
+fn delay_reason(delay: &RoundDelay, waited: Duration) -> Option<String> {
+    let minutes_max = SAVE_TIME_MAX.as_secs() / 60;
+    match delay {
+        RoundDelay::Rewriting(path) if waited > REWRITE_REPORT_DELAY => Some(format!(
+            "the task is rewriting {}; the next round waits up to {minutes_max} minutes for the \
+             file to be closed",
+            as_path(path).display()
+        )),
+        RoundDelay::Saving(path) if waited > ROUND_INTERVAL => Some(format!(
+            "the task is saving {}; the next round waits up to {minutes_max} minutes for the save \
+             to end",
+            as_path(path).display()
+        )),
+        _ => None,
     }
-    Ok(open)
-}
-
-fn closed_versions(mut round: StoredFileReader) -> io::Result<BTreeMap<Vec<u8>, FileChange>> {
-    let (index, _) = archive::open(&mut round)?;
-    let round = Arc::new(Mutex::new(round));
-
-    let is_closed_file = |entry: &TreeEntry| {
-        matches!(entry.content, Some(EntryContent::File { .. })) && entry.log_from.is_none()
-    };
-    let versions =
-        index.with_offsets().filter(|(entry, _)| is_closed_file(entry)).map(|(entry, offset)| {
-            let source = Some(ContentSource::Round(Arc::clone(&round), offset));
-            (entry.path.clone(), FileChange { entry: entry.clone(), source })
-        });
-    Ok(versions.collect())
-}
-
-fn begins_with(change: &FileChange, content: &EntryContent) -> io::Result<bool> {
-    let Some(ContentSource::Layer { layer, path, .. }) = &change.source else { return Ok(false) };
-    Ok(EntryContent::of_file(layer.file(path)?.take(content.length()))? == *content)
-}
-
-/// Fails if a closed file has changed while the round was written. A file that has only grown
-/// passes: a log that is opened for each line would otherwise prevent every round.
-pub(super) fn check_unchanged(changes: &StageChanges, written: &TreeIndex) -> io::Result<()> {
-    for (change, entry) in
-        changes.inside.values().zip(&written.entries).filter(|(_, entry)| entry.log_from.is_none())
-    {
-        let Some(ContentSource::Layer { layer, path, found }) = &change.source else { continue };
-        let Some(content) = &entry.content else { continue };
-
-        let current = layer
-            .file(path)
-            .and_then(|file| file.metadata())
-            .map_err(|_| changed_meanwhile(path))?;
-        if stamp(&current) == stamp(found) {
-            continue;
-        }
-
-        let is_longer = current.ino() == found.ino()
-            && current.len() > found.len()
-            && content.length() == found.len();
-        if !is_longer || !begins_with(change, content)? {
-            return Err(changed_meanwhile(path));
-        }
-    }
-    Ok(())
 }

@@ -3,10 +3,11 @@
 use super::changes::{BaseFiles, StageChanges};
 use super::lower_layer::Layout;
 use super::staging_folder::{Stage, StageEnding, StageRecord};
-use super::{SnapshotStore, blocking, periodic_sync, unsent_results};
+use super::{SnapshotStore, blocking, unsent_results};
 use crate::transfer::{Error, Retries, retrying};
 use lote_shared::chunks::{CHUNK, Manifest};
 use lote_shared::protocol_io::data::DataRequest;
+use lote_shared::snapshots::index::TreeIndex;
 use lote_types::protocol::results_delivery::Remark;
 use lote_types::protocol::snapshot_results::{ResultKind, ResultMetadata};
 use std::path::PathBuf;
@@ -154,13 +155,13 @@ impl SnapshotStore {
         unpacked.is_ok()
     }
 
-    /// Uploads one tree of an attempt, once.
+    /// Uploads one tree of an attempt, once. Returns its content and its index.
     pub(super) async fn upload_changes(
         &self,
         record: &StageRecord,
         kind: ResultKind,
         changes: Arc<StageChanges>,
-    ) -> Result<Manifest, Error> {
+    ) -> Result<(Manifest, TreeIndex), Error> {
         let bytes = changes.length();
         if let Some(ticket) = record.ticket.clone()
             && bytes > CHUNK as u64
@@ -170,14 +171,7 @@ impl SnapshotStore {
 
         let facts =
             ResultMetadata { kind, remarks: changes.remarks.clone(), ..record.facts.clone() };
-        let pack = move |tree: &mut dyn io::Write| {
-            let index = changes.write(tree)?;
-            if kind == ResultKind::Round {
-                periodic_sync::check_unchanged(&changes, &index)
-            } else {
-                Ok(())
-            }
-        };
+        let pack = move |tree: &mut dyn io::Write| changes.write(tree);
 
         let ticket = record.ticket.clone();
         let producer = record.producer;

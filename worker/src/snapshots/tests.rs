@@ -2,10 +2,7 @@
 
 use super::changes::{BaseFiles, StageChanges};
 use super::live_output::new_output;
-use super::periodic_sync::{SyncState, check_unchanged, list_synced};
 use super::staging_folder::{Stage, StageEnding, StageRecord};
-use lote_shared::chunks::read::StoredFileReader;
-use lote_shared::chunks::{ChunkStore, FileWriter};
 use lote_shared::snapshots::archive;
 use lote_shared::snapshots::index::as_path;
 use lote_types::model::{Attempt, AttemptRef, NodeKey, Producer, TaskKey};
@@ -16,14 +13,14 @@ use std::fs::{self, File};
 use std::io::{Cursor, Write};
 use std::os::unix::fs::chown;
 
-struct TestStage {
+pub(super) struct TestStage {
     _folder: tempfile::TempDir,
-    stage: Stage,
-    record: StageRecord,
+    pub stage: Stage,
+    pub record: StageRecord,
 }
 
 impl TestStage {
-    fn new() -> TestStage {
+    pub fn new() -> TestStage {
         let folder = tempfile::tempdir().unwrap();
         let stage = Stage(folder.path().to_owned());
         fs::create_dir(stage.upper(0)).unwrap();
@@ -52,7 +49,7 @@ impl TestStage {
     }
 
     /// Returns the file, still open for writing.
-    fn write(&self, path: &str, text: &str) -> File {
+    pub fn write(&self, path: &str, text: &str) -> File {
         let path = self.stage.0.join(path);
         fs::create_dir_all(path.parent().unwrap()).unwrap();
         let mut file = File::create(path).unwrap();
@@ -63,20 +60,16 @@ impl TestStage {
     fn ended(&self) -> StageChanges {
         StageChanges::collect(&self.stage, &self.record, &BaseFiles::default()).unwrap()
     }
-
-    fn synced(&self) -> StageChanges {
-        list_synced(&self.stage, &self.record, &BaseFiles::default()).unwrap()
-    }
 }
 
-fn packed(changes: &StageChanges) -> Cursor<Vec<u8>> {
+pub(super) fn packed(changes: &StageChanges) -> Cursor<Vec<u8>> {
     let mut tree = Vec::new();
     changes.write(&mut tree).unwrap();
     Cursor::new(tree)
 }
 
 /// Each file as `path=content`, or as `path+=content` if it may grow in place.
-fn files(changes: &StageChanges) -> String {
+pub(super) fn files(changes: &StageChanges) -> String {
     let mut tree = packed(changes);
     let (index, _) = archive::open(&mut tree).unwrap();
     let shown =
@@ -111,6 +104,15 @@ fn a_result_has_all_that_the_task_wrote_except_in_environments_and_caches() {
         assert!(test.stage.may_have_changes());
     }
     assert_eq!(files(&test.ended()), "a/b=x log+=x .with/data/archive/raw=x note=x -/p/.venv");
+}
+
+#[test]
+fn a_result_has_the_log_of_a_database_but_not_its_shared_memory() {
+    let test = TestStage::new();
+    for name in ["db", "db-shm", "db-wal", "other-shm"] {
+        test.write(&format!("upper0/{name}"), "x");
+    }
+    assert_eq!(files(&test.ended()), "db=x db-wal=x other-shm=x");
 }
 
 #[test]
@@ -154,67 +156,4 @@ fn output_is_sent_only_when_it_has_grown() {
     assert_eq!([next().len(), next().len()], [305, 0]);
     log.write_all(b"b").unwrap();
     assert_eq!(next(), format!("log+={}b", "a".repeat(256)));
-}
-
-#[test]
-fn a_round_keeps_the_closed_version_of_an_open_file_and_watches_what_only_grows() {
-    let test = TestStage::new();
-    let store = ChunkStore::open(&test.stage.0.join("chunks")).unwrap();
-    let mut memory = SyncState::default();
-
-    test.write("upper0/other", "x");
-    test.write("upper0/runs/model", "whole");
-    let mut events = test.write("upper0/runs/events", "1");
-    let _database = test.write("upper0/runs/database", "1");
-    assert!(
-        memory.settle_open_files(&mut test.synced(), None, true).is_err(),
-        "a round first waits for writers"
-    );
-
-    let mut first = test.synced();
-    memory.settle_open_files(&mut first, None, false).unwrap();
-    assert_eq!(files(&first), "runs/model=whole");
-    let (stored, ()) = FileWriter::cached(&store, ()).copy_from(packed(&first)).unwrap();
-
-    let _model = test.write("upper0/runs/model", "ha");
-    test.write("upper0/runs/database", "22");
-    events.write_all(b"2").unwrap();
-    let mut second = test.synced();
-    memory
-        .settle_open_files(&mut second, Some(StoredFileReader::new(&store, stored)), false)
-        .unwrap();
-    assert_eq!(files(&second), "runs/events+=12 runs/model=whole");
-}
-
-#[test]
-fn a_round_is_void_if_a_file_changed_while_it_was_written() {
-    for (later, is_valid) in [("old and more", true), ("another one", false), ("o", false)] {
-        let test = TestStage::new();
-        test.write("upper0/runs/model", "old");
-        let round = test.synced();
-        let written = round.write(&mut Vec::new()).unwrap();
-
-        test.write("upper0/runs/model", later);
-        assert_eq!(check_unchanged(&round, &written).is_ok(), is_valid, "{later}");
-    }
-}
-
-#[test]
-fn a_full_disk_does_not_lose_the_last_round() {
-    let test = TestStage::new();
-    let store = ChunkStore::open(&test.stage.0.join("chunks")).unwrap();
-    let [first, second] = [b"1", b"2"]
-        .map(|bytes| FileWriter::cached(&store, ()).copy_from(Cursor::new(bytes)).unwrap().0);
-    let mut memory = SyncState::default();
-    assert_eq!(memory.last_round(&test.stage).unwrap(), None);
-    memory.set_last_round(&test.stage, first).unwrap();
-
-    std::os::unix::fs::symlink("/dev/full", test.stage.0.join("round.new")).unwrap();
-    memory.set_last_round(&test.stage, second).unwrap_err();
-    assert_eq!(memory.last_round(&test.stage).unwrap(), Some(second));
-
-    let after_restart = SyncState::default();
-    assert_eq!(after_restart.last_round(&test.stage).unwrap(), Some(first));
-    test.write("round.json", "");
-    after_restart.last_round(&test.stage).unwrap_err();
 }

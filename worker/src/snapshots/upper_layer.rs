@@ -25,7 +25,7 @@ pub struct UpperLayer {
 }
 
 /// What the task sees at a path.
-#[derive(Debug)]
+#[derive(Debug, Clone)]
 pub enum LayerEntry<'a> {
     Upper(Metadata),
     /// An entry of the snapshot that has a new path, because the task renamed a folder above it.
@@ -111,7 +111,7 @@ impl UpperLayer {
 
             for name in &names {
                 let path = join(&path, name);
-                let entry = self.entry(&path).or_else(failed_entry)?;
+                let entry = self.look_up(&path)?;
                 match &entry {
                     LayerEntry::Upper(metadata) if metadata.is_dir() && is_skipped(name) => {
                         continue;
@@ -132,8 +132,13 @@ impl UpperLayer {
         Ok(listing)
     }
 
-    fn entry<'a>(&self, path: &[u8]) -> io::Result<LayerEntry<'a>> {
-        let metadata = self.open(path, OFlags::PATH)?.metadata()?;
+    /// What the layer itself has at a path.
+    pub fn look_up<'a>(&self, path: &[u8]) -> io::Result<LayerEntry<'a>> {
+        let metadata = match self.open(path, OFlags::PATH).and_then(|entry| entry.metadata()) {
+            Ok(metadata) => metadata,
+            Err(error) => return failed_entry(error),
+        };
+
         Ok(if metadata.is_dir() || metadata.is_file() || metadata.is_symlink() {
             LayerEntry::Upper(metadata)
         } else if metadata.file_type().is_char_device() && metadata.rdev() == 0 {

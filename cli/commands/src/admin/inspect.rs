@@ -305,6 +305,10 @@ fn render_job_notes(job: &JobDetails, usage: Option<JobUse>) -> Vec<String> {
     );
     lines.extend(usage.filter(|usage| usage.measured > 0).map(|usage| usage.to_string()));
     lines.extend(job.turn.as_deref().map(labels::reword));
+    if let Some(stored) = job.results.as_ref().and_then(|report| report.last_round) {
+        let age = lote_types::format::age(lote_shared::clock::wall().since_ms(stored));
+        lines.push(format!("the last round of --sync was stored {age} ago"));
+    }
     lines.extend(
         job.results
             .iter()

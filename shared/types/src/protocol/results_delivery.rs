@@ -7,6 +7,7 @@ mod tests;
 
 pub use named_files::{DifferenceKind, NamedFiles};
 
+use crate::model::Timestamp;
 use crate::spec::stored_as_text;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
@@ -55,6 +56,8 @@ pub enum Remark {
     Late,
     /// Changes in folders of `--with` were kept aside.
     FromWith,
+    /// The user has edited files of the snapshot. In a round's own metadata: the task changed the
+    /// files whenever a round read them, so the round has older versions of them, or none.
     ChangedMeanwhile,
     /// Several tasks wrote the same content to one path.
     Duplicate,
@@ -86,6 +89,16 @@ pub struct ResultsReport {
     pub has_more: bool,
     /// Whether a task has run for long without `--sync`.
     pub needs_sync: bool,
+    /// When the latest round of `--sync` was stored, among the tasks that have stored no result
+    /// since. Set only for a job.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub last_round: Option<Timestamp>,
+    /// The files that the tasks' latest rounds have in an older version, or lack.
+    #[serde(skip_serializing_if = "FileTally::is_empty")]
+    pub outdated_in_rounds: FileTally,
+    /// The same, for the rounds from which tasks have resumed.
+    #[serde(skip_serializing_if = "FileTally::is_empty")]
+    pub outdated_at_resume: FileTally,
 }
 
 /// Why results are not in the submitter's folder.
@@ -122,6 +135,19 @@ impl ResultsReport {
         let mut sentences: Vec<String> =
             self.delay.iter().map(|delay| delay.sentence(job)).collect();
         sentences.extend(self.differences.differences());
+
+        if let Some(files) = self.outdated_in_rounds.files() {
+            sentences.push(format!(
+                "--sync has an older version of {files}, or none, because the task writes faster \
+                 than a round can read; save less often"
+            ));
+        }
+        if let Some(files) = self.outdated_at_resume.files() {
+            sentences.push(format!(
+                "a task resumed with an older version of {files}, or none, because it wrote faster \
+                 than --sync could read; check that its files agree"
+            ));
+        }
 
         if self.has_more {
             sentences
@@ -346,6 +372,10 @@ impl FileTally {
         );
 
         *self = FileTally(self.0.saturating_add(count), shared.map(|(part, _)| part).collect());
+    }
+
+    pub fn is_empty(&self) -> bool {
+        self.0 == 0
     }
 
     /// Names the files for a sentence; `None` if there are none.

@@ -40,8 +40,8 @@ pub enum ResultKind {
 }
 
 impl ResultKind {
-    /// Whether the tree is a round's, in which `log_from` marks the files that are only for
-    /// watching.
+    /// Whether the tree is a round's, in which release 5a9d32bd marked with `log_from` the files
+    /// that are only for watching.
     pub fn is_round(self) -> bool {
         matches!(self, ResultKind::Round | ResultKind::LastRound)
     }

@@ -153,6 +153,18 @@ pub fn is_sendable_folder(path: &Path) -> bool {
             .is_some_and(|first| SYSTEM_FOLDERS.iter().all(|name| first.as_os_str() != *name))
 }
 
+/// Refuses too many or too long patterns of `--sync`.
+pub fn check_sync_size(patterns: &[String]) -> Result<(), String> {
+    if patterns.len() > SYNC_PATTERNS_MAX
+        || patterns.iter().any(|pattern| pattern.len() > SYNC_PATTERN_BYTES_MAX)
+    {
+        return Err(format!(
+            "give at most {SYNC_PATTERNS_MAX} patterns of up to {SYNC_PATTERN_BYTES_MAX} bytes"
+        ));
+    }
+    Ok(())
+}
+
 impl Snapshot {
     pub fn trees(&self) -> impl Iterator<Item = &SentTree> {
         std::iter::once(&self.folder).chain(&self.others)
@@ -167,14 +179,7 @@ impl Snapshot {
             ));
         }
 
-        if self.sync.len() > SYNC_PATTERNS_MAX
-            || self.sync.iter().any(|pattern| pattern.len() > SYNC_PATTERN_BYTES_MAX)
-        {
-            return Err(format!(
-                "--sync takes at most {SYNC_PATTERNS_MAX} patterns of {SYNC_PATTERN_BYTES_MAX} \
-                 bytes"
-            ));
-        }
+        check_sync_size(&self.sync).map_err(|reason| format!("--sync: {reason}"))?;
 
         let mut paths = self.trees().map(|tree| &tree.path).chain(&self.home);
         match paths.find(|path| !is_sendable_folder(Path::new(path))) {

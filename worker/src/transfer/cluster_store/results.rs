@@ -27,27 +27,28 @@ type SealedChunk = (ChunkId, Vec<u8>, Seal);
 
 impl ClusterStore {
     /// Uploads what `pack` writes on a blocking thread, and then sends the request that `commit`
-    /// makes of the content.
-    pub async fn stream_result(
+    /// makes of the content. Returns the content, and the value that `pack` returned.
+    pub async fn stream_result<T: Send + 'static>(
         &self,
-        pack: impl FnOnce(&mut dyn io::Write) -> io::Result<()> + Send + 'static,
+        pack: impl FnOnce(&mut dyn io::Write) -> io::Result<T> + Send + 'static,
         commit: impl FnOnce(Manifest) -> DataRequest,
-    ) -> Result<Manifest, Error> {
+    ) -> Result<(Manifest, T), Error> {
         let send = async move |client: &mut StorageClient| {
             let (sender, mut chunks) = mpsc::channel(CHUNKS_AHEAD);
             let packing = tokio::task::spawn_blocking(move || {
                 let mut writer = ChunkWriter::new(ChunkSender(sender));
-                pack(&mut writer)?;
-                writer.finish().map_err(io::Error::other)
+                let packed = pack(&mut writer)?;
+                writer.finish().map(|content| (content, packed)).map_err(io::Error::other)
             });
 
             while let Some((id, bytes, seal)) = chunks.recv().await {
                 client.offer(id, &bytes, &seal).await.map_err(convert_error)?;
             }
 
-            let content = packing.await.map_err(io::Error::from).flatten().map_err(Error::Read)?;
+            let (content, packed) =
+                packing.await.map_err(io::Error::from).flatten().map_err(Error::Read)?;
             client.send_acknowledged(&commit(content)).await.map_err(convert_error)?;
-            Ok(content)
+            Ok((content, packed))
         };
 
         self.with_client(&self.endpoints.peers(), send).await

@@ -120,6 +120,10 @@ impl Cluster {
     pub fn result_origin(&self, job: &JobRecord, result: &StoredResult) -> ResultOrigin {
         let StoredResult { task, attempt, part, .. } = result;
         let mut facts = result.facts.clone();
+        if facts.kind.is_round() {
+            // The job's report names these files. A delivery would take them for the user's edits.
+            facts.remarks.0.remove(&Remark::ChangedMeanwhile);
+        }
 
         // A further machine of a task is simply told to end, and only the first one knows the
         // task's outcome.

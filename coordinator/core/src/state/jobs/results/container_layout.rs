@@ -56,6 +56,8 @@ pub struct StoredResult {
     pub content: Manifest,
     pub facts: ResultMetadata,
     pub outcome: Option<DeliveryOutcome>,
+    /// The upload time.
+    pub stored: Timestamp,
     /// When the outcome of copying the result to the submitter's folder was recorded; until then,
     /// the upload time.
     pub changed: Timestamp,
@@ -144,6 +146,7 @@ impl StoredResult {
             content: blob.content,
             facts,
             outcome: read_metadata(blob, OUTCOME_KEY),
+            stored: blob.created,
             changed: blob.version.modified,
         })
     }

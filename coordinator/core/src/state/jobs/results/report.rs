@@ -5,9 +5,12 @@ use super::container_layout::{
     NOTED_PREFIX, OUTCOME_KEY, UNSENT_PREFIX, blob_prefix, read_metadata,
 };
 use crate::state::blobs::BlobRecord;
-use crate::state::{Cluster, HostState, JobRecord};
+use crate::state::{Cluster, HostState, JobRecord, TaskRecord};
 use lote_types::model::{JobKey, TaskId, Timestamp};
-use lote_types::protocol::results_delivery::{Delivery, ResultDelay, ResultsReport};
+use lote_types::protocol::results_delivery::{
+    Delivery, FileTally, Remark, ResultDelay, ResultsReport,
+};
+use lote_types::protocol::snapshot_results::ResultKind;
 
 /// A delivery that takes less time than this is not reported.
 const USUAL_DELIVERY_MS: u64 = 10_000;
@@ -38,7 +41,47 @@ impl Cluster {
         report.has_more = notes.next().is_some();
 
         report.needs_sync = task.is_none() && self.runs(job).any(|run| self.needs_sync(run, now));
+        self.runs(job).for_each(|run| self.report_rounds(run, task, &mut report));
         (report != ResultsReport::default()).then_some(report)
+    }
+
+    fn report_rounds(&self, job: &JobRecord, task: Option<&TaskId>, report: &mut ResultsReport) {
+        let has_sync = job.spec.snapshot.as_ref().is_some_and(|snapshot| !snapshot.sync.is_empty());
+        let Some(container) = self.results_container(job).filter(|_| has_sync) else { return };
+
+        // A large job has too many results to read, so its running tasks stand for it.
+        let mut tasks: Vec<Option<&TaskId>> = Vec::new();
+        if task.is_none() {
+            tasks.extend(self.held_tasks(job).map(|held| Some(&held.id)));
+        }
+        if tasks.is_empty() {
+            tasks.push(task);
+        }
+
+        let results = tasks.into_iter().flat_map(|task| self.results(job, task, ""));
+        for result in results.take(NOTES_MAX) {
+            let outdated = match result.facts.kind {
+                ResultKind::LastRound => &mut report.outdated_at_resume,
+                ResultKind::Round if !result.is_outdated(container) => {
+                    if task.is_none() {
+                        report.last_round = report.last_round.max(Some(result.stored));
+                    }
+                    &mut report.outdated_in_rounds
+                }
+                _ => continue,
+            };
+
+            if let Some(FileTally(count, path)) =
+                result.facts.remarks.0.get(&Remark::ChangedMeanwhile)
+            {
+                outdated.add(*count, path);
+            }
+        }
+    }
+
+    fn held_tasks(&self, job: &JobRecord) -> impl Iterator<Item = &TaskRecord> + use<'_> {
+        let held = self.jobs.get(&job.key).into_iter().flat_map(|job| job.held.iter());
+        held.take(NOTES_MAX).filter_map(|task| self.task(task))
     }
 
     /// Why results of a job or its retries are not in the submitter's folder.
@@ -93,10 +136,8 @@ impl Cluster {
             return false;
         }
 
-        let held_tasks = self.jobs.get(&job.key).into_iter().flat_map(|job| job.held.iter());
-        held_tasks
-            .take(NOTES_MAX)
-            .filter_map(|task| self.task(task)?.started)
+        self.held_tasks(job)
+            .filter_map(|task| task.started)
             .any(|started| now.since_ms(started) > LONG_RUN_MS)
     }
 
