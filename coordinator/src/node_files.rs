@@ -28,8 +28,8 @@ use lote_shared::network::{
 };
 use lote_types::model::{AttemptRef, HostKey, LiveUsage, NodeKey, TaskKey};
 use lote_types::protocol::files::{
-    Error, LoginChange, NodeFileEntry, NodeFileOperation, NodeFileProperties, NodeFileRequest,
-    NodeFileResponse,
+    AttemptRecord, Error, LoginChange, NodeFileEntry, NodeFileOperation, NodeFileProperties,
+    NodeFileRequest, NodeFileResponse,
 };
 use lote_types::protocol::folder;
 use std::io;
@@ -182,6 +182,27 @@ impl HostFiles {
             NodeFileResponse::Measured(usage) => Ok(usage),
             _ => Err(unexpected_response()),
         }
+    }
+
+    /// Reads what a node has kept of an attempt, whose task has this directory.
+    pub async fn read_record(
+        &self,
+        node: NodeKey,
+        attempt: AttemptRef,
+        directory: String,
+        record: AttemptRecord,
+    ) -> Result<Vec<u8>, Error> {
+        let operation = NodeFileOperation::ReadRecord { attempt, directory, record };
+        let (response, mut stream) = self.send_request(node, operation).await?;
+        let NodeFileResponse::Content { length: length @ ..=AttemptRecord::BYTES_MAX, .. } =
+            response
+        else {
+            return Err(unexpected_response());
+        };
+
+        let mut content = vec![0; length as usize];
+        stream.read_exact(&mut content).await.map_err(|_| Error::NodeUnavailable)?;
+        Ok(content)
     }
 
     /// Runs an [`NodeFileOperation::Signal`], and returns whether the signal was sent.

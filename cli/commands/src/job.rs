@@ -4,6 +4,7 @@
 pub mod cancel_delete_hold;
 pub mod cat;
 pub mod clean;
+pub(crate) mod history;
 pub mod list;
 pub mod retention;
 pub mod retry;

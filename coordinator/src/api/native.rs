@@ -42,6 +42,7 @@ pub mod slurm_options;
 pub mod start_conditions;
 pub mod status;
 pub mod submission;
+pub mod task_history;
 pub mod task_resources;
 pub mod task_table;
 pub mod tunnels;

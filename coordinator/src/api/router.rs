@@ -68,6 +68,7 @@ impl RouteState {
         vouched_tasks::service(config);
         people_admin::service(config, self.storage.clone());
         resource_usage::service(config);
+        native::task_history::service(config);
         native::task_table::service(config);
         signals::service(config);
         native::folder_probe::service(config);

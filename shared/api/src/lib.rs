@@ -36,6 +36,7 @@ pub mod status;
 pub mod storage;
 pub mod submission;
 pub mod submitter_folder;
+pub mod task_history;
 pub mod task_table;
 pub mod upgrade;
 pub mod usage;

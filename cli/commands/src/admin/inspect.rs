@@ -1,5 +1,6 @@
 //! `lote inspect`: shows why a task waits, how its attempts ended, and the state of a pool or node.
 
+use crate::job::history;
 use anyhow::Context;
 use lote_api::inspect_job_and_task::{JobDetails, TaskDetails};
 use lote_api::inspect_pool_and_node::{ActorGroup, NodeDetails, NodeSummary, PoolDetails};
@@ -125,7 +126,10 @@ async fn print_job(client: &Client, id: &str, output: OutputFormat) -> anyhow::R
             found => Some(found?),
         };
 
+    let job_history = history::fetch_job_history(client, id).await?;
+
     if output == OutputFormat::Json {
+        response["history"] = serde_json::to_value(job_history)?;
         response["use"] = usage;
         response["overview"] = serde_json::to_value(overview)?;
         return lote_client::common_options::print_json_value(&response);
@@ -148,6 +152,15 @@ async fn print_job(client: &Client, id: &str, output: OutputFormat) -> anyhow::R
     }
     lines.extend(render_job_notes(&job, JobUse::deserialize(&usage).ok()));
     println!("{}", lines.join("\n"));
+
+    for line in job_history.iter().flat_map(|found| history::describe_job_history(found, id)) {
+        // Programs read the lines above, so these stay out of a pipe.
+        if stdout_is_terminal() {
+            println!("{}", labels::reword(&line));
+        } else {
+            eprintln!("{line}");
+        }
+    }
     Ok(())
 }
 

@@ -1,8 +1,11 @@
 //! `lote job cat`: prints the output of a task, or follows it.
 
 mod all_tasks;
+mod tail;
 
-use anyhow::bail;
+use super::history;
+use anyhow::{Context, bail};
+use lote_api::task_history::{self, TaskAttempt};
 use lote_client::common_options::stdout_is_terminal;
 use lote_client::jobs::{labels, latest_runs, reference};
 use lote_client::{Client, encode_segment, error_code};
@@ -11,10 +14,14 @@ use lote_types::model::OutputTo;
 use serde_json::Value;
 use std::cell::RefCell;
 use std::io::Write;
+use std::num::NonZeroU32;
 use std::path::PathBuf;
 
 #[doc(hidden)]
 pub use crate::released_paths::job_cat::*;
+
+/// The codes of the errors for a task that has no files yet.
+const NO_FILES_CODES: [&str; 2] = ["TaskFilesUnavailable", "FileNotFound"];
 
 #[derive(Debug, Clone, clap::Args)]
 pub struct CatArguments {
@@ -27,6 +34,16 @@ pub struct CatArguments {
     /// missing
     #[arg(long, conflicts_with = "task")]
     all: bool,
+    /// Print both streams of each task that has failed
+    #[arg(long, conflicts_with_all = ["task", "all", "follow"])]
+    failed: bool,
+    /// Print the log of an earlier attempt; they count from 1, through the job's retries. The last
+    /// 1 MiB of the first attempt and of the last three are kept
+    #[arg(long, value_name = "N", conflicts_with_all = ["file", "follow"])]
+    attempt: Option<NonZeroU32>,
+    /// Print only the last N lines of each stream or file
+    #[arg(long, value_name = "N")]
+    tail: Option<usize>,
     /// Put the task's input and a tab before each line; without a task, it implies --all
     #[arg(long)]
     tag: bool,
@@ -58,7 +75,7 @@ pub async fn main(arguments: &CatArguments) -> anyhow::Result<()> {
         job: reference::resolve_for_logs(&client, &arguments.job).await?,
         ..arguments.clone()
     };
-    if arguments.all || arguments.tag {
+    if arguments.all || arguments.failed || arguments.tag {
         return all_tasks::print(&client, arguments).await;
     }
 
@@ -69,6 +86,10 @@ pub async fn main(arguments: &CatArguments) -> anyhow::Result<()> {
         .print(&client, &mut std::io::stdout())
         .await;
 
+    if arguments.attempt.is_none() && arguments.file.is_none() {
+        report_earlier_attempts(&client, arguments, task).await;
+    }
+
     if arguments.task.is_none()
         && let Ok(runs) = latest_runs::fetch(&client, job).await
     {
@@ -78,10 +99,29 @@ pub async fn main(arguments: &CatArguments) -> anyhow::Result<()> {
             eprintln!(
                 "lote: the job has more tasks, {count} in all; {command} prints the output of each"
             );
+            if runs.failed > 0 {
+                let command = labels::reword(&format!("`lote logs {job} --failed`"));
+                eprintln!("lote: {command} prints that of the {} that failed", runs.failed);
+            }
         }
     }
 
     printed
+}
+
+/// Tells the user if the log that was printed is not the task's only one.
+async fn report_earlier_attempts(client: &Client, arguments: &CatArguments, task: &str) {
+    // If the task cannot be looked up, neither can its log, and that error is reported.
+    let Ok(Some(attempts)) = history::fetch_attempts(client, &arguments.job, task).await else {
+        return;
+    };
+
+    let job = &arguments.job;
+    let job_and_task =
+        arguments.task.as_ref().map_or_else(|| job.clone(), |task| format!("{job} {task}"));
+    for line in history::describe_earlier_attempts(&attempts, &job_and_task) {
+        eprintln!("lote: {}", labels::reword(&line));
+    }
 }
 
 /// One task whose output is printed.
@@ -97,29 +137,85 @@ impl TaskOutputSource<'_> {
         format!("/jobs/{}/tasks/{}", encode_segment(self.run), encode_segment(self.task))
     }
 
+    fn file_path(&self, name: &str) -> String {
+        format!("{}/files/{}", self.task_path(), encode_segment(name))
+    }
+
     /// The files to print. Errors come last, where a reader looks first.
-    fn file_paths(&self) -> Vec<String> {
-        let names = match &self.arguments.file {
+    fn file_names(&self) -> Vec<&str> {
+        let CatArguments { file, stdout, stderr, failed, .. } = self.arguments;
+        match file {
             Some(file) => vec![file.as_str()],
-            None if self.arguments.stderr => vec!["stderr.txt"],
-            None if self.arguments.stdout || !stdout_is_terminal() => vec!["stdout.txt"],
+            None if *stderr => vec!["stderr.txt"],
+            None if *stdout || !(*failed || stdout_is_terminal()) => vec!["stdout.txt"],
             None => vec!["stdout.txt", "stderr.txt"],
-        };
-        names
-            .into_iter()
-            .map(|name| format!("{}/files/{}", self.task_path(), encode_segment(name)))
-            .collect()
+        }
+    }
+
+    /// The offset from which a file is printed.
+    async fn start_of(&self, client: &Client, name: &str) -> anyhow::Result<u64> {
+        let Some(lines) = self.arguments.tail else { return Ok(0) };
+        tail::find_in_file(client, &format!("{}/files", self.task_path()), name, lines).await
     }
 
     /// Copies what the files hold now, and returns the number of bytes.
     async fn copy(&self, client: &Client, out: &mut impl Write) -> anyhow::Result<u64> {
+        let Some(number) = self.arguments.attempt else {
+            return self.copy_task_files(client, out).await;
+        };
+
+        let attempt = self.find_attempt(client, number.get()).await?;
+        if attempt.has_whole_logs() {
+            return TaskOutputSource { run: &attempt.run, ..*self }
+                .copy_task_files(client, out)
+                .await;
+        }
+
         let mut total = 0;
-        for path in self.file_paths() {
-            let mut length = 0;
-            client.get_after(&path, &mut length, out).await?;
-            total += length;
+        for name in self.file_names() {
+            let job = encode_segment(self.run);
+            let path =
+                task_history::log_path(&job, &encode_segment(self.task), &number.to_string(), name);
+            let log = client.get_bytes(&path).await?;
+
+            let log = self.arguments.tail.map_or(&log[..], |lines| tail::last_lines(&log, lines));
+            out.write_all(log)?;
+            total += log.len() as u64;
+        }
+        out.flush()?;
+        Ok(total)
+    }
+
+    async fn copy_task_files(&self, client: &Client, out: &mut impl Write) -> anyhow::Result<u64> {
+        let mut total = 0;
+        for name in self.file_names() {
+            let start = self.start_of(client, name).await?;
+            let mut offset = start;
+            match client.get_after(&self.file_path(name), &mut offset, out).await {
+                // Nothing follows the offset.
+                Err(error) if error_code(&error) == "InvalidRange" => {}
+                copied => copied?,
+            }
+            total += offset - start;
         }
         Ok(total)
+    }
+
+    async fn find_attempt(&self, client: &Client, number: u32) -> anyhow::Result<TaskAttempt> {
+        let attempts = history::fetch_attempts(client, self.run, self.task).await?;
+        let attempts = attempts.context("--attempt needs a coordinator of a later release")?;
+        if let Some(attempt) = attempts.iter().find(|attempt| attempt.number == Some(number)) {
+            return Ok(attempt.clone());
+        }
+
+        let task = self.task;
+        match attempts.iter().filter_map(|attempt| attempt.number).max() {
+            None => bail!("task {task} has not started yet"),
+            Some(last) if last < number => {
+                bail!("task {task} has no attempt {number}; its latest is attempt {last}")
+            }
+            Some(_) => bail!("task {task} keeps only its first attempt and its last three"),
+        }
     }
 
     async fn print(&self, client: &Client, out: &mut impl Write) -> anyhow::Result<()> {
@@ -127,9 +223,15 @@ impl TaskOutputSource<'_> {
         if arguments.follow {
             let out = RefCell::new(out);
             let mut writers = [SharedWriter(&out), SharedWriter(&out)];
-            let files = self.file_paths().into_iter().zip(&mut writers);
-            let mut files: Vec<_> =
-                files.map(|(path, writer)| FollowedFile::new(path, writer)).collect();
+            let mut files = Vec::new();
+            for (name, writer) in self.file_names().into_iter().zip(&mut writers) {
+                let start = match self.start_of(client, name).await {
+                    // The task has not started, so all its output is new.
+                    Err(error) if NO_FILES_CODES.contains(&error_code(&error)) => 0,
+                    start => start?,
+                };
+                files.push(FollowedFile::new(self.file_path(name), writer).starting_at(start));
+            }
 
             let (completed_task, read_error) = stream_output(client, run, task, &mut files).await?;
             if arguments.file.is_none() {
@@ -158,7 +260,12 @@ impl TaskOutputSource<'_> {
             );
         }
 
-        written.map(drop)
+        match written {
+            Err(error) if error_code(&error) == "TaskFilesCleanedup" => Err(error.context(
+                "the task's output has expired; `lote submit --keep-output` keeps it longer",
+            )),
+            written => written.map(drop),
+        }
     }
 }
 

@@ -118,6 +118,12 @@ impl FollowedFile<'_> {
         FollowedFile { path, written: 0, writer }
     }
 
+    /// Skips the first `offset` bytes of the file that the task has at present.
+    #[must_use]
+    pub fn starting_at(self, offset: u64) -> Self {
+        FollowedFile { written: offset, ..self }
+    }
+
     async fn copy_new_output(&mut self, client: &Client) -> anyhow::Result<()> {
         match client.get_after(&self.path, &mut self.written, &mut self.writer).await {
             // The file has not grown since the last read.
@@ -136,7 +142,7 @@ pub async fn stream_output(
     streams: &mut [FollowedFile<'_>],
 ) -> anyhow::Result<(Value, Option<anyhow::Error>)> {
     let path = format!("/jobs/{}/tasks/{}", encode_segment(job), encode_segment(task));
-    let mut attempt_start = Value::Null;
+    let mut attempt_start = None;
     let mut last_reads = 0;
     let mut events = TaskEventPoller::new(client, job);
     let mut reporter = WaitReporter::default();
@@ -154,9 +160,8 @@ pub async fn stream_output(
         }
 
         let start_time = &task_json["executionInfo"]["startTime"];
-        if *start_time != attempt_start {
+        if attempt_start.replace(start_time.clone()).is_some_and(|known| known != *start_time) {
             // Each attempt starts with new files.
-            attempt_start = start_time.clone();
             streams.iter_mut().for_each(|stream| stream.written = 0);
         }
 

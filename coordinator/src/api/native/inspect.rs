@@ -99,30 +99,51 @@ pub async fn task_details(
         Some((
             describe_task(cluster, caller, job, task),
             latest_attempt(cluster, task),
-            task.key,
-            task.attempt,
+            task.clone(),
         ))
     });
-    let Some((body, latest, key, attempt)) = found else { return Ok(None) };
+    let Some((body, latest, task)) = found else { return Ok(None) };
 
-    let first = attempt.0.saturating_sub(PAST_ATTEMPTS_MAX).max(1);
+    let attempts = list_attempts(&sources.engine, &task, latest, may_read)?;
+    Ok(Some(TaskDetails { attempts, input: large_input(sources, task.key).await, ..body }))
+}
+
+/// Lists a task's first attempt and its last ones. `latest` is its [`latest_attempt`]. Reads from
+/// disk.
+pub(super) fn list_attempts(
+    engine: &Engine,
+    task: &TaskRecord,
+    latest: Option<AttemptDetails>,
+    may_read: bool,
+) -> Result<Vec<AttemptDetails>, sled_store::Error> {
+    let &TaskRecord { account, key, attempt, .. } = task;
+    let oldest = attempt.0.saturating_sub(PAST_ATTEMPTS_MAX).max(2);
+    let newest = attempt.0.saturating_sub(latest.is_some().into());
+
+    // The first attempt has a second row, which later attempts do not overwrite.
+    let first_rows =
+        [keys::first_attempt(account, key), keys::past_attempt(account, key, Attempt(1))];
+    let first_rows = first_rows.into_iter().filter(|_| newest >= 1).map(|row_key| (1, row_key));
+    let last_rows =
+        (oldest..=newest).map(|number| (number, keys::past_attempt(account, key, Attempt(number))));
+
     let mut attempts = Vec::new();
-    for number in first..attempt.0 {
+    for (number, row_key) in first_rows.chain(last_rows) {
         // An attempt that was recalled before it started has no stored row. Rows are reused, so
         // check the attempt number.
-        let row = sources.engine.cold(&keys::past_attempt(account, key, Attempt(number)))?;
-        let past = row.and_then(|row| {
+        let past = engine.cold(&row_key)?.and_then(|row| {
             codec::decode::<PastAttempt>(ROW_VERSION, &row, ATTEMPT_ROW_BYTES_MAX).ok()
         });
         attempts.extend(
             past.filter(|past| past.attempt.0 == number).map(|past| past_attempt(&past, may_read)),
         );
     }
+    attempts.dedup_by_key(|details| details.attempt);
     attempts.extend(latest);
 
     for details in &mut attempts {
         let number = details.attempt;
-        let row = sources.engine.cold(&keys::peak(account, key, Attempt(number)))?;
+        let row = engine.cold(&keys::peak(account, key, Attempt(number)))?;
         let peak = row.and_then(|row| {
             codec::decode::<(Attempt, u32)>(ROW_VERSION, &row, ATTEMPT_ROW_BYTES_MAX).ok()
         });
@@ -130,7 +151,7 @@ pub async fn task_details(
             .filter(|(stored_attempt, _)| stored_attempt.0 == number)
             .map(|(_, mib)| Mib(mib.into()).to_string());
 
-        let row = sources.engine.cold(&keys::result(account, key, Attempt(number)))?;
+        let row = engine.cold(&keys::result(account, key, Attempt(number)))?;
         let result = row.and_then(|row| {
             codec::decode::<(Attempt, ExtraProperties)>(ROW_VERSION, &row, ATTEMPT_ROW_BYTES_MAX)
                 .ok()
@@ -145,7 +166,7 @@ pub async fn task_details(
         }
     }
 
-    Ok(Some(TaskDetails { attempts, input: large_input(sources, key).await, ..body }))
+    Ok(attempts)
 }
 
 /// Adds the additional properties of an attempt's result, such as `signal`.
@@ -355,7 +376,7 @@ async fn large_input(sources: &StatusSources, task: TaskKey) -> Option<LargeInpu
 
 /// Describes the latest attempt, if it is unfinished or completed the task. Other attempts are read
 /// from their stored rows.
-fn latest_attempt(cluster: &Cluster, task: &TaskRecord) -> Option<AttemptDetails> {
+pub(super) fn latest_attempt(cluster: &Cluster, task: &TaskRecord) -> Option<AttemptDetails> {
     let outcome = match (task.place, task.ending) {
         (
             TaskPlace::Ready | TaskPlace::Waiting { .. } | TaskPlace::Dependent,

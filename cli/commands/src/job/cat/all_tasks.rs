@@ -1,4 +1,4 @@
-//! `lote job cat --all` and `--tag`: the output of a job's tasks, one task after the other.
+//! `lote logs --all`, `--failed` and `--tag`: the output of a job's tasks, one task after the other.
 
 use super::{CatArguments, TaskOutputSource};
 use anyhow::{bail, ensure};
@@ -28,6 +28,14 @@ pub(super) async fn print(client: &Client, arguments: &CatArguments) -> anyhow::
         );
     }
 
+    if arguments.failed {
+        // A task that was cancelled while it waited has no output.
+        rows.retain(|row| row.status == TaskStatus::Failed && row.run_ms.is_some());
+        if rows.is_empty() {
+            eprintln!("lote: no task of this job has run and failed");
+        }
+    }
+
     let fetched = stream::iter(&rows)
         .map(|row| async move { (row, prefetch_output(client, arguments, row).await) });
     let mut fetched = fetched.buffered(PREFETCH_COUNT_MAX);
@@ -35,11 +43,15 @@ pub(super) async fn print(client: &Client, arguments: &CatArguments) -> anyhow::
     while let Some((row, prefetched)) = fetched.next().await {
         let tag = arguments.tag.then(|| one_line(row.input_or_id()));
         let mut out = TaggingWriter { tag, is_mid_line: false, out: BufWriter::new(io::stdout()) };
+        if arguments.failed && !arguments.tag {
+            writeln!(out, "==> {} <==", heading(row))?;
+        }
+
         let printed = match prefetched {
             Some(bytes) => Ok(out.write_all(&bytes)?),
             None => stream_output(client, arguments, row, &mut out).await,
         };
-        out.finish()?;
+        out.finish(arguments.failed || arguments.tag)?;
 
         let Err(error) = printed else { continue };
         if error.is::<io::Error>() {
@@ -67,6 +79,13 @@ pub(super) async fn print(client: &Client, arguments: &CatArguments) -> anyhow::
     Ok(())
 }
 
+/// Names a failed task above its output.
+fn heading(row: &TaskRow) -> String {
+    let input = row.input.as_ref().map(|input| format!(" ({input})")).unwrap_or_default();
+    let exit_code = row.exit_code.map(|code| format!(": exit code {code}")).unwrap_or_default();
+    one_line(&format!("task {}{input}{exit_code}", row.id))
+}
+
 /// The whole output of an ended task, if it is short and readable.
 async fn prefetch_output(
     client: &Client,
@@ -92,7 +111,7 @@ async fn stream_output(
 ) -> anyhow::Result<()> {
     match row.status {
         TaskStatus::NotRun => bail!("the job ended before the task started"),
-        TaskStatus::Waiting if !arguments.follow => {
+        TaskStatus::Waiting if !arguments.follow && arguments.attempt.is_none() => {
             bail!("the task is waiting; --follow waits for its end")
         }
         _ => {
@@ -100,7 +119,7 @@ async fn stream_output(
         }
     }
     ensure!(
-        arguments.follow || !row.status.is_open(),
+        arguments.follow || arguments.attempt.is_some() || !row.status.is_open(),
         "the task is running; --follow waits for its end"
     );
     Ok(())
@@ -114,9 +133,9 @@ struct TaggingWriter<W> {
 }
 
 impl<W: Write> TaggingWriter<W> {
-    /// Interrupts an open line, so that the next task's tag starts a line.
-    fn finish(mut self) -> io::Result<()> {
-        if self.is_mid_line {
+    /// With `ends_line`, interrupts an open line, so that the next tag or heading starts a line.
+    fn finish(mut self, ends_line: bool) -> io::Result<()> {
+        if ends_line && self.is_mid_line {
             self.out.write_all(b"\n")?;
         }
         self.out.flush()
@@ -125,9 +144,8 @@ impl<W: Write> TaggingWriter<W> {
 
 impl<W: Write> Write for TaggingWriter<W> {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        let Some(tag) = &self.tag else { return self.out.write(bytes) };
         for line in bytes.split_inclusive(|byte| *byte == b'\n') {
-            if !self.is_mid_line {
+            if let Some(tag) = self.tag.as_ref().filter(|_| !self.is_mid_line) {
                 write!(self.out, "{tag}\t")?;
             }
             self.out.write_all(line)?;
