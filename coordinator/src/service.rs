@@ -71,6 +71,8 @@ pub struct CoordinatorConfig {
     /// The information that this coordinator received when it joined; `None` for the coordinator
     /// that created the cluster.
     pub joined: Option<JoinInfo>,
+    /// Whether the cluster is one user's queue, and runs as that user.
+    pub is_personal_queue: bool,
     pub lease_ms: u64,
     /// Settings for the garbage collection, repair and verification of chunks.
     pub storage: maintenance::MaintenanceSettings,

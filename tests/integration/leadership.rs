@@ -55,6 +55,7 @@ fn config(folder: &Path, worker: PeerId) -> CoordinatorConfig {
         front: Default::default(),
         joinable: None,
         joined: None,
+        is_personal_queue: false,
         lease_ms: 60_000,
         storage: Default::default(),
         faults: Default::default(),

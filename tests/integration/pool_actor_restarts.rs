@@ -61,6 +61,7 @@ impl World {
             front: Default::default(),
             joinable: None,
             joined: None,
+            is_personal_queue: false,
             lease_ms: 60_000,
             storage: Default::default(),
             faults: faults.clone(),

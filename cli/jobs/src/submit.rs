@@ -174,7 +174,7 @@ pub struct SubmitArguments {
     #[arg(long)]
     keep: bool,
     /// How long the output and files of a task stay on its machine after its end, e.g. 30d
-    /// [default: 7d]
+    /// [default: 7d; in a personal queue, as long as the disk has room]
     #[arg(long, value_name = "TIME")]
     keep_output: Option<Seconds>,
     #[command(flatten)]

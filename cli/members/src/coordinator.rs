@@ -190,6 +190,7 @@ impl CoordinatorSetup {
             },
             joinable: Some(joinable.clone()),
             joined: saved.joined.as_ref().map(SavedJoin::join_info),
+            is_personal_queue: false,
             lease_ms: saved.lease_ms,
             storage: settings.storage,
             faults: Default::default(),

@@ -191,6 +191,7 @@ impl EmbeddedCluster {
             front,
             joinable: join_endpoints.as_ref().map(|join_endpoints| join_endpoints.joinable.clone()),
             joined: None,
+            is_personal_queue: personal_queue::is_personal(folder.path()),
             lease_ms: settings.lease_ms,
             storage: settings.storage,
             faults: Default::default(),

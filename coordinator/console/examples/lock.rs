@@ -366,6 +366,7 @@ async fn measure(
         front: Default::default(),
         joinable: None,
         joined: None,
+        is_personal_queue: false,
         // Use a lease of one day, because the fake host never renews its lease and must not count
         // as lost.
         lease_ms: 24 * 60 * 60 * 1_000,

@@ -79,6 +79,8 @@ pub struct BatchApi {
     pub clock: Arc<dyn Fn() -> Timestamp + Send + Sync>,
     /// Whether this is a single-machine cluster (`lote up`), which no other machine can join.
     pub is_alone: bool,
+    /// Whether the cluster is one user's queue, and runs as that user.
+    pub is_personal_queue: bool,
     /// The domain under which accounts have their own host names, as configured in
     /// [`PublicEndpoints`](crate::join::PublicEndpoints).
     pub domain: Option<String>,
@@ -113,6 +115,7 @@ impl BatchApi {
             metrics,
             clock: Arc::new(clock::wall),
             is_alone: false,
+            is_personal_queue: false,
             own_clock: OwnClock::default(),
             domain: None,
         }

@@ -101,7 +101,7 @@ pub struct Submission {
     pub notification: Option<Notification>,
     pub keep: bool,
     /// How long the output and files of a task stay on its node after its end; `None` is seven
-    /// days, or longer with `keep`.
+    /// days, or longer with `keep` and in a personal queue.
     pub output_time_s: Option<u64>,
     pub share: bool,
 }

@@ -145,6 +145,7 @@ fn batch_api(context: &StartContext, files: &Arc<HostFiles>) -> BatchApi {
     let metrics = Arc::new(PrometheusMetrics::default());
     BatchApi {
         is_alone: context.config.joinable.is_none(),
+        is_personal_queue: context.config.is_personal_queue,
         domain: context.config.front.domain.clone(),
         own_clock: context.own_clock(),
         ..BatchApi::new(context.engine.clone(), Arc::clone(files) as _, metrics)

@@ -58,6 +58,9 @@ pub async fn submit(
     let person = effective_person(&request.job, person, version);
     let mut job = job_spec(&request.job, &principal, person)?;
     job.faults.tries_other_hosts = version >= ClusterVersion::V12;
+    if let Some(task) = &mut job.manager {
+        task.retention = template::retention(&request.job, api.is_personal_queue);
+    }
 
     let mut receipt = ScheduleReceipt::default();
     match &request.job.notification {

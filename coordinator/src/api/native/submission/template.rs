@@ -169,20 +169,23 @@ fn worker_protocol(submission: &Submission) -> u32 {
     }
 }
 
-fn task_template(submission: &Submission) -> Result<TaskAdd, Error> {
-    let retention = match submission.output_time_s {
+/// How long the output of the submission's tasks stays on their machines.
+pub(super) fn retention(submission: &Submission, is_personal_queue: bool) -> Span {
+    match submission.output_time_s {
         Some(seconds) => span_from_secs(seconds),
-        None if submission.keep => TaskConstraints::KEPT_RETENTION,
+        None if submission.keep || is_personal_queue => TaskConstraints::KEPT_RETENTION,
         None => TaskConstraints::DEFAULT_RETENTION,
-    };
+    }
+}
 
+fn task_template(submission: &Submission) -> Result<TaskAdd, Error> {
     Ok(TaskAdd {
         spec: task_spec(submission)?,
         max_wall_clock: checks::wall_clock(
             "constraints",
             submission.time_limit_s.map(span_from_secs),
         )?,
-        retention,
+        retention: retention(submission, false),
         max_retry_count: Some(checks::retry_count("constraints", submission.retries.into())?),
         slots: checks::slots("", submission.slots.map(i64::from), submission.nodes() > 1)?,
         ties: TaskDependencyRules::default(),
