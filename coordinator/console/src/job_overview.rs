@@ -15,7 +15,8 @@ pub fn read(request: &PageRequest, job: JobKey) -> JobOverview {
         job_overview::job_overview(&request.console.api.engine, &request.visitor.caller, job)
             .unwrap_or_default();
     let redaction = SpecRedaction::for_job(request, job);
-    for text in [&mut job_overview.command, &mut job_overview.last_error].into_iter().flatten() {
+    let JobOverview { command, command_template, last_error, .. } = &mut job_overview;
+    for text in [command, command_template, last_error].into_iter().flatten() {
         *text = redaction.redact(text).into_owned();
     }
     job_overview
@@ -28,6 +29,7 @@ pub fn render(job_overview: &JobOverview, has_one_task: bool) -> Markup {
     if !has_one_task {
         job_overview = JobOverview {
             command: job_overview.command,
+            command_template: job_overview.command_template,
             folder: job_overview.folder,
             resources: job_overview.resources,
             time_limit_ms: job_overview.time_limit_ms,

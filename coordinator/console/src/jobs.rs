@@ -175,12 +175,12 @@ fn row(
         tr {
             th scope="row" {
                 a.title href=(link(&["jobs", id])) title=(id) {
-                    (name.or(job_overview.command.as_deref()).unwrap_or(id))
+                    (name.or(job_overview.shown_command()).unwrap_or(id))
                 }
                 span.title.note {
                     "@" (job.key.0)
                     @if let Some(owner) = cluster.owner(job.key) { " · " (owner) }
-                    @if let (Some(_), Some(command)) = (name, &job_overview.command) {
+                    @if let (Some(_), Some(command)) = (name, job_overview.shown_command()) {
                         " · " (command)
                     }
                 }

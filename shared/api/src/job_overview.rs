@@ -21,6 +21,9 @@ pub struct JobOverview {
     pub name: Option<String>,
     /// The command of the first task. A long one is cut.
     pub command: Option<String>,
+    /// The command of a sweep with its placeholders. A long one is cut.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub command_template: Option<String>,
     pub folder: Option<String>,
     /// What each task asks for.
     pub resources: Resources,
@@ -47,6 +50,11 @@ pub struct JobOverview {
 }
 
 impl JobOverview {
+    /// The command as its submitter typed it.
+    pub fn shown_command(&self) -> Option<&str> {
+        self.command_template.as_deref().or(self.command.as_deref())
+    }
+
     /// Names the machines: `n1, n2 +3`.
     pub fn machines_text(&self) -> Option<String> {
         match self.machines.len() {
@@ -68,7 +76,7 @@ impl JobOverview {
     /// The known facts besides the name, each with its label.
     pub fn facts(&self) -> Vec<(&'static str, String)> {
         let fields = [
-            ("command", self.command.clone()),
+            ("command", self.shown_command().map(str::to_owned)),
             ("folder", self.folder.clone()),
             ("resources", (!self.resources.is_nothing()).then(|| self.resources.to_string())),
             ("machine", self.machines_text()),

@@ -44,7 +44,8 @@ pub fn table(jobs: &[JobSummary]) -> String {
 }
 
 fn title(job: &JobSummary, overview: &JobOverview) -> Option<String> {
-    name(job, overview).or(overview.command.as_ref()).or(Some(&job.job)).cloned()
+    let name = name(job, overview).map(String::as_str);
+    Some(name.or(overview.shown_command()).unwrap_or(&job.job).to_owned())
 }
 
 /// The job's name. For another user's job the overview has the whole id, and the label its stem.

@@ -280,9 +280,12 @@ impl Action {
             {
                 ClusterVersion::V13
             }
-            Action::TasksAdd { tasks, .. } if has_table_row(tasks) => ClusterVersion::V13,
+            Action::ArrayAdd { array, .. } if array.task.spec.command_template.is_some() => {
+                ClusterVersion::V13
+            }
+            Action::TasksAdd { tasks, .. } if describes_sweep(tasks) => ClusterVersion::V13,
             Action::JobsMake { jobs } | Action::JobsCheck { jobs }
-                if jobs.iter().any(|job| has_table_row(job.tasks.specs())) =>
+                if jobs.iter().any(|job| describes_sweep(job.tasks.specs())) =>
             {
                 ClusterVersion::V13
             }
@@ -473,8 +476,8 @@ fn has_process(tasks: &[TaskAdd]) -> bool {
     tasks.iter().any(|task| task.spec.process.is_some())
 }
 
-fn has_table_row(tasks: &[TaskAdd]) -> bool {
-    tasks.iter().any(|task| task.spec.table_row.is_some())
+fn describes_sweep(tasks: &[TaskAdd]) -> bool {
+    tasks.iter().any(|task| task.spec.table_row.is_some() || task.spec.command_template.is_some())
 }
 
 fn has_new_demand(job: &JobSpec) -> bool {

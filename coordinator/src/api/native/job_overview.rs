@@ -70,6 +70,7 @@ pub fn job_overview(
         && let Some(spec) = engine.task_spec(caller.account, task)?
     {
         overview.command = Some(command_text(&spec));
+        overview.command_template = spec.command_template.as_deref().map(cut_command);
         overview.folder = spec.process.and_then(|process| process.folder);
     }
 
@@ -95,9 +96,13 @@ fn command_text(spec: &TaskSpec) -> String {
         .filter(|text| !text.is_empty())
         .unwrap_or(&spec.command_line);
 
-    match full_command.char_indices().nth(COMMAND_CHARS_MAX) {
-        Some((end, _)) => format!("{}…", &full_command[..end]),
-        None => full_command.clone(),
+    cut_command(full_command)
+}
+
+fn cut_command(command: &str) -> String {
+    match command.char_indices().nth(COMMAND_CHARS_MAX) {
+        Some((end, _)) => format!("{}…", &command[..end]),
+        None => command.to_owned(),
     }
 }
 

@@ -105,7 +105,7 @@ pub async fn submit(
     let mut specs = SubmissionSpecs::new(submission, &principal, person)?;
     specs.job.is_interactive = submission.terminal.is_some() && version >= ClusterVersion::V12;
     specs.task.retention = template::retention(submission, api.is_personal_queue);
-    specs.stores_table_rows = version >= ClusterVersion::V13;
+    specs.describes_sweep = version >= ClusterVersion::V13;
     if let Some(snapshot) = &submission.snapshot {
         specs
             .set_snapshot(super::folder_snapshots::accept(api, caller, snapshot, person).await?)?;

@@ -56,6 +56,10 @@ pub struct TaskSpec {
     /// The row of `--table` from which the task was made. Since cluster version 13.
     #[serde(default, skip_serializing_if = "is_default")]
     pub table_row: Option<Box<TableRow>>,
+    /// Set in the first task of a sweep: the command with its placeholders. Since cluster
+    /// version 13.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub command_template: Option<String>,
     /// Properties stored as raw JSON. Includes the container, multi-instance, package and token
     /// settings as GET responses show them.
     #[serde(default, skip_serializing_if = "is_default")]
@@ -83,6 +87,7 @@ impl TaskSpec {
             has_token: false,
             affinity_id: String::new(),
             table_row: None,
+            command_template: None,
             others: ExtraProperties::default(),
         }
     }

@@ -1,4 +1,4 @@
-//! `lote logs --all`, `--failed` and `--tag`: the output of a job's tasks, one task after the other.
+//! `lote logs --all`, `--failed` and `--tag`: the output of a job's tasks, one after the other.
 
 use super::{CatArguments, TaskOutputSource};
 use anyhow::{bail, ensure};

@@ -74,6 +74,7 @@ impl TaskArray {
         };
 
         let mut spec = self.task.spec.clone();
+        spec.command_template.take_if(|_| index > 0);
         if !spec.is_of_slurm() {
             fill(&mut spec.command_line);
         }

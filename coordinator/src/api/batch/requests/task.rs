@@ -125,6 +125,7 @@ fn parse_task(mut task: ValidatedObject) -> Result<TaskAdd, Error> {
             has_token,
             affinity_id: affinity.unwrap_or_default(),
             table_row: None,
+            command_template: None,
             others: ExtraProperties::new(echoed),
         },
     })

@@ -50,8 +50,8 @@ pub struct SubmissionSpecs<'a> {
     pub notification: Option<JobWithTasks>,
     /// Converts a task's spec to the stored format of the current cluster version.
     pub convert: fn(&mut TaskSpec),
-    /// Whether the cluster version can store the table row of each task.
-    pub stores_table_rows: bool,
+    /// Whether the cluster version can store a sweep's template and each task's table row.
+    pub describes_sweep: bool,
 }
 
 impl<'a> SubmissionSpecs<'a> {
@@ -77,7 +77,7 @@ impl<'a> SubmissionSpecs<'a> {
             task,
             notification,
             convert: spec_converter(submission),
-            stores_table_rows: false,
+            describes_sweep: false,
         })
     }
 
@@ -172,6 +172,9 @@ impl<'a> SubmissionSpecs<'a> {
             };
 
             let mut task = self.task.clone();
+            if self.is_first_number(range.first) {
+                task.spec.command_template = self.command_template();
+            }
             (self.convert)(&mut task.spec);
             TaskArray { numbers, task }
         })
@@ -202,8 +205,11 @@ impl<'a> SubmissionSpecs<'a> {
                     );
                     task.spec.display_name =
                         Some(entry.name.chars().take(NAME_CHARS_MAX).collect());
-                    if self.stores_table_rows {
+                    if self.describes_sweep {
                         task.spec.table_row.clone_from(&entry.table_row);
+                    }
+                    if number == 1 {
+                        task.spec.command_template = self.command_template();
                     }
                     task
                 }))
@@ -221,10 +227,36 @@ impl<'a> SubmissionSpecs<'a> {
                     } else {
                         command.iter().map(|word| fill_plain(word, &id)).collect()
                     };
-                    self.build_task(&id, &arguments, Some((ARRAY_INDEX_VARIABLE, &id)), None)
+                    let mut task =
+                        self.build_task(&id, &arguments, Some((ARRAY_INDEX_VARIABLE, &id)), None);
+                    if self.is_first_number(number) {
+                        task.spec.command_template = self.command_template();
+                    }
+                    task
                 }))
             }
         }
+    }
+
+    fn is_first_number(&self, number: u64) -> bool {
+        self.ranges().next().is_some_and(|range| range.first == number)
+    }
+
+    /// The command of a sweep with its placeholders, if that differs from the tasks' commands.
+    fn command_template(&self) -> Option<String> {
+        let command = &self.submission.command;
+        if !self.describes_sweep || command.is_empty() || self.task.spec.is_of_slurm() {
+            return None;
+        }
+
+        let template = shell::join(command);
+        if template.contains('{') {
+            return Some(template);
+        }
+
+        // Without a placeholder, the inputs of a list follow the command.
+        let SubmissionTasks::List { entries, .. } = &self.submission.tasks else { return None };
+        (entries.first()?.command != *command).then(|| format!("{template} {{}}"))
     }
 
     /// Builds one task. `variable` holds the task's own number or input line.
