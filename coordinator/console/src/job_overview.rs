@@ -2,7 +2,8 @@
 
 use super::page_url::link;
 use super::specs::SpecRedaction;
-use super::{PageRequest, task, task_files};
+use super::task_attempts::TaskAttempts;
+use super::{PageRequest, task, task_charts, task_files};
 use lote_api::job_overview::JobOverview;
 use lote_coordinator::api::native::{job_overview, resource_usage};
 use lote_types::model::{JobKey, TaskKey, TaskState};
@@ -78,7 +79,7 @@ impl OnlyTask {
     }
 
     /// Renders the task's use of resources, and its log.
-    pub async fn sections(&self, request: &PageRequest) -> [(&'static str, Markup); 2] {
+    pub async fn sections(&self, request: &PageRequest) -> [(&'static str, Markup); 3] {
         let engine = &request.console.api.engine;
         let account = request.visitor.caller.account;
         let usage = match resource_usage::job_usage(engine, account, &self.run) {
@@ -88,10 +89,14 @@ impl OnlyTask {
 
         let output_to =
             engine.task_spec(account, self.key).ok().flatten().and_then(|spec| spec.output_to());
+        let attempts = TaskAttempts::read(request, &self.run, &self.id);
+        let charts = task_charts::render(request, attempts.current()).await;
+        let is_running = self.state == TaskState::Running;
         let log = html! {
+            (attempts.render_earlier(SpecRedaction::for_visitor(request)))
             (task::render_output_note(output_to))
             @if self.has_started {
-                (task_files::render_log(&self.run, &self.id, "Log", self.state == TaskState::Running))
+                (task_files::render_log(&self.run, &self.id, "Log", is_running))
             }
             p {
                 a href=(link(&["jobs", &self.run, &self.id])) {
@@ -99,6 +104,6 @@ impl OnlyTask {
                 }
             }
         };
-        [("use", usage), ("log", log)]
+        [("use", usage), ("charts", charts), ("log", log)]
     }
 }

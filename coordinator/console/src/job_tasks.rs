@@ -5,7 +5,7 @@ use super::jobs::{is_over, job_wording, pagination_links};
 use super::page_url::{PageUrl, link};
 use super::retry::Retryable;
 use super::sweep_columns::{self, SortKey, TaskInput};
-use super::{PageRequest, job_failures, retried_tasks, task_files, task_inputs};
+use super::{PageRequest, job_failures, last_lines, retried_tasks, task_files, task_inputs};
 use lote_coordinator::api::batch::lookup::{ListSlice, collect_slice};
 use lote_coordinator::clock::monotonic;
 use lote_coordinator::engine::ReadBudget;
@@ -20,6 +20,8 @@ const PAGE_SIZE: usize = 100;
 /// Maximum number of tasks in a job whose table can be sorted, because sorting reads the spec of
 /// every task.
 const SORTABLE_TASKS_MAX: usize = 10_000;
+/// The name of the column with each task's last line of output.
+const LAST_LINE_COLUMN: &str = "line";
 /// Time limit for a filtered search; the page then shows the tasks found so far.
 const SEARCH_TIMEOUT: Duration = Duration::from_millis(300);
 
@@ -201,6 +203,14 @@ async fn sorted_page(
         tokio::task::yield_now().await;
     }
 
+    if column == LAST_LINE_COLUMN {
+        let tasks: Vec<TaskKey> = keyed_tasks.iter().map(|(_, task)| *task).collect();
+        let lines = last_lines::for_tasks(request, job, &tasks).await;
+        for ((key, _), line) in keyed_tasks.iter_mut().zip(lines) {
+            *key = line.as_deref().map(last_lines::sort_key);
+        }
+    }
+
     keyed_tasks.sort_by(|(left, _), (right, _)| {
         let order = left.partial_cmp(right).unwrap_or(Ordering::Equal);
         left.is_none().cmp(&right.is_none()).then(if sort == column {
@@ -289,18 +299,24 @@ pub async fn render(
         TaskFilter::All => "Tasks".to_owned(),
     };
 
-    let is_sortable =
-        engine.read(|cluster| retried_tasks::task_count(cluster, job.key)) <= SORTABLE_TASKS_MAX;
+    let task_count = engine.read(|cluster| retried_tasks::task_count(cluster, job.key));
+    let are_lines_sortable = task_count <= last_lines::SORTABLE_TASKS_MAX;
+    let is_sorted_by_line = address.get("sort").trim_start_matches('-') == LAST_LINE_COLUMN;
+    let is_sortable = task_count <= SORTABLE_TASKS_MAX;
     let is_sort_requested = !address.get("sort").is_empty();
-    let (tasks, next) = if is_sortable && is_sort_requested {
-        sorted_page(request, address, job.key, filter, now).await
-    } else {
-        find_page(request, job.key, filter, address.get("after")).await
-    };
+    let (tasks, next) =
+        if is_sortable && is_sort_requested && (are_lines_sortable || !is_sorted_by_line) {
+            sorted_page(request, address, job.key, filter, now).await
+        } else {
+            find_page(request, job.key, filter, address.get("after")).await
+        };
 
     let inputs: Vec<_> = tasks.iter().map(|task| task_inputs::for_task(request, *task)).collect();
     let columns =
         sweep_columns::columns(&inputs.iter().filter_map(Option::as_deref).collect::<Vec<_>>());
+
+    let lines = last_lines::for_tasks(request, job.key, &tasks).await;
+    let has_lines = lines.iter().any(Option::is_some);
 
     let picked = engine.read(|cluster| {
         let requested =
@@ -325,13 +341,16 @@ pub async fn render(
             now,
             picked: picked.as_ref().map(|task| task.key),
             columns: &columns,
+            has_lines,
         };
-        let rows = tasks.iter().zip(&inputs).filter_map(|(task, input)| {
-            Some(table.row(cluster.latest_of(job.key, cluster.task(*task)?), input.as_deref()))
+        let rows = tasks.iter().zip(&inputs).zip(&lines).filter_map(|((task, input), line)| {
+            let task = cluster.latest_of(job.key, cluster.task(*task)?);
+            Some(table.row(task, input.as_deref(), line.as_deref()))
         });
         (rows.collect::<Vec<_>>(), picked.as_ref().map(|task| table.panel(task, &name)))
     });
 
+    let line_heading = heading(address, are_lines_sortable, LAST_LINE_COLUMN, "Last line");
     let heading = |column: &str, text: &str| heading(address, is_sortable, column, text);
     let list = html! {
         h2 { (title) }
@@ -351,6 +370,7 @@ pub async fn render(
                     (heading("took", "Took"))
                     th { "Machine" }
                     th { "At" }
+                    @if has_lines { (line_heading) }
                 } }
                 tbody { @for row in &rows { (row) } }
             }
@@ -396,6 +416,7 @@ struct TaskTable<'a> {
     now: Timestamp,
     picked: Option<TaskKey>,
     columns: &'a [(usize, String)],
+    has_lines: bool,
 }
 
 impl TaskTable<'_> {
@@ -420,7 +441,7 @@ impl TaskTable<'_> {
         link(&["jobs", self.run_id(task), task.id.as_str()])
     }
 
-    fn row(&self, task: &TaskRecord, input: Option<&TaskInput>) -> Markup {
+    fn row(&self, task: &TaskRecord, input: Option<&TaskInput>, line: Option<&str>) -> Markup {
         let id = task.id.as_str();
         html! {
             tr aria-current=[(self.picked == Some(task.key)).then_some("true")] {
@@ -442,6 +463,11 @@ impl TaskTable<'_> {
                 td.number { @if let Some(took) = self.took(task) { (took) } }
                 td { @if let Some(host) = self.host(task) { (host) } }
                 td { (optional_timestamp(task.ended.or(start_time(task)))) }
+                @if self.has_lines {
+                    td.line.last-line {
+                        @if let Some(line) = line { span.title title=(line) { (line) } }
+                    }
+                }
             }
         }
     }

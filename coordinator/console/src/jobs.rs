@@ -235,16 +235,18 @@ fn render_list(
     html! {
         div.head {
             h1 { "Jobs" }
-            nav.chips aria-label="Whose jobs" {
-                a href=(address.with(&[("mine", "yes"), ("after", "")]))
-                    aria-current=[only_mine.then_some("true")]
-                {
-                    "mine"
-                }
-                a href=(address.with(&[("mine", ""), ("after", "")]))
-                    aria-current=[(!only_mine).then_some("true")]
-                {
-                    "everyone's"
+            @if only_mine || !request.console.api.is_personal_queue {
+                nav.chips aria-label="Whose jobs" {
+                    a href=(address.with(&[("mine", "yes"), ("after", "")]))
+                        aria-current=[only_mine.then_some("true")]
+                    {
+                        "mine"
+                    }
+                    a href=(address.with(&[("mine", ""), ("after", "")]))
+                        aria-current=[(!only_mine).then_some("true")]
+                    {
+                        "everyone's"
+                    }
                 }
             }
             nav.chips aria-label="Which jobs" {

@@ -35,6 +35,7 @@ const ASSETS: [(&str, &str, &str); 8] = [
             include_str!("assets/console.css"),
             include_str!("assets/usage.css"),
             include_str!("assets/timeline.css"),
+            include_str!("assets/task_charts.css"),
             include_str!("assets/forms.css")
         ),
     ),

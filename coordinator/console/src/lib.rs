@@ -25,6 +25,7 @@ mod job_resources;
 mod job_tabs;
 mod job_tasks;
 mod jobs;
+mod last_lines;
 mod layout;
 mod live_updates;
 mod manual_pages;
@@ -42,6 +43,8 @@ mod storage;
 mod stuck_tasks;
 mod sweep_columns;
 mod task;
+mod task_attempts;
+mod task_charts;
 mod task_files;
 mod task_inputs;
 mod task_selection;
@@ -93,6 +96,8 @@ struct Console {
     strips: Arc<StripCache>,
     inputs: Arc<task_inputs::InputCache>,
     results: Arc<results::gallery::ResultsCache>,
+    folder_results: Arc<results::gallery::FolderCache>,
+    last_lines: Arc<last_lines::LastLineCache>,
     past_usage: Arc<usage::PastUsageCache>,
 }
 
@@ -109,6 +114,8 @@ pub fn routes(sources: ConsoleSources) -> Arc<ConfigureRoutes> {
         strips: Arc::default(),
         inputs: Arc::default(),
         results: Arc::default(),
+        folder_results: Arc::default(),
+        last_lines: Arc::default(),
         past_usage: Arc::default(),
     };
     Arc::new(move |config| register(config, console.clone()))
@@ -133,6 +140,11 @@ fn register(config: &mut web::ServiceConfig, console: Console) {
         )
         .route("/lote/ui/blob/{container}/{path:.*}", web::get().to(task_files::serve_blob))
         .route("/lote/ui/blob/{container}/{path:.*}", web::put().to(upload::receive))
+        .route(
+            "/lote/ui/attempt/{job}/{task}/{number}/{name}",
+            web::get().to(task_attempts::serve_log),
+        )
+        .route("/lote/ui/folder/{job}/{path:.*}", web::get().to(task_files::serve_folder_file))
         .route("/lote/ui/zip/{job}", web::get().to(results::zip::serve))
         .route(CATCH_ALL_ROUTE, web::post().to(forms::submit))
         .route(CATCH_ALL_ROUTE, web::get().to(serve_page));

@@ -7,6 +7,7 @@
 //!                                                  └─► one zip (zip)
 //! ```
 
+mod folder;
 pub mod gallery;
 pub mod preview;
 pub mod zip;
@@ -36,13 +37,20 @@ use std::sync::Arc;
 /// The path of a task's working directory inside its folder.
 const WORKING_DIR: &str = "wd/";
 /// Maximum number of files examined per container.
-const BLOBS_MAX: usize = 10_000;
+pub const BLOBS_MAX: usize = 10_000;
 
 /// Where a file is.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum ResultLocation {
-    Task { job: String, task: String },
+    Task {
+        job: String,
+        task: String,
+    },
     Container(String),
+    /// The user's folder in which the job runs.
+    Folder {
+        job: String,
+    },
 }
 
 /// A result file of a task.
@@ -76,6 +84,7 @@ impl ResultFile {
             ResultLocation::Container(container) => {
                 format!("{ROOT}/blob/{}/{path}", encode(container))
             }
+            ResultLocation::Folder { job } => format!("{ROOT}/folder/{}/{path}", encode(job)),
         }
     }
 }
@@ -120,6 +129,7 @@ pub async fn open(
                 },
             }
         }
+        ResultLocation::Folder { job } => folder::open(request, job, path, limit).await,
         ResultLocation::Container(container)
             if !request.has_container_right(Right::Read, container) =>
         {
@@ -148,6 +158,8 @@ pub type SharedFolders = BTreeSet<(String, String)>;
 pub struct TaskResults {
     pub files: Vec<ResultFile>,
     pub has_more: bool,
+    /// Whether the place with the files was too large to be searched completely.
+    pub is_cut: bool,
     /// Places where this task and other tasks have stored files. Which task stored which file is
     /// not known.
     pub shared: SharedFolders,
@@ -237,11 +249,12 @@ impl<'a> ResultFinder<'a> {
                 };
                 let files =
                     files.into_iter().filter(|file| !is_input(file)).map(to_result).collect();
-                Ok(TaskResults { files, has_more, shared: SharedFolders::new() })
+                Ok(TaskResults { files, has_more, ..TaskResults::default() })
             }
             Err(error) => {
                 let stored = self.find_stored(task, &self.spec(task).await?, run_span).await?;
-                let is_empty = stored.files.is_empty() && stored.shared.is_empty();
+                let is_empty =
+                    stored.files.is_empty() && stored.shared.is_empty() && !stored.is_cut;
                 if is_empty { Err(error) } else { Ok(stored) }
             }
         }
@@ -268,7 +281,7 @@ impl<'a> ResultFinder<'a> {
             let folder =
                 if target_path.is_empty() { String::new() } else { format!("{target_path}/") };
             let blobs = container.map(|container| {
-                list_stored_blobs(self.request, &container, text("blobPrefix"), None)
+                list_stored_blobs(self.request, &container, text("blobPrefix"), None).blobs
             });
             for (name, length) in blobs.into_iter().flatten() {
                 inputs.insert(format!("{folder}{name}"), length);
@@ -278,6 +291,7 @@ impl<'a> ResultFinder<'a> {
             let length = blob.and_then(|(account, container, name)| {
                 let own = (account == self.request.visitor.caller.account).then_some(container)?;
                 list_stored_blobs(self.request, &own, &name, None)
+                    .blobs
                     .into_iter()
                     .find(|(found, _)| *found == name)
             });
@@ -313,10 +327,14 @@ impl<'a> ResultFinder<'a> {
                 continue;
             }
 
-            let files =
-                list_stored_blobs(self.request, &output.container, &output.path, Some(run_span))
-                    .into_iter();
-            let files = files.filter(|(name, _)| output.is_folder || *name == output.path);
+            let listed =
+                list_stored_blobs(self.request, &output.container, &output.path, Some(run_span));
+            // A single blob is the first of those that have its name as their prefix.
+            found.is_cut |= listed.is_cut && output.is_folder;
+            let files = listed
+                .blobs
+                .into_iter()
+                .filter(|(name, _)| output.is_folder || *name == output.path);
             found.files.extend(files.map(|(path, length)| {
                 let location = ResultLocation::Container(output.container.clone());
                 ResultFile::new(location, path, length)
@@ -363,15 +381,23 @@ fn own_container(request: &PageRequest, url: &str) -> Option<String> {
     (account == request.visitor.caller.account).then_some(container)
 }
 
-/// Names and lengths of the blobs with `prefix` that were written during `written`.
+/// The names and lengths of some blobs.
+#[derive(Debug, Default)]
+pub struct BlobListing {
+    pub blobs: Vec<(String, u64)>,
+    /// Whether more than [`BLOBS_MAX`] blobs have the prefix. The others were not examined.
+    pub is_cut: bool,
+}
+
+/// Lists the blobs with `prefix` that were written during `written`.
 pub fn list_stored_blobs(
     request: &PageRequest,
     container: &str,
     prefix: &str,
     written: Option<RunSpan>,
-) -> Vec<(String, u64)> {
+) -> BlobListing {
     if !request.has_container_right(Right::Read, container) {
-        return Vec::new();
+        return BlobListing::default();
     }
 
     let is_in_span = |at: Timestamp| written.is_none_or(|span| span.from <= at && at <= span.until);
@@ -384,7 +410,11 @@ pub fn list_stored_blobs(
             }
             _ => None,
         };
-        page.map(|page| page.items.into_iter().filter_map(blob).collect()).unwrap_or_default()
+        let Ok(page) = page else { return BlobListing::default() };
+        BlobListing {
+            is_cut: page.next.is_some(),
+            blobs: page.items.into_iter().filter_map(blob).collect(),
+        }
     })
 }
 

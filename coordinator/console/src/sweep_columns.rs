@@ -55,6 +55,25 @@ impl TaskInput {
         TaskInput { text: text.to_owned(), parameters }
     }
 
+    /// Names the task by its parameters, each with its option if that is known: `lr=0.1 seed=2`.
+    pub fn describe(&self) -> String {
+        if self.parameters.len() < 2 {
+            return self.text.clone();
+        }
+
+        let describe = |(index, parameter): (usize, &Parameter)| {
+            // Parameters of equal value have the same options, so they take those in turn.
+            let is_equal = |other: &&Parameter| other.value == parameter.value;
+            let turn = self.parameters[..index].iter().filter(is_equal).count();
+            let count = self.parameters.iter().filter(is_equal).count();
+            match parameter.options.get(turn).filter(|_| parameter.options.len() == count) {
+                Some(option) => format!("{option}={}", parameter.value),
+                None => parameter.value.clone(),
+            }
+        };
+        self.parameters.iter().enumerate().map(describe).collect::<Vec<_>>().join(" ")
+    }
+
     /// Returns the parameter with this 1-based number, or the whole input for column 0.
     pub fn cell(&self, column: usize) -> &str {
         match column.checked_sub(1) {
@@ -148,6 +167,15 @@ mod tests {
         assert_eq!(table(&[("my cat.jpg", "x 'in/my cat.jpg'")]), "Input: my cat.jpg");
         assert_eq!(table(&[("Frame 7", "x 7")]), "Input: Frame 7");
         assert_eq!(table(&[("a b", "x a b"), ("c", "x c")]), "Input: a b");
+    }
+
+    #[test]
+    fn a_task_is_named_with_the_options_of_its_parameters() {
+        let name = |text, command| TaskInput::new(text, command).describe();
+        assert_eq!(name("1 2", "x --lr 1 seed=2"), "lr=1 seed=2");
+        assert_eq!(name("1 1", "x --lr 1 seed=1"), "lr=1 seed=1");
+        assert_eq!(name("a.txt 2", "x a.txt --n 2"), "a.txt n=2");
+        assert_eq!(name("a.txt", "x --in a.txt"), "a.txt");
     }
 
     #[test]

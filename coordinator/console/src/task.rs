@@ -7,11 +7,11 @@ use super::page_url::{PageUrl, link};
 use super::results::{ResultFile, ResultLocation, preview};
 use super::retry::{self, Retryable};
 use super::specs::{self, SpecRedaction};
+use super::task_attempts::TaskAttempts;
 use super::task_files::{self, TaskFileEntry};
-use super::{PageRequest, job_labels, task_inputs};
-use lote_api::inspect_job_and_task::{AttemptDetails, TaskDetails};
+use super::{PageRequest, job_labels, task_charts, task_inputs};
+use lote_api::inspect_job_and_task::TaskDetails;
 use lote_api::resource_usage::MachineUse;
-use lote_api::wording;
 use lote_coordinator::api::batch::errors::Error;
 use lote_coordinator::api::batch::operations::Operation;
 use lote_coordinator::api::native::inspect::task_details;
@@ -80,6 +80,8 @@ pub async fn page(
 
     let name = task_inputs::name_by_id(request, job, task);
     let output_to = serde_json::from_value(spec[OutputTo::MEMBER].clone()).ok();
+    let attempts = TaskAttempts::read(request, job, task);
+    let picked = attempts.picked(address);
     let mut sections = vec![
         (
             "head",
@@ -91,12 +93,16 @@ pub async fn page(
             ),
         ),
         ("use", render_usage(request, (job, task)).await),
-        ("attempts", attempts(&details.attempts)),
+        ("charts", task_charts::render(request, picked.or(attempts.current())).await),
+        ("attempts", attempts.render_table(address, redaction)),
         (
             "log",
             html! {
                 (render_output_note(output_to))
-                (task_files::render_log(job, task, &name, is_running))
+                @match picked {
+                    Some(picked) => (attempts.render_log(&picked.attempt)),
+                    None => (task_files::render_log(job, task, &name, is_running)),
+                }
             },
         ),
         ("files", render_files(address, (job, task), &files)),
@@ -110,7 +116,7 @@ pub async fn page(
             None if files.is_err() || address.get("file").is_empty() => html! {},
             None => html! { p.warning { "There is no file " (address.get("file")) "." } },
         };
-        sections.insert(5, ("file", preview));
+        sections.insert(6, ("file", preview));
     }
 
     Some(HtmlPage::new(format!("{name} of {}", job_labels::label(request, job)), sections))
@@ -207,51 +213,6 @@ pub async fn render_usage(request: &PageRequest, task: (&str, &str)) -> Markup {
         @if !lines.is_empty() {
             h2 { "In use now" }
             ul { @for line in lines { li { (line) } } }
-        }
-    }
-}
-
-fn attempts(attempts: &[AttemptDetails]) -> Markup {
-    let moment = |at: &Option<String>| {
-        at.as_deref().and_then(lote_types::model::Timestamp::parse).map(format::timestamp)
-    };
-
-    html! {
-        h2 { "Attempts" }
-        @if attempts.is_empty() { p { "None yet." } }
-        @else {
-            table {
-                thead {
-                    tr {
-                        th.number { "No." }
-                        th { "Node" }
-                        th { "Began" }
-                        th { "Ended" }
-                        th { "Outcome" }
-                        th.number { "Exit code" }
-                        th.number { "Peak memory" }
-                    }
-                }
-                tbody {
-                    @for attempt in attempts.iter().rev() {
-                        tr {
-                            td.number { (attempt.attempt) }
-                            td { (wording::node(&attempt.node)) }
-                            td { @if let Some(at) = moment(&attempt.started) { (at) } }
-                            td { @if let Some(at) = moment(&attempt.ended) { (at) } }
-                            td { (attempt.outcome) }
-                            td.number { @if let Some(code) = attempt.exit_code { (code) } }
-                            td.number { (attempt.peak_memory.as_deref().unwrap_or_default()) }
-                        }
-                    }
-                }
-            }
-            @if attempts.len() > 1 {
-                p.note {
-                    "Each attempt begins in an empty folder. \
-                        The log and the files are those of the latest."
-                }
-            }
         }
     }
 }

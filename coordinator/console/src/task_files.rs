@@ -7,7 +7,7 @@ use super::{PageRequest, ROOT, with_security_headers};
 use actix_web::body::SizedStream;
 use actix_web::http::StatusCode;
 use actix_web::http::header::{self, HeaderMap, HeaderName, HeaderValue};
-use actix_web::{HttpResponse, web};
+use actix_web::{HttpResponse, HttpResponseBuilder, web};
 use lote_coordinator::api::batch::errors::{Code, Error};
 use lote_coordinator::api::batch::http_response::BatchResponseBody;
 use lote_coordinator::api::batch::operations::Operation;
@@ -31,7 +31,12 @@ const LINK_LIFETIME_MS: u64 = 10 * 60_000;
 
 /// Renders the element for a task's log. The page's script loads the text and appends new output.
 pub fn render_log(job: &str, task: &str, name: &str, is_running: bool) -> Markup {
-    let file_url = |name: &str| format!("{ROOT}/file/{}/{}/{name}", encode(job), encode(task));
+    render_log_in(&format!("{ROOT}/file/{}/{}", encode(job), encode(task)), name, is_running)
+}
+
+/// Renders the element for the log whose two streams are below `folder_url`.
+pub fn render_log_in(folder_url: &str, name: &str, is_running: bool) -> Markup {
+    let file_url = |name: &str| format!("{folder_url}/{name}");
     html! {
         div.log data-follow=[is_running.then_some("yes")] {
             div.head {
@@ -145,29 +150,65 @@ pub async fn serve_node_file(
     respond(&request, operations, &[&pool, &node, &file], &file_query).await
 }
 
+/// Serves a file of the folder in which a job runs.
+pub async fn serve_folder_file(
+    request: PageRequest,
+    path: web::Path<(String, String)>,
+    file_query: web::Query<FileContentQuery>,
+) -> HttpResponse {
+    let (job, file) = path.into_inner();
+    preview::serve(&request, &ResultLocation::Folder { job }, &file, file_query.show.is_empty())
+        .await
+}
+
 async fn respond(
     request: &PageRequest,
     operations: (Operation, Operation),
     names: &[&str],
     file_query: &FileContentQuery,
 ) -> HttpResponse {
-    read(request, operations, names, file_query).await.unwrap_or_else(|error| {
-        if !file_query.whole.is_empty() {
-            let status =
-                StatusCode::from_u16(error.status).unwrap_or(StatusCode::INTERNAL_SERVER_ERROR);
-            return with_security_headers(HttpResponse::build(status))
-                .content_type("text/plain; charset=utf-8")
-                .body(error.text());
-        }
+    let response = read(request, operations, names, file_query).await;
+    response.unwrap_or_else(|error| respond_with_error(&error, file_query))
+}
 
-        // A log that does not exist yet is not an error, so respond with 200.
-        let mut response = with_security_headers(HttpResponse::Ok());
-        response.content_type("text/plain; charset=utf-8").insert_header((LENGTH_HEADER, "0"));
-        if error.code != Code::FileNotFound {
-            response.insert_header((OBSTACLE_HEADER, encode(&error.text())));
-        }
-        response.finish()
-    })
+/// Sends a log that is in memory, and no longer grows.
+pub fn respond_with_log(
+    name: &str,
+    mut log: Vec<u8>,
+    file_query: &FileContentQuery,
+) -> HttpResponse {
+    let length = log.len() as u64;
+    let rest = log.split_off(file_query.from.unwrap_or(0).min(length) as usize);
+    log_response(name, length, file_query).body(rest)
+}
+
+fn log_response(name: &str, length: u64, file_query: &FileContentQuery) -> HttpResponseBuilder {
+    let mut response = with_security_headers(HttpResponse::Ok());
+    response
+        .content_type("text/plain; charset=utf-8")
+        .insert_header((LENGTH_HEADER, length.to_string()));
+    if !file_query.whole.is_empty() {
+        response.insert_header((header::CONTENT_DISPOSITION, preview::attachment(name)));
+    }
+    response
+}
+
+pub fn respond_with_error(error: &Error, file_query: &FileContentQuery) -> HttpResponse {
+    if !file_query.whole.is_empty() {
+        let status =
+            StatusCode::from_u16(error.status).unwrap_or(StatusCode::INTERNAL_SERVER_ERROR);
+        return with_security_headers(HttpResponse::build(status))
+            .content_type("text/plain; charset=utf-8")
+            .body(error.text());
+    }
+
+    // A log that does not exist yet is not an error, so respond with 200.
+    let mut response = with_security_headers(HttpResponse::Ok());
+    response.content_type("text/plain; charset=utf-8").insert_header((LENGTH_HEADER, "0"));
+    if error.code != Code::FileNotFound || !error.detail.is_empty() {
+        response.insert_header((OBSTACLE_HEADER, encode(&error.text())));
+    }
+    response.finish()
 }
 
 async fn read(
@@ -193,15 +234,7 @@ async fn read(
         _ => length.saturating_sub(TAIL_BYTES),
     };
 
-    let mut response = with_security_headers(HttpResponse::Ok());
-    response
-        .content_type("text/plain; charset=utf-8")
-        .insert_header((LENGTH_HEADER, length.to_string()));
-    if !file_query.whole.is_empty() {
-        let name = preview::attachment(names.last().copied().unwrap_or_default());
-        response.insert_header((header::CONTENT_DISPOSITION, name));
-    }
-
+    let mut response = log_response(names.last().copied().unwrap_or_default(), length, file_query);
     if from == length {
         return Ok(response.finish());
     }

@@ -57,7 +57,7 @@ pub fn for_task(request: &PageRequest, task: TaskKey) -> Option<Arc<TaskInput>> 
 /// Returns `IMG_4300.jpg (2)` for a task with an input that the visitor may see, and `2` otherwise.
 pub fn name(request: &PageRequest, task: TaskKey, id: &str) -> String {
     match for_task(request, task) {
-        Some(input) if input.text != id => format!("{} ({id})", input.text),
+        Some(input) if input.text != id => format!("{} ({id})", input.describe()),
         _ => id.to_owned(),
     }
 }

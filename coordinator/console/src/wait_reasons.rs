@@ -150,12 +150,14 @@ impl<'a> PageForecast<'a> {
 
         // Explaining why a job waits may scan all nodes of its pool, so lock the state separately
         // for each job.
+        let has_owners =
+            engine.read(|cluster| jobs.iter().any(|job| cluster.owner(*job).is_some()));
         let row = |key: &JobKey| {
             engine.read(|cluster| {
                 let job = cluster.job(*key).filter(|job| {
                     job.account == caller.account && has_waiting_tasks(cluster, job)
                 })?;
-                Some(self.row(cluster, job, positions.get(key)))
+                Some(self.row(cluster, job, positions.get(key), has_owners))
             })
         };
         let rows: Vec<Markup> = jobs.iter().filter_map(row).collect();
@@ -168,7 +170,7 @@ impl<'a> PageForecast<'a> {
                     thead {
                         tr {
                             th { "Job" }
-                            th { "Owner" }
+                            @if has_owners { th { "Owner" } }
                             th.number { "Tasks" }
                             th { "Next start" }
                             th { "Why it waits" }
@@ -183,12 +185,18 @@ impl<'a> PageForecast<'a> {
         }
     }
 
-    fn row(&self, cluster: &Cluster, job: &JobRecord, position: Option<&QueuePosition>) -> Markup {
+    fn row(
+        &self,
+        cluster: &Cluster,
+        job: &JobRecord,
+        position: Option<&QueuePosition>,
+        has_owners: bool,
+    ) -> Markup {
         let label = job_names::label(cluster, &self.request.visitor.caller, job);
         html! {
             tr {
                 th scope="row" { a href=(link(&["jobs", job.id.as_str()])) { (label) } }
-                td { (cluster.owner(job.key).unwrap_or_default()) }
+                @if has_owners { td { (cluster.owner(job.key).unwrap_or_default()) } }
                 td.number { (count(cluster.task_counts(job).active)) }
                 td { (self.render_start(cluster, job.key, position)) }
                 td.wide { (sentence(&self.explain_wait(cluster, job).unwrap_or_default())) }

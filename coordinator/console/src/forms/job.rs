@@ -4,7 +4,7 @@ use super::new_job::{JobFormData, TaskValues};
 use super::{FormValues, TextField, copy_job};
 use crate::PageRequest;
 use crate::page_url::{PageUrl, link};
-use crate::results::list_stored_blobs;
+use crate::results::{BLOBS_MAX, BlobListing, list_stored_blobs};
 use lote_api::submission::{ResultUpload, Submission};
 use lote_coordinator::api::batch::errors::Error;
 use lote_coordinator::api::native::results_container;
@@ -244,8 +244,16 @@ fn list_files(request: &PageRequest, values: &mut FormValues, job: &mut JobFormD
 
     let from = values.get("from").to_owned();
     let (container, prefix) = from.split_once('/').unwrap_or((&from, ""));
-    let files = list_stored_blobs(request, container, prefix, None);
-    if files.is_empty() {
+    let BlobListing { blobs: files, is_cut } = list_stored_blobs(request, container, prefix, None);
+    if is_cut {
+        values.add_error(
+            "from",
+            format!(
+                "`{from}` has more than {BLOBS_MAX} files; choose a longer prefix, or use `lote \
+                 submit --each`"
+            ),
+        );
+    } else if files.is_empty() {
         values.add_error(
             "from",
             format!("there are no files in `{from}`, or they belong to another person"),

@@ -3,8 +3,8 @@
 
 use super::preview::is_picture;
 use super::{
-    ResultFile, ResultFinder, ResultLocation, RunSpan, SharedFolders, TaskResults,
-    list_stored_blobs,
+    BLOBS_MAX, ResultFile, ResultFinder, ResultLocation, RunSpan, SharedFolders, TaskResults,
+    folder, list_stored_blobs,
 };
 use crate::format::{DisplayState, count, state};
 use crate::jobs::{is_over, pagination_links};
@@ -48,6 +48,7 @@ struct GalleryItem {
 struct Gallery {
     files: Vec<GalleryItem>,
     has_more: bool,
+    is_cut: bool,
     shared: SharedFolders,
 }
 
@@ -66,6 +67,7 @@ impl Gallery {
         Gallery {
             files: files.buffered(CONCURRENT_REQUESTS_MAX).collect().await,
             has_more,
+            is_cut: results.is_cut,
             shared: results.shared,
         }
     }
@@ -87,6 +89,10 @@ struct CachedResults {
 /// records when to refresh it.
 #[derive(Default)]
 pub struct ResultsCache(Mutex<BTreeMap<(TaskKey, Attempt), CachedResults>>);
+
+/// Caches the changed files of each job's folder.
+#[derive(Default)]
+pub struct FolderCache(Mutex<BTreeMap<JobKey, CachedResults>>);
 
 /// The fields of a task that are copied while the state is locked.
 struct GalleryTask {
@@ -206,6 +212,7 @@ fn file_page_url(file: &ResultFile) -> String {
                 encode(&file.path)
             )
         }
+        ResultLocation::Folder { .. } => format!("{}?show=yes", file.url()),
     }
 }
 
@@ -253,16 +260,86 @@ fn render_other_file(file: &ResultFile, source_name: Option<&str>) -> Markup {
     }
 }
 
-/// Returns the user's folder in which a task runs instead of its working directory.
-fn project_dir(request: &PageRequest, task: TaskKey) -> Option<String> {
-    request
-        .console
-        .api
-        .engine
-        .task_spec(request.visitor.caller.account, task)
-        .ok()??
-        .process?
-        .folder
+/// Finds the files of a job's folder that changed between its first start and its end.
+async fn fetch_folder_results(
+    request: &PageRequest,
+    job: &JobRecord,
+    path: &str,
+) -> Option<Arc<GalleryResult>> {
+    let now = monotonic();
+    let cache = &request.console.folder_results.0;
+    if let Some(cached) = cache.lock().get(&job.key).filter(|cached| now < cached.expires_at) {
+        return Some(Arc::clone(&cached.outcome));
+    }
+
+    let span = request.console.api.engine.read(|cluster| {
+        let tasks = cluster.tasks_of(job.key, None).take(PAGE_SIZE);
+        let from = tasks.filter_map(|task| task.started).min()?;
+        let until =
+            cluster.with_retries(job).ended.unwrap_or_else(request.console.api.clock.as_ref());
+        Some(RunSpan { from, until })
+    })?;
+    let outcome = Arc::new(match folder::find_changed(job.id.as_str(), path, span).await {
+        Ok(found) => Ok(Gallery::from_results(request, found, SHARED_FILES_MAX).await),
+        Err(error) => Err(error.to_string()),
+    });
+
+    let mut cache = cache.lock();
+    cache.retain(|_, cached| now < cached.expires_at);
+    cache.insert(
+        job.key,
+        CachedResults { expires_at: now + RETRY_DELAY, outcome: Arc::clone(&outcome) },
+    );
+    Some(outcome)
+}
+
+/// Renders the results of a job that runs in its user's folder.
+async fn render_folder(request: &PageRequest, job: &JobRecord, path: &str) -> Markup {
+    if !folder::is_readable(request) {
+        return html! {
+            p { "This job runs in " code { (path) } ". The console does not list files there." }
+        };
+    }
+
+    let outcome = fetch_folder_results(request, job, path).await;
+    html! {
+        @match outcome.as_deref() {
+            None => p { "This job runs in " code { (path) } ". It has not started." },
+            Some(Err(reason)) => p.warning { code { (path) } " cannot be listed: " (reason) },
+            Some(Ok(gallery)) => {
+                @if gallery.files.is_empty() {
+                    p { "No file in " code { (path) } " was last changed while this job ran." }
+                } @else {
+                    p {
+                        "These files in " code { (path) } " were last changed while this job ran. "
+                        "Other programs may have written some of them."
+                    }
+                    (render_files(gallery, path))
+                }
+                @if gallery.has_more {
+                    p.note { "Only the newest " (SHARED_FILES_MAX) " are shown." }
+                }
+                @if gallery.is_cut {
+                    p.note {
+                        "Only the first " (count(folder::EXAMINED_MAX as u64))
+                        " files of the folder were searched."
+                    }
+                }
+            }
+        }
+    }
+}
+
+/// Renders the pictures and the other files that are in one place.
+fn render_files(gallery: &Gallery, place: &str) -> Markup {
+    html! {
+        div.sheet {
+            @for listed in gallery.filter_files(true) { (render_picture(listed, place, false)) }
+        }
+        ul.files {
+            @for listed in gallery.filter_files(false) { (render_other_file(listed, None)) }
+        }
+    }
 }
 
 /// The index of the first task that does not fit on the page.
@@ -324,6 +401,12 @@ pub async fn render(request: &PageRequest, address: &PageUrl, job: JobKey) -> Ma
         .engine
         .read(|cluster| cluster.runs(job.key).skip(1).map(|run| run.id.clone()).collect());
     let is_empty = !has_pictures && !has_others && shared_galleries.is_empty();
+    let is_cut = listed().any(|(_, gallery)| gallery.is_cut)
+        || shared_galleries.iter().any(|(_, gallery)| gallery.is_cut);
+    let folder_results = match folder::of_job(request, job.id.as_str()).filter(|_| is_empty) {
+        Some(path) => Some(render_folder(request, &job, &path).await),
+        None => None,
+    };
 
     html! {
         div.head {
@@ -332,7 +415,7 @@ pub async fn render(request: &PageRequest, address: &PageUrl, job: JobKey) -> Ma
                 a.button href=(link(&["zip", job.id.as_str()])) { "Download all as a zip" }
             }
         }
-        @if !later_runs.is_empty() {
+        @if !later_runs.is_empty() && folder_results.is_none() {
             p {
                 "These files are from the first run. Later runs have their own:"
                 @for run in &later_runs {
@@ -348,12 +431,16 @@ pub async fn render(request: &PageRequest, address: &PageUrl, job: JobKey) -> Ma
                 "Files of " (count(missing.len() as u64)) " of these tasks are missing. " (reason)
             }
         }
-        @if is_empty && missing.is_empty() {
-            @if let Some(folder) = project_dir(request, first_task()) {
-                p {
-                    "This job runs in " code { (folder) } ". The console does not list files there."
-                }
-            } @else if is_over(&job) || tasks.iter().all(|task| task.run_span.is_some()) {
+        @if is_cut {
+            p.warning {
+                "Files may be missing, because only the first " (count(BLOBS_MAX as u64))
+                " files of a container's folder are searched. "
+                code { "lote storage ls" } " lists them all."
+            }
+        }
+        @if let Some(folder_results) = &folder_results { (folder_results) }
+        @else if is_empty && missing.is_empty() && !is_cut {
+            @if is_over(&job) || tasks.iter().all(|task| task.run_span.is_some()) {
                 p { "These tasks left no files in their working directories." }
             } @else { p { "No files yet. The files of a task appear here when it has ended." } }
         }
@@ -398,14 +485,7 @@ pub async fn render(request: &PageRequest, address: &PageUrl, job: JobKey) -> Ma
         }
         @for (container, gallery) in &shared_galleries {
             h2 { "Stored by several tasks in " (container) }
-            div.sheet {
-                @for listed in gallery.filter_files(true) {
-                    (render_picture(listed, container, false))
-                }
-            }
-            ul.files {
-                @for listed in gallery.filter_files(false) { (render_other_file(listed, None)) }
-            }
+            (render_files(gallery, container))
             @if gallery.has_more {
                 p.note { "Only the first " (SHARED_FILES_MAX) " are shown; the zip contains all." }
             }
@@ -432,12 +512,13 @@ async fn collect_shared(
 
     let mut shared_galleries = Vec::new();
     for ((container, prefix), span) in spans {
-        let files = list_stored_blobs(request, container, prefix, Some(span)).into_iter();
+        let listed = list_stored_blobs(request, container, prefix, Some(span));
         let to_file = |(path, length)| {
             ResultFile::new(ResultLocation::Container(container.clone()), path, length)
         };
-        let found = TaskResults { files: files.map(to_file).collect(), ..TaskResults::default() };
-        if !found.files.is_empty() {
+        let files = listed.blobs.into_iter().map(to_file).collect();
+        let found = TaskResults { files, is_cut: listed.is_cut, ..TaskResults::default() };
+        if !found.files.is_empty() || found.is_cut {
             shared_galleries.push((
                 container.clone(),
                 Gallery::from_results(request, found, SHARED_FILES_MAX).await,

@@ -122,7 +122,7 @@ async fn plan_zip(request: &PageRequest, job: &JobRecord) -> ZipPlan {
                 .into_iter()
                 .map(|file| (sanitise_path(&format!("{folder}{}", file.name())), file));
             plan.files.extend(entries);
-            plan.is_too_large |= found.has_more;
+            plan.is_too_large |= found.has_more || found.is_cut;
 
             if !found.shared.is_empty() {
                 total_span =
@@ -135,7 +135,9 @@ async fn plan_zip(request: &PageRequest, job: &JobRecord) -> ZipPlan {
     }
 
     for (container, prefix) in shared {
-        for (path, length) in list_stored_blobs(request, &container, &prefix, total_span) {
+        let listed = list_stored_blobs(request, &container, &prefix, total_span);
+        plan.is_too_large |= listed.is_cut;
+        for (path, length) in listed.blobs {
             let file = ResultFile::new(ResultLocation::Container(container.clone()), path, length);
             plan.files.insert(sanitise_path(&format!("{container}/{}", file.path)), file);
         }

@@ -149,11 +149,13 @@ pub fn rows(rows: &[TimelineRow], scale: Scale) -> Markup {
 
     let painter = Painter { scale, owners };
     let others = (cores.len() > painter.owners.len()).then_some(&ChartUser::Others);
+    // Colours need no legend if no job has an owner, as in a personal queue.
+    let has_owners = cores.keys().any(|user| *user != ChartUser::Account);
     let step_ms = scale.ahead_ms / 4;
 
     html! {
         p.legend {
-            @for user in painter.owners.iter().chain(others) {
+            @for user in painter.owners.iter().chain(others).filter(|_| has_owners) {
                 span { span.swatch.(painter.color(user)) {} (user.name()) }
             }
             span.note { span.key {} "until its time limit" }
