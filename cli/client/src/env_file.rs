@@ -7,6 +7,7 @@ use anyhow::Context;
 use lote_api::credentials::access_token::AccessTokenClaims;
 use lote_shared::ca_bundle;
 use lote_shared::sign_in::CoordinatorUrls;
+use lote_shared::voucher::SOCKETS_FOLDER;
 use lote_types::model::Person;
 use std::collections::BTreeMap;
 use std::fs;
@@ -210,9 +211,18 @@ fn read_error_message(path: &Path, error: &std::io::Error) -> String {
         return message;
     }
 
+    // A worker that is stopped for good removes its sockets, but not their folder.
+    let is_person = rustix::process::geteuid().as_raw() >= Person::FIRST_USER;
+    let worker_hint = if is_person && Path::new(SOCKETS_FOLDER).is_dir() {
+        ". If this machine belongs to a shared cluster, its worker is not running; ask an operator \
+         to start it"
+    } else {
+        ""
+    };
+
     format!(
         "no cluster seems to run here: there is no {file}; start one with `lote up` or `lote up \
-         --detach`, or name its folder with --data-dir or LOTE_DATA_DIR"
+         --detach`, or name its folder with --data-dir or LOTE_DATA_DIR{worker_hint}"
     )
 }
 
