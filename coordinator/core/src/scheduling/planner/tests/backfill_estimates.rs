@@ -79,7 +79,7 @@ fn a_person_whose_task_overran_needs_a_limit_to_pass_the_overdue_job_again() {
 }
 
 #[test]
-fn a_start_is_shown_only_while_ended_tasks_support_it() {
+fn a_guess_from_other_jobs_is_not_shown_as_a_start() {
     let mut lab = Lab::new(&[size(8, 1)]);
     let start = |lab: &Lab| {
         lab.forecast().reservations()[0].start.map(|at| at.since_ms(lab.w.now) / MINUTE_MS)
@@ -90,12 +90,24 @@ fn a_start_is_shown_only_while_ended_tasks_support_it() {
     assert_eq!(start(&lab), None);
     assert!(lab.why("second").ends_with("behind anna's job `first`, which has no time limit"));
 
+    // The run time of Anna's other job is only a guess at that of `second`.
     lab.pass(40);
-    assert_eq!(start(&lab), Some(20));
-    assert!(lab.why("third").ends_with("when anna's job `second` is estimated to end"));
-
-    lab.pass(21);
     assert_eq!(start(&lab), None);
+    assert!(lab.why("third").ends_with("behind anna's job `second`, which has no time limit"));
+}
+
+#[test]
+fn a_sweep_waits_for_its_earlier_task_and_not_for_itself() {
+    let mut lab = Lab::new(&[size(8, 1)]);
+    lab.submit("sweep", gpu("anna").tasks(3).runs(30));
+    let why = lab.why("sweep");
+    assert!(why.ends_with("an earlier task of the same job, which has no time limit"), "{why}");
+
+    lab.pass(40);
+    let start = lab.forecast().reservations()[0].start.unwrap();
+    let why = lab.why("sweep");
+    assert_eq!(start.since_ms(lab.w.now) / MINUTE_MS, 20);
+    assert!(why.ends_with("when an earlier task of the same job is estimated to end"), "{why}");
 }
 
 #[test]
