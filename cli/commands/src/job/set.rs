@@ -15,6 +15,7 @@ use lote_types::parse::MemorySize;
 use lote_types::parse::duration::Seconds;
 use serde_json::{Map, Value, json};
 use std::collections::BTreeSet;
+use std::str::FromStr;
 
 #[doc(hidden)]
 pub use crate::released_paths::job_set::*;
@@ -35,9 +36,10 @@ pub struct JobSetArguments {
     /// Most tasks that run at the same time
     #[arg(long, value_parser = clap::value_parser!(u32).range(1..=i32::MAX as i64))]
     max_parallel: Option<u32>,
-    /// End the whole job this long after it was created; time in the queue counts
-    #[arg(long)]
-    time_limit: Option<Seconds>,
+    /// End the whole job this long after it was created, e.g. 2h; time in the queue counts. `none`
+    /// removes the deadline
+    #[arg(long, alias = "time-limit", value_name = "TIME")]
+    deadline: Option<JobDeadline>,
     /// Whether others may see the command, the output and the files
     #[arg(long)]
     share: Option<bool>,
@@ -49,6 +51,35 @@ pub struct JobSetArguments {
     may_idle: Option<bool>,
     #[command(flatten)]
     common: ClientOptions,
+}
+
+#[derive(Debug, Clone, Copy)]
+enum JobDeadline {
+    AfterCreation(Seconds),
+    Never,
+}
+
+impl FromStr for JobDeadline {
+    type Err = String;
+
+    fn from_str(text: &str) -> Result<JobDeadline, String> {
+        if text == "none" {
+            return Ok(JobDeadline::Never);
+        }
+        text.parse().map(JobDeadline::AfterCreation)
+    }
+}
+
+impl JobDeadline {
+    /// The deadline as the `constraints` of a job in the Batch API.
+    fn as_constraints(self) -> Value {
+        match self {
+            JobDeadline::AfterCreation(Seconds(seconds)) => {
+                json!({ "maxWallClockTime": format!("PT{seconds}S") })
+            }
+            JobDeadline::Never => json!({}),
+        }
+    }
 }
 
 // The resources that a waiting job or a retry can change.
@@ -77,15 +108,11 @@ impl NewResourceOptions {
 }
 
 impl JobSetArguments {
-    /// The changes that the Batch API takes.
+    /// The changes that the Batch API takes, except the deadline.
     fn patch(&self) -> Map<String, Value> {
-        let constraints = self
-            .time_limit
-            .map(|Seconds(limit)| json!({ "maxWallClockTime": format!("PT{limit}S") }));
         let properties = [
             ("priority", self.priority.map(Value::from)),
             ("maxParallelTasks", self.max_parallel.map(Value::from)),
-            ("constraints", constraints),
             ("share", self.share.map(Value::from)),
             ("keep", self.keep.map(Value::from)),
         ];
@@ -97,8 +124,11 @@ pub async fn main(arguments: &JobSetArguments) -> anyhow::Result<()> {
     let patch = arguments.patch();
     let needs = arguments.resources.with_time_limit(arguments.task_time_limit);
     ensure!(
-        !patch.is_empty() || !needs.is_empty() || arguments.may_idle.is_some(),
-        "nothing to change: give --priority, --max-parallel, --time-limit, --task-time-limit, \
+        !patch.is_empty()
+            || !needs.is_empty()
+            || arguments.may_idle.is_some()
+            || arguments.deadline.is_some(),
+        "nothing to change: give --priority, --max-parallel, --deadline, --task-time-limit, \
          --cores, --memory, --gpus, --may-idle, --share or --keep"
     );
 
@@ -117,11 +147,13 @@ pub async fn main(arguments: &JobSetArguments) -> anyhow::Result<()> {
             notes.extend(warning_about_variables(&client, &job, &runs).await?);
         }
     }
-    if let Some(limit) = arguments.time_limit {
-        notes.extend(check_deadline(&client, &job, &runs, limit).await?);
-    }
 
     let mut changed = json!(patch);
+    // The deadline changes first, because the answer to a new time limit warns of it.
+    if let Some(deadline) = arguments.deadline {
+        notes.extend(set_deadline(&client, &job, &runs, deadline).await?);
+        changed["constraints"] = deadline.as_constraints();
+    }
     if let Some(may_idle) = arguments.may_idle {
         client.post(&may_idle_path(&encode_segment(&job)), &json!(may_idle)).await?;
         changed["mayIdle"] = may_idle.into();
@@ -184,40 +216,60 @@ fn private_variables(settings: &Value) -> Vec<String> {
     names.filter(is_private).map(str::to_owned).collect()
 }
 
-/// Refuses a `--time-limit` that would end a run at once. Otherwise returns a note on what the
-/// limit means.
-async fn check_deadline(
+/// Sets the deadline of each run that has not ended. Returns a note on when the job ends.
+async fn set_deadline(
     client: &Client,
     job: &str,
     runs: &JobRuns,
-    limit: Seconds,
+    deadline: JobDeadline,
 ) -> anyhow::Result<Option<String>> {
-    const OTHER_OPTION: &str = "--task-time-limit sets the limit of each task";
-
-    // The oldest open run ends first.
+    let mut note = None;
     for run in run_ids(job, runs) {
-        let details = client.get(&format!("/jobs/{}", encode_segment(run))).await?;
-        if details["state"] == "completed" {
+        let path = format!("/jobs/{}", encode_segment(run));
+        let details = client.get(&path).await?;
+        let has_ended = details["state"] == "completed";
+        // If all runs have ended, the cluster refuses the change of the current one, and says why.
+        if has_ended && !runs.retries.is_empty() && run != runs.current {
             continue;
         }
 
-        let created = details["creationTime"].as_str().and_then(Timestamp::parse);
-        let age_ms = clock::wall().since_ms(created.context("reading when the job was created")?);
-        let left_ms = limit.0.saturating_mul(1_000).saturating_sub(age_ms);
-        ensure!(
-            left_ms > 0,
-            "--time-limit counts from the job's creation, {} ago, so {limit} has already passed; \
-             {OTHER_OPTION}",
-            format::duration(age_ms)
-        );
+        // The oldest open run ends first.
+        if let JobDeadline::AfterCreation(limit) = deadline
+            && !has_ended
+            && note.is_none()
+        {
+            note = Some(check_deadline(&details, limit)?);
+        }
 
-        let left = format::duration(left_ms);
-        return Ok(Some(format!(
-            "the whole job ends in {left}, {limit} after its creation, even if it still waits; \
-             {OTHER_OPTION}"
-        )));
+        // The Batch API replaces all constraints at once.
+        let mut constraints = deadline.as_constraints();
+        if let Some(count) = details["constraints"].get("maxTaskRetryCount") {
+            constraints["maxTaskRetryCount"] = count.clone();
+        }
+        client.patch(&path, &json!({ "constraints": constraints })).await?;
     }
-    Ok(None)
+    Ok(note)
+}
+
+/// Refuses a deadline that would end this run at once. Otherwise returns a note on what it means.
+fn check_deadline(run: &Value, limit: Seconds) -> anyhow::Result<String> {
+    const OTHER_OPTION: &str = "--task-time-limit sets the limit of each task";
+
+    let created = run["creationTime"].as_str().and_then(Timestamp::parse);
+    let age_ms = clock::wall().since_ms(created.context("reading when the job was created")?);
+    let left_ms = limit.0.saturating_mul(1_000).saturating_sub(age_ms);
+    ensure!(
+        left_ms > 0,
+        "the deadline counts from the job's creation, {} ago, so {limit} has already passed; \
+         {OTHER_OPTION}",
+        format::duration(age_ms)
+    );
+
+    Ok(format!(
+        "the whole job ends in {}, {limit} after its creation, even if it still waits; \
+         {OTHER_OPTION}",
+        format::duration(left_ms)
+    ))
 }
 
 /// Patches a job, its retries and its resumed runs. For a run that has ended, only `share` and
