@@ -12,8 +12,9 @@ use lote_api::wording;
 use lote_client::common_options::{ClientOptions, plain_sentence, stdout_is_terminal};
 use lote_client::jobs::{details, labels, latest_runs, reference};
 use lote_client::{Client, api_error, encode_segment, error_code};
+use lote_jobs::follow::failures;
 use lote_terminal::output::{OutputFormat, one_line, or_dash, plain, print_result, table};
-use lote_types::model::JobLabel;
+use lote_types::model::{JobLabel, JobState};
 use serde::Deserialize;
 use serde_json::Value;
 use std::path::PathBuf;
@@ -137,6 +138,7 @@ async fn print_job(client: &Client, id: &str, output: OutputFormat) -> anyhow::R
 
     let mut job = JobDetails::deserialize(&response)?;
     let active_in_run = add_retries(client, id, &mut job).await?;
+    let failure_table = fetch_failure_table(client, &job, overview.is_some()).await?;
     for message in job.waiting.iter().map(|group| &group.because).chain(&job.turn) {
         labels::look_up_mentioned(client, message).await;
     }
@@ -151,6 +153,7 @@ async fn print_job(client: &Client, id: &str, output: OutputFormat) -> anyhow::R
         lines.push(plain_sentence(&wording::failure_limit_reached(&job.job)));
     }
     lines.extend(render_job_notes(&job, JobUse::deserialize(&usage).ok()));
+    lines.extend(failure_table.map(|table| format!("\n{table}")));
     println!("{}", lines.join("\n"));
 
     for line in job_history.iter().flat_map(|found| history::describe_job_history(found, id)) {
@@ -162,6 +165,22 @@ async fn print_job(client: &Client, id: &str, output: OutputFormat) -> anyhow::R
         }
     }
     Ok(())
+}
+
+/// The table that says why tasks have failed. A terminal needs none for a job of one task, because
+/// the overview has its exit code and its last error.
+async fn fetch_failure_table(
+    client: &Client,
+    job: &JobDetails,
+    has_overview: bool,
+) -> anyhow::Result<Option<String>> {
+    let tasks: u64 = task_counts(job).iter().map(|(_, count)| count).sum();
+    if job.counts.failed == 0 || (tasks == 1 && has_overview && stdout_is_terminal()) {
+        return Ok(None);
+    }
+
+    let groups = failures::fetch_groups(client, &job.job).await?;
+    Ok((!groups.is_empty()).then(|| failures::render_table(&groups)))
 }
 
 /// The properties of a task that only the Batch API has.
@@ -235,9 +254,16 @@ fn state_label(job: &JobDetails) -> String {
     )
 }
 
+/// Whether the job starts no more tasks, so that those that have not run do not wait either.
+fn is_over(job: &JobDetails) -> bool {
+    let state = job.with_retries.as_ref().map_or(&job.state, |summary| &summary.state);
+    [JobState::Terminating, JobState::Completed, JobState::Deleting]
+        .into_iter()
+        .any(|ended| *state == ended)
+}
+
 fn task_counts(job: &JobDetails) -> [(&'static str, u64); 4] {
-    let has_ended = job.with_retries.as_ref().is_some_and(|summary| summary.ended.is_some());
-    let active = if has_ended { TaskStatus::NotRun } else { TaskStatus::Waiting };
+    let active = if is_over(job) { TaskStatus::NotRun } else { TaskStatus::Waiting };
     [
         (active.word(), job.counts.active),
         ("running", job.counts.running),
@@ -273,7 +299,7 @@ fn render_job_for_terminal(
     pairs.extend(overview.facts());
 
     let mut lines: Vec<String> = align_pairs(&pairs).iter().map(|line| one_line(line)).collect();
-    if active_in_run > 0 {
+    if active_in_run > 0 && !is_over(job) {
         lines.extend(render_waiting_tasks(job, active_in_run));
     }
     lines
@@ -292,6 +318,11 @@ fn render_job_counts(job: &JobDetails) -> Vec<String> {
 
 fn render_waiting_tasks(job: &JobDetails, active_in_run: u64) -> Vec<String> {
     let mut lines = vec![String::new()];
+    if is_over(job) {
+        lines.push("no task waits".to_owned());
+        return lines;
+    }
+
     let assigned =
         active_in_run.saturating_sub(job.waiting.iter().map(|waiting| waiting.tasks).sum());
     let rows = job.waiting.iter().map(|group| {
@@ -329,9 +360,10 @@ fn render_job_notes(job: &JobDetails, usage: Option<JobUse>) -> Vec<String> {
             .map(|line| one_line(&labels::reword(&line))),
     );
 
+    let verdict = if is_over(job) { "never ran" } else { "waits for ever" };
     for waiting in &job.waiting {
         if let Some(reason) = &waiting.for_ever {
-            lines.push(one_line(&format!("{} waits for ever: {reason}", waiting.example)));
+            lines.push(one_line(&format!("{} {verdict}: {reason}", waiting.example)));
         }
     }
     lines
@@ -353,10 +385,14 @@ fn render_task(
 
     let waits_because = task.waits_because.as_deref().map(plain_sentence);
     let failure = task.failure.as_deref().map(plain_sentence);
+    let is_waiting = task.standing != Some(TaskStatus::NotRun);
     let optional = [
         ("name", command.display_name.as_deref()),
         ("command", command.command_line.as_deref()),
-        ("waits because", waits_because.as_deref()),
+        (
+            if is_waiting { "waits because" } else { "did not run because" },
+            waits_because.as_deref(),
+        ),
         ("waits for ever", task.waits_for_ever.as_deref()),
         ("failed with", failure.as_deref()),
     ];
