@@ -1,5 +1,5 @@
-//! Accepts a job's snapshot, and serves its results: the routes of [`lote_api::submitter_folder`] apart from
-//! [`super::folder_probe`].
+//! Accepts a job's snapshot, and serves its results: the routes of [`lote_api::submitter_folder`]
+//! apart from [`super::folder_probe`].
 
 use super::{refuse, results_container};
 use crate::api::batch::errors::{Code, Error};

@@ -24,7 +24,7 @@ use container_layout::{
     RESULT_PREFIX, TREE_SUFFIX, WAITING_PREFIX, attempt_stem, blob_prefix, container_name,
     find_blob, job_from_blob_name,
 };
-use lote_types::model::{AccountId, HostKey, JobKey, TaskId, TaskState, Timestamp};
+use lote_types::model::{AccountId, HostKey, JobKey, JobState, TaskId, TaskState, Timestamp};
 use lote_types::protocol::results_delivery::Remark;
 use lote_types::protocol::snapshot_results::{
     RESULTS_PROTOCOL, ResultAuthor, ResultKind, ResultMetadata, ResultOrigin,
@@ -182,10 +182,15 @@ impl Cluster {
         self.waiting_results(job, task).next().is_some()
     }
 
-    /// Whether an ended task of the job is still uploading its result from one of its machines.
+    /// Whether an ended task of the job is still uploading its result from one of its machines. The
+    /// tasks of a large job that is cancelled end in batches, and count from the cancellation on.
     pub fn is_saving(&self, job: &JobRecord) -> bool {
-        let is_ending =
-            |key| self.latest_run(key).is_some_and(|run| run.ending == Some(AwaitedEnd::Closed));
+        let is_cancelled = job.state == JobState::Terminating;
+        let is_ending = |key| {
+            is_cancelled
+                || self.latest_run(key).is_some_and(|run| run.ending == Some(AwaitedEnd::Closed))
+        };
+
         let job = self.jobs.get(&job.key).filter(|_| job.spec.snapshot.is_some());
         job.is_some_and(|job| {
             job.held.iter().chain(job.open_subtasks.iter().copied()).any(is_ending)
