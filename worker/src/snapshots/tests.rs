@@ -135,6 +135,21 @@ fn one_unreadable_file_holds_back_no_other() {
 }
 
 #[test]
+fn a_stage_whose_listing_fails_is_never_taken_for_an_empty_one() {
+    let test = TestStage::new();
+    fs::remove_dir(test.stage.upper(0)).unwrap();
+    assert!(!test.stage.may_have_changes());
+
+    // Not even root can list a file.
+    test.write("upper0", "");
+    assert!(test.stage.may_have_changes());
+    assert!(Stage(test.stage.upper(0)).may_have_changes());
+
+    let outcome = StageChanges::collect(&test.stage, &test.record, &BaseFiles::default());
+    assert!(outcome.is_err());
+}
+
+#[test]
 fn a_stage_names_its_attempt_and_counts_as_crashed_until_its_end_is_written() {
     let TestStage { stage, record, .. } = &TestStage::new();
     stage.write_record(record).unwrap();
