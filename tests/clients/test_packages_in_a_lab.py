@@ -138,7 +138,7 @@ def test_jobs_end_truthfully_when_systemd_stops_their_machine(lab):
     in_snapshot, *others = lab.jobs()
     assert others == [completed] * (len(JOBS) - 1)
     # No worker saw the third run end, so its files are handled as after a crash.
-    assert in_snapshot.startswith(f"{completed}. conflict: a run that crashed")
+    assert in_snapshot.startswith(f"{completed}. an interrupted run may have left")
     assert lab.root("anna 'cat saved'").split() == ["saved"] * 3
     assert lab.root("cat /srv/project/checkpoint").split() == ["run"] * 4
 

@@ -1,7 +1,8 @@
 """A snapshot gives the same files as a shared folder: each scenario runs in both.
 
-Both must leave the same names, contents, owners, groups, modes and ACLs. A scenario may name paths that differ. Lote must
-then have reported them, and every line that the shared folder has must still be in some file.
+Both must leave the same names, contents, owners, groups, modes and ACLs, and the same order of modification times. A scenario
+may name paths that differ. Lote must then have reported them, and every line that the shared folder has must still be in some
+file.
 """
 
 from __future__ import annotations
@@ -12,6 +13,7 @@ import stat
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass
 from fnmatch import fnmatch
+from itertools import combinations
 from pathlib import Path
 
 import pytest
@@ -30,6 +32,8 @@ class Scenario:
     says: str = ""
     #: Shell that has to pass in the snapshot's folder afterwards.
     check: str = "true"
+    #: Whether `says` is only a note, without the word "conflict".
+    is_note: bool = False
 
 
 def held(command: str, meanwhile: str) -> str:
@@ -40,8 +44,23 @@ def array(command: str) -> str:
     return f"submit j --wait --array 1-3 --max-parallel 1 -- sh -c '{command}'"
 
 
+def chain(*commands: str) -> str:
+    """Jobs that each wait for the one before, all submitted before the first one starts."""
+    lines = [f"submit 0 --hold -- sh -c '{commands[0]}'"]
+    lines += [f"submit {n} --after ${{PREFIX}}{n - 1} -- sh -c '{commands[n]}'" for n in range(1, len(commands))]
+    return "; ".join([*lines, "finish 0", *(f"lote job wait ${{PREFIX}}{n}" for n in range(1, len(commands)))])
+
+
+def cancelled(cancel: str) -> str:
+    """Cancels a job that has saved a checkpoint. In a shared folder, too, the job has then stopped writing."""
+    saves = "mkdir ckpt; head -c 20M /dev/zero >ckpt/1; echo saved >$PIPE; cat $PIPE"
+    return f'a=$(batch -o /dev/null --wrap "{saves}"); cat $PIPE; {cancel}'
+
+
+CHECKPOINTS = "for n in 800 900 1000; do mkdir -p ck/$n; echo $n >ck/$n/w; touch -d @$((1700000000 + n)) ck/$n; done"
+KEEP_NEWEST = "cd ck; ls -t | tail -n +2 | xargs rm -r"
 VERSION = "n=0; until mkdir v$n; do n=$((n + 1)); done; echo lr$0 | tee v$n/settings >v$n/$0.ckpt"
-ONE_RUN = "[ $(cat v0/* | sort -u | wc -l) = 1 ]"
+SIDE_BY_SIDE = "[ $(ls v0/*.ckpt | wc -l) = 3 ]"
 ASIDE = " lote-conflicts/"
 
 SCENARIOS = {
@@ -68,6 +87,35 @@ SCENARIOS = {
         "submit j --sync '*.ckpt' -- sh -c 'echo 1 >1.ckpt; cat $0; mv 1.ckpt 2.ckpt' $PIPE; await test -s 1.ckpt; "
         ": >$PIPE; lote job wait ${PREFIX}j"
     ),
+    "sync-deleted": Scenario(
+        "submit j --sync ck/ -- sh -c 'mkdir ck; echo 1 >ck/1; cat $0; echo 2 >done' $PIPE; await test -s ck/1; "
+        "rm -r ck; : >$PIPE; lote job wait ${PREFIX}j"
+    ),
+    # The order of times.
+    "newest-folder-is-sent": Scenario(f"{CHECKPOINTS}; run '{KEEP_NEWEST}'", check="[ -d ck/1000 ]"),
+    "newest-folder-returns": Scenario(f"run '{CHECKPOINTS}'; run '{KEEP_NEWEST}'", check="[ -d ck/1000 ]"),
+    "newest-link": Scenario(
+        "ln -s x a; ln -s x b; touch -hd @2 a; touch -hd @1 b; run 'ln -s x c; touch -hd @3 c; ls -t a b c >order'"
+    ),
+    "old-folder-stays-old": Scenario(f"{CHECKPOINTS}; run 'echo more >>ck/800/w'"),
+    # Jobs that build on each other.
+    "chain-rotates": Scenario(chain(CHECKPOINTS, KEEP_NEWEST, "cat ck/*/w >resumed"), check="grep -x 1000 resumed"),
+    "chain-renames": Scenario(
+        "mkdir in; echo 1 | tee in/a >in/b; " + chain("mv in work; rm work/a", "echo 2 >>work/b", "mv work out")
+    ),
+    "chain-of-arrays": Scenario(
+        "submit a --hold --array 1-2 --max-parallel 1 -- sh -c 'mkdir -p a; echo {} >a/{}'; "
+        "submit b --after ${PREFIX}a --array 1-2 --max-parallel 1 -- sh -c 'mkdir -p b; cat a/* - >b/{}'; "
+        "finish a; lote job wait ${PREFIX}b"
+    ),
+    "chain-with-common-link": Scenario(
+        "submit a --hold --array 1-3 --max-parallel 1 -- sh -c 'mkdir -p out; echo {} >out/{}; ln -sf {} out/latest'; "
+        "submit b --after ${PREFIX}a -- sh -c 'cat out/? >all'; finish a; lote job wait ${PREFIX}b",
+        "out/latest",
+        "/2/out/latest",
+    ),
+    "cancel-and-resume": Scenario(cancelled("scancel $a") + "; run 'wc -c ckpt/1 >resumed; rm -r ckpt'"),
+    "cancel-and-start-over": Scenario(cancelled("lote cancel @$a") + "; rm -r ckpt; await ended $a"),
     # Who may read and write.
     "umask-002": Scenario("umask 002; run 'mkdir d; echo 1 >d/a'"),
     "umask-077": Scenario("umask 077; run 'mkdir d; echo 1 >d/a'"),
@@ -109,7 +157,12 @@ SCENARIOS = {
     "earlier-job-ends-later": Scenario(held("echo early >a", "run 'echo late >a'"), "a", ASIDE, "grep -q late a"),
     "user-edits": Scenario("echo 1 >a; " + held("echo task >a", "echo user >a"), "a", ASIDE, "grep -q user a"),
     "user-edits-removed": Scenario("echo 1 >a; " + held("rm a", "echo user >a"), "a", "kept a", "grep -q user a"),
-    "source-changes": Scenario("echo old >in; " + held("cp in out", "echo newer >in"), "out", "in changed after"),
+    "source-changes": Scenario(
+        "echo old | tee in >doc; " + held("cp in out", "echo newer | tee in >doc"),
+        "out",
+        "doc, in changed after",
+        is_note=True,
+    ),
     "open-file": Scenario("exec 3>>a; run 'echo task >>a' 3>&-; echo user >&3", "a", "open for", "grep -q user a"),
     "one-table": Scenario(
         "submit a --hold --array 1-3 -- sh -c 'echo {} >>rows'; submit b --after ${PREFIX}a -- cp rows seen; finish a; "
@@ -119,12 +172,12 @@ SCENARIOS = {
         "cmp rows seen",
     ),
     "equal-lines": Scenario(array("echo same >>rows"), "rows", "same content to rows"),
-    "versions-of-tasks": Scenario(array(VERSION) + " {}", "v[12]*", ASIDE, ONE_RUN),
+    "versions-of-tasks": Scenario(array(VERSION) + " {}", "v[12]* v0/[23].ckpt", ASIDE, SIDE_BY_SIDE),
     "versions-of-jobs": Scenario(
         f"for j in 1 2 3; do submit $j --hold -- sh -c '{VERSION}' $j; done; for j in 1 2 3; do finish $j; done",
         "v*",
         ASIDE,
-        ONE_RUN,
+        SIDE_BY_SIDE,
     ),
     "two-users-conflict": Scenario(
         array("echo {} | tee anna{} >a") + "\nben: " + array("echo {} | tee ben{} >b"), "a b", ASIDE
@@ -157,6 +210,20 @@ def describe(project: Path) -> dict[str, tuple]:
     return found
 
 
+def misordered(shared: Path, snapshot: Path, paths: list[str]) -> list[str]:
+    """The neighbours in a folder that `ls -t` lists the other way round. Equal times prove nothing."""
+
+    def order(project: Path, first: str, second: str) -> int:
+        return (project / first).lstat().st_mtime_ns - (project / second).lstat().st_mtime_ns
+
+    return [
+        f"{first} and {second}"
+        for first, second in combinations(paths, 2)
+        if Path(first).parent == Path(second).parent
+        and order(shared, first, second) * order(snapshot, first, second) < 0
+    ]
+
+
 def play(lab: ResultsLab, name: str, machine: str) -> tuple[Path, str]:
     project = lab.home / machine / name / "project"
     pipe = lab.marks / f"{machine}-{name}"
@@ -175,16 +242,25 @@ def play(lab: ResultsLab, name: str, machine: str) -> tuple[Path, str]:
 
 def compare(lab: ResultsLab, name: str) -> None:
     scenario = SCENARIOS[name]
-    shared = describe(play(lab, name, "n1")[0])
+    shared_project, _ = play(lab, name, "n1")
+    shared = describe(shared_project)
     project, said = play(lab, name, "n2")
     snapshot = describe(project)
 
     assert scenario.says or not scenario.differs
-    assert scenario.says in said if scenario.says else "conflict:" not in said, said
+    assert scenario.says in said, said
+    assert "conflict:" not in said or (scenario.says and not scenario.is_note), said
+
     allowed = [*scenario.differs.split(), "lote-conflicts*"] if scenario.says else []
-    for path in shared.keys() | snapshot.keys():
-        if not any(fnmatch(path, pattern) for pattern in allowed):
-            assert shared.get(path) == snapshot.get(path), f"{path}: {shared.get(path)} became {snapshot.get(path)}"
+    compared = [path for path in shared.keys() | snapshot.keys() if not any(fnmatch(path, each) for each in allowed)]
+    for path in compared:
+        assert shared.get(path) == snapshot.get(path), f"{path}: {shared.get(path)} became {snapshot.get(path)}"
+
+    # The time of a folder depends on its entries, so it may differ if they do.
+    differing = (shared.keys() | snapshot.keys()) - set(compared)
+    untimed = {".", *(str(Path(path).parent) for path in differing)}
+    wrong = misordered(shared_project, project, sorted(set(compared) - untimed))
+    assert not wrong, f"the times are in the wrong order: {wrong}"
 
     def lines(folder: dict[str, tuple]) -> set[bytes]:
         return {line for content, *_ in folder.values() for line in content.splitlines()}

@@ -58,7 +58,8 @@ def test_a_training_goes_on_elsewhere_and_a_late_machine_replaces_nothing(lab):
 
     lab.network.plug(lab.network.hosts["n2"])
     lab.start_again("n2")
-    wait_for("the late files", lambda: "returned after" in lab.anna(f"sacct -nXP -j {job} -o systemcomment"), PATIENCE)
+    wait_for("the late files", lambda: "3.ckpt" in lab.anna("ls -R lote-conflicts"), PATIENCE)
+    wait_for("the note", lambda: "earlier run" in lab.anna(f"sacct -nXP -j {job} -o systemcomment"), PATIENCE)
     with promise(NOTHING_IS_LOST):
         assert lab.checkpoints() == ["4.ckpt"] and list(lab.project.glob("lote-conflicts/*/*/3.ckpt"))
 

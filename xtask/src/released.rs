@@ -190,7 +190,14 @@ const RELEASES: [ReleasedBuild; 5] = [
             ),
         ],
     },
-    ReleasedBuild { commit: "5a9d32bd", is_before_task_users: false, skipped_tests: &[] },
+    ReleasedBuild {
+        commit: "5a9d32bd",
+        is_before_task_users: false,
+        skipped_tests: &[(
+            "test_packages_in_a_lab.py::test_jobs_end_truthfully_when_systemd_stops_their_machine",
+            "the copy of a file from before a crash is a note, and no conflict",
+        )],
+    },
 ];
 
 /// Opens the folders that each release has written.
