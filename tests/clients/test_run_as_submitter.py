@@ -103,6 +103,29 @@ def test_who_submits_is_who_runs(cluster, folder, ann):
     assert {path.stat().st_uid for path in folder.glob("[0-9]*")} == {ann}
 
 
+def test_a_colleagues_data_folder_is_used_only_by_name(cluster, folder, ann):
+    theirs = folder / ".lote"
+    theirs.mkdir(mode=0o755)
+    shutil.copy(cluster.data_dir / "lote.env", theirs)
+    (theirs / "lote.env").chmod(0o644)
+    os.chown(theirs, new_user_id(), ann)
+
+    def pools(*options: str, user: int = ann) -> subprocess.CompletedProcess:
+        program = folder.with_name(folder.name + "-bin") / "lote"
+        # Her commands could otherwise sign in through the worker of any cluster on this machine.
+        hidden = ["unshare", "--mount", "sh", "-c", f'mount -t tmpfs none {SOCKETS} && exec "$@"', "sh"]
+        command = [*hidden, "setpriv", f"--reuid={user}", program, "pool", "list", *options]
+        variables = {"PATH": os.environ["PATH"], "HOME": str(folder)}
+        return subprocess.run(command, cwd=folder, env=variables, capture_output=True, text=True, check=False)
+
+    skipped = pools()
+    with promise(RIGHTS_ARE_KEPT):
+        assert skipped.returncode != 0 and skipped.stdout == ""
+    assert skipped.stderr.count("belongs to another user") == 1
+    for used in (pools("--data-dir", ".lote"), pools(user=0)):
+        assert "mine" in used.stdout and used.stderr == ""
+
+
 def test_her_schedule_runs_as_her_and_no_key_changes_its_command(cluster, folder, ann):
     options = ["--here", "--start-after", "1d", "--env", "A=b", "--file", "data.txt", "--stdout", "log"]
     made = lote(cluster, folder, ann, "schedule", "create", "hers", *options, input="echo $(id -u) $A")

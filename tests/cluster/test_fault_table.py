@@ -110,6 +110,9 @@ class Table:
         wait_for("the lease to expire", lambda: log.read_text().count("lease expired") > expired, PATIENCE)
 
 
+Fault = Callable[[FaultLab, Table], None]
+
+
 def eventually(look: Callable[[], object], expected: object) -> None:
     """Like `wait_for`, and a failure shows the difference."""
     try:
@@ -229,6 +232,19 @@ def disk_full(lab: FaultLab, table: Table) -> None:
     lab.disks["n2"].free()
 
 
+def without_coordinator(restart: Fault) -> Fault:
+    """The machine restarts while the coordinator is down."""
+
+    def fault(lab: FaultLab, table: Table) -> None:
+        lab.members["coordinator"].stop()
+        restart(lab, table)
+        lab.start_again("coordinator")
+
+    fault.__name__ = f"{restart.__name__}_without_coordinator"
+    return fault
+
+
+RESTARTS = (shutdown_by_systemd, shutdown_worker_first, shutdown_tasks_first, power_cut)
 #: Each fault, and why its jobs start again; None if they do not.
 FAULTS = {
     worker_restarted: None,
@@ -238,10 +254,8 @@ FAULTS = {
     cut_off_briefly: None,
     disk_full: None,
     keeper_killed: "one of its nodes failed",
-    shutdown_by_systemd: "its machine restarted",
-    shutdown_worker_first: "its machine restarted",
-    shutdown_tasks_first: "its machine restarted",
-    power_cut: "its machine restarted",
+    **dict.fromkeys(RESTARTS, "its machine restarted"),
+    **dict.fromkeys(map(without_coordinator, RESTARTS), "its machine restarted"),
     cut_off_for_long: "its machine stopped answering",
 }
 
@@ -295,3 +309,38 @@ def test_every_kind_of_job_ends_truthfully(lab, podman, fault):
     if podman:
         eventually(lambda: podman.call("ps", "--all", "--quiet").stdout, "")
     eventually(lambda: Counter(lab.marks_of("epilog")), Counter(lab.marks_of("prolog")))
+
+
+@pytest.mark.parametrize("fault", [shutdown_by_systemd, power_cut], ids=lambda fault: fault.__name__)
+def test_work_that_ended_without_a_coordinator_outlives_a_restart(lab, podman, fault):
+    table = Table(lab, left_out=set() if podman else {"container"})
+    lab.members["coordinator"].stop()
+    table.finish_work()
+    wait_for_saved_ends(lab)
+
+    # No script runs any more, so none has to save its work.
+    (lab.marks / "trap").write_text("nothing to save\n")
+    fault(lab, table)
+    lab.start_again("coordinator")
+    eventually(lambda: lab.anna("squeue -h"), "")
+
+    # These need a coordinator to end: to store results, or to confirm the parts on other machines.
+    run_again = {"snapshot", "unequal-parts", *WIDE_KINDS}
+    shown = table.shown()
+    with promise(INVARIANTS_HOLD):
+        for name, kind in table.kinds.items():
+            if name in run_again:
+                assert [row.split("|")[0] for row in shown[name]] == ["COMPLETED"], name
+            else:
+                assert (shown[name], Counter(lab.marks_of(name))) == expected_cell(kind, None), name
+        assert (lab.project / "model").read_text() == "fitted\n"
+
+
+def wait_for_saved_ends(lab: FaultLab) -> None:
+    """Waits until the worker has had three seconds without a further end to save."""
+
+    def is_settled() -> bool:
+        times = [file.stat().st_mtime for file in lab.folder.glob("w-n2/ends/*[0-9]")]
+        return bool(times) and time.time() > max(times) + 3
+
+    wait_for("the ends to be saved", is_settled, PATIENCE)
