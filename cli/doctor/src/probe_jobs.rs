@@ -16,13 +16,13 @@ use lote_jobs::submit::send;
 use lote_types::model::{
     EndCause, HostChoice, Resources, RestartCause, SignalTarget, TaskResources, TaskState,
 };
+use lote_types::spec::JobSpec;
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 use std::cell::Cell;
 use std::time::Duration;
 use tokio::time::{Instant, sleep, timeout};
 
-const LOWEST_PRIORITY: i16 = -1_000;
 const TASK_ID: &str = "1";
 /// The time for all checks of one group of machines.
 const GROUP_TIMEOUT: Duration = Duration::from_secs(52);
@@ -123,7 +123,7 @@ impl ProbeJob {
                 names: vec![placement.host.host.clone()],
                 ..HostChoice::default()
             }),
-            priority: LOWEST_PRIORITY,
+            priority: JobSpec::LOWEST_PRIORITY,
             time_limit_s: Some(placement.max_time_s.unwrap_or(u64::MAX).min(TIME_LIMIT_S)),
             deadline_s: Some(DEADLINE_S),
             ..Submission::default()

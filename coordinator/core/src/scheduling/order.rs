@@ -20,6 +20,7 @@ use crate::state::people::{HeldAmounts, HeldResources, Person};
 use crate::state::query::{ReadyJob, ReadyPool};
 use crate::state::queue::SlotsAndNodes;
 use lote_types::model::{AccountId, JobKey, JobOrder, Timestamp};
+use lote_types::spec::JobSpec;
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BinaryHeap};
 
@@ -82,6 +83,12 @@ impl OrderEntry {
 
     pub fn is_preemptible(&self) -> bool {
         self.class == UrgencyClass::Preemptible
+    }
+
+    /// Whether a preemptible job has a claim to its owner's limits, for which other tasks must
+    /// make room.
+    pub fn claims_its_share(&self) -> bool {
+        !self.is_beyond_limit && self.priority() > JobSpec::LOWEST_PRIORITY
     }
 
     pub fn shape(&self) -> ShapeKey {

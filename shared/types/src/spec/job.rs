@@ -104,6 +104,10 @@ pub struct JobSpec {
 stored_as_text!(JobSpec);
 
 impl JobSpec {
+    /// A preemptible job of this priority uses only idle resources: it preempts no task, and does
+    /// not keep a machine from other jobs.
+    pub const LOWEST_PRIORITY: i16 = -1_000;
+
     /// The property of `others` in which older releases keep the owner's name.
     pub const OWNER: &str = "owner";
 

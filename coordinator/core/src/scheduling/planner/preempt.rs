@@ -55,7 +55,7 @@ impl<'a> ResourcePlanner<'a> {
             }
             Some(PreemptionGround::BeyondLimit) if !waiter.is_preemptible() => true,
             Some(PreemptionGround::BeyondLimit) => {
-                !waiter.is_beyond_limit
+                waiter.claims_its_share()
                     && exceeded_limits().is_some_and(|limits| limits.concern(claim))
             }
         }

@@ -192,9 +192,10 @@ impl<'a> ResourcePlanner<'a> {
         };
 
         // A preemptible task reserves only room that is about to come free. Within its limits it
-        // can wait out the protection of its victims, or their successors would always be new.
+        // may wait for the protection of its victims to end, or a sweep of short tasks would starve
+        // it.
         if task.yields_to_later_jobs {
-            let wait_ms = if entry.is_beyond_limit { 0 } else { RUN_BEFORE_PREEMPTION_MS };
+            let wait_ms = if entry.claims_its_share() { RUN_BEFORE_PREEMPTION_MS } else { 0 };
             return promised_by(self.now.plus_ms(wait_ms));
         }
 

@@ -4,7 +4,7 @@ use super::lab::*;
 use crate::state::testing::*;
 use crate::state::{Action, ClusterVersion};
 use lote_types::model::Resources;
-use lote_types::spec::PoolRulesPatch;
+use lote_types::spec::{JobSpec, PoolRulesPatch};
 
 fn ordinary(owner: &str, gpus: u32) -> Ask {
     Ask::of(owner, size(1, gpus)).runs(600)
@@ -40,6 +40,16 @@ fn a_second_sweep_gets_its_limit_and_no_more_whatever_its_priority() {
         assert_eq!(["first", "second"].map(|id| lab.running(id)), expected, "priority {priority}");
         assert_eq!(lab.preempted.len(), expected[1], "priority {priority}");
     }
+}
+
+#[test]
+fn a_borrower_of_the_lowest_priority_uses_only_idle_resources() {
+    let mut lab = eight_gpus();
+    lab.submit("sweep", borrower("anna", 1).tasks(20));
+    lab.submit("probe", borrower("ben", 1).priority(JobSpec::LOWEST_PRIORITY));
+    assert!(lab.reserved().is_empty());
+    lab.pass(5);
+    assert!(lab.preempted.is_empty());
 }
 
 #[test]

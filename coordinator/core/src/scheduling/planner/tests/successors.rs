@@ -1,9 +1,11 @@
 //! Tests the prefetching of tasks on full nodes.
 
 use super::lab::*;
-use crate::scheduling::owner_slots::owner_slots;
+use crate::scheduling::LaunchBatch;
 use crate::state::Action;
+use crate::state::testing::task_add;
 use lote_types::model::Resources;
+use lote_types::protocol::host::{AttemptRole, LeaderMessage};
 
 fn lab_with_short_tasks(ask: Ask) -> Lab {
     let mut lab = Lab::new(&[size(4, 1)]);
@@ -119,17 +121,25 @@ fn the_successors_of_two_jobs_return_when_a_third_waits() {
     }
 }
 
+/// The number of slots that the launch of each successor states for its owner.
+fn stated_slots(lab: &Lab) -> Vec<Option<u16>> {
+    let node = lab.w.nodes("main")[0];
+    let attempts: Vec<_> = lab.w.cluster.attempts_on(node).map(|run| run.attempt).collect();
+    let message = LaunchBatch::for_attempts(&lab.w.cluster, &attempts)
+        .into_message(node, |_| Some((task_add("t").spec, AttemptRole::Whole)));
+
+    let Some(LeaderMessage::Run(chunk)) = message else { panic!("{message:?}") };
+    chunk.tasks.into_iter().map(|task| task.spec.assignment.unwrap().owner_slots).collect()
+}
+
 #[test]
 fn a_node_learns_each_user_s_slots_only_while_several_users_have_successors() {
-    let slots = |lab: &Lab| -> Vec<u16> {
-        owner_slots(&lab.w.cluster, lab.w.nodes("main")[0]).into_values().collect()
-    };
-    assert_eq!(slots(&lab_with_two_sweeps(size(1, 0), 5)), [2, 2]);
+    assert_eq!(stated_slots(&lab_with_two_sweeps(size(1, 0), 5)), [Some(2); 6]);
 
     let mut lab = Lab::new(&[size(4, 0)]).upgraded(1);
     lab.ask_ahead(6);
     lab.submit("alone", Ask::of("anna", size(1, 0)).tasks(30));
-    assert_eq!((lab.successors(), slots(&lab)), (6, vec![]));
+    assert_eq!(stated_slots(&lab), [None; 6]);
 }
 
 #[test]
