@@ -15,6 +15,8 @@ from manual import PROJECT
 
 #: Times, sizes, numbers of cores and the placement of a task differ between runs and machines.
 MEASURED = re.compile(r"\b\d[\d.]* (?:ms|s|min|[KMG]iB|cores?)\b|(?<=on node)\d|(?<=GPU )\d")
+#: A page shows a job as a terminal does, `@3 align`. The test reads a pipe, which has the job's id.
+JOB_LABEL = re.compile(r"(?<=job )@\d+ (\w+)")
 END = "end-of-command"
 
 
@@ -37,7 +39,7 @@ class Step:
 
 
 def pattern_of(shown: str) -> str:
-    words = MEASURED.sub("…", shown).split()
+    words = MEASURED.sub("…", JOB_LABEL.sub(r"\1…", shown)).split()
     return r"\s+".join(map(re.escape, words)).replace("…", ".*")
 
 
