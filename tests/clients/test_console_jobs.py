@@ -85,7 +85,7 @@ def test_a_retry_that_needs_a_terminal_is_shown_as_its_command(cluster, folder, 
 
     page = visit(browsing.link(cluster))
     for path in ("/jobs/hers/1", "/jobs/hers"):
-        expect(settled(page, path).locator(".instead")).to_contain_text("lote job retry")
+        expect(settled(page, path).locator(".instead")).to_contain_text("lote retry @")
         expect(page.get_by_role("button", name="Retry")).to_have_count(0)
 
     (folder / "mended").touch()
