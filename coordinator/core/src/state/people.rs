@@ -110,7 +110,7 @@ impl HeldAmounts {
         }
     }
 
-    fn plus(self, other: HeldAmounts) -> HeldAmounts {
+    pub(crate) fn plus(self, other: HeldAmounts) -> HeldAmounts {
         HeldAmounts {
             amount: self.amount.plus(other.amount),
             memory_mib: self.memory_mib.saturating_add(other.memory_mib),

@@ -109,7 +109,7 @@ fn a_wait_within_the_limits_counts_once_for_each_user_while_another_is_beyond_a_
 /// 600 preemptible tasks of 10 s, whose starts are spread over time.
 fn short_borrowers() -> impl Iterator<Item = LoggedJob> {
     (0..600).map(|number: u64| LoggedJob {
-        run_ms: if number < 4 { 2_500 * (number + 1) } else { 10_000 },
+        run_ms: if number < 8 { 1_250 * (number + 1) } else { 10_000 },
         array: Some(1),
         is_preemptible: true,
         ..job("ann", 1, 0)
@@ -118,10 +118,10 @@ fn short_borrowers() -> impl Iterator<Item = LoggedJob> {
 
 #[test]
 fn a_sweep_of_tasks_that_are_always_protected_does_not_starve_a_large_job() {
-    for is_preemptible in [false, true] {
-        let large = LoggedJob { submit_ms: 61_000, is_preemptible, ..job("bob", 4, 1) };
+    for (is_preemptible, gpus) in [(false, 8), (true, 4)] {
+        let large = LoggedJob { submit_ms: 61_000, is_preemptible, ..job("bob", gpus, 1) };
         let jobs: Vec<_> = std::iter::once(large).chain(short_borrowers()).collect();
-        let wait_ms = run(4, &lending(4), &jobs)[0].unwrap().start_ms - 61_000;
+        let wait_ms = run(8, &lending(gpus), &jobs)[0].unwrap().start_ms - 61_000;
         assert!(wait_ms < 60_000, "preemptible: {is_preemptible}, {wait_ms} ms");
     }
 }

@@ -33,8 +33,5 @@ pub(super) fn tasks_waiting_within_limits(cluster: &Cluster) -> Vec<TaskKey> {
 
 fn stays_within_limits(cluster: &Cluster, view: &ReadyPool, task: &WaitingTask) -> bool {
     let Some(node) = view.nodes().next() else { return false };
-
-    let mut held = view.held(task.owner);
-    held.take(view.task_work(task, node), &[], 1);
-    !cluster.exceeds_user_limit(held.work)
+    !cluster.exceeds_user_limit(view.held(task.owner).work.plus(view.task_work(task, node)))
 }

@@ -165,19 +165,25 @@ impl<'a> ResourcePlanner<'a> {
         }
     }
 
-    /// Returns `holder` as a candidate for preemption, if it gives way to a task with this claim.
+    /// Returns `holder` as a candidate for preemption, if it gives way to the task on this site.
     fn preemption_candidate(
         &self,
         waiter: OrderEntry,
-        claim: &Resources,
-        holder: &TaskRecord,
-        footprint: Footprint,
+        task: &WaitingTask<'a>,
+        site: SiteIndex,
+        (holder, footprint): (&TaskRecord, Footprint),
     ) -> Option<Candidate> {
+        let claim = task.claim(self.machines.node(site));
         let victim =
-            self.cluster.victim_if(holder.attempt_ref(), waiter.job, |task, started| {
-                self.gives_way(task, started, waiter, claim)
+            self.cluster.victim_if(holder.attempt_ref(), waiter.job, |holder, started| {
+                self.gives_way(holder, started, waiter, &claim)
             })?;
-        let is_beyond_limit = self.order.borrowers.exceeded_limits(self.cluster, holder).is_some();
+
+        // If the task takes its owner over a limit, the owner's own borrowers will be beyond it.
+        let has_same_owner =
+            holder.account == task.record.account && self.cluster.person(holder.job) == task.owner;
+        let is_beyond_limit = self.order.borrowers.exceeded_limits(self.cluster, holder).is_some()
+            || (has_same_owner && self.takes_owner_over_limit(waiter, task, site));
         let is_protected = self.now < victim.earliest();
 
         // A job waits for the protection of a task beyond a limit to end, rather than preempt a
@@ -189,13 +195,23 @@ impl<'a> ResourcePlanner<'a> {
         (!is_protected || is_worth_waiting).then_some(candidate)
     }
 
+    fn takes_owner_over_limit(
+        &self,
+        entry: OrderEntry,
+        task: &WaitingTask<'a>,
+        site: SiteIndex,
+    ) -> bool {
+        let held = self.order.held(task.record.account, task.owner);
+        let work = self.pools[entry.pool].task_work(task, self.machines.node(site).record.key);
+        self.cluster.exceeds_user_limit(held.work.plus(work))
+    }
+
     fn find_site_preemption(
         &self,
         entry: OrderEntry,
-        task: &WaitingTask,
+        task: &WaitingTask<'a>,
         site: SiteIndex,
     ) -> Option<SitePreemption> {
-        let claim = task.claim(self.machines.node(site));
         let host = self.machines.machine(site).host;
         let mut used = Footprint::default();
         let mut leaving = Vec::new();
@@ -210,7 +226,7 @@ impl<'a> ResourcePlanner<'a> {
             }
 
             used = used.plus(footprint);
-            candidates.extend(self.preemption_candidate(entry, &claim, holder, footprint));
+            candidates.extend(self.preemption_candidate(entry, task, site, (holder, footprint)));
         }
 
         let capacity = self.machines.capacity(site);
