@@ -256,6 +256,13 @@ def test_a_job_log_is_replayed_without_a_cluster(tmp_path):
     assert waits("2x8::4") == {"anna": 0, "<ben>": 0, "carl": 8}
     page = (tmp_path / "page.html").read_text()
     assert "&lt;ben&gt;" in page and page.count("<svg") == 3
+    assert "GPU HOURS" in page
+
+    # Anna borrows three GPUs. Carl's first job finds a free one, and the other jobs would exceed the limit.
+    lending = ["--machines", "8::4", "--each", "gpus=1", "--lend", "--preemptible", "User=anna"]
+    assert "Users within their limits waited" in lote("sim", "replay", "jobs.txt", *lending)[1]
+    totals = json.loads(lote("sim", "replay", "jobs.txt", *lending, "--output", "json")[1])["all"]
+    assert (totals["gpuHours"], totals["waitWithinLimitsMs"]) == (5.5, 0)
     assert "name the machines" in lote("sim", "replay", "jobs.txt")[2]
 
 

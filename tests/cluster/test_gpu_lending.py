@@ -71,6 +71,23 @@ def test_a_shell_takes_a_gpu_from_a_borrowing_sweep(lab, gate, bring):
     assert lab.ok("cleo", "sacct -XnP --name fit -o State,Restarts").split() == ["COMPLETED|0"] * 2
 
 
+def test_two_sweeps_get_their_limits_and_a_shell_still_starts(lab, gate):
+    def running(job: str) -> int:
+        return len(lab.ok("anna", f"squeue -hr -t R -n {job}").splitlines())
+
+    lab.operate("lote limit set gpus --each 2; lote pool set main --lend")
+    sweep = f"--preemptible --gpus 1 --array 1-6 -- {gate.wait}"
+    lab.ok("anna", f"lote job submit --id first {sweep}")
+    wait_for("the first sweep to borrow all GPUs", lambda: len(gate.waiting()) == 4, PATIENCE)
+
+    lab.ok("ben", f"lote job submit --id second {sweep}")
+    wait_for("two GPUs for each sweep", lambda: (running("first"), running("second")) == (2, 2), PATIENCE)
+
+    said = lab.ok("cleo", in_terminal("lote shell --gpus 1 -- sh -c 'echo has GPU $CUDA_VISIBLE_DEVICES'"))
+    assert "has GPU 0" in said
+    wait_for("the shell's GPU to return", lambda: (running("first"), running("second")) == (2, 2), PATIENCE)
+
+
 def test_a_borrower_that_must_not_run_twice_ends_as_preempted(lab, gate):
     lab.operate("lote pool set main --preemptible-qos scavenger")
     lab.ok("anna", f"sbatch -J once -w node1 --qos scavenger --no-requeue --gpus 2 --wrap '{gate.wait}'")
