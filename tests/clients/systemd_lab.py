@@ -63,7 +63,7 @@ class Machine:
     def __init__(self, lab: SystemdLab, name: str):
         self.lab = lab
         self.name = name
-        self.disk = lab.folder / name / "root"
+        self.disk = Path(tempfile.mkdtemp(prefix=name, dir=lab.folder)) / "root"
         self.network = NetworkNamespace()
         self.systemd: Systemd | None = None
 
@@ -111,6 +111,11 @@ class Machine:
         if self.systemd:
             self.systemd.close()
         self.systemd = None
+
+    def discard(self) -> None:
+        """Switches the machine off for good, so that another one can take its name and address."""
+        self.cut_power()
+        self.network.ip("link delete eth0")
 
     def power_off(self) -> None:
         """Shuts the machine down in order."""

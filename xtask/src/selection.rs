@@ -113,6 +113,8 @@ pub const LONG_CLIENT_TESTS: &[&str] = &[
     "test_slurm.py::test_submitit",
     // These tests run a hundred command lines, each with two programs.
     "test_gnu_parallel.py",
+    // These tests install Debian, and boot several machines with it.
+    "test_recovery_drill.py",
     // These tests boot a kernel under qemu.
     "test_kernel_limits.py",
     crate::clients::REAL_LAB,
