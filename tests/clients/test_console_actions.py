@@ -38,6 +38,14 @@ def page(farm, visit):
     return page
 
 
+def test_a_job_whose_only_task_runs_has_no_pause(farm, page, gate):
+    farm.lote("job", "submit", "--id", "alone", "--pool", "farm", "--", *gate.words)
+    wait_for("its start", lambda: farm.sdk.get_task("alone", "1").state == "running")
+    settled(page, "/jobs/alone")
+    playwright.expect(page.get_by_role("button", name="Cancel")).to_be_visible()
+    playwright.expect(page.get_by_role("button", name="Pause")).to_have_count(0)
+
+
 def test_jobs(farm, page, gate):
     sdk = farm.sdk
     submit(farm, "long", "1-101", gate.wait)

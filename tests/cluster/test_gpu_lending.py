@@ -127,6 +127,24 @@ def test_a_forgotten_shell_is_warned_and_ended_for_a_waiting_job(lab, gate):
     wait_for("the reason", lambda: "left its GPUs idle while another job waited" in screen.read_text())
 
 
+def test_a_task_that_copies_data_or_serves_a_tunnel_is_not_idle(lab):
+    def is_warned(job: str) -> bool:
+        return "has left its GPUs idle" in lab.ok("anna", f"lote job show {job}")
+
+    lab.operate("lote pool set main --reclaim-idle 6s")
+    copy = "while :; do head -c 4M /dev/zero >data; sleep 0.2; done"
+    lab.start("anna", "copying", f"echo started; {copy}", "--gpus 1")
+    serve = "python3 -u -m http.server --bind 127.0.0.1 8888"
+    lab.start("anna", "notebook", serve, "--gpus 1")
+    wait_for("the warning", lambda: is_warned("notebook"), PATIENCE)
+    assert not is_warned("copying")
+
+    request = r"printf 'GET / HTTP/1.0\r\n\r\n' | lote forward notebook 8888 --stdio"
+    wait_for("a request to count as use", lambda: lab.ok("anna", request) and not is_warned("notebook"))
+    wait_for("the next warning", lambda: is_warned("notebook"))
+    assert not is_warned("copying")
+
+
 def test_an_idle_job_on_two_machines_gets_its_signal_and_its_reason(lab, gate):
     lab.operate("lote pool set main --reclaim-idle 4s")
     script = f'trap "echo saved; exit" USR1; {gate.wait} & wait'
