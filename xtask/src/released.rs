@@ -193,10 +193,17 @@ const RELEASES: [ReleasedBuild; 5] = [
     ReleasedBuild {
         commit: "5a9d32bd",
         is_before_task_users: false,
-        skipped_tests: &[(
-            "test_packages_in_a_lab.py::test_jobs_end_truthfully_when_systemd_stops_their_machine",
-            "the copy of a file from before a crash is a note, and no conflict",
-        )],
+        skipped_tests: &[
+            (
+                "test_packages_in_a_lab.py::\
+                 test_jobs_end_truthfully_when_systemd_stops_their_machine",
+                "the copy of a file from before a crash is a note, and no conflict",
+            ),
+            (
+                "test_console_jobs.py::test_a_retry_that_needs_a_terminal_is_shown_as_its_command",
+                "the console suggests the short form, `lote retry`",
+            ),
+        ],
     },
 ];
 
