@@ -138,6 +138,23 @@ def test_one_command_for_each_machine(machines):
     assert second.root("ls /var/lib/lote") == "worker"
 
 
+def test_the_doctor_finds_settings_that_would_stop_the_next_start(machines):
+    first, _ = machines
+    first.root(INSTALL)
+    first.root("echo LOTE_CORES=many >>/etc/default/lote-worker; echo LOTE_PEER=a:b >>/etc/default/lote-coordinator")
+
+    def warnings() -> list[str]:
+        checks = json.loads(first.anna("lote doctor --only people --output json", None))["checks"]
+        return [one["detail"] for one in checks if (one["check"], one["result"]) == ("worker", "warning")]
+
+    wait_for("both warnings", lambda: len(warnings()) == 2, 60)
+    assert "the worker will not start again with the settings in /etc/default/lote-worker" in warnings()
+    assert "'many' for '--cores" in first.root("cat /run/units/lote-worker.service.log")
+
+    first.root("sed -i /^LOTE_CORES=/d /etc/default/lote-worker")
+    wait_for("the end of one warning", lambda: len(warnings()) == 1, 60)
+
+
 def test_a_line_grants_trust_once(machines):
     first, second = machines
     first.root(INSTALL)

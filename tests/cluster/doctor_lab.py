@@ -19,7 +19,7 @@ LIBRARIES = f"/usr/lib/{sysconfig.get_config_var('MULTIARCH')}"
 #: Gives a machine its own devices, libraries and settings of systemd, so that nothing changes outside its namespaces.
 SET_UP = """
 mkdir -p $DATA /run/dev /run/upper /run/work; mount --bind -o nosuid $DATA $DATA
-mount -t tmpfs -o mode=755 dev /run/dev; cp -a /dev/null /dev/zero /dev/urandom /run/dev; mkdir /run/dev/shm
+mount -t tmpfs -o mode=755 dev /run/dev; cp -a /dev/null /dev/zero /dev/urandom /run/dev; mkdir -m 1777 /run/dev/shm
 mount --bind /run/dev /dev
 mount -t overlay -o lowerdir=$LIB,upperdir=/run/upper,workdir=/run/work libraries $LIB
 rm -f $LIB/libpmix.so*; cp $LAB/gpus.so $LIB/libpmix.so.2

@@ -30,6 +30,8 @@ class Fault:
     #: Words of the cause or the remedy.
     says: str
     host: str = "n2"
+    #: The machine that the report names, if that is not the damaged one.
+    blamed: str | None = None
 
 
 def stand_in(check: str, file: str, value: int, says: str, host: str = "n2") -> Fault:
@@ -40,13 +42,19 @@ def missing(check: str, path: str, says: str) -> Fault:
     return Fault(check, f"mv {path} /run/kept", f"mv /run/kept {path}", says)
 
 
-def replaced(check: str, path: str, command: str, says: str) -> Fault:
+def replaced(check: str, path: str, command: str, says: str, blamed: str | None = None) -> Fault:
     """The file has the output of `command`, which reads the original."""
     damage = f"cp {path} /run/original; {command} <{path} >/run/new; chmod 755 /run/new; mount --bind /run/new {path}"
-    return Fault(check, damage, f"umount -l {path}; rm /run/new /run/original", says)
+    return Fault(check, damage, f"umount -l {path}; rm /run/new /run/original", says, blamed=blamed)
 
 
 FIREWALL = "blackhole iif lo ipproto tcp sport 11100-11999"
+NO_COMMANDS = "blackhole iif lo ipproto tcp dport 11000"
+#: Without segmentation offload, the card sends frames of the full size, which the switch drops.
+JUMBO_FRAMES = "ip link set eth0 mtu 9000 gso_max_segs 1"
+READ_ONLY_HOME = "mount --bind -o ro $LAB/home $LAB/home"
+INSTALLED_UNITS = "/usr/local/lib/systemd/system"
+HIDDEN_UNIT = f"mount -t tmpfs none /usr/local/lib; install -D /etc/hosts {INSTALLED_UNITS}/lote-worker.service"
 SLOW_GETENT = """printf '#!/bin/sh\\n[ -z "$LOTE_HOST" ] || sleep 3; exec /run/original "$@"'"""
 WANTED_UNIT = "/etc/systemd/system/multi-user.target.wants/lote-worker.service"
 FAULTS = {
@@ -59,6 +67,16 @@ FAULTS = {
         "network.connections", f"ip rule add {FIREWALL}", f"ip rule del {FIREWALL}", "open the TCP ports 11100-11999"
     ),
     "name_is_loopback": replaced("network.name", "/etc/hosts", "sed 's/.* n2/127.0.1.1 n2/'", "to 127.0.1.1"),
+    "name_is_unknown": replaced("network.name", "/etc/hosts", "sed '/ n3/d'", "n2 cannot connect to the name n3", "n3"),
+    "name_is_stale": replaced("network.name", "/etc/hosts", "sed 's/.* n3/127.0.0.9 n3/'", "give n3 the address", "n3"),
+    "users_miss_the_coordinator": Fault(
+        "network.coordinator", f"ip rule add {NO_COMMANDS}", f"ip rule del {NO_COMMANDS}", "at https://n1:11000"
+    ),
+    "home_is_read_only": Fault("folder.write", READ_ONLY_HOME, "umount -l $LAB/home", "project: Read-only file"),
+    "shared_memory_is_closed": Fault(
+        "folder.write", "chmod 755 /dev/shm", "chmod 1777 /dev/shm", "/dev/shm: Permission"
+    ),
+    "unit_is_hidden": Fault("services.units", HIDDEN_UNIT, "umount /usr/local/lib", "instead of Lote's own unit"),
     "no_pmix": missing("mpi.pmix", "$LIB/libpmix.so.2", "Open MPI is on your PATH, but"),
     "damaged_pmix": replaced("mpi.pmix", "$LIB/libpmix.so.2", "echo", "file too short"),
     "little_locked_memory": Fault("mpi.memlock", "mkdir /dev/infiniband", "rmdir /dev/infiniband", "only 64 KiB"),
@@ -93,7 +111,8 @@ def lab(shared_lab):
 
 def only_failure(report: Report, host: str, check: str) -> str:
     failed = report.having("failed") | report.having("warning")
-    code = 0 if check in ("network.name", "folder.shared") else 1
+    is_warning = check in ("network.name", "folder.shared") or "instead of Lote's" in failed.get((host, check), "")
+    code = 0 if is_warning else 1
     assert (report.code, list(failed)) == (code, [(host, check)]), report.checks
     return failed[host, check]
 
@@ -125,7 +144,43 @@ def test_a_broken_machine_is_named_with_its_cause(lab, name):
     fault = FAULTS[name]
     with lab.broken(fault.host, fault.damage, fault.repair):
         report = lab.doctor(f"--only {fault.check.split('.')[0]}")
-    assert fault.says in only_failure(report, fault.host, fault.check)
+    assert fault.says in only_failure(report, fault.blamed or fault.host, fault.check)
+
+
+def test_large_packets_that_the_switch_drops(lab):
+    repair = "ip link set eth0 mtu 1500 gso_max_segs 65535"
+    with lab.broken("n2", JUMBO_FRAMES, repair), lab.broken("n3", JUMBO_FRAMES, repair):
+        failed = lab.doctor("--only network").having("failed")
+    assert set(failed) == {("n2", "network.connections"), ("n3", "network.connections")}
+    assert "reach n3, but large ones do not" in failed["n2", "network.connections"]
+
+
+def test_a_failed_backup(lab):
+    timer = "/etc/systemd/system/lote-backup.timer"
+    enable = f"cp {WANTED_UNIT} {timer}; ln -s {timer} /etc/systemd/system/multi-user.target.wants"
+    stand_in = """printf '#!/bin/sh\\n[ $1 != is-failed ] || exec echo failed; exec /run/original "$@"'"""
+    systemd = replaced("services.backup", "/usr/bin/systemctl", stand_in, "lote-backup.service has failed")
+
+    disable = f"rm {timer} /etc/systemd/system/*.wants/lote-backup.timer"
+    with lab.broken("n2", enable, disable), lab.broken("n2", systemd.damage, systemd.repair):
+        report = lab.doctor("--only services")
+    assert systemd.says in only_failure(report, "n2", systemd.check)
+
+
+def test_a_failing_prolog(network, folder):
+    class PrologLab(DoctorLab):
+        HOSTS = ("n1", "bad")
+
+        def worker_line(self, name: str, line: str) -> str:
+            return f"{line} --prolog false" if name == "bad" else line
+
+    lab = PrologLab(network, folder)
+    report = lab.doctor("--only limits")
+    assert "prolog fails" in only_failure(report, "bad", "tasks")
+
+    said = lab.type("anna", "lote doctor --only folder --host bad")[1].splitlines()
+    assert "its prolog" in said[1]
+    assert said[2:] == ["0 passed, 0 failed, 0 with a warning, 4 not made"]
 
 
 def test_a_driver_that_does_not_match_its_library(lab):

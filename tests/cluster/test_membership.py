@@ -91,8 +91,9 @@ def test_all_machines_have_moved(lote_cluster, network, folder):
     cluster.leader()
 
 
-def test_machines_that_have_moved_find_each_other(lote_cluster, network, folder):
-    """With --discover nobody is told anything: neither who was there, nor a newcomer with a token of before."""
+def test_machines_that_have_moved_find_each_other(lote_cluster, network, folder, monkeypatch):
+    """By default the members need no help. A newcomer with a token from before the move needs --discover."""
+    monkeypatch.delenv("LOTE_DISCOVER")
     cluster = lote_cluster(coordinators=3, workers=1, lease=10)
     trial = Trial(cluster, folder, nodes=1)
     trial.add(["before"], seconds=0)
@@ -102,7 +103,6 @@ def test_machines_that_have_moved_find_each_other(lote_cluster, network, folder)
     for member in members:
         member.crash()
         network.move(member.host)
-        member.more = ["--discover"]
     for member in members:
         member.start()
     for coordinator in cluster.coordinators.values():

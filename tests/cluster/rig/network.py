@@ -165,9 +165,9 @@ class Network:
             self._lead(other, host, host.hardware)
         return host
 
-    def move(self, host: Host) -> None:
-        """The host gets another address, as from a router that has forgotten it."""
-        before, host.address = host.address, f"10.77.{self.number}.{next(self._free)}"
+    def move(self, host: Host, address: str | None = None) -> None:
+        """The host gets another address, as from a router that has forgotten it. By default no host has had it."""
+        before, host.address = host.address, address or f"10.77.{self.number}.{next(self._free)}"
         host.ip("address", "del", f"{before}/24", "dev", "eth0")
         host.ip("address", "add", f"{host.address}/24", "dev", "eth0")
         for other in self._but(host):
