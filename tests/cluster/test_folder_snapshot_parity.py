@@ -57,6 +57,22 @@ def cancelled(cancel: str) -> str:
     return f'a=$(batch -o /dev/null --wrap "{saves}"); cat $PIPE; {cancel}'
 
 
+def synced(pattern: str, before: str, has_arrived: str, after: str) -> str:
+    """A task that does not continue before its first changes are in the user's folder."""
+    submit = f"submit j --sync {pattern} -- sh -c '{before}; cat $0; {after}' $PIPE"
+    return f"{submit}; await {has_arrived}; : >$PIPE; lote job wait ${{PREFIX}}j"
+
+
+#: Keeps a database open, with its only table in the write-ahead log.
+STUDY = (
+    'import sqlite3, sys; study = sqlite3.connect("study.db"); '
+    'study.executescript("pragma journal_mode = wal; create table trials (number)"); open(sys.argv[1]).read(); study.close()'
+)
+READ_STUDY = (
+    "import shutil, sqlite3, tempfile; place = tempfile.TemporaryDirectory(); "
+    '[shutil.copy(name, place.name) for name in ("study.db", "study.db-wal")]; '
+    'sqlite3.connect(place.name + "/study.db").execute("select * from trials")'
+)
 CHECKPOINTS = "for n in 800 900 1000; do mkdir -p ck/$n; echo $n >ck/$n/w; touch -d @$((1700000000 + n)) ck/$n; done"
 KEEP_NEWEST = "cd ck; ls -t | tail -n +2 | xargs rm -r"
 VERSION = "n=0; until mkdir v$n; do n=$((n + 1)); done; echo lr$0 | tee v$n/settings >v$n/$0.ckpt"
@@ -90,6 +106,19 @@ SCENARIOS = {
     "sync-deleted": Scenario(
         "submit j --sync ck/ -- sh -c 'mkdir ck; echo 1 >ck/1; cat $0; echo 2 >done' $PIPE; await test -s ck/1; "
         "rm -r ck; : >$PIPE; lote job wait ${PREFIX}j"
+    ),
+    "sync-open-log": Scenario(
+        "echo 1 >rows; " + synced("rows", "exec 3>>rows; echo 2 >&3", "grep -q 2 rows", "echo 3 >&3")
+    ),
+    "sync-undone": Scenario("echo 1 >a; " + synced("a", "echo 2 >a", "grep -q 2 a", "echo 1 >a")),
+    "sync-open-database": Scenario(
+        f"echo '{STUDY}' >study.py; submit j --sync study.db -- python3 study.py $PIPE; await test -s study.db-wal; "
+        f"await python3 -c '{READ_STUDY}'; : >$PIPE; lote job wait ${{PREFIX}}j"
+    ),
+    "sync-ignored-second-run": Scenario(
+        "echo runs/ >.loteignore; run 'mkdir runs; echo first >runs/log'; "
+        + synced("runs/", "mkdir -p runs; echo second >runs/log", "grep -q second runs/log", "echo end >>runs/log"),
+        says="never saw",
     ),
     # The order of times.
     "newest-folder-is-sent": Scenario(f"{CHECKPOINTS}; run '{KEEP_NEWEST}'", check="[ -d ck/1000 ]"),

@@ -276,7 +276,7 @@ def test_locked_memory_is_lowered_only_by_name(start_lab: StartLab, gate: Gate) 
         assert lab.anna(f"ulimit -l 16; srun {option} sh -c 'ulimit -l'").strip() == highest
 
 
-def test_root_of_an_unprivileged_container_serves_people(start_lab: StartLab) -> None:
+def test_root_of_an_unprivileged_container_serves_people(start_lab: StartLab, gate: Gate) -> None:
     lab = start_lab(CONTAINER, machines=1)
     assert lab.anna("srun id -un") == "anna\n"
     numeric = lab.operate("lote run -- id -u")
@@ -288,6 +288,14 @@ def test_root_of_an_unprivileged_container_serves_people(start_lab: StartLab) ->
     assert (lab.home / "project/moved/kept").exists()
     assert lab.read("project/old/new").strip()
     assert not (lab.home / "project/old/gone").exists()
+
+    # Only the file's owner gets the lease that shows a writer.
+    rewrite = f"exec 3>model; printf ha >&3; {gate.wait}"
+    lab.anna(
+        f"cd project; echo whole >model; lote submit --id saves --here --bring always --sync model sh -c '{rewrite}'"
+    )
+    wait_for("the reason", lambda: "the task is rewriting model" in lab.anna("lote job show saves"), 60)
+    assert lab.read("project/model") == "whole\n"
 
 
 def test_unreadable_memory_and_users_are_reported(start_lab: StartLab) -> None:

@@ -78,6 +78,7 @@ pub const CI_CLUSTER_TESTS: &[&str] = &[
     "test_machine_configurations.py::test_root_of_an_unprivileged_container_serves_people",
     "test_machine_configurations.py::test_steps_and_mpi_pass_a_firewall_that_opens_their_range",
     "test_folder_snapshot_parity.py",
+    "test_folder_snapshot_rounds.py::test_a_task_resumes_with_the_rows_and_commits_of_its_open_files",
     "test_second_machine.py::test_a_second_machine_in_two_commands",
     "test_multi_user_cluster.py",
     "test_slurm_steps.py",
