@@ -3,9 +3,9 @@
 use anyhow::{Context, bail, ensure};
 use lote_api::accounts::CallerIdentity;
 use lote_api::people::EndedLogins;
-use lote_client::Client;
 use lote_client::common_options::{ClientOptions, choose_wording, client};
 use lote_client::sign_in::{self, PassSource};
+use lote_client::{Client, data_dir, personal_queue};
 use lote_shared::sign_in::{Pass, PassRequest, RESPONSE_BYTES_MAX};
 use lote_shared::user_database::UserDatabase;
 use lote_shared::voucher::SOCKETS_FOLDER;
@@ -61,10 +61,18 @@ pub fn login(arguments: LoginArguments) -> anyhow::Result<ExitCode> {
         return login_from_stdin(&common);
     }
 
+    // A lab's worker on this machine issues logins even if the user also has a personal queue.
+    let is_personal_queue = personal_queue::is_personal(&common.data_dir)
+        && !data_dir::is_member(&common.data_dir)
+        && sign_in::worker_sockets(Path::new(SOCKETS_FOLDER)).into_iter().next().is_none();
     let pass = match person {
         Some(person) => lote_client::async_runtime::block_on(issue_login_as_operator(
             &common, &person, expires.0,
         ))??,
+        None if is_personal_queue => bail!(
+            "a personal queue needs no login; a laptop reaches it through SSH, as `lote docs \
+             workstation` describes under \"From a laptop\""
+        ),
         None => request_from_local_workers(&PassRequest::Login {
             account: sign_in::chosen_account(),
             seconds: expires.0,
