@@ -111,7 +111,7 @@ def test_a_job_has_one_name_in_a_terminal(new_user):
     assert f"job {job} align: 0 succeeded, 1 failed" in messages[-2]
     assert f"skipped because job {job} align (failed)" in messages[-1]
     messages += [typed(anna, "job failures align"), typed(anna, "retry align"), typed(anna, "wait align", 1)]
-    assert f"job {job} align: 1 task(s) run again" in messages[-2]
+    assert f"job {job} align (retry): 1 task(s) run again" in messages[-2]
     assert not RANDOM_DIGITS.search("".join(messages)), messages
 
     assert "missing" in anna.ok("logs align --stderr")
@@ -209,7 +209,7 @@ def test_waiting_for_all_includes_later_jobs_and_shows_the_time_left(new_user, g
     assert re.findall(r"job (@\d+): (\d) succeeded", printed) == [(first, "1"), (later, "0")]
 
 
-def test_the_live_view_follows_jobs_the_window_and_a_restart(lab, gate):
+def test_the_live_view_follows_jobs_the_window_and_a_restart(lab, new_user, gate):
     def wait_for_frame(pattern: str) -> None:
         wait_for(pattern, lambda: re.search(pattern, terminal.frame()), 60)
 
@@ -219,15 +219,15 @@ def test_the_live_view_follows_jobs_the_window_and_a_restart(lab, gate):
 
     with Terminal(watch, {}) as terminal:
         wait_for_frame("no jobs")
-        lab.lote("submit", "--name", "watched", "--cores", "1", "--gpus", "2", "--", *gate.words)
-        wait_for_frame(r"(?s)1 of \d+ +2 of 2\n.*@\d+ +watched +running")
+        new_user().submit("--name watched --cores 1 --gpus 2", gate.wait)
+        wait_for_frame(r"(?s)1 of \d+ +2 of 2\n.*@\d+ +watched +user\d+ +running")
 
         terminal.set_size(4, 20)
         terminal.process.send_signal(signal.SIGWINCH)
         wait_for_frame(r"\A(.{0,20}\n){3}\Z")
         terminal.set_size(30, 160)
         gate.open()
-        wait_for_frame("watched +done")
+        wait_for_frame("watched .* done")
 
         lab.stop()
         wait_for_frame(r"(?s)\AOut of date.*watched")

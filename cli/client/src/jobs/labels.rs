@@ -40,6 +40,14 @@ pub fn remember(job: &JobSummary) {
     }
 }
 
+/// Labels a new retry after its job, because the queue has no row for the retry.
+pub fn remember_retry(retry: &str, job: &str) {
+    if let Some(JobLabel { number, name }) = known_label(job) {
+        let name = name.map_or_else(|| "(retry)".to_owned(), |name| format!("{name} (retry)"));
+        labels().insert(retry.to_lowercase(), JobLabel { number, name: Some(name) });
+    }
+}
+
 /// Asks which jobs a word may stand for. There are none if the coordinator is too old to know, or
 /// if the caller may not list jobs, as with a task's token.
 pub(super) async fn fetch_matches(client: &Client, word: &str) -> anyhow::Result<JobMatches> {

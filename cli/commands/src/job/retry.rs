@@ -103,6 +103,10 @@ pub async fn main(arguments: &RetryArguments) -> anyhow::Result<ExitCode> {
     } else {
         retry_each_submission(&client, &request, &plan).await?
     };
+    if arguments.id.is_none() && job != *name {
+        labels::remember_retry(&job, name);
+    }
+
     if let Some(collected) = CollectRecord::load(&client, name) {
         let command = collected.command(arguments.id.as_ref().unwrap_or(name));
         let command = labels::reword(&format!("`{command}`"));
