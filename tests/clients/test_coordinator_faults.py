@@ -24,7 +24,8 @@ def lote(members, monkeypatch):
 
 
 def test_a_job_that_ends_without_a_coordinator_does_not_run_again_after_a_reboot(members, lote, gate):
-    members.worker("w", "--join", members.token())
+    members.worker("w", "--join", members.token(), "--grace-seconds", "1")
+    wait_for("the node", lambda: lote("slurm", "sinfo", "-h", "-o", "%t") == "idle\n")
     runs = members.home / "runs"
     lote("slurm", "sbatch", "--wrap", f"echo ran >> {runs}; {gate.wait}")
     lote("slurm", "sbatch", "--no-requeue", "--wrap", f"{gate.wait}; exit 3")
@@ -66,7 +67,8 @@ def test_commands_move_on_from_a_coordinator_with_a_wrong_clock(members, lote, m
         members.coordinator(name, "--join", token)
     wait_for("three voters", lambda: len(voters(members, "c1")) == 3, 60)
     settings = members.data("c1") / "lote.env"
-    wait_for("the others in c1's settings", lambda: settings.read_text().count("http") >= 7, 60)
+    others = [members.endpoints(name).batch_url for name in ("c2", "c3")]
+    wait_for("the others in c1's settings", lambda: all(url in settings.read_text() for url in others), 60)
 
     # This copy names c1 first, also while c1 is not ready.
     (members.home / "client").mkdir()
