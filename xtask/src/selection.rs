@@ -116,6 +116,7 @@ pub const LONG_CLIENT_TESTS: &[&str] = &[
     // These tests run a hundred command lines, each with two programs.
     "test_gnu_parallel.py",
     // These tests install Debian, and boot several machines with it.
+    "test_lab_under_systemd.py",
     "test_recovery_drill.py",
     // These tests boot a kernel under qemu.
     "test_kernel_limits.py",
