@@ -77,7 +77,7 @@ def test_why_tasks_failed_and_again_in_four_clicks(farm, visit):
 
 
 def test_a_page_keeps_up_until_nobody_looks(farm, visit, gate):
-    submit(farm, "watched", "1-3", f"echo begun >&2; {gate.wait}")
+    submit(farm, "watched", "1-4", f"echo begun >&2; {gate.wait}", "--max-parallel", "3")
     wait_for("its tasks", lambda: len(gate.waiting()) == 3)
     page = visit(link(farm))
     streams = set()

@@ -58,6 +58,11 @@ const MACHINES_TAB: (&str, &str) = (
     "pools and nodes are under the tab Machines",
 );
 
+const USELESS_PAUSE: (&str, &str) = (
+    "test_console.py::test_a_page_keeps_up_until_nobody_looks",
+    "a job whose tasks have all started has no Pause button",
+);
+
 const COUNT_OF_SERVICES: (&str, &str) = (
     "test_packages.py::test_the_debian_package",
     "the package has a fourth service, `lote-backup`",
@@ -131,6 +136,7 @@ const RELEASES: [ReleasedBuild; 5] = [
         commit: "8974e15",
         is_before_task_users: false,
         skipped_tests: &[
+            USELESS_PAUSE,
             (
                 "test_job_command.py::test_several_jobs_at_a_time",
                 "a job that waits for another can be held as well",
@@ -164,6 +170,7 @@ const RELEASES: [ReleasedBuild; 5] = [
         commit: "7732dae",
         is_before_task_users: false,
         skipped_tests: &[
+            USELESS_PAUSE,
             (
                 "test_console_timeline.py::test_a_retry_waits_behind_an_estimate",
                 "no start time is shown behind a task of unknown length",
@@ -194,6 +201,7 @@ const RELEASES: [ReleasedBuild; 5] = [
         commit: "5a9d32bd",
         is_before_task_users: false,
         skipped_tests: &[
+            USELESS_PAUSE,
             (
                 "test_packages_in_a_lab.py::\
                  test_jobs_end_truthfully_when_systemd_stops_their_machine",

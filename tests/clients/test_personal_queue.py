@@ -1,0 +1,169 @@
+"""What a personal queue remembers, how it shares GPUs, and what it says about its jobs."""
+
+from __future__ import annotations
+
+import json
+import os
+import re
+import shlex
+import tempfile
+from collections import Counter
+from contextlib import contextmanager
+from pathlib import Path
+
+import pytest
+from lote_cluster import wait_for
+from test_workstation import QUEUE, Desk
+
+pytestmark = [pytest.mark.once, pytest.mark.skipif(os.geteuid() != 0, reason="makes a machine out of namespaces")]
+
+
+@contextmanager
+def new_desk():
+    with tempfile.TemporaryDirectory(prefix="lote-desk-") as home:
+        desk = Desk(Path(home))
+        with desk.init:
+            yield desk
+
+
+@pytest.fixture(scope="module")
+def queue():
+    """A running queue with two GPUs."""
+    with new_desk() as desk:
+        desk("lote up --detach --gpus 2; lote run true")
+        yield desk
+
+
+@pytest.fixture
+def ann(queue):
+    yield queue
+    queue("lote job cancel --all")
+
+
+def in_terminal(ann: Desk, line: str) -> str:
+    return ann(f"script -qec {shlex.quote(f'stty cols 200; {line}')} /dev/null")
+
+
+def show(ann: Desk, job: str) -> dict:
+    return json.loads(ann(f"lote job show {job} --output json"))
+
+
+def start(ann: Desk, job: str, options: str, command: str) -> None:
+    ann(f"lote submit --id {job} {options} {command}")
+    wait_for(f"{job} to run", lambda: show(ann, job)["withRetries"]["standing"] == "running")
+
+
+def test_the_size_is_remembered_and_the_queue_is_found_after_a_rename():
+    with new_desk() as ann:
+        ann("CUDA_VISIBLE_DEVICES=5,7 lote up --detach --cores 1 --gpus 1 --tasks-per-gpu 2; lote down")
+        assert "names only 1" in ann("CUDA_VISIBLE_DEVICES=0 lote up --detach --gpus 2", 1)
+
+        said = ann("CUDA_VISIBLE_DEVICES=0 lote up --detach")
+        for option in ("--cores 1", "--gpus 1 with CUDA_VISIBLE_DEVICES=5,7", "--tasks-per-gpu 2"):
+            assert f"remembers {option};" in said, said
+        assert ann("lote run --gpus 1 printenv CUDA_VISIBLE_DEVICES 2>/dev/null") == "5\n"
+        assert ann("lote slurm sinfo -h -o '%c %G'") == "1 gpu:2\n"
+
+        ann.as_root("hostname desk.lan")
+        assert "already up" in ann("lote queue; lote up --detach")
+        assert str(ann.home / QUEUE) in ann("lote down")
+
+        said = ann("LOTE_TASKS_PER_GPU=3 lote up --detach --cores all --gpus all")
+        assert "remembers" not in said and "no GPU is offered" in said, said
+        remembered = json.loads((ann.home / QUEUE / "options.json").read_text())
+        assert remembered == {"cores": None, "gpus": None, "tasksPerGpu": 2}
+
+
+def test_a_task_that_sees_no_gpu_says_so(ann, gate):
+    assert "no GPU" not in in_terminal(ann, "lote run -n true")
+    start(ann, "train", "--gpus 2", gate.wait)
+
+    # The task ends only after the note has appeared.
+    task = "until grep -q 'no GPU' screen; do sleep 0.05; done"
+    ann(f"script -qfec {shlex.quote(f'lote run -n --id blind --shell {shlex.quote(task)}')} screen")
+    assert ann("cat screen").count("with --gpus 1") == 1
+    assert "could see no GPU" in ann("lote job show blind")
+    assert "no GPU" not in ann("lote job show train")
+
+
+def test_time_left_respects_the_deadline_until_it_is_removed(ann, gate):
+    start(ann, "fit", "--time-limit 1h", gate.wait)
+    ann("lote job set fit --deadline 20m")
+
+    assert "--deadline none" in ann("lote job set fit --task-time-limit 8h")
+    assert re.search(r"^time left +(19|20) min", in_terminal(ann, "lote job show fit"), re.MULTILINE)
+    assert re.fullmatch(r"1\d:\d\d\n", ann("lote slurm squeue -h -n fit -o %L"))
+
+    assert "still ends" not in ann("lote job set fit --deadline none --task-time-limit 9h")
+    assert show(ann, "fit")["overview"]["timeLeftMs"] > 8 * 3_600_000
+
+
+def test_a_held_job_runs_while_its_task_does_and_has_its_user(ann, gate):
+    start(ann, "one", "", gate.wait)
+    start(ann, "sweep", "--array 1-3 --max-parallel 1", gate.wait)
+    ann("lote job hold one sweep")
+
+    listed = ann("lote queue")
+    assert re.search(r"^one +running  ", listed, re.MULTILINE), listed
+    assert re.search(r"^sweep +running, rest held", listed, re.MULTILINE), listed
+
+    assert ann("lote slurm squeue --me -h -n one -o '%j %u'") == "one ann\n"
+    assert "one|ann" in ann("lote slurm sacct -XnP -o JobName,User")
+    ann("lote slurm scancel -u root")
+    assert len(gate.waiting()) == 2
+    ann("lote slurm scancel -u ann")
+    wait_for("the end of the tasks", lambda: not gate.waiting())
+
+    for shown in (ann("lote job show sweep"), in_terminal(ann, "lote job show sweep")):
+        assert "not run" in shown and "WAITS BECAUSE" not in shown, shown
+
+
+def test_a_wait_and_a_failure_have_their_true_reasons(ann, gate):
+    ann("lote limit set gpus --each 1")
+    start(ann, "first", "--gpus 1", gate.wait)
+    ann("lote submit --id second --gpus 1 true; lote submit --id huge --cores 9999 true")
+    reasons = ann("lote slurm squeue -h -n second,huge -o %r").split()
+    ann("lote limit remove gpus")
+    assert reasons == ["QOSMaxGRESPerUser", "PartitionConfig"]
+
+    ann("lote submit --id crash --wait --shell 'echo KeyError >&2; exit 3'", 1)
+    assert re.search(r" 3 .*KeyError", ann("lote job show crash"))
+
+
+def test_a_missing_program_gets_a_warning(ann):
+    assert "no program `pyhton` in PATH" in ann("lote submit --hold pyhton train.py")
+    assert "warning" not in ann("lote submit --hold true")
+
+
+def test_nine_tasks_share_two_cards(gate, second_gate):
+    def cards() -> Counter[str]:
+        """How many tasks have started on each card."""
+        return Counter(path.read_text() for path in (ann.home / "project").glob("card-*"))
+
+    with new_desk() as ann:
+        ann("lote up --detach --cores 2 --gpus 2 --tasks-per-gpu 3")
+        # A pool of slots lets more tasks run than this machine has cores.
+        ann("lote pool create slots --nodes 1 --size standard_a2_v2 --slots 8 --here --wait")
+        report = "echo $CUDA_VISIBLE_DEVICES $XLA_PYTHON_CLIENT_PREALLOCATE $TF_FORCE_GPU_ALLOW_GROWTH"
+        task = f"{report} >new-{{}}; mv new-{{}} card-{{}}; case {{}} in 2) {second_gate.wait};; *) {gate.wait};; esac"
+        ann(f"lote submit --id fit --array 1-9 --gpus 1 --env TF_FORCE_GPU_ALLOW_GROWTH=0 --shell '{task}'")
+        wait_for("six tasks", lambda: cards().total() == 6)
+        assert cards() == {"0 false 0\n": 3, "1 false 0\n": 3}
+        assert "one of 3 shares of a card" in ann("lote host list")
+
+        # After a restart of the worker, the next task gets the card that task 2 leaves.
+        process = json.loads((ann.home / QUEUE / "process.json").read_text())["id"]
+        ann(f"kill -KILL {process}; tail --pid {process} -f /dev/null; lote up --detach")
+        second_gate.open()
+        wait_for("the seventh task", lambda: cards().total() == 7)
+        assert cards()[ann("cat card-2")] == 4 and show(ann, "fit")["withRetries"]["active"] == 2
+
+        gate.open()
+        ann("lote job wait fit")
+        assert ann(f"lote run --gpus 6 --shell '{report}'") == "0,1\n"
+        assert "--tasks-per-gpu" in ann("lote run --gpus 2 true", 126)
+        assert "--tasks-per-gpu" in ann("lote job show @last")
+        assert "--tasks-per-gpu" in ann("lote submit --gpus 0.25 true", 2)
+
+        refused = ann.as_root("/run/bin/lote up --data-dir /run/lab --tasks-per-gpu 2", 1)
+        assert "needs --task-users worker" in refused
