@@ -207,7 +207,7 @@ async fn sorted_page(
         let tasks: Vec<TaskKey> = keyed_tasks.iter().map(|(_, task)| *task).collect();
         let lines = last_lines::for_tasks(request, job, &tasks).await;
         for ((key, _), line) in keyed_tasks.iter_mut().zip(lines) {
-            *key = line.as_deref().map(last_lines::sort_key);
+            *key = line.as_deref().and_then(last_lines::sort_key);
         }
     }
 
@@ -464,9 +464,7 @@ impl TaskTable<'_> {
                 td { @if let Some(host) = self.host(task) { (host) } }
                 td { (optional_timestamp(task.ended.or(start_time(task)))) }
                 @if self.has_lines {
-                    td.line.last-line {
-                        @if let Some(line) = line { span.title title=(line) { (line) } }
-                    }
+                    td.line.last-line { @if let Some(line) = line { (line) } }
                 }
             }
         }

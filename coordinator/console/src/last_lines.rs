@@ -23,7 +23,7 @@ use std::time::Duration;
 pub const SORTABLE_TASKS_MAX: usize = 1_000;
 /// The part of a log that is searched for its last line.
 const RANGE: &str = "bytes=-1024";
-const LINE_CHARS_MAX: usize = 200;
+const LINE_CHARS_MAX: usize = 80;
 const CONCURRENT_REQUESTS_MAX: usize = 16;
 /// How long a page waits for lines that are not cached.
 const PATIENCE: Duration = Duration::from_millis(300);
@@ -149,14 +149,20 @@ async fn read_end(request: &PageRequest, source: &LogSource, name: &str) -> Opti
 fn last_line(log: &[u8]) -> Option<String> {
     let text = anstream::adapter::strip_str(&String::from_utf8_lossy(log)).to_string();
     let line = text.rsplit(['\n', '\r']).map(str::trim).find(|line| !line.is_empty())?;
-    Some(line.chars().take(LINE_CHARS_MAX).collect())
+
+    // A result usually ends its line, so a long line loses its beginning.
+    match line.char_indices().nth_back(LINE_CHARS_MAX - 1) {
+        Some((start @ 1.., _)) => Some(format!("…{}", &line[start..])),
+        _ => Some(line.to_owned()),
+    }
 }
 
 /// Orders lines by their last number, so that `accuracy: 0.9` comes after `accuracy: 0.85`.
-pub fn sort_key(line: &str) -> SortKey {
+/// `None` if the line has no number.
+pub fn sort_key(line: &str) -> Option<SortKey> {
     let words = line.rsplit(|c: char| c.is_whitespace() || "=:,;%()[]{}".contains(c));
     let mut keys = words.map(|word| SortKey::from_cell(word.trim_end_matches('.')));
-    keys.find(|key| matches!(key, SortKey::Number(_))).unwrap_or_else(|| SortKey::from_cell(line))
+    keys.find(|key| matches!(key, SortKey::Number(_)))
 }
 
 #[cfg(test)]
@@ -171,8 +177,8 @@ mod tests {
 
     #[test]
     fn lines_sort_by_their_last_number() {
-        let lines =
-            ["epoch 9: loss=1e-3", "{'score': 0.85}", "score 0.9.", "12 % done", "no number"];
+        let lines = ["epoch 9: loss=1e-3", "{'score': 0.85}", "score 0.9.", "12 % done"];
         assert!(lines.map(sort_key).is_sorted());
+        assert_eq!(sort_key("no number"), None);
     }
 }

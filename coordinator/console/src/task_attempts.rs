@@ -100,6 +100,9 @@ impl<'a> TaskAttempts<'a> {
                         }
                     }
                 }
+                @if self.picked(address).is_some() {
+                    p.note { "The log and charts are the marked attempt's; the files are not." }
+                }
             }
         }
     }

@@ -208,7 +208,7 @@ mod tests {
         let mut series = UsageSeries::default();
         for (at_ms, load_percent) in [(2_000, Some(100)), (4_000, None), (10_000, Some(50))] {
             let gpus = [GpuUsage { load_percent, ..GpuUsage::default() }];
-            series.add(UsageSample { at_ms, cpu_ms: 0, memory_mib: 1, gpus: &gpus });
+            series.add(UsageSample { at_ms, gpus: &gpus, ..UsageSample::default() });
         }
 
         let html = render_series(&series).into_string();

@@ -171,6 +171,7 @@ impl UsageQuantity {
     pub fn format(self, value: u64) -> String {
         match self {
             UsageQuantity::CpuPercent => match value.saturating_add(5) / 10 {
+                0 => "<0.1 cores".to_owned(),
                 10 => "1 core".to_owned(),
                 tenths if tenths % 10 == 0 => format!("{} cores", tenths / 10),
                 tenths => format!("{}.{} cores", tenths / 10, tenths % 10),
@@ -190,7 +191,7 @@ mod tests {
     fn a_summary_weighs_tasks_by_their_run_time_and_names_only_what_was_measured() {
         let series = |at_ms, cpu_ms, memory_mib| {
             let mut series = UsageSeries::new(Resources { cores: 4, ..Resources::default() });
-            series.add(UsageSample { at_ms, cpu_ms, memory_mib, gpus: &[] });
+            series.add(UsageSample { at_ms, cpu_ms, memory_mib, ..UsageSample::default() });
             series
         };
         let all_series = [series(10_000, 39_000, 2_048), series(30_000, 1_000, 100)];

@@ -6,7 +6,7 @@
 
 use super::measure_usage::{RESPONSE_TIMEOUT, find_processes_by_key};
 use super::sockets::socket_path;
-use super::{Keeper, memory_watch, priorities, process_tree, wire};
+use super::{Keeper, memory_watch, priorities, process_tree, sys, wire};
 use serde::{Deserialize, Serialize};
 use std::os::unix::net::{UnixListener, UnixStream};
 use std::path::Path;
@@ -14,27 +14,36 @@ use std::sync::Arc;
 
 pub(super) const SOCKET: &str = "sample.sock";
 
-/// The keeper's reply for one attempt. As with the messages in [`wire`], its format must never
-/// change.
+/// The keeper's reply. As with the messages in [`wire`], its format must never change.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct SampleRound {
+    /// Attempts without a process are left out.
+    pub samples: Vec<AttemptSample>,
+    /// The processor time that the keeper has spent on these samples.
+    pub cost_ms: u64,
+}
+
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct AttemptSample {
     pub key: String,
+    /// The time of the sample on the boot clock.
+    pub at_ms: u64,
     pub cpu_ms: u64,
     pub memory_mib: u64,
+    /// The highest resident size that one of the processes has had.
+    pub high_water_mib: u64,
+    /// The mapped files in that process's present resident size.
+    pub mapped_mib: u64,
 }
 
-/// Asks the keeper in `directory` for a sample of each attempt. Attempts without a process are left
-/// out. Blocking.
-pub fn request_samples(
-    directory: &Path,
-    keys: &[String],
-) -> Result<Vec<AttemptSample>, wire::Error> {
+/// Asks the keeper in `directory` for a sample of each attempt. Blocking.
+pub fn request_samples(directory: &Path, keys: &[String]) -> Result<SampleRound, wire::Error> {
     let (path, _directory) = socket_path(directory, SOCKET)?;
     let mut stream = UnixStream::connect(path)?;
     stream.set_read_timeout(Some(RESPONSE_TIMEOUT))?;
 
     wire::write_frame(&mut stream, keys)?;
-    Ok(wire::read_frame(&mut stream)?.unwrap_or_default())
+    Ok(wire::read_frame(&mut stream)?.and_then(|mut rounds| rounds.pop()).unwrap_or_default())
 }
 
 pub(super) fn serve(keeper: &Arc<Keeper>, listener: &UnixListener) {
@@ -44,15 +53,17 @@ pub(super) fn serve(keeper: &Arc<Keeper>, listener: &UnixListener) {
         let _ = stream.set_write_timeout(Some(RESPONSE_TIMEOUT));
         if let Ok(Some(keys)) = wire::read_frame::<String>(&mut stream) {
             // Ignore a failed write: the worker may have stopped waiting.
-            let _ = wire::write_frame(&mut stream, &sample(keeper, &keys));
+            let _ = wire::write_frame(&mut stream, &[sample(keeper, &keys)]);
         }
     }
 }
 
-fn sample(keeper: &Keeper, keys: &[String]) -> Vec<AttemptSample> {
+fn sample(keeper: &Keeper, keys: &[String]) -> SampleRound {
+    let cpu_before_ms = sys::thread_cpu_ms();
     let mut samples = Vec::new();
     for (key, processes) in find_processes_by_key(keeper, keys) {
         let processes = Vec::from_iter(processes);
+        let at_ms = sys::boottime_ms();
         let cpu_ms = processes.iter().filter_map(|process| process_tree::cpu_ms(*process)).sum();
 
         let cgroup_mib = keeper.cgroups.as_ref().and_then(|cgroups| cgroups.memory_mib(&key));
@@ -61,7 +72,13 @@ fn sample(keeper: &Keeper, keys: &[String]) -> Vec<AttemptSample> {
             [process] => memory_watch::resident_and_swap_kib(process).div_ceil(1_024),
             _ => memory_watch::pss_mib(&processes),
         });
-        samples.push(AttemptSample { key, cpu_ms, memory_mib });
+
+        let status_mib = |process: u32, field| memory_watch::status_kib(process, &[field]) / 1_024;
+        let high_waters = processes.iter().map(|process| (status_mib(*process, "VmHWM"), *process));
+        let Some((high_water_mib, largest)) = high_waters.max() else { continue };
+        let mapped_mib = status_mib(largest, "RssFile");
+
+        samples.push(AttemptSample { key, at_ms, cpu_ms, memory_mib, high_water_mib, mapped_mib });
     }
-    samples
+    SampleRound { samples, cost_ms: sys::thread_cpu_ms() - cpu_before_ms }
 }

@@ -40,6 +40,15 @@ pub fn boottime_ms() -> u64 {
     now.tv_sec.unsigned_abs() * 1000 + now.tv_nsec.unsigned_abs() / 1_000_000
 }
 
+/// The processor time that the calling thread has used.
+pub(crate) fn thread_cpu_ms() -> u64 {
+    let mut used = libc::timespec { tv_sec: 0, tv_nsec: 0 };
+    // SAFETY: `used` is a valid timespec for the call to fill in.
+    let result = unsafe { libc::clock_gettime(libc::CLOCK_THREAD_CPUTIME_ID, &raw mut used) };
+    assert_eq!(result, 0, "CLOCK_THREAD_CPUTIME_ID exists since Linux 2.6.12");
+    used.tv_sec.unsigned_abs() * 1000 + used.tv_nsec.unsigned_abs() / 1_000_000
+}
+
 /// A child that has ended.
 #[derive(Debug, Clone, Copy)]
 pub struct ReapedChild {

@@ -1,12 +1,11 @@
 //! Samples the usage of a host's running attempts, and stores each series in its task's history.
 //!
 //! One thread asks the keeper about all attempts at once, and exists only while there are any. It
-//! pauses longer if a round takes long, so that it uses a small part of one core.
+//! pauses longer if a round is costly, so that sampling takes about 1 % of one core at most.
 
 use super::task_history::TaskHistory;
 use crate::machine::{MachineResources, ReservationHolder};
-use lote_keeper::sample_usage::{AttemptSample, request_samples};
-use lote_keeper::sys::boottime_ms;
+use lote_keeper::sample_usage::request_samples;
 use lote_types::model::{Attempt, Resources, UsageSample, UsageSeries};
 use lote_types::protocol::files::AttemptRecord;
 use parking_lot::Mutex;
@@ -18,8 +17,8 @@ use std::time::Duration;
 
 const PAUSE_MIN_MS: u64 = 2_000;
 const PAUSE_MAX_MS: u64 = 30_000;
-/// The pause after a round is this many times as long as the round.
-const PAUSE_FACTOR: u64 = 50;
+/// The pause after a round is this many times the processor time that the round has cost.
+const PAUSE_FACTOR: u64 = 100;
 /// A series is stored for each new point, and at least this often.
 const STORE_INTERVAL_MS: u64 = 60_000;
 
@@ -103,10 +102,8 @@ impl UsageRecorder {
                 recordings.insert(recording.subject.key.clone(), recording);
             }
 
-            let round_started_ms = boottime_ms();
-            self.sample(&mut recordings);
-            let round_ms = boottime_ms().saturating_sub(round_started_ms);
-            pause_ms = round_ms.saturating_mul(PAUSE_FACTOR).clamp(PAUSE_MIN_MS, PAUSE_MAX_MS);
+            let cost_ms = self.sample(&mut recordings);
+            pause_ms = cost_ms.saturating_mul(PAUSE_FACTOR).clamp(PAUSE_MIN_MS, PAUSE_MAX_MS);
         }
     }
 
@@ -117,28 +114,35 @@ impl UsageRecorder {
         added.as_mut().map(std::mem::take)
     }
 
-    fn sample(&self, recordings: &mut BTreeMap<String, Recording>) {
+    /// Adds a sample to each recording. Returns the processor time that this has cost the keeper.
+    fn sample(&self, recordings: &mut BTreeMap<String, Recording>) -> u64 {
         let keys: Vec<String> = recordings.keys().cloned().collect();
-        let samples = match request_samples(&self.keeper_dir, &keys) {
-            Ok(samples) => samples,
+        let round = match request_samples(&self.keeper_dir, &keys) {
+            Ok(round) => round,
             Err(error) => {
                 tracing::debug!(%error, "the keeper is of an earlier release, or does not answer");
-                return;
+                return 0;
             }
         };
 
-        let now_ms = boottime_ms();
-        for AttemptSample { key, cpu_ms, memory_mib } in samples {
-            let Some(recording) = recordings.get_mut(&key) else { continue };
-            let at_ms = now_ms.saturating_sub(recording.subject.started_ms);
+        for sample in round.samples {
+            let Some(recording) = recordings.get_mut(&sample.key) else { continue };
+            let at_ms = sample.at_ms.saturating_sub(recording.subject.started_ms);
             let gpus = self.machine.gpus().usage(recording.subject.holder);
 
-            let is_new_point =
-                recording.series.add(UsageSample { at_ms, cpu_ms, memory_mib, gpus: &gpus });
+            let is_new_point = recording.series.add(UsageSample {
+                at_ms,
+                cpu_ms: sample.cpu_ms,
+                memory_mib: sample.memory_mib,
+                high_water_mib: sample.high_water_mib,
+                mapped_mib: sample.mapped_mib,
+                gpus: &gpus,
+            });
             if is_new_point || at_ms >= recording.stored_ms + STORE_INTERVAL_MS {
                 recording.store(recording.guard.strong_count() > 0);
             }
         }
+        round.cost_ms
     }
 }
 

@@ -23,6 +23,9 @@ pub struct UsageSeries {
     step_ms: u64,
     /// The processor time at the latest sample.
     cpu_ms: u64,
+    /// [`UsageSample::high_water_mib`] of the latest sample.
+    #[serde(rename = "highWaterMiB")]
+    high_water_mib: u64,
 }
 
 /// The usage during a period of an attempt.
@@ -53,13 +56,17 @@ pub struct UsageLevel {
 }
 
 /// One measurement of a running attempt.
-#[derive(Debug, Clone, Copy)]
+#[derive(Debug, Clone, Copy, Default)]
 pub struct UsageSample<'a> {
     /// The time since the attempt's start.
     pub at_ms: u64,
     /// The processor time so far.
     pub cpu_ms: u64,
     pub memory_mib: u64,
+    /// The highest resident size that one of the processes has had.
+    pub high_water_mib: u64,
+    /// The mapped files in that process's present resident size. They do not count as its memory.
+    pub mapped_mib: u64,
     pub gpus: &'a [GpuUsage],
 }
 
@@ -87,6 +94,13 @@ impl UsageSeries {
         self.gpu_memory_mib =
             sample.gpus.iter().filter_map(|gpu| gpu.all_mib).min().or(self.gpu_memory_mib);
 
+        // A new high-water mark reveals a peak between two samples.
+        let mut peak_mib = sample.memory_mib;
+        if sample.high_water_mib > self.high_water_mib {
+            peak_mib = peak_mib.max(sample.high_water_mib.saturating_sub(sample.mapped_mib));
+        }
+        self.high_water_mib = sample.high_water_mib;
+
         let loads = sample.gpus.iter().filter_map(|gpu| gpu.load_percent).map(u64::from);
         let gpu_percent = loads.clone().sum::<u64>().checked_div(loads.count() as u64);
         let gpu_memory_mib = sample.gpus.iter().filter_map(|gpu| gpu.used_mib).max();
@@ -94,7 +108,7 @@ impl UsageSeries {
         let point = UsagePoint {
             length_ms,
             cpu_percent: level(cpu_ms.saturating_mul(100) / length_ms),
-            memory_mib: level(sample.memory_mib),
+            memory_mib: UsageLevel { peak: peak_mib, ..level(sample.memory_mib) },
             gpu_percent: gpu_percent.map(level).unwrap_or_default(),
             gpu_memory_mib: gpu_memory_mib.map(level).unwrap_or_default(),
         };
@@ -168,7 +182,7 @@ mod tests {
     use super::*;
 
     fn sample(at_ms: u64, cpu_ms: u64, memory_mib: u64) -> UsageSample<'static> {
-        UsageSample { at_ms, cpu_ms, memory_mib, gpus: &[] }
+        UsageSample { at_ms, cpu_ms, memory_mib, ..UsageSample::default() }
     }
 
     #[test]
@@ -190,6 +204,17 @@ mod tests {
 
         let longest_ms = series.points.iter().map(|point| point.length_ms).max().unwrap();
         assert!(longest_ms < total.length_ms / 50, "old points are as detailed as new ones");
+    }
+
+    #[test]
+    fn a_peak_between_two_samples_counts_once() {
+        let mut series = UsageSeries::default();
+        for (at_ms, high_water_mib) in [(2_000, 130), (4_000, 930), (6_000, 930)] {
+            series.add(UsageSample { high_water_mib, mapped_mib: 30, ..sample(at_ms, 0, 100) });
+        }
+
+        let peaks: Vec<u64> = series.points.iter().map(|point| point.memory_mib.peak).collect();
+        assert_eq!((peaks, series.total().memory_mib.mean()), (vec![100, 900, 100], Some(100)));
     }
 
     #[test]
