@@ -213,11 +213,12 @@ def test_the_live_view_follows_jobs_the_window_and_a_restart(lab, new_user, gate
     def wait_for_frame(pattern: str) -> None:
         wait_for(pattern, lambda: re.search(pattern, terminal.frame()), 60)
 
-    watch = [str(binary()), "queue", "--watch", "--name", "watched", "--data-dir", str(lab.data_dir)]
-    piped = subprocess.run(watch, capture_output=True, text=True, timeout=60, check=False)
+    watch = [str(binary()), "queue", "--watch", "--name", "watched"]
+    variables = {"LOTE_DATA_DIR": str(lab.data_dir)}
+    piped = subprocess.run(watch, env=os.environ | variables, capture_output=True, text=True, timeout=60, check=False)
     assert piped.returncode == 1 and "terminal" in piped.stderr
 
-    with Terminal(watch, {}) as terminal:
+    with Terminal(watch, variables) as terminal:
         wait_for_frame("no jobs")
         new_user().submit("--name watched --cores 1 --gpus 2", gate.wait)
         wait_for_frame(r"(?s)1 of \d+ +2 of 2\n.*@\d+ +watched +user\d+ +running")

@@ -85,7 +85,8 @@ pub async fn page(request: &PageRequest, address: &PageUrl, id: &str) -> Option<
 
     let mut sections = vec![("head", section(|view| view.head())?), ("progress", progress)];
     if let Err(error) = request.check(Right::Read, id.as_str()) {
-        sections.push(("closed", html! { p.note { (error.detail) } }));
+        let reason = job_labels::reword(request, &error.detail);
+        sections.push(("closed", html! { p.note { (reason) } }));
         return Some(HtmlPage::new(job_labels::label(request, id.as_str()), sections));
     }
 
