@@ -39,7 +39,7 @@ def page(farm, visit):
 
 
 def test_a_job_whose_only_task_runs_has_no_pause(farm, page, gate):
-    farm.lote("job", "submit", "--id", "alone", "--pool", "farm", "--", *gate.words)
+    submit(farm, "alone", "1-1", gate.wait)
     wait_for("its start", lambda: farm.sdk.get_task("alone", "1").state == "running")
     settled(page, "/jobs/alone")
     playwright.expect(page.get_by_role("button", name="Cancel")).to_be_visible()

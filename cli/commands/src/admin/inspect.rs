@@ -5,6 +5,7 @@ use anyhow::Context;
 use lote_api::inspect_job_and_task::{JobDetails, TaskDetails};
 use lote_api::inspect_pool_and_node::{ActorGroup, NodeDetails, NodeSummary, PoolDetails};
 use lote_api::job_overview::{self, JobOverview};
+use lote_api::job_views::JobStatus;
 use lote_api::jobs::JobSummary;
 use lote_api::resource_usage::{JobUse, MachineUse, SEES_NO_GPU_NOTE};
 use lote_api::task_table::TaskStatus;
@@ -179,7 +180,13 @@ async fn fetch_failure_table(
         return Ok(None);
     }
 
-    let groups = failures::fetch_groups(client, &job.job).await?;
+    // Cancelled tasks never join a group, so only a job that has failed by itself is worth a wait.
+    let status = job.with_retries.as_ref().and_then(|summary| summary.standing.as_ref());
+    let groups = if status.is_some_and(|status| *status == JobStatus::Failed) {
+        failures::fetch_groups(client, &job.job).await?
+    } else {
+        failures::fetch_groups_so_far(client, &job.job).await?
+    };
     Ok((!groups.is_empty()).then(|| failures::render_table(&groups)))
 }
 

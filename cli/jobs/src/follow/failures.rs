@@ -26,6 +26,22 @@ const POLLS_MAX: u32 = 20;
 /// The failure groups of a job, largest first. Cancelled tasks belong to no group, and clusters of
 /// earlier builds have no groups.
 pub async fn fetch_groups(client: &Client, job: &str) -> anyhow::Result<Vec<FailureSummary>> {
+    poll_groups(client, job, POLLS_MAX).await
+}
+
+/// Like [`fetch_groups`], but does not wait for failed tasks that are in no group yet.
+pub async fn fetch_groups_so_far(
+    client: &Client,
+    job: &str,
+) -> anyhow::Result<Vec<FailureSummary>> {
+    poll_groups(client, job, 1).await
+}
+
+async fn poll_groups(
+    client: &Client,
+    job: &str,
+    polls_max: u32,
+) -> anyhow::Result<Vec<FailureSummary>> {
     let path = format!("/lote/jobs/{}/failures", encode_segment(job));
     for poll in 1.. {
         let response = match client.get(&path).await {
@@ -37,7 +53,7 @@ pub async fn fetch_groups(client: &Client, job: &str) -> anyhow::Result<Vec<Fail
 
         let FailureGroupList { failed, groups } = serde_json::from_value(response)?;
         let counted: u64 = groups.iter().map(|group| group.count).sum();
-        if poll == POLLS_MAX || counted >= failed {
+        if poll == polls_max || counted >= failed {
             return add_task_names(client, job, groups).await;
         }
 
