@@ -209,12 +209,14 @@ def test_waiting_for_all_includes_later_jobs_and_shows_the_time_left(new_user, g
     assert re.findall(r"job (@\d+): (\d) succeeded", printed) == [(first, "1"), (later, "0")]
 
 
-def test_the_live_view_follows_jobs_the_window_and_a_restart(lab, new_user, gate):
+def test_the_live_view_follows_jobs_the_window_and_a_restart(lab, new_user, gate, tmp_path):
     def wait_for_frame(pattern: str) -> None:
         wait_for(pattern, lambda: re.search(pattern, terminal.frame()), 60)
 
     watch = [str(binary()), "queue", "--watch", "--name", "watched"]
-    variables = {"LOTE_DATA_DIR": str(lab.data_dir)}
+    # The cluster's stop takes a process that names its folder for a leftover.
+    (tmp_path / "data").symlink_to(lab.data_dir)
+    variables = {"LOTE_DATA_DIR": str(tmp_path / "data")}
     piped = subprocess.run(watch, env=os.environ | variables, capture_output=True, text=True, timeout=60, check=False)
     assert piped.returncode == 1 and "terminal" in piped.stderr
 

@@ -87,7 +87,7 @@ pub async fn page(request: &PageRequest, address: &PageUrl, id: &str) -> Option<
     if let Err(error) = request.check(Right::Read, id.as_str()) {
         let reason = job_labels::reword(request, &error.detail);
         sections.push(("closed", html! { p.note { (reason) } }));
-        return Some(HtmlPage::new(job_labels::label(request, id.as_str()), sections));
+        return Some(HtmlPage::new(job_labels::title(request, id.as_str()), sections));
     }
 
     match address.get("view") {
@@ -124,7 +124,7 @@ pub async fn page(request: &PageRequest, address: &PageUrl, id: &str) -> Option<
         _ => return None,
     }
 
-    Some(HtmlPage::new(job_labels::label(request, &name), sections))
+    Some(HtmlPage::new(job_labels::title(request, &name), sections))
 }
 
 impl JobPageContext<'_> {

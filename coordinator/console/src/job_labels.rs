@@ -17,6 +17,12 @@ pub fn label(request: &PageRequest, id: &str) -> String {
     find(request, id).map_or_else(|| id.to_owned(), |label| label.to_string())
 }
 
+/// What a browser's narrow tab calls a job: its name, or else its number.
+pub fn title(request: &PageRequest, id: &str) -> String {
+    let Some(label) = find(request, id) else { return id.to_owned() };
+    label.name.clone().unwrap_or_else(|| label.argument())
+}
+
 /// The argument that selects a job in a command.
 pub fn argument(request: &PageRequest, id: &str) -> String {
     find(request, id).map_or_else(|| id.to_owned(), |label| label.argument())

@@ -119,7 +119,7 @@ pub async fn page(
         sections.insert(6, ("file", preview));
     }
 
-    Some(HtmlPage::new(format!("{name} of {}", job_labels::label(request, job)), sections))
+    Some(HtmlPage::new(format!("{name} of {}", job_labels::title(request, job)), sections))
 }
 
 fn render_head(
