@@ -448,7 +448,7 @@ impl NodeMachine {
                     self.queue.push_front(AssignedAttempt { job: Arc::clone(job), launch }.into());
                 }
                 (Some(job), None) => {
-                    self.owner_slots.update(&launch);
+                    self.owner_slots.update(now, &launch);
                     self.queue.push_back(AssignedAttempt { job: Arc::clone(job), launch }.into())
                 }
                 (_, reason) => {
@@ -679,6 +679,7 @@ impl NodeMachine {
             return;
         }
 
+        self.expire_owner_slots(now);
         while let Some(position) = self.next_in_queue() {
             let work = &self.queue[position];
             let slots = work.launch.slots;
@@ -719,10 +720,6 @@ impl NodeMachine {
             };
             self.running.insert(attempt, running);
             effects.push(NodeEffect::Start(work));
-        }
-
-        if self.queue.is_empty() {
-            self.owner_slots.clear();
         }
     }
 

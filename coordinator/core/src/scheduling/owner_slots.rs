@@ -15,11 +15,12 @@ use std::collections::BTreeMap;
 #[derive(Debug, Clone, Copy, Default)]
 struct OwnerLoad {
     slots: u32,
-    has_unstarted: bool,
+    /// Whether the user has tasks that wait, on the node or in the pool's queue.
+    is_waiting: bool,
 }
 
-/// Returns the slots of each user who has unstarted tasks on the node. Empty unless several users
-/// compete for its slots.
+/// Returns the slots of each user who has tasks on the node, and waits for more slots. Empty unless
+/// the node has successors, and several users compete for its slots.
 pub(super) fn owner_slots(cluster: &Cluster, node: NodeKey) -> BTreeMap<&Person, u16> {
     let Some(node) = cluster.dispatch_node(node) else { return BTreeMap::new() };
     let record = node.record;
@@ -33,12 +34,15 @@ pub(super) fn owner_slots(cluster: &Cluster, node: NodeKey) -> BTreeMap<&Person,
     for run in cluster.attempts_on(record.key).filter(|run| run.slots > 0) {
         let load = loads.entry(cluster.person(run.job)).or_default();
         load.slots += u32::from(run.slots);
-        load.has_unstarted |= !run.started;
+        load.is_waiting |= !run.started;
+    }
+    for (person, _) in cluster.pool_ready(record.pool).iter().flat_map(|view| view.people()) {
+        loads.entry(person).and_modify(|load| load.is_waiting = true);
     }
 
     let held_by_others: u32 =
-        loads.values().filter(|load| !load.has_unstarted).map(|load| load.slots).sum();
-    loads.retain(|_, load| load.has_unstarted);
+        loads.values().filter(|load| !load.is_waiting).map(|load| load.slots).sum();
+    loads.retain(|_, load| load.is_waiting);
     if loads.len() < 2 {
         return BTreeMap::new();
     }

@@ -39,12 +39,15 @@ fn an_owner_s_latest_launch_decides() {
 }
 
 #[test]
-fn no_task_is_held_back_once_all_attempts_fit_the_slots() {
+fn a_number_expires_only_once_it_is_old_and_all_attempts_fit_the_slots() {
+    let mut bench = with_a_slot_kept_for_ben();
+    bench.check(510, |m, now| m.on_acknowledged(now, &[attempt(4)]), &["forget 1"]);
+    bench.tick(6_000, &[]);
+
     let mut bench = with_a_slot_kept_for_ben();
     bench.check(510, |m, now| m.on_recall(now, vec![attempt(3)]), &["recalled [3]", "ask 3"]);
-    bench.check(
-        520,
-        |m, now| m.on_acknowledged(now, &[attempt(4)]),
-        &["forget 4", "start 2", "ask 2"],
-    );
+    bench.check(520, |m, now| m.on_acknowledged(now, &[attempt(4)]), &["forget 1"]);
+    assert_eq!(bench.next_tick(), Some(640));
+    bench.tick(5_009, &[]);
+    bench.tick(5_010, &["start 2", "ask 2"]);
 }

@@ -143,6 +143,17 @@ fn a_node_learns_each_user_s_slots_only_while_several_users_have_successors() {
 }
 
 #[test]
+fn a_waiting_user_keeps_his_slots_although_all_his_tasks_on_the_node_have_started() {
+    let mut lab = lab_with_two_sweeps(size(1, 0), 5);
+    lab.ask_ahead(0);
+    lab.end_all_after(5);
+    lab.end_all_after(5);
+    lab.ask_ahead(1);
+    lab.pass(0);
+    assert_eq!(stated_slots(&lab), [Some(2)]);
+}
+
+#[test]
 fn an_older_worker_gets_successors_of_one_user_only() {
     for (second_owner, successors) in [("anna", 6), ("ben", 0)] {
         let mut lab = Lab::new(&[size(4, 0)]);
