@@ -103,7 +103,7 @@ class Systemd:
 
     def attempt(self, script: str, timeout: int = 100) -> subprocess.CompletedProcess[str]:
         """Runs a script there as root."""
-        spaces = ["--mount", "--pid", "--cgroup", "--uts", "--ipc", "--net", "--root", "--wd=/"]
+        spaces = ["--mount", "--pid", "--cgroup", "--uts", "--ipc", "--net", "--root", "--wd"]
         inside = ["nsenter", f"--target={self._first_process()}", *spaces, "sh", "-ec", script]
         return subprocess.run(
             inside, env={"PATH": PATH}, input="", capture_output=True, text=True, timeout=timeout, check=False
