@@ -256,6 +256,27 @@ def test_backups_rotate_only_after_a_complete_one(machines):
     assert "another cluster" in second.root(line, 1)
 
 
+def test_a_lost_data_folder_is_restored_with_one_command(machines):
+    first, _ = machines
+    restore = "lote service restore /var/backups/lote"
+    first.root(INSTALL)
+    assert "already holds" in first.root(restore, 1)
+    assert "sudo" in first.anna(restore, 1)
+
+    # The service keeps starting on the empty folder, and leaves some files there.
+    first.root("systemctl stop lote-coordinator.service; rm -r /var/lib/lote/coordinator/*")
+    assert "belongs to no cluster" in first.root("lote coordinator --data-dir /var/lib/lote/coordinator", 1)
+
+    before = first.root(FILES.replace(" /var ", " /var/lib/lote/coordinator "))
+    assert "would restore /var/backups/lote/lote-000001-" in first.root(f"{restore} --dry-run")
+    assert first.root(FILES.replace(" /var ", " /var/lib/lote/coordinator ")) == before
+
+    assert join_line(first.root(restore))
+    assert first.coordinators_user() == "lote"
+    assert first.anna("lote run echo restored").endswith("restored")
+    assert first.backups() == [1]
+
+
 def test_a_failed_install_names_its_cause_and_the_next_one_completes_it(machines):
     first, _ = machines
     assert "no join token" in first.root(f"{INSTALL} --join nonsense", 1)

@@ -11,7 +11,7 @@ use serde::{Deserialize, Serialize};
 use std::net::Ipv4Addr;
 use std::time::Duration;
 
-const HISTORY_FILE: &str = "addresses.json";
+pub(crate) const HISTORY_FILE: &str = "addresses.json";
 /// The length of each list in the history.
 const ADDRESSES_MAX: usize = 4;
 const CHECK_INTERVAL: Duration = Duration::from_secs(5);

@@ -16,6 +16,7 @@
 //!            workers/N/      identity, keeper, nodes
 //! ```
 
+use crate::guessed_address;
 use crate::up_process::UpProcess;
 use anyhow::{Context, bail, ensure};
 use base64::Engine as _;
@@ -37,7 +38,8 @@ const KEY_BYTES: usize = 64;
 const RESTORE_MARKER_FILE: &str = "restore-unfinished";
 /// What a folder without data may contain: the files of a start that found no cluster there, and
 /// the folder that a new file system has.
-const DATALESS_ENTRIES: [&str; 4] = ["lock", "format-version", ".gitignore", "lost+found"];
+const DATALESS_ENTRIES: [&str; 5] =
+    ["lock", "format-version", ".gitignore", guessed_address::HISTORY_FILE, "lost+found"];
 
 /// The default data folder of a worker. The path includes the machine's name, because machines may
 /// share home folders. Root uses `/var/lib`, because the users that tasks run as cannot enter
