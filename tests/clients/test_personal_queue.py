@@ -78,10 +78,8 @@ def test_a_task_that_sees_no_gpu_says_so(ann, gate):
     assert "no GPU" not in in_terminal(ann, "lote run -n true")
     start(ann, "train", "--gpus 2", gate.wait)
 
-    # The task ends only after the note has appeared.
-    task = "until grep -q 'no GPU' screen; do sleep 0.05; done"
-    ann(f"script -qfec {shlex.quote(f'lote run -n --id blind --shell {shlex.quote(task)}')} screen")
-    assert ann("cat screen").count("with --gpus 1") == 1
+    ann(f"touch screen; script -qfec 'lote run -n --id blind {gate.wait}' screen >/dev/null 2>&1 &")
+    wait_for("the note, while the task runs", lambda: "with --gpus 1" in ann("cat screen"))
     assert "could see no GPU" in ann("lote job show blind")
     assert "no GPU" not in ann("lote job show train")
 

@@ -154,10 +154,11 @@ async fn print_job(client: &Client, id: &str, output: OutputFormat) -> anyhow::R
         lines.push(plain_sentence(&wording::failure_limit_reached(&job.job)));
     }
     lines.extend(render_job_notes(&job, JobUse::deserialize(&usage).ok()));
-    lines.extend(failure_table.map(|table| format!("\n{table}")));
     println!("{}", lines.join("\n"));
 
-    for line in job_history.iter().flat_map(|found| history::describe_job_history(found, id)) {
+    let history_lines =
+        job_history.iter().flat_map(|found| history::describe_job_history(found, id));
+    for line in history_lines.chain(failure_table.map(|table| format!("\n{table}"))) {
         // Programs read the lines above, so these stay out of a pipe.
         if stdout_is_terminal() {
             println!("{}", labels::reword(&line));
