@@ -61,6 +61,9 @@ pub struct FolderProbeResults {
     pub hosts: Vec<HostProbeResult>,
     /// The hosts that the job may use once they return.
     pub lost: Vec<HostProbeResult>,
+    /// Whether the job's pool has one node on each machine. In another pool, one machine can have
+    /// all nodes of a task.
+    pub has_node_per_machine: bool,
     /// The storage container for the job's [`Snapshot`]; `None` until the cluster is upgraded.
     pub container: Option<String>,
     /// The cluster's time, for [`Snapshot::taken`].

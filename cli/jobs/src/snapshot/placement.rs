@@ -108,9 +108,17 @@ impl JobRequirements {
     /// Whether the job has to wait for a machine that has not joined yet. The worker of the
     /// submitting machine may be restarting, so it counts even while it is lost.
     pub fn needs_new_machine(&self, probe: &FolderProbeResults) -> bool {
-        let own_lost = probe.lost.iter().filter(|host| host.is_own);
         // A coordinator without a container is too old to list its hosts.
-        probe.container.is_some() && !self.can_run_on(probe.hosts.iter().chain(own_lost))
+        if probe.container.is_none() {
+            return false;
+        }
+
+        let mut hosts = probe.hosts.iter().chain(probe.lost.iter().filter(|host| host.is_own));
+        if probe.has_node_per_machine {
+            !self.can_run_on(hosts)
+        } else {
+            !hosts.any(|host| self.fits(host))
+        }
     }
 
     /// Whether the job takes a snapshot only because of machines that are too small for it.
@@ -256,6 +264,15 @@ mod tests {
 
         probe.lost = own_host;
         assert_eq!(needs.choose(&probe), FolderPlacement::InPlace, "its own worker restarts");
+    }
+
+    #[test]
+    fn a_task_of_two_nodes_needs_a_second_machine_only_if_each_machine_has_one_node() {
+        let needs = JobRequirements { machines: 2, ..needs(SnapshotPolicy::Auto) };
+        for has_node_per_machine in [false, true] {
+            let probe = FolderProbeResults { has_node_per_machine, ..sights(&[]) };
+            assert_eq!(needs.needs_new_machine(&probe), has_node_per_machine);
+        }
     }
 
     #[test]

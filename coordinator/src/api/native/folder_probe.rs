@@ -56,7 +56,7 @@ async fn probe_folder(
             return Ok(FolderProbeResults::default());
         }
 
-        let (CandidateHosts { mut hosts, usable, lost }, now, after) = api.engine.read(|cluster| {
+        let (candidates, now, after) = api.engine.read(|cluster| {
             let principal = caller.who(cluster);
             let after = cluster.awaited_in(
                 (caller.account, principal.person()),
@@ -66,6 +66,7 @@ async fn probe_folder(
             );
             (CandidateHosts::new(cluster, &caller, &probe), cluster.clock(), after)
         });
+        let CandidateHosts { mut hosts, usable, lost, has_node_per_machine } = candidates;
 
         let has_query = |wanted: &str| http.query_string().split('&').any(|pair| pair == wanted);
         let unseen = if has_query(UNSEEN_JOBS_QUERY) {
@@ -100,6 +101,7 @@ async fn probe_folder(
             container: Some(snapshot_container(&caller)),
             now: now.plus_ms(1),
             lost,
+            has_node_per_machine,
             knows_sync: true,
             courier,
             is_courier_silent,
@@ -159,6 +161,7 @@ struct CandidateHosts {
     hosts: Vec<HostProbeResult>,
     usable: BTreeSet<HostKey>,
     lost: Vec<HostProbeResult>,
+    has_node_per_machine: bool,
 }
 
 impl CandidateHosts {
@@ -172,12 +175,12 @@ impl CandidateHosts {
         }
 
         // A new pool of machines, or a new machine, gets its nodes a moment later.
-        let future_hosts = match pool {
-            Some(pool) if cluster.is_per_machine_pool(pool.key) => cluster.hosts_for(pool.key),
-            _ => BTreeSet::new(),
-        };
+        let per_machine_pool = pool.filter(|pool| cluster.is_per_machine_pool(pool.key));
+        let future_hosts =
+            per_machine_pool.map(|pool| cluster.hosts_for(pool.key)).unwrap_or_default();
 
-        let mut candidates = CandidateHosts::default();
+        let has_node_per_machine = per_machine_pool.is_some();
+        let mut candidates = CandidateHosts { has_node_per_machine, ..CandidateHosts::default() };
         for host in cluster.present_hosts() {
             let entry = unanswered_host(cluster, host, probe, slots.get(&host.key).copied());
             // A pool without nodes may later get nodes on any host.
