@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import re
 import shutil
 from datetime import datetime, timedelta
 
@@ -56,13 +57,13 @@ def test_a_waiting_job_starts_when_the_task_before_it_has_to_end(lab, gate, visi
     submit(ben, "huge", "--gpus 3", "true")
 
     page = settled(visit(json.loads(ben("console", "--print", "--output", "json")[1])["link"]), "/jobs/his")
-    expect(page.locator("#progress")).to_contain_text("when anna's job hers has to end")
+    expect(page.locator("#progress")).to_contain_text(re.compile(r"when anna's job @\d+ hers has to end"))
     assert times(page.locator(".start")) == [free]
     page.get_by_role("link", name="Timeline of its pool").click()
     machine = page.locator(".machine")
     expect(machine).to_have_count(1)
     expect(machine).to_contain_text("1 of 2 GPUs")
-    expect(machine).to_contain_text("Reserved for his (ben)")
+    expect(machine).to_contain_text(re.compile(r"Reserved for @\d+ his \(ben\)"))
     assert times(machine) == [free, free + timedelta(hours=1)]
     assert times(page.locator("#waiting")) == [free, free], "as the next start, and in the reason"
     expect(page.locator("#waiting tr", has_text="huge")).to_contain_text("not before the job or the cluster changes")
@@ -82,7 +83,7 @@ def test_a_waiting_job_starts_when_the_task_before_it_has_to_end(lab, gate, visi
 
     plain = sign_in(browser.new_context(java_script_enabled=False).new_page(), link(cluster))
     plain.goto(page.base + "/timeline?after=99999&ahead=never")
-    assert plain.locator(".band text").all_text_contents() == ["hers (anna)", "his (ben)"] * 2
+    assert plain.locator(".band text").all_text_contents() == ["@1 hers (anna)", "@2 his (ben)"] * 2
     assert plain.goto(page.base + "/timeline?job=none").status == 404
     plain.context.close()
 

@@ -47,7 +47,7 @@ def test_who_has_how_much_and_what_waits(shared, visit, browser):
     assert levels[0] >= float(page.inner_text("figcaption b")) > levels[1]
     assert page.locator(".ticks time").count() == 4
     waiting = page.locator("#waiting tbody tr")
-    assert waiting.count() == 1 and waiting.inner_text().split()[:3] == ["his", "ben", "2"]
+    assert waiting.count() == 1 and waiting.inner_text().split()[1:4] == ["his", "ben", "2"]
     assert not faults(page)
     page.get_by_text("As a table").click()
     numbers = page.locator("#over-time details tbody tr").last.locator("td").all_inner_texts()

@@ -63,6 +63,11 @@ const USELESS_PAUSE: (&str, &str) = (
     "a job whose tasks have all started has no Pause button",
 );
 
+/// The reason for skipping tests that expect the console to call a job by its id.
+const JOB_LABELS_REASON: &str = "the console calls a job by its number and name";
+const WAITING_JOB_LABEL: (&str, &str) =
+    ("test_console_usage.py::test_who_has_how_much_and_what_waits", JOB_LABELS_REASON);
+
 const COUNT_OF_SERVICES: (&str, &str) = (
     "test_packages.py::test_the_debian_package",
     "the package has a fourth service, `lote-backup`",
@@ -136,6 +141,7 @@ const RELEASES: [ReleasedBuild; 5] = [
         commit: "8974e15",
         is_before_task_users: false,
         skipped_tests: &[
+            WAITING_JOB_LABEL,
             USELESS_PAUSE,
             (
                 "test_job_command.py::test_several_jobs_at_a_time",
@@ -170,6 +176,7 @@ const RELEASES: [ReleasedBuild; 5] = [
         commit: "7732dae",
         is_before_task_users: false,
         skipped_tests: &[
+            WAITING_JOB_LABEL,
             USELESS_PAUSE,
             (
                 "test_console_timeline.py::test_a_retry_waits_behind_an_estimate",
@@ -201,6 +208,7 @@ const RELEASES: [ReleasedBuild; 5] = [
         commit: "5a9d32bd",
         is_before_task_users: false,
         skipped_tests: &[
+            WAITING_JOB_LABEL,
             USELESS_PAUSE,
             (
                 "test_packages_in_a_lab.py::\
@@ -210,6 +218,11 @@ const RELEASES: [ReleasedBuild; 5] = [
             (
                 "test_console_jobs.py::test_a_retry_that_needs_a_terminal_is_shown_as_its_command",
                 "the console suggests the short form, `lote retry`",
+            ),
+            (
+                "test_console_timeline.py::\
+                 test_a_waiting_job_starts_when_the_task_before_it_has_to_end",
+                JOB_LABELS_REASON,
             ),
         ],
     },
