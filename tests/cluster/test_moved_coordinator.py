@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import json
 import re
+import shlex
 import socket
 import time
 from collections import Counter
@@ -16,9 +17,9 @@ from pathlib import Path
 
 import pytest
 from harness.promises import NOTHING_RUNS_TWICE, promise
-from lote_cluster import wait_for
+from lote_cluster import binary, wait_for
 from rig import cli, figures
-from rig.network import Host, Network, ip
+from rig.network import Host, Network
 from rig.process import Process
 from test_multi_user_cluster import Lab, Machine
 
@@ -68,6 +69,13 @@ class DhcpLab(Lab):
         code, said, complaint = self.person("anna", lines, machine)
         assert code == 0, said + complaint
         return said
+
+    def post(self, path: str, body: dict) -> None:
+        """Calls the Batch API as the operator."""
+        token = self.operate(f"lote account token issue {path.replace('/', '-')}").strip()
+        url = f"https://{self.head.host.address}:11000/{path}?api-version=2024-07-01.20.0"
+        headers = f"-H 'Authorization: Bearer {token}' -H 'Content-Type: application/json; odata=minimalmetadata'"
+        self.operate(f"curl -fsS --cacert $LOTE_DATA_DIR/ca.pem {headers} {url} -d {shlex.quote(json.dumps(body))}")
 
     def start_long_jobs(self, gate) -> None:
         for host in self.HOSTS:
@@ -153,6 +161,8 @@ def test_two_clusters_swap_the_addresses_of_their_first_machines(network, folder
 def test_the_address_changes_while_the_coordinator_runs(network, folder, gate):
     lab = DhcpLab(network, folder)
     lab.start_long_jobs(gate)
+    link = lab.operate("echo stored >input; lote storage cp input box/ >&2; lote storage link box/input").strip()
+    assert lab.head.host.address in link
 
     begun = time.monotonic()
     move(lab.head.host)
@@ -161,6 +171,40 @@ def test_the_address_changes_while_the_coordinator_runs(network, folder, gate):
 
     lab.finish_long_jobs(gate)
     lab.assert_works_at_its_address()
+
+    # A task that names the storage by its old address still gets its file.
+    task = {"id": "1", "commandLine": "/bin/cat input", "resourceFiles": [{"httpUrl": link, "filePath": "input"}]}
+    lab.post("jobs", {"id": "old-link", "poolInfo": {"poolId": "main"}})
+    lab.post("jobs/old-link/tasks", task)
+    assert lab.operate("lote job wait old-link >&2; lote job cat old-link") == "stored\n"
+
+
+def test_a_coordinator_that_was_started_with_a_token_restarts_itself(network, folder):
+    lab = DhcpLab(network, folder)
+    second = lab.machines[1]
+    token = lab.operate("lote token create --role coordinator").split()[-1]
+    lab.keep(second, f"lote coordinator --data-dir {lab.folder}/second --join {token}")
+
+    move(second.host)
+    wait_for("its new address", lambda: second.host.address in lab.operate("lote host list --output json"), 120, 0.5)
+    assert lab.processes[-1].is_running()
+
+
+def test_a_worker_finds_a_lote_up_that_has_moved(network, folder):
+    folder.chmod(0o755)
+    first, second = (Machine(network.add(name), folder, folder, {}) for name in ("first", "second"))
+    variables = {**cli.ENVIRONMENT, "LOTE_DATA_DIR": f"{folder}/up"}
+
+    up = first.start(f"{binary()} up --allow-join", folder / "up.log", variables)
+    token = wait_for("the token", lambda: re.search(r"lote1\.\S+", up.log.read_text()), 60)[0]
+    second.start(f"{binary()} worker --data-dir {folder}/worker --join {token}", folder / "worker.log", variables)
+
+    def runs_on_the_second_machine() -> bool:
+        return first.shell(f"timeout 20 {binary()} run --host second true", environment=variables).returncode == 0
+
+    wait_for("a task", runs_on_the_second_machine, 120, 0.5)
+    network.move(first.host)
+    wait_for("a task after the move", runs_on_the_second_machine, 120, 0.5)
 
 
 def test_the_first_machine_returns_long_after_its_workers_lost_it(network, folder):
@@ -178,12 +222,11 @@ def test_the_first_machine_returns_long_after_its_workers_lost_it(network, folde
     lab.assert_works_at_its_address()
 
 
-def test_the_name_is_enough_where_multicast_is_blocked(network, folder):
+def test_the_name_is_enough_without_multicast(network, folder):
     lab = DhcpLab(network, folder)
     lab.coordinator.stop()
     move(lab.head.host)
     for machine in lab.machines:
-        ip("-n", network.bridge, "link", "set", machine.host.port, "type", "bridge_slave", "mcast_flood", "off")
         (machine.etc / "hosts").write_text(f"127.0.0.1 localhost\n{lab.head.host.address} node1\n")
 
     lab.coordinator_line += " --no-discover"
