@@ -10,6 +10,7 @@ use lote_client::{Client, is_transient};
 use lote_terminal::output::{OutputFormat, one_line, or_dash};
 use serde::Deserialize;
 use serde_json::Value;
+use std::collections::BTreeSet;
 use std::process::ExitCode;
 use std::time::Duration;
 
@@ -128,12 +129,16 @@ async fn print_events(
     output: OutputFormat,
     events: &[Value],
 ) -> anyhow::Result<()> {
+    // A deleted job has no label, and would be looked up again for each of its events.
+    let mut seen_jobs = BTreeSet::new();
     for event in events {
         match output {
             OutputFormat::Json => println!("{event}"),
             OutputFormat::Text => {
                 let event = DiagnosticEvent::deserialize(event)?;
-                labels::look_up(client, &event.properties.job_id).await;
+                if seen_jobs.insert(event.properties.job_id.clone()) {
+                    labels::look_up(client, &event.properties.job_id).await;
+                }
                 println!("{}", format_event(&event));
             }
         }

@@ -29,8 +29,8 @@ pub(super) async fn wait_for_named(
     wait_for_all(&client, &ids, common.output).await
 }
 
-/// Waits until none of the caller's jobs is unfinished. Jobs that are submitted in the meantime
-/// count too, even if they have ended before their turn.
+/// Waits until none of the caller's jobs is unfinished. Jobs and retries that are submitted in the
+/// meantime count too, even if they have ended before their turn.
 pub(super) async fn wait_for_own(common: &ClientOptions) -> anyhow::Result<ExitCode> {
     let client = client(common)?;
     let own = JobListFilter { mine: true, ..JobListFilter::default() };
@@ -68,6 +68,8 @@ async fn fetch_pending(
 ) -> anyhow::Result<Vec<JobSummary>> {
     let unfinished = JobListFilter { mine: true, ..JobListFilter::of(&UNFINISHED) };
     let (mut jobs, _) = fetch_newest(client, &unfinished, LISTED_JOBS_MAX).await?;
+    // The wait for a job includes the retries that it has so far.
+    jobs.retain(|job| !job.is_retry);
 
     let since = newest_at_start.and_then(|job| Timestamp::parse(job.created.as_deref()?));
     let recent = JobListFilter { mine: true, since: since.map(Since), ..JobListFilter::default() };
@@ -82,7 +84,7 @@ async fn fetch_pending(
 
     // A task that runs this command must not wait for its own job.
     let enclosing_job = std::env::var("AZ_BATCH_JOB_ID").ok();
-    jobs.retain(|job| !job.is_retry && Some(&job.job) != enclosing_job.as_ref());
+    jobs.retain(|job| Some(&job.job) != enclosing_job.as_ref());
     jobs.sort_by_key(|job| job.number);
     Ok(jobs)
 }
