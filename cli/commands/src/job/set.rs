@@ -212,7 +212,9 @@ async fn warning_about_variables(
 fn private_variables(settings: &Value) -> Vec<String> {
     let settings = settings.as_array().into_iter().flatten();
     let names = settings.filter_map(|setting| setting["name"].as_str());
-    let is_private = |name: &&str| !["HOME", "PATH"].contains(name) && !name.starts_with("LOTE_");
+    let is_private = |name: &&str| {
+        !["HOME", "PATH", "PYTHONUNBUFFERED"].contains(name) && !name.starts_with("LOTE_")
+    };
     names.filter(is_private).map(str::to_owned).collect()
 }
 
