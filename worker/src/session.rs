@@ -168,9 +168,10 @@ impl SessionTask {
                 tracing::warn!(
                     %peer, %error,
                     "no coordinator accepts this host; retrying. \
-                     If the coordinators' addresses changed, or `lote host list` no longer shows \
-                     this host, restart the worker once with --join, \
-                     a new token and the same data folder"
+                     Unless --no-discover is set, a coordinator that has moved is found within a \
+                     minute, by multicast or by its name. If it is not, or `lote host list` no \
+                     longer shows this host, restart the worker once with --join, a new token and \
+                     the same data folder"
                 );
             }
 
