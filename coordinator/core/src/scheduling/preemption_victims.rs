@@ -123,15 +123,11 @@ impl Occupancy {
 }
 
 impl PreemptionSet {
-    /// Ranks the preemption sets of several nodes, least harm first: by their
-    /// [severity](PreemptionSet::severity), and then by the age of the last victim.
+    /// Ranks the preemption sets of several nodes, least harm first: by the highest worth among the
+    /// victims, their number, and their age.
     pub fn harm(&self) -> impl Ord + use<> {
-        (self.severity(), self.victims.last().map(|last| Reverse(last.victim.started)))
-    }
-
-    /// The highest worth among the victims, and their number.
-    pub fn severity(&self) -> impl Ord + use<> {
-        self.victims.last().map(|last| (last.worth(), self.victims.len()))
+        let last = self.victims.last();
+        last.map(|last| (last.worth(), self.victims.len(), Reverse(last.victim.started)))
     }
 
     pub fn attempts(&self) -> impl Iterator<Item = AttemptRef> {

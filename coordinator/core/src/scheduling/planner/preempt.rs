@@ -79,12 +79,7 @@ impl<'a> ResourcePlanner<'a> {
         });
         let mut found: Vec<SitePreemption> =
             sites.filter_map(|site| self.find_site_preemption(entry, task, site)).collect();
-
-        // As for any start, prefer a machine with few GPUs, so that the large machines stay open to
-        // large jobs.
-        found.sort_by_key(|SitePreemption { site, preemption, .. }| {
-            (preemption.severity(), self.machines.node(*site).has.gpus, preemption.harm())
-        });
+        found.sort_by_key(|found| found.preemption.harm());
         let best = found.get(..task.machines.into())?;
 
         self.preempt(entry, best);

@@ -142,17 +142,6 @@ fn the_youngest_of_an_owner_s_borrowers_are_beyond_the_limit() {
 }
 
 #[test]
-fn among_equal_victims_a_job_takes_the_machine_with_fewer_gpus() {
-    let mut lab = Lab::new(&[size(8, 4), size(8, 2)]);
-    lab.submit("older", borrower("anna", 1).tasks(2));
-    lab.pass(1);
-    lab.submit("younger", borrower("anna", 1).tasks(4));
-    lab.pass(1);
-    lab.submit("training", ordinary("ben", 1));
-    assert_eq!(lab.hosts("training"), ["m1"]);
-}
-
-#[test]
 fn no_task_is_preempted_if_the_other_victims_are_enough() {
     let mut lab = Lab::new(&[size(16, 7)]);
     lab.submit("large", borrower("anna", 4));
