@@ -6,8 +6,8 @@ use crate::machine::clock::HostTime;
 use lote_types::model::Owner;
 use lote_types::protocol::host::TaskLaunch;
 
-/// How long a number applies at least. Within this time the leader sends tasks of the other users,
-/// and recalls the tasks that were held back.
+/// How long a number applies at least. Within this time the leader recalls the tasks that were held
+/// back.
 const NUMBER_VALID_MS: u64 = 5_000;
 
 /// The number in each owner's latest launch. The leader queues tasks of few users at a time, so a
@@ -41,7 +41,7 @@ pub(super) fn user_of(launch: &TaskLaunch) -> Option<&Owner> {
 }
 
 impl NodeMachine {
-    /// Drops old numbers once the node's attempts fit its slots. The leader recalls nothing from
+    /// Drops old numbers once the node's attempts fit its slots. A new leader recalls nothing from
     /// such a node, so a task that is held back would keep waiting beside an empty slot.
     pub(super) fn expire_owner_slots(&mut self, now: HostTime) {
         let attempt_count = self.queue.len() + self.running.len() + self.unacknowledged.len();

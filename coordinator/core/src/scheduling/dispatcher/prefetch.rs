@@ -69,6 +69,18 @@ fn candidates<'a>(
     waiting.iter().map(ready_tasks).collect()
 }
 
+fn have_one_owner(cluster: &Cluster, jobs: &[JobKey]) -> bool {
+    jobs.windows(2).all(|pair| cluster.person(pair[0]) == cluster.person(pair[1]))
+}
+
+/// The node's attempts that are not reported as started. On a recall, the node returns only those
+/// that really have not started.
+fn unstarted_attempts(cluster: &Cluster, node: NodeKey) -> Vec<AttemptRef> {
+    let unstarted =
+        cluster.attempts_on(node).filter(|assigned| !assigned.started && assigned.ending.is_none());
+    unstarted.map(|assigned| assigned.attempt).collect()
+}
+
 fn charge<'a>(
     order: &mut QueueOrder<'a>,
     cluster: &'a Cluster,
@@ -168,8 +180,7 @@ impl Dispatcher {
             return Vec::new();
         }
 
-        let has_one_owner =
-            waiting.windows(2).all(|jobs| cluster.person(jobs[0]) == cluster.person(jobs[1]));
+        let has_one_owner = have_one_owner(cluster, waiting);
         let open_slot_count = |node: NodeKey| {
             let dispatch_node = cluster.dispatch_node(node)?;
             let slots = dispatch_node.record.slots;
@@ -266,9 +277,19 @@ impl Dispatcher {
         waiting: &[JobKey],
         decisions: &mut Vec<DispatchDecision>,
     ) {
-        self.prefetched.retain(|node, _| {
-            self.in_flight_slots.contains_key(node)
-                || cluster.dispatch_node(*node).is_some_and(|node| excess_slots(&node) > 0)
+        self.prefetched.retain(|node, prefetched| {
+            let has_successors = self.in_flight_slots.contains_key(node)
+                || cluster.dispatch_node(*node).is_some_and(|node| excess_slots(&node) > 0);
+
+            // A node whose attempts fit its slots may still hold tasks back, because their owner
+            // may fill no further slot. The planner must decide who gets these slots.
+            if !has_successors && !have_one_owner(cluster, &prefetched.jobs) {
+                let attempts = unstarted_attempts(cluster, *node);
+                if !attempts.is_empty() {
+                    decisions.push(DispatchDecision::Recall { node: *node, attempts });
+                }
+            }
+            has_successors
         });
 
         // Keep polling while nodes hold prefetched tasks: no event signals that they have waited
@@ -291,12 +312,7 @@ impl Dispatcher {
                 continue;
             }
 
-            // Recall every attempt that is not reported as started. The node returns only the
-            // attempts that really have not started.
-            let unstarted = cluster
-                .attempts_on(*node)
-                .filter(|assigned| !assigned.started && assigned.ending.is_none());
-            let attempts: Vec<AttemptRef> = unstarted.map(|assigned| assigned.attempt).collect();
+            let attempts = unstarted_attempts(cluster, *node);
             if !attempts.is_empty()
                 && (blocks_other_job
                     || attempts.iter().any(|attempt| has_waited(now, cluster, *attempt)))

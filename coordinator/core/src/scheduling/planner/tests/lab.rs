@@ -232,6 +232,15 @@ impl Lab {
         self.queued.values().map(VecDeque::len).sum()
     }
 
+    /// Ends all running tasks after `ms`, and starts none of the tasks that wait on nodes.
+    pub fn end_all_and_hold_back(&mut self, ms: u64) {
+        self.w.pass_ms(ms);
+        for (_, node, attempt) in std::mem::take(&mut self.ends) {
+            self.w.exit(node, attempt, 0);
+        }
+        self.dispatch();
+    }
+
     /// Simulates a change of leader: reloads the state from the stored rows.
     pub fn fail_over(&mut self) {
         self.check();

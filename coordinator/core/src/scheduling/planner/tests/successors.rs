@@ -154,6 +154,18 @@ fn a_waiting_user_keeps_his_slots_although_all_his_tasks_on_the_node_have_starte
 }
 
 #[test]
+fn tasks_that_a_node_holds_back_return_although_they_fit_its_slots() {
+    let mut lab = lab_with_two_sweeps(size(1, 0), 5);
+    lab.ask_ahead(4);
+    lab.end_all_after(5);
+    assert_eq!(lab.successors(), 4);
+
+    lab.ask_ahead(0);
+    lab.end_all_and_hold_back(5);
+    assert_eq!((lab.successors(), lab.running("anna"), lab.running("ben")), (0, 2, 2));
+}
+
+#[test]
 fn an_older_worker_gets_successors_of_one_user_only() {
     for (second_owner, successors) in [("anna", 6), ("ben", 0)] {
         let mut lab = Lab::new(&[size(4, 0)]);
