@@ -168,6 +168,15 @@ impl Activity {
         self.changed.clear();
         self.has_large_save = false;
     }
+
+    /// Notes a round that was given up. It has waited for the open files that spoiled it, so the
+    /// next rounds need not.
+    pub fn on_spoiled_round(&mut self, culprits: &BTreeSet<Vec<u8>>) {
+        for (path, open) in &mut self.open {
+            open.was_open_in_round |= culprits.contains(path);
+        }
+        self.has_large_save = false;
+    }
 }
 
 impl OpenFile {
@@ -255,6 +264,14 @@ mod tests {
         activity.update([("model".into(), open(SMALL, 0))].into(), Duration::ZERO, |_| None);
         activity.on_round(|_| false);
         assert_eq!(round_at(&mut activity, 100, "model", |now| open(SMALL, now)), 160);
+    }
+
+    #[test]
+    fn an_open_file_that_spoiled_a_round_does_not_delay_the_next() {
+        let mut activity = Activity::default();
+        activity.update([("busy".into(), open(LARGE, 0))].into(), Duration::ZERO, |_| None);
+        activity.on_spoiled_round(&["busy".into()].into());
+        assert_eq!(round_at(&mut activity, 100, "busy", |now| open(LARGE, now)), 100);
     }
 
     #[test]

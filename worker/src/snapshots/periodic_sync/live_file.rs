@@ -30,7 +30,7 @@ impl LiveFile {
     pub fn copy_to(&self, mut output: &mut dyn Write) -> io::Result<EntryContent> {
         let mut file = self.open()?;
         let hashed_length = self.hashed.as_ref().map_or(0, EntryContent::length);
-        if hashed_length > self.found.len() {
+        if hashed_length > self.found.len() || !self.allows(&file.metadata()?) {
             return Err(self.spoiled());
         }
 

@@ -233,6 +233,8 @@ impl Rounds {
 
     /// Notes that a round was given up, and which files spoiled its last try.
     pub fn on_spoiled_round(&mut self, paths: &Paths) {
+        self.activity.on_spoiled_round(paths);
+
         let culprits: Paths =
             paths.iter().map(|path| self.inseparable_from(path).swap_remove(0)).collect();
         self.spoiled_rounds
