@@ -212,9 +212,9 @@ def test_a_lost_connection_does_not_end_the_shell(home, tmp_path, gate):
         terminal.sees("connected again")
         terminal.sees("<40>")
         terminal.type("~.")
-        terminal.sees("lote shell --attach lost")
+        job = terminal.sees(r"lote shell --attach (@\d+)`")[1]
         assert terminal.ends() == 0
-    with Terminal(home, "shell", "--attach", "lost") as terminal:
+    with Terminal(home, "shell", "--attach", job) as terminal:
         terminal.type("echo [$place]\r")
         terminal.sees(r"\[kept\]")
         terminal.process.kill()
@@ -238,7 +238,7 @@ def test_a_terminal_is_needed_and_other_jobs_have_none(home, tmp_path, gate):
     assert lote("job", "submit", "--id", "plain", "--", *gate.words)[0] == 0
     with Terminal(home, "shell", "--attach", "plain") as terminal:
         assert terminal.ends() == 1
-        assert "`lote job cat` shows what it writes" in terminal.shown
+        assert "`lote logs` shows what it writes" in terminal.shown
     lote("job", "cancel", "plain")
 
 

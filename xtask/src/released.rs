@@ -68,6 +68,13 @@ const JOB_LABELS_REASON: &str = "the console calls a job by its number and name"
 const WAITING_JOB_LABEL: (&str, &str) =
     ("test_console_usage.py::test_who_has_how_much_and_what_waits", JOB_LABELS_REASON);
 
+/// The reason for skipping tests that expect the long form of a hint in a terminal.
+const SHORT_HINTS_REASON: &str = "in a terminal, a hint has the short command and the job's number";
+const REATTACH_HINT: (&str, &str) =
+    ("test_shell.py::test_a_lost_connection_does_not_end_the_shell", SHORT_HINTS_REASON);
+const NO_TERMINAL_HINT: (&str, &str) =
+    ("test_shell.py::test_a_terminal_is_needed_and_other_jobs_have_none", SHORT_HINTS_REASON);
+
 const COUNT_OF_SERVICES: (&str, &str) = (
     "test_packages.py::test_the_debian_package",
     "the package has a fourth service, `lote-backup`",
@@ -142,6 +149,8 @@ const RELEASES: [ReleasedBuild; 5] = [
         is_before_task_users: false,
         skipped_tests: &[
             WAITING_JOB_LABEL,
+            REATTACH_HINT,
+            NO_TERMINAL_HINT,
             USELESS_PAUSE,
             (
                 "test_job_command.py::test_several_jobs_at_a_time",
@@ -177,6 +186,8 @@ const RELEASES: [ReleasedBuild; 5] = [
         is_before_task_users: false,
         skipped_tests: &[
             WAITING_JOB_LABEL,
+            REATTACH_HINT,
+            NO_TERMINAL_HINT,
             USELESS_PAUSE,
             (
                 "test_console_timeline.py::test_a_retry_waits_behind_an_estimate",
@@ -209,6 +220,8 @@ const RELEASES: [ReleasedBuild; 5] = [
         is_before_task_users: false,
         skipped_tests: &[
             WAITING_JOB_LABEL,
+            REATTACH_HINT,
+            NO_TERMINAL_HINT,
             USELESS_PAUSE,
             (
                 "test_packages_in_a_lab.py::\
