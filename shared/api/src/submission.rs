@@ -218,6 +218,23 @@ impl SubmissionTasks {
 }
 
 impl Submission {
+    /// The variable and value that make Python write its output at once.
+    pub const UNBUFFERED_PYTHON: (&str, &str) = ("PYTHONUNBUFFERED", "1");
+
+    /// Sets [`Submission::UNBUFFERED_PYTHON`] if the output goes to the task's log, unless the job
+    /// has that variable already. Python buffers its output to a file, and a task that is killed
+    /// loses the buffer. Slurm's jobs stay as they are on Slurm.
+    pub fn unbuffer_python(&mut self) {
+        let (name, value) = Submission::UNBUFFERED_PYTHON;
+        let is_redirected = self.has_output_per_entry
+            || self.process.output.as_ref().is_some_and(|output| output.stdout.is_some());
+        let uses_log = !is_redirected && self.terminal.is_none() && self.process.slurm.is_none();
+
+        if uses_log && self.environment.iter().all(|setting| setting.name != name) {
+            self.environment.push(EnvironmentSetting { name: name.into(), value: value.into() });
+        }
+    }
+
     /// The number of nodes on which each task runs.
     pub fn nodes(&self) -> u32 {
         self.process.slurm.as_ref().map_or(1, |slurm_options| slurm_options.nodes.max(1))

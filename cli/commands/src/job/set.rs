@@ -4,6 +4,7 @@ use anyhow::{Context, ensure};
 use lote_api::change_resources::{GpuRequest, NeedsChange, TaskNeeds};
 use lote_api::pools::may_idle_path;
 use lote_api::retry::JobRuns;
+use lote_api::submission::Submission;
 use lote_client::common_options::{ClientOptions, client};
 use lote_client::jobs::{change_resources, first_task, labels, latest_runs, reference};
 use lote_client::{Client, encode_segment, error_code, personal_queue};
@@ -212,9 +213,9 @@ async fn warning_about_variables(
 fn private_variables(settings: &Value) -> Vec<String> {
     let settings = settings.as_array().into_iter().flatten();
     let names = settings.filter_map(|setting| setting["name"].as_str());
-    let is_private = |name: &&str| {
-        !["HOME", "PATH", "PYTHONUNBUFFERED"].contains(name) && !name.starts_with("LOTE_")
-    };
+    let (unbuffered, _) = Submission::UNBUFFERED_PYTHON;
+    let is_private =
+        |name: &&str| !["HOME", "PATH", unbuffered].contains(name) && !name.starts_with("LOTE_");
     names.filter(is_private).map(str::to_owned).collect()
 }
 

@@ -166,13 +166,6 @@ impl PreparedJob {
 
         let mut environment = place.environment(&client.secret())?;
         script_variables::add(&mut environment, arguments, destination, &id)?;
-        let is_redirected =
-            has_output_per_entry || process.output.as_ref().is_some_and(|to| to.stdout.is_some());
-        if !is_redirected && arguments.batch.is_none() && arguments.terminal.is_none() {
-            // Python buffers its output to a file, and loses the buffer if the task is killed.
-            environment.entry("PYTHONUNBUFFERED".to_owned()).or_insert_with(|| "1".to_owned());
-        }
-
         let settings =
             environment.into_iter().map(|(name, value)| EnvironmentSetting { name, value });
         let (functions, environment) =
@@ -225,6 +218,7 @@ impl PreparedJob {
         if let Some(slurm) = &arguments.batch {
             slurm.apply_to(&mut submission);
         }
+        submission.unbuffer_python();
 
         let origin = FileOrigins::of(&program.files);
         if !program.files.is_empty() && !submission.dry_run {

@@ -3,6 +3,7 @@
 
 use super::new_job::{CopiedProcess, JobFormData, TaskValues};
 use crate::PageRequest;
+use lote_api::submission::Submission;
 use lote_coordinator::api::batch::errors::{Code, Error};
 use lote_coordinator::api::native::submission::input_and_store;
 use lote_coordinator::api::native::submission::specs::{ARRAY_INDEX_VARIABLE, ENTRY_VARIABLE};
@@ -119,11 +120,14 @@ impl OriginalJob {
 
         let (task_values, line) =
             self.array.or_else(|| infer_task_values(tasks)).ok_or(NotCopyable::Differ)?;
+        let is_default = |variable: &EnvironmentSetting| {
+            (variable.name.as_str(), variable.value.as_str()) == Submission::UNBUFFERED_PYTHON
+        };
         let variables = job
             .environment
             .iter()
             .chain(&first.environment)
-            .filter(|variable| !is_per_task(variable));
+            .filter(|variable| !is_per_task(variable) && !is_default(variable));
 
         Ok(JobFormData {
             id: String::new(),

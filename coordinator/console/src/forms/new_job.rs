@@ -157,7 +157,7 @@ impl JobFormData {
         };
 
         let variables = self.variables.iter().cloned();
-        Ok(Submission {
+        let mut submission = Submission {
             id: id.to_owned(),
             pool: self.pool.clone(),
             command: self.words.clone(),
@@ -176,6 +176,8 @@ impl JobFormData {
             time_limit_s: self.limit_s,
             retries: self.retries,
             ..Submission::default()
-        })
+        };
+        submission.unbuffer_python();
+        Ok(submission)
     }
 }

@@ -201,11 +201,12 @@ pub async fn read_log(
     number: u32,
     name: &str,
 ) -> Result<Vec<u8>, Error> {
-    let not_found = |reason: String| Error::new(Code::FileNotFound).because(reason);
     let record = AttemptRecord::from_log_name(name).ok_or(Code::FileNotFound)?;
     let attempts = list(engine, caller, job, task)?;
     let found = attempts.iter().find(|found| found.attempt.number == Some(number));
-    let found = found.ok_or_else(|| not_found(format!("No attempt {number} is known.")))?;
+    let found = found.ok_or_else(|| {
+        Error::new(Code::FileNotFound).because(format!("No attempt {number} is known."))
+    })?;
 
     // Sharing a job does not share the files in its owner's folders.
     if found.attempt.is_redirected {
@@ -215,12 +216,13 @@ pub async fn read_log(
         })?;
     }
 
-    match found.source.read(engine, hosts, record).await {
-        Ok(Some(log)) => Ok(log),
-        Ok(None) => Err(not_found(format!("The log of attempt {number} is no longer kept."))),
-        Err(reason) => Err(Error::new(Code::TaskFilesUnavailable)
-            .because(format!("The log of attempt {number} cannot be read, because {reason}."))),
-    }
+    let reason = match found.source.read(engine, hosts, record).await {
+        Ok(Some(log)) => return Ok(log),
+        Ok(None) => "it is no longer kept".to_owned(),
+        Err(reason) => reason,
+    };
+    Err(Error::new(Code::TaskFilesUnavailable)
+        .because(format!("The log of attempt {number} cannot be read, because {reason}.")))
 }
 
 impl LocatedAttempt {

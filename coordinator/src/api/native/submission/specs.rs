@@ -250,13 +250,18 @@ impl<'a> SubmissionSpecs<'a> {
         }
 
         let template = shell::join(command);
-        if template.contains('{') {
-            return Some(template);
+        match &self.submission.tasks {
+            SubmissionTasks::One => None,
+            SubmissionTasks::Numbers { .. } => template.contains("{}").then_some(template),
+            SubmissionTasks::List { entries, .. } => {
+                match entries.first()?.command.strip_prefix(command.as_slice()) {
+                    None => Some(template),
+                    Some([]) => None,
+                    // Without a placeholder, the inputs follow the command.
+                    Some(_) => Some(format!("{template} {{}}")),
+                }
+            }
         }
-
-        // Without a placeholder, the inputs of a list follow the command.
-        let SubmissionTasks::List { entries, .. } = &self.submission.tasks else { return None };
-        (entries.first()?.command != *command).then(|| format!("{template} {{}}"))
     }
 
     /// Builds one task. `variable` holds the task's own number or input line.
