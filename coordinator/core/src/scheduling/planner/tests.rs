@@ -41,7 +41,7 @@ fn a_large_job_starts_when_the_tasks_before_it_reach_their_limits() {
     lab.submit("large", Ask::of("ben", size(1, 4)).limit(1));
     assert_eq!(
         lab.why("large"),
-        "needs 1 core, 4 GPUs; no machine has that much free (at best 0 GPUs). m0 is reserved for \
+        "needs 1 core, 4 GPUs; the machine with the most room has 0 GPUs free. m0 is reserved for \
          it and will be free by 2023-11-14 22:23 UTC, when anna's job `d` has to end, unless a job \
          comes before it"
     );

@@ -276,7 +276,7 @@ mod tests {
         watch.check(&w.cluster).unwrap();
         assert_eq!(
             w.cluster.explain_task(second[1]).unwrap().to_string(),
-            "needs 1 core; no machine has that much free (at best 0 cores)"
+            "needs 1 core; the machine with the most room has 0 cores free"
         );
         assert_eq!(
             w.cluster.grant_of(first[0], None),

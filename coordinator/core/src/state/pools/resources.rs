@@ -593,7 +593,7 @@ mod tests {
         assert_eq!(w.assign(node, &tasks).len(), 2);
         assert_eq!(
             why(&w, tasks[2]),
-            "needs 3 GiB of memory; no machine has that much free (at best 2.2 GiB of memory)"
+            "needs 3 GiB of memory; the machine with the most room has 2.2 GiB of memory free"
         );
         // A job without a request takes only slots.
         w.job("free", "p");

@@ -293,7 +293,7 @@ impl fmt::Display for WaitReason {
             WaitReason::MachineBusy { needs, free } => {
                 write!(
                     f,
-                    "needs {needs}; no machine has that much free (at best {})",
+                    "needs {needs}; the machine with the most room has {} free",
                     free.short_of(needs)
                 )
             }
