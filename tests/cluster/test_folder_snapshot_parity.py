@@ -73,7 +73,8 @@ READ_STUDY = (
     '[shutil.copy(name, place.name) for name in ("study.db", "study.db-wal")]; '
     'sqlite3.connect(place.name + "/study.db").execute("select * from trials")'
 )
-CHECKPOINTS = "for n in 800 900 1000; do mkdir -p ck/$n; echo $n >ck/$n/w; touch -d @$((1700000000 + n)) ck/$n; done"
+#: The newest one is neither the first nor the last by name.
+CHECKPOINTS = "for n in 100 900 1000; do mkdir -p ck/$n; echo $n >ck/$n/w; touch -d @$((1700000000 + n)) ck/$n; done"
 KEEP_NEWEST = "cd ck; ls -t | tail -n +2 | xargs rm -r"
 VERSION = "n=0; until mkdir v$n; do n=$((n + 1)); done; echo lr$0 | tee v$n/settings >v$n/$0.ckpt"
 SIDE_BY_SIDE = "[ $(ls v0/*.ckpt | wc -l) = 3 ]"
@@ -126,7 +127,7 @@ SCENARIOS = {
     "newest-link": Scenario(
         "ln -s x a; ln -s x b; touch -hd @2 a; touch -hd @1 b; run 'ln -s x c; touch -hd @3 c; ls -t a b c >order'"
     ),
-    "old-folder-stays-old": Scenario(f"{CHECKPOINTS}; run 'echo more >>ck/800/w'"),
+    "old-folder-stays-old": Scenario(f"{CHECKPOINTS}; run 'echo more >>ck/100/w'"),
     # Jobs that build on each other.
     "chain-rotates": Scenario(chain(CHECKPOINTS, KEEP_NEWEST, "cat ck/*/w >resumed"), check="grep -x 1000 resumed"),
     "chain-renames": Scenario(
