@@ -82,11 +82,17 @@ pub async fn main(arguments: &CatArguments) -> anyhow::Result<()> {
     let job = &arguments.job;
     let task = arguments.task.as_deref().unwrap_or("1");
     let run = latest_runs::find_latest_run(&client, job, task).await?;
+
+    // The note follows the log, where the reader looks first, unless the log has no end yet.
+    let is_latest_log = arguments.attempt.is_none() && arguments.file.is_none();
+    if is_latest_log && arguments.follow {
+        report_earlier_attempts(&client, arguments, task).await;
+    }
     let printed = TaskOutputSource { arguments, run: &run, task }
         .print(&client, &mut std::io::stdout())
         .await;
 
-    if arguments.attempt.is_none() && arguments.file.is_none() {
+    if is_latest_log && !arguments.follow {
         report_earlier_attempts(&client, arguments, task).await;
     }
 
