@@ -10,7 +10,7 @@ Usage: lote COMMAND [OPTIONS]
   up --detach   Start a queue on this machine, which stays when you log out
   submit        Queue a command, once or for each input
   run           Run one command, and print its output
-  queue         List the jobs; --watch keeps the list up to date
+  queue         List the jobs, or watch them
   logs          Print the output of a job
   show          Show the state of a job, and why it waits or failed
   wait          Wait for jobs to end
