@@ -7,7 +7,8 @@
 //! 4. All files are listed. Any other file must have been unchanged since the moment, and one that
 //!    was created after the moment is left out.
 //!
-//! A file that breaks one of these conditions [spoils](Spoiled) the capture.
+//! A file that breaks one of these conditions [spoils](Spoiled) the capture. A name that
+//! appears after the look before the capture, and is gone before step 4, is not noticed.
 
 use super::live_file::{LiveFile, Spoiled};
 use super::named_files::{FileStamp, NamedFiles, Sightings, changed_ns};

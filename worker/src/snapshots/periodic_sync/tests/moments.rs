@@ -1,7 +1,8 @@
 //! Every round is a state that the folder really had, although a thread keeps changing the folder.
 //!
 //! The seed fixes the thread's steps, but not the instants at which rounds meet them. A state is
-//! the folder after any one system call of the thread, except while a file is half rewritten.
+//! the folder after any one system call of the thread, except while a file is half rewritten. A
+//! round may lack a name that the thread both created and removed during the capture.
 
 use super::TestRounds;
 use crate::snapshots::periodic_sync::live_file::Spoiled;
@@ -10,10 +11,13 @@ use crate::snapshots::tests::files;
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom;
 use rand::{Rng, SeedableRng};
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::fs::{self, File};
 use std::io::Write;
+use std::ops::Range;
 use std::path::PathBuf;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::thread;
 use std::time::Duration;
 
@@ -24,6 +28,15 @@ const STATE_FILES: [&str; 2] = ["runs/m.state", "runs/z/a.state"];
 /// The folder keeps this many numbered files, as a task does that rotates its checkpoints.
 const NUMBERED_MAX: usize = 5;
 
+/// The content of each file.
+type State = BTreeMap<String, String>;
+
+struct StoredRound {
+    files: State,
+    /// The numbers of the states that the folder may have had during the capture.
+    during: Range<usize>,
+}
+
 struct Task {
     root: PathBuf,
     random: StdRng,
@@ -31,9 +44,10 @@ struct Task {
     counter: u64,
     logs: BTreeMap<&'static str, File>,
     numbered: Vec<String>,
-    contents: BTreeMap<String, String>,
-    /// All states so far, in the form of [`files`].
-    states: BTreeSet<String>,
+    contents: State,
+    states: Vec<State>,
+    /// The length of `states`, for the thread that takes the rounds.
+    state_count: Arc<AtomicUsize>,
 }
 
 impl Task {
@@ -47,18 +61,31 @@ impl Task {
             logs: logs.into(),
             numbered: Vec::new(),
             contents: LOGS.map(|path| (path.to_owned(), String::new())).into(),
-            states: BTreeSet::new(),
+            states: Vec::new(),
+            state_count: Arc::default(),
         };
 
         STATE_FILES.iter().for_each(|path| task.replace(path));
-        task.states.clear();
-        task.note_state();
         task
     }
 
     fn note_state(&mut self) {
-        let shown = self.contents.iter().map(|(path, text)| format!("{path}={text}"));
-        self.states.insert(shown.collect::<Vec<_>>().join(" "));
+        self.states.push(self.contents.clone());
+        self.state_count.store(self.states.len(), Ordering::SeqCst);
+    }
+
+    fn has_had(&self, round: &StoredRound) -> bool {
+        let states = &self.states[round.during.start..round.during.end.min(self.states.len())];
+        let is_transient = |path: &String| {
+            !states[0].contains_key(path) && !states[states.len() - 1].contains_key(path)
+        };
+
+        states.iter().any(|state| {
+            let expected = state
+                .iter()
+                .filter(|(path, _)| round.files.contains_key(*path) || !is_transient(path));
+            expected.eq(&round.files)
+        })
     }
 
     fn next_text(&mut self) -> String {
@@ -138,14 +165,18 @@ impl Task {
     }
 }
 
-/// Returns the files of the rounds that were stored, and the number of spoiled tries.
-fn take_rounds(test: &mut TestRounds) -> (Vec<String>, usize) {
+/// Returns the rounds that were stored, and the number of spoiled tries.
+fn take_rounds(test: &mut TestRounds, state_count: &AtomicUsize) -> (Vec<StoredRound>, usize) {
     let mut stored = Vec::new();
     let mut spoiled_count = 0;
     while stored.len() < ROUNDS_PER_SEED {
+        let first_state = state_count.load(Ordering::SeqCst) - 1;
         match test.step() {
             Ok(RoundStep::Store(prepared)) => {
-                stored.push(files(&prepared.changes));
+                // The task notes a state only after the system call that makes it.
+                let during = first_state..state_count.load(Ordering::SeqCst) + 1;
+                stored.push(StoredRound { files: parse(&files(&prepared.changes)), during });
+
                 test.store(prepared).unwrap();
                 // Otherwise a file that was open in this round may be torn in the next.
                 test.restart_worker();
@@ -162,6 +193,11 @@ fn take_rounds(test: &mut TestRounds) -> (Vec<String>, usize) {
     (stored, spoiled_count)
 }
 
+fn parse(shown: &str) -> State {
+    let files = shown.split(' ').map(|file| file.split_once('=').unwrap());
+    files.map(|(path, text)| (path.to_owned(), text.to_owned())).collect()
+}
+
 #[test]
 fn every_round_is_a_state_that_the_folder_had() {
     let mut spoiled_count = 0;
@@ -170,8 +206,9 @@ fn every_round_is_a_state_that_the_folder_had() {
         let mut task = Task::new(test.test.stage.upper(0), seed);
         test.round();
 
+        let state_count = Arc::clone(&task.state_count);
         let (stored, spoiled) = thread::scope(|scope| {
-            let rounds = scope.spawn(|| take_rounds(&mut test));
+            let rounds = scope.spawn(|| take_rounds(&mut test, &state_count));
             while !rounds.is_finished() {
                 task.step();
             }
@@ -180,7 +217,7 @@ fn every_round_is_a_state_that_the_folder_had() {
 
         spoiled_count += spoiled;
         for round in stored {
-            assert!(task.states.contains(&round), "seed {seed}: the folder never had {round}");
+            assert!(task.has_had(&round), "seed {seed}: the folder never had {:?}", round.files);
         }
     }
     assert!(spoiled_count > 0, "the thread never disturbed a round");
