@@ -110,7 +110,7 @@ def test_a_machine_with_both_has_one_name_and_each_command_means_the_right_one(m
     folder = ["--data-dir", str(members.data("c1"))]
     members.start("w", "worker", "--data-dir", str(members.data("w")), "--name", "c1", "--join", members.token())
     listed = lambda: {member["role"]: member for member in members.operate("host", "list")["members"]}  # noqa: E731
-    worker = wait_for("the worker", lambda: listed().get("worker"), 60)
+    wait_for("the worker", lambda: listed().get("worker"), 60)
     wait_for("its session", lambda: listed()["worker"]["state"] == "joined", 60)
     assert "`lote host resume c1 --data-dir" in members.ok("host", "drain", "c1", "--wait", *folder)
     assert listed()["worker"]["state"] == "drained"
@@ -119,7 +119,7 @@ def test_a_machine_with_both_has_one_name_and_each_command_means_the_right_one(m
     # Either could be removed: it says what each is, and the command as it has to be typed.
     code, said = members.run("host", "remove", "c1", *folder)
     assert code != 0 and "  coordinator, a member since" in said, said
-    command = next(line for line in said.splitlines() if worker["peer"] in line)
+    command = next(line for line in said.splitlines() if "worker/c1" in line)
     members.ok(*shlex.split(command)[1:])
     assert set(listed()) == {"coordinator"}
 

@@ -177,7 +177,7 @@ def test_a_large_retry_is_held_and_cancelled_by_the_name_of_its_job(own, lote, g
     assert read(own, "/jobs/large-retry-1/tasks/2999")["commandLine"] == gate.wait
     assert lote("job", "retry", "large")[1] == "no task of large failed\n"
     assert lote("job", "hold", "large")[0] == 0
-    assert listed(lote)["large"] == "held"
+    assert "running, rest held" in lote("job", "list")[1]
     assert lote("job", "cancel", "large")[1] == "job large ends\n"
     wait_for("its end", lambda: listed(lote)["large"] == "cancelled")
 

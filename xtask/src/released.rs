@@ -63,6 +63,16 @@ const USELESS_PAUSE: (&str, &str) = (
     "a job whose tasks have all started has no Pause button",
 );
 
+const HELD_WHILE_RUNNING: (&str, &str) = (
+    "test_retry.py::test_a_large_retry_is_held_and_cancelled_by_the_name_of_its_job",
+    "a job whose tasks still run is not shown as held",
+);
+
+const PEER_ID_IN_HINT: (&str, &str) = (
+    "test_join.py::test_a_machine_with_both_has_one_name_and_each_command_means_the_right_one",
+    "the error for an ambiguous name suggests `worker/NAME` instead of a peer id",
+);
+
 /// The reason for skipping tests that expect the console to call a job by its id.
 const JOB_LABELS_REASON: &str = "the console calls a job by its number and name";
 const WAITING_JOB_LABEL: (&str, &str) =
@@ -148,6 +158,7 @@ const RELEASES: [ReleasedBuild; 5] = [
         commit: "8974e15",
         is_before_task_users: false,
         skipped_tests: &[
+            PEER_ID_IN_HINT,
             WAITING_JOB_LABEL,
             REATTACH_HINT,
             NO_TERMINAL_HINT,
@@ -185,6 +196,8 @@ const RELEASES: [ReleasedBuild; 5] = [
         commit: "7732dae",
         is_before_task_users: false,
         skipped_tests: &[
+            HELD_WHILE_RUNNING,
+            PEER_ID_IN_HINT,
             WAITING_JOB_LABEL,
             REATTACH_HINT,
             NO_TERMINAL_HINT,
@@ -219,6 +232,8 @@ const RELEASES: [ReleasedBuild; 5] = [
         commit: "5a9d32bd",
         is_before_task_users: false,
         skipped_tests: &[
+            HELD_WHILE_RUNNING,
+            PEER_ID_IN_HINT,
             WAITING_JOB_LABEL,
             REATTACH_HINT,
             NO_TERMINAL_HINT,

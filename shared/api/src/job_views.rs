@@ -315,6 +315,17 @@ impl JobStatus {
         JobStatus::TimedOut,
     ];
 
+    /// Whether a filter for the `wanted` statuses selects a job with this status and `state`. A
+    /// held job whose tasks still run counts both as running and as held.
+    pub fn is_selected(self, state: JobState, wanted: &[JobStatus]) -> bool {
+        let is_held_while_running =
+            self == JobStatus::Running && matches!(state, JobState::Disabled | JobState::Disabling);
+
+        wanted.is_empty()
+            || wanted.contains(&self)
+            || (is_held_while_running && wanted.contains(&JobStatus::Disabled))
+    }
+
     /// The human-readable name of the state.
     pub fn word(self) -> &'static str {
         if self == JobStatus::Disabled { "held" } else { self.as_str() }

@@ -119,8 +119,10 @@ impl JobListFilter {
     fn matches(&self, job: &JobSummary) -> bool {
         let name = self.name.as_deref().unwrap_or_default().to_lowercase();
         let created = job.created.as_deref().and_then(Timestamp::parse).unwrap_or_default();
-        (self.standing.is_empty()
-            || self.standing.iter().any(|status| job.standing == Some((*status).into())))
+        let status = job.standing.as_ref().and_then(|status| status.known());
+        let state = job.state.known().unwrap_or_default();
+
+        status.map_or(self.standing.is_empty(), |status| status.is_selected(state, &self.standing))
             && self.since.is_none_or(|Since(since)| created >= since)
             && job.job.to_lowercase().contains(&name)
     }

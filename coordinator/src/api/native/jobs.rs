@@ -64,6 +64,12 @@ pub fn job_status(cluster: &Cluster, job: &JobRecord) -> JobStatus {
     .status()
 }
 
+/// Whether the job passes a filter for the `wanted` statuses. Every job passes an empty filter.
+pub(super) fn has_status(cluster: &Cluster, job: &JobRecord, wanted: &[JobStatus]) -> bool {
+    wanted.is_empty()
+        || job_status(cluster, job).is_selected(cluster.with_retries(job).state, wanted)
+}
+
 /// Whether tasks of the job run, while a hold keeps the others from starting.
 pub fn is_rest_held(cluster: &Cluster, job: &JobRecord) -> bool {
     let job = &*cluster.with_retries(job);
@@ -270,7 +276,7 @@ impl JobsQueryFilter {
             && self.ended_before.is_none_or(has_ended_before)
             && self.owner.as_ref().is_none_or(|owner| owner.as_deref() == cluster.owner(job.key))
             && (self.name.is_empty() || matches_name())
-            && (self.statuses.is_empty() || self.statuses.contains(&job_status(cluster, job)))
+            && has_status(cluster, job, &self.statuses)
     }
 }
 

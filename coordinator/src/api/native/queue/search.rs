@@ -4,7 +4,7 @@
 //! search therefore moves to a place that the search has yet to reach, and is not missed.
 
 use crate::api::batch::BatchCaller;
-use crate::api::native::jobs::job_status;
+use crate::api::native::jobs::has_status;
 use crate::engine::Engine;
 use lote_api::job_filter::{JobCursor, QueueFilter};
 use lote_core::state;
@@ -169,5 +169,5 @@ fn matches_filter(
             || filter.pools.iter().any(|pool| pool == job.spec.pool.as_str()))
         && (filter.users.is_empty() || matches_user())
         && (filter.names.is_empty() || matches_name())
-        && (filter.states.is_empty() || filter.states.contains(&job_status(cluster, job)))
+        && has_status(cluster, job, &filter.states)
 }
