@@ -13,9 +13,12 @@ from pathlib import Path
 
 import pytest
 from lote_cluster import wait_for
+from manual import lines_of
 from test_workstation import QUEUE, Desk
 
 pytestmark = [pytest.mark.once, pytest.mark.skipif(os.geteuid() != 0, reason="makes a machine out of namespaces")]
+
+SSHD = "/usr/sbin/sshd"
 
 
 @contextmanager
@@ -133,6 +136,37 @@ def test_a_missing_program_gets_a_warning(ann):
     assert "warning" not in ann("lote submit --hold true")
 
 
+@pytest.mark.skipif(not Path(SSHD).exists(), reason="needs an SSH server")
+def test_a_laptop_uses_the_queue_through_ssh():
+    with new_desk() as ann:
+        ann.as_root(f"""
+            ip netns add laptop; ip link add cable type veth peer name cable netns laptop
+            ip address add 10.0.0.1/24 dev cable; ip link set cable up
+            ip -n laptop address add 10.0.0.2/24 dev cable; ip -n laptop link set cable up; ip -n laptop link set lo up
+            install -d -o {ann.user} /run/keys
+        """)
+        ann(f"""
+            lote up --detach
+            ssh-keygen -q -t ed25519 -N '' -f /run/keys/key
+            {SSHD} -f /dev/null -p 2222 -h /run/keys/key -o AuthorizedKeysFile=/run/keys/key.pub \\
+                -o StrictModes=no -o PidFile=none -o 'Subsystem sftp internal-sftp'
+        """)
+
+        settings = "HostName 10.0.0.1\\nPort 2222\\nIdentityFile /run/keys/key\\nStrictHostKeyChecking no\\n"
+        steps = [
+            f"mkdir ~/.ssh; printf '{settings}' >~/.ssh/config",
+            """echo 'open("model", "w").write(__import__("socket").gethostname())' >train.py""",
+            # The tunnel stays in the background, and would keep the test's pipe open.
+            "exec >~/log 2>&1",
+            *lines_of("docs/workstation.md", "ssh -fN"),
+            "lote wait @last; cp model /run/keys/",
+        ]
+        as_ann = ann.as_ann("\n".join(steps))
+        boot = f"hostname laptop; mount -t tmpfs -o uid={ann.user} none {ann.home}; {as_ann} || cat {ann.home}/log"
+        assert ann.as_root(f"ip netns exec laptop unshare --uts sh -ec {shlex.quote(boot)}") == ""
+        assert ann("cat /run/keys/model") == "desk"
+
+
 def test_nine_tasks_share_two_cards(gate, second_gate):
     def cards() -> Counter[str]:
         """How many tasks have started on each card."""
@@ -154,7 +188,8 @@ def test_nine_tasks_share_two_cards(gate, second_gate):
         ann(f"kill -KILL {process}; tail --pid {process} -f /dev/null; lote up --detach")
         second_gate.open()
         wait_for("the seventh task", lambda: cards().total() == 7)
-        assert cards()[ann("cat card-2")] == 4 and show(ann, "fit")["withRetries"]["active"] == 2
+        assert cards()[ann("cat card-2")] == 4
+        wait_for("two tasks to be left", lambda: show(ann, "fit")["withRetries"]["active"] == 2)
 
         gate.open()
         ann("lote job wait fit")
