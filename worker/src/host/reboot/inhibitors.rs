@@ -7,8 +7,8 @@ use std::path::Path;
 use std::time::Duration;
 use tokio::process::Command;
 
-/// Exists if the machine has systemd-logind, which keeps the inhibitors.
-const LOGIND_DIR: &str = "/run/systemd/seats";
+/// These exist while systemd and D-Bus run. Without either, no program can hold an inhibitor.
+const PREREQUISITES: [&str; 2] = ["/run/systemd/system", "/run/dbus/system_bus_socket"];
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The answer of `ListInhibitors`, as `busctl` prints it.
@@ -31,7 +31,7 @@ struct Inhibitor {
 
 /// Fails with the reason if the machine must not reboot, or if that cannot be found out.
 pub(super) async fn check() -> Result<(), String> {
-    if !Path::new(LOGIND_DIR).exists() {
+    if !PREREQUISITES.iter().all(|path| Path::new(path).exists()) {
         return Ok(());
     }
 
