@@ -146,7 +146,7 @@ def test_a_laptop_uses_the_queue_through_ssh():
             install -d -o {ann.user} /run/keys
         """)
         ann(f"""
-            lote up --detach
+            lote up --detach; lote run true
             ssh-keygen -q -t ed25519 -N '' -f /run/keys/key
             {SSHD} -f /dev/null -p 2222 -h /run/keys/key -o AuthorizedKeysFile=/run/keys/key.pub \\
                 -o StrictModes=no -o PidFile=none -o 'Subsystem sftp internal-sftp'
@@ -155,6 +155,7 @@ def test_a_laptop_uses_the_queue_through_ssh():
         settings = "HostName 10.0.0.1\\nPort 2222\\nIdentityFile /run/keys/key\\nStrictHostKeyChecking no\\n"
         steps = [
             f"mkdir ~/.ssh; printf '{settings}' >~/.ssh/config",
+            "mkdir ~/paper; cd ~/paper",
             """echo 'open("model", "w").write(__import__("socket").gethostname())' >train.py""",
             # The tunnel stays in the background, and would keep the test's pipe open.
             "exec >~/log 2>&1",
