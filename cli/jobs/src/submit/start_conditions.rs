@@ -168,7 +168,7 @@ mod tests {
                 "--after a/7:any",
             ),
             ("a", "a: deleted", "the job `a` was deleted", "leave out"),
-            ("a", "", "a job that this one was to wait for", "lote job list"),
+            ("a", "", "a job in --after has already ended", "lote queue"),
         ] {
             let said = refusal_message(&after(dependencies), told);
             assert!(said.starts_with(begins) && said.contains(next), "{said}");

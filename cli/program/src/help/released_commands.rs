@@ -137,7 +137,7 @@ fn all_commands_of_the_releases_are_understood() {
     for (line, lack) in [
         ("lote job sumbit:", "there is no `sumbit`"),
         ("lote job wait <JOB> <TASK>:", "takes other arguments"),
-        ("lote job wait:", "takes other arguments"),
+        ("lote job delete:", "takes other arguments"),
         ("lote job wait <JOB>: --never", "there is no --never"),
         ("lote job list: --output=text,xml", "--output takes other values"),
         ("lote job submit -- <COMMAND>...: --pool= --wait=", "--wait takes other values"),
