@@ -51,8 +51,7 @@ def test_a_copy_of_the_settings_is_enough(cluster, tmp_path):
     (cluster.data_dir / "ca.pem").touch()
     (cluster.data_dir / "trust.pem").touch()
     lines = [
-        line.replace("'node1:/var/lib/lote/coordinator/{", f"{cluster.data_dir}/{{").replace("}'", "}")
-        .replace("scp ", "cp ").replace("/var/lib/lote/coordinator", str(cluster.data_dir))
+        line.replace("scp node1:", "cp ").replace("/var/lib/lote/coordinator", str(cluster.data_dir))
         for line in lines_of("docs/remote.md", "scp ")
     ]  # fmt: skip
     assert typed(tmp_path, cluster, [*lines, 'echo "$LOTE_DATA_DIR"']).startswith("OK\n")
