@@ -5,7 +5,7 @@ use crate::saved_membership;
 use serde::{Deserialize, Serialize};
 
 pub(crate) const VARIABLE: &str = "LOTE_DISCOVER";
-const MACHINE_FILE: &str = "machine.json";
+const MACHINE_FILE: &str = "discovery.json";
 
 /// The operator's choice; `None` leaves discovery at its default, which is on. `discover` is the
 /// value of the flag, or else of [`VARIABLE`].

@@ -7,7 +7,11 @@
 //!            account.json    name and key of the account, made once
 //!            lote.env        endpoints and keys while it runs
 //!            joinable.json   id, authority and port, once started with --allow-join
+//!            addresses.json  the addresses that the coordinator has chosen for itself
+//!            discovery.json  the machine on which the coordinator may announce itself
 //!            personal.json   the settings of a cluster that `lote up --detach` has created
+//!            options.json    the options that such a personal queue remembers
+//!            machine.json    the machine on which it last started, to find it after a rename
 //!            process.json    the process of the latest `lote up`, for `lote down`
 //!            lote.pid        the id of that process, for systemd
 //!            lote.log        the log of `lote up --detach`;
