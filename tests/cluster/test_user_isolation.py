@@ -137,7 +137,7 @@ def test_people_see_what_their_gpus_do(lab, gate):
     assert lab.ok("ben", "lote job wait next >&2; lote job cat next") == "1\n"
     wait_for("the figures", lambda: "% load" in lab.ok("anna", "lote inspect job train"))
     ended = lab.ok("anna", "script -qec 'lote job wait train' /dev/null")
-    assert "job train asked for" in ended and "1 GPU; used" in ended, ended
+    assert "job @1 train asked for" in ended and "1 GPU; used" in ended, ended
 
 
 def test_reserved_cores_and_temporary_files_are_a_tasks_own(lab, gate, second_gate):
