@@ -11,7 +11,7 @@ pub const PATH: &str = "/lote/job-names";
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub struct JobMatches {
-    /// The job whose id is the word, whoever owns it.
+    /// The job whose id is the word. It may belong to any user.
     pub by_id: Option<JobSummary>,
     /// If no job has that id, some of the caller's own jobs with that name, the newest first.
     pub by_name: Vec<JobSummary>,

@@ -69,7 +69,7 @@ pub(super) async fn run(
     }
 }
 
-/// Waits for the next refresh and fetches it. After a failure it connects anew, because a queue
+/// Waits for the next refresh and fetches it. After a failure it reconnects, because a queue
 /// that has restarted may have another port.
 async fn refresh(
     common: &ClientOptions,

@@ -190,7 +190,7 @@ impl Dispatcher {
                 .min(*self.requested_slots.get(&node)?)
                 .saturating_sub(held_slots);
 
-            // An older worker gives each free slot to the next task, whoever owns it.
+            // An older worker gives each free slot to the next task, regardless of its owner.
             let keeps_fair_share = has_one_owner
                 || cluster.host_speaks(dispatch_node.record.host, OWNER_SLOTS_PROTOCOL);
 
