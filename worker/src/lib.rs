@@ -156,6 +156,8 @@ pub struct WorkerConfig {
     pub reserved_disk_bytes: u64,
     /// The maximum size of the chunk cache; `None` = [`transfer::cache::default_size`].
     pub cache_bytes: Option<u64>,
+    /// A folder of chunks that outlives this worker, and that other workers may share.
+    pub chunk_folder: Option<transfer::chunk_folder::ChunkFolderConfig>,
     /// The directory to which task logs are copied before their task or node is deleted; see
     /// [`node_files::kept_logs`].
     pub kept_logs: Option<PathBuf>,

@@ -5,6 +5,7 @@
 //! here ever holds a whole file.
 
 pub mod cache;
+pub mod chunk_folder;
 pub mod cluster_store;
 pub mod http;
 pub mod swarm;

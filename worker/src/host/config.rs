@@ -47,6 +47,7 @@ impl WorkerConfig {
             login_port: None,
             reserved_disk_bytes: 0,
             cache_bytes: None,
+            chunk_folder: None,
             kept_logs: None,
             hooks: Default::default(),
         }
