@@ -25,6 +25,7 @@ pub mod partitions;
 pub mod people;
 pub mod pools;
 mod released_paths;
+pub mod remotes;
 pub mod resource_usage;
 pub mod retry;
 pub mod running_tasks;
