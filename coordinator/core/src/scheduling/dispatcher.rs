@@ -405,15 +405,15 @@ impl Dispatcher {
         }
         self.last_resync = Some(now);
 
-        let batch = (Bound::Excluded(self.resync_cursor), Bound::Unbounded);
+        let after_cursor = (Bound::Excluded(self.resync_cursor), Bound::Unbounded);
         let batch: Vec<NodeKey> = self
             .requested_slots
-            .range(batch)
+            .range(after_cursor)
+            .chain(self.requested_slots.range(..=self.resync_cursor))
             .map(|(node, _)| *node)
             .take(RESYNC_BATCH_SIZE)
             .collect();
-        self.resync_cursor =
-            batch.last().copied().filter(|_| batch.len() == RESYNC_BATCH_SIZE).unwrap_or_default();
+        self.resync_cursor = batch.last().copied().unwrap_or_default();
         self.dirty_nodes.extend(batch);
     }
 

@@ -561,6 +561,25 @@ fn a_lost_hint_is_made_good_within_a_second() {
 }
 
 #[test]
+fn every_periodic_recheck_covers_a_full_batch_of_nodes() {
+    for nodes in [1, RESYNC_BATCH_SIZE, RESYNC_BATCH_SIZE + 1, 2 * RESYNC_BATCH_SIZE] {
+        let mut dispatcher = Dispatcher::new(PoolKey(1));
+        dispatcher.requested_slots.extend((1..).map(|key| (NodeKey(key), 1)).take(nodes));
+
+        let mut now = Timestamp(0);
+        let mut covered = BTreeSet::new();
+        for _ in 0..2 {
+            dispatcher.resync(now);
+            assert_eq!(dispatcher.dirty_nodes.len(), nodes.min(RESYNC_BATCH_SIZE), "{nodes} nodes");
+            covered.append(&mut dispatcher.dirty_nodes);
+            now = now.plus_ms(RESYNC_INTERVAL_MS);
+        }
+
+        assert_eq!(covered.len(), nodes);
+    }
+}
+
+#[test]
 fn chunks_are_bounded_and_a_step_costs_what_it_decides() {
     let mut rig = Rig::new(4, 64, |_| ());
     rig.w.job("wide", "p");
