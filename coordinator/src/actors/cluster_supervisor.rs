@@ -6,14 +6,17 @@
 //! minute the back-off is the full 30 s, and the status shows the reason. A group that does not
 //! answer a progress check for [`STUCK_MS`] is blocking its arbiter's thread. A thread cannot be
 //! killed, so the supervisor abandons that arbiter and moves all its groups to a new one.
+//!
+//! The supervisor also tells each group what has changed in its pool. Only one such message per
+//! group is in flight, and later changes are collected for the next. So a busy group neither loses
+//! a change nor delays other pools.
 
 use super::faults::Faults;
 use super::host_registry::{AttachGroup, Reallocate, Recall};
 use super::input_locator::InputLocator;
 use super::panic_guard::{ActorStep, GroupFailed, PanicGuard, signal};
 use super::pool_actor::{
-    DispatcherStatus, PoolActor, PoolActorDependencies, PoolNotification, ProgressCheck,
-    StopPoolActor,
+    DispatcherStatus, PoolActor, PoolActorDependencies, PoolChanges, ProgressCheck, StopPoolActor,
 };
 use crate::clock;
 use crate::engine::Engine;
@@ -23,7 +26,7 @@ use actix::{
 };
 use lote_core::state::StateEvent;
 use lote_types::model::PoolKey;
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -77,6 +80,10 @@ struct SupervisedPool {
     /// The address of the pool's actor; `None` during the back-off before a restart.
     address: Option<Addr<PoolActor>>,
     arbiter: usize,
+    /// The changes that have not been sent to the pool's actor yet.
+    unsent_changes: Option<PoolChanges>,
+    /// Whether the pool's actor has yet to handle the changes that were last sent to it.
+    has_changes_in_flight: bool,
     checked_ms: u64,
     answered_ms: u64,
     restarts_ms: VecDeque<u64>,
@@ -109,37 +116,50 @@ impl ClusterSupervisor {
         }
 
         for pool in pools {
-            self.notify_pool(pool, PoolNotification::Changed, ctx);
+            self.unsent_changes(pool, ctx).has_pool_changed = true;
+            self.send_changes(pool, ctx);
         }
     }
 
-    /// Forwards a change notification to the pool's actor, or starts the actor if the pool has none
-    /// yet.
-    fn notify_pool(
-        &mut self,
-        pool: PoolKey,
-        notification: PoolNotification,
-        ctx: &mut Context<Self>,
-    ) {
-        match self.groups.get(&pool) {
-            None => {
-                self.groups.insert(pool, SupervisedPool::new(pool, self.arbiters.len()));
-                self.start_pool_actor(pool, ctx);
-            }
-            Some(SupervisedPool { address: Some(address), .. }) => {
-                // Drop the notification if the mailbox is full: the queued messages already make
-                // the group reread the state.
-                let _ = address.try_send(notification);
-            }
-            Some(_) => {} // The group is in back-off and will read the state when it is rebuilt.
+    /// Returns the next message for the pool's actor. Starts the actor if the pool has none yet.
+    fn unsent_changes(&mut self, pool: PoolKey, ctx: &mut Context<Self>) -> &mut PoolChanges {
+        if !self.groups.contains_key(&pool) {
+            self.start_pool_actor(pool, ctx);
         }
+        self.group(pool).unsent_changes.get_or_insert_default()
+    }
+
+    fn group(&mut self, pool: PoolKey) -> &mut SupervisedPool {
+        self.groups.entry(pool).or_insert_with(|| SupervisedPool::new(pool, self.arbiters.len()))
+    }
+
+    /// Sends the pool's unsent changes to its actor, once that is running and has handled the
+    /// previous ones.
+    fn send_changes(&mut self, pool: PoolKey, ctx: &mut Context<Self>) {
+        let Some(group) = self.groups.get_mut(&pool) else { return };
+        let Some(address) = &group.address else { return };
+        if group.has_changes_in_flight {
+            return;
+        }
+        let Some(changes) = group.unsent_changes.take() else { return };
+
+        group.has_changes_in_flight = true;
+        let generation = group.generation;
+        // An error means that the actor has stopped. Its successor reads the state anew.
+        ctx.spawn(address.send(changes).into_actor(self).map(move |_, this, ctx| {
+            if let Some(group) = this.groups.get_mut(&pool)
+                && group.generation == generation
+            {
+                group.has_changes_in_flight = false;
+                this.send_changes(pool, ctx);
+            }
+        }));
     }
 
     fn start_pool_actor(&mut self, pool: PoolKey, ctx: &mut Context<Self>) {
         let generation = self.next_generation;
         self.next_generation += 1;
 
-        let Some(group) = self.groups.get_mut(&pool) else { return };
         let guard = PanicGuard { pool, generation, parent: ctx.address().recipient() };
         let dependencies = PoolActorDependencies {
             guard,
@@ -151,13 +171,16 @@ impl ClusterSupervisor {
             recall: self.settings.recall.clone(),
         };
 
-        let Some(arbiter) = self.arbiters.get(group.arbiter) else { return };
+        let index = self.group(pool).arbiter;
+        let Some(arbiter) = self.arbiters.get(index).map(Arbiter::handle) else { return };
+
+        let group = self.group(pool);
         group.generation = generation;
+        group.has_changes_in_flight = false;
         group.answered_ms = clock::monotonic_ms();
         group.checked_ms = group.answered_ms;
-        group.address = Some(PoolActor::start_in_arbiter(&arbiter.handle(), move |_| {
-            PoolActor::new(dependencies)
-        }));
+        group.address =
+            Some(PoolActor::start_in_arbiter(&arbiter, move |_| PoolActor::new(dependencies)));
     }
 
     fn remove(&mut self, pool: PoolKey) {
@@ -187,6 +210,7 @@ impl ClusterSupervisor {
         ctx.run_later(Duration::from_millis(wait_ms), move |this, ctx| {
             if this.groups.get(&pool).is_some_and(|group| group.address.is_none()) {
                 this.start_pool_actor(pool, ctx);
+                this.send_changes(pool, ctx);
             }
         });
     }
@@ -248,6 +272,8 @@ impl SupervisedPool {
             generation: 0,
             address: None,
             arbiter: pool.0 as usize % arbiters.max(1),
+            unsent_changes: None,
+            has_changes_in_flight: false,
             checked_ms: 0,
             answered_ms: 0,
             restarts_ms: VecDeque::new(),
@@ -289,9 +315,6 @@ impl Actor for ClusterSupervisor {
     type Context = Context<Self>;
 
     fn started(&mut self, ctx: &mut Context<Self>) {
-        // Enlarge the mailbox: one log entry may change many pools, and with the default of 16
-        // every burst would force a resync.
-        ctx.set_mailbox_capacity(1024);
         self.resync(ctx);
         ctx.run_interval(CHECK_INTERVAL, |this, ctx| this.check_progress(ctx));
     }
@@ -301,23 +324,33 @@ impl Handler<StateEvents> for ClusterSupervisor {
     type Result = ();
     fn handle(&mut self, message: StateEvents, ctx: &mut Context<Self>) {
         let Some(events) = message.0 else { return self.resync(ctx) };
+
+        let mut changed_pools = BTreeSet::new();
         for event in events.iter() {
-            match event {
+            match *event {
                 StateEvent::PoolAdded(pool) | StateEvent::PoolChanged(pool) => {
-                    self.notify_pool(*pool, PoolNotification::Changed, ctx)
+                    self.unsent_changes(pool, ctx).has_pool_changed = true;
+                    changed_pools.insert(pool);
                 }
                 StateEvent::Dispatch(pool) => {
-                    self.notify_pool(*pool, PoolNotification::Dispatch, ctx)
+                    self.unsent_changes(pool, ctx);
+                    changed_pools.insert(pool);
                 }
                 StateEvent::NodeFreed { pool, node } => {
-                    self.notify_pool(*pool, PoolNotification::Freed(*node), ctx)
+                    self.unsent_changes(pool, ctx).freed_nodes.insert(node);
+                    changed_pools.insert(pool);
                 }
                 StateEvent::NodeRemoved { pool, node } => {
-                    self.notify_pool(*pool, PoolNotification::Removed(*node), ctx)
+                    self.unsent_changes(pool, ctx).removed_nodes.insert(node);
+                    changed_pools.insert(pool);
                 }
-                StateEvent::PoolRemoved(pool) => self.remove(*pool),
+                StateEvent::PoolRemoved(pool) => self.remove(pool),
                 _ => {}
             }
+        }
+
+        for pool in changed_pools {
+            self.send_changes(pool, ctx);
         }
     }
 }

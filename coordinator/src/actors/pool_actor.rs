@@ -19,6 +19,7 @@ use lote_core::leader::{NextAction, PoolScheduler};
 use lote_core::scheduling::{DispatchDecision, resize_deadline};
 use lote_core::state::{CommandOutcome, Reply};
 use lote_types::model::{AllocationState, NodeKey, TaskKey};
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -34,17 +35,16 @@ pub struct PoolActorDependencies {
     pub recall: Recipient<Recall>,
 }
 
-/// Notifies a pool's actor of a change in the pool.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Message)]
+/// What has changed in a pool since the previous such message. Even an empty one makes the actor
+/// plan, because tasks may be ready to dispatch.
+#[derive(Debug, Default, Message)]
 #[rtype(result = "()")]
-pub enum PoolNotification {
-    /// Tasks may be ready to dispatch.
-    Dispatch,
-    Changed,
-    /// This node has more free capacity than before.
-    Freed(NodeKey),
-    /// This node was removed.
-    Removed(NodeKey),
+pub struct PoolChanges {
+    /// Whether the pool itself has changed, for example its target size.
+    pub has_pool_changed: bool,
+    /// Nodes that have more free capacity than before.
+    pub freed_nodes: BTreeSet<NodeKey>,
+    pub removed_nodes: BTreeSet<NodeKey>,
 }
 
 /// The total number of task slots that a node wants filled; `None` while its host has no session.
@@ -210,7 +210,7 @@ impl PoolActor {
                     %error,
                     "could not record a scheduling decision; the next plan replaces it"
                 );
-                ctx.notify_later(PoolNotification::Dispatch, RETRY_DELAY);
+                ctx.notify_later(PoolChanges::default(), RETRY_DELAY);
             }
         }
     }
@@ -239,8 +239,8 @@ impl PoolActor {
                     this.dependencies.reallocate.do_send(Reallocate);
                     // If the local clock is ahead of the log's timestamps, the resize is still
                     // open: check again shortly.
-                    this.resize_timer =
-                        Some(ctx.notify_later(PoolNotification::Changed, RESIZE_RECHECK_DELAY));
+                    let recheck = PoolChanges { has_pool_changed: true, ..PoolChanges::default() };
+                    this.resize_timer = Some(ctx.notify_later(recheck, RESIZE_RECHECK_DELAY));
                 });
             }));
     }
@@ -277,21 +277,23 @@ impl Actor for PoolActor {
     }
 }
 
-impl Handler<PoolNotification> for PoolActor {
+impl Handler<PoolChanges> for PoolActor {
     type Result = ();
-    fn handle(&mut self, notification: PoolNotification, ctx: &mut Context<Self>) {
-        self.step(ActorStep::Handler, ctx, |this, ctx| match notification {
-            PoolNotification::Dispatch => this.wake(ctx),
-            PoolNotification::Changed => {
-                this.wake(ctx);
+    fn handle(&mut self, changes: PoolChanges, ctx: &mut Context<Self>) {
+        self.step(ActorStep::Handler, ctx, |this, ctx| {
+            for node in changes.freed_nodes {
+                this.core.on_node_changed(node);
+            }
+            for node in changes.removed_nodes {
+                this.core.on_node_gone(node);
+            }
+
+            if changes.has_pool_changed {
                 this.dependencies.reallocate.do_send(Reallocate);
                 this.watch_resize(ctx);
             }
-            PoolNotification::Freed(node) => {
-                this.core.on_node_changed(node);
-                this.wake(ctx);
-            }
-            PoolNotification::Removed(node) => this.core.on_node_gone(node),
+
+            this.wake(ctx);
         });
     }
 }
@@ -332,8 +334,8 @@ impl Handler<NodeSlotsWanted> for PoolActor {
 impl Handler<ProgressCheck> for PoolActor {
     type Result = MessageResult<ProgressCheck>;
     fn handle(&mut self, _: ProgressCheck, ctx: &mut Context<Self>) -> Self::Result {
-        // Also plan without any event: a notification may have been dropped, or another node may be
-        // able to start a queued task.
+        // Also plan without any event: the periodic recheck of nodes may be due, or another node may
+        // be able to start a queued task.
         self.step(ActorStep::Handler, ctx, |this, ctx| this.wake(ctx));
         MessageResult(DispatcherStatus {
             nodes: self.core.nodes(),
