@@ -134,8 +134,8 @@ pub async fn watch<C: RaftTypes>(
             event = connections.recv() => match event {
                 Ok(ConnectionEvent::Disconnected(peer)) => Some(peer),
                 Ok(ConnectionEvent::Connected(_)) => continue,
-                // Ignore missed events: openraft's timeout still detects a lost leader.
-                Err(RecvError::Lagged(_)) => continue,
+                // One of the missed events may say that the leader has disconnected.
+                Err(RecvError::Lagged(_)) => leader_peer(&server_metrics.borrow()),
                 Err(RecvError::Closed) => return,
             },
             changed = server_metrics.changed() => match changed {
@@ -148,7 +148,7 @@ pub async fn watch<C: RaftTypes>(
         let Some(leader) = metrics.current_leader.filter(|leader| *leader != metrics.id) else {
             continue;
         };
-        let Some(peer) = member(&metrics, leader).and_then(parse_peer_id) else { continue };
+        let Some(peer) = leader_peer(&metrics) else { continue };
 
         let is_leaving = has_no_vote(&metrics, leader);
         if is_leaving {
@@ -171,6 +171,10 @@ async fn is_reachable(links: &PeerLinks, peer: PeerId) -> bool {
 
 fn member(metrics: &Metrics, id: MemberId) -> Option<&RaftMember> {
     metrics.membership_config.membership().get_node(&id)
+}
+
+fn leader_peer(metrics: &Metrics) -> Option<PeerId> {
+    member(metrics, metrics.current_leader?).and_then(parse_peer_id)
 }
 
 fn has_no_vote(metrics: &Metrics, id: MemberId) -> bool {
