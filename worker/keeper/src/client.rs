@@ -15,11 +15,14 @@ use std::io;
 use std::os::unix::fs::DirBuilderExt;
 use std::path::PathBuf;
 use std::process::{Command, Stdio};
+use std::sync::Arc;
 use std::time::Duration;
 use tokio::io::{AsyncReadExt, AsyncWriteExt, BufReader};
 use tokio::net::UnixStream;
 use tokio::net::unix::{OwnedReadHalf, OwnedWriteHalf};
 use tokio::sync::mpsc;
+use tokio::sync::mpsc::error::TrySendError;
+use tokio::task::AbortHandle;
 use tokio::time::{Instant, sleep, timeout};
 
 #[doc(hidden)]
@@ -66,12 +69,14 @@ pub struct KeeperConfig {
 #[derive(Debug, Clone)]
 pub struct KeeperLink {
     requests: mpsc::Sender<KeeperRequest>,
+    /// The tasks that write to the socket and read from it.
+    socket_tasks: Arc<[AbortHandle]>,
 }
 
 impl KeeperLink {
     /// A link to no keeper.
     pub fn closed() -> KeeperLink {
-        KeeperLink { requests: mpsc::channel(1).0 }
+        KeeperLink { requests: mpsc::channel(1).0, socket_tasks: Arc::from([]) }
     }
 
     /// Whether the connection has ended, as it does at a shutdown while attempts still report.
@@ -80,8 +85,16 @@ impl KeeperLink {
     }
 
     /// Queues a request. An error means that the connection is unusable.
+    ///
+    /// A full queue closes the connection. The worker then reconnects and reads the keeper's list,
+    /// instead of waiting for the effect of a request that the keeper never received.
     pub fn send(&self, request: KeeperRequest) -> Result<(), Error> {
-        self.requests.try_send(request).map_err(|_| Error::Gone)
+        let queued = self.requests.try_send(request);
+        if matches!(queued, Err(TrySendError::Full(_))) {
+            self.socket_tasks.iter().for_each(AbortHandle::abort);
+        }
+
+        queued.map_err(|_| Error::Gone)
     }
 }
 
@@ -250,9 +263,11 @@ async fn handshake(stream: UnixStream) -> Result<KeeperConnection, Error> {
                         sender.try_send(batch.collect()).map_err(|_| Error::Gone)?;
                     }
 
-                    tokio::spawn(write_requests(writer, queue, features));
-                    tokio::spawn(read_events(reader, sender));
-                    let link = KeeperLink { requests };
+                    let socket_tasks = Arc::from([
+                        tokio::spawn(write_requests(writer, queue, features)).abort_handle(),
+                        tokio::spawn(read_events(reader, sender)).abort_handle(),
+                    ]);
+                    let link = KeeperLink { requests, socket_tasks };
                     return Ok(KeeperConnection {
                         boot,
                         process,
@@ -318,5 +333,29 @@ async fn write_requests(
             Err(Error::Io(error)) if error.kind() == io::ErrorKind::BrokenPipe => return,
             Err(error) => return tracing::warn!(%error, "lost the connection to the keeper"),
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn a_request_that_does_not_fit_in_the_queue_closes_the_connection() {
+        let (worker_end, mut keeper_end) = UnixStream::pair().unwrap();
+        let greeting = [
+            KeeperEvent::Hello { boot: 1, process: 2 },
+            KeeperEvent::Listing { running: Vec::new(), exited: Vec::new() },
+        ];
+        keeper_end.write_all(&wire::encode(&greeting).unwrap()).await.unwrap();
+        let KeeperConnection { link, mut events, .. } = handshake(worker_end).await.unwrap();
+
+        // The writer shares this thread, so it takes nothing from the queue during the loop.
+        for _ in 0..REQUESTS_QUEUED_MAX {
+            link.send(KeeperRequest::Hello).unwrap();
+        }
+        assert!(link.send(KeeperRequest::Hello).is_err());
+
+        assert!(timeout(RESPONSE_TIMEOUT, events.recv()).await.unwrap().is_none());
     }
 }
