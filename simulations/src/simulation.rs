@@ -568,6 +568,7 @@ impl Packet {
                     HostMessage::Load(_) => "load",
                     HostMessage::Condition(_) => "condition",
                     HostMessage::Survey(_) => "survey",
+                    HostMessage::Leave => "leave",
                     HostMessage::HaveJobsEnded { .. } => "have-jobs-ended",
                 },
                 frame => frame_kind(frame),
@@ -586,6 +587,7 @@ impl Packet {
                     LeaderMessage::Members { .. } => "members",
                     LeaderMessage::Trust(_) => "trust",
                     LeaderMessage::RebootMachine(_) => "reboot-machine",
+                    LeaderMessage::Removed => "removed",
                     LeaderMessage::Forget { .. } => "forget",
                     LeaderMessage::JobsEnded { .. } | LeaderMessage::SlurmJobsEnded { .. } => {
                         "jobs-ended"

@@ -30,12 +30,14 @@ pub mod pool;
 mod pool_rules;
 mod port_range;
 mod ranks;
+mod remote;
 mod resources;
 pub mod schedule;
 mod signals;
 pub mod size_catalogue;
 pub mod task;
 pub mod task_resources;
+mod temporary_worker;
 mod terminal;
 pub mod time;
 mod usage;
@@ -83,6 +85,7 @@ pub use pool::{AllocationState, DeallocationOption, FillType, JobOrder, PoolStat
 pub use pool_rules::{PoolRules, is_qos_among};
 pub use port_range::PortRange;
 pub use ranks::{RANKS_PROTOCOL, Ranks};
+pub use remote::{AllocationId, InvalidRemote, REMOTES_MAX, RemoteChoice, RemoteName};
 pub use resources::{GPU_MODEL_LABEL, Grant, MACHINE_LABEL, Machine, Mib, Resources};
 pub use schedule::{Recurrence, ScheduleState};
 pub use signals::{ENDING_SIGNAL_PROPERTY, SignalTarget, WarnBefore, signal_number};
@@ -91,6 +94,9 @@ pub use task::{
     TaskConstraints, TaskResult, TaskState, may_retry, task_directory,
 };
 pub use task_resources::{TaskResources, is_gpu_type};
+pub use temporary_worker::{
+    RemainingTime, TEMPORARY_PROTOCOL, TemporaryWorker, longest_task_ms, stop_margin_ms,
+};
 pub use terminal::{Terminal, TerminalSize};
 pub use time::Timestamp;
 pub use usage::{

@@ -242,6 +242,9 @@ pub enum LeaderMessage {
     ConfirmIdle { node: NodeKey, attempt: AttemptRef, question: IdleQuestion },
     /// Reboot the machine, which is drained and idle. Since protocol 12.
     RebootMachine(RebootOrder),
+    /// The worker is being removed from the cluster, so it must stop its tasks, leave and exit.
+    /// Sent only to a temporary worker. Since protocol 13.
+    Removed,
 }
 
 impl LeaderMessage {
@@ -263,7 +266,8 @@ impl LeaderMessage {
             LeaderMessage::Grant(_)
             | LeaderMessage::Members { .. }
             | LeaderMessage::Trust(_)
-            | LeaderMessage::RebootMachine(_) => None,
+            | LeaderMessage::RebootMachine(_)
+            | LeaderMessage::Removed => None,
         }
     }
 }
@@ -357,6 +361,10 @@ pub enum HostMessage {
     Boot(BootReport),
     /// Sent at the same occasions as `Condition`. Since protocol 12.
     Survey(HostSurvey),
+    /// The last message of a temporary worker: none of its tasks runs any more, and it will not
+    /// return. The cluster forgets the worker, and requeues the attempts that it still holds. Since
+    /// protocol 13.
+    Leave,
 }
 
 impl HostMessage {

@@ -6,7 +6,8 @@ use super::slurm::SlurmJobOptions;
 use super::{PoolSpec, StartConditions, TaskSpec, is_default};
 use crate::model::{
     AllTasksAction, EnvironmentSetting, ExtraProperties, FaultRules, JobConstraints, JobId, JobKey,
-    MetadataItem, Owner, PoolId, Span, TaskConstraints, TaskFailureAction, TaskResources,
+    MetadataItem, Owner, PoolId, RemoteChoice, Span, TaskConstraints, TaskFailureAction,
+    TaskResources,
 };
 use serde::{Deserialize, Serialize};
 use std::num::NonZeroU32;
@@ -92,6 +93,10 @@ pub struct JobSpec {
     /// The limit of `--max-failures`. Since cluster version 13.
     #[serde(default, skip_serializing_if = "is_default")]
     pub failure_limit: Option<FailureLimit>,
+    /// The remotes on which the job may run; `None` if it runs only on the cluster's own machines.
+    /// Such a job has a snapshot, or needs no folder. Since cluster version 13.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub remotes: Option<Box<RemoteChoice>>,
     #[serde(default, skip_serializing_if = "is_default")]
     pub faults: FaultRules,
     /// The owner's user id, if an earlier user had the same name ([`Owner::later_id`]). Read it
@@ -155,6 +160,7 @@ impl JobSpec {
             is_interactive: false,
             may_idle: false,
             failure_limit: None,
+            remotes: None,
             faults: FaultRules::default(),
             later_owner_id: None,
             others: ExtraProperties::default(),

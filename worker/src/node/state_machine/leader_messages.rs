@@ -42,7 +42,8 @@ impl NodeMachine {
             // The host handles the messages that are not for a node.
             LeaderMessage::Members { .. }
             | LeaderMessage::Trust(_)
-            | LeaderMessage::RebootMachine(_) => Vec::new(),
+            | LeaderMessage::RebootMachine(_)
+            | LeaderMessage::Removed => Vec::new(),
         }
     }
 
