@@ -1,0 +1,3 @@
+//! `lote remote`: runs workers of a personal queue on hosts that its user reaches with ssh.
+
+pub(crate) mod folder;
