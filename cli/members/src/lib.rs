@@ -21,6 +21,7 @@ mod other_instances;
 pub mod recover;
 mod released_paths;
 mod remembered_options;
+pub mod remote;
 pub mod saved_membership;
 pub mod service;
 pub mod sim;
