@@ -5,6 +5,7 @@
 //! [`RemoteReport`] about once a second. The coordinator keeps the last report in memory only.
 
 use crate::states::{MemberState, Reported};
+use lote_types::model::Resources;
 use serde::{Deserialize, Serialize};
 use std::net::SocketAddr;
 
@@ -17,8 +18,8 @@ pub const REPORT_LIFETIME_MS: u64 = 15_000;
 /// The largest report that a coordinator accepts, as JSON.
 pub const REPORT_BYTES_MAX: usize = 256 * 1024;
 
-/// `PUT` without a body answers with an [`OpenedRemote`], and can be repeated. `DELETE` removes the
-/// remote with its token and its workers.
+/// `PUT` takes an [`OpenRequest`], answers with an [`OpenedRemote`], and can be repeated. `DELETE`
+/// removes the remote with its token and its workers.
 pub fn remote_path(name: &str) -> String {
     format!("{PATH}/{name}")
 }
@@ -27,6 +28,13 @@ pub fn remote_path(name: &str) -> String {
 /// remote has been removed.
 pub fn report_path(name: &str) -> String {
     format!("{PATH}/{name}/report")
+}
+
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
+pub struct OpenRequest {
+    /// Whether the remote's options have changed, so that its workers may have another size.
+    pub forgets_size: bool,
 }
 
 /// What a connection needs to start workers on a remote.
@@ -63,6 +71,9 @@ pub struct RemoteReport {
     pub connection_error: Option<String>,
     /// `None` for a plain host.
     pub slurm: Option<SlurmReport>,
+    /// The ids of allocations that have certainly ended, so that their tasks can start elsewhere.
+    /// An id is repeated until a report with it has been answered.
+    pub ended_allocations: Vec<String>,
     /// The allocations that have failed in a row, or the failed starts of a plain host's worker.
     /// The newest is last.
     pub failures: Vec<RemoteFailure>,
@@ -91,9 +102,6 @@ pub enum ConnectionState {
 pub struct SlurmReport {
     /// The allocations that wait or work.
     pub allocations: Vec<Allocation>,
-    /// The ids of allocations that have certainly ended, so that their tasks can start elsewhere.
-    /// An id is repeated until a report with it has been answered.
-    pub ended_allocations: Vec<String>,
     /// The time limit of each allocation; `None` if it is unknown or unlimited.
     pub time_limit_seconds: Option<u64>,
     pub max_workers: u32,
@@ -141,19 +149,34 @@ pub struct ReportAnswer {
     pub ports: RemotePorts,
     pub demand: RemoteDemand,
     pub workers: Vec<RemoteWorker>,
-    /// The ids of the report's allocations, ended or not, that have run a task.
+    /// The ids of the latest allocations that have run a task, ended or not.
     pub used_allocations: Vec<String>,
 }
 
 /// The ready tasks that a new worker of the remote could take.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub struct RemoteDemand {
-    pub tasks: u64,
-    /// What these tasks need together. Each task counts with at least one core.
-    pub total: ResourceAmounts,
+    pub groups: Vec<TaskGroup>,
     /// The size of one worker; `None` until the first has reported it.
     pub worker_size: Option<ResourceAmounts>,
+}
+
+impl RemoteDemand {
+    pub fn tasks(&self) -> u64 {
+        self.groups.iter().map(|group| group.count).fold(0, u64::saturating_add)
+    }
+}
+
+/// Ready tasks with the same needs.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
+pub struct TaskGroup {
+    pub count: u64,
+    /// What each task needs.
+    pub resources: ResourceAmounts,
+    /// How much time a worker must have left to take such a task; `None` if any will do.
+    pub duration_ms: Option<u64>,
 }
 
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -165,16 +188,29 @@ pub struct ResourceAmounts {
     pub gpus: u64,
 }
 
+impl From<Resources> for ResourceAmounts {
+    fn from(resources: Resources) -> ResourceAmounts {
+        ResourceAmounts {
+            cores: resources.cores.into(),
+            memory_mib: resources.memory_mib,
+            gpus: resources.gpus.into(),
+        }
+    }
+}
+
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub struct RemoteWorker {
     pub name: String,
     pub peer: String,
-    /// `None` for a worker that has joined, but not yet connected.
-    pub state: Option<Reported<MemberState>>,
-    /// Slurm's job id.
+    pub state: Reported<MemberState>,
+    pub is_connected: bool,
+    /// On a Slurm cluster, Slurm's job id.
     pub allocation: Option<String>,
     pub running_tasks: u32,
+    pub free: ResourceAmounts,
+    /// How long the worker still runs tasks, if it has a time limit.
+    pub stops_in_ms: Option<u64>,
     /// When the worker ends, if it has a time limit.
     pub ends: Option<String>,
 }
