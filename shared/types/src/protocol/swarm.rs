@@ -1,4 +1,4 @@
-//! `/lote/swarm/1`: peer-to-peer distribution of content between hosts.
+//! `/lote/swarm/1` and `/lote/swarm/2`: peer-to-peer distribution of content between hosts.
 //!
 //! The first request selects one of two kinds of stream. On the first kind, a host asks a
 //! coordinator for one file ([`SwarmRequest::Want`]) and gets a list of sources, best first; it
@@ -14,6 +14,11 @@
 //!                       Missing                    not here, and not on its way
 //! ```
 //! Frames are those of [`super::content_transfer`].
+//!
+//! On `/lote/swarm/2` a unit may also be sent as the marker 2, a length of two bytes, big-endian,
+//! and a zstd frame of that length, which must be shorter than the unit. This needs a name of its
+//! own, because older hosts take an unknown marker for a keep-alive. Hosts ask for sources on
+//! `/lote/swarm/1`, and pull on it only from members that do not serve `/lote/swarm/2`.
 
 use crate::content::ChunkId;
 use serde::{Deserialize, Serialize};
@@ -30,6 +35,8 @@ pub const SWARM_BYTES_MIN: u64 = 256 * 1024;
 pub const KEEP_ALIVE_INTERVAL: Duration = Duration::from_millis(200);
 /// The marker byte that precedes a unit's bytes.
 pub const UNIT_FOLLOWS: u8 = 1;
+/// The marker byte that precedes a compressed unit.
+pub const COMPRESSED_UNIT_FOLLOWS: u8 = 2;
 /// The keep-alive byte that is sent while no unit is ready.
 pub const KEEP_ALIVE: u8 = 0;
 /// The maximum number of sources in one answer.
