@@ -10,8 +10,10 @@
 
 pub mod host_requests;
 mod open_tunnels;
+mod stored_log;
 
 pub use open_tunnels::OpenTunnels;
+pub use stored_log::StoredLog;
 
 use crate::actors::message_builder::MessageBuilder;
 use crate::actors::signed_urls::TaskIdentity;
@@ -23,6 +25,7 @@ use bytes::Bytes;
 use futures::StreamExt;
 use host_requests::{LogUploadRequest, NodeFileAccess, NodeFileContent, NodeFileListRequest};
 use lote_core::state::HostState;
+use lote_shared::chunks::ChunkStore;
 use lote_shared::network::{
     IncomingStreams, Network, PeerId, PeerStream, PeerStreamError, Protocol,
 };
@@ -66,6 +69,8 @@ pub struct HostFiles {
     network: Network,
     leadership: watch::Receiver<Leadership>,
     builder: MessageBuilder,
+    /// Holds the logs that temporary workers have stored.
+    chunks: Option<ChunkStore>,
     pub tunnels: Arc<OpenTunnels>,
 }
 
@@ -76,7 +81,12 @@ impl HostFiles {
         leadership: watch::Receiver<Leadership>,
         builder: MessageBuilder,
     ) -> HostFiles {
-        HostFiles { engine, network, leadership, builder, tunnels: Arc::default() }
+        HostFiles { engine, network, leadership, builder, chunks: None, tunnels: Arc::default() }
+    }
+
+    #[must_use]
+    pub fn with_stored_logs(self, chunks: ChunkStore) -> HostFiles {
+        HostFiles { chunks: Some(chunks), ..self }
     }
 
     /// Returns the leader, which has the hosts' sessions; `None` if this coordinator leads or knows
@@ -345,6 +355,18 @@ impl NodeFileAccess for HostFiles {
             NodeFileResponse::Deleted => Ok(()),
             _ => Err(unexpected_response()),
         }
+    }
+
+    async fn stored_log(
+        &self,
+        attempt: AttemptRef,
+        record: AttemptRecord,
+    ) -> Result<StoredLog, Error> {
+        let logs = self.engine.read(|cluster| cluster.stored_logs(attempt));
+        let (chunks, logs) = self.chunks.clone().zip(logs).ok_or(Error::NotFound)?;
+
+        let loading = tokio::task::spawn_blocking(move || StoredLog::load(&chunks, logs, record));
+        loading.await.map_err(|error| Error::Io(error.to_string()))?
     }
 
     async fn upload_logs(&self, node: NodeKey, logs: LogUploadRequest) -> Result<u32, Error> {

@@ -134,6 +134,9 @@ impl ChunkServer<'_> {
             DataRequest::ResultUnsent { ticket, kind, reason } => {
                 self.record_unsent(&ticket, kind, &reason).await
             }
+            DataRequest::LogEnds { producer, manifest, ends } => {
+                self.store_logs(producer, manifest, ends).await
+            }
             DataRequest::Output { producer, url, manifest, headers, metadata } => {
                 self.commit(&url, manifest, headers, metadata, Some(producer)).await
             }

@@ -1,11 +1,14 @@
 //! Requests to hosts: for the files of nodes, for logs and for logins. They go through a trait, so
 //! that the routes can be tested without a network.
 
+use super::StoredLog;
 use async_trait::async_trait;
 use bytes::Bytes;
 use futures::stream::BoxStream;
-use lote_types::model::{NodeKey, Timestamp};
-use lote_types::protocol::files::{Error, LoginChange, NodeFileEntry, NodeFileProperties};
+use lote_types::model::{AttemptRef, NodeKey, Timestamp};
+use lote_types::protocol::files::{
+    AttemptRecord, Error, LoginChange, NodeFileEntry, NodeFileProperties,
+};
 
 #[doc(hidden)]
 pub use crate::released_paths::node_files_interface::*;
@@ -52,6 +55,15 @@ pub trait NodeFileAccess: Send + Sync + 'static {
     ) -> Result<(Vec<NodeFileEntry>, bool), Error>;
 
     async fn delete(&self, node: NodeKey, path: &str, recursive: bool) -> Result<(), Error>;
+
+    /// Reads the end of a log that a temporary worker has stored in the cluster.
+    async fn stored_log(
+        &self,
+        _attempt: AttemptRef,
+        _record: AttemptRecord,
+    ) -> Result<StoredLog, Error> {
+        Err(Error::NotFound)
+    }
 
     /// Starts uploading the logs of a node and its tasks. Returns the number of log files.
     async fn upload_logs(&self, node: NodeKey, logs: LogUploadRequest) -> Result<u32, Error>;

@@ -83,9 +83,10 @@ impl Coordinator {
 
         // The chunks of stored files, and the remaining libp2p services.
         let chunks = storage::open_chunk_store(&context, &health)?;
-        let files = hosts::serve_nodes(&context, &scheduler.message_builder)?;
-        let passes = serve_sign_in(&context)?;
         let storage = StorageServices::start(&context, chunks, &health, leaving)?;
+        let files =
+            hosts::serve_nodes(&context, &scheduler.message_builder, &storage.files.chunks)?;
+        let passes = serve_sign_in(&context)?;
         storage.serve_transfers(&context, &scheduler.holdings)?;
 
         // The HTTP interfaces. They start last, because their routes use all the other parts.

@@ -12,6 +12,7 @@
 //! * [`swarm`]: content from host to host, and the plan of who pulls from whom.
 //! * [`storage`]: which chunks a coordinator keeps, and how its upkeep of them is doing.
 //! * [`files`]: reading a node's files through a substream.
+//! * [`log_ends`]: the ends of logs that a temporary worker stores.
 //! * [`tunnel`]: bytes to and from a running task: its terminal, or a port of its machine.
 
 pub mod build_report;
@@ -22,6 +23,7 @@ pub mod files;
 pub mod folder;
 pub mod host;
 pub mod local_sign_in;
+pub mod log_ends;
 pub mod members;
 pub mod results_delivery;
 pub mod session;

@@ -17,17 +17,15 @@
 use super::{NodeFileView, open_below};
 use crate::disk::layout::{TaskLayout, safe_relative_path};
 use lote_keeper::remove_tree::remove_tree;
-use lote_types::format::size;
 use lote_types::model::{Attempt, AttemptRef, TaskKey, UsageSeries};
 use lote_types::protocol::files::{AttemptRecord, Error};
+use lote_types::protocol::log_ends::{LOG_END_BYTES_MAX, LogEnd};
 use std::collections::BTreeSet;
 use std::fs::{self, DirBuilder, File};
 use std::io::{self, ErrorKind, Read, Seek, SeekFrom};
 use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
 
-/// How much of the end of each log is kept.
-const LOG_BYTES_MAX: u64 = 1 << 20;
 /// The number of earlier attempts that are kept besides the first.
 const LAST_ATTEMPTS_KEPT: usize = 3;
 const MARKER_EXTENSION: &str = "started";
@@ -194,16 +192,19 @@ impl TaskHistory {
 }
 
 /// Reads the end of a log. If that is not the whole log, a first line says how much is missing.
-fn read_log_end(mut log: File) -> io::Result<Vec<u8>> {
-    let skipped = log.metadata()?.len().saturating_sub(LOG_BYTES_MAX);
-    let mut content = Vec::new();
-    if skipped > 0 {
-        content.extend(format!("[lote: the first {} were not kept]\n", size(skipped)).bytes());
-    }
+fn read_log_end(log: File) -> io::Result<Vec<u8>> {
+    let mut kept = Vec::new();
+    let end = copy_log_end(log, &mut kept)?;
+    Ok([end.omission_line().into_bytes(), kept].concat())
+}
 
-    log.seek(SeekFrom::Start(skipped))?;
-    log.take(LOG_BYTES_MAX).read_to_end(&mut content)?;
-    Ok(content)
+/// Copies the part of a log that is kept.
+pub(crate) fn copy_log_end(mut log: File, destination: &mut Vec<u8>) -> io::Result<LogEnd> {
+    let skipped_bytes = log.metadata()?.len().saturating_sub(LOG_END_BYTES_MAX);
+    log.seek(SeekFrom::Start(skipped_bytes))?;
+
+    let kept_bytes = log.take(LOG_END_BYTES_MAX).read_to_end(destination)? as u64;
+    Ok(LogEnd { skipped_bytes, kept_bytes })
 }
 
 #[cfg(test)]

@@ -1,12 +1,14 @@
-//! Answers a host's requests about the results of tasks that run in a snapshot.
+//! Answers a host's requests about the results of tasks that run in a snapshot, and stores the logs
+//! of temporary workers.
 
 use super::{ChunkServer, refusal_error};
-use lote_core::state::RefusalCode;
 use lote_core::state::blobs::BlobAction;
 use lote_core::state::results::ResultSlot;
+use lote_core::state::{Cluster, RefusalCode};
 use lote_shared::chunks::Manifest;
 use lote_shared::protocol_io::data::{DataResponse, Error};
 use lote_types::model::{AccountId, Producer};
+use lote_types::protocol::log_ends::LogEnds;
 use lote_types::protocol::snapshot_results::{ResultKind, ResultMetadata, ResultTicket};
 
 impl ChunkServer<'_> {
@@ -55,20 +57,46 @@ impl ChunkServer<'_> {
         self.propose_in_order(account, actions).await
     }
 
+    pub(super) async fn store_logs(
+        &mut self,
+        producer: Producer,
+        manifest: Manifest,
+        ends: LogEnds,
+    ) -> Result<DataResponse, Error> {
+        if !ends.describes(manifest.length) {
+            return Err(Error::Invalid("the logs are too long, or their lengths are wrong".into()));
+        }
+        self.make_durable(manifest).await?;
+
+        let storing =
+            |cluster: &Cluster, peer: &str| cluster.store_logs(producer, peer, manifest, ends);
+        let (account, actions) = self.read_for_host(storing).await?;
+        self.propose_in_order(account, actions).await
+    }
+
     async fn read_slot<T>(
         &self,
         producer: Producer,
         ticket: Option<&ResultTicket>,
         reader: impl FnOnce(ResultSlot) -> T,
     ) -> Result<(AccountId, T), Error> {
+        self.read_for_host(|cluster, peer| {
+            let slot = cluster.result_slot(producer, ticket, peer)?;
+            Some((slot.account, reader(slot)))
+        })
+        .await
+    }
+
+    /// Reads the current state for the calling host. `reader` gets the host's peer id, and returns
+    /// `None` to refuse it.
+    async fn read_for_host<T>(
+        &self,
+        reader: impl FnOnce(&Cluster, &str) -> Option<T>,
+    ) -> Result<T, Error> {
         let (peer, engine) =
             self.caller.peer.zip(self.api.storage.backend.engine()).ok_or(Error::Fenced)?;
         self.linearize().await?;
-        engine.read(|cluster| {
-            let slot =
-                cluster.result_slot(producer, ticket, &peer.to_string()).ok_or(Error::Fenced)?;
-            Ok((slot.account, reader(slot)))
-        })
+        engine.read(|cluster| reader(cluster, &peer.to_string())).ok_or(Error::Fenced)
     }
 
     async fn propose_in_order(

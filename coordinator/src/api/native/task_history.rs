@@ -1,7 +1,8 @@
 //! The attempts of a task through its job's retries, with their logs and their usage over time.
 //!
 //! The state knows how each attempt ended, and on which node. The logs and the usage are on that
-//! node, and are read from there for each request.
+//! node, and are read from there for each request. A temporary worker also stores the ends of the
+//! logs in the cluster.
 
 use super::{inspect, refuse};
 use crate::api::batch::errors::{Code, Error};
@@ -10,6 +11,7 @@ use crate::auth::rights::{ResourceRef, Right};
 use crate::clock;
 use crate::engine::Engine;
 use crate::node_files::HostFiles;
+use crate::node_files::host_requests::NodeFileAccess;
 use actix_web::http::Method;
 use actix_web::{HttpResponse, web};
 use futures::future::join_all;
@@ -220,6 +222,13 @@ pub async fn read_log(
         Ok(Some(log)) => return Ok(log),
         Ok(None) => "it is no longer kept".to_owned(),
         Err(reason) => reason,
+    };
+
+    // A stored log lacks the output that went to the user's own files.
+    let reason = match hosts.stored_log(found.source.attempt, record).await {
+        Ok(log) if !found.attempt.is_redirected => return Ok(log.bytes(0, None)),
+        Ok(_) | Err(files::Error::NotFound) => reason,
+        Err(error) => error.to_string(),
     };
     Err(Error::new(Code::TaskFilesUnavailable)
         .because(format!("The log of attempt {number} cannot be read, because {reason}.")))

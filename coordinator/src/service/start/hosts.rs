@@ -9,6 +9,7 @@ use crate::chunks::swarm::Holdings;
 use crate::node_files::{self, HostFiles};
 use crate::service::{Error, accept_sessions};
 use crate::{folder_snapshots, tunnels};
+use lote_shared::chunks::ChunkStore;
 use lote_shared::network::Protocol;
 use std::sync::Arc;
 
@@ -63,15 +64,17 @@ impl Scheduler {
 pub(super) fn serve_nodes(
     context: &StartContext,
     message_builder: &MessageBuilder,
+    chunks: &ChunkStore,
 ) -> Result<Arc<HostFiles>, Error> {
     let StartContext { network, engine, leadership, background, .. } = context;
 
-    let files = Arc::new(HostFiles::new(
+    let files = HostFiles::new(
         engine.clone(),
         network.clone(),
         leadership.clone(),
         message_builder.clone(),
-    ));
+    );
+    let files = Arc::new(files.with_stored_logs(chunks.clone()));
 
     let serving = node_files::serve(network.accept(Protocol::Files)?, Arc::clone(&files));
     background.spawn("passing on files of nodes", serving);

@@ -14,6 +14,7 @@
 //! Frames: length of four bytes, big-endian, then the codec's bytes; length 0 ends the
 //! conversation.
 
+use super::log_ends::LogEnds;
 use super::snapshot_results::{ResultKind, ResultMetadata, ResultTicket};
 use crate::content::{ChunkId, Manifest};
 use crate::model::Producer;
@@ -75,6 +76,9 @@ pub enum DataRequest {
     ResultAnnounced { ticket: ResultTicket, bytes: u64 },
     /// Says that the host keeps a result which it could not store; answered by `Kept`.
     ResultUnsent { ticket: ResultTicket, kind: ResultKind, reason: String },
+    /// Records in the cluster the ends of this attempt's logs; answered by `Kept`. Since
+    /// protocol 13.
+    LogEnds { producer: Producer, manifest: Manifest, ends: LogEnds },
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]

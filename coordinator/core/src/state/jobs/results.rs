@@ -10,14 +10,16 @@ mod expiry;
 mod initial_contents;
 mod report;
 mod store_rule;
+mod stored_logs;
 mod unseen_jobs;
 
 pub use container_layout::{CONTAINER_PREFIX, DeliveryOutcome, StoredResult};
 pub use expiry::JobResults;
 pub use store_rule::{REASON_MAX, ResultSlot};
+pub use stored_logs::StoredLogs;
 pub use unseen_jobs::PendingJob;
 
-use crate::state::blobs::BlobContainer;
+use crate::state::blobs::{BlobAction, BlobContainer, owners};
 use crate::state::records::SubtaskRecord;
 use crate::state::{AwaitedEnd, Cluster, HostState, JobRecord, TaskRecord};
 use container_layout::{
@@ -37,9 +39,25 @@ const RESULTS_MAX: usize = 20_000;
 impl Cluster {
     pub fn results_container(&self, job: &JobRecord) -> Option<&BlobContainer> {
         job.spec.snapshot.as_ref()?;
+        self.owners_results_container(job)
+    }
+
+    fn owners_results_container(&self, job: &JobRecord) -> Option<&BlobContainer> {
         self.blobs()
             .container(job.account, &container_name(self.exact_owner(job.key).as_ref()))
             .ok()
+    }
+
+    /// The action that creates the container of the job's owner, if it is missing.
+    fn results_container_creation(&self, job: &JobRecord) -> Option<BlobAction> {
+        if self.owners_results_container(job).is_some() {
+            return None;
+        }
+
+        let owner = self.exact_owner(job.key);
+        let name = container_name(owner.as_ref());
+        let metadata = owners::with_owner(Vec::new(), owner.as_ref());
+        Some(BlobAction::ContainerCreate { name, metadata })
     }
 
     /// Lists the results of a job (without its retries) or of one of its tasks, starting after the

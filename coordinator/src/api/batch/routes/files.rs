@@ -1,5 +1,6 @@
 //! Files of tasks and nodes (`files-and-storage.md` §7). Both are files below a directory of some
-//! node; only the directory differs.
+//! node; only the directory differs. The logs of a task outlive a temporary worker, which stores
+//! their ends in the cluster.
 
 use super::{field, list_response};
 use crate::api::batch::errors::{Code, Error};
@@ -10,10 +11,14 @@ use crate::api::batch::request_context::BatchCall;
 use crate::api::batch::requests::common::stays_inside;
 use crate::api::batch::responses::file as answers;
 use crate::api::odata::{FilterField, FilterFieldKind, FilterOperators};
+use crate::node_files::StoredLog;
+use crate::node_files::host_requests::NodeFileContent;
 use futures::StreamExt;
 use lote_core::state::{Cluster, TaskPlace};
-use lote_types::model::{NodeKey, task_directory};
-use lote_types::protocol::files::{Error as FileError, NodeFileProperties};
+use lote_types::model::{AttemptRef, NodeKey, task_directory};
+use lote_types::protocol::files::{
+    AttemptRecord, Error as FileError, NodeFileEntry, NodeFileProperties,
+};
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 
 const FILTER_FIELDS: [FilterField; 1] =
@@ -29,6 +34,8 @@ const HEADER_ENCODE_SET: AsciiSet =
 #[derive(Debug)]
 pub struct FileLocation {
     node: NodeKey,
+    /// The attempt that the directory belongs to; `None` for the files of a node.
+    attempt: Option<AttemptRef>,
     /// The directory, relative to the node's root; empty for the root itself.
     directory: String,
     /// URL of the file operations of this task or node.
@@ -65,6 +72,7 @@ pub async fn locate_for_task(call: &BatchCall<'_>) -> Result<FileLocation, Error
 
     Ok(FileLocation {
         node,
+        attempt: Some(task.record.attempt_ref()),
         directory: task_directory(&task.job, &task.record.id),
         url: format!("{}/jobs/{}/tasks/{}/files", call.base, task.job, task.record.id),
         is_retention_over: ended.is_some_and(has_expired),
@@ -83,7 +91,14 @@ pub async fn locate_for_node(call: &BatchCall<'_>) -> Result<FileLocation, Error
     let (node, url) = call.read(find_node).await??;
 
     let path = normalise_path(call.parameter(2))?;
-    Ok(FileLocation { node, directory: String::new(), url, is_retention_over: false, path })
+    Ok(FileLocation {
+        node,
+        attempt: None,
+        directory: String::new(),
+        url,
+        is_retention_over: false,
+        path,
+    })
 }
 
 /// Collapses repeated slashes, and refuses a path that leaves its directory. The result is empty
@@ -127,6 +142,48 @@ impl FileLocation {
             result => result,
         };
         result.map_err(|error| self.to_api_error(error))
+    }
+
+    async fn stat(&self, call: &BatchCall<'_>) -> Result<NodeFileProperties, Error> {
+        match self.ask(async |path| call.api.files.stat(self.node, &path).await).await {
+            Err(error) => Ok(self.stored_log(call, &self.path, error).await?.properties()),
+            properties => properties,
+        }
+    }
+
+    async fn read(
+        &self,
+        call: &BatchCall<'_>,
+        start: u64,
+        end: Option<u64>,
+    ) -> Result<NodeFileContent, Error> {
+        match self.ask(async |path| call.api.files.read(self.node, &path, start, end).await).await {
+            Err(error) => {
+                let log = self.stored_log(call, &self.path, error).await?;
+                log.read(start, end).map_err(|error| self.to_api_error(error))
+            }
+            content => content,
+        }
+    }
+
+    /// The stored log `name`, for a request that the node has failed with `node_error`. Returns
+    /// that error if the node did answer, or has stored no such log.
+    async fn stored_log(
+        &self,
+        call: &BatchCall<'_>,
+        name: &str,
+        node_error: Error,
+    ) -> Result<StoredLog, Error> {
+        let log = self.attempt.zip(AttemptRecord::from_log_name(name));
+        let Some((attempt, record)) = log else { return Err(node_error) };
+        if node_error.code != Code::TaskFilesUnavailable || self.is_retention_over {
+            return Err(node_error);
+        }
+
+        call.api.files.stored_log(attempt, record).await.map_err(|error| match error {
+            FileError::NotFound => node_error,
+            error => self.to_api_error(error),
+        })
     }
 
     /// Converts `path` into a path relative to the node's root.
@@ -247,19 +304,16 @@ fn check_dates(call: &BatchCall, properties: &NodeFileProperties) -> Result<(), 
 /// Streams a file. The status is 200 even for a range (`batch-wire.md` §5).
 pub async fn get(call: &BatchCall<'_>, location: &FileLocation) -> Result<BatchResponse, Error> {
     let requested = requested_range(call)?;
-    let stat = || location.ask(async |path| call.api.files.stat(location.node, &path).await);
     let (start, end) = match requested {
         None => (0, None),
         Some(RequestedFileRange::From(start, end)) => (start, end),
         Some(RequestedFileRange::Last(count)) => {
-            let properties = stat().await?;
+            let properties = location.stat(call).await?;
             (properties.length.saturating_sub(count), None)
         }
     };
 
-    let content = location
-        .ask(async |path| call.api.files.read(location.node, &path, start, end).await)
-        .await?;
+    let content = location.read(call, start, end).await?;
     if content.properties.directory {
         return Err(Code::FileNotFound.into());
     }
@@ -277,8 +331,7 @@ pub async fn properties(
     call: &BatchCall<'_>,
     location: &FileLocation,
 ) -> Result<BatchResponse, Error> {
-    let properties =
-        location.ask(async |path| call.api.files.stat(location.node, &path).await).await?;
+    let properties = location.stat(call).await?;
     check_dates(call, &properties)?;
 
     let length = if properties.directory { 0 } else { properties.length };
@@ -321,7 +374,7 @@ pub async fn list(call: &BatchCall<'_>, location: &FileLocation) -> Result<Batch
     };
     let listing = NodeFileListRequest {
         path: location.path_from_root(subdirectory.trim_end_matches('/')),
-        prefix,
+        prefix: prefix.clone(),
         recursive,
         after: cursor
             .map(|name| name.strip_prefix(&subdirectory).map(str::to_owned).unwrap_or(name)),
@@ -332,7 +385,12 @@ pub async fn list(call: &BatchCall<'_>, location: &FileLocation) -> Result<Batch
         Ok(page) => page,
         // Return an empty list if the prefix names a missing directory.
         Err(FileError::NotFound) if !subdirectory.is_empty() => (Vec::new(), false),
-        Err(error) => return Err(location.to_api_error(error)),
+        // Without its node, only a log's whole name has a complete answer.
+        Err(error) => {
+            let name = format!("{subdirectory}{prefix}");
+            let log = location.stored_log(call, &name, location.to_api_error(error)).await?;
+            (vec![NodeFileEntry { name: prefix, properties: log.properties() }], false)
+        }
     };
 
     let select = call.query.select();

@@ -8,6 +8,7 @@
 //! | `noted/NAME` | a delivery unlike a run in a shared folder; it stays as long as the job |
 //! | `unsent/JOB/TASK/ATTEMPT-PART-` | why a worker still has the attempt's files |
 //! | `deleted/JOB/` | nothing; its age is the time since the job was found deleted |
+//! | `logs/JOB/TASKKEY/ATTEMPT` | the ends of the logs of an attempt on a temporary worker |
 //!
 //! The typed values are JSON in the blobs' metadata, because the format of a blob's row is frozen.
 
@@ -27,6 +28,7 @@ pub(super) const WAITING_PREFIX: &str = "waiting/";
 pub(super) const NOTED_PREFIX: &str = "noted/";
 pub(super) const UNSENT_PREFIX: &str = "unsent/";
 pub(super) const DELETED_PREFIX: &str = "deleted/";
+pub(super) const LOG_ENDS_PREFIX: &str = "logs/";
 
 pub(super) const LOG_SUFFIX: &str = "log";
 pub(super) const ROUND_SUFFIX: &str = "round";

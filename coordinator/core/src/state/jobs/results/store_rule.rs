@@ -5,7 +5,7 @@ use super::container_layout::{
     TREE_SUFFIX, UNSENT_PREFIX, WAITING_PREFIX, attempt_stem, container_name, delete_action,
     find_blob, metadata_item, put_action, read_metadata,
 };
-use crate::state::blobs::{BlobAction, BlobContainer, owners};
+use crate::state::blobs::{BlobAction, BlobContainer};
 use crate::state::{AwaitedEnd, Cluster, ClusterVersion, JobRecord, RefusalCode};
 use lote_types::content::Manifest;
 use lote_types::model::{AccountId, Producer};
@@ -138,13 +138,7 @@ impl ResultSlot<'_> {
 
     /// The action that creates the owner's container, if it is missing.
     pub fn preparation(&self) -> Vec<BlobAction> {
-        if self.existing_container().is_some() {
-            return Vec::new();
-        }
-
-        let metadata =
-            owners::with_owner(Vec::new(), self.cluster.exact_owner(self.job.key).as_ref());
-        vec![BlobAction::ContainerCreate { name: self.container.clone(), metadata }]
+        Vec::from_iter(self.cluster.results_container_creation(self.job))
     }
 
     /// The bytes that the attempt has stored already, and that its next result may share.
