@@ -186,9 +186,7 @@ def test_a_removed_host_never_runs_what_runs_elsewhere(how):
             members.running["w1"].send_signal(signal.SIGSTOP)
         more = ["--force"] if how == "forced" else []
         before = time.time()
-        code, said = members.run(
-            "host", "remove", "w1", *more, "--data-dir", str(members.data("c1")), timeout=120
-        )
+        code, said = members.run("host", "remove", "w1", *more, "--data-dir", str(members.data("c1")), timeout=120)
         assert code == 0 and "is removed" in said, said
         if how == "drained":
             assert time.time() - before < 45, "it did not wait for the lease"
@@ -285,3 +283,19 @@ def test_https_beyond_loopback(members):
     trusting = ssl.create_default_context(cafile=members.data("c1") / "ca.pem")
     with socket.create_connection(("127.0.0.1", urlsplit(endpoints.batch_url).port)) as connection:
         trusting.wrap_socket(connection, server_hostname=socket.gethostname()).close()
+
+
+def test_a_pool_learns_of_every_change_in_a_burst(members):
+    """Removing the worker removes all its nodes in one command, far more than an actor's mailbox holds."""
+    nodes = 200
+    sdk = sdk_module.load(members.found())
+    offer = [f"--cores={nodes}", f"--memory={2048 * nodes}"]
+    members.start("w1", "worker", f"--data-dir={members.data('w1')}", "--name=w1", *offer, "--join", members.token())
+    sdk.create_pool(sdk.pool("p", nodes=nodes))
+
+    def nodes_asking():
+        return (members.operate("inspect", "pool", "p")["group"] or {}).get("nodesAsking")
+
+    wait_for("all nodes to ask for tasks", lambda: nodes_asking() == nodes, 60)
+    members.operate("host", "remove", "w1")
+    wait_for("the pool's actor to forget all nodes", lambda: nodes_asking() == 0, 30)
