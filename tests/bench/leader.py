@@ -2,8 +2,10 @@
 
 Real coordinators with their logs on the disk, and hosts that speak the real protocol but start no process (`hosts/`). For each
 number of coordinators and hosts it runs tasks that take no time, added one by one (a hundred in a call) and as an array. Then it
-runs tasks that take long enough for half of the higher rate, and prints how long a slot waits from the end of a task to the start
-of the next. Last it runs a long queue of jobs that ask for cores, in a pool of machines. `busiest thread` is the one of a coordinator that limits the rate on a machine with enough cores.
+runs tasks that take long enough for half of the lower rate, and prints how long a slot waits from the end of a task to the start
+of the next. Such tasks are not prefetched, so half of the higher rate would overload the leader. Last it runs a long queue of jobs
+that ask for cores, in a pool of machines. `busiest thread` is the one of a coordinator that limits the rate on a machine with
+enough cores.
 
 Everything shares this machine's cores, the hosts and this client included. The baseline is from the same run: how often this
 disk syncs a small write.
@@ -12,18 +14,20 @@ disk syncs a small write.
 import argparse
 import json
 import os
+import statistics
 import subprocess
 import sys
 import tempfile
 import time
 from collections import Counter
 from pathlib import Path
+from unittest import mock
 
 from lote_cluster import wait_for
 from member_processes import Members, voters
 from raw import RawBatch
 
-#: Slots of each node, by the number of hosts: enough of them for tasks of some length at half of the highest rate.
+#: Slots of each node, by the number of hosts: enough of them for tasks of some length at half of the lower rate.
 SLOTS = {1: 64, 100: 8, 1000: 2}
 CORES = 16
 TICKS = os.sysconf("SC_CLK_TCK")
@@ -152,14 +156,44 @@ class Cluster:
         (_, name), most = (after.threads - before.threads).most_common(1)[0]
         return rate, f"{rate:10.0f}{(after.all - before.all) / count:12.0f}{most / count:10.0f}  {name}"
 
-    def waits(self, rate: float, seconds: float) -> dict:
-        """How long slots wait for their next task while so many tasks end in a second."""
+    def waits(self, rate: float, seconds: float, repeat: int) -> str:
+        """How long slots wait for their next task while so many tasks end in a second, in words."""
         length = SLOTS[self.hosts] * self.hosts / rate
+        count, command = int(rate * seconds), f"sleep {length:.4f}"
         # After tasks that take no time, the first nodes would fetch the whole job ahead.
-        self.array("longer", int(rate * seconds), f"sleep {length:.4f}")
-        self.look()
-        self.array("half", int(rate * seconds), f"sleep {length:.4f}")
-        return self.look()
+        self.array("longer", count, command)
+
+        runs = []
+        for turn in range(repeat):
+            self.look()
+            self.array(f"half-{turn}", count, command)
+            runs.append(self.look())
+
+        p50, p99 = (statistics.median(run[name] for run in runs) / 1e3 for name in ("p50Us", "p99Us"))
+        return f"at {rate:.0f} tasks/s a free slot waits {p50:.1f} ms (p50), {p99:.1f} ms (p99)"
+
+
+def measure(arguments, hosts_program: str, coordinators: int, hosts: int, rate: float | None) -> float:
+    """Prints the rows of one cluster. Measures the waits at `rate` if it is given, and returns the rate that it used."""
+    cluster = Cluster(hosts_program, coordinators, hosts)
+    try:
+        rates = []
+        for name, run in [("one by one", cluster.one_by_one), ("as an array", cluster.array)]:
+            reached, words = cluster.measure(run, name.replace(" ", "-"), arguments.tasks)
+            rates.append(reached)
+            print(f"{f'{name}; coordinators: {coordinators}, hosts: {hosts}':47}{words}", flush=True)
+
+        rate = rate or min(rates) / 2
+        print(f"  {cluster.waits(rate, arguments.seconds, arguments.repeat)}", flush=True)
+
+        if arguments.demands:
+            cluster.queue_demands(arguments.demands, arguments.tasks_of_demand)
+            tasks = arguments.demands * arguments.tasks_of_demand
+            _, words = cluster.measure(cluster.run_demands, arguments.demands, tasks)
+            print(f"{f'  {arguments.demands} waiting jobs in a pool of machines':47}{words}", flush=True)
+        return rate
+    finally:
+        cluster.members.end()
 
 
 def main():
@@ -167,9 +201,11 @@ def main():
     parser.add_argument("--tasks", type=int, default=20_000, help="in each run")
     parser.add_argument("--coordinators", type=int, nargs="+", default=[1, 3])
     parser.add_argument("--hosts", type=int, nargs="+", default=[1, 100, 1000], choices=SLOTS)
-    parser.add_argument("--seconds", type=float, default=5, help="of each run at half of the highest rate")
-    parser.add_argument("--demands", type=int, default=19_990, help="waiting jobs that ask for cores; tens")
+    parser.add_argument("--seconds", type=float, default=5, help="of each run at half of the lower rate")
+    parser.add_argument("--repeat", type=int, default=3, help="runs at half of the lower rate; prints their medians")
+    parser.add_argument("--demands", type=int, default=19_990, help="waiting jobs that ask for cores; tens, or 0")
     parser.add_argument("--tasks-of-demand", type=int, default=2, help="of each of these jobs")
+    parser.add_argument("--before", metavar="PROGRAM", type=Path, help="an earlier `lote`, to compare with")
     arguments = parser.parse_args()
     program = os.environ.get("LOTE_BENCH_HOSTS") or sys.exit("run it by `cargo xtask bench leader`")
     print(
@@ -179,26 +215,11 @@ def main():
     # The largest clusters take the longest to come up, so they are last.
     for hosts in arguments.hosts:
         for coordinators in arguments.coordinators:
-            cluster = Cluster(program, coordinators, hosts)
-            try:
-                rates = []
-                for name, run in [("one by one", cluster.one_by_one), ("as an array", cluster.array)]:
-                    rate, words = cluster.measure(run, name.replace(" ", "-"), arguments.tasks)
-                    rates.append(rate)
-                    print(f"{f'{name}; coordinators: {coordinators}, hosts: {hosts}':47}{words}", flush=True)
-                seen = cluster.waits(max(rates) / 2, arguments.seconds)
-                print(
-                    f"  at {max(rates) / 2:.0f} tasks/s a free slot waits {seen['p50Us'] / 1e3:.1f} ms (p50), "
-                    f"{seen['p99Us'] / 1e3:.1f} ms (p99)",
-                    flush=True,
-                )
-                cluster.queue_demands(arguments.demands, arguments.tasks_of_demand)
-                _, words = cluster.measure(
-                    cluster.run_demands, arguments.demands, arguments.demands * arguments.tasks_of_demand
-                )
-                print(f"{f'  {arguments.demands} waiting jobs in a pool of machines':47}{words}", flush=True)
-            finally:
-                cluster.members.end()
+            rate = measure(arguments, program, coordinators, hosts, None)
+            if arguments.before:
+                print(f"before ({arguments.before}):")
+                with mock.patch.dict(os.environ, LOTE_BIN=str(arguments.before)):
+                    measure(arguments, program, coordinators, hosts, rate)
 
 
 if __name__ == "__main__":
