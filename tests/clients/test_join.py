@@ -186,7 +186,9 @@ def test_a_removed_host_never_runs_what_runs_elsewhere(how):
             members.running["w1"].send_signal(signal.SIGSTOP)
         more = ["--force"] if how == "forced" else []
         before = time.time()
-        code, said = members.run("host", "remove", "w1", *more, "--data-dir", str(members.data("c1")), timeout=120)
+        code, said = members.run(
+            "host", "remove", "w1", *more, "--data-dir", str(members.data("c1")), timeout=120
+        )
         assert code == 0 and "is removed" in said, said
         if how == "drained":
             assert time.time() - before < 45, "it did not wait for the lease"
