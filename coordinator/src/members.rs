@@ -464,8 +464,8 @@ fn coordinator_names(cluster: &Cluster) -> Vec<(PeerId, String)> {
 /// Returns the most recently removed workers. They must be told of their removal, so that they end
 /// any tasks that keep running without a lease.
 fn removed_workers(cluster: &Cluster) -> Vec<PeerId> {
-    let mut hosts: Vec<_> =
-        cluster.hosts().filter(|host| cluster.member(&host.peer).is_none()).collect();
+    let hosts = cluster.hosts().chain(cluster.forgotten_hosts());
+    let mut hosts: Vec<_> = hosts.filter(|host| cluster.member(&host.peer).is_none()).collect();
     hosts.sort_by_key(|host| std::cmp::Reverse(host.changed));
     hosts.into_iter().take(REMOVED_MAX).filter_map(|host| host.peer.parse().ok()).collect()
 }

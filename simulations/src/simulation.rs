@@ -587,7 +587,6 @@ impl Packet {
                     LeaderMessage::Members { .. } => "members",
                     LeaderMessage::Trust(_) => "trust",
                     LeaderMessage::RebootMachine(_) => "reboot-machine",
-                    LeaderMessage::Removed => "removed",
                     LeaderMessage::Forget { .. } => "forget",
                     LeaderMessage::JobsEnded { .. } | LeaderMessage::SlurmJobsEnded { .. } => {
                         "jobs-ended"

@@ -324,7 +324,6 @@ impl FakeSession<'_> {
             | LeaderMessage::Clean { .. }
             | LeaderMessage::Trust(_)
             | LeaderMessage::RebootMachine(_)
-            | LeaderMessage::Removed
             | LeaderMessage::Reboot { .. }
             | LeaderMessage::Forget { .. }
             | LeaderMessage::SlurmJobsEnded { .. }

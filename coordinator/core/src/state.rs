@@ -43,6 +43,7 @@ mod precondition;
 pub mod query;
 pub mod queue;
 pub mod records;
+pub mod remotes;
 pub mod reply;
 mod spec_rows;
 mod tasks;

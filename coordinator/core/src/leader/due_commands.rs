@@ -38,6 +38,7 @@ pub fn commands(now: Timestamp, cluster: &Cluster) -> Vec<(AccountId, Action)> {
                 (job.account, Action::JobEnable { job: job.id.clone(), condition })
             })),
             Deadline::Drain(host) => commands.push((CLUSTER, Action::HostDrainDue { host })),
+            Deadline::ForgetHost(host) => commands.push((CLUSTER, Action::HostForgetDue { host })),
             Deadline::JobBegin(job) => commands.push((account_of(job), Action::JobBegin { job })),
             Deadline::Retry(task) => retries.push(task),
             Deadline::Schedule(schedule) => {

@@ -13,7 +13,9 @@
 //! between the comparison and the opening of the session.
 
 use super::reconcile::{Reconciliation, next_take_back_command, resume_commands};
-use crate::state::{Action, Cluster, CommandOutcome, Refusal, Reply, keys};
+use crate::state::{
+    Action, Cluster, ClusterVersion, CommandOutcome, Refusal, RefusalCode, Reply, keys,
+};
 use lote_types::model::{AccountId, BootId, HostKey, Timestamp};
 use lote_types::protocol::host::Hello;
 use std::collections::VecDeque;
@@ -105,6 +107,10 @@ impl Handshake {
     ) -> HandshakeRequest {
         match (std::mem::replace(&mut self.stage, HandshakeStage::Finished), response) {
             (HandshakeStage::New, HandshakeResponse::Begin) => {
+                if let Err(refusal) = check_version(cluster, &self.hello) {
+                    return HandshakeRequest::Reject(Rejection::Refused(refusal));
+                }
+
                 match cluster.host_by_peer(&self.peer).map(|host| host.key) {
                     Some(host) => self.enter(
                         HandshakeStage::Probing(host),
@@ -216,6 +222,21 @@ impl Handshake {
             None => HandshakeRequest::Welcome { host, boot: self.hello.boot, plan: reconciliation },
         }
     }
+}
+
+/// Refuses a temporary worker that the cluster would take for a lasting one.
+fn check_version(cluster: &Cluster, hello: &Hello) -> Result<(), Refusal> {
+    let version = cluster.version();
+    if version >= ClusterVersion::V13 || hello.capacity.temporary().is_none() {
+        return Ok(());
+    }
+
+    let detail = format!(
+        "a temporary worker needs cluster version {}, and the cluster is at {version}; see `lote \
+         upgrade status`",
+        ClusterVersion::V13
+    );
+    Err(Refusal::new(RefusalCode::OperationInvalidForCurrentState).because(detail))
 }
 
 #[cfg(test)]

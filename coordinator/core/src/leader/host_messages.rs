@@ -48,7 +48,9 @@ pub fn translate(cluster: &Cluster, host: HostKey, message: HostMessage) -> Mess
         }
         HostMessage::Hook(report) => return for_cluster(hook_action(cluster, host, report)),
         HostMessage::Boot(report) => return for_cluster(boot_action(cluster, host, report)),
-        HostMessage::Leave => return MessageHandling::Nothing,
+        HostMessage::Leave => {
+            return for_cluster(cluster.temporary_host(host).map(|_| Action::HostLeft { host }));
+        }
         HostMessage::Ask { node, slots } => return MessageHandling::Asks { node, slots },
         HostMessage::Condition(condition) => {
             return for_cluster(condition_action(cluster, host, condition));

@@ -607,8 +607,31 @@ impl Hosts {
         }
 
         if should_allocate {
+            effects.extend(self.drop_forgotten_hosts(cluster));
             effects.extend(self.allocate(now, cluster));
         }
+        effects
+    }
+
+    /// Ends the sessions and leases of the temporary hosts that the state has forgotten.
+    fn drop_forgotten_hosts(&mut self, cluster: &Cluster) -> Vec<HostsEffect> {
+        let known = self.newest_hellos.keys().chain(&self.unknown).copied();
+        let forgotten: Vec<HostKey> = known.filter(|host| cluster.host(*host).is_none()).collect();
+        if forgotten.is_empty() {
+            return Vec::new();
+        }
+
+        let mut effects = Vec::new();
+        for host in forgotten {
+            self.newest_hellos.remove(&host);
+            self.unknown.remove(&host);
+            self.leases.remove(host);
+            if let Some(open_session) = self.sessions.remove(&host) {
+                effects.push(HostsEffect::End { session: open_session.number });
+            }
+        }
+
+        self.slot_requests.retain(|node, _| cluster.node(*node).is_some());
         effects
     }
 

@@ -174,7 +174,8 @@ pub fn explain_no_capacity(cluster: &Cluster, pool: &PoolRecord) -> Option<Strin
         host.state == HostState::Joined && whole.fits(size)
     };
 
-    Some(if cluster.hosts().any(is_large_enough) {
+    let mut hosts = cluster.hosts().filter(|host| cluster.takes_sized_nodes(host.key));
+    Some(if hosts.any(is_large_enough) {
         format!(
             "no worker has room for {node}: the nodes that are there, also those of other \
              accounts, have it"
@@ -322,7 +323,8 @@ impl Allocator {
     /// Returns the capacity that joined hosts have left after their nodes and the grants in flight.
     fn free_capacity(&self, cluster: &Cluster) -> BTreeMap<HostKey, FreeCapacity> {
         let joined = cluster.hosts().filter(|host| host.state == HostState::Joined);
-        let joined = joined.filter(|host| !cluster.is_draining(host.key));
+        let joined = joined
+            .filter(|host| !cluster.is_draining(host.key) && cluster.takes_sized_nodes(host.key));
         let mut free: BTreeMap<_, _> = joined
             .map(|host| {
                 let capacity = &host.capacity;
@@ -537,7 +539,9 @@ impl Allocator {
         }
 
         let size = self.size_of(cluster, pool);
-        let mut hosts = cluster.present_hosts().peekable();
+        let takes_nodes =
+            |host: &&HostRecord| pool.spec.follows_machines || cluster.takes_sized_nodes(host.key);
+        let mut hosts = cluster.present_hosts().filter(takes_nodes).peekable();
         // If no host has joined yet, that does not count as a lack of capacity.
         let has_hosts = hosts.peek().is_some();
         let fits = |free: FreeCapacity| free.fits(size);

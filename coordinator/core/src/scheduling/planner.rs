@@ -32,6 +32,7 @@ use self::reservations::ReservationTable;
 use super::locality_rank::NodesByLocality;
 use super::order::{OrderEntry, QueueOrder, TurnOutcome};
 use crate::state::Cluster;
+use crate::state::people::run_time_estimates::EstimateBasis;
 use crate::state::people::{HeldAmounts, HeldResources};
 use crate::state::planner_view::WaitingTask;
 use crate::state::query::ReadyPool;
@@ -231,6 +232,11 @@ impl<'a> ResourcePlanner<'a> {
         }
 
         let length = task.run_time_rank(&self.cluster.estimate(entry.job, self.now));
+        // A worker's end is compared with successful runs alone, so a job whose failed runs rank it
+        // as longer may still fit.
+        if length.basis == EstimateBasis::Job && self.machines.has_ending_worker() {
+            return self.block(entry, &task, TurnOutcome::Waits);
+        }
         self.block(entry, &task, TurnOutcome::TooLong(task.width(), length))
     }
 

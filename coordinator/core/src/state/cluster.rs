@@ -40,7 +40,8 @@ use super::people::known_people::PersonRecord;
 use super::people::recent_usage::FairShareRules;
 use super::people::usage_ledger::TaskRunTimes;
 use super::pools::resources::ResourceAccounting;
-use super::records::{ChoreRecord, SubtaskRecord, TaskPlace, TaskRecord};
+use super::records::{ChoreRecord, HostRecord, SubtaskRecord, TaskPlace, TaskRecord};
+use super::remotes::Remotes;
 use super::reply::{RecordVersion, Refusal, RefusalCode};
 use super::tasks::task_events::TaskLifecycleEvent;
 use super::tasks::task_records::TaskRecords;
@@ -180,6 +181,9 @@ pub struct Cluster {
     pub(super) accounts: BTreeMap<AccountId, IndexedAccount>,
     pub(super) hosts: BTreeMap<HostKey, IndexedHost>,
     pub(super) peers: BTreeMap<String, HostKey>,
+    /// The last records of the latest temporary hosts that have been forgotten.
+    pub(super) forgotten_hosts: BTreeMap<HostKey, HostRecord>,
+    pub(super) remotes: Remotes,
     pub(super) pools: BTreeMap<PoolKey, IndexedPool>,
     pub(super) nodes: DenseMap<NodeKey, IndexedNode>,
     /// The latest [`super::pools::nodes::DEPARTED_MAX`] removed nodes.
@@ -364,6 +368,9 @@ impl Cluster {
                 };
                 self.join_host(context, &joining)
             }
+            Action::HostLeft { host } => self.leave_host(context, *host),
+            Action::HostForgetDue { host } => self.forget_host_if_due(context, *host),
+            Action::RemoteChange { remote, change } => self.change_remote(context, remote, change),
             Action::HostUnknown { host } => self.mark_host_unknown(context, *host),
             Action::HostLost { host } => self.mark_host_lost(context, *host),
             Action::NodeGrant { pool, host, node_id, dedicated } => {

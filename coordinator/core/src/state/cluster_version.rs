@@ -56,7 +56,7 @@ impl ClusterVersion {
     /// grant trust; the time of the last backup.
     pub const V12: ClusterVersion = ClusterVersion(12);
     /// Adds: a limit on the failed tasks of a job; the table rows of tasks; dependencies on tasks
-    /// that `--resume` has added; backup schedules.
+    /// that `--resume` has added; backup schedules; remotes and temporary workers.
     /// Tasks beyond a limit give way to other users' borrowers, and are chosen by priority and age.
     pub const V13: ClusterVersion = ClusterVersion(13);
     /// The version of the simulated [next build](play_next_build). Tests recognise it by its
@@ -289,7 +289,10 @@ impl Action {
             {
                 ClusterVersion::V13
             }
-            Action::BackupSchedule { .. } => ClusterVersion::V13,
+            Action::BackupSchedule { .. }
+            | Action::RemoteChange { .. }
+            | Action::HostLeft { .. }
+            | Action::HostForgetDue { .. } => ClusterVersion::V13,
             Action::HostHook { .. }
             | Action::HostBoot { .. }
             | Action::HostReboot { .. }
@@ -469,7 +472,7 @@ fn needs_v12(job: &JobSpec) -> bool {
 }
 
 fn needs_v13(job: &JobSpec) -> bool {
-    job.failure_limit.is_some()
+    job.failure_limit.is_some() || job.remotes.is_some()
 }
 
 fn has_process(tasks: &[TaskAdd]) -> bool {

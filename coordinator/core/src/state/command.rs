@@ -25,13 +25,14 @@ use super::people::known_people::PersonChange;
 use super::people::recent_usage::FairShareRules;
 use super::pools::autoscale::{PoolCounts, ScalingChange, ScalingRun};
 use super::records::ClusterSettings;
+use super::remotes::RemoteChange;
 use super::versions;
 use crate::autoscale::Targets;
 use lote_types::model::{
     AccountId, ApplicationId, AttemptRef, BootId, DeallocationOption, DisableTasks, HookReport,
     HostCapacity, HostHealth, HostKey, HostSurvey, IdleReport, JobEnd, JobId, JobKey, MachineLoad,
-    MemberRole, NodeError, NodeKey, PoolId, PoolKey, Producer, ReportedAttemptDetails, ResizeError,
-    ScheduleId, ScheduleKey, Span, StartTaskInfo, TaskId, Timestamp, TokenId,
+    MemberRole, NodeError, NodeKey, PoolId, PoolKey, Producer, RemoteName, ReportedAttemptDetails,
+    ResizeError, ScheduleId, ScheduleKey, Span, StartTaskInfo, TaskId, Timestamp, TokenId,
 };
 use lote_types::protocol::codec;
 use lote_types::protocol::host::{AttemptReport, NodePhase};
@@ -702,6 +703,19 @@ pub enum Action {
     BackupSchedule {
         peer: String,
         change: BackupScheduleChange,
+    },
+    RemoteChange {
+        remote: RemoteName,
+        change: RemoteChange,
+    },
+    /// A temporary worker has stopped its tasks, and will not return.
+    HostLeft {
+        host: HostKey,
+    },
+    /// A temporary worker has been unreachable for so long that it cannot return; refused if it has
+    /// not.
+    HostForgetDue {
+        host: HostKey,
     },
     /// A dummy command of the future release that upgrade tests simulate
     /// (`cluster_version::play_next_build`). Must stay the last variant.

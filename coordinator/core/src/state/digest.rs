@@ -59,7 +59,7 @@ impl Cluster {
         for host in self.hosts.values() {
             writer.add_host(host);
         }
-        writer.add(&self.peers);
+        writer.add((&self.peers, &self.forgotten_hosts, &self.remotes));
 
         for pool in self.pools.values() {
             writer.add_pool(pool);
@@ -216,6 +216,9 @@ impl DigestWriter {
         self.add((&host.record, &host.nodes));
         if let Some(drain) = &host.drain {
             self.add(drain);
+        }
+        if let Some(temporary) = &host.temporary {
+            self.add(temporary);
         }
         if let Some(survey) = &host.survey {
             self.add(survey);

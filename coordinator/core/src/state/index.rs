@@ -21,6 +21,7 @@ use super::jobs::search_index::JobSearchIndex;
 use super::jobs::task_dependencies::TaskDependencies;
 use super::jobs::task_name_index::TaskNameIndex;
 use super::members::planned_drain::PlannedDrain;
+use super::members::temporary_hosts::TemporaryHost;
 use super::people::Person;
 use super::people::quotas::QueuedCounts;
 use super::people::recent_usage::RecentUsage;
@@ -64,6 +65,8 @@ pub enum Deadline {
     Drain(HostKey),
     /// Propose `JobBegin`.
     JobBegin(JobKey),
+    /// Propose `HostForgetDue`.
+    ForgetHost(HostKey),
 }
 
 #[derive(Debug, Clone)]
@@ -138,6 +141,9 @@ pub(super) struct IndexedHost {
     pub drain: Option<PlannedDrain>,
     pub condition: Option<HostHealth>,
     pub survey: Option<HostSurvey>,
+    pub temporary: Option<TemporaryHost>,
+    /// The time of the host's [`Deadline::ForgetHost`], if it has one.
+    pub forgotten_at: Option<Timestamp>,
 }
 
 impl IndexedHost {
@@ -149,6 +155,8 @@ impl IndexedHost {
             drain: None,
             condition: None,
             survey: None,
+            temporary: None,
+            forgotten_at: None,
         }
     }
 }
@@ -378,6 +386,8 @@ pub(super) struct IndexedJob {
     /// The longest run time among the job's ended tasks, in milliseconds. Only a hint for
     /// estimates; not stored.
     pub longest_run_ms: Option<u64>,
+    /// The same among the job's successful tasks.
+    pub longest_success_ms: Option<u64>,
 }
 
 impl IndexedJob {
@@ -411,6 +421,7 @@ impl IndexedJob {
             queued: None,
             ready_since: None,
             longest_run_ms: None,
+            longest_success_ms: None,
         }
     }
 

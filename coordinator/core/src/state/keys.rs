@@ -10,8 +10,8 @@ use super::command::CursorKey;
 use super::jobs::task_dependencies::Dependency;
 use super::people::usage_ledger::Day;
 use lote_types::model::{
-    AccountId, ApplicationId, Attempt, HostKey, JobKey, NodeKey, PoolKey, ScheduleKey, TaskId,
-    TaskKey, TokenId,
+    AccountId, ApplicationId, Attempt, HostKey, JobKey, NodeKey, PoolKey, RemoteName, ScheduleKey,
+    TaskId, TaskKey, TokenId,
 };
 use smallvec::SmallVec;
 
@@ -242,6 +242,22 @@ pub fn host_condition(host: HostKey) -> RowKey {
 
 pub fn host_survey(host: HostKey) -> RowKey {
     key(CLUSTER, StoreTable::HostSurvey, &host.0.to_be_bytes())
+}
+
+pub fn temporary_host(host: HostKey) -> RowKey {
+    key(CLUSTER, StoreTable::TemporaryHost, &host.0.to_be_bytes())
+}
+
+pub fn forgotten_host(host: HostKey) -> RowKey {
+    key(CLUSTER, StoreTable::ForgottenHost, &host.0.to_be_bytes())
+}
+
+pub fn remote(name: &RemoteName) -> RowKey {
+    key(CLUSTER, StoreTable::Remote, name.as_str().as_bytes())
+}
+
+pub fn remote_member(peer: &str) -> RowKey {
+    key(CLUSTER, StoreTable::RemoteMember, peer.as_bytes())
 }
 
 pub fn lease() -> RowKey {

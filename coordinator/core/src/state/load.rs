@@ -22,7 +22,7 @@ use super::tasks::arrays::{ArrayRecord, ArraySegmentRecord};
 use super::versions::load::ReleasedRecords;
 use super::{Cluster, cluster_version, spec_rows};
 use lote_types::model::{
-    AccountId, HostKey, JobKey, NodeKey, PoolKey, TaskId, TaskKey, Timestamp, Usage,
+    AccountId, HostKey, JobKey, NodeKey, PoolKey, RemoteName, TaskId, TaskKey, Timestamp, Usage,
 };
 use lote_types::protocol::codec;
 use serde::de::DeserializeOwned;
@@ -237,6 +237,20 @@ impl Cluster {
                 self.peers.insert(host.record.peer.clone(), host.record.key);
                 self.resource_accounting.index_host(host.record.key, &host.record.capacity);
                 self.hosts.insert(host.record.key, host);
+            }
+            StoreTable::TemporaryHost => {
+                row.host(self)?.temporary = Some(row.decode()?);
+                self.index_forget_deadline(HostKey(row.number()?));
+            }
+            StoreTable::ForgottenHost => {
+                _ = self.forgotten_hosts.insert(HostKey(row.number()?), row.decode()?)
+            }
+            StoreTable::Remote => {
+                let name = row.name()?.parse::<RemoteName>().map_err(|error| row.error(error))?;
+                self.remotes.records.insert(name, row.decode()?);
+            }
+            StoreTable::RemoteMember => {
+                _ = self.remotes.members.insert(row.name()?.to_owned(), row.decode()?)
             }
             StoreTable::HostLoad => row.host(self)?.load = Some(row.decode()?),
             StoreTable::HostSurvey => row.host(self)?.survey = Some(row.decode()?),

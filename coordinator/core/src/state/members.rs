@@ -12,6 +12,7 @@ pub(super) mod hook_faults;
 pub(super) mod lease_length;
 pub(super) mod planned_drain;
 pub mod reboots;
+pub(super) mod temporary_hosts;
 mod trusted_workers;
 pub mod worker_history;
 pub(super) mod worker_removal;
@@ -227,6 +228,12 @@ impl Cluster {
         Ok(CommandOutcome::Done)
     }
 
+    pub(super) fn delete_token(&mut self, context: &mut ApplyContext, id: TokenId) {
+        if self.membership.tokens.remove(&id).is_some() {
+            context.delete(keys::token(id));
+        }
+    }
+
     pub(super) fn revoke_token(&mut self, context: &mut ApplyContext, id: TokenId) -> Reply {
         let unknown = || refuse(Code::TokenNotFound, format!("there is no token {id}"));
         let token = self.membership.tokens.get_mut(&id).ok_or_else(unknown)?;
@@ -263,6 +270,8 @@ impl Cluster {
                 format!("token {id} is for a {}, not for a {}", token.role, admission.role);
             return Err(refuse(Code::TokenRoleMismatch, detail));
         }
+
+        self.check_same_remote(&admission.peer, id)?;
 
         let is_repeated = self.membership.members.get(&admission.peer).is_some_and(|member| {
             member.token == Some(id)
@@ -392,6 +401,10 @@ impl Cluster {
         {
             token.uses_left = token.uses_left.saturating_sub(1);
             context.put(keys::token(token.id), &*token);
+        }
+
+        if let (Some(claim), None) = (claim, &existing) {
+            self.record_remote_member(context, &admission.peer, claim.token);
         }
 
         // A repeated join uses no token, so it cannot undo `lote host distrust`.
@@ -550,6 +563,7 @@ impl Cluster {
     ) -> Option<MemberRole> {
         let member = self.membership.members.remove(peer)?;
         self.distrust(context, peer);
+        self.forget_remote_member(context, peer);
         if let Some(host) = self.peers.get(peer).copied() {
             self.record_host_event(context, host, worker_history::HostEvent::Removed);
         }
@@ -578,12 +592,15 @@ impl Cluster {
         context.event(StateEvent::HostsChanged);
 
         let nodes: Vec<_> = host.nodes.iter().copied().collect();
+        self.index_forget_deadline(key);
         for node in nodes {
             if let Some(node) = self.nodes.get(node) {
                 self.refill_pool(context, node.record.pool);
             }
             self.end_node_attempts(context, node, AttemptEndCause::Gone);
         }
+
+        self.forget_host_if_gone(context, key);
     }
 
     /// Sets a steady pool to resizing, so that it replaces a node that it lost unexpectedly.

@@ -11,6 +11,7 @@ use super::pools::resources::TakenResources;
 use super::query::{ReadyPool, WaitReason};
 use super::queue::SlotsAndNodes;
 use super::records::{NodeRecord, TaskPlace, TaskRecord};
+use super::remotes::WorkerEnd;
 use lote_types::model::{
     AccountId, HostKey, JobKey, NodeKey, RANKS_PROTOCOL, Ranks, Resources, TaskKey, Timestamp,
 };
@@ -29,6 +30,7 @@ pub struct PlannedNode<'a> {
     /// Whether the node holds no attempt, including attempts that are being ended.
     pub is_empty: bool,
     pub drains_at: Option<Timestamp>,
+    pub(crate) worker_end: Option<WorkerEnd>,
 }
 
 /// A task that waits for machines.
@@ -87,6 +89,11 @@ impl WaitingTask<'_> {
 
     pub fn fits_in(&self, node: &PlannedNode, free: &Resources) -> bool {
         self.needs_free(node, free.gpus).fit_in(free)
+    }
+
+    /// Whether the task is expected to end before the node's worker does, if it starts at `start`.
+    pub(crate) fn ends_before_worker(&self, node: &PlannedNode, start: Timestamp) -> bool {
+        node.worker_end.is_none_or(|end| end.has_time_for(self.job, self.record, start))
     }
 
     /// Whether the task takes only slots.
@@ -222,10 +229,13 @@ impl<'a> ReadyPool<'a> {
     ) -> u32 {
         let Some(ranks) = task.ranks else { return 0 };
         let fitting = ranks.most(|count| fits(&task.part(count)));
+        let host = node.record.host;
+        let takes_parts = || {
+            self.cluster.host_speaks(host, RANKS_PROTOCOL) && self.cluster.takes_task_parts(host)
+        };
         let is_usable = fitting > 0
             && self.suits(&task.part(1), node)
-            && (fitting == ranks.count
-                || self.cluster.host_speaks(node.record.host, RANKS_PROTOCOL));
+            && (fitting == ranks.count || takes_parts());
         if is_usable { fitting } else { 0 }
     }
 
@@ -323,6 +333,7 @@ impl Cluster {
             held_slots: node.load.slots(),
             is_empty: Cluster::is_node_empty(node),
             drains_at: self.planned_drain(host).map(|drain| drain.at),
+            worker_end: self.worker_end(host),
         }
     }
 

@@ -150,9 +150,11 @@ impl Cluster {
         self.departed_nodes.get(&key)
     }
 
-    /// The host of a node, also of a removed node.
+    /// The host of a node, also of a removed node whose host has been forgotten.
     pub fn host_of_node(&self, key: NodeKey) -> Option<&HostRecord> {
-        self.host(*self.node(key).map(|node| &node.host).or_else(|| self.departed_hosts.get(&key))?)
+        let host =
+            self.node(key).map(|node| &node.host).or_else(|| self.departed_hosts.get(&key))?;
+        self.host(*host).or_else(|| self.forgotten_hosts.get(host))
     }
 
     pub fn node_load(&self, key: NodeKey) -> NodeLoad {
@@ -185,7 +187,7 @@ impl Cluster {
         self.hosts.range((Bound::Excluded(host), Bound::Unbounded)).map(|(_, host)| &host.record)
     }
 
-    /// Every host that has ever joined.
+    /// Every host that has ever joined, except the temporary hosts that have ended.
     pub fn hosts(&self) -> impl Iterator<Item = &HostRecord> {
         self.hosts.values().map(|host| &host.record)
     }
@@ -609,6 +611,7 @@ impl<'a> ReadyPool<'a> {
     pub fn chooses_nodes(&self, job: JobKey) -> bool {
         let Some(job) = self.cluster.jobs.get(&job) else { return false };
         job.hosts_and_start.chooses_hosts()
+            || job.record.spec.remotes.is_some()
             || self.cluster.has_unfit_hosts(job.record.key)
             || job.record.spec.worker_protocol > 0
             || job.record.spec.preparation.is_some()

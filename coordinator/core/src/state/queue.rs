@@ -6,7 +6,9 @@ use super::index::{IndexedAccount, IndexedJob, OfferedTasks};
 use super::people::Person;
 use super::people::run_time_estimates::RunTimeRank;
 use super::query::{ReadyJob, ReadyPool};
-use lote_types::model::{HostChoice, JobKey, PoolId, TaskResources, Timestamp};
+use lote_types::model::{
+    HostChoice, JobKey, PoolId, RemoteChoice, RemoteName, TaskResources, Timestamp,
+};
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
@@ -46,6 +48,7 @@ pub struct JobShape {
     has_snapshot: bool,
     pub demand: Option<TaskResources>,
     hosts: Option<HostChoice>,
+    remotes: Option<Box<RemoteChoice>>,
     /// No ready task of the job is narrower than this.
     pub narrowest: SlotsAndNodes,
     /// Whether the job's next task is its manager.
@@ -54,6 +57,10 @@ pub struct JobShape {
 }
 
 impl JobShape {
+    pub(super) fn names_remote(&self, name: &RemoteName) -> bool {
+        self.remotes.as_ref().is_some_and(|choice| choice.names.contains(name))
+    }
+
     pub fn is_preemptible(&self) -> bool {
         self.demand.as_ref().is_some_and(|demand| demand.is_preemptible)
     }
@@ -214,6 +221,7 @@ impl IndexedJob {
             shape: Arc::new(JobShape {
                 demand: self.request().cloned(),
                 hosts: self.host_choice().cloned(),
+                remotes: self.record.spec.remotes.clone(),
                 worker_protocol: self.record.spec.worker_protocol,
                 has_snapshot: self.record.spec.snapshot.is_some(),
                 narrowest: next.width,

@@ -177,8 +177,17 @@ impl Machine {
 impl HostCapacity {
     /// Changes the number of GPUs that the host offers.
     pub fn set_gpus(&mut self, gpus: u32) {
+        self.change_machine(|machine| machine.has.gpus = gpus);
+    }
+
+    /// Changes the id of the machine that the host reports.
+    pub fn set_machine_id(&mut self, id: &str) {
+        self.change_machine(|machine| id.clone_into(&mut machine.id));
+    }
+
+    fn change_machine(&mut self, change: impl FnOnce(&mut Machine)) {
         let Some(mut machine) = Machine::of(self) else { return };
-        machine.has.gpus = gpus;
+        change(&mut machine);
         self.labels
             .iter_mut()
             .filter(|(name, _)| name == MACHINE_LABEL)

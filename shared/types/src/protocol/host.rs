@@ -242,9 +242,6 @@ pub enum LeaderMessage {
     ConfirmIdle { node: NodeKey, attempt: AttemptRef, question: IdleQuestion },
     /// Reboot the machine, which is drained and idle. Since protocol 12.
     RebootMachine(RebootOrder),
-    /// The worker is being removed from the cluster, so it must stop its tasks, leave and exit.
-    /// Sent only to a temporary worker. Since protocol 13.
-    Removed,
 }
 
 impl LeaderMessage {
@@ -266,8 +263,7 @@ impl LeaderMessage {
             LeaderMessage::Grant(_)
             | LeaderMessage::Members { .. }
             | LeaderMessage::Trust(_)
-            | LeaderMessage::RebootMachine(_)
-            | LeaderMessage::Removed => None,
+            | LeaderMessage::RebootMachine(_) => None,
         }
     }
 }

@@ -42,8 +42,7 @@ impl NodeMachine {
             // The host handles the messages that are not for a node.
             LeaderMessage::Members { .. }
             | LeaderMessage::Trust(_)
-            | LeaderMessage::RebootMachine(_)
-            | LeaderMessage::Removed => Vec::new(),
+            | LeaderMessage::RebootMachine(_) => Vec::new(),
         }
     }
 

@@ -27,10 +27,11 @@ impl FreeSlots {
         u32::try_from(spare.free).unwrap_or(0).min(spare.requested)
     }
 
-    /// Takes `slots` slots from the node with the most free slots. Returns false if no node has
-    /// enough.
-    fn take(&mut self, slots: u16) -> bool {
-        let best = self.0.iter_mut().max_by_key(|(_, free)| **free);
+    /// Takes `slots` slots from the usable node with the most free slots. Returns false if no such
+    /// node has enough.
+    fn take(&mut self, slots: u16, is_usable: impl Fn(NodeKey) -> bool) -> bool {
+        let usable = self.0.iter_mut().filter(|(node, _)| is_usable(**node));
+        let best = usable.max_by_key(|(_, free)| **free);
         let Some((_, free)) = best.filter(|(_, free)| **free >= u32::from(slots)) else {
             return false;
         };
@@ -101,7 +102,12 @@ fn attempts_to_recall(
         if attempts.len() >= count_max || excess < u32::from(assigned.slots) {
             break;
         }
-        if !free.take(assigned.slots) {
+
+        let Some(job) = cluster.task(assigned.attempt.task).map(|task| task.job) else { continue };
+        let is_usable = |other| {
+            cluster.node(other).is_none_or(|other| cluster.is_place_of_job(other.host, job))
+        };
+        if !free.take(assigned.slots, is_usable) {
             continue; // A task that needs fewer slots may fit.
         }
 

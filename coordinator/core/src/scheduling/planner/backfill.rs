@@ -94,8 +94,8 @@ impl<'a> ResourcePlanner<'a> {
         spare
     }
 
-    /// Returns the best sites for backfilling the task, as many as it needs. They may be reserved
-    /// or have a drain planned.
+    /// Returns the best sites for backfilling the task, as many as it needs. They may be
+    /// reserved, have a drain planned, or have a worker with an end time.
     pub(super) fn backfill_sites(
         &mut self,
         entry: OrderEntry,
@@ -108,7 +108,8 @@ impl<'a> ResourcePlanner<'a> {
         (sites.len() == usize::from(task.machines)).then_some(sites)
     }
 
-    /// Whether the task delays no reservation and no drain if it starts on the site at `start`.
+    /// Whether the task delays no reservation and no drain, and ends before its worker, if it
+    /// starts on the site at `start`.
     pub(super) fn may_start(
         &self,
         task: &WaitingTask<'a>,
@@ -126,6 +127,7 @@ impl<'a> ResourcePlanner<'a> {
             .iter()
             .filter(|reserved| reserved.restricts(task, site));
         (task.is_plain() || self.machines.node(site).drains_at.is_none_or(ends_by))
+            && task.ends_before_worker(self.machines.node(site), start)
             && reservations.all(|reserved| self.permit(task, site, reserved, start).is_some())
     }
 

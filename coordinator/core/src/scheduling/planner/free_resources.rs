@@ -76,7 +76,7 @@ impl MachineReservation {
 /// order.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 struct SiteRank {
-    /// Whether the machine is reserved, or has a drain planned.
+    /// Whether the machine is reserved, has a drain planned, or has a worker with an end time.
     is_restricted: bool,
     /// Whether the task prefers another node, because the task names that node or ran there before.
     lacks_affinity: bool,
@@ -305,11 +305,17 @@ impl<'a> MachineTable<'a> {
         })
     }
 
-    /// Whether the site's machine is reserved or has a drain planned, so that only backfilling may
-    /// start the task there.
+    /// Whether the site's machine is reserved, has a drain planned or has a worker with an end
+    /// time, so that only backfilling may start the task there.
     pub fn is_restricted(&self, site: SiteIndex, task: &WaitingTask) -> bool {
         self.machine(site).reservations.iter().any(|reserved| reserved.restricts(task, site))
             || (self.node(site).drains_at.is_some() && !task.is_plain())
+            || self.node(site).worker_end.is_some()
+    }
+
+    /// Whether any node has a worker with an end time.
+    pub fn has_ending_worker(&self) -> bool {
+        self.sites.iter().any(|site| site.node.worker_end.is_some())
     }
 
     /// Returns the pool's sites (nodes) on which the task could run if they were idle.

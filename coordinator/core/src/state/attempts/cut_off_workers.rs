@@ -32,7 +32,9 @@ impl Cluster {
         let nodes = nodes.filter(|node| {
             self.attempts_on(node.key).any(|run| self.outlives_lease(run.attempt.task, node.key))
         });
-        nodes.filter_map(|node| Some(self.pool(node.pool)?.spec.rules.wait_ms())).max()
+        let usual_ms =
+            nodes.filter_map(|node| Some(self.pool(node.pool)?.spec.rules.wait_ms())).max()?;
+        Some(self.temporary_host(host).map_or(usual_ms, |host| host.wait_ms(usual_ms)))
     }
 
     pub(in crate::state) fn lease_expired(

@@ -249,6 +249,7 @@ impl Cluster {
 
         self.accepts_tasks(node)
             && is_for_gangs
+            && self.takes_task_parts(node.record.host)
             && node.record.account == job.record.account
             && pool.id == job.record.spec.pool
             && self.preparation_status(job, node) != PreparationStatus::Barred

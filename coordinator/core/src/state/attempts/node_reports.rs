@@ -205,6 +205,11 @@ impl Cluster {
         record.recent.push_front(RecentTask { task });
         record.recent.truncate(RECENT_TASKS_MAX);
         context.node_rows.insert(node);
+
+        if record.tasks_run == 1 {
+            let host = record.host;
+            self.record_allocation_use(context, host);
+        }
         self.on_prolog_passed(context, node, task);
     }
 }

@@ -47,7 +47,8 @@ impl IndexedJob {
 impl Cluster {
     /// Whether the node is on a host that the job may use.
     pub(in crate::state) fn may_use_node(&self, job: &IndexedJob, node: &IndexedNode) -> bool {
-        self.matches_host_choice(job, node)
+        self.is_place_of(node.record.host, job)
+            && self.matches_host_choice(job, node)
             && self.has_worker_for(job, node)
             && self.start_failure(job.record.key, node.record.host).is_none()
     }

@@ -120,6 +120,13 @@ pub enum StoreTable {
     DepartedHost = 93,
     LastBackup = 94,
     BackupSchedules = 96,
+    Remote = 97,
+    /// The remote to which a member belongs.
+    RemoteMember = 98,
+    /// The remote, allocation and end of a temporary host.
+    TemporaryHost = 99,
+    /// The last record of a temporary host that has ended.
+    ForgottenHost = 100,
     // This table and the next six hold rows in the format of older releases. They are written only
     // below cluster version 10 (`versions`).
     PoolCold = 4,
@@ -135,7 +142,7 @@ pub enum StoreTable {
 }
 
 impl StoreTable {
-    pub const ALL: [StoreTable; 74] = [
+    pub const ALL: [StoreTable; 78] = [
         StoreTable::Meta,
         StoreTable::Account,
         StoreTable::Host,
@@ -209,6 +216,10 @@ impl StoreTable {
         StoreTable::LastBackup,
         StoreTable::HostSurvey,
         StoreTable::BackupSchedules,
+        StoreTable::Remote,
+        StoreTable::RemoteMember,
+        StoreTable::TemporaryHost,
+        StoreTable::ForgottenHost,
         StoreTable::Applied,
     ];
 

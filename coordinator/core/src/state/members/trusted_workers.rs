@@ -16,18 +16,22 @@ const TRUST_CONFIGURED_SENTINEL: &str = "";
 
 impl Cluster {
     /// Whether this worker may vouch for a user's identity. Workers of an embedded cluster always
-    /// may: they run on the operator's own machine.
+    /// may: they run on the operator's own machine. A remote's workers never may.
     pub fn is_trusted(&self, peer: &str) -> bool {
-        let is_worker = self.member(peer).is_some_and(|member| member.role == MemberRole::Worker);
-        is_worker && (self.settings().is_none() || self.membership.trusted.contains(peer))
+        self.is_local_worker(peer)
+            && (self.settings().is_none() || self.membership.trusted.contains(peer))
     }
 
     /// Whether this worker may state which user submitted a task with an account key. As before
     /// version 10, every worker may do so until an operator first trusts or distrusts a worker.
     /// After that, only trusted workers may.
     pub fn may_vouch(&self, peer: &str) -> bool {
-        let is_worker = self.member(peer).is_some_and(|member| member.role == MemberRole::Worker);
-        is_worker && (self.membership.trusted.is_empty() || self.is_trusted(peer))
+        self.is_local_worker(peer) && (self.membership.trusted.is_empty() || self.is_trusted(peer))
+    }
+
+    fn is_local_worker(&self, peer: &str) -> bool {
+        self.member(peer).is_some_and(|member| member.role == MemberRole::Worker)
+            && self.remote_of_peer(peer).is_none()
     }
 
     /// Whether the user's identity is still valid: either no worker asserted it, or that worker is
@@ -77,6 +81,14 @@ impl Cluster {
         if member.role != MemberRole::Worker {
             let detail = format!(
                 "`{}` is a coordinator; the worker of a machine vouches for its users",
+                member.name
+            );
+            return Err(refuse(Code::MemberRoleMismatch, detail));
+        }
+
+        if is_trusted && let Some(remote) = self.remote_of_peer(peer) {
+            let detail = format!(
+                "`{}` is a worker of remote {remote}, and such workers cannot be trusted",
                 member.name
             );
             return Err(refuse(Code::MemberRoleMismatch, detail));

@@ -159,6 +159,9 @@ impl Cluster {
 
         let Some(job) = self.jobs.get_mut(&job) else { return };
         job.longest_run_ms = job.longest_run_ms.max(Some(took_ms));
+        if ended.is_some_and(|ended| ended.visible_state == VisibleTaskState::Succeeded) {
+            job.longest_success_ms = job.longest_success_ms.max(Some(took_ms));
+        }
 
         let Some(account) = self.accounts.get_mut(&job.record.account) else { return };
         let history = account.run_histories.entry(job.owner.clone()).or_default();

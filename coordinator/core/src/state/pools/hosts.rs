@@ -32,6 +32,15 @@ impl Cluster {
         context: &mut ApplyContext,
         reported: &ReportedHost,
     ) -> Reply {
+        let temporary = self.read_temporary_host(context.now, reported.peer, reported.capacity)?;
+        let remote = self.remote_of_peer(reported.peer).cloned();
+
+        // A remote's worker must not pass for another machine, whose resources it would share.
+        let mut capacity = reported.capacity.clone();
+        if remote.is_some() {
+            capacity.set_machine_id(reported.peer);
+        }
+
         let key = match self.peers.get(reported.peer) {
             Some(key) => *key,
             None => {
@@ -49,7 +58,7 @@ impl Cluster {
             address: reported.address.to_owned(),
             software: reported.software.to_owned(),
             boot: reported.boot,
-            capacity: reported.capacity.clone(),
+            capacity,
             state: HostState::Joined,
             joined: existing.map_or(context.now, |host| host.record.joined),
             changed: context.now,
@@ -78,9 +87,13 @@ impl Cluster {
                 }
             }
             None => {
+                if let Some(remote) = &remote {
+                    self.record_worker_size(context, remote, &record.capacity);
+                }
                 self.hosts.insert(key, IndexedHost::new(record));
             }
         }
+        self.set_temporary_host(context, key, temporary);
 
         if has_rebooted {
             self.forget_unfit_host(context, key);
@@ -247,6 +260,7 @@ impl Cluster {
         host.record.state = to;
         host.record.changed = context.now;
         context.put(keys::host(key), &host.record);
+        self.index_forget_deadline(key);
         context.event(StateEvent::HostsChanged);
         Ok(())
     }

@@ -114,7 +114,7 @@ impl Cluster {
         dedicated: bool,
     ) -> Reply {
         let fenced = || Refusal::new(RefusalCode::Fenced);
-        let is_draining = self.is_draining(host_key);
+        let takes_node = !self.is_draining(host_key) && self.takes_nodes_of(host_key, pool_key);
         let slots = self.is_per_machine_pool(pool_key).then(|| self.slots_on(host_key));
         let host = self.hosts.get_mut(&host_key).ok_or_else(fenced)?;
         let pool = self.pools.get_mut(&pool_key).ok_or_else(fenced)?;
@@ -124,7 +124,7 @@ impl Cluster {
             && pool.record.allocation == AllocationState::Resizing
             && staying < pool.target(dedicated)
             && host.record.state == HostState::Joined
-            && !is_draining
+            && takes_node
             && !pool.by_name.contains_key(node_id);
         if !may_grant {
             return Err(fenced());
@@ -329,6 +329,7 @@ impl Cluster {
 
         self.replace_node(context, &node);
         self.on_node_removed(context, record.host);
+        self.forget_host_if_gone(context, record.host);
     }
 
     pub(in crate::state) fn report_node(

@@ -42,6 +42,7 @@ impl Cluster {
             host.state == HostState::Joined
                 && !self.is_draining(host.key)
                 && !current_hosts.contains(&host.key)
+                && self.takes_nodes_of(host.key, pool)
         };
 
         let mut machines = BTreeSet::new();

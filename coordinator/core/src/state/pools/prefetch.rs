@@ -41,6 +41,7 @@ impl Cluster {
         is_plain
             && self.is_per_machine_pool(node.record.pool)
             && self.planned_drain(host).is_none()
+            && self.worker_end(host).is_none()
             && node.subtasks.is_empty()
             && self.sum_of_slot_claims(node, (job, claim))
                 == Some(self.resource_accounting.taken_on(host, &TakenResources::default()))

@@ -219,8 +219,8 @@ impl Cluster {
         update_counters(self, true);
     }
 
-    /// Whether the node's GPUs have the type that the job asks for. Where no machine of the pool
-    /// knows its type, any GPU matches.
+    /// Whether the node's GPUs have the type that the job asks for. A GPU of unknown type matches
+    /// on a remote, and where no local machine of the pool knows its type.
     pub(in crate::state) fn has_gpu_type(&self, job: &IndexedJob, node: &IndexedNode) -> bool {
         let Some(requested) = job.request().and_then(|request| request.gpu_type.as_deref()) else {
             return true;
@@ -231,15 +231,19 @@ impl Cluster {
             {
                 is_gpu_type(name, requested)
             }
-            _ => !self.knows_gpu_types(node.record.pool),
+            _ => {
+                self.remote_of_host(node.record.host).is_some()
+                    || !self.knows_gpu_types(node.record.pool)
+            }
         }
     }
 
-    /// Whether any machine of the pool knows the type of its GPUs.
+    /// Whether any local machine of the pool knows the type of its GPUs.
     pub fn knows_gpu_types(&self, pool: PoolKey) -> bool {
         self.resource_accounting
             .hosts_with_gpu_type
             .iter()
+            .filter(|host| self.remote_of_host(**host).is_none())
             .any(|host| self.nodes_on_host(*host).any(|node| node.pool == pool))
     }
 

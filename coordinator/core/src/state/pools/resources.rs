@@ -132,8 +132,7 @@ impl ResourceAccounting {
         self.raised_memory_mib.insert(task, memory_mib);
     }
 
-    /// Records the machine that a host reports, replacing its earlier report.
-    pub fn index_host(&mut self, host: HostKey, capacity: &HostCapacity) {
+    pub fn remove_host(&mut self, host: HostKey) {
         self.hosts_with_gpu_type.remove(&host);
         if let Some(old) = self.machines.remove(&host)
             && let Some(hosts) = self.by_machine.get_mut(&old.id)
@@ -143,7 +142,11 @@ impl ResourceAccounting {
                 self.by_machine.remove(&old.id);
             }
         }
+    }
 
+    /// Records the machine that a host reports, replacing its earlier report.
+    pub fn index_host(&mut self, host: HostKey, capacity: &HostCapacity) {
+        self.remove_host(host);
         if let Some(machine) = Machine::of(capacity) {
             self.hosts_with_gpu_type
                 .extend((machine.has.gpus > 0 && capacity.gpu_type().is_some()).then_some(host));
@@ -358,6 +361,7 @@ impl Cluster {
 
         let pool = self.accounts.get(&job.record.account)?.pools.get(&job.record.spec.pool)?;
         let nodes = self.pools.get(pool)?.nodes.iter().filter_map(|node| self.nodes.get(*node));
+        let nodes = nodes.filter(|node| self.is_place_of(node.record.host, job));
         let machines =
             nodes.filter_map(|node| self.resource_accounting.machines.get(&node.record.host));
         let largest = machines.map(|machine| machine.has.memory_mib).max()?;

@@ -104,8 +104,17 @@ impl Cluster {
     /// The pool for jobs that name no pool: the operator's choice, or else the oldest pool that a
     /// user created.
     pub fn default_pool(&self, account: AccountId) -> Option<&PoolRecord> {
+        self.preferred_pool(account, |_| true)
+    }
+
+    /// The pool that would be the default if the account had only the candidates.
+    pub(in crate::state) fn preferred_pool(
+        &self,
+        account: AccountId,
+        is_candidate: impl Fn(&PoolRecord) -> bool,
+    ) -> Option<&PoolRecord> {
         let pools = self.pools(account, None).filter(|pool| pool.state == PoolState::Active);
-        pools.min_by_key(|pool| {
+        pools.filter(|pool| is_candidate(pool)).min_by_key(|pool| {
             (!pool.spec.rules.is_default, is_auto_pool(&pool.id), pool.id.as_str() == FIRST_POOL)
         })
     }

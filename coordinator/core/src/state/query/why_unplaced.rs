@@ -1,14 +1,16 @@
 //! Explains why a task that is ready to start has no node yet.
 //!
 //! The checks go from lasting reasons to passing ones: first whether any node of the pool could
-//! ever take the task, then whether one has room for it now.
+//! ever take the task, then whether one has room for it now. They see only the nodes at the places
+//! that the task's job has chosen, so a remote's workers never explain the wait of a local job.
 
 use super::{ReadyPool, WaitReason};
 use crate::state::attempts::prepare_release::PreparationStatus;
 use crate::state::cluster::Cluster;
 use crate::state::index::{IndexedJob, IndexedNode, IndexedPool, NodeRequirements};
-use crate::state::records::TaskRecord;
-use lote_types::model::{AllocationState, PoolState};
+use crate::state::records::{NodeRecord, TaskRecord};
+use crate::state::remotes::RemoteObstacle;
+use lote_types::model::{AllocationState, NodeState, PoolState, RemoteChoice, SchedulingState};
 
 /// What the nodes of a pool that accept tasks can offer to one task. Each flag says that at least
 /// one of these nodes has the property.
@@ -39,22 +41,87 @@ impl Cluster {
             return WaitReason::NoPool { pool: job.record.spec.pool.clone() };
         };
 
+        let nodes = pool.nodes.iter().filter_map(|key| self.nodes.get(key));
+        let nodes: Vec<&IndexedNode> =
+            nodes.filter(|node| self.is_place_of(node.record.host, job)).collect();
+        let has_time = |node: &&IndexedNode| {
+            let end = self.worker_end(node.record.host);
+            end.is_none_or(|end| end.has_time_for(job, task, self.clock()))
+        };
+        let nodes_with_time: Vec<&IndexedNode> = nodes.iter().copied().filter(has_time).collect();
+
+        let reason = self.explain_among(job, task, pool, &nodes_with_time);
+        if has_suitable_node(&reason) {
+            return reason;
+        }
+
+        let choice = job.record.spec.remotes.as_deref();
+        if let Some(reason) =
+            choice.and_then(|choice| self.explain_remotes(job, task, pool, choice))
+        {
+            return reason;
+        }
+
+        let lacks_only_time = nodes_with_time.len() < nodes.len()
+            && has_suitable_node(&self.explain_among(job, task, pool, &nodes));
+        if lacks_only_time { WaitReason::WorkersEndTooSoon } else { reason }
+    }
+
+    /// Explains the wait of a task that no present worker suits by the remotes that its job names.
+    /// Returns `None` if none of them could run it, but the job may also use local machines.
+    fn explain_remotes(
+        &self,
+        job: &IndexedJob,
+        task: &TaskRecord,
+        pool: &IndexedPool,
+        choice: &RemoteChoice,
+    ) -> Option<WaitReason> {
+        let obstacles =
+            choice.names.iter().map(|name| (name, self.find_remote_obstacle(name, job, task)));
+        let (name, obstacle) = obstacles.min_by_key(|(_, obstacle)| obstacle.is_some())?;
+        let remote = name.clone();
+        if let Some(obstacle) = obstacle {
+            return (!choice.includes_local).then_some(WaitReason::Remote { remote, obstacle });
+        }
+
+        // No worker is requested for a task that a limit holds back.
+        for name in job.limits() {
+            if let Some(most) = self.limit_reached(name, 0) {
+                return Some(WaitReason::Limit { name: name.clone(), most });
+            }
+        }
+        let (work, _) = ReadyPool { cluster: self, pool: &pool.record }.work(task.job, task.slots);
+        if let Some(limit) = self.owner_exceeds(job, work) {
+            return Some(self.explain_user_limit(job, limit, false));
+        }
+
+        Some(WaitReason::Remote { remote, obstacle: RemoteObstacle::NoWorker })
+    }
+
+    /// Explains the wait as if the pool had only these nodes.
+    fn explain_among(
+        &self,
+        job: &IndexedJob,
+        task: &TaskRecord,
+        pool: &IndexedPool,
+        nodes: &[&IndexedNode],
+    ) -> WaitReason {
         let requirements = job.node_requirements(task);
-        let accepting = self.survey_accepting_nodes(job, pool, requirements);
+        let accepting = self.survey_accepting_nodes(job, nodes, requirements);
         let Some(largest_slots) = accepting.largest_slots else {
-            return self.explain_no_accepting_node(pool);
+            return explain_no_accepting_node(pool, nodes);
         };
 
         if largest_slots < requirements.slots {
             return WaitReason::TooLarge { needs: requirements.slots, largest: largest_slots };
         }
         if !accepting.has_usable_node {
-            return self.explain_no_usable_node(job, task, pool);
+            return self.explain_no_usable_node(job, task, nodes);
         }
         if !accepting.has_gpu_type
             && let Some(gpu_type) = job.request().and_then(|demand| demand.gpu_type.clone())
         {
-            let reason = self.explain_unsuited_workers(job, task, pool);
+            let reason = self.explain_unsuited_workers(job, task, nodes);
             return reason.unwrap_or(WaitReason::NoGpuType { wanted: gpu_type });
         }
         if !accepting.is_prepared {
@@ -66,9 +133,9 @@ impl Cluster {
             return WaitReason::NoNodeForManager;
         }
 
-        match self.explain_lack_of_room(job, task, pool, &accepting, largest_slots) {
+        match self.explain_lack_of_room(job, task, pool, nodes, &accepting, largest_slots) {
             reason @ WaitReason::MachineTooSmall { .. } => {
-                self.explain_unsuited_workers(job, task, pool).unwrap_or(reason)
+                self.explain_unsuited_workers(job, task, nodes).unwrap_or(reason)
             }
             reason => reason,
         }
@@ -77,12 +144,11 @@ impl Cluster {
     fn survey_accepting_nodes(
         &self,
         job: &IndexedJob,
-        pool: &IndexedPool,
+        nodes: &[&IndexedNode],
         requirements: NodeRequirements,
     ) -> AcceptingNodes {
         let mut found = AcceptingNodes::default();
-        let nodes = pool.nodes.iter().filter_map(|key| self.nodes.get(key));
-        for node in nodes.filter(|node| self.accepts_tasks(node)) {
+        for node in nodes.iter().filter(|node| self.accepts_tasks(node)) {
             let free_slots = u32::from(node.record.slots).saturating_sub(node.load.slots());
             found.count += 1;
             found.largest_slots = found.largest_slots.max(Some(node.record.slots));
@@ -99,36 +165,20 @@ impl Cluster {
         found
     }
 
-    fn explain_no_accepting_node(&self, pool: &IndexedPool) -> WaitReason {
-        if pool.record.state == PoolState::Deleting {
-            return WaitReason::PoolDeleting;
-        }
-
-        let resizing = pool.record.allocation == AllocationState::Resizing;
-        let target =
-            pool.record.spec.target_dedicated.saturating_add(pool.record.spec.target_low_priority);
-        WaitReason::NoReadyNode {
-            nodes: u32::try_from(pool.nodes.len()).unwrap_or(u32::MAX),
-            disabled: u32::try_from(self.nodes_disabled(pool.record.key)).unwrap_or(u32::MAX),
-            failed: u32::try_from(self.nodes_failed(pool.record.key)).unwrap_or(u32::MAX),
-            resizing_to: resizing.then_some(target),
-        }
-    }
-
     /// Explains why the job may use none of the nodes that accept tasks.
     fn explain_no_usable_node(
         &self,
         job: &IndexedJob,
         task: &TaskRecord,
-        pool: &IndexedPool,
+        nodes: &[&IndexedNode],
     ) -> WaitReason {
-        let mut nodes = pool.nodes.iter().filter_map(|key| self.nodes.get(*key));
-        if nodes.clone().any(|node| self.start_failure(task.job, node.record.host).is_some()) {
+        if nodes.iter().any(|node| self.start_failure(task.job, node.record.host).is_some()) {
             return WaitReason::CannotStart;
         }
 
-        let is_too_old =
-            nodes.any(|node| self.accepts_tasks(node) && self.matches_host_choice(job, node));
+        let is_too_old = nodes
+            .iter()
+            .any(|node| self.accepts_tasks(node) && self.matches_host_choice(job, node));
         if is_too_old { unsuited_worker_reason(job) } else { WaitReason::NoChosenHost }
     }
 
@@ -138,7 +188,7 @@ impl Cluster {
         &self,
         job: &IndexedJob,
         task: &TaskRecord,
-        pool: &IndexedPool,
+        nodes: &[&IndexedNode],
     ) -> Option<WaitReason> {
         let is_large_enough = |node: &IndexedNode| {
             let has = self.resource_accounting.total_resources(node.record.host);
@@ -146,8 +196,7 @@ impl Cluster {
             needs.is_some_and(|needs| needs.fit_in(&has)) && self.has_gpu_type(job, node)
         };
 
-        let mut nodes = pool.nodes.iter().filter_map(|key| self.nodes.get(*key));
-        let is_held_back = nodes.any(|node| {
+        let is_held_back = nodes.iter().any(|node| {
             self.accepts_tasks(node)
                 && self.matches_host_choice(job, node)
                 && !self.has_worker_for(job, node)
@@ -163,32 +212,32 @@ impl Cluster {
         job: &IndexedJob,
         task: &TaskRecord,
         pool: &IndexedPool,
+        nodes: &[&IndexedNode],
         accepting: &AcceptingNodes,
         largest_slots: u16,
     ) -> WaitReason {
         let requirements = job.node_requirements(task);
         let usable_nodes = || {
-            let nodes = pool.nodes.iter().filter_map(|key| self.nodes.get(*key));
-            nodes.filter(|node| {
+            nodes.iter().copied().filter(|node| {
                 self.accepts_tasks(node)
                     && self.preparation_status(job, node) != PreparationStatus::Barred
             })
         };
 
         let is_per_machine = pool.record.spec.follows_machines;
-        let nodes = self.instances(task.key).unwrap_or(1);
+        let machines = self.instances(task.key).unwrap_or(1);
         // Check machine resources too: per-machine pools are not limited by slots, and nodes of
         // other pools may share a machine.
         let shortage = self.explain_shortage(
             job,
             task,
-            if is_per_machine { nodes } else { 1 },
+            if is_per_machine { machines } else { 1 },
             usable_nodes(),
         );
 
         if let Some(share) = usable_nodes()
             .next()
-            .and_then(|node| self.owner_exceeds_on_node(job, node, requirements.slots, nodes))
+            .and_then(|node| self.owner_exceeds_on_node(job, node, requirements.slots, machines))
         {
             return self.explain_user_limit(job, share, shortage.is_none());
         }
@@ -214,6 +263,45 @@ impl Cluster {
             _ => WaitReason::Dispatching,
         }
     }
+}
+
+fn explain_no_accepting_node(pool: &IndexedPool, nodes: &[&IndexedNode]) -> WaitReason {
+    if pool.record.state == PoolState::Deleting {
+        return WaitReason::PoolDeleting;
+    }
+
+    let count = |is_counted: fn(&NodeRecord) -> bool| {
+        let counted = nodes.iter().filter(|node| is_counted(&node.record));
+        u32::try_from(counted.count()).unwrap_or(u32::MAX)
+    };
+    let other_nodes = u32::try_from(pool.nodes.len() - nodes.len()).unwrap_or(u32::MAX);
+    let resizing = pool.record.allocation == AllocationState::Resizing;
+    let target =
+        pool.record.spec.target_dedicated.saturating_add(pool.record.spec.target_low_priority);
+
+    WaitReason::NoReadyNode {
+        nodes: count(|_| true),
+        disabled: count(|node| node.scheduling == SchedulingState::Disabled),
+        failed: count(|node| {
+            matches!(node.state, NodeState::StartTaskFailed | NodeState::Unusable)
+        }),
+        resizing_to: resizing.then_some(target.saturating_sub(other_nodes)),
+    }
+}
+
+/// Whether the reason implies that some node could run the task, once there is room for it.
+fn has_suitable_node(reason: &WaitReason) -> bool {
+    matches!(
+        reason,
+        WaitReason::InLine
+            | WaitReason::Dispatching
+            | WaitReason::NoFreeSlots { .. }
+            | WaitReason::MachineBusy { .. }
+            | WaitReason::MachinesBusy { .. }
+            | WaitReason::Ranks { is_too_large: false, .. }
+            | WaitReason::Limit { .. }
+            | WaitReason::Share { .. }
+    )
 }
 
 fn unsuited_worker_reason(job: &IndexedJob) -> WaitReason {

@@ -4,7 +4,10 @@ use crate::state::jobs::start_conditions::StartObstacle;
 use crate::state::jobs::task_dependencies::Dependency;
 use crate::state::people::user_limits::UserLimit;
 use crate::state::pools::blocked_workers::BlockedWorker;
-use lote_types::model::{JobState, Mib, NodeKey, PoolId, Resources, TaskState, Timestamp};
+use crate::state::remotes::RemoteObstacle;
+use lote_types::model::{
+    JobState, Mib, NodeKey, PoolId, RemoteName, Resources, TaskState, Timestamp,
+};
 use std::fmt;
 
 /// Why an active task does not run.
@@ -145,6 +148,13 @@ pub enum WaitReason {
     Dispatching,
     /// The only worker that suits the task gets no node.
     BlockedWorker(BlockedWorker),
+    /// No worker can take the task, and this remote comes closest among those that its job names.
+    Remote {
+        remote: RemoteName,
+        obstacle: RemoteObstacle,
+    },
+    /// Only temporary workers suit the task, and they end before it is expected to.
+    WorkersEndTooSoon,
 }
 
 impl WaitReason {
@@ -156,6 +166,7 @@ impl WaitReason {
             WaitReason::NoReadyNode { nodes, disabled, failed, resizing_to } => {
                 *nodes > 0 && disabled + failed >= *nodes && resizing_to.is_none()
             }
+            WaitReason::Remote { obstacle, .. } => *obstacle != RemoteObstacle::NoWorker,
             WaitReason::Share { share, .. } => exceeds_limit_alone(share),
             WaitReason::Ranks { is_too_large, .. } => *is_too_large,
             WaitReason::NoPool { .. }
@@ -319,6 +330,11 @@ impl fmt::Display for WaitReason {
                 "the workers of its pool do not say what their machines have; upgrade them",
             ),
             WaitReason::BlockedWorker(worker) => worker.fmt(f),
+            WaitReason::Remote { remote, obstacle } => obstacle.write(f, remote),
+            WaitReason::WorkersEndTooSoon => f.write_str(
+                "the temporary workers that suit it end too soon for its time limit, or else for \
+                 the longest successful run of its job",
+            ),
             WaitReason::Dispatching => f.write_str("it is about to be given to a node"),
         }
     }

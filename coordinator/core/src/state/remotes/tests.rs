@@ -1,0 +1,1 @@
+//! Tests of remotes and temporary hosts.
