@@ -190,6 +190,10 @@ pub async fn choose_placement(
     let Some(folder) = submission.process.folder.clone() else { return Ok(()) };
     let sync_patterns = options.sync_patterns(&folder)?;
 
+    if submission.remotes.is_some() {
+        return send_for_remotes(client, options, person, &folder, sync_patterns, submission).await;
+    }
+
     let mut needs = JobRequirements::new(submission, policy);
     needs.is_on_local_disk = probe_hosts::is_on_local_disk(&folder);
 
@@ -265,6 +269,30 @@ pub async fn choose_placement(
     }
 
     Ok(())
+}
+
+/// Takes the snapshot of a job that names remotes, whichever machines have the folder.
+async fn send_for_remotes(
+    client: &Client,
+    options: &SnapshotArguments,
+    person: Option<&VouchedSubmitter>,
+    folder: &str,
+    sync_patterns: Vec<String>,
+    submission: &mut Submission,
+) -> anyhow::Result<()> {
+    // The coordinator refuses the job then. `LOTE_BRING=never` is only a default, which `--remote`
+    // overrides.
+    if options.bring == Some(SnapshotPolicy::Never) {
+        return Ok(());
+    }
+
+    let mut probe = probe_hosts::find_courier(client, person, submission, folder).await?;
+    probe.unseen = probe_hosts::find_unseen_jobs(client, submission, folder).await?;
+
+    let listing = list_snapshot(folder, options, &probe, submission)
+        .with_context(|| format!("{} cannot come along", display_path(folder)))?;
+    let needs = JobRequirements::new(submission, SnapshotPolicy::Always);
+    upload_snapshot(client, listing, sync_patterns, &needs, &probe, submission).await
 }
 
 /// Keeps the jobs of a schedule on the machines that have its folder. They take no snapshot, and

@@ -12,6 +12,7 @@ pub mod lists;
 pub mod notify;
 pub mod output;
 mod prepare;
+mod remote_option;
 pub mod resources;
 mod resume;
 pub mod run;
@@ -179,6 +180,8 @@ pub struct SubmitArguments {
     keep_output: Option<Seconds>,
     #[command(flatten)]
     pub wants: ResourceArguments,
+    #[command(flatten)]
+    remote: remote_option::RemoteArguments,
     #[command(flatten)]
     place: PlaceArguments,
     #[command(flatten)]
@@ -356,7 +359,12 @@ pub async fn create_job(
         }
     }
 
-    let mut destination = SubmitDestination::find(client, arguments).await?;
+    let remotes = arguments.remote.choice(resumed.as_ref().and_then(ResumedJob::remotes));
+    if remotes.is_some() {
+        remote_option::check_collect(arguments)?;
+    }
+
+    let mut destination = SubmitDestination::find(client, arguments, remotes).await?;
     ensure!(
         destination.place.is_here() || !arguments.snapshot.is_any_given(),
         "--bring, --with and --sync are for a job that runs in your folder; add --here"
@@ -372,6 +380,9 @@ pub async fn create_job(
         submission.start.after.extend_from_slice(resumed.dependencies());
     }
     if destination.place.is_here() {
+        if submission.remotes.is_some() {
+            remote_option::check_before_snapshot(client, person.as_ref(), &mut submission).await?;
+        }
         snapshot::choose_placement(client, &arguments.snapshot, person.as_ref(), &mut submission)
             .await?;
     }

@@ -1,5 +1,6 @@
 //! `sbatch`: submits a script that runs as the caller, with the caller's environment.
 
+mod clusters_option;
 mod fit_to_partition;
 mod option_sources;
 mod script;

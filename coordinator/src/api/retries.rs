@@ -14,15 +14,15 @@ mod task_selection;
 use super::batch::access::{self, AccessProperties};
 use super::batch::errors::{Code, Error};
 use super::batch::{BatchApi, BatchCaller, lookup};
-use super::native::folder_snapshots;
-use super::native::submission::{self, JobWriter};
+use super::native::submission::{self, JobWriter, remotes};
+use super::native::{change_resources, folder_snapshots};
 use crate::auth::rights::{Principal, ResourceRef, Right};
 use clone_specs::SpecCopier;
 use futures::{StreamExt, stream};
 use lote_api::retry::{RetryRequest, RetryResponse};
 use lote_core::state::command::{FirstTasks, JobWithTasks};
 use lote_core::state::{Action, Cluster, ClusterVersion, JobRecord, Precondition, RETRIES_MAX};
-use lote_types::model::{AllTasksAction, JobId, JobKey, Person};
+use lote_types::model::{AllTasksAction, JobId, JobKey, Person, Span};
 use lote_types::spec::JobSpec;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use task_selection::{RetryScope, TasksToRetry};
@@ -84,7 +84,7 @@ pub(crate) fn next_run_id(
 }
 
 /// The runs that submitted the job's tasks, the oldest first.
-fn parts(cluster: &Cluster, job: JobKey) -> impl DoubleEndedIterator<Item = &JobRecord> {
+pub(crate) fn parts(cluster: &Cluster, job: JobKey) -> impl DoubleEndedIterator<Item = &JobRecord> {
     cluster.runs(job).filter(move |run| run.key == job || run.spec.is_resumed)
 }
 
@@ -268,6 +268,12 @@ impl Retrier<'_> {
         self.check_authors(job, &selected)?;
         let copier = SpecCopier::new(self, job, &selected);
         let spec = copier.job_spec(id?, scope)?;
+        let time_limit_ms =
+            change_resources::time_limit(&self.request.needs).and_then(Span::as_limit_ms);
+        self.api.engine.read(|cluster| {
+            remotes::check_destination(cluster, job.account, &spec, time_limit_ms)
+        })?;
+
         let id = spec.id.clone();
         self.create(job, spec, &copier).await?;
 

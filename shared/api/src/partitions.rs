@@ -3,7 +3,7 @@
 use crate::hosts::RebootPhase;
 use crate::members::LoadSummary;
 use crate::states::{MemberState, Reported};
-use lote_types::model::{HostCapacity, HostChoice, PoolState};
+use lote_types::model::{HostCapacity, HostChoice, PoolState, RemoteName};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 
@@ -18,6 +18,9 @@ pub struct Partitions {
     pub partitions: Vec<Partition>,
     #[serde(default)]
     pub each: PersonLimits,
+    /// The remotes that `--clusters` can name.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub remotes: Vec<RemoteName>,
 }
 
 /// The limits on the resources that one person may use at a time.
@@ -81,6 +84,9 @@ pub struct PartitionHost {
     pub kernel: Option<String>,
     pub booted: Option<u64>,
     pub reboot: Option<RebootPhase>,
+    /// The remote of this worker, which takes only the jobs that name it.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub remote: Option<RemoteName>,
 }
 
 /// Since when and why a host takes no tasks.

@@ -45,6 +45,7 @@ pub enum UnschedulableOption {
     Wait,
     OfOtherCommands,
     MaxFailures,
+    Remote,
 }
 
 impl UnschedulableOption {
@@ -65,6 +66,7 @@ impl UnschedulableOption {
                 UnschedulableOption::Preemptible,
             ),
             (job.store.is_some(), UnschedulableOption::Store),
+            (job.remotes.is_some(), UnschedulableOption::Remote),
             (job.snapshot.is_some(), UnschedulableOption::Snapshot),
             (
                 is_slurm_job || job.terminal.is_some() || job.dry_run,
@@ -101,6 +103,11 @@ impl std::fmt::Display for UnschedulableOption {
             UnschedulableOption::Snapshot => {
                 ("--bring, --with and --sync", "its jobs take no snapshot; --folder sends files")
             }
+            UnschedulableOption::Remote => (
+                "--remote",
+                "its jobs take no snapshot; schedule the command `lote run --remote …`, which \
+                 takes a new one each time",
+            ),
             UnschedulableOption::Wait => (
                 "--wait and --collect",
                 "`lote job cat` shows what the jobs write, and `lote job collect` has their files",

@@ -1,7 +1,8 @@
 //! A job as a user submits it. Every command fills one [`Submission`] and posts it to [`PATH`].
 
 use lote_types::model::{
-    EnvironmentSetting, HostChoice, IfCutOff, NOTIFY_SUFFIX, TaskResources, Terminal, WarnBefore,
+    EnvironmentSetting, HostChoice, IfCutOff, NOTIFY_SUFFIX, RemoteChoice, TaskResources, Terminal,
+    WarnBefore,
 };
 use lote_types::parse::array_ranges::NumberRange;
 use lote_types::parse::parallel_placeholders::SweepEntry;
@@ -76,6 +77,9 @@ pub struct Submission {
     pub slots: Option<u16>,
     pub request: Option<TaskResources>,
     pub hosts: Option<HostChoice>,
+    /// The remotes on which the job may run; `None` if it runs only on the cluster's own machines.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub remotes: Option<RemoteChoice>,
     pub priority: i16,
     pub max_parallel: Option<u32>,
     pub start: StartConditions,
@@ -121,6 +125,9 @@ pub struct ResumeTarget {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct NextRun {
     pub id: String,
+    /// The remotes with which the job was last submitted or resumed.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub remotes: Option<RemoteChoice>,
 }
 
 /// The tasks of a job.

@@ -21,6 +21,9 @@ pub const WAIT_FOR_ALL_QUERY: &str = "patient=true";
 /// The query with which [`PROBE_PATH`] fills in [`FolderProbeResults::unseen`]. That reads from
 /// disk, so a client asks only for a job that takes a snapshot.
 pub const UNSEEN_JOBS_QUERY: &str = "unseen=true";
+/// The query with which [`PROBE_PATH`] asks only the workers of the submitting machine, in order to
+/// find the [`FolderProbeResults::courier`], and lists no hosts.
+pub const COURIER_ONLY_QUERY: &str = "courierOnly=true";
 
 /// The path that lists a job's [`FolderResults`]. A `GET` passes the name of the last known result
 /// in the parameter `after`. A `DELETE` discards the results that have not reached the folder.

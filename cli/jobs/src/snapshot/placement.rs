@@ -47,6 +47,7 @@ pub struct JobRequirements {
     request: TaskResources,
     slots: u16,
     machines: usize,
+    has_remotes: bool,
     /// Whether the job's folder is on a disk that no machine which joins later can mount.
     pub is_on_local_disk: bool,
 }
@@ -58,6 +59,7 @@ impl JobRequirements {
             request: submission.request.clone().unwrap_or_default(),
             slots: submission.slots.unwrap_or(1),
             machines: submission.nodes() as usize,
+            has_remotes: submission.remotes.is_some(),
             is_on_local_disk: false,
         }
     }
@@ -108,8 +110,9 @@ impl JobRequirements {
     /// Whether the job has to wait for a machine that has not joined yet. The worker of the
     /// submitting machine may be restarting, so it counts even while it is lost.
     pub fn needs_new_machine(&self, probe: &FolderProbeResults) -> bool {
-        // A coordinator without a container is too old to list its hosts.
-        if probe.container.is_none() {
+        // A coordinator without a container is too old to list its hosts, and a remote starts its
+        // workers when they are needed.
+        if probe.container.is_none() || self.has_remotes {
             return false;
         }
 

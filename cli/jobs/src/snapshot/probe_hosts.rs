@@ -4,7 +4,8 @@ use super::placement::{JobRequirements, is_silent};
 use anyhow::Context;
 use lote_api::submission::Submission;
 use lote_api::submitter_folder::{
-    FolderProbe, FolderProbeResults, PROBE_PATH, UNSEEN_JOBS_QUERY, UnseenJob, WAIT_FOR_ALL_QUERY,
+    COURIER_ONLY_QUERY, FolderProbe, FolderProbeResults, PROBE_PATH, UNSEEN_JOBS_QUERY, UnseenJob,
+    WAIT_FOR_ALL_QUERY,
 };
 use lote_client::api_error::UNKNOWN_ROUTE_CODES;
 use lote_client::run_as_submitter::{self, VouchedSubmitter};
@@ -76,6 +77,19 @@ pub async fn probe_and_wait(
 ) -> anyhow::Result<FolderProbeResults> {
     let (request, _marker) = prepare_probe(submission, folder);
     send_probe(client, person, &format!("{PROBE_PATH}?{WAIT_FOR_ALL_QUERY}"), &request).await
+}
+
+/// Finds the worker of this machine that will write the job's results, and asks no other host.
+pub async fn find_courier(
+    client: &Client,
+    person: Option<&VouchedSubmitter>,
+    submission: &Submission,
+    folder: &str,
+) -> anyhow::Result<FolderProbeResults> {
+    let (request, _marker) = prepare_probe(submission, folder);
+    // The worker may be restarting, and without it no result comes back by itself.
+    let path = format!("{PROBE_PATH}?{COURIER_ONLY_QUERY}&{WAIT_FOR_ALL_QUERY}");
+    send_probe(client, person, &path, &request).await
 }
 
 /// Puts a marker into the folder, and builds the request that looks for the marker.

@@ -15,7 +15,7 @@ use lote_api::submission::{Submission, SubmissionTasks};
 use lote_client::run_as_submitter::VouchedSubmitter;
 use lote_client::{Client, encode_segment, personal_queue};
 use lote_terminal::output::cell;
-use lote_types::model::EnvironmentSetting;
+use lote_types::model::{EnvironmentSetting, RemoteChoice};
 use lote_types::parse::duration::Seconds;
 use lote_types::spec::process::{FUNCTION_PREFIX, ProcessSettings};
 use serde_json::{Value, json};
@@ -26,6 +26,7 @@ pub struct SubmitDestination {
     /// The result of fetching the pool, which may not exist yet.
     pub pool_lookup: anyhow::Result<Value>,
     pub place: PlaceArguments,
+    pub remotes: Option<RemoteChoice>,
     /// The container to which `--folder` is uploaded as a tree, if the workers can unpack trees.
     pub tree_container: Option<String>,
     pub person: Option<VouchedSubmitter>,
@@ -35,6 +36,7 @@ impl SubmitDestination {
     pub async fn find(
         client: &Client,
         arguments: &SubmitArguments,
+        remotes: Option<RemoteChoice>,
     ) -> anyhow::Result<SubmitDestination> {
         let known_slots = arguments.batch.as_ref().and_then(|slurm| slurm.pool_slots);
         let (pool, pool_lookup) = match &arguments.pool {
@@ -55,11 +57,12 @@ impl SubmitDestination {
             pool_lookup => pool_lookup,
         };
 
+        let wants_scratch_folder = !arguments.files.is_nothing() || arguments.image.is_some();
         let mut place = match &pool_lookup {
-            Ok(pool) if arguments.files.is_nothing() && arguments.image.is_none() => {
-                arguments.place.with_pool_defaults(pool)
-            }
-            _ => arguments.place.clone(),
+            _ if wants_scratch_folder => arguments.place.clone(),
+            _ if remotes.is_some() => arguments.place.here_by_default(),
+            Ok(pool) => arguments.place.with_pool_defaults(pool),
+            Err(_) => arguments.place.clone(),
         };
 
         let data_dir = &arguments.common.data_dir;
@@ -91,7 +94,7 @@ impl SubmitDestination {
             // already in a storage container.
             None
         };
-        Ok(SubmitDestination { pool, pool_lookup, place, tree_container: None, person })
+        Ok(SubmitDestination { pool, pool_lookup, place, remotes, tree_container: None, person })
     }
 
     /// The slots that each task takes.
@@ -198,6 +201,7 @@ impl PreparedJob {
             slots: destination.slots(arguments),
             request,
             hosts: arguments.wants.hosts(),
+            remotes: destination.remotes.clone(),
             priority: arguments.priority,
             max_parallel: arguments.max_parallel,
             start: start_conditions::from_arguments(&arguments.after, &arguments.when)?,

@@ -14,6 +14,7 @@ use lote_api::task_table::{TaskRow, TaskStatus};
 use lote_client::jobs::{labels, latest_runs};
 use lote_client::{Client, encode_segment, error_code};
 use lote_terminal::output::one_line;
+use lote_types::model::RemoteChoice;
 use lote_types::parse::array_ranges::NumberRange;
 use lote_types::parse::parallel_placeholders::{SweepEntry, fill_plain};
 use lote_types::parse::shell;
@@ -80,6 +81,11 @@ impl ResumedJob {
     /// What the run has to wait for besides the jobs of `--after`.
     pub(super) fn dependencies(&self) -> &[JobDependency] {
         &self.dependencies
+    }
+
+    /// The remotes that the run keeps unless `--remote` names others.
+    pub(super) fn remotes(&self) -> Option<&RemoteChoice> {
+        self.run.remotes.as_ref()
     }
 
     /// The id of each remaining task of a list.

@@ -23,7 +23,7 @@ pub async fn send(
     arguments.take_input()?;
     script_options::ignore_directives(arguments, "a schedule");
 
-    let mut destination = SubmitDestination::find(client, arguments).await?;
+    let mut destination = SubmitDestination::find(client, arguments, None).await?;
     // A schedule takes no snapshot, so a pool's default of --here must not send a person's jobs to
     // a folder that the machines may lack.
     if destination.person.is_some() && destination.place.is_here() && !arguments.place.is_here() {
@@ -76,6 +76,7 @@ fn find_unsupported_option(arguments: &SubmitArguments) -> Option<UnschedulableO
             UnschedulableOption::Preemptible,
         ),
         (!arguments.store.is_empty(), UnschedulableOption::Store),
+        (arguments.remote.choice(None).is_some(), UnschedulableOption::Remote),
         (arguments.snapshot.is_any_given(), UnschedulableOption::Snapshot),
         (arguments.wait || !arguments.collect.is_empty(), UnschedulableOption::Wait),
         (arguments.dry_run, UnschedulableOption::OfOtherCommands),

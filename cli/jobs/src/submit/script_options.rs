@@ -68,7 +68,8 @@ const REFUSED: [(&str, &str); 6] = [
     ("wrap", "write the command into the script"),
 ];
 /// The command's own options for some directives that it does not follow.
-const EQUIVALENTS: [(&str, &str); 8] = [
+const EQUIVALENTS: [(&str, &str); 9] = [
+    ("clusters", "--remote"),
     ("constraint", "--label"),
     ("mail-type", "--notify"),
     ("mail-user", "--notify"),

@@ -1,13 +1,14 @@
 //! Support for jobs that commands such as `sbatch` submit, rather than `lote job submit`.
 
 use super::SubmitArguments;
+use super::remote_option::RemoteArguments;
 use super::resources::ResourceArguments;
 use super::slurm::{JobRequest, JobSize};
 use super::workdir_and_env::PlaceArguments;
 use lote_api::submission::{Notification, Submission};
 use lote_client::Client;
 use lote_client::common_options::ClientOptions;
-use lote_types::model::{EnvironmentSetting, HostChoice, OutputTo, WarnBefore};
+use lote_types::model::{EnvironmentSetting, HostChoice, OutputTo, RemoteChoice, WarnBefore};
 use lote_types::spec::StartConditions;
 use lote_types::spec::process::ProcessLimit;
 use lote_types::spec::slurm::SlurmJobOptions;
@@ -34,6 +35,8 @@ pub struct SlurmSettings {
     pub warning: Option<WarnBefore>,
     pub start: StartConditions,
     pub hosts: Option<HostChoice>,
+    /// The remotes that `--clusters` names.
+    pub remotes: Option<RemoteChoice>,
     /// The number of slots per node in the job's pool, if the command has already found that pool.
     pub pool_slots: Option<u32>,
     /// Whether each task has a node to itself.
@@ -70,6 +73,7 @@ impl SubmitArguments {
                 PathBuf::from(&settings.order.work_dir),
                 std::iter::empty(),
             ),
+            remote: RemoteArguments::new(settings.remotes.clone()),
             batch: Some(settings),
             common: ClientOptions::from_environment(),
             ..SubmitArguments::default()

@@ -69,7 +69,13 @@ impl PlaceArguments {
     pub fn with_pool_defaults(&self, pool: &Value) -> PlaceArguments {
         let is_here = |item: &Value| item["name"] == HERE_METADATA_KEY;
         let runs_here = pool["metadata"].as_array().is_some_and(|items| items.iter().any(is_here));
-        PlaceArguments { here: self.here || (runs_here && self.cwd.is_none()), ..self.clone() }
+        if runs_here { self.here_by_default() } else { self.clone() }
+    }
+
+    /// Turns `--here` on, unless the options name another folder.
+    #[must_use]
+    pub(super) fn here_by_default(&self) -> PlaceArguments {
+        PlaceArguments { here: self.here || self.cwd.is_none(), ..self.clone() }
     }
 
     /// Turns `--export-all` on, unless the user or a script has chosen the variables. Returns

@@ -1,8 +1,9 @@
 //! Fits a job's request to its partition, and completes it with Slurm's defaults.
 
+use super::clusters_option::{self, ClusterChoice};
 use super::{COMMAND, JobScript, dependency_problem, failure, submission_failure};
 use crate::invocation::{self, EarlyExit};
-use crate::{array_elements, partitions, user_names};
+use crate::{array_elements, partitions, srun, user_names};
 use lote_api::change_resources::HOW_TO_SHARE_GPUS;
 use lote_api::partitions::{Partition, Partitions};
 use lote_client::Client;
@@ -13,7 +14,7 @@ use lote_jobs::submit::slurm::{Directives, JobRequest, JobSize, RequestDefaults}
 use lote_jobs::submit::slurm_settings::SlurmSettings;
 use lote_shared::clock;
 use lote_steps::placement::Distribution;
-use lote_types::model::{OutputTo, PoolState, Ranks, is_qos_among};
+use lote_types::model::{OutputTo, PoolState, Ranks, RemoteChoice, RemoteName, is_qos_among};
 use lote_types::spec::slurm::SlurmJobOptions;
 use lote_types::spec::slurm::mail::MailEvent;
 use std::ops::RangeInclusive;
@@ -41,9 +42,15 @@ pub async fn prepare(
     let mut job = JobDraft::from_directives(directives)?;
 
     let client = invocation::client().map_err(|error| submission_failure(&error))?;
-    let partitions =
+    let mut partitions =
         partitions::fetch(&client).await.map_err(|error| submission_failure(&error))?;
     array_elements::resolve_dependencies(&client, &mut job.request.start.after).await?;
+
+    let remotes = job.choose_remotes(directives, &partitions.remotes, mode)?;
+    // The size of a job is checked against the queue's own machines only.
+    for partition in &mut partitions.partitions {
+        partition.hosts.retain(|host| host.remote.is_none());
+    }
 
     let requested_pool = partitions.named(&job.request.partitions).map(str::to_owned);
     let target_pool = requested_pool.as_deref().or_else(|| partitions.default_partition());
@@ -53,7 +60,9 @@ pub async fn prepare(
     let pool = requested_pool.or_else(|| partition.map(|partition| partition.pool.clone()));
 
     job.apply_qos(partition);
-    job.fit_to_partition(&partitions, pool.as_deref(), partition)?;
+    if remotes.is_none() {
+        job.fit_to_partition(&partitions, pool.as_deref(), partition)?;
+    }
     job.resolve_exclusivity(partition);
     let mails_summary = job.check_mail(partition);
     if job.request.priority > 0 && client.person().is_some() {
@@ -68,8 +77,12 @@ pub async fn prepare(
 
     job.size.order.partition = pool.clone().unwrap_or_default();
     let pool_slots = partition.map(|partition| partition.slots_per_node);
-    let settings =
-        SlurmSettings { pool_slots, mails_summary, ..job.settings(&script, &submit_dir, mode) };
+    let settings = SlurmSettings {
+        pool_slots,
+        mails_summary,
+        remotes,
+        ..job.settings(&script, &submit_dir, mode)
+    };
     Ok((
         client,
         SubmitArguments::for_slurm(
@@ -163,6 +176,33 @@ impl JobDraft {
         let mut size = self.size_on(1).ok()?;
         size.resources.ranks = Some(ranks);
         ranks.can_divide(&size.resources.request()?.resources).then_some(size)
+    }
+
+    /// The remotes that `--clusters` names, among the `existing` ones.
+    fn choose_remotes(
+        &mut self,
+        directives: &Directives,
+        existing: &[RemoteName],
+        mode: SubmitMode,
+    ) -> Result<Option<RemoteChoice>, EarlyExit> {
+        let names: Vec<&str> = directives.list("clusters").collect();
+        match clusters_option::choose(&names, existing).map_err(failure)? {
+            ClusterChoice::Local => Ok(None),
+            ClusterChoice::Unknown(names) => {
+                self.warn(format!(
+                    "`{names}` is not a remote (`lote remote list`), so the job runs on your own \
+                     machines"
+                ));
+                Ok(None)
+            }
+            ClusterChoice::Remotes(remotes) if mode == SubmitMode::Attached(srun::COMMAND.name) => {
+                Err(failure(format!(
+                    "steps cannot run on a remote; use `lote run --remote {remotes}`, or `sbatch \
+                     -M {remotes}`"
+                )))
+            }
+            ClusterChoice::Remotes(remotes) => Ok(Some(remotes)),
+        }
     }
 
     fn apply_qos(&mut self, partition: Option<&Partition>) {

@@ -17,7 +17,7 @@ const OPTIONS: &[OptionSpec] = &[
     refused("bcast", ' ', Maybe, "hosts share your folder or get a snapshot"),
     works("begin", 'b', Value, JOB_OPTION_NOTE),
     works("chdir", 'D', Value, "the folder where the program runs"),
-    ignored("clusters", 'M', Value, "there is one cluster"),
+    ignored("clusters", 'M', Value, "steps run on your own machines, so a remote is refused"),
     works("comment", ' ', Value, "kept and shown"),
     works("constraint", 'C', Value, JOB_OPTION_NOTE),
     ignored("contiguous", ' ', Nothing, "hosts have no order"),

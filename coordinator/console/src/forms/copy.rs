@@ -28,6 +28,7 @@ pub enum NotCopyable {
     /// The job's tasks differ in more than their index or their line of an input list.
     Differ,
     TooMany,
+    HasRemotes,
 }
 
 impl NotCopyable {
@@ -43,6 +44,10 @@ impl NotCopyable {
             }
             NotCopyable::TooMany => {
                 "The console cannot copy this job: it has too many different tasks."
+            }
+            NotCopyable::HasRemotes => {
+                "The console cannot copy this job: it names remotes, and only `lote submit \
+                 --remote` can send your folder there."
             }
         }
     }
@@ -114,6 +119,9 @@ impl OriginalJob {
     fn into_new_job(self, tasks: &[TaskSpec]) -> Result<JobFormData, NotCopyable> {
         let job = &self.spec;
         let first = tasks.first().ok_or(NotCopyable::HasMore)?;
+        if job.remotes.is_some() {
+            return Err(NotCopyable::HasRemotes);
+        }
         if !job_fits_form(job) || !tasks.iter().all(task_fits_form) {
             return Err(NotCopyable::HasMore);
         }

@@ -13,8 +13,8 @@ use actix_web::{HttpRequest, HttpResponse, web};
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
 use lote_api::submitter_folder::{
-    FolderProbe, FolderProbeResults, HostProbeResult, HostSize, PROBE_PATH, UNSEEN_JOBS_QUERY,
-    UnseenJob, WAIT_FOR_ALL_QUERY,
+    COURIER_ONLY_QUERY, FolderProbe, FolderProbeResults, HostProbeResult, HostSize, PROBE_PATH,
+    UNSEEN_JOBS_QUERY, UnseenJob, WAIT_FOR_ALL_QUERY,
 };
 use lote_core::state::results::PendingJob;
 use lote_core::state::{Cluster, ClusterVersion, HostRecord, HostState};
@@ -66,9 +66,15 @@ async fn probe_folder(
             );
             (CandidateHosts::new(cluster, &caller, &probe), cluster.clock(), after)
         });
-        let CandidateHosts { mut hosts, usable, lost, has_node_per_machine } = candidates;
+        let CandidateHosts { mut hosts, mut usable, mut lost, has_node_per_machine } = candidates;
 
         let has_query = |wanted: &str| http.query_string().split('&').any(|pair| pair == wanted);
+        if has_query(COURIER_ONLY_QUERY) {
+            hosts.retain(|host| host.is_own);
+            usable.clear();
+            lost.clear();
+        }
+
         let unseen = if has_query(UNSEEN_JOBS_QUERY) {
             find_unseen_jobs(&api.engine, &caller, &probe, &after)?
         } else {
@@ -181,7 +187,9 @@ impl CandidateHosts {
 
         let has_node_per_machine = per_machine_pool.is_some();
         let mut candidates = CandidateHosts { has_node_per_machine, ..CandidateHosts::default() };
-        for host in cluster.present_hosts() {
+        // A remote's workers run only the jobs that name the remote, and those take a snapshot.
+        let is_local = |host: &&HostRecord| cluster.remote_of_host(host.key).is_none();
+        for host in cluster.present_hosts().filter(is_local) {
             let entry = unanswered_host(cluster, host, probe, slots.get(&host.key).copied());
             // A pool without nodes may later get nodes on any host.
             let is_in_pool = slots.is_empty()

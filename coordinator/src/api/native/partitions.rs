@@ -42,7 +42,9 @@ async fn list(BatchCaller { account, .. }: BatchCaller, api: web::Data<BatchApi>
         }
     });
 
-    HttpResponse::Ok().json(Partitions { partitions, each: limits })
+    let remotes =
+        api.engine.read(|cluster| cluster.remotes().map(|(name, _)| name.clone()).collect());
+    HttpResponse::Ok().json(Partitions { partitions, each: limits, remotes })
 }
 
 /// Totals of a pool's nodes on one machine.
@@ -144,6 +146,7 @@ fn describe_host(cluster: &Cluster, key: HostKey, totals: &HostTotals) -> Option
         kernel: cluster.boot_of(key).map(|record| record.boot.kernel.clone()),
         booted: cluster.boot_of(key).map(|record| record.boot.since.0),
         reboot: super::host_show_and_reboot::reboot_phase(cluster, key),
+        remote: cluster.remote_of_host(key).cloned(),
         outage: outage(cluster, host)
             .map(|(since, reason)| Outage { since: since.0, reason: reason.to_owned() }),
     })

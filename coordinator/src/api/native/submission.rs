@@ -7,6 +7,7 @@
 //! (`state/jobs/partial_submission.rs`).
 
 pub mod input_and_store;
+pub(crate) mod remotes;
 mod resume;
 pub mod schedule;
 pub mod specs;
@@ -110,6 +111,14 @@ pub async fn submit(
         specs
             .set_snapshot(super::folder_snapshots::accept(api, caller, snapshot, person).await?)?;
     }
+    // A notification stays on the cluster's own machines. In a snapshot it would wait for ever if
+    // none of them can mount one.
+    if let Some(notification) = &mut specs.notification
+        && submission.remotes.is_some()
+        && !api.engine.read(remotes::can_mount_locally)
+    {
+        notification.spec.snapshot = None;
+    }
     if let Some(container) = &submission.sent {
         api.engine.linearize().await?;
         if api
@@ -121,6 +130,7 @@ pub async fn submit(
     }
 
     let resumed = api.engine.read(|cluster| {
+        remotes::check_submission(cluster, caller.account, submission, &specs.job)?;
         check_image(cluster, caller.account, submission, &specs.job)?;
         let resumes = submission.resumes.as_ref();
         resumes
@@ -160,6 +170,10 @@ pub async fn submit(
         warnings: if submission.has_more { Vec::new() } else { warnings(cluster, job) },
     });
 
+    if !submission.has_more {
+        let warning = api.engine.read(|cluster| remotes::warning(cluster, submission));
+        receipt.warnings.extend(warning.map(str::to_owned));
+    }
     // Warn instead of refusing, because earlier releases accepted scripts with this option.
     if submission.no_requeue && !submission.has_more && version < ClusterVersion::V11 {
         let warning =

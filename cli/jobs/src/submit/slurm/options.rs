@@ -16,7 +16,7 @@ pub const OPTIONS: &[OptionSpec] = &[
     works("chdir", 'D', Value, "the folder where the job runs"),
     alias("cluster", "clusters", Value),
     ignored("cluster-constraint", ' ', Value, "there is one cluster"),
-    ignored("clusters", 'M', Value, "there is one cluster"),
+    works("clusters", 'M', Value, "remotes, as `uni` or `uni,local`; no effect if it names none"),
     works("comment", ' ', Value, "kept and shown"),
     works(
         "constraint",

@@ -69,7 +69,9 @@ pub(super) async fn next_run(
                 ));
             }
 
-            Ok(NextRun { id: retries::next_run_id(cluster, job, RerunKind::Resume)?.to_string() })
+            let id = retries::next_run_id(cluster, job, RerunKind::Resume)?.to_string();
+            let latest_part = retries::parts(cluster, job.key).next_back().unwrap_or(job);
+            Ok(NextRun { id, remotes: latest_part.spec.remotes.as_deref().cloned() })
         })
     };
 

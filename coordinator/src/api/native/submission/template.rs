@@ -133,6 +133,7 @@ fn job_spec(submission: &Submission) -> Result<JobSpec, Error> {
         start: submission.start.clone().for_spec(),
         worker_protocol: worker_protocol(submission),
         failure_limit: submission.max_failures.map(FailureLimit::new),
+        remotes: submission.remotes.clone().map(Box::new),
         ..JobSpec::new(id, pool)
     };
     job.constraints.max_wall_clock =
