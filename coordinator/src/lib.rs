@@ -32,6 +32,7 @@ pub mod members;
 pub mod node_files;
 mod private_file;
 mod released_paths;
+pub mod remotes;
 pub mod replaced_coordinators;
 pub mod replication;
 pub mod service;

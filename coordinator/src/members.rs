@@ -471,10 +471,16 @@ fn removed_workers(cluster: &Cluster) -> Vec<PeerId> {
 }
 
 fn read_members(cluster: &Cluster) -> Vec<Member> {
+    // A remote's worker is in another network, so its addresses would make this machine connect to
+    // whatever has them here.
+    let addresses = |record: &MemberRecord| match cluster.remote_of_peer(&record.peer) {
+        Some(_) => Vec::new(),
+        None => record.addresses.clone(),
+    };
     let member = |record: &MemberRecord| Member {
         peer: record.peer.clone(),
         role: network_role(record.role),
-        addresses: record.addresses.clone(),
+        addresses: addresses(record),
         storage: record.endpoints.as_ref().map(|endpoints| endpoints.blob.clone()),
     };
     cluster.members().map(member).collect()

@@ -176,9 +176,16 @@ impl HostFiles {
 
     fn target_peer(&self, request: &NodeFileRequest) -> Option<PeerId> {
         match request.operation {
+            // A remote never has the submitter's folder, whatever its worker claims. These requests
+            // would also show it the paths and results of other jobs.
+            NodeFileOperation::Folder(host, _) if self.is_on_remote(host) => None,
             NodeFileOperation::Folder(host, _) => self.host_peer(host),
             _ => self.peer_of(request.node),
         }
+    }
+
+    fn is_on_remote(&self, host: HostKey) -> bool {
+        self.engine.read(|cluster| cluster.remote_of_host(host).is_some())
     }
 
     /// Asks for the resource usage of a running task's `attempts` on a node.

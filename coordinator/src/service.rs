@@ -21,6 +21,7 @@ use crate::join::{HttpsConfig, JoinConfig, PublicEndpoints};
 use crate::leadership::Leadership;
 use crate::members::{self, JoinInfo};
 use crate::node_files::HostFiles;
+use crate::remotes::join_port::RemoteJoinPort;
 use crate::replication::{self, Replica};
 use actix_web::dev::ServerHandle;
 use futures::future::LocalBoxFuture;
@@ -161,6 +162,7 @@ pub struct Coordinator {
     files: Arc<HostFiles>,
     actors: Arc<LeaderActors>,
     servers: Vec<ServerHandle>,
+    remote_join_port: RemoteJoinPort,
     addresses: HttpAddresses,
     background: BackgroundTasks,
     maintenance: ChunkMaintenance,
@@ -334,6 +336,7 @@ impl Coordinator {
         for server in &self.servers {
             server.stop(true).await;
         }
+        self.remote_join_port.close().await;
 
         self.background.stop();
         self.maintenance.stop();

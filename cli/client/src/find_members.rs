@@ -178,3 +178,10 @@ impl ClientOptions {
 pub async fn hosts(client: &Client) -> anyhow::Result<Vec<HostStatusReport>> {
     Ok(ClusterStatus::deserialize(&client.get(PATH).await?)?.hosts)
 }
+
+/// Fetches the workers on the cluster's own machines, without those of remotes.
+pub async fn local_hosts(client: &Client) -> anyhow::Result<Vec<HostStatusReport>> {
+    let mut hosts = hosts(client).await?;
+    hosts.retain(|host| host.remote.is_none());
+    Ok(hosts)
+}

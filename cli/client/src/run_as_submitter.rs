@@ -57,7 +57,7 @@ impl VouchedSubmitter {
     /// vouch.
     pub async fn find(client: &Client) -> anyhow::Result<Option<VouchedSubmitter>> {
         // A coordinator of an earlier build does not report this.
-        let Ok(hosts) = find_members::hosts(client).await else { return Ok(None) };
+        let Ok(hosts) = find_members::local_hosts(client).await else { return Ok(None) };
         VouchedSubmitter::find_among(
             &hosts,
             rustix::process::geteuid().as_raw(),
@@ -67,7 +67,7 @@ impl VouchedSubmitter {
 
     /// Returns the Unix user that tasks run as by default; `None` if that is the current user.
     pub async fn default_task_user(client: &Client) -> Option<String> {
-        let hosts = find_members::hosts(client).await.ok()?;
+        let hosts = find_members::local_hosts(client).await.ok()?;
         let own_uid = rustix::process::geteuid().as_raw();
         let hosts = hosts.iter().filter(|host| host.state != MemberState::Lost);
         hosts.filter_map(|host| check_task_user(host, own_uid).err()).next()
@@ -76,7 +76,7 @@ impl VouchedSubmitter {
     /// Whether at least one host runs all its tasks as the current user.
     pub async fn any_host_runs_as_caller(client: &Client) -> bool {
         let own_uid = rustix::process::geteuid().as_raw();
-        let hosts = find_members::hosts(client).await;
+        let hosts = find_members::local_hosts(client).await;
         hosts.is_ok_and(|hosts| hosts.iter().any(|host| check_task_user(host, own_uid).is_ok()))
     }
 

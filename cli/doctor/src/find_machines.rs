@@ -64,6 +64,9 @@ pub async fn find(
     }
 
     let ClusterStatus { software, health, mut hosts, .. } = client.fetch(status::PATH).await?;
+
+    // The checks are jobs, which name no remote.
+    hosts.retain(|host| host.remote.is_none());
     for name in &arguments.host {
         ensure!(
             hosts.iter().any(|host| host.name == *name),

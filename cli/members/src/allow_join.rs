@@ -195,7 +195,9 @@ pub fn warning(cluster: &Cluster, allows_join: bool) -> Option<String> {
         ));
     }
 
-    let joined = cluster.members().filter(|member| member.token.is_some());
+    let joined = cluster
+        .members()
+        .filter(|member| member.token.is_some() && cluster.remote_of_peer(&member.peer).is_none());
     let names: Vec<&str> = joined.map(|member| member.name.as_str()).collect();
     (!names.is_empty()).then(|| format!("{} cannot connect without --allow-join", names.join(", ")))
 }

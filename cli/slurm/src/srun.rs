@@ -9,6 +9,7 @@ pub use options::COMMAND;
 pub use outside_job::take_input;
 
 use crate::invocation::{self, EarlyExit, SlurmInvocation};
+use lote_api::remotes::REMOTE_VARIABLE;
 use lote_steps::enclosing_job::{EnclosingJob, FIRST_AGENT_VARIABLE};
 use lote_steps::inherited_environment::variable;
 use lote_steps::request::StepRequest;
@@ -30,6 +31,13 @@ fn run(invocation: SlurmInvocation) -> Result<ExitCode, EarlyExit> {
         return Err(EarlyExit::Printed(
             "MPI plugin types are...\n\tnone\n\tpmi2\n\tpmix\n".to_owned(),
         ));
+    }
+
+    if let Some(remote) = variable(REMOTE_VARIABLE) {
+        return Err(failure(format!(
+            "this task runs on the remote {remote}, where it has no token for its job and cannot \
+             start steps; run the command without srun"
+        )));
     }
 
     let request = request::parse_step_request(invocation.clone(), variable).map_err(failure)?;

@@ -1,9 +1,10 @@
-//! The cluster page: its health, its coordinators and its workers.
+//! The cluster page: its health, its coordinators, its workers and its remotes.
 
 use super::PageRequest;
 use super::format::{optional_timestamp, sentence, state};
 use super::layout::{FormAction, HtmlPage, button, form};
 use lote_api::members::LoadSummary;
+use lote_api::remotes::RemoteStatus;
 use lote_api::states::{MemberState, TokenState};
 use lote_api::status::{HostStatusReport, shared_mark};
 use lote_api::upgrade::{BlockingCoordinator, UpgradeStatus};
@@ -85,7 +86,10 @@ pub async fn page(request: &PageRequest) -> HtmlPage {
                         _ => "waiting"
                     };
                     tr {
-                        th scope="row" { (name) }
+                        th scope="row" {
+                            (name)
+                            @if let Some(remote) = &host.remote { br; small { "on " (remote) } }
+                        }
                         td {
                             (state(class, host_state.as_str()))
                             @if let Some(drain) = &host.drain {
@@ -130,7 +134,12 @@ pub async fn page(request: &PageRequest) -> HtmlPage {
         }
     };
 
-    let mut sections = vec![("health", health), ("hosts", hosts), ("members", members)];
+    let mut sections = vec![
+        ("health", health),
+        ("hosts", hosts),
+        ("remotes", render_remotes(&status.remotes)),
+        ("members", members),
+    ];
     if is_operator && !coordinators.is_empty() {
         sections.push(("tokens", render_tokens(request)));
         sections.extend(
@@ -138,6 +147,32 @@ pub async fn page(request: &PageRequest) -> HtmlPage {
         );
     }
     HtmlPage::new("Machines", sections)
+}
+
+/// Renders what each remote is doing; nothing if there is no remote.
+fn render_remotes(remotes: &[RemoteStatus]) -> Markup {
+    html! {
+        @if !remotes.is_empty() {
+            h2 { "Remotes" }
+            table {
+                thead { tr { th { "Name" } th.number { "Waiting tasks" } th { "State" } } }
+                tbody {
+                    @for remote in remotes {
+                        tr {
+                            th scope="row" { (remote.name) }
+                            td.number { (remote.demand.tasks()) }
+                            td.wide {
+                                (sentence(&remote.summary))
+                                @if !remote.details.is_empty() {
+                                    pre { (remote.details.join("\n")) }
+                                }
+                            }
+                        }
+                    }
+                }
+            }
+        }
+    }
 }
 
 /// Describes a machine's GPUs, if it has any: `1 of 4 in use, NVIDIA A100`.

@@ -57,6 +57,8 @@ impl<'a> PageForecast<'a> {
         } else {
             describe_wait(cluster, caller, Some(run), &first)
         };
+        let remotes = &self.request.console.status.remotes;
+        let reason = remotes.extend_wait_reason(cluster, run, &first, reason);
         Some(job_names::label_jobs(cluster, caller, &reason))
     }
 

@@ -11,9 +11,9 @@ use super::host_registry::{
 };
 use super::message_builder::MessageBuilder;
 use super::session_codec::SessionCodec;
-use crate::clock;
 use crate::discovery::MemberDirectory;
 use crate::engine::{Engine, Unavailable};
+use crate::{clock, remotes};
 use actix::Addr;
 use futures::stream::{FuturesUnordered, StreamExt};
 use lote_core::leader::WelcomedHost;
@@ -22,11 +22,12 @@ use lote_core::leader::host_messages::{MessageHandling, translate};
 use lote_core::leader::reconcile::Reconciliation;
 use lote_core::state::{Action, CommandOutcome, Reply};
 use lote_shared::network::{PeerStream, ReceiveHalf, SendHalf};
-use lote_types::model::{AccountId, HostKey};
+use lote_types::model::{AccountId, HostKey, RemoteName};
 use lote_types::protocol::host::{
     Greeting, Hello, HelloResponse, HostMessage, LeaderMessage, LeaderRedirect, LeaseRenewal,
     PROTOCOL, SessionFrame, Welcome,
 };
+use lote_types::protocol::members::Member;
 use lote_types::protocol::session;
 use lote_types::protocol::session::{
     AcceptOutcome, DelayedAcks, MessageInbox, MessageOutbox, Session, SessionId, SessionLimits,
@@ -240,6 +241,7 @@ async fn welcome_and_run(
 
     let (host, plan) = admitted?;
     let attempts = plan.attempts();
+    let remote = context.engine.read(|cluster| cluster.remote_of_peer(peer).cloned());
     let mut members = context.members.clone();
     let lease_ms = context.engine.read(|cluster| cluster.lease_terms(context.lease_ms).lease_ms);
     let welcome = Welcome {
@@ -254,7 +256,7 @@ async fn welcome_and_run(
             .collect(),
         keep: plan.keep,
         storage_endpoints: context.builder.storage_endpoints(&context.engine),
-        members: members.read_and_mark_seen().to_vec(),
+        members: members_for(context, remote.as_ref(), &mut members),
     };
     let codec = SessionCodec::for_host(&hello.capacity);
     stream.send(&codec.welcome(welcome)).await?;
@@ -300,22 +302,38 @@ async fn welcome_and_run(
             frame_counter,
         ) => outcome,
         // `send_member_lists` never returns.
-        () = send_member_lists(context, members, &handle) => Err(Error::Ended),
+        () = send_member_lists(context, remote.as_ref(), members, &handle) => Err(Error::Ended),
     };
 
     let _ = context.registry.send(SessionDown { host, session: number }).await;
     outcome
 }
 
+/// Reads the newest member list, as far as a worker of this remote, or a local one, may know it.
+fn members_for(
+    context: &SessionContext,
+    remote: Option<&RemoteName>,
+    directory: &mut MemberDirectory,
+) -> Vec<Member> {
+    let members = directory.read_and_mark_seen();
+
+    // A large cluster has no remotes, and must not hold the state's lock while it copies the list.
+    if remote.is_none() && context.engine.read(|cluster| cluster.remotes().next().is_none()) {
+        return members.to_vec();
+    }
+    context.engine.read(|cluster| remotes::visible_members(cluster, remote, &members))
+}
+
 /// Sends the host the whole member list after each change. Pauses in between, so that changes are
 /// batched while many hosts join.
 async fn send_member_lists(
     context: &SessionContext,
+    remote: Option<&RemoteName>,
     mut members: MemberDirectory,
     handle: &SessionHandle,
 ) {
     while members.changed().await {
-        let members = members.read_and_mark_seen().to_vec();
+        let members = members_for(context, remote, &mut members);
         let storage_endpoints = context.builder.storage_endpoints(&context.engine);
         let pause = MEMBER_LIST_PAUSE_PER_MEMBER * u32::try_from(members.len()).unwrap_or(u32::MAX);
         handle.send(LeaderMessage::Members { members, storage_endpoints });

@@ -13,11 +13,12 @@ use crate::auth::rights::Right;
 use crate::auth::task_token::{self, JobToken};
 use crate::engine::Engine;
 use crate::join::PublicEndpoints;
+use lote_api::remotes::REMOTE_VARIABLE;
 use lote_core::scheduling::{Catalogue, LaunchBatch, cores_of};
 use lote_core::state::Cluster;
 use lote_types::model::{
-    AccountId, AttemptRef, Container, EnvironmentSetting, JobKey, NodeKey, Producer, ResourceFile,
-    ResourceSource, UserIdentity,
+    AccountId, AttemptRef, Container, EnvironmentSetting, JobKey, NodeKey, Producer, RemoteName,
+    ResourceFile, ResourceSource, UserIdentity,
 };
 use lote_types::protocol::host::{AttemptRole, LeaderMessage, NodeGrant};
 use lote_types::spec::process::PROCESS_PROTOCOL;
@@ -138,11 +139,13 @@ impl MessageBuilder {
         bytes: &mut usize,
     ) -> Option<LeaderMessage> {
         let batch = engine.read(|cluster| LaunchBatch::for_attempts(cluster, attempts));
+        let remote =
+            engine.read(|cluster| cluster.remote_of_host(cluster.node(node)?.host).cloned());
+
         batch.into_message(node, |task| {
-            let spec = task
-                .spec
-                .clone()
-                .or_else(|| load_task_spec(engine, task.account, task.whole(), task.job));
+            let spec = task.spec.clone().or_else(|| {
+                load_task_spec(engine, task.account, task.whole(), task.job, remote.as_ref())
+            });
             let Some(mut spec) = spec else {
                 tracing::error!(
                     task = %task.launch,
@@ -408,12 +411,14 @@ fn add_registries(cluster: &Cluster, node: NodeKey, container: &mut Container) {
     }
 }
 
-/// Loads a task's spec, and adds a job token to its environment if the task needs one.
+/// Loads a task's spec, and adds a job token to its environment if the task needs one. A task on a
+/// `remote` gets no token, with which it could add tasks that run on the cluster's own machines.
 fn load_task_spec(
     engine: &Engine,
     account: AccountId,
     attempt: AttemptRef,
     job: JobKey,
+    remote: Option<&RemoteName>,
 ) -> Option<TaskSpec> {
     let mut spec = engine.task_spec(account, attempt.task).ok()??;
 
@@ -423,6 +428,15 @@ fn load_task_spec(
         && engine.read(|cluster| cluster.first_task(job)) != Some(attempt.task)
     {
         spec.environment.splice(..0, engine.slurm_variables(job).ok()?);
+    }
+
+    if let Some(remote) = remote {
+        spec.environment.retain(|setting| setting.name != REMOTE_VARIABLE);
+        spec.environment.push(EnvironmentSetting {
+            name: REMOTE_VARIABLE.to_owned(),
+            value: remote.to_string(),
+        });
+        return Some(spec);
     }
 
     let has_token = spec.has_token;

@@ -33,6 +33,7 @@ pub mod people_admin;
 pub mod pool_rules;
 pub mod queue;
 pub mod queue_position;
+pub mod remotes;
 pub mod resource_usage;
 pub mod results_container;
 pub mod retention;

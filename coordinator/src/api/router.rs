@@ -32,6 +32,7 @@ pub struct RouteState {
     pub hosts: Arc<HostFiles>,
     pub task_events: events::TaskEventBuffer,
     pub stores: chunk_status::CoordinatorStores,
+    pub remotes: native::remotes::RemoteRoutes,
 }
 
 impl RouteState {
@@ -42,6 +43,7 @@ impl RouteState {
         backup::service(config, self.sources.clone());
         members::service(config, self.admin.clone());
         native::host_show_and_reboot::service(config);
+        native::remotes::service(config, self.remotes.clone());
         upgrade::service(config);
         account_keys::service(config);
         azure_sign_in::service(config);

@@ -17,8 +17,9 @@ use base64::engine::general_purpose::STANDARD;
 use futures::future::BoxFuture;
 use lote_core::state::cluster_version::{SupportedVersions, Unsupported};
 use lote_core::state::{
-    Action, AdmissionRequest, ClusterVersion, CommandOutcome, MemberRecord, MembershipCode,
-    Refusal, RefusalCode, ReplacementMode, TokenClaim, cluster_version, keys,
+    Action, AdmissionRequest, Cluster, ClusterSettings, ClusterVersion, CommandOutcome,
+    MemberRecord, MembershipCode, Refusal, RefusalCode, ReplacementMode, TokenClaim,
+    cluster_version, keys,
 };
 use lote_shared::network::identity;
 use lote_types::model::MemberRole;
@@ -74,9 +75,31 @@ fn join_refusal(status: StatusCode, code: &str, message: impl Into<String>) -> J
     JoinRefusal(status, code.to_owned(), message.into())
 }
 
+/// The machines that a join port admits.
+enum Audience {
+    /// Any machine with a token.
+    Cluster,
+    /// Only the workers of remotes. They get these settings, because a personal queue has none.
+    Remotes(ClusterSettings),
+}
+
 /// Registers the route for join requests.
 pub fn service(config: &mut web::ServiceConfig, join_port: JoinPort) {
+    register(config, join_port, Audience::Cluster);
+}
+
+/// Registers a route for join requests that accepts only the tokens of remotes.
+pub(crate) fn service_for_remotes(
+    config: &mut web::ServiceConfig,
+    join_port: JoinPort,
+    settings: ClusterSettings,
+) {
+    register(config, join_port, Audience::Remotes(settings));
+}
+
+fn register(config: &mut web::ServiceConfig, join_port: JoinPort, audience: Audience) {
     let resource = web::resource(PATH)
+        .app_data(web::Data::new(audience))
         .app_data(web::Data::new(join_port))
         .app_data(web::Data::new(Mutex::new(Throttle::default())))
         .app_data(web::PayloadConfig::new(BODY_MAX))
@@ -88,6 +111,7 @@ async fn handle_join(
     request: HttpRequest,
     body: web::Bytes,
     join_port: web::Data<JoinPort>,
+    audience: web::Data<Audience>,
     throttle: web::Data<Mutex<Throttle>>,
 ) -> HttpResponse {
     let caller =
@@ -109,7 +133,7 @@ async fn handle_join(
         None => {
             let build = request.headers().get(BUILD_HEADER).and_then(|text| text.to_str().ok());
             match parsed {
-                Ok(parsed) => admit_member(parsed, build, &join_port).await,
+                Ok(parsed) => admit_member(parsed, build, &join_port, &audience).await,
                 Err(refusal) => Err(refusal),
             }
         }
@@ -157,14 +181,33 @@ fn is_token_valid(claim: &TokenClaim, join_port: &JoinPort) -> bool {
     })
 }
 
+/// Whether the claim has the secret of a remote's token.
+pub(crate) fn is_token_of_remote(cluster: &Cluster, claim: &TokenClaim) -> bool {
+    cluster.remote_of_token(claim.token).is_some()
+        && cluster
+            .tokens()
+            .any(|token| token.id == claim.token && token.secret_hash == claim.secret_hash)
+}
+
 /// Checks a join request and admits the new member. `build` is the value of the request's build
 /// header.
 async fn admit_member(
     parsed: ParsedJoin,
     build: Option<&str>,
     join_port: &JoinPort,
+    audience: &Audience,
 ) -> Result<JoinResponse, JoinRefusal> {
     let ParsedJoin { request, claim, admission } = parsed;
+
+    // This check comes first, so that a stranger on a login node learns nothing and adds nothing to
+    // the log.
+    if matches!(audience, Audience::Remotes(_))
+        && !join_port.engine.read(|cluster| is_token_of_remote(cluster, &claim))
+    {
+        let message = format!("token {} belongs to no remote of this cluster", claim.token);
+        return Err(join_refusal(StatusCode::FORBIDDEN, "TokenNotFound", message));
+    }
+
     let internal =
         |reason: String| join_refusal(StatusCode::INTERNAL_SERVER_ERROR, "InternalError", reason);
     let authority =
@@ -218,7 +261,10 @@ async fn admit_member(
 
     join_port.engine.read(|cluster| {
         let missing = || internal("this cluster has no settings".to_owned());
-        let settings = cluster.settings().ok_or_else(missing)?;
+        let settings = match audience {
+            Audience::Cluster => cluster.settings().ok_or_else(missing)?,
+            Audience::Remotes(settings) => settings,
+        };
         let is_coordinator = role == MemberRole::Coordinator;
         let account =
             cluster.accounts().next().filter(|_| is_coordinator).and_then(|(_, record)| {

@@ -385,7 +385,7 @@ fn read_small_file(path: &Path) -> Result<Option<String>, Error> {
 pub(crate) fn write_small_file(path: &Path, text: &str) -> Result<(), Error> {
     let temporary = path.with_extension("new");
     let parent = path.parent().unwrap_or(Path::new("."));
-    File::create(&temporary)
+    crate::private_file::create(&temporary)
         .and_then(|mut file| {
             file.write_all(text.as_bytes())?;
             file.sync_all()

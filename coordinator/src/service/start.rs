@@ -101,6 +101,7 @@ impl Coordinator {
             files: sources.files,
             actors: scheduler.actors,
             servers: http.handles,
+            remote_join_port: http.remote_join_port,
             addresses,
             background: context.background,
             maintenance: sources.storage.maintenance,

@@ -126,6 +126,8 @@ codes! {
     PoolQuotaReached 409 "The pool quota for the account has been reached."
     ActiveJobAndScheduleQuotaReached 409
         "The active job and job schedule quota for the account has been reached."
+    RemoteNotFound 404 "The specified remote does not exist."
+    RemoteRefused 409 "The remote cannot be added."
     ConditionNotMet 412
         "The condition specified in the conditional header(s) was not met for a write operation."
     RequestBodyTooLarge 413

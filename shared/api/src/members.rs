@@ -1,6 +1,7 @@
 //! The members of a cluster, their join tokens, and the answers to changes of both. Times are RFC
 //! 3339 text.
 
+use crate::remotes::RemoteStatus;
 use crate::states::{MemberState, Reported, TokenState};
 use lote_types::model::{MachineFault, MachineLoad, MemberRole};
 use serde::{Deserialize, Serialize};
@@ -12,6 +13,9 @@ pub use crate::released_paths::members::*;
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct MemberListing<T = MemberDetails> {
     pub members: Vec<T>,
+    /// Only the operator gets the remotes.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub remotes: Vec<RemoteStatus>,
 }
 
 /// A member as the operator sees it.
@@ -40,6 +44,9 @@ pub struct MemberDetails {
 pub struct MachineSummary {
     pub role: Reported<MemberRole>,
     pub name: String,
+    /// The remote on which the worker runs.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub remote: Option<String>,
     /// The member's state; `None` for a coordinator that is not leaving, and for a worker that has
     /// not connected yet.
     pub state: Option<Reported<MemberState>>,

@@ -15,8 +15,8 @@ pub const PATH: &str = "/lote/remotes";
 pub const REPORT_INTERVAL_MS: u64 = 1_000;
 /// A report that is older than this no longer describes the remote.
 pub const REPORT_LIFETIME_MS: u64 = 15_000;
-/// The largest report that a coordinator accepts, as JSON.
-pub const REPORT_BYTES_MAX: usize = 256 * 1024;
+/// The variable with the remote's name, which only a task on a remote has.
+pub const REMOTE_VARIABLE: &str = "LOTE_TASK_REMOTE";
 
 /// `PUT` takes an [`OpenRequest`], answers with an [`OpenedRemote`], and can be repeated. `DELETE`
 /// removes the remote with its token and its workers.
@@ -239,4 +239,11 @@ pub struct RemoteStatus {
     pub report_age_ms: Option<u64>,
     pub demand: RemoteDemand,
     pub workers: Vec<RemoteWorker>,
+}
+
+impl RemoteStatus {
+    /// The summary with the remote's name.
+    pub fn line(&self) -> String {
+        format!("remote {}: {}", self.name, self.summary)
+    }
 }

@@ -2,6 +2,7 @@
 
 use crate::jobs::JobSummary;
 use crate::members::{Drain, LoadSummary};
+use crate::remotes::RemoteStatus;
 use crate::states::{MemberState, Reported};
 use crate::upgrade::{SupportedVersionRange, UpgradeStatus};
 use lote_types::model::{AllocationState, MemberRole, PoolState};
@@ -30,6 +31,8 @@ pub struct ClusterStatus {
     pub clocks: ClocksReport,
     pub members: Vec<MemberReport>,
     pub hosts: Vec<HostStatusReport>,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub remotes: Vec<RemoteStatus>,
     pub pools: Vec<PoolReport>,
     pub jobs: Vec<JobSummary>,
     pub held_up: Vec<String>,
@@ -147,6 +150,9 @@ pub struct HostStatusReport {
     pub host: u32,
     pub peer: String,
     pub name: String,
+    /// The remote on which the worker runs.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub remote: Option<String>,
     pub state: Reported<MemberState>,
     pub software: String,
     /// The worker's share of the machine's cores.

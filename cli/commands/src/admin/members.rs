@@ -259,7 +259,11 @@ async fn list_hosts(common: &ClientOptions) -> anyhow::Result<()> {
         Err(error) => client.get("/lote/machines").await.map_err(|_| error)?,
     };
 
-    let text = render_member_list(&MemberListing::deserialize(&member_list)?.members);
+    let MemberListing { members, remotes } = MemberListing::deserialize(&member_list)?;
+    let mut text = render_member_list(&members);
+    if !remotes.is_empty() {
+        text += &format!("\n\n{}", super::status::render_remotes(&remotes));
+    }
     output::print_result(common.output, &member_list, &text)
 }
 
@@ -528,9 +532,10 @@ fn member_table(
             .as_ref()
             .map(|drain| one_line(&format!("drain at {} {}", drain.at, drain.reason)));
         let mounts = member.no_snapshots.as_ref().map(|reason| format!("no snapshots: {reason}"));
-        gpu_type
-            .clone()
+        let remote = member.remote.as_ref().map(|name| format!("remote {}", one_line(name)));
+        remote
             .into_iter()
+            .chain(gpu_type.clone())
             .chain(member.tasks_per_gpu.map(super::host::describe_gpu_shares))
             .chain(labels)
             .chain(drain)

@@ -2,6 +2,7 @@
 
 use crate::job;
 use anyhow::{Context, bail};
+use lote_api::remotes::RemoteStatus;
 use lote_api::states::MemberState;
 use lote_api::status::{
     ClusterStatus, CoordinatorReport, HostStatusReport, MemberReport, PATH, PoolReport,
@@ -191,6 +192,10 @@ fn print_status(client: &Client, status: &ClusterStatus) {
         }
     }
 
+    if !status.remotes.is_empty() {
+        println!("\n{}", render_remotes(&status.remotes));
+    }
+
     println!("\n{}", render_pools(status));
     println!(
         "\n{}",
@@ -267,6 +272,16 @@ fn render_workers(status: &ClusterStatus) -> String {
         TableColumn::Words("SOFTWARE"),
     ];
     if rows.is_empty() { "no workers".to_owned() } else { table(&columns, &rows) }
+}
+
+/// Formats a line for each remote, and its details below it.
+pub(super) fn render_remotes(remotes: &[RemoteStatus]) -> String {
+    let mut lines = Vec::new();
+    for remote in remotes {
+        lines.push(one_line(&remote.line()));
+        lines.extend(remote.details.iter().map(|detail| format!("  {}", one_line(detail))));
+    }
+    lines.join("\n")
 }
 
 /// Formats the table of pools. A column for a problem appears only if some pool has that problem.

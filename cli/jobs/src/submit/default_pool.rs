@@ -80,7 +80,7 @@ async fn create_first_pool(client: &Client, may_grow: bool) -> anyhow::Result<Va
 async fn tasks_run_as_caller(client: &Client) -> bool {
     let own_uid = rustix::process::geteuid().as_raw();
     for _ in 0..POLLS_MAX {
-        let hosts = find_members::hosts(client).await.unwrap_or_default();
+        let hosts = find_members::local_hosts(client).await.unwrap_or_default();
         if !hosts.is_empty() {
             // The same person may have another user id on a machine that has joined.
             return hosts.iter().filter_map(HostStatusReport::user).any(|(id, _)| id == own_uid)

@@ -92,7 +92,10 @@ pub fn translate(cluster: &Cluster, host: HostKey, message: HostMessage) -> Mess
         HostMessage::Coordinated { node, attempts } => {
             (node, in_batches(&attempts, |attempts| Action::Coordinated { node, attempts }))
         }
-        HostMessage::Facts { node, attempts } => (node, detail_actions(cluster, attempts)),
+        HostMessage::Facts { node, mut attempts } => {
+            attempts.retain(|(attempt, _)| cluster.may_report_details(host, *attempt));
+            (node, detail_actions(cluster, attempts))
+        }
         HostMessage::Node { node, phase, start_task, errors } => {
             (node, vec![Action::NodeReport { node, phase, start_task, errors }])
         }

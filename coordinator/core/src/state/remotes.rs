@@ -6,13 +6,15 @@
 //! workers are [temporary](super::members::temporary_hosts).
 //!
 //! `placement` decides which tasks may run on which workers, `demand` finds the tasks for which a
-//! remote should request workers, and `obstacles` explains why a remote cannot run a task.
+//! remote should request workers, `obstacles` explains why a remote cannot run a task, and
+//! `visibility` hides other jobs from a remote's workers.
 
 mod demand;
 mod obstacles;
 mod placement;
 #[cfg(test)]
 mod tests;
+mod visibility;
 
 pub use self::demand::DemandGroup;
 pub use self::obstacles::RemoteObstacle;

@@ -50,10 +50,11 @@ pub enum ProblemKind {
     HeldJobs,
     Backup,
     ReplacedCoordinator,
+    StoppedRemote,
 }
 
 impl ProblemKind {
-    pub const ALL: [ProblemKind; 15] = [
+    pub const ALL: [ProblemKind; 16] = [
         ProblemKind::SilentCoordinator,
         ProblemKind::FullDisk,
         ProblemKind::FewVoters,
@@ -69,6 +70,7 @@ impl ProblemKind {
         ProblemKind::HeldJobs,
         ProblemKind::Backup,
         ProblemKind::ReplacedCoordinator,
+        ProblemKind::StoppedRemote,
     ];
 
     pub fn label(self) -> &'static str {
@@ -88,6 +90,7 @@ impl ProblemKind {
             ProblemKind::HeldJobs => "held_jobs",
             ProblemKind::Backup => "backup",
             ProblemKind::ReplacedCoordinator => "replaced_coordinator",
+            ProblemKind::StoppedRemote => "stopped_remote",
         }
     }
 
@@ -167,6 +170,8 @@ struct HealthInputs {
     unfit_workers: BTreeMap<String, (u32, Option<String>)>,
     /// A sentence for each reason for which the cluster holds jobs.
     hold_descriptions: Vec<String>,
+    /// A sentence for each remote that keeps tasks waiting until its user acts.
+    stopped_remotes: Vec<String>,
     /// Names of the coordinators whose scheduled backup has a fault, with the faults.
     backup_faults: Vec<(String, BackupFault)>,
     /// Whether the viewer is an operator and so may see file system paths.
@@ -251,10 +256,9 @@ fn gather_inputs(sources: &StatusSources, viewer: StatusViewer) -> HealthInputs 
         let copies = copies_status::combine(reported_copies, holders_hash(cluster));
         let now = crate::clock::wall();
 
-        // Do not report drained machines as lost: they may have been switched off on purpose.
         let (switched_off, lost): (Vec<&HostRecord>, Vec<&HostRecord>) = member_hosts(cluster)
             .filter(|host| host.state == HostState::Lost)
-            .partition(|host| cluster.is_in_maintenance(host.key));
+            .partition(|host| may_be_absent(cluster, host));
         let failed_nodes = |pool: &PoolRecord| {
             let nodes = switched_off.iter().flat_map(|host| cluster.nodes_on_host(host.key));
             cluster
@@ -309,6 +313,11 @@ fn gather_inputs(sources: &StatusSources, viewer: StatusViewer) -> HealthInputs 
             machine_faults: fatal_machine_faults(cluster),
             unfit_workers: unfit_workers(cluster, viewer, now),
             hold_descriptions: held_jobs::describe(cluster, is_visible),
+            stopped_remotes: if cluster.operator().is_some_and(is_visible) {
+                sources.remotes.problems(cluster)
+            } else {
+                Vec::new()
+            },
             backup_faults: cluster
                 .backup_faults(now)
                 .map(|(coordinator, fault)| (coordinator.name.clone(), fault))
@@ -323,11 +332,17 @@ fn member_hosts(cluster: &Cluster) -> impl Iterator<Item = &HostRecord> {
     cluster.hosts().filter(|host| cluster.member(&host.peer).is_some())
 }
 
+/// Whether the host's absence is no problem. A drained machine may have been switched off on
+/// purpose, and the cluster forgets a temporary worker by itself.
+fn may_be_absent(cluster: &Cluster, host: &HostRecord) -> bool {
+    cluster.is_in_maintenance(host.key) || cluster.temporary_host(host.key).is_some()
+}
+
 fn unresponsive_workers(cluster: &Cluster, now: Timestamp) -> Vec<String> {
     let is_awaited = |host: &&HostRecord| {
         host.state == HostState::Unknown
             && now.since_ms(host.changed) >= SILENT_AFTER_MS
-            && !cluster.is_in_maintenance(host.key)
+            && !may_be_absent(cluster, host)
     };
     member_hosts(cluster).filter(is_awaited).map(|host| host.name.clone()).collect()
 }

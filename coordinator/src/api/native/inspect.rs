@@ -9,6 +9,7 @@ use super::status::StatusSources;
 use crate::api::batch::{BatchCaller, GuardedRoutes, RouteAccess};
 use crate::auth::rights::Right;
 use crate::engine::Engine;
+use crate::remotes::reports::RemoteReports;
 use crate::{clock, sled_store};
 use actix_web::http::Method;
 use actix_web::{HttpResponse, web};
@@ -97,7 +98,7 @@ pub async fn task_details(
         let job = cluster.job_by_id(account, &JobId::new(job).ok()?)?;
         let task = cluster.task_by_id(job.key, &TaskId::new(task).ok()?)?;
         Some((
-            describe_task(cluster, caller, job, task),
+            describe_task(cluster, caller, &sources.remotes, job, task),
             latest_attempt(cluster, task),
             task.clone(),
         ))
@@ -242,9 +243,22 @@ pub fn describe_wait(
     }
 }
 
+/// Like [`describe_wait`], and adds what the job's remotes are doing.
+fn describe_job_wait(
+    cluster: &Cluster,
+    caller: &BatchCaller,
+    remotes: &RemoteReports,
+    job: &JobRecord,
+    reason: &WaitReason,
+) -> String {
+    let text = describe_wait(cluster, caller, Some(job), reason);
+    remotes.extend_wait_reason(cluster, job, reason, text)
+}
+
 fn describe_task(
     cluster: &Cluster,
     caller: &BatchCaller,
+    remotes: &RemoteReports,
     job: &JobRecord,
     task: &TaskRecord,
 ) -> TaskDetails {
@@ -258,7 +272,7 @@ fn describe_task(
         standing: Some(super::task_table::task_status(cluster, task)),
         waits_because: cluster
             .explain_task(task.key)
-            .map(|reason| describe_wait(cluster, caller, Some(job), &reason)),
+            .map(|reason| describe_job_wait(cluster, caller, remotes, job, &reason)),
         waits_for_ever: cluster.never_starts(task.key).map(|never| never.to_string()),
         required_slots: task.slots,
         created: task.created.to_string(),
@@ -286,16 +300,21 @@ async fn get_job(
 ) -> HttpResponse {
     let found = sources.engine.read(|cluster| {
         let job = cluster.job_by_id(caller.account, &JobId::new(&path).ok()?)?;
-        Some(job_details(cluster, &caller, job))
+        Some(job_details(cluster, &caller, &sources.remotes, job))
     });
     found.map_or_else(|| not_found("job", &path), |body| HttpResponse::Ok().json(body))
 }
 
-fn job_details(cluster: &Cluster, caller: &BatchCaller, job: &JobRecord) -> JobDetails {
+fn job_details(
+    cluster: &Cluster,
+    caller: &BatchCaller,
+    remotes: &RemoteReports,
+    job: &JobRecord,
+) -> JobDetails {
     let waiting = cluster.waiting(job.key).map(|waiting| WaitingTaskGroup {
         tasks: waiting.tasks as u64,
         example: waiting.example.to_string(),
-        because: describe_wait(cluster, caller, Some(job), &waiting.reason),
+        because: describe_job_wait(cluster, caller, remotes, job, &waiting.reason),
         for_ever: waiting.never.as_ref().map(ToString::to_string),
     });
 

@@ -2,7 +2,7 @@
 //! commands. Signed like a Batch request; the caller must hold a key of the cluster's first
 //! account.
 
-use super::status::{busy_nodes, drain_view, host_state, sharing_hosts};
+use super::status::{StatusSources, busy_nodes, drain_view, host_state, sharing_hosts};
 use crate::api::batch::{self, GuardedRoutes, RouteAccess};
 use crate::auth::rights::Right;
 use crate::chunks::peer_coordinators::LeavingCoordinators;
@@ -213,9 +213,13 @@ async fn list_tokens(admin: web::Data<AdminContext>) -> HttpResponse {
     respond_from_state(&admin, |cluster| JoinTokenList { tokens: tokens(cluster) }).await
 }
 
-async fn list_members(admin: web::Data<AdminContext>) -> HttpResponse {
+async fn list_members(
+    admin: web::Data<AdminContext>,
+    status: web::Data<StatusSources>,
+) -> HttpResponse {
     respond_from_state(&admin, |cluster| MemberListing {
         members: member_views(cluster, &admin.farewells),
+        remotes: status.remotes.statuses(cluster),
     })
     .await
 }
@@ -224,7 +228,8 @@ async fn list_members(admin: web::Data<AdminContext>) -> HttpResponse {
 async fn list_machines(admin: web::Data<AdminContext>) -> HttpResponse {
     respond_from_state(&admin, |cluster| {
         let members = member_views(cluster, &admin.farewells);
-        MemberListing { members: members.into_iter().map(|member| member.public).collect() }
+        let members = members.into_iter().map(|member| member.public).collect();
+        MemberListing { members, remotes: Vec::new() }
     })
     .await
 }
@@ -297,6 +302,7 @@ pub(super) fn member_views(cluster: &Cluster, leaving: &LeavingCoordinators) -> 
         let public = MachineSummary {
             role: member.role.into(),
             name: member.name.clone(),
+            remote: cluster.remote_of_peer(&member.peer).map(ToString::to_string),
             state: state.map(Reported::Known),
             cores: host.map(|host| host.capacity.real_cores()),
             machine: machine.map(|(total, _)| total.to_string()),
@@ -482,8 +488,14 @@ async fn set_trust(
 /// waits for the result.
 async fn remove_worker(admin: &AdminContext, peer: String, forced: bool) -> HttpResponse {
     // Revoke the worker's join token if it is still valid; otherwise the worker could rejoin with
-    // it.
+    // it. Temporary workers share theirs with the workers that are still to come.
     let token = admin.engine.read(|cluster| {
+        let host = cluster.host_by_peer(&peer);
+        let is_temporary = host.is_some_and(|host| cluster.temporary_host(host.key).is_some());
+        if is_temporary || cluster.remote_of_peer(&peer).is_some() {
+            return None;
+        }
+
         let token = cluster.member(&peer)?.token?;
         let now = cluster.clock();
         cluster.tokens().any(|record| record.id == token && record.is_usable(now)).then_some(token)

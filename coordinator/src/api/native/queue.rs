@@ -445,7 +445,7 @@ fn wait_detail(cluster: &Cluster, task: &TaskRecord, reason: &WaitReason) -> Opt
 }
 
 /// Classifies a task's wait reason.
-fn wait_cause(reason: &WaitReason) -> WaitCause {
+pub(crate) fn wait_cause(reason: &WaitReason) -> WaitCause {
     match reason {
         WaitReason::Start(StartObstacle::Awaits { .. }) | WaitReason::Dependency { .. } => {
             WaitCause::Dependency

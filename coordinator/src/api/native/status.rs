@@ -9,6 +9,7 @@ use crate::auth::rights::{Principal, Right};
 use crate::clock;
 use crate::engine::Engine;
 use crate::health_exchange::OwnHealth;
+use crate::remotes::reports::RemoteReports;
 use crate::replication::{MemberId, MemberStatus, Replica};
 use crate::version_upgrade::{CoordinatorBuild, VersionTracker};
 use actix_web::http::Method;
@@ -39,6 +40,7 @@ pub struct StatusSources {
     pub versions: VersionTracker,
     pub own: OwnHealth,
     pub inputs: InputLocator,
+    pub remotes: RemoteReports,
 }
 
 /// The caller who reads the status: only an account sees the names of its pools, and only the
@@ -93,6 +95,10 @@ pub async fn build_status(
         )
     });
     let hosts = host_views(&sources.engine, &sessions).await;
+    let remotes = sources.engine.read(|cluster| {
+        let is_own_account = cluster.operator() == Some(account);
+        if is_own_account { sources.remotes.statuses(cluster) } else { Vec::new() }
+    });
     let builds = sources.versions.builds();
     let clocks = sources.replica.clocks();
 
@@ -142,6 +148,7 @@ pub async fn build_status(
             .engine
             .read(|cluster| member_views(cluster, &sources.replica.members(), &builds)),
         hosts,
+        remotes,
         pools,
         jobs,
         notes: Vec::new(),
@@ -237,6 +244,7 @@ fn host_view(
         host: host.key.0,
         peer: host.peer.clone(),
         name: host.name.clone(),
+        remote: cluster.remote_of_host(host.key).map(ToString::to_string),
         state: host_state(cluster, host).into(),
         software: host.software.clone(),
         cores,

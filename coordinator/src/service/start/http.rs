@@ -12,12 +12,15 @@ use crate::api::native::chunk_status::CoordinatorStores;
 use crate::api::native::events::TaskEventBuffer;
 use crate::api::native::members::AdminContext;
 use crate::api::native::monitoring::Monitoring;
+use crate::api::native::remotes::RemoteRoutes;
 use crate::api::native::status::StatusSources;
 use crate::api::router::{ConfigureRoutes, RouteState};
 use crate::http_server::{bind, serve};
 use crate::join;
 use crate::join::server::{CoordinatorProbe, JoinPort};
 use crate::node_files::HostFiles;
+use crate::remotes::join_port::{JoinPortSources, RemoteJoinPort};
+use crate::remotes::reports::RemoteReports;
 use crate::service::{ConsoleSources, CoordinatorConfig, Error, HttpAddresses, StartConsole};
 use crate::sign_in::PassIssuer;
 use crate::version_upgrade::{self, VersionTracker};
@@ -87,6 +90,7 @@ pub(super) fn status_sources(
         versions: versions.clone(),
         own: health.own.clone(),
         inputs: scheduler.inputs.clone(),
+        remotes: RemoteReports::default(),
     }
 }
 
@@ -103,6 +107,7 @@ pub(super) struct RouteSources {
 /// The running HTTP servers.
 pub(super) struct HttpServers {
     pub handles: Vec<ServerHandle>,
+    pub remote_join_port: RemoteJoinPort,
     pub batch_api: BatchApi,
 }
 
@@ -119,7 +124,9 @@ impl HttpServers {
 
         let batch_api = batch_api(context, &sources.files);
         let join_port = join_port(context);
-        let state = route_state(context, sources, &batch_api, join_port.clone());
+        let remote_join_port = remote_join_port(context);
+        let state =
+            route_state(context, sources, &batch_api, join_port.clone(), remote_join_port.clone());
         let batch_routes: Arc<ConfigureRoutes> = Arc::new(move |cfg| state.register(cfg));
 
         let blob_api = sources.storage.blob_api.clone();
@@ -137,7 +144,7 @@ impl HttpServers {
             let routes = join_routes(join_port, batch_routes);
             handles.push(serve(listener, Some(joinable.tls.clone()), &[], routes)?);
         }
-        Ok(HttpServers { handles, batch_api })
+        Ok(HttpServers { handles, remote_join_port, batch_api })
     }
 }
 
@@ -172,6 +179,16 @@ fn join_port(context: &StartContext) -> Option<JoinPort> {
     })
 }
 
+fn remote_join_port(context: &StartContext) -> RemoteJoinPort {
+    RemoteJoinPort::new(JoinPortSources {
+        engine: context.engine.clone(),
+        network: context.network.clone(),
+        data_dir: context.config.data_dir.clone(),
+        member_ip: context.config.p2p_bind.ip(),
+        lease_ms: context.config.lease_ms,
+    })
+}
+
 /// The routes of the join port. Under `lote up` they include those of the Batch port, because tasks
 /// on other machines cannot reach that port.
 fn join_routes(join_port: JoinPort, batch_routes: Arc<ConfigureRoutes>) -> Arc<ConfigureRoutes> {
@@ -189,6 +206,7 @@ fn route_state(
     sources: &RouteSources,
     batch_api: &BatchApi,
     join_port: Option<JoinPort>,
+    remote_join_port: RemoteJoinPort,
 ) -> RouteState {
     let StartContext { config, endpoints, network, engine, leadership, .. } = context;
     let storage = &sources.storage;
@@ -227,6 +245,7 @@ fn route_state(
             farewells: storage.leaving.clone(),
         },
         passes: sources.passes.clone(),
+        remotes: RemoteRoutes::new(remote_join_port),
         stores: CoordinatorStores {
             engine: engine.clone(),
             network: network.clone(),

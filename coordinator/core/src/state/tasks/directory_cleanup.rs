@@ -37,7 +37,9 @@ impl Cluster {
         let is_on_host = self.nodes.get(node).is_some_and(|node| node.record.host == host);
         let kept = kept.iter().copied().filter(|_| is_on_host);
         kept.filter(|task| {
-            self.tasks.get(*task).is_none() && !self.keeps_chore_directory(node, *task)
+            let is_known =
+                self.tasks.get(*task).is_some_and(|task| self.may_know_job(host, task.job));
+            !is_known && !self.keeps_chore_directory(node, *task)
         })
         .collect()
     }
@@ -51,7 +53,9 @@ impl Cluster {
 
     /// Looks up a job by the id that `node` uses for it.
     pub fn job_on_node(&self, node: NodeKey, id: &str) -> Option<&JobRecord> {
-        self.job_by_id(self.node(node)?.account, &JobId::new(id).ok()?)
+        let node = self.node(node)?;
+        let job = self.job_by_id(node.account, &JobId::new(id).ok()?)?;
+        self.may_know_job(node.host, job.key).then_some(job)
     }
 
     /// Whether the directory of a job preparation or release task must still be kept.

@@ -24,6 +24,7 @@ pub(super) fn find_problems(inputs: &HealthInputs) -> Vec<Problem> {
     diagnosis.check_lost_workers();
     diagnosis.check_unfit_workers();
     diagnosis.check_held_jobs();
+    diagnosis.check_remotes();
     diagnosis.check_nodes();
 
     diagnosis.problems
@@ -278,6 +279,12 @@ impl Diagnosis<'_> {
     fn check_held_jobs(&mut self) {
         for text in &self.inputs.hold_descriptions {
             self.report(ProblemKind::HeldJobs, false, text.clone());
+        }
+    }
+
+    fn check_remotes(&mut self) {
+        for text in &self.inputs.stopped_remotes {
+            self.report(ProblemKind::StoppedRemote, false, text.clone());
         }
     }
 

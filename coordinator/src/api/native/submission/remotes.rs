@@ -41,6 +41,9 @@ pub(crate) fn check_destination(
 ) -> Result<(), Error> {
     let Some(choice) = &job.remotes else { return Ok(()) };
 
+    // The cluster may have got further users since the remote was added.
+    crate::remotes::check_single_user(cluster).map_err(refusal)?;
+
     let remotes = cluster.remotes().map(|(name, remote)| (name, remote.time_limit_ms)).collect();
     check_remotes(&remotes, choice, time_limit_ms).map_err(refusal)?;
 
