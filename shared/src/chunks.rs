@@ -29,7 +29,7 @@
 //!   a manifest;
 //!   [`concatenate`]: one manifest from many; [`verify_manifest`]: verifies a peer's manifest.
 //! * [`fetch`]: the calling side of `protocol::data`; [`swarm`]: both sides of `protocol::swarm`,
-//!   over [`in_flight`], the chunks in transit.
+//!   over [`in_flight`], the chunks in transit, and [`wire_unit`], which compresses their units.
 //! * [`read_from_task_files`]: chunks that a cache reads from a task's file until it has copied them.
 //!
 //! **Crash safety.** A chunk is renamed into place only after its bytes are synced, and a writer's
@@ -47,6 +47,7 @@ pub mod read_from_task_files;
 pub mod store;
 pub mod swarm;
 pub mod verify_manifest;
+pub mod wire_unit;
 pub mod write;
 
 pub use lote_types::content::{

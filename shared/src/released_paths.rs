@@ -126,6 +126,27 @@ pub mod chunks_store {
 
 pub mod chunks_swarm {
     pub use crate::chunks::swarm::{ChunkPuller as Puller, SourceFailure as Leave};
+
+    use crate::chunks::ChunkStore;
+    use crate::chunks::in_flight::InFlightChunks;
+    use crate::chunks::swarm::PullServer;
+    use crate::network::Protocol;
+    use crate::network::rate_limit::RateLimiter;
+    use crate::protocol_io::data::DataStreamError;
+    use lote_types::protocol::swarm::SwarmRequest;
+    use tokio::io::{AsyncRead, AsyncWrite};
+
+    pub async fn serve_pulls<S: AsyncRead + AsyncWrite + Unpin>(
+        stream: &mut S,
+        store: &ChunkStore,
+        in_flight: &InFlightChunks,
+        rate_limit: &RateLimiter,
+        is_serving: impl Fn() -> bool,
+        first: SwarmRequest,
+    ) -> Result<(), DataStreamError> {
+        let server = PullServer { store, in_flight, rate_limit, protocol: Protocol::Swarm };
+        server.serve(stream, is_serving, first).await
+    }
 }
 
 pub mod chunks_write {
@@ -204,12 +225,17 @@ pub mod voucher {
 /// The former names of methods.
 mod methods {
     use crate::chunks::fetch::DataClient;
+    use crate::chunks::fetch::upload::{ChunkUpload, SealedChunk};
+    use crate::chunks::file_trailer::Seal;
+    use crate::chunks::in_flight::PartialChunk;
     use crate::chunks::store::ChunkStore;
     use crate::chunks::store::ChunkWriteGroup;
     use crate::chunks::store::DiskReservation;
     use crate::chunks::store::RemoteChunkSource;
+    use crate::chunks::wire_unit::WireUnit;
     use crate::manual::Manual;
     use crate::snapshots::delivery_ledger::{DeliveryLedger, DeliveryRecord};
+    use bytes::Bytes;
     use lote_types::content::hash_tree::ChunkId;
     use lote_types::protocol::content_transfer::DataRequest;
     use std::sync::Arc;
@@ -264,6 +290,28 @@ mod methods {
             request: &DataRequest,
         ) -> Result<(), crate::chunks::fetch::Error> {
             self.send_acknowledged(request).await
+        }
+
+        pub async fn offer(
+            &mut self,
+            id: ChunkId,
+            bytes: &[u8],
+            seal: &Seal,
+        ) -> Result<(), crate::chunks::fetch::Error> {
+            let mut upload = ChunkUpload::new(self);
+            upload.offer(SealedChunk { id, bytes: bytes.to_vec(), seal: seal.clone() }).await?;
+            upload.finish().await
+        }
+    }
+
+    #[doc(hidden)]
+    impl PartialChunk {
+        pub fn push(&self, index: usize, unit: Bytes) {
+            self.push_unit(index, WireUnit::plain(unit))
+        }
+
+        pub fn unit(&self, index: usize) -> Option<Bytes> {
+            self.wire_unit(index).map(|unit| unit.bytes)
         }
     }
 }

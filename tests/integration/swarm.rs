@@ -2,6 +2,7 @@
 //! dead, stay silent, send wrong data or run an older build.
 
 use lote_coordinator::chunks::swarm::{Holdings, SwarmService};
+use lote_shared::chunks::swarm::PULL_PROTOCOLS;
 use lote_shared::chunks::{
     CHUNK, ChunkId, ChunkPosition, ChunkStore, ChunkWalk, FileWriter, Manifest,
 };
@@ -9,7 +10,9 @@ use lote_shared::network::{
     Multiaddr, Network, NetworkConfig, PeerId, PeerIdentity, PeerRole, PeerStream, Protocol,
 };
 use lote_shared::protocol_io::data;
-use lote_types::protocol::swarm::{SwarmRequest, SwarmResponse, UNIT_FOLLOWS};
+use lote_types::protocol::swarm::{
+    COMPRESSED_UNIT_FOLLOWS, SwarmRequest, SwarmResponse, UNIT_FOLLOWS,
+};
 use lote_worker::transfer::swarm::{Bundle, HostSwarm, Rates};
 use std::collections::BTreeMap;
 use std::io;
@@ -68,7 +71,9 @@ impl World {
         let (manifest, ()) =
             FileWriter::cached(&coordinator.store, ()).copy_from(&bytes[..]).unwrap();
         let plan = SwarmService::new(coordinator.store.clone(), Holdings::default());
-        tokio::spawn(plan.clone().accept(coordinator.network.accept(Protocol::Swarm).unwrap()));
+        for protocol in PULL_PROTOCOLS {
+            tokio::spawn(plan.clone().accept(coordinator.network.accept(protocol).unwrap()));
+        }
         tokio::spawn(plan.clone().watch(coordinator.network.clone()));
         let mut all = Vec::new();
         for _ in 0..hosts {
@@ -84,7 +89,9 @@ impl World {
         let world = World { coordinator, hosts: all, bytes, manifest, plan };
         for (member, swarm) in &world.hosts {
             world.admit(&member.network);
-            tokio::spawn(swarm.clone().serve(member.network.accept(Protocol::Swarm).unwrap()));
+            for protocol in PULL_PROTOCOLS {
+                tokio::spawn(swarm.clone().serve(member.network.accept(protocol).unwrap()));
+            }
         }
         world.admit(&world.coordinator.network);
         world
@@ -244,6 +251,8 @@ enum Answer {
     Truth,
     /// Sends wrong bytes.
     Wrong,
+    /// Sends compressed units that cannot be decoded.
+    Undecodable,
     /// Sends the correct bytes. The checksum record (seal) that covers several transfer units
     /// states `offset`, and a length that is `shorter` bytes too small.
     Sealed {
@@ -252,8 +261,8 @@ enum Answer {
     },
 }
 
-/// Makes host 0 respond to download requests with `answer`. Returns a counter of the streams opened
-/// to host 0.
+/// Makes host 0 respond to download requests with `answer`, on the protocol of older builds alone.
+/// Returns a counter of the streams opened to host 0.
 async fn holder(world: &mut World, answer: Answer) -> Arc<AtomicUsize> {
     let bad = Member::start().await;
     let network = bad.network.clone();
@@ -298,11 +307,16 @@ async fn give(
             seal.position = ChunkPosition::Part { offset };
             seal.length -= shorter;
         }
-        Answer::Truth | Answer::Wrong | Answer::Sealed { .. } => {}
+        Answer::Truth | Answer::Wrong | Answer::Undecodable | Answer::Sealed { .. } => {}
     }
     let header = SwarmResponse::Chunk { length: seal.length as u32, trailer: seal.encode() };
     data::send(stream, &header).await.map_err(io::Error::other)?;
     for index in 0..seal.units.len() {
+        if matches!(answer, Answer::Undecodable) {
+            stream.write_all(&[COMPRESSED_UNIT_FOLLOWS, 0, 3, 1, 2, 3]).await?;
+            continue;
+        }
+
         let mut unit = bytes[seal.unit_range(index)].to_vec();
         if matches!(answer, Answer::Wrong) {
             unit.fill(b'x');
@@ -338,6 +352,7 @@ async fn two_tasks_of_a_host_share_one_download() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_liar_is_left_at_its_first_lie_and_asked_by_nobody_again() {
     assert_eq!(beside(Answer::Wrong).await, 1);
+    assert_eq!(beside(Answer::Undecodable).await, 1);
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -1,5 +1,5 @@
-//! The coordinator's side of `/lote/swarm/1`. The coordinator tells each host where to download a
-//! file from ([`super::swarm_plan`] decides), and serves chunks to the hosts whose source it is.
+//! The coordinator's side of the swarm's protocols. It tells each host where to download a file
+//! from ([`super::swarm_plan`] decides), and serves chunks to the hosts whose source it is.
 //!
 //! The coordinator tracks only connected hosts. A false report does no harm, because each receiver
 //! verifies the bytes that it pulls.
@@ -8,7 +8,7 @@ use super::swarm_plan::{DistributionPlan, HOSTS_MAX, PullSource};
 use crate::clock;
 use lote_core::scheduling::locality::ContentHolders;
 use lote_shared::chunks::in_flight::InFlightChunks;
-use lote_shared::chunks::swarm::serve_pulls;
+use lote_shared::chunks::swarm::PullServer;
 use lote_shared::chunks::{ChunkId, ChunkStore};
 use lote_shared::network::rate_limit::RateLimiter;
 use lote_shared::network::{ConnectionEvent, IncomingStreams, Network, PeerId, PeerStream};
@@ -146,16 +146,14 @@ impl SwarmService {
 
                 // Pass an empty `InFlightChunks`: unlike a host, the coordinator does not forward
                 // chunks that it is still receiving.
+                let server = PullServer {
+                    store: &self.store,
+                    in_flight: &InFlightChunks::default(),
+                    rate_limit: &RateLimiter::default(),
+                    protocol: stream.protocol(),
+                };
                 let may_serve = || !self.with_plan(|plan, now_ms| plan.is_banned(now_ms, peer));
-                serve_pulls(
-                    stream,
-                    &self.store,
-                    &InFlightChunks::default(),
-                    &RateLimiter::default(),
-                    may_serve,
-                    request,
-                )
-                .await
+                server.serve(stream, may_serve, request).await
             }
         }
     }

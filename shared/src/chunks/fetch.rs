@@ -4,6 +4,8 @@
 //! stored; a mismatch is an error, and the chunk is discarded. Chunks already in the store are
 //! skipped, so an interrupted fetch resumes.
 
+pub mod upload;
+
 use super::chunk_lists::ChunkListNode;
 use super::file_trailer::{self, Seal};
 use super::hash_tree::{CHUNK, ChunkId, UNIT};
@@ -14,7 +16,9 @@ use crate::protocol_io::data::{self, BlobHeaders, DataRequest, DataResponse, Dat
 use lote_types::model::Producer;
 use lote_types::protocol::codec;
 use std::collections::VecDeque;
+use std::ops::Range;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
+use upload::{ChunkUpload, SealedChunk};
 
 #[doc(hidden)]
 pub use crate::released_paths::chunks_fetch::*;
@@ -166,40 +170,13 @@ impl<S: AsyncRead + AsyncWrite + Unpin> DataClient<S> {
             }
 
             let missing = batch.iter().zip(have).filter(|(_, have)| !have).map(|(id, _)| *id);
+            let mut upload = ChunkUpload::new(self);
             for id in missing {
-                self.put(store, id).await?;
+                upload.put(read_chunk(store.clone(), id).await?).await?;
             }
+            upload.finish().await?;
         }
         Ok(())
-    }
-
-    async fn put(&mut self, store: &ChunkStore, id: ChunkId) -> Result<(), Error> {
-        let store_handle = store.clone();
-        let read = tokio::task::spawn_blocking(move || store_handle.read(id));
-        let (bytes, seal) = read.await.map_err(|_| super::Error::Stopped)??;
-        self.put_bytes(id, &bytes, &seal).await
-    }
-
-    /// Uploads a chunk that is in no store. Asks first whether the peer has it, unless it is too
-    /// small to be worth a question.
-    pub async fn offer(&mut self, id: ChunkId, bytes: &[u8], seal: &Seal) -> Result<(), Error> {
-        if bytes.len() > UNIT
-            && self.call(&DataRequest::Have { ids: vec![id] }).await?
-                == DataResponse::Have(vec![true])
-        {
-            return Ok(());
-        }
-        self.put_bytes(id, bytes, seal).await
-    }
-
-    async fn put_bytes(&mut self, id: ChunkId, bytes: &[u8], seal: &Seal) -> Result<(), Error> {
-        let request = DataRequest::Put { id, length: bytes.len() as u32, trailer: seal.encode() };
-        data::send(&mut self.stream, &request).await?;
-        self.stream.write_all(bytes).await?;
-        match self.read_response().await? {
-            DataResponse::Stored => Ok(()),
-            _ => Err(Error::Protocol),
-        }
     }
 
     /// Asks the peer to make the chunks durable, both the uploaded chunks and the chunks that it
@@ -256,6 +233,17 @@ impl<S: AsyncRead + AsyncWrite + Unpin + Send> DataClient<S> {
     pub async fn fetch(&mut self, store: &ChunkStore, manifest: &Manifest) -> Result<(), Error> {
         fetch_file(store, manifest, &mut StreamFetcher { client: self, store }).await
     }
+
+    /// Like [`DataClient::fetch`], for single chunks.
+    pub async fn fetch_chunks(&mut self, store: &ChunkStore, ids: &[ChunkId]) -> Result<(), Error> {
+        let mut pending = PendingChunks::new(store, store.cache_group());
+        for id in ids {
+            self.request_chunk(&mut pending, *id).await?;
+        }
+
+        self.drain(&mut pending, 0).await?;
+        pending.commit().await
+    }
 }
 
 /// Fetches chunks over one stream.
@@ -266,12 +254,7 @@ struct StreamFetcher<'a, S> {
 
 impl<S: AsyncRead + AsyncWrite + Unpin + Send> ChunkFetcher for StreamFetcher<'_, S> {
     async fn get(&mut self, ids: &[ChunkId]) -> Result<(), Error> {
-        let mut pending = PendingChunks::new(self.store, self.store.cache_group());
-        for id in ids {
-            self.client.request_chunk(&mut pending, *id).await?;
-        }
-        self.client.drain(&mut pending, 0).await?;
-        pending.commit().await
+        self.client.fetch_chunks(self.store, ids).await
     }
 }
 
@@ -288,6 +271,16 @@ pub trait ChunkFetcher {
 pub async fn fetch_file(
     store: &ChunkStore,
     manifest: &Manifest,
+    fetcher: &mut impl ChunkFetcher,
+) -> Result<(), Error> {
+    fetch_range(store, manifest, 0..manifest.length, fetcher).await
+}
+
+/// Fetches the chunks that overlap a range of a file, and all of the file's list nodes.
+pub async fn fetch_range(
+    store: &ChunkStore,
+    manifest: &Manifest,
+    range: Range<u64>,
     fetcher: &mut impl ChunkFetcher,
 ) -> Result<(), Error> {
     if !manifest.is_plausible() {
@@ -310,7 +303,7 @@ pub async fn fetch_file(
                 start += entry.length;
                 piece
             });
-            let pieces: Vec<ChunkSpan> = pieces.collect();
+            let pieces: Vec<ChunkSpan> = pieces.filter(|piece| piece.overlaps(&range)).collect();
             fetcher.expect(&pieces);
             let ids: Vec<ChunkId> = pieces.iter().map(|piece| piece.id).collect();
             fetcher.get(&ids).await?;
@@ -352,6 +345,12 @@ impl PendingChunks {
     async fn commit(&mut self) -> Result<(), Error> {
         self.with_group(ChunkWriteGroup::commit).await
     }
+}
+
+async fn read_chunk(store: ChunkStore, id: ChunkId) -> Result<SealedChunk, Error> {
+    let read = tokio::task::spawn_blocking(move || store.read(id));
+    let (bytes, seal) = read.await.map_err(|_| super::Error::Stopped)??;
+    Ok(SealedChunk { id, bytes, seal })
 }
 
 async fn read_node(

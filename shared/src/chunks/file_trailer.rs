@@ -111,6 +111,17 @@ impl Seal {
         }
     }
 
+    /// Verifies the whole content of a chunk file, and returns its trailer; `None` if the file is
+    /// not the chunk `id`.
+    pub fn of_intact_file(id: ChunkId, file: &[u8]) -> Option<Seal> {
+        let tail = &file[file.len().saturating_sub(MAX)..];
+        let seal = Seal::decode(id, tail, file.len() as u64).ok()?;
+
+        let is_intact = (0..seal.units.len())
+            .all(|index| seal.check_unit(index, &file[seal.unit_range(index)]));
+        is_intact.then_some(seal)
+    }
+
     /// Returns the byte range of unit `index` within the chunk.
     pub fn unit_range(&self, index: usize) -> std::ops::Range<usize> {
         let start = (index * UNIT).min(self.length);

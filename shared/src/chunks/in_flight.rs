@@ -11,6 +11,7 @@
 
 use super::file_trailer::Seal;
 use super::hash_tree::ChunkId;
+use super::wire_unit::WireUnit;
 use bytes::Bytes;
 use parking_lot::Mutex;
 use std::collections::{BTreeMap, VecDeque};
@@ -27,14 +28,14 @@ const FINISHED_MAX: usize = 8;
 #[derive(Debug)]
 pub struct PartialChunk {
     pub seal: Seal,
-    bytes: Mutex<Vec<Bytes>>,
+    received: Mutex<Vec<WireUnit>>,
     /// The number of units received; `None` once the chunk is abandoned.
     units: watch::Sender<Option<usize>>,
 }
 
 impl PartialChunk {
     fn new(seal: Seal) -> PartialChunk {
-        PartialChunk { seal, bytes: Mutex::new(Vec::new()), units: watch::Sender::new(Some(0)) }
+        PartialChunk { seal, received: Mutex::new(Vec::new()), units: watch::Sender::new(Some(0)) }
     }
 
     /// Watches the number of units received, which becomes `None` if the chunk is abandoned.
@@ -43,11 +44,11 @@ impl PartialChunk {
     }
 
     /// Adds a verified unit. Duplicate and out-of-order units are ignored.
-    pub fn push(&self, index: usize, unit: Bytes) {
-        let mut bytes = self.bytes.lock();
+    pub fn push_unit(&self, index: usize, unit: WireUnit) {
+        let mut received = self.received.lock();
         let is_next = *self.units.borrow() == Some(index);
-        if is_next && unit.len() == self.seal.unit_range(index).len() {
-            bytes.push(unit);
+        if is_next && unit.bytes.len() == self.seal.unit_range(index).len() {
+            received.push(unit);
             self.units.send_replace(Some(index + 1));
         }
     }
@@ -56,15 +57,16 @@ impl PartialChunk {
         self.units.send_replace(None);
     }
 
-    /// Returns a unit, if it has arrived.
-    pub fn unit(&self, index: usize) -> Option<Bytes> {
-        self.bytes.lock().get(index).cloned()
+    /// Returns a unit in the form in which it came, if it has arrived.
+    pub fn wire_unit(&self, index: usize) -> Option<WireUnit> {
+        self.received.lock().get(index).cloned()
     }
 
-    /// Returns all units, or `None` if some have not arrived yet.
+    /// Returns the bytes of all units, or `None` if some have not arrived yet.
     pub fn whole(&self) -> Option<Vec<Bytes>> {
-        let units = self.bytes.lock();
-        (units.len() == self.seal.units.len()).then(|| units.clone())
+        let received = self.received.lock();
+        let is_complete = received.len() == self.seal.units.len();
+        is_complete.then(|| received.iter().map(|unit| unit.bytes.clone()).collect())
     }
 }
 
@@ -197,8 +199,8 @@ mod tests {
         (id, seal, bytes)
     }
 
-    fn unit(bytes: &[u8]) -> Bytes {
-        Bytes::copy_from_slice(bytes)
+    fn unit(bytes: &[u8]) -> WireUnit {
+        WireUnit::plain(Bytes::copy_from_slice(bytes))
     }
 
     #[test]
@@ -209,7 +211,10 @@ mod tests {
         for (id, seal, bytes) in &came {
             let chunk = arriving.begin(*id, seal);
             assert!(chunk.whole().is_none());
-            bytes.chunks(UNIT).enumerate().for_each(|(index, part)| chunk.push(index, unit(part)));
+            bytes
+                .chunks(UNIT)
+                .enumerate()
+                .for_each(|(index, part)| chunk.push_unit(index, unit(part)));
             arriving.end(*id);
         }
         let (last, _, bytes) = &came[FINISHED_MAX];
@@ -227,11 +232,11 @@ mod tests {
         let wrong = arriving.begin(id, &Seal { length: seal.length - 1, ..seal.clone() });
         let right = arriving.begin(id, &seal);
         assert_eq!(*wrong.watch().borrow(), None, "whoever passes it on is told");
-        right.push(0, unit(&bytes[..UNIT]));
-        right.push(2, unit(&bytes[2 * UNIT..]));
+        right.push_unit(0, unit(&bytes[..UNIT]));
+        right.push_unit(2, unit(&bytes[2 * UNIT..]));
         let again = arriving.begin(id, &seal);
         assert_eq!(*again.watch().borrow(), Some(1));
-        assert_eq!(again.unit(0).as_deref(), Some(&bytes[..UNIT]));
+        assert_eq!(again.wire_unit(0), Some(unit(&bytes[..UNIT])));
         // The wrong chunk was already replaced, so abandoning it has no effect.
         arriving.give_up(id, &wrong);
         assert!(arriving.get(id).is_some());

@@ -22,6 +22,13 @@ pub struct ChunkSpan {
     pub length: u64,
 }
 
+impl ChunkSpan {
+    /// Whether the chunk has bytes of this range of its file.
+    pub fn overlaps(&self, range: &Range<u64>) -> bool {
+        self.start.max(range.start) < self.start.saturating_add(self.length).min(range.end)
+    }
+}
+
 /// Iterates in order over the chunks that overlap a byte range. Holds one list node per depth.
 #[derive(Debug)]
 pub struct ChunkWalk {

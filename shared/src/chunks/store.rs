@@ -310,7 +310,7 @@ impl ChunkStore {
 
         // Check again, because a writer may have just replaced the chunk with a good copy.
         let is_bad = match read_file(&self.path(id)) {
-            Ok(bytes) => !is_intact(id, &bytes),
+            Ok(bytes) => Seal::of_intact_file(id, &bytes).is_none(),
             Err(error) => is_data_loss(&error),
         };
         if is_bad {
@@ -485,12 +485,6 @@ fn read_file(path: &Path) -> io::Result<Vec<u8>> {
     let mut bytes = vec![0; file.metadata()?.len() as usize];
     read_at(&file, &mut bytes, 0)?;
     Ok(bytes)
-}
-
-fn is_intact(id: ChunkId, file: &[u8]) -> bool {
-    let tail = &file[file.len() - file.len().min(file_trailer::MAX)..];
-    let Ok(seal) = Seal::decode(id, tail, file.len() as u64) else { return false };
-    (0..seal.units.len()).all(|index| seal.check_unit(index, &file[seal.unit_range(index)]))
 }
 
 fn sync_folder(path: &Path) -> Result<(), Error> {

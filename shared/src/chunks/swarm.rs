@@ -1,30 +1,36 @@
-//! The client and server of `/lote/swarm/1`, which forwards chunks while they are still arriving.
+//! The client and server of `/lote/swarm/1` and `/lote/swarm/2`, which forward chunks while they
+//! are still arriving.
 
 use super::ChunkStore;
 use super::fetch::{Error, decode_announced_seal};
+use super::file_trailer::Seal;
 use super::hash_tree::ChunkId;
 use super::in_flight::{InFlightChunks, PartialChunk};
 use super::read_from_task_files::TargetFile;
+use super::wire_unit::{self, UnitEncoding, UnitReader, WireUnit};
+use crate::network::Protocol;
 use crate::network::rate_limit::RateLimiter;
 use crate::protocol_io::data::{self, DataStreamError};
-use bytes::{Bytes, BytesMut};
+use bytes::Bytes;
 use lote_types::protocol::codec;
-use lote_types::protocol::swarm::{
-    KEEP_ALIVE, KEEP_ALIVE_INTERVAL, SwarmRequest, SwarmResponse, UNIT_FOLLOWS,
-};
-use std::borrow::Cow;
+use lote_types::protocol::swarm::{KEEP_ALIVE, KEEP_ALIVE_INTERVAL, SwarmRequest, SwarmResponse};
 use std::collections::VecDeque;
 use std::io;
 use std::sync::Arc;
+use std::sync::mpsc::SyncSender;
 use std::time::Duration;
-use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
+use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt};
 use tokio::task::JoinHandle;
 
 #[doc(hidden)]
 pub use crate::released_paths::chunks_swarm::*;
 
-/// The number of pipelined chunk requests.
-const PIPELINE_WINDOW: usize = 4;
+/// The protocols on which chunks are pulled, the preferred one first.
+pub const PULL_PROTOCOLS: [Protocol; 2] = [Protocol::CompressedSwarm, Protocol::Swarm];
+
+/// The number of pipelined chunk requests. The chunks of a snapshot may compress to a few kilobytes
+/// each, so it takes many to fill a link with a long delay. The source reads one at a time.
+const PIPELINE_WINDOW: usize = 32;
 /// A source that sends only keep-alives for this long is reported as slow.
 const SLOW_SOURCE_TIMEOUT: Duration = Duration::from_secs(3);
 /// How long a source waits for a requested chunk that it may still receive.
@@ -62,11 +68,22 @@ pub struct ChunkPuller<S> {
     target: Option<Arc<TargetFile>>,
     /// The write of the previous chunk, which runs while the next chunk arrives.
     pending_write: Option<JoinHandle<Result<(), Error>>>,
+    units: UnitReader,
+    /// See [`ChunkPuller::reporting_to`].
+    stored_chunks: Option<SyncSender<ChunkId>>,
 }
 
 impl<S: AsyncRead + AsyncWrite + Unpin> ChunkPuller<S> {
     pub fn new(stream: S, target: Option<Arc<TargetFile>>) -> ChunkPuller<S> {
-        ChunkPuller { stream, target, pending_write: None }
+        let units = UnitReader::default();
+        ChunkPuller { stream, target, pending_write: None, units, stored_chunks: None }
+    }
+
+    /// Sends the id of each chunk to a queue once the chunk is in the store, unless the queue is
+    /// full.
+    #[must_use]
+    pub fn reporting_to(self, stored_chunks: Option<SyncSender<ChunkId>>) -> ChunkPuller<S> {
+        ChunkPuller { stored_chunks, ..self }
     }
 
     /// Tells the source that no more requests follow, and returns the stream.
@@ -149,17 +166,17 @@ impl<S: AsyncRead + AsyncWrite + Unpin> ChunkPuller<S> {
         let seal = decode_announced_seal(id, length, &trailer)?;
         let mut chunk: Option<Arc<PartialChunk>> = None;
         for index in 0..seal.units.len() {
-            let mut keep_alives = KeepAliveCounter::default();
-            while self.stream.read_u8().await? != UNIT_FOLLOWS {
-                keep_alives.record()?;
-            }
+            let unit = match self.read_unit(id, &seal, index).await {
+                Ok(unit) => unit,
+                Err(failure @ SourceFailure::Broken(Error::WrongChunk { .. })) => {
+                    chunk.inspect(|chunk| in_flight.give_up(id, chunk));
+                    return Err(failure);
+                }
+                Err(failure) => return Err(failure),
+            };
 
-            let unit = self.read_unit(seal.unit_range(index).len(), rate_limit).await?;
-            if !seal.check_unit(index, &unit) {
-                chunk.inspect(|chunk| in_flight.give_up(id, chunk));
-                return Err(Error::WrongChunk { id, why: "a unit does not have its value" }.into());
-            }
-            chunk.get_or_insert_with(|| in_flight.begin(id, &seal)).push(index, unit);
+            rate_limit.take(unit.wire_length()).await;
+            chunk.get_or_insert_with(|| in_flight.begin(id, &seal)).push_unit(index, unit);
         }
 
         if let Some(chunk) = chunk {
@@ -167,9 +184,13 @@ impl<S: AsyncRead + AsyncWrite + Unpin> ChunkPuller<S> {
             let store = store.clone();
             let in_flight = in_flight.clone();
             let target = self.target.clone();
+            let stored_chunks = self.stored_chunks.clone();
             self.pending_write = Some(tokio::task::spawn_blocking(move || {
                 let stored = store_chunk(&store, target.as_deref(), id, &chunk);
                 in_flight.end(id);
+                if let (Ok(()), Some(queue)) = (&stored, stored_chunks) {
+                    let _ = queue.try_send(id);
+                }
                 stored
             }));
         }
@@ -177,18 +198,24 @@ impl<S: AsyncRead + AsyncWrite + Unpin> ChunkPuller<S> {
         Ok(seal.length as u64)
     }
 
-    /// Reads the bytes of one unit, without verifying them.
-    async fn read_unit(&mut self, length: usize, rate_limit: &RateLimiter) -> io::Result<Bytes> {
-        rate_limit.take(length).await;
-        let mut unit = BytesMut::with_capacity(length);
-        let mut stream = (&mut self.stream).take(length as u64);
-        while unit.len() < length {
-            if stream.read_buf(&mut unit).await? == 0 {
-                return Err(io::ErrorKind::UnexpectedEof.into());
+    /// Reads and verifies one unit of a chunk.
+    async fn read_unit(
+        &mut self,
+        id: ChunkId,
+        seal: &Seal,
+        index: usize,
+    ) -> Result<WireUnit, SourceFailure> {
+        let wrong_chunk = |why| SourceFailure::Broken(Error::WrongChunk { id, why });
+        let mut keep_alives = KeepAliveCounter::default();
+        loop {
+            match self.units.read(&mut self.stream, seal.unit_range(index).len()).await {
+                Ok(Some(unit)) if seal.check_unit(index, &unit.bytes) => return Ok(unit),
+                Ok(Some(_)) => return Err(wrong_chunk("a unit does not have its value")),
+                Ok(None) => keep_alives.record()?,
+                Err(wire_unit::Error::Malformed(why)) => return Err(wrong_chunk(why)),
+                Err(wire_unit::Error::Io(error)) => return Err(error.into()),
             }
         }
-
-        Ok(unit.freeze())
     }
 }
 
@@ -225,160 +252,173 @@ fn store_chunk(
     Ok(group.commit()?)
 }
 
-/// Serves chunk requests until the peer ends the conversation. `first` is a request that was read
-/// already. While `is_serving` returns false, no chunk is served.
-pub async fn serve_pulls<S: AsyncRead + AsyncWrite + Unpin>(
-    stream: &mut S,
-    store: &ChunkStore,
-    in_flight: &InFlightChunks,
-    rate_limit: &RateLimiter,
-    is_serving: impl Fn() -> bool,
-    first: SwarmRequest,
-) -> Result<(), DataStreamError> {
-    let mut request = Some(first);
-    loop {
-        let next = match request.take() {
-            Some(request) => request,
-            None => match data::receive(stream).await? {
-                Some(request) => request,
-                None => return Ok(()),
-            },
-        };
+/// Answers the chunk requests of one stream.
+#[derive(Debug)]
+pub struct PullServer<'a> {
+    pub store: &'a ChunkStore,
+    pub in_flight: &'a InFlightChunks,
+    pub rate_limit: &'a RateLimiter,
+    /// The stream's protocol, one of [`PULL_PROTOCOLS`].
+    pub protocol: Protocol,
+}
 
-        match next {
-            SwarmRequest::Pull { .. } if !is_serving() => {
-                data::send(stream, &SwarmResponse::Missing).await?
+impl PullServer<'_> {
+    /// Serves chunk requests until the peer ends the conversation. `first` is a request that was
+    /// read already. While `is_serving` returns false, no chunk is served.
+    pub async fn serve<S: AsyncRead + AsyncWrite + Unpin>(
+        &self,
+        stream: &mut S,
+        is_serving: impl Fn() -> bool,
+        first: SwarmRequest,
+    ) -> Result<(), DataStreamError> {
+        let mut next = Some(first);
+        while let Some(request) = next {
+            match request {
+                SwarmRequest::Pull { id } if is_serving() => self.send_chunk(stream, id).await?,
+                SwarmRequest::Pull { .. } => data::send(stream, &SwarmResponse::Missing).await?,
+                _ => {
+                    let why = "only chunks can be asked for here".to_owned();
+                    data::send(stream, &SwarmResponse::Invalid(why)).await?;
+                }
             }
-            SwarmRequest::Pull { id } => {
-                send_chunk(stream, store, in_flight, rate_limit, id).await?
+
+            stream.flush().await?;
+            next = data::receive(stream).await?;
+        }
+        Ok(())
+    }
+
+    fn encoding(&self) -> UnitEncoding {
+        match self.protocol {
+            Protocol::CompressedSwarm => UnitEncoding::Compressed,
+            _ => UnitEncoding::Plain,
+        }
+    }
+
+    async fn send_chunk<S: AsyncWrite + Unpin>(
+        &self,
+        stream: &mut S,
+        id: ChunkId,
+    ) -> Result<(), DataStreamError> {
+        let mut waited = Duration::ZERO;
+        let mut changes = self.in_flight.watch();
+        loop {
+            if let Some(chunk) = self.in_flight.get(id) {
+                return self.forward_chunk(stream, &chunk).await;
             }
-            _ => {
-                data::send(
-                    stream,
-                    &SwarmResponse::Invalid("only chunks can be asked for here".to_owned()),
-                )
-                .await?
+
+            let store = self.store.clone();
+            let encoding = self.encoding();
+            let mut reading = tokio::task::spawn_blocking(move || read_units(&store, id, encoding));
+            let read = loop {
+                tokio::select! {
+                    read = &mut reading => break read,
+                    () = tokio::time::sleep(KEEP_ALIVE_INTERVAL) => send_keep_alive(stream).await?,
+                }
+            };
+
+            if let Ok(Ok((seal, units))) = read {
+                send_header(stream, &seal).await?;
+
+                let mut buffer = Vec::new();
+                for unit in &units {
+                    self.send_unit(stream, unit, &mut buffer).await?;
+                }
+                return Ok(());
+            }
+
+            if !self.in_flight.is_expecting() || waited >= CHUNK_WAIT_TIMEOUT {
+                return data::send(stream, &SwarmResponse::Missing).await;
+            }
+
+            if tokio::time::timeout(KEEP_ALIVE_INTERVAL, changes.changed()).await.is_err() {
+                waited += KEEP_ALIVE_INTERVAL;
+                send_keep_alive(stream).await?;
             }
         }
-        stream.flush().await?;
+    }
+
+    /// Forwards the units of a chunk as they arrive. They are not compressed again.
+    async fn forward_chunk<S: AsyncWrite + Unpin>(
+        &self,
+        stream: &mut S,
+        chunk: &PartialChunk,
+    ) -> Result<(), DataStreamError> {
+        send_header(stream, &chunk.seal).await?;
+
+        let mut units = chunk.watch();
+        let mut buffer = Vec::new();
+        for index in 0..chunk.seal.units.len() {
+            loop {
+                match *units.borrow_and_update() {
+                    Some(units) if units > index => break,
+                    Some(_) => {}
+                    None => {
+                        let why = "the chunk that was passed on came to nothing";
+                        return Err(io::Error::other(why).into());
+                    }
+                }
+
+                // Flush, so that the peer gets each unit as soon as it arrives here.
+                stream.flush().await?;
+                if tokio::time::timeout(KEEP_ALIVE_INTERVAL, units.changed()).await.is_err() {
+                    stream.write_u8(KEEP_ALIVE).await?;
+                    stream.flush().await?;
+                }
+            }
+
+            let unit = chunk.wire_unit(index).unwrap_or_default();
+            self.send_unit(stream, &unit, &mut buffer).await?;
+        }
+        Ok(())
+    }
+
+    /// Sends a unit in one write. Each write becomes a multiplexer frame, which costs more than the
+    /// copy into `buffer`.
+    async fn send_unit<S: AsyncWrite + Unpin>(
+        &self,
+        stream: &mut S,
+        unit: &WireUnit,
+        buffer: &mut Vec<u8>,
+    ) -> io::Result<()> {
+        buffer.clear();
+        unit.encode(self.encoding(), buffer);
+        if cfg!(feature = "planted-lies") {
+            // Leave the header of either form intact, so that the peer reads the whole unit.
+            buffer.iter_mut().skip(3).for_each(|byte| *byte = !*byte);
+        }
+
+        self.rate_limit.take(buffer.len()).await;
+        stream.write_all(buffer).await
     }
 }
 
-async fn send_chunk<S: AsyncWrite + Unpin>(
-    stream: &mut S,
+/// Reads a stored chunk, and prepares its units for a stream. Blocking.
+fn read_units(
     store: &ChunkStore,
-    in_flight: &InFlightChunks,
-    rate_limit: &RateLimiter,
     id: ChunkId,
-) -> Result<(), DataStreamError> {
-    let mut waited = Duration::ZERO;
-    let mut changes = in_flight.watch();
-    loop {
-        if let Some(chunk) = in_flight.get(id) {
-            return forward_chunk(stream, rate_limit, &chunk).await;
-        }
+    encoding: UnitEncoding,
+) -> Result<(Seal, Vec<WireUnit>), super::Error> {
+    let (bytes, seal) = store.read(id)?;
+    let bytes = Bytes::from(bytes);
 
-        let reading = store.clone();
-        let mut reading = tokio::task::spawn_blocking(move || reading.read(id));
-        let read = loop {
-            tokio::select! {
-                read = &mut reading => break read,
-                () = tokio::time::sleep(KEEP_ALIVE_INTERVAL) => send_keep_alive(stream).await?,
-            }
-        };
-
-        if let Ok(Ok((bytes, seal))) = read {
-            let header =
-                SwarmResponse::Chunk { length: seal.length as u32, trailer: seal.encode() };
-            data::send(stream, &header).await?;
-
-            let mut frame = Vec::new();
-            for index in 0..seal.units.len() {
-                let range = seal.unit_range(index);
-                rate_limit.take(range.len()).await;
-                send_unit(stream, &bytes[range], &mut frame).await?;
-            }
-            return Ok(());
-        }
-
-        if !in_flight.is_expecting() || waited >= CHUNK_WAIT_TIMEOUT {
-            return data::send(stream, &SwarmResponse::Missing).await;
-        }
-
-        if tokio::time::timeout(KEEP_ALIVE_INTERVAL, changes.changed()).await.is_err() {
-            waited += KEEP_ALIVE_INTERVAL;
-            send_keep_alive(stream).await?;
-        }
+    let unit = |index| WireUnit::plain(bytes.slice(seal.unit_range(index)));
+    let mut units: Vec<WireUnit> = (0..seal.units.len()).map(unit).collect();
+    if encoding == UnitEncoding::Compressed {
+        wire_unit::compress(&mut units);
     }
+    Ok((seal, units))
 }
 
-/// Sends a unit in one write, using `frame` as the buffer. Each write becomes a multiplexer frame,
-/// which costs more than the copy.
-async fn send_unit<S: AsyncWrite + Unpin>(
+async fn send_header<S: AsyncWrite + Unpin>(
     stream: &mut S,
-    unit: &[u8],
-    frame: &mut Vec<u8>,
-) -> io::Result<()> {
-    frame.clear();
-    frame.push(UNIT_FOLLOWS);
-    frame.extend_from_slice(&outgoing(unit));
-    stream.write_all(frame).await
-}
-
-/// Returns the bytes to send for a unit.
-#[cfg(not(feature = "planted-lies"))]
-fn outgoing(unit: &[u8]) -> Cow<'_, [u8]> {
-    Cow::Borrowed(unit)
-}
-
-/// Returns deliberately corrupted bytes to send for a unit.
-#[cfg(feature = "planted-lies")]
-fn outgoing(unit: &[u8]) -> Cow<'_, [u8]> {
-    Cow::Owned(unit.iter().map(|byte| !byte).collect())
+    seal: &Seal,
+) -> Result<(), DataStreamError> {
+    let header = SwarmResponse::Chunk { length: seal.length as u32, trailer: seal.encode() };
+    data::send(stream, &header).await
 }
 
 async fn send_keep_alive<S: AsyncWrite + Unpin>(stream: &mut S) -> Result<(), DataStreamError> {
     data::send(stream, &SwarmResponse::Waiting).await?;
     Ok(stream.flush().await?)
-}
-
-/// Forwards the units of a chunk as they arrive.
-async fn forward_chunk<S: AsyncWrite + Unpin>(
-    stream: &mut S,
-    rate_limit: &RateLimiter,
-    chunk: &PartialChunk,
-) -> Result<(), DataStreamError> {
-    let seal = &chunk.seal;
-    data::send(
-        stream,
-        &SwarmResponse::Chunk { length: seal.length as u32, trailer: seal.encode() },
-    )
-    .await?;
-
-    let mut units = chunk.watch();
-    let mut frame = Vec::new();
-    for index in 0..seal.units.len() {
-        loop {
-            match *units.borrow_and_update() {
-                Some(units) if units > index => break,
-                Some(_) => {}
-                None => {
-                    return Err(
-                        io::Error::other("the chunk that was passed on came to nothing").into()
-                    );
-                }
-            }
-            // Flush, so that the peer gets each unit as soon as it arrives here.
-            stream.flush().await?;
-            if tokio::time::timeout(KEEP_ALIVE_INTERVAL, units.changed()).await.is_err() {
-                stream.write_u8(KEEP_ALIVE).await?;
-                stream.flush().await?;
-            }
-        }
-
-        let unit = chunk.unit(index).unwrap_or_default();
-        rate_limit.take(unit.len()).await;
-        send_unit(stream, &unit, &mut frame).await?;
-    }
-    Ok(())
 }

@@ -137,6 +137,7 @@ impl ConnectionHandler for StreamHandler {
                 Protocol::Tunnel => &[Protocol::Tunnel],
                 Protocol::People => &[Protocol::People],
                 Protocol::Ends => &[Protocol::Ends],
+                Protocol::CompressedSwarm => &[Protocol::CompressedSwarm],
             };
             return Poll::Ready(ConnectionHandlerEvent::OutboundSubstreamRequest {
                 protocol: SubstreamProtocol::new(Negotiation(offer), reply),

@@ -40,11 +40,13 @@ pub enum Protocol {
     /// The ends of attempts that a worker saved before its machine restarted
     /// (`protocol::host::SavedEnds`).
     Ends,
+    /// Like `Swarm`, with compressed units.
+    CompressedSwarm,
 }
 
 impl Protocol {
     /// Every protocol, in the order of [`Protocol::index`].
-    pub const ALL: [Protocol; 14] = [
+    pub const ALL: [Protocol; 15] = [
         Protocol::Session,
         Protocol::Files,
         Protocol::Data,
@@ -59,6 +61,7 @@ impl Protocol {
         Protocol::Tunnel,
         Protocol::People,
         Protocol::Ends,
+        Protocol::CompressedSwarm,
     ];
 
     /// The name negotiated on the wire; the last part is the version of the protocol's framing.
@@ -78,6 +81,7 @@ impl Protocol {
             Protocol::Tunnel => "/lote/tunnel/1",
             Protocol::People => "/lote/people/1",
             Protocol::Ends => "/lote/ends/1",
+            Protocol::CompressedSwarm => "/lote/swarm/2",
         }
     }
 
@@ -87,6 +91,7 @@ impl Protocol {
             Protocol::Session
             | Protocol::Output
             | Protocol::Swarm
+            | Protocol::CompressedSwarm
             | Protocol::People
             | Protocol::Ends => {
                 matches!(role, PeerRole::Worker)
@@ -117,7 +122,11 @@ impl Protocol {
             | Protocol::Condition
             | Protocol::People
             | Protocol::Ends => matches!(role, PeerRole::Coordinator),
-            Protocol::Files | Protocol::Data | Protocol::Swarm | Protocol::Tunnel => true,
+            Protocol::Files
+            | Protocol::Data
+            | Protocol::Swarm
+            | Protocol::CompressedSwarm
+            | Protocol::Tunnel => true,
         }
     }
 
@@ -140,6 +149,7 @@ impl Protocol {
             | Protocol::Data
             | Protocol::Output
             | Protocol::Swarm
+            | Protocol::CompressedSwarm
             | Protocol::Raft
             | Protocol::Engine
             | Protocol::People => 16,
@@ -156,6 +166,7 @@ impl Protocol {
             | Protocol::Data
             | Protocol::Output
             | Protocol::Swarm
+            | Protocol::CompressedSwarm
             | Protocol::Raft
             | Protocol::Engine
             | Protocol::People => 64,
@@ -177,6 +188,7 @@ impl Protocol {
             | Protocol::Data
             | Protocol::Output
             | Protocol::Swarm
+            | Protocol::CompressedSwarm
             | Protocol::Storage => 1024 * 1024,
         }
     }
@@ -230,6 +242,7 @@ mod tests {
             (Protocol::Tunnel, true, false, true, true),
             (Protocol::People, false, true, true, false),
             (Protocol::Ends, false, true, true, false),
+            (Protocol::CompressedSwarm, false, true, true, true),
         ];
         for (protocol, coordinator_opens, worker_opens, coordinator_serves, worker_serves) in cases
         {

@@ -6,6 +6,10 @@
 use super::index::{BYTES_MAX, EntryContent, TreeEntry, TreeIndex, as_path, invalid};
 use crate::chunks::CHUNK;
 use std::io::{self, Read, Seek, SeekFrom, Write};
+use std::ops::Range;
+
+/// The size of the field at the end of an archive that holds the index's length.
+pub const INDEX_LENGTH_BYTES: u64 = 8;
 
 /// Returns the archive's trailer (the index and its length), and the tree's id.
 pub fn encode_trailer(index: &TreeIndex) -> io::Result<(Vec<u8>, String)> {
@@ -15,10 +19,10 @@ pub fn encode_trailer(index: &TreeIndex) -> io::Result<(Vec<u8>, String)> {
     Ok((bytes, id))
 }
 
-/// Returns the index and the id of a tree.
-pub fn open(tree: &mut (impl Read + Seek)) -> io::Result<(TreeIndex, String)> {
-    let end = tree.seek(SeekFrom::End(-8))?;
-    let mut length = [0; 8];
+/// Returns the position of a tree's index. Reads only the last [`INDEX_LENGTH_BYTES`].
+pub fn locate_index(tree: &mut (impl Read + Seek)) -> io::Result<Range<u64>> {
+    let end = tree.seek(SeekFrom::End(-INDEX_LENGTH_BYTES.cast_signed()))?;
+    let mut length = [0; INDEX_LENGTH_BYTES as usize];
     tree.read_exact(&mut length)?;
     let length = u64::from_le_bytes(length);
 
@@ -26,10 +30,16 @@ pub fn open(tree: &mut (impl Read + Seek)) -> io::Result<(TreeIndex, String)> {
         .checked_sub(length)
         .filter(|_| length <= BYTES_MAX)
         .ok_or_else(|| invalid("the blob is no tree"))?;
+    Ok(start..end)
+}
+
+/// Returns the index and the id of a tree.
+pub fn open(tree: &mut (impl Read + Seek)) -> io::Result<(TreeIndex, String)> {
+    let Range { start, end } = locate_index(tree)?;
 
     tree.seek(SeekFrom::Start(start))?;
     let mut bytes = Vec::new();
-    tree.take(length).read_to_end(&mut bytes)?;
+    tree.take(end - start).read_to_end(&mut bytes)?;
     let index = TreeIndex::decode(&bytes)?;
 
     if index.length() == start {

@@ -13,6 +13,7 @@ use crate::chunks::sweeper;
 use crate::service::{Error, accept_content_streams};
 use crate::{clock, members};
 use lote_shared::chunks::ChunkStore;
+use lote_shared::chunks::swarm::PULL_PROTOCOLS;
 use lote_shared::network::Protocol;
 use std::sync::Arc;
 
@@ -100,8 +101,10 @@ impl StorageServices {
         }
 
         let swarm = SwarmService::new(self.files.chunks.clone(), holdings.clone());
-        let serving = swarm.clone().accept(network.accept(Protocol::Swarm)?);
-        background.spawn("planning who pulls large files from whom", serving);
+        for protocol in PULL_PROTOCOLS {
+            let serving = swarm.clone().accept(network.accept(protocol)?);
+            background.spawn("planning who pulls large files from whom", serving);
+        }
         background.spawn("watching who has large files", swarm.watch(network.clone()));
         Ok(())
     }
