@@ -200,6 +200,8 @@ mod methods {
     use crate::session::coordinators::KnownCoordinators;
     use crate::terminals::TerminalView;
     use crate::terminals::Terminals;
+    use crate::transfer::cluster_store::ClusterStore;
+    use crate::transfer::content_part::ContentPart;
     use crate::transfer::swarm::Bundle;
     use crate::transfer::swarm::DownloadPermit;
     use crate::transfer::swarm::HostSwarm;
@@ -237,6 +239,13 @@ mod methods {
             A::Context: ToEnvelope<A, AttemptDone> + ToEnvelope<A, AttemptProgress>,
         {
             Self::from_address(address)
+        }
+    }
+
+    #[doc(hidden)]
+    impl ClusterStore {
+        pub async fn fetch_content(&self, content: Manifest) -> Result<(), crate::transfer::Error> {
+            self.fetch_part(content, &ContentPart::Whole).await
         }
     }
 

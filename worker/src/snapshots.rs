@@ -24,15 +24,16 @@ pub mod staging_folder;
 mod store_changes;
 #[cfg(test)]
 mod tests;
+mod unpacking;
 mod unsent_results;
 mod upper_layer;
 mod uv_lock;
 
+use crate::transfer::Retries;
 use crate::transfer::cluster_store::ClusterStore;
-use crate::transfer::{Retries, retrying};
 use crate::users::TaskUser;
+use cache_limit::LayoutUsage;
 use changes::BaseFiles;
-use futures::{StreamExt, TryStreamExt, stream};
 use lote_keeper::mounts::NamespacePlan;
 use lote_keeper::remove_tree::remove_tree;
 use lote_shared::keyed_lock::KeyedLock;
@@ -48,6 +49,7 @@ use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
+use tokio::sync::Semaphore;
 
 const LAYOUTS_FOLDER: &str = "layouts";
 const STAGES_FOLDER: &str = "stages";
@@ -55,7 +57,6 @@ const UNSENT_FOLDER: &str = "unsent";
 /// An attempt that ends sooner than this has stored its files, and never waits for its record to be
 /// synced.
 const RECORD_SYNC_DELAY: Duration = Duration::from_millis(250);
-const CONCURRENT_FETCHES_MAX: usize = 8;
 
 pub struct SnapshotStore {
     /// The name of this boot of the machine, and its folder.
@@ -66,6 +67,7 @@ pub struct SnapshotStore {
     /// Why this machine cannot mount snapshots.
     pub obstacle: Option<String>,
     unpack_locks: KeyedLock<String>,
+    unpack_permits: Arc<Semaphore>,
     /// Locked while an attempt claims its unpacked snapshots (layouts), and while a layout is
     /// evicted.
     claims: Mutex<()>,
@@ -148,6 +150,7 @@ impl SnapshotStore {
             store,
             obstacle,
             unpack_locks: KeyedLock::new(),
+            unpack_permits: Arc::new(Semaphore::new(unpacking::CONCURRENT_UNPACKS_MAX)),
             claims: Mutex::new(()),
             schedule: Default::default(),
             hello_delay: Mutex::new(None),
@@ -269,66 +272,32 @@ impl SnapshotStore {
         Ok(plan)
     }
 
-    async fn unpack_layout(&self, layout: Layout, retries: Retries) -> io::Result<()> {
-        let layouts_dir = self.root.join(LAYOUTS_FOLDER);
-        let store = self.store.clone();
-        let lock = self.unpack_locks.of(layout.key.clone()).lock_owned().await;
-        if layout.touch(&layouts_dir) {
-            return Ok(());
-        }
-
-        let hold = store.cache().hold();
-        // Without room for a copy in the cache as well, the trees are streamed from a coordinator
-        // while they are unpacked.
-        let bytes =
-            layout.contents.iter().map(|content| content.length).fold(0, u64::saturating_add);
-        let has_space =
-            crate::disk::space::ensure_free(fs::File::open(&layouts_dir)?, bytes.saturating_mul(2))
-                .is_ok();
-        let cached = if has_space { layout.contents.clone() } else { Vec::new() };
-
-        let fetches = stream::iter(cached)
-            .map(|content| retrying(retries, move || self.store.fetch_content(content)));
-        fetches
-            .buffer_unordered(CONCURRENT_FETCHES_MAX)
-            .try_collect::<()>()
-            .await
-            .map_err(io::Error::other)?;
-
-        // Move the guards into the thread, because the thread keeps running if the attempt is
-        // cancelled.
-        blocking(move || {
-            let _guards = (lock, hold);
-            layout.unpack(&layouts_dir, |content| store.remote_reader(content))
-        })
-        .await
-    }
-
-    /// Evicts the least recently used unpacked snapshots, down to `bytes_max`. Returns the
-    /// remaining size in bytes. Blocking.
+    /// Evicts the unpacked snapshots that a cache of `bytes_max` does not keep (see
+    /// [`cache_limit`]). Returns the remaining size in bytes. Blocking.
     pub fn sweep(&self, bytes_max: u64) -> u64 {
         let claims = self.claims.lock();
-        let used: BTreeSet<PathBuf> = paths_in(&self.root.join(STAGES_FOLDER))
+        let used: BTreeSet<String> = paths_in(&self.root.join(STAGES_FOLDER))
             .chain(paths_in(&self.unsent))
             .flat_map(|stage| Stage(stage).layouts().unwrap_or_default())
-            .map(|key| self.root.join(LAYOUTS_FOLDER).join(key))
             .collect();
 
-        let mut layouts: Vec<_> = paths_in(&self.root.join(LAYOUTS_FOLDER))
-            .map(|path| (used.contains(&path), lower_layer::usage(&path), path))
-            .collect();
-        layouts.sort();
-
-        let mut kept_bytes = 0;
-        for (is_used, usage, path) in layouts.into_iter().rev() {
-            match usage {
-                Some((_, bytes)) if is_used || kept_bytes + bytes <= bytes_max => {
-                    kept_bytes += bytes
+        let layouts_dir = self.root.join(LAYOUTS_FOLDER);
+        let mut layouts = Vec::new();
+        for path in paths_in(&layouts_dir) {
+            let key = path.file_name().unwrap_or_default().to_string_lossy().into_owned();
+            let is_used = used.contains(&key);
+            match lower_layer::usage(&path) {
+                Some((last_used, bytes)) => {
+                    let idle = last_used.elapsed().unwrap_or_default();
+                    layouts.push(LayoutUsage { key, is_used, idle, bytes });
                 }
                 None if is_used => {}
-                _ => self.discard(&path),
+                None => self.discard(&path),
             }
         }
+
+        let (evicted, kept_bytes) = cache_limit::choose_evictions(layouts, bytes_max);
+        evicted.iter().for_each(|key| self.discard(&layouts_dir.join(key)));
         drop(claims);
 
         let has_no_stage = |path: &PathBuf| {

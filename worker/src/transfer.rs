@@ -7,6 +7,7 @@
 pub mod cache;
 pub mod chunk_folder;
 pub mod cluster_store;
+pub(crate) mod content_part;
 pub mod http;
 pub mod swarm;
 pub(crate) mod write_from_cache;

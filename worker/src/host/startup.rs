@@ -9,12 +9,14 @@ use crate::services::tunnel::{self, TunnelTargets};
 use crate::services::{self, Services};
 use crate::snapshots::requests::FolderRequests;
 use crate::snapshots::{SnapshotStore, cache_limit};
+use crate::transfer::chunk_folder::ChunkFolder;
 use crate::transfer::cluster_store::ClusterStore;
 use crate::transfer::http::HttpStore;
 use crate::transfer::swarm::HostSwarm;
 use crate::users::{TaskUsers, permissions};
 use crate::{Error, WorkerConfig};
 use lote_shared::chunks::ChunkStore;
+use lote_shared::chunks::swarm::PULL_PROTOCOLS;
 use lote_shared::network::{DiscoveryMode, Network, NetworkConfig, PeerIdentity, Protocol};
 use rustix::fs::Mode;
 use std::io;
@@ -85,8 +87,14 @@ pub fn start_store(config: &WorkerConfig, network: &Network) -> Result<ClusterSt
     let cache = ChunkStore::open(&config.data_dir.join("chunks"))?;
     let idle_timeout = config.transfers.idle;
 
-    let swarm = HostSwarm::new(network.clone(), cache.clone(), config.rates.clone(), idle_timeout);
-    tokio::spawn(swarm.clone().serve(network.accept(Protocol::Swarm)?));
+    let open_folder = |folder| ChunkFolder::open(folder, cache.clone()).map_err(Error::Thread);
+    let chunk_folder = config.chunk_folder.clone().map(open_folder).transpose()?;
+
+    let swarm = HostSwarm::new(network.clone(), cache.clone(), config.rates.clone(), idle_timeout)
+        .with_chunk_folder(chunk_folder);
+    for protocol in PULL_PROTOCOLS {
+        tokio::spawn(swarm.clone().serve(network.accept(protocol)?));
+    }
 
     let http = HttpStore::new(config.transfers)?;
     Ok(ClusterStore::new(network.clone(), cache, http, idle_timeout, swarm))

@@ -2,17 +2,20 @@
 //! use as their lower layer. Blocking.
 //!
 //! Only the worker can enter an unpacked tree (a layout), and nothing changes it. So a new version
-//! hard-links its unchanged files from the previous version.
+//! hard-links its unchanged files from the previous version, and needs only the chunks of the
+//! others.
 
 use super::staging_folder::StageRecord;
 use super::{paths_in, short_hash};
 use crate::disk::space;
+use crate::transfer::cache::mark_used;
+use crate::transfer::content_part::ContentPart;
 use lote_keeper::remove_tree::remove_tree;
-use lote_shared::chunks::Manifest;
 use lote_shared::chunks::read::StoredFileReader;
+use lote_shared::chunks::{self, ChunkId, ChunkStore, ChunkWalk, Manifest};
 use lote_shared::snapshots::archive;
 use lote_shared::snapshots::in_memory::{LocatedEntry, SnapshotMerge};
-use lote_shared::snapshots::index::{self, EntryContent, TreeIndex, as_path, invalid};
+use lote_shared::snapshots::index::{self, EntryContent, TreeEntry, TreeIndex, as_path, invalid};
 use lote_shared::sparse::SparseWriter;
 use lote_types::model::TaskId;
 use lote_types::protocol::snapshot_results::ResultOrigin;
@@ -20,6 +23,7 @@ use lote_types::spec::folder_snapshot::{SentTree, SnapshotContents};
 use lote_types::versions::delivery::unknown_origin;
 use std::fs::{self, File, Permissions};
 use std::io::{self, Read};
+use std::ops::Range;
 use std::os::unix::fs::{PermissionsExt, lchown, symlink};
 use std::path::{Path, PathBuf};
 use std::time::SystemTime;
@@ -43,6 +47,25 @@ pub struct Layout {
     /// See [`SnapshotContents::delivered`].
     delivered: Vec<(ResultOrigin, Manifest)>,
     owner: Option<(u32, u32)>,
+}
+
+/// The entries of a layout, and where their contents come from.
+pub struct UnpackPlan {
+    layout: Layout,
+    layout_dir: PathBuf,
+    entries: Vec<LocatedEntry>,
+    last_version: Option<LastVersion>,
+}
+
+/// The version of a layout's folder that was used last.
+struct LastVersion {
+    index: TreeIndex,
+    files: PathBuf,
+}
+
+/// The part of a layout's key that all versions for the same folder and user share.
+pub fn family_of(key: &str) -> &str {
+    key.split_once('-').map_or(key, |(family, _)| family)
 }
 
 /// Returns the time of last use and the size of an unpacked snapshot; `None` if the snapshot is not
@@ -97,10 +120,13 @@ impl Layout {
 
     /// Marks the unpacked snapshot as used now; returns false if it is incomplete.
     pub fn touch(&self, layouts_dir: &Path) -> bool {
-        let now = rustix::fs::Timespec { tv_sec: 0, tv_nsec: rustix::fs::UTIME_NOW };
-        let times = rustix::fs::Timestamps { last_access: now, last_modification: now };
         File::open(layouts_dir.join(&self.key).join(SIZE_FILE))
-            .is_ok_and(|file| rustix::fs::futimens(file, &times).is_ok())
+            .is_ok_and(|file| mark_used(&file).is_ok())
+    }
+
+    /// The trees whose indexes [`Layout::plan`] reads.
+    pub fn indexed_trees(&self) -> impl Iterator<Item = Manifest> {
+        self.contents.iter().copied().chain(self.delivered.iter().map(|(_, content)| *content))
     }
 
     /// Lists the snapshot with the results applied, by the same rule as in the user's folder.
@@ -130,57 +156,86 @@ impl Layout {
         Ok(merge.finish())
     }
 
-    /// The index and the files of the version of the same folder that was used last.
-    fn last_version(&self, layouts_dir: &Path) -> Option<(TreeIndex, PathBuf)> {
-        let family = self.key.split('-').next()?;
+    fn last_version(&self, layouts_dir: &Path) -> Option<LastVersion> {
+        let family = family_of(&self.key);
         let versions = paths_in(layouts_dir).filter(|path| {
-            path.file_name().is_some_and(|name| name.to_string_lossy().starts_with(family))
+            path.file_name().is_some_and(|name| family_of(&name.to_string_lossy()) == family)
         });
-        let last = versions.max_by_key(|path| usage(path))?;
-        Some((read_index(&last).ok()?, last.join(FILES_FOLDER)))
+        let (_, last) = versions.filter_map(|path| Some((usage(&path)?, path))).max()?;
+        Some(LastVersion { index: read_index(&last).ok()?, files: last.join(FILES_FOLDER) })
     }
 
-    pub fn unpack(
-        &self,
+    /// Reads the indexes of the trees, and of the version from which files can be linked.
+    pub fn plan(
+        self,
         layouts_dir: &Path,
         open: impl Fn(Manifest) -> StoredFileReader,
-    ) -> io::Result<()> {
-        let merged = self.merge(&open)?;
-        let last = self.last_version(layouts_dir);
+    ) -> io::Result<UnpackPlan> {
+        Ok(UnpackPlan {
+            entries: self.merge(&open)?,
+            last_version: self.last_version(layouts_dir),
+            layout_dir: layouts_dir.join(&self.key),
+            layout: self,
+        })
+    }
+}
 
-        let layout_dir = layouts_dir.join(&self.key);
+impl UnpackPlan {
+    /// The file of the last version that is the same as this entry.
+    fn link_source(&self, entry: &TreeEntry) -> Option<PathBuf> {
+        let last = self.last_version.as_ref()?;
+        (last.index.get(&entry.path) == Some(entry)).then(|| last.files.join(as_path(&entry.path)))
+    }
+
+    /// The parts of the trees that hold the files which cannot be linked.
+    pub fn needed_parts(&self, cache: &ChunkStore) -> Vec<(Manifest, ContentPart)> {
+        let mut ranges = vec![Vec::new(); self.layout.contents.len()];
+        for LocatedEntry { entry, tree, offset } in &self.entries {
+            if entry.length() > 0 && self.link_source(entry).is_none() {
+                ranges[*tree].push(*offset..offset.saturating_add(entry.length()));
+            }
+        }
+
+        let mut parts = Vec::new();
+        for (content, ranges) in self.layout.contents.iter().zip(ranges) {
+            if !ranges.is_empty() {
+                // The list of the tree's chunks is missing only if it was damaged.
+                let chunks = chunks_within(cache, content, ranges);
+                parts.push((*content, chunks.map_or(ContentPart::Whole, ContentPart::Chunks)));
+            }
+        }
+        parts
+    }
+
+    pub fn unpack(self, open: impl Fn(Manifest) -> StoredFileReader) -> io::Result<()> {
+        let UnpackPlan { layout, layout_dir, .. } = &self;
         let files = layout_dir.join(FILES_FOLDER);
-        remove_tree(&layout_dir)?;
+        remove_tree(layout_dir)?;
         fs::create_dir_all(&files)?;
 
         let mut current: Option<(usize, StoredFileReader)> = None;
-        for LocatedEntry { entry, tree, offset } in &merged {
-            let name = as_path(&entry.path);
-            let path = files.join(name);
-            match (&entry.content, &last) {
-                (Some(EntryContent::Folder), _) => fs::create_dir(&path)?,
-                (Some(EntryContent::Link { target }), _) => symlink(as_path(target), &path)?,
-                (_, Some((last_index, last_files)))
-                    if last_index.get(&entry.path) == Some(entry)
-                        && fs::hard_link(last_files.join(name), &path).is_ok() =>
-                {
-                    continue;
-                }
+        for LocatedEntry { entry, tree, offset } in &self.entries {
+            let path = files.join(as_path(&entry.path));
+            let link = |source| fs::hard_link(source, &path).is_ok();
+            match &entry.content {
+                Some(EntryContent::Folder) => fs::create_dir(&path)?,
+                Some(EntryContent::Link { target }) => symlink(as_path(target), &path)?,
+                _ if self.link_source(entry).is_some_and(link) => continue,
                 _ => {
                     current.take_if(|(open_tree, _)| open_tree != tree);
                     let (_, reader) =
-                        current.get_or_insert_with(|| (*tree, open(self.contents[*tree])));
+                        current.get_or_insert_with(|| (*tree, open(layout.contents[*tree])));
                     let file = File::create_new(&path)?;
                     space::ensure_free(&file, entry.length())?;
                     archive::extract(reader, (entry, *offset), &mut SparseWriter(&file))?;
                     entry.stamp(&file)?;
                 }
             }
-            self.owner.map_or(Ok(()), |(user, group)| lchown(&path, Some(user), Some(group)))?;
+            layout.owner.map_or(Ok(()), |(user, group)| lchown(&path, Some(user), Some(group)))?;
         }
 
         let index = TreeIndex {
-            entries: merged.into_iter().map(|located| located.entry).collect(),
+            entries: self.entries.into_iter().map(|located| located.entry).collect(),
             ..TreeIndex::default()
         };
         finish_folders_and_links(&files, &index)?;
@@ -191,6 +246,26 @@ impl Layout {
             (index.length() + ENTRY_BYTES * (index.entries.len() as u64 + 4)).to_string(),
         )
     }
+}
+
+/// The chunks of `content` that overlap any of the ranges, in the order of the content.
+fn chunks_within(
+    cache: &ChunkStore,
+    content: &Manifest,
+    mut ranges: Vec<Range<u64>>,
+) -> Result<Vec<ChunkId>, chunks::Error> {
+    ranges.sort_unstable_by_key(|range| range.start);
+    let mut ranges = ranges.into_iter().peekable();
+
+    let mut ids = Vec::new();
+    let mut walk = ChunkWalk::new(cache, content, 0..content.length)?;
+    while let Some(chunk) = walk.next_piece()? {
+        while ranges.next_if(|range| range.end <= chunk.start).is_some() {}
+        if ranges.peek().is_some_and(|range| chunk.overlaps(range)) {
+            ids.push(chunk.id);
+        }
+    }
+    Ok(ids)
 }
 
 /// Sets the times of folders and links, and the modes of folders. This comes last, because each
@@ -207,4 +282,31 @@ fn finish_folders_and_links(files: &Path, index: &TreeIndex) -> io::Result<()> {
         }
     }
     Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use lote_shared::chunks::{CHUNK, FileWriter};
+
+    #[test]
+    fn only_the_chunks_that_hold_a_needed_byte_are_chosen() {
+        let folder = tempfile::tempdir().unwrap();
+        let cache = ChunkStore::open(folder.path()).unwrap();
+        let (content, ()) =
+            FileWriter::cached(&cache, ()).copy_from(&vec![1; 5 * CHUNK][..]).unwrap();
+
+        let mut walk = ChunkWalk::new(&cache, &content, 0..content.length).unwrap();
+        let all = Vec::from_iter(std::iter::from_fn(|| walk.next_piece().unwrap()));
+        let chosen = |ranges: &[(usize, usize)]| -> Vec<usize> {
+            let ranges = ranges.iter().map(|(start, end)| *start as u64..*end as u64).collect();
+            let ids = chunks_within(&cache, &content, ranges).unwrap();
+            (0..all.len()).filter(|number| ids.contains(&all[*number].id)).collect()
+        };
+
+        assert_eq!(chosen(&[(CHUNK, 2 * CHUNK)]), [1]);
+        assert_eq!(chosen(&[(CHUNK - 1, 2 * CHUNK + 1)]), [0, 1, 2]);
+        assert_eq!(chosen(&[(4 * CHUNK, 4 * CHUNK + 1), (5, 9), (0, 5)]), [0, 4]);
+        assert_eq!(chosen(&[(0, 3 * CHUNK), (5, 9)]), [0, 1, 2]);
+    }
 }

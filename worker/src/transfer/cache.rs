@@ -10,6 +10,8 @@
 //! tasks' files (`chunks::read_from_task_files`).
 
 use lote_shared::chunks::{self, ChunkId, ChunkStore, Manifest, read};
+use std::fs::File;
+use std::io;
 use std::time::{Duration, SystemTime};
 use tokio::sync::oneshot;
 
@@ -35,7 +37,7 @@ const DISK_BLOCK_BYTES: u64 = 4096;
 const FILE_OVERHEAD_BYTES: u64 = 512;
 
 /// The disk space that a chunk's file uses.
-fn disk_usage(bytes: u64) -> u64 {
+pub(super) fn disk_usage(bytes: u64) -> u64 {
     bytes.next_multiple_of(DISK_BLOCK_BYTES).saturating_add(FILE_OVERHEAD_BYTES)
 }
 
@@ -46,35 +48,67 @@ pub fn default_size(disk_bytes: u64) -> u64 {
 
 /// A chunk in the cache.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-struct CachedChunk {
-    last_used: SystemTime,
-    id: ChunkId,
-    bytes: u64,
+pub(super) struct CachedChunk {
+    pub last_used: SystemTime,
+    pub id: ChunkId,
+    pub bytes: u64,
 }
 
-/// Chooses the chunks to evict to get a tenth below `bytes_max`, so that not every check has to
-/// evict. Chunks used at or after `cutoff` stay.
-fn choose_evictions(
+/// The size to which a full cache is reduced: a tenth below its limit, so that not every check has
+/// to evict.
+pub(super) fn size_after_eviction(bytes_max: u64) -> u64 {
+    bytes_max - bytes_max / 10
+}
+
+/// Returns the chunks without which the others take at most `target_bytes`, the least recently used
+/// first.
+pub(super) fn least_recently_used(
     mut cached: Vec<CachedChunk>,
-    bytes_max: u64,
-    cutoff: SystemTime,
-) -> Vec<ChunkId> {
-    let mut bytes = cached.iter().map(|chunk| chunk.bytes).fold(0, u64::saturating_add);
-    if bytes <= bytes_max {
+    target_bytes: u64,
+) -> Vec<CachedChunk> {
+    cached.sort_unstable_by_key(|chunk| (chunk.last_used, chunk.id));
+
+    let mut kept_bytes: u64 = 0;
+    while let Some(newest) = cached.last()
+        && kept_bytes.saturating_add(newest.bytes) <= target_bytes
+    {
+        kept_bytes += newest.bytes;
+        cached.pop();
+    }
+    cached
+}
+
+pub(super) fn total_bytes(cached: &[CachedChunk]) -> u64 {
+    cached.iter().map(|chunk| chunk.bytes).fold(0, u64::saturating_add)
+}
+
+/// Chooses the chunks to evict if the cache exceeds `bytes_max`. Chunks used at or after `cutoff`
+/// stay.
+fn choose_evictions(cached: Vec<CachedChunk>, bytes_max: u64, cutoff: SystemTime) -> Vec<ChunkId> {
+    if total_bytes(&cached) <= bytes_max {
         return Vec::new();
     }
 
-    cached.sort_unstable_by_key(|chunk| (chunk.last_used, chunk.id));
-    let target_bytes = bytes_max - bytes_max / 10;
-    let mut evicted = Vec::new();
-    for chunk in cached.iter().take_while(|chunk| chunk.last_used < cutoff) {
-        if bytes <= target_bytes {
-            break;
-        }
-        bytes = bytes.saturating_sub(chunk.bytes);
-        evicted.push(chunk.id);
+    let excess = least_recently_used(cached, size_after_eviction(bytes_max));
+    excess.iter().take_while(|chunk| chunk.last_used < cutoff).map(|chunk| chunk.id).collect()
+}
+
+/// Sets a file's timestamp to the present time of its file system, which records its last use.
+pub(crate) fn mark_used(file: &File) -> io::Result<()> {
+    let now = rustix::fs::Timespec { tv_sec: 0, tv_nsec: rustix::fs::UTIME_NOW };
+    let times = rustix::fs::Timestamps { last_access: now, last_modification: now };
+    Ok(rustix::fs::futimens(file, &times)?)
+}
+
+/// Marks all of these chunks that are cached as recently used, and then fails if any is not.
+/// Blocking.
+pub(super) fn touch_chunks(cache: &ChunkStore, ids: &[ChunkId]) -> Result<(), chunks::Error> {
+    let mut group = cache.cache_group();
+    let mut outcome = Ok(());
+    for id in ids {
+        outcome = outcome.and(group.adopt(*id).map(drop));
     }
-    evicted
+    outcome
 }
 
 /// Marks all chunks of a file as recently used. Returns whether all are cached. Blocking.

@@ -16,8 +16,12 @@
 //! The cache survives crashes, but nothing depends on it: a torn or missing chunk is noticed and
 //! fetched again.
 
+mod reader;
 mod results;
 
+pub(crate) use reader::RunningDownload;
+
+use super::content_part::{ContentPart, LocalChunks};
 use super::http::HttpStore;
 use super::write_from_cache::{self, ChunksPending, write_file};
 use super::{ContainerListPage, DownloadSource, Error, FileToFetch, ListedBlob, UploadSink};
@@ -26,9 +30,9 @@ use crate::transfer::swarm::{Bundle, HostSwarm};
 use base64::Engine;
 use futures::future::BoxFuture;
 use futures::{StreamExt, stream};
-use lote_shared::chunks::fetch::{self, DataClient};
+use lote_shared::chunks::fetch::{self, ChunkFetcher, DataClient};
 use lote_shared::chunks::in_flight::InFlightChunks;
-use lote_shared::chunks::{self, ByteObserver, ChunkStore, FileWriter, Manifest};
+use lote_shared::chunks::{self, ByteObserver, ChunkId, ChunkStore, FileWriter, Manifest};
 use lote_shared::network::{IdleTimeoutStream, Network, OpenError, PeerId, PeerStream, Protocol};
 use lote_shared::protocol_io::data::{self, BlobHeaders, DataStreamError, LIST_MAX};
 use lote_types::model::Producer;
@@ -160,6 +164,21 @@ pub struct ClusterStore {
 
 type StorageClient = DataClient<IdleTimeoutStream>;
 
+/// Fetches from a coordinator the chunks that this host does not have.
+struct CoordinatorChunks<'a> {
+    client: &'a mut StorageClient,
+    local: &'a LocalChunks,
+}
+
+impl ChunkFetcher for CoordinatorChunks<'_> {
+    async fn get(&mut self, ids: &[ChunkId]) -> Result<(), fetch::Error> {
+        self.local.restore(ids).await?;
+        self.client.fetch_chunks(&self.local.cache, ids).await?;
+        self.local.keep(ids);
+        Ok(())
+    }
+}
+
 impl ClusterStore {
     pub fn new(
         network: Network,
@@ -188,37 +207,44 @@ impl ClusterStore {
         &self.cache
     }
 
-    /// Fetches all chunks of `content` into the cache. The caller must prevent eviction with
-    /// `ChunkStore::hold`.
-    pub async fn fetch_content(&self, content: Manifest) -> Result<(), Error> {
-        let is_cached = || {
-            let cache = self.cache.clone();
-            blocking(move || Ok(cache::touch(&cache, &content)))
-        };
-
-        let peers = self.endpoints.peers();
-        if let Some(coordinator) = peers.first().filter(|_| content.length >= SWARM_BYTES_MIN)
-            && !is_cached().await?
-            && let Err(error) = self
-                .swarm
-                .acquire_permit(content.root)
-                .await?
-                .fetch(*coordinator, &content, None)
-                .await
-        {
-            tracing::info!(
-                %error,
-                "other hosts did not deliver a tree; fetching the rest from a coordinator"
-            );
-        }
-
-        if is_cached().await? {
+    /// Fetches a part of `content` into the cache: from the chunk folder, else from the swarm, else
+    /// from a coordinator. The caller must prevent eviction with `ChunkStore::hold`.
+    pub(crate) async fn fetch_part(
+        &self,
+        content: Manifest,
+        part: &ContentPart,
+    ) -> Result<(), Error> {
+        let mut local = self.swarm.local.clone();
+        if part.fetch(&self.cache, &content, &mut local).await.is_ok() {
             return Ok(());
         }
-        self.with_client(&peers, async |client| {
-            client.fetch(&self.cache, &content).await.map_err(convert_error)
-        })
-        .await
+
+        let peers = self.endpoints.peers();
+        if let Some(coordinator) = peers.first().filter(|_| content.length >= SWARM_BYTES_MIN) {
+            match self.swarm.fetch_part(*coordinator, &content, part).await {
+                Ok(true) => return Ok(()),
+                Ok(false) => {}
+                Err(error) => tracing::info!(
+                    %error,
+                    "other hosts did not deliver a tree; fetching the rest from a coordinator"
+                ),
+            }
+        }
+
+        let fetch =
+            async |client: &mut StorageClient| self.fetch_over(client, &content, part).await;
+        self.with_client(&peers, fetch).await
+    }
+
+    /// Fetches a part of `content` into the cache, over a stream to a coordinator.
+    async fn fetch_over(
+        &self,
+        client: &mut StorageClient,
+        content: &Manifest,
+        part: &ContentPart,
+    ) -> Result<(), Error> {
+        let mut fetcher = CoordinatorChunks { client, local: &self.swarm.local };
+        part.fetch(&self.cache, content, &mut fetcher).await.map_err(convert_error)
     }
 
     /// Opens a stream to the first reachable coordinator, since each serves every blob.
@@ -359,7 +385,7 @@ impl ClusterStore {
                 let resolve = async |client: &mut StorageClient| {
                     let manifest = client.resolve(url).await.map_err(convert_error)?.manifest;
                     if manifest.length < SWARM_BYTES_MIN {
-                        client.fetch(&self.cache, &manifest).await.map_err(convert_error)?;
+                        self.fetch_over(client, &manifest, &ContentPart::Whole).await?;
                     }
                     Ok(manifest)
                 };
@@ -377,7 +403,7 @@ impl ClusterStore {
             // Fetch the rest from a coordinator: peers did not deliver every chunk, or the cache
             // evicted a chunk.
             let fetch = async |client: &mut StorageClient| {
-                client.fetch(&self.cache, &manifest).await.map_err(convert_error)
+                self.fetch_over(client, &manifest, &ContentPart::Whole).await
             };
             self.with_client(peers, fetch).await?;
             self.write_cached_file(manifest, target, mode, true).await?;

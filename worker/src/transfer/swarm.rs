@@ -4,14 +4,17 @@
 //! All tasks of the host that need a file share one download. The download keeps a stream to the
 //! coordinator that this host has its session with, and pulls from the first source named there. It
 //! switches to the next source if that one times out, disconnects, stalls or sends wrong bytes.
-//! Chunks already received are kept.
+//! Chunks already received are kept. Chunks that the host's chunk folder has are not pulled, and
+//! pulled ones are added to it.
 
-use crate::transfer::Error;
+use crate::transfer::chunk_folder::ChunkFolder;
 use crate::transfer::cluster_store::convert_error;
+use crate::transfer::content_part::{ContentPart, LocalChunks};
+use crate::transfer::{Error, cache};
 use lote_shared::chunks::fetch::{self, ChunkFetcher, fetch_file};
 use lote_shared::chunks::in_flight::InFlightChunks;
 use lote_shared::chunks::read_from_task_files::TargetFile;
-use lote_shared::chunks::swarm::{ChunkPuller, SourceFailure, serve_pulls};
+use lote_shared::chunks::swarm::{ChunkPuller, PullServer, SourceFailure};
 use lote_shared::chunks::{ChunkId, ChunkLayout, ChunkSpan, ChunkStore, Manifest};
 use lote_shared::keyed_lock::KeyedLock;
 use lote_shared::network::rate_limit::RateLimiter;
@@ -27,7 +30,7 @@ use std::collections::{BTreeSet, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::io::AsyncWriteExt;
-use tokio::sync::{OwnedMutexGuard, Semaphore, SemaphorePermit};
+use tokio::sync::{OwnedMutexGuard, Semaphore, SemaphorePermit, watch};
 
 /// The limit on concurrent downloads, each with a chunk or two in memory. Large files and bundles
 /// count separately, so that small files do not wait for large ones.
@@ -38,9 +41,6 @@ const PULLS_MAX: usize = 32;
 const SOURCE_IDLE_TIMEOUT: Duration = Duration::from_millis(800);
 /// The timeout for connecting to a source.
 const OPEN_TIMEOUT: Duration = Duration::from_secs(1);
-/// The number of chunks to download between two checks whether a progress report to the coordinator
-/// is due.
-const PULL_BATCH_CHUNKS: usize = 32;
 /// The number of bytes between two progress reports.
 const PROGRESS_INTERVAL_BYTES: u64 = 4 * 1024 * 1024;
 /// The maximum number of source failures in one download.
@@ -69,7 +69,7 @@ pub struct Rates {
 #[derive(Clone)]
 pub struct HostSwarm {
     network: Network,
-    cache: ChunkStore,
+    pub(super) local: LocalChunks,
     /// The chunks in transit, which peers and file writers read as they arrive.
     pub(crate) in_flight: InFlightChunks,
     rates: Rates,
@@ -77,6 +77,7 @@ pub struct HostSwarm {
     idle_timeout: Duration,
     file_permits: Arc<Semaphore>,
     bundle_permits: Arc<Semaphore>,
+    pull_permits: Arc<Semaphore>,
     downloads: Arc<KeyedLock<ChunkId>>,
 }
 
@@ -99,21 +100,27 @@ impl HostSwarm {
     ) -> HostSwarm {
         HostSwarm {
             network,
-            cache,
+            local: LocalChunks { cache, folder: None },
             in_flight: InFlightChunks::default(),
             rates,
             idle_timeout,
             file_permits: Arc::new(Semaphore::new(DOWNLOADS_MAX)),
             bundle_permits: Arc::new(Semaphore::new(DOWNLOADS_MAX)),
+            pull_permits: Arc::new(Semaphore::new(PULLS_MAX)),
             downloads: Arc::default(),
         }
     }
 
+    #[must_use]
+    pub fn with_chunk_folder(mut self, folder: Option<ChunkFolder>) -> HostSwarm {
+        self.local.folder = folder;
+        self
+    }
+
     /// Serves chunks to peers until the network shuts down.
     pub async fn serve(self, mut incoming: IncomingStreams) {
-        let permits = Arc::new(Semaphore::new(PULLS_MAX));
         while let Some((peer, mut stream)) = incoming.next().await {
-            let Ok(permit) = Arc::clone(&permits).acquire_owned().await else { return };
+            let Ok(permit) = Arc::clone(&self.pull_permits).acquire_owned().await else { return };
             let swarm = self.clone();
             tokio::spawn(async move {
                 match swarm.serve_stream(&mut stream).await {
@@ -131,7 +138,52 @@ impl HostSwarm {
 
     async fn serve_stream(&self, stream: &mut PeerStream) -> Result<(), DataStreamError> {
         let Some(first) = data::receive::<SwarmRequest>(stream).await? else { return Ok(()) };
-        serve_pulls(stream, &self.cache, &self.in_flight, &self.rates.upload, || true, first).await
+        let server = PullServer {
+            store: &self.local.cache,
+            in_flight: &self.in_flight,
+            rate_limit: &self.rates.upload,
+            protocol: stream.protocol(),
+        };
+        server.serve(stream, || true, first).await
+    }
+
+    /// As [`DownloadPermit::fetch`], for a part of a content. The caller has looked for single
+    /// chunks in the chunk folder.
+    pub(super) async fn fetch_part(
+        &self,
+        coordinator: PeerId,
+        content: &Manifest,
+        part: &ContentPart,
+    ) -> Result<bool, Error> {
+        // An index is distributed like a bundle, under a name of its own. Its chain thus ends
+        // before that of the tree begins, and a host that has only the index is no source of more.
+        let (name, permits) = match part {
+            ContentPart::TreeIndex => (index_name(content), &self.bundle_permits),
+            ContentPart::Whole | ContentPart::Chunks(_) => (content.root, &self.file_permits),
+        };
+        let permit = self.acquire_from(permits, name).await?;
+
+        let fetch_chunks = async |download: &mut SwarmDownload| {
+            let ContentPart::Chunks(ids) = part else {
+                return part.fetch(&self.local.cache, content, download).await;
+            };
+
+            download.pull(ids).await?;
+            let cache = self.local.cache.clone();
+            let content = *content;
+            let has_all = tokio::task::spawn_blocking(move || cache::touch(&cache, &content));
+            download.is_partial = !has_all.await.unwrap_or(false);
+            Ok(())
+        };
+        permit.download(coordinator, (name, content.length), fetch_chunks).await
+    }
+
+    /// Opens a stream for pulling chunks, with compression unless the peer runs an older build.
+    async fn open_for_pulls(&self, peer: PeerId) -> Result<PeerStream, OpenError> {
+        match self.network.open(peer, Protocol::CompressedSwarm).await {
+            Err(OpenError::NotServed) => self.network.open(peer, Protocol::Swarm).await,
+            opened => opened,
+        }
     }
 
     /// Waits until no other download of this content runs and a download slot is free.
@@ -172,6 +224,11 @@ impl HostSwarm {
         addresses.truncate(ADDRESSES_MAX);
         addresses
     }
+}
+
+/// The name under which the index of a tree is distributed.
+fn index_name(tree: &Manifest) -> ChunkId {
+    ChunkId(blake3::derive_key("lote 2026-12 index of a tree", &tree.root.0))
 }
 
 /// Small files that are downloaded together. The same files in the same order give the same bundle
@@ -230,7 +287,7 @@ impl DownloadPermit<'_> {
     ) -> Result<bool, Error> {
         let fetch_chunks = async |download: &mut SwarmDownload| {
             download.target = target;
-            fetch_file(&self.swarm.cache, manifest, download).await
+            fetch_file(&self.swarm.local.cache, manifest, download).await
         };
         self.download(coordinator, (manifest.root, manifest.length), fetch_chunks).await
     }
@@ -259,17 +316,18 @@ impl DownloadPermit<'_> {
             Err(error) => return Err(Error::Broken(format!("no plan of a coordinator: {error}"))),
         };
 
+        let stream = IdleTimeoutStream::new(stream, RESPONSE_TIMEOUT.max(swarm.idle_timeout));
         let transfer = swarm.in_flight.transfer();
         let mut download = SwarmDownload {
             swarm,
             coordinator,
-            planner: Some(IdleTimeoutStream::new(stream, RESPONSE_TIMEOUT.max(swarm.idle_timeout))),
+            planner: Planner { stream: Some(stream), reported_bytes: 0 },
             sources: VecDeque::new(),
             current: None,
             target: None,
             downloaded: DownloadedBytes::default(),
-            reported_bytes: 0,
             failures: 0,
+            is_partial: false,
         };
 
         let addresses = swarm.reachable_addresses();
@@ -296,24 +354,50 @@ impl DownloadPermit<'_> {
 struct SwarmDownload<'a> {
     swarm: &'a HostSwarm,
     coordinator: PeerId,
-    /// The stream to the coordinator. `None` once it breaks; the download then uses only the
-    /// sources that it already knows.
-    planner: Option<IdleTimeoutStream>,
+    planner: Planner,
     /// The sources that have not been tried yet, best first.
     sources: VecDeque<SwarmSource>,
     current: Option<(SwarmSource, ChunkPuller<IdleTimeoutStream>)>,
     target: Option<Arc<TargetFile>>,
     downloaded: DownloadedBytes,
-    /// The progress last reported to the coordinator.
-    reported_bytes: u64,
     failures: usize,
+    /// Whether the host ends without some chunks of the content, because it does not need them.
+    is_partial: bool,
+}
+
+/// A download's conversation with the coordinator.
+struct Planner {
+    /// `None` once it breaks; the download then uses only the sources that it already knows.
+    stream: Option<IdleTimeoutStream>,
+    /// The progress last reported.
+    reported_bytes: u64,
+}
+
+impl Planner {
+    /// Reports that the host has `have` bytes, if enough has arrived since the last report.
+    async fn report_progress(&mut self, have: u64) {
+        let Some(stream) = &mut self.stream else { return };
+        if have < self.reported_bytes + PROGRESS_INTERVAL_BYTES {
+            return;
+        }
+
+        self.reported_bytes = have;
+        let sending = async {
+            data::send(stream, &SwarmRequest::Progress { have }).await?;
+            Ok::<_, DataStreamError>(stream.flush().await?)
+        };
+        if let Err(error) = sending.await {
+            tracing::info!(%error, "lost the stream to the distribution planner");
+            self.stream = None;
+        }
+    }
 }
 
 impl SwarmDownload<'_> {
     /// Asks the coordinator which peers to download from.
     async fn request_sources(&mut self, request: &SwarmRequest) -> Result<(), Error> {
         let lost = || Error::Broken("lost the stream to the distribution planner".into());
-        let planner = self.planner.as_mut().ok_or_else(lost)?;
+        let planner = self.planner.stream.as_mut().ok_or_else(lost)?;
         let exchange = async {
             data::send(planner, request).await?;
             planner.flush().await?;
@@ -328,7 +412,7 @@ impl SwarmDownload<'_> {
             Ok(_) => Error::Broken("the coordinator does not say from whom to pull".into()),
             Err(error) => Error::Broken(format!("no plan of a coordinator: {error}")),
         };
-        self.planner = None;
+        self.planner.stream = None;
         Err(error)
     }
 
@@ -336,7 +420,7 @@ impl SwarmDownload<'_> {
     async fn pull(&mut self, ids: &[ChunkId]) -> Result<(), fetch::Error> {
         loop {
             // Cached chunks need no source.
-            if ids.iter().all(|id| self.swarm.cache.contains(*id)) {
+            if ids.iter().all(|id| self.swarm.local.cache.contains(*id)) {
                 return Ok(());
             }
 
@@ -346,15 +430,31 @@ impl SwarmDownload<'_> {
             let Some((source, puller)) = &mut self.current else { continue };
 
             let swarm = self.swarm;
+            let have = self.downloaded.from_workers + self.downloaded.from_coordinator;
             let received_bytes = match source {
                 SwarmSource::Host { .. } => &mut self.downloaded.from_workers,
                 SwarmSource::Coordinator => &mut self.downloaded.from_coordinator,
             };
-            let pulled = puller
-                .pull(&swarm.cache, &swarm.in_flight, &swarm.rates.download, ids, &mut |bytes| {
-                    *received_bytes += bytes
-                })
-                .await;
+
+            // Report during the pull, because each pause would idle the link for a round trip.
+            let (progress, mut progress_made) = watch::channel(have);
+            let pulling = async move {
+                let mut on_chunk = |bytes: u64| {
+                    *received_bytes += bytes;
+                    progress.send_modify(|have| *have += bytes);
+                };
+                let HostSwarm { local, in_flight, rates, .. } = swarm;
+                puller.pull(&local.cache, in_flight, &rates.download, ids, &mut on_chunk).await
+            };
+            let planner = &mut self.planner;
+            let reporting = async move {
+                while progress_made.changed().await.is_ok() {
+                    let have = *progress_made.borrow_and_update();
+                    planner.report_progress(have).await;
+                }
+            };
+
+            let (pulled, ()) = tokio::join!(pulling, reporting);
             let why = match pulled {
                 Ok(()) => return Ok(()),
                 // The local disk failed, so another source would not help.
@@ -384,7 +484,6 @@ impl SwarmDownload<'_> {
             SwarmSource::Host { peer, .. } => Some(peer),
             SwarmSource::Coordinator => None,
         };
-        self.report_progress().await;
         if let Err(error) = self.request_sources(&SwarmRequest::Failed { source, why }).await {
             tracing::info!(
                 %error,
@@ -412,19 +511,17 @@ impl SwarmDownload<'_> {
                 }
             };
 
-            let open = self.swarm.network.open(peer, Protocol::Swarm);
+            let open = self.swarm.open_for_pulls(peer);
             let open_timeout =
                 if source == SwarmSource::Coordinator { OPEN_TIMEOUT * 3 } else { OPEN_TIMEOUT };
             match tokio::time::timeout(open_timeout, open).await.unwrap_or(Err(OpenError::Timeout))
             {
                 Ok(stream) => {
-                    self.current = Some((
-                        source,
-                        ChunkPuller::new(
-                            IdleTimeoutStream::new(stream, idle_timeout),
-                            self.target.clone(),
-                        ),
-                    ));
+                    let stream = IdleTimeoutStream::new(stream, idle_timeout);
+                    let additions = self.swarm.local.folder.as_ref().map(ChunkFolder::additions);
+                    let puller = ChunkPuller::new(stream, self.target.clone())
+                        .reporting_to(additions.cloned());
+                    self.current = Some((source, puller));
                     return Ok(true);
                 }
                 Err(error) => {
@@ -436,33 +533,14 @@ impl SwarmDownload<'_> {
         Ok(false)
     }
 
-    /// Reports progress to the coordinator, if enough has arrived since the last report.
-    async fn report_progress(&mut self) {
-        let have = self.downloaded.from_workers + self.downloaded.from_coordinator;
-        let Some(planner) =
-            self.planner.as_mut().filter(|_| have >= self.reported_bytes + PROGRESS_INTERVAL_BYTES)
-        else {
-            return;
-        };
-
-        self.reported_bytes = have;
-        let sending = async {
-            data::send(planner, &SwarmRequest::Progress { have }).await?;
-            Ok::<_, DataStreamError>(planner.flush().await?)
-        };
-        if let Err(error) = sending.await {
-            tracing::info!(%error, "lost the stream to the distribution planner");
-            self.planner = None;
-        }
-    }
-
     async fn finish(mut self) {
         if let Some((_, puller)) = self.current.take() {
             puller.end().await.into_inner().close().await;
         }
 
-        let Some(mut planner) = self.planner else { return };
-        if data::send(&mut planner, &SwarmRequest::Done).await.is_ok() {
+        // The coordinator names no host as a source that has ended the conversation without `Done`.
+        let Some(mut planner) = self.planner.stream else { return };
+        if self.is_partial || data::send(&mut planner, &SwarmRequest::Done).await.is_ok() {
             let _ = planner.flush().await;
             planner.into_inner().close().await;
         }
@@ -475,11 +553,8 @@ impl ChunkFetcher for SwarmDownload<'_> {
     }
 
     async fn get(&mut self, ids: &[ChunkId]) -> Result<(), fetch::Error> {
-        for batch in ids.chunks(PULL_BATCH_CHUNKS) {
-            self.pull(batch).await?;
-            self.report_progress().await;
-        }
-        Ok(())
+        self.swarm.local.restore(ids).await?;
+        self.pull(ids).await
     }
 }
 
