@@ -50,7 +50,7 @@ mod stream_transport;
 #[cfg(test)]
 mod tests;
 
-pub use addresses::{host_and_port, is_loopback, multiaddr};
+pub use addresses::{GatewayLookup, host_and_port, is_loopback, multiaddr};
 pub use config::{DiscoveryMode, NetworkConfig};
 pub use error::{Error, OpenError};
 pub use handle::{IncomingStreams, Network};

@@ -10,6 +10,7 @@ use crate::node_files::usage_recorder::UsageRecorder;
 use crate::session::outbox::HostOutbox;
 use crate::session::saved_ends::EndStore;
 use crate::snapshots::SnapshotStore;
+use crate::temporary::TemporaryHandle;
 use crate::terminals::Terminals;
 use crate::transfer::{DownloadSource, Retries, UploadSink};
 use crate::users::TaskUsers;
@@ -69,6 +70,9 @@ pub struct HostContext {
     pub known_folders: KnownFolders,
     pub folders: Arc<SnapshotStore>,
     pub(crate) usage_recorder: UsageRecorder,
+    pub(crate) temporary: Option<TemporaryHandle>,
+    /// Whether tasks are held to the cores that they have reserved.
+    pub(crate) pins_cores: bool,
 }
 
 impl HostContext {

@@ -19,6 +19,7 @@
 //! * `inputs`: the channels that the loop listens to; `stopping`: ends all tasks at once.
 //! * `health_report`, `load`: report the machine's faults and its load to the leader.
 //! * `reboot`: reboots the machine on the leader's order.
+//! * `temporary_loop`: the loop of a worker that is meant to end.
 
 pub(crate) mod capability_labels;
 mod config;
@@ -30,6 +31,7 @@ pub(crate) mod load;
 mod reboot;
 pub(crate) mod startup;
 mod stopping;
+mod temporary_loop;
 
 use crate::WorkerConfig;
 use crate::attempt::actor::{AttemptName, AttemptSubject, SavedAttempt, key, parse_key};
@@ -482,6 +484,10 @@ impl HostLoop {
         capacity.set_gpus(self.context.machine.gpus().usable());
         capacity.set_gpu_model(self.context.machine.gpus().model());
         capacity.labels.push(self.context.mounts_label());
+        if let Some(temporary) = &self.config.temporary {
+            capacity.set_temporary(&temporary.announcement());
+        }
+
         Hello {
             name: self.config.name.clone(),
             boot: self.context.boot,

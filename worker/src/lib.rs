@@ -16,6 +16,7 @@
 //! * [`node`]: a pool's share of this machine, with its slots, start task and directories.
 //! * [`attempt`]: one run of a task, from its directory to its report.
 //! * `context`: the state that the actors of nodes and attempts share.
+//! * [`temporary`]: the settings and the activity of a worker that is meant to end.
 //! * [`hooks`]: the operator's health check, prolog and epilog.
 //! * [`session`]: finds the leader, and exchanges messages with it.
 //! * [`node_files`]: reads and archives the files that tasks have left on a node.
@@ -41,6 +42,7 @@ pub mod session;
 #[path = "../keeper/src/small_disk.rs"]
 mod small_disk;
 pub mod snapshots;
+pub mod temporary;
 pub mod terminals;
 pub mod transfer;
 pub mod users;
@@ -50,13 +52,14 @@ pub use session::Coordinator;
 use futures::future::BoxFuture;
 use host::{Control, Supervisor, capability_labels, startup};
 use lote_shared::chunks;
-use lote_shared::network::{self, Multiaddr, Network, PeerId, PeerIdentity};
+use lote_shared::network::{self, GatewayLookup, Multiaddr, Network, PeerId, PeerIdentity};
 use lote_shared::voucher::SOCKETS_FOLDER;
 use lote_types::model::{HostCapacity, MachineFault, PortRange};
 use node_files::ServedNodes;
 use services::identity_socket::IdentitySocket;
 use session::coordinators::KnownCoordinators;
 use snapshots::SnapshotStore;
+use snapshots::rescue::{RescueTarget, UnsentResult};
 use std::ffi::OsString;
 use std::io;
 use std::path::PathBuf;
@@ -77,6 +80,10 @@ pub use crate::released_paths::root::*;
 /// The cap, in bytes, on the default disk reserve. The default is a tenth of the disk, which would
 /// be too much on a large shared disk.
 pub const RESERVED_DISK_MAX: u64 = 4 << 30;
+/// The grace period of the processes that still run when a temporary worker leaves.
+const LEAVE_GRACE: Duration = Duration::from_secs(1);
+/// How long a leaving worker waits for its actors before it rescues the results anyway.
+const LEAVE_TIMEOUT: Duration = Duration::from_secs(10);
 
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
@@ -162,6 +169,10 @@ pub struct WorkerConfig {
     /// [`node_files::kept_logs`].
     pub kept_logs: Option<PathBuf>,
     pub hooks: hooks::Hooks,
+    /// Makes this a worker that is meant to end.
+    pub temporary: Option<temporary::TemporaryHandle>,
+    /// The only way to the coordinators, whichever addresses they have.
+    pub gateway: Option<GatewayLookup>,
 }
 
 /// A running worker. Dropping it without [`Worker::shutdown`] acts like a crash: tasks keep running
@@ -175,6 +186,7 @@ pub struct Worker {
     /// aborted when the worker is dropped.
     _sweeper: JoinSet<()>,
     identity_sockets: Vec<IdentitySocket>,
+    snapshots: Arc<SnapshotStore>,
 }
 
 impl Worker {
@@ -220,6 +232,9 @@ impl Worker {
 
         // The network, and the coordinators to reach through it.
         let network = startup::start_network(&config, identity).await?;
+        if let Some(lookup) = config.gateway.clone() {
+            network.use_gateway(lookup);
+        }
         let coordinators =
             KnownCoordinators::open(&config.data_dir, network.clone(), &config.coordinators);
 
@@ -244,7 +259,7 @@ impl Worker {
             coordinators,
             roots: ServedNodes::default(),
             terminals: Terminals::new(config.data_dir.join("keeper")),
-            folders: snapshots,
+            folders: Arc::clone(&snapshots),
             store,
             control: receiver,
             config,
@@ -257,7 +272,14 @@ impl Worker {
             .name("lote-worker".to_owned())
             .spawn(move || supervisor.run())
             .map_err(Error::Thread)?;
-        Ok(Worker { control, thread: Some(thread), network, _sweeper: sweeper, identity_sockets })
+        Ok(Worker {
+            control,
+            thread: Some(thread),
+            network,
+            _sweeper: sweeper,
+            identity_sockets,
+            snapshots,
+        })
     }
 
     /// This host's id in the network.
@@ -276,6 +298,20 @@ impl Worker {
             let _ = tokio::task::spawn_blocking(move || thread.join()).await;
         }
         self.network.shutdown().await;
+    }
+
+    /// Ends a temporary worker whose tasks were told to stop: stops the keeper, and leaves the
+    /// cluster. Returns the results that the cluster does not have, after copying them to `target`.
+    pub async fn leave(self, target: Option<RescueTarget>) -> Vec<UnsentResult> {
+        let snapshots = Arc::clone(&self.snapshots);
+        if tokio::time::timeout(LEAVE_TIMEOUT, self.shutdown(LEAVE_GRACE)).await.is_err() {
+            tracing::warn!("the worker's actors did not stop in time");
+        }
+
+        let rescuing =
+            tokio::task::spawn_blocking(move || snapshots.rescue_results(target.as_ref()));
+        // After a panic the caller must not take the data folder for empty, and delete it.
+        rescuing.await.unwrap_or_else(|error| std::panic::resume_unwind(error.into_panic()))
     }
 
     /// Stops this worker because its machine shuts down. Each task gets its own grace period, and

@@ -20,6 +20,7 @@ mod mount_plan;
 mod mounting;
 mod periodic_sync;
 pub mod requests;
+pub mod rescue;
 pub mod staging_folder;
 mod store_changes;
 #[cfg(test)]
@@ -101,6 +102,23 @@ fn short_hash(text: &str) -> String {
     blake3::hash(text.as_bytes()).to_hex()[..32].to_owned()
 }
 
+/// Tests whether snapshots can be mounted from the disk of `trial_folder`, which is created and
+/// removed again. Returns the reason if they cannot. Blocking.
+pub fn mount_obstacle(trial_folder: &Path) -> Option<String> {
+    let mount_trial = mounting::try_mount(&Stage(trial_folder.to_owned()));
+    mount_trial.err().map(|error| describe_obstacle(&error))
+}
+
+fn describe_obstacle(error: &io::Error) -> String {
+    let cause = error.get_ref().map_or_else(|| error.kind().to_string(), |own| own.to_string());
+    let remedy = if rustix::process::geteuid().is_root() {
+        "it needs Linux 5.11, the right to mount, and its data folder on a local disk"
+    } else {
+        "it needs Linux 5.11, user namespaces or root, and its data folder on a local disk"
+    };
+    format!("its worker cannot mount an overlay ({cause}); {remedy}")
+}
+
 async fn sync_record_soon(stage: Stage) {
     tokio::time::sleep(RECORD_SYNC_DELAY).await;
     if let Err(error) = blocking(move || stage.sync_record()).await
@@ -132,16 +150,7 @@ impl SnapshotStore {
         .into_iter()
         .try_for_each(|(path, mode)| make_folder(path, mode))
         .and_then(|()| mounting::try_mount(&Stage(root.join(STAGES_FOLDER).join("trial"))));
-        let remedy = if rustix::process::geteuid().is_root() {
-            "it needs Linux 5.11, the right to mount, and its data folder on a local disk"
-        } else {
-            "it needs Linux 5.11, user namespaces or root, and its data folder on a local disk"
-        };
-        let obstacle = mount_trial.err().map(|error| {
-            let cause =
-                error.get_ref().map_or_else(|| error.kind().to_string(), |own| own.to_string());
-            format!("its worker cannot mount an overlay ({cause}); {remedy}")
-        });
+        let obstacle = mount_trial.err().map(|error| describe_obstacle(&error));
 
         SnapshotStore {
             boot,

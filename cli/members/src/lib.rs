@@ -27,6 +27,7 @@ pub mod service;
 pub mod sim;
 pub mod stop_signals;
 pub mod temp_data_dir;
+pub mod temporary_worker;
 pub mod up;
 mod up_process;
 pub mod up_settings;

@@ -1,6 +1,7 @@
 //! Settings of `lote coordinator` and `lote worker`. Flags override the environment, which
 //! overrides the file.
 
+use crate::temporary_worker::TemporaryArguments;
 use crate::up_settings::{self, read_settings_file};
 use crate::{discovery_switch, locked_data_dir};
 use anyhow::{Context, bail, ensure};
@@ -202,6 +203,8 @@ pub struct WorkerArguments {
     /// [default: none, so reboots are refused]
     #[arg(long, env = "LOTE_REBOOT_COMMAND", value_name = "COMMAND")]
     pub reboot_command: Option<String>,
+    #[command(flatten)]
+    pub temporary: TemporaryArguments,
 }
 
 /// The settings file, which a coordinator and a worker may share.
@@ -299,6 +302,8 @@ pub struct WorkerSettings {
     /// The port of the SSH server by which people may log in to nodes.
     pub node_users: Option<u16>,
     pub hooks: Hooks,
+    /// Replaces the id of the machine.
+    pub machine_id: Option<String>,
 }
 
 impl CoordinatorSettings {
@@ -430,7 +435,16 @@ impl CoordinatorArguments {
 }
 
 impl WorkerArguments {
+    /// The data folder that a flag, a variable or the settings file names.
+    pub(crate) fn configured_data_dir(&self) -> anyhow::Result<Option<PathBuf>> {
+        let file: MemberSettingsFile =
+            self.config.as_deref().map(read_settings_file).transpose()?.unwrap_or_default();
+        Ok(self.data_dir.clone().or(file.data_dir))
+    }
+
     pub fn resolve(self) -> anyhow::Result<WorkerSettings> {
+        ensure!(self.temporary.temporary.is_none(), "only `lote worker` can be --temporary");
+
         let file: MemberSettingsFile =
             self.config.as_deref().map(read_settings_file).transpose()?.unwrap_or_default();
         let is_joining = self.join.is_some() || file.join.is_some();
@@ -474,6 +488,7 @@ impl WorkerArguments {
                     .or(file.reboot_command)
                     .filter(|command| !command.trim().is_empty()),
             },
+            machine_id: None,
         };
 
         let cores = settings.cores.unwrap_or(1);

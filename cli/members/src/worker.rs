@@ -3,7 +3,8 @@
 //! The first start needs a join token; the worker then saves its identity and its cluster in the
 //! data folder. SIGTERM ends this process and leaves the tasks to the keeper, so that the next
 //! worker process adopts them, as in an upgrade. Ctrl-C also ends the tasks, and so does SIGTERM
-//! while systemd shuts the machine down.
+//! while systemd shuts the machine down. A worker with `--temporary` lives differently; see
+//! [`crate::temporary_worker`].
 
 use crate::discover;
 use crate::leave_cluster;
@@ -11,6 +12,7 @@ use crate::locked_data_dir::LockedDataDir;
 use crate::member_settings::{WorkerArguments, WorkerSettings};
 use crate::saved_membership::{self, SavedWorker};
 use crate::stop_signals::{StopSignal, StopSignals};
+use crate::temporary_worker;
 use anyhow::{Context, anyhow, bail, ensure};
 use lote_client::secret_arguments;
 
@@ -39,12 +41,49 @@ const CORES_PER_THREAD: usize = 8;
 
 pub fn main(mut arguments: WorkerArguments) -> anyhow::Result<ExitCode> {
     arguments.join = secret_arguments::take_token(arguments.join)?;
-    let settings = arguments.resolve()?;
 
     // Leave the cores to the tasks. One thread handles several Gbit/s, and extra threads mostly
     // wake each other.
     let cores = std::thread::available_parallelism().map_or(1, usize::from);
-    crate::block_on_threads(cores.div_ceil(CORES_PER_THREAD), run(settings, None))?
+    let threads = cores.div_ceil(CORES_PER_THREAD);
+
+    let temporary = std::mem::take(&mut arguments.temporary);
+    if temporary.temporary.is_some() {
+        return crate::block_on_threads(threads, temporary_worker::run(arguments, temporary))?;
+    }
+    crate::block_on_threads(threads, run(arguments.resolve()?, None))?
+}
+
+/// What a worker needs of its machine. It is prepared before the join, because a worker that fails
+/// afterwards would remain a member.
+pub(crate) struct MachineSetup {
+    task_users: TaskUsers,
+    resources: MachineResources,
+    capacity: HostCapacity,
+    pub identity: PeerIdentity,
+}
+
+impl MachineSetup {
+    pub fn prepare(
+        settings: &WorkerSettings,
+        folder: &LockedDataDir,
+    ) -> anyhow::Result<MachineSetup> {
+        let task_users = TaskUsers::choose(settings.task_users, folder.path());
+        let task_users = task_users.map_err(|reason| match settings.task_users {
+            None => anyhow!(
+                "tasks would run as root, since {reason}; if they may be root, add --task-users \
+                 worker"
+            ),
+            Some(_) => anyhow!(reason),
+        })?;
+
+        let resources = MachineResources::with_gpus(settings.gpus).map_err(anyhow::Error::msg)?;
+        let capacity = host_capacity(settings, folder.path())?;
+        let resources = resources.offering(capacity.cores, capacity.memory_mib);
+
+        let identity = PeerIdentity::load_or_create(&folder.path().join("identity"))?;
+        Ok(MachineSetup { task_users, resources, capacity, identity })
+    }
 }
 
 /// Runs the worker until a signal stops it. `signals` is the process's existing listener, if any.
@@ -54,18 +93,7 @@ pub(super) async fn run(
 ) -> anyhow::Result<ExitCode> {
     let token = settings.join.as_deref().map(JoinToken::parse).transpose()?;
     let folder = LockedDataDir::open(&settings.data_dir)?;
-
-    // Check before joining, because a worker that fails afterwards would remain a member.
-    let task_users = TaskUsers::choose(settings.task_users, folder.path());
-    let task_users = task_users.map_err(|reason| match settings.task_users {
-        None => anyhow!(
-            "tasks would run as root, since {reason}; if they may be root, add --task-users worker"
-        ),
-        Some(_) => anyhow!(reason),
-    })?;
-
-    let machine = MachineResources::with_gpus(settings.gpus).map_err(anyhow::Error::msg)?;
-    let identity = PeerIdentity::load_or_create(&folder.path().join("identity"))?;
+    let machine = MachineSetup::prepare(&settings, &folder)?;
 
     let previous = saved_membership::read_membership::<SavedWorker>(folder.path())?;
     let saved = match (previous, token) {
@@ -73,7 +101,8 @@ pub(super) async fn run(
         (Some(saved), Some(token)) if saved.tokens().contains(&token.id.to_string()) => saved,
         (previous, Some(token)) => {
             let previous = previous.as_ref();
-            let joined = request_join(&settings, &folder, &identity, &token, previous).await?;
+            let joined =
+                request_join(&settings, &folder, &machine.identity, &token, previous).await?;
             save_join(&settings, &folder, &joined, previous).await?;
             joined
         }
@@ -84,40 +113,13 @@ pub(super) async fn run(
         ),
     };
 
-    let coordinators = coordinators::to_serve(folder.path(), parse_coordinators(&saved)?);
-    let capacity = host_capacity(&settings, folder.path())?;
-    let machine = machine.offering(capacity.cores, capacity.memory_mib);
-
-    let mut config = WorkerConfig::new(
-        folder.path().to_owned(),
-        settings.name.clone().unwrap_or_else(|| saved.name.clone()),
-        coordinators,
-        capacity,
-        crate::up::keeper_command()?,
-    );
-    config.address = crate::worker_address::find(&settings, &config.coordinators).await;
-    config.step_ports = settings.step_ports;
-    let bind = settings.p2p_bind.unwrap_or_else(|| default_p2p_bind(&config.address));
-    config.listen = vec![multiaddr(&bind.ip().to_string(), bind.port())];
-    config.slurm_grace_ms = settings.slurm_grace_ms;
-    config.grace = Duration::from_millis(settings.grace_ms);
-    config.identity = Some(identity);
-    config.discover = settings.allows_discovery;
-    config.coordinator_names = saved.coordinators.iter().filter_map(peer_and_name).collect();
-    config.external_faults = crate::service::settings_watch::start(folder.path());
-    config.task_users = Some(task_users);
-    config.login_port = settings.node_users;
-    config.hooks = settings.hooks.clone();
-    config.shares = machine;
-    config.cache_bytes = settings.cache_mib.map(|mib| mib.saturating_mul(1 << 20));
-    config.rates = Rates::of_mbit(settings.upload_mbit, settings.download_mbit);
-
+    let config = worker_config(&settings, &folder, &saved, machine).await?;
     let grace = config.grace;
     let stop_timeout = config.longest_grace() + STOP_TIMEOUT;
     // Listen for signals first, or an early one would leave the worker's sockets and keeper behind.
     let mut signals = signals.map_or_else(StopSignals::listen, Ok)?;
     let worker = Worker::start(config).await?;
-    println!("worker {} ({}) of cluster {} is up", saved.name, worker.peer(), saved.cluster_id);
+    println!("{}", started_line(&saved, &worker));
 
     let signal = signals.next().await;
     let stop = async {
@@ -144,6 +146,50 @@ pub(super) async fn run(
     Ok(ExitCode::SUCCESS)
 }
 
+/// The configuration of a worker that has joined.
+pub(crate) async fn worker_config(
+    settings: &WorkerSettings,
+    folder: &LockedDataDir,
+    saved: &SavedWorker,
+    machine: MachineSetup,
+) -> anyhow::Result<WorkerConfig> {
+    let coordinators = coordinators::to_serve(folder.path(), parse_coordinators(saved)?);
+    let mut config = WorkerConfig::new(
+        folder.path().to_owned(),
+        settings.name.clone().unwrap_or_else(|| saved.name.clone()),
+        coordinators,
+        machine.capacity,
+        crate::up::keeper_command()?,
+    );
+    config.address = crate::worker_address::find(settings, &config.coordinators).await;
+    config.step_ports = settings.step_ports;
+    let bind = settings.p2p_bind.unwrap_or_else(|| default_p2p_bind(&config.address));
+    config.listen = vec![multiaddr(&bind.ip().to_string(), bind.port())];
+    config.slurm_grace_ms = settings.slurm_grace_ms;
+    config.grace = Duration::from_millis(settings.grace_ms);
+    config.identity = Some(machine.identity);
+    config.machine = machine_id(settings);
+    config.discover = settings.allows_discovery;
+    config.coordinator_names = saved.coordinators.iter().filter_map(peer_and_name).collect();
+    config.external_faults = crate::service::settings_watch::start(folder.path());
+    config.task_users = Some(machine.task_users);
+    config.login_port = settings.node_users;
+    config.hooks = settings.hooks.clone();
+    config.shares = machine.resources;
+    config.cache_bytes = settings.cache_mib.map(|mib| mib.saturating_mul(1 << 20));
+    config.rates = Rates::of_mbit(settings.upload_mbit, settings.download_mbit);
+    Ok(config)
+}
+
+/// The line by which a worker says that it has started.
+pub(crate) fn started_line(saved: &SavedWorker, worker: &Worker) -> String {
+    format!("worker {} ({}) of cluster {} is up", saved.name, worker.peer(), saved.cluster_id)
+}
+
+fn machine_id(settings: &WorkerSettings) -> String {
+    settings.machine_id.clone().unwrap_or_else(lote_shared::machine_id::hash)
+}
+
 /// Asks the cluster to admit this worker. Changes nothing in the data folder.
 pub(crate) async fn request_join(
     settings: &WorkerSettings,
@@ -165,7 +211,7 @@ pub(crate) async fn request_join(
     check_name(&name).map_err(anyhow::Error::msg)?;
     let joining_member = JoiningMember {
         name: name.clone(),
-        machine: lote_shared::machine_id::hash(),
+        machine: machine_id(settings),
         ..JoiningMember::default()
     };
     let response = discover::join(token, identity, &joining_member, settings.discover).await?;

@@ -18,7 +18,7 @@ pub const BUILD_HEADER: &str = "lote-build";
 pub const BODY_MAX: usize = 16 * 1024;
 /// Maximum difference between a request's date and this coordinator's clock.
 pub const CLOCK_SKEW_MAX_MS: u64 = crate::auth::CLOCK_SKEW_MAX_MS;
-const NAME_MAX: usize = 64;
+pub const NAME_MAX: usize = 64;
 const ADDRESSES_MAX: usize = 8;
 const ADDRESS_MAX: usize = 256;
 

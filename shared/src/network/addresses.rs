@@ -8,6 +8,7 @@ use libp2p::{Multiaddr, PeerId};
 use parking_lot::Mutex;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 /// The maximum number of addresses per peer; the oldest address is evicted first.
@@ -24,6 +25,10 @@ const DISCOVERED_MAX: usize = 1_024;
 
 type AddressesByPeer = BTreeMap<PeerId, VecDeque<Multiaddr>>;
 
+/// Returns the current addresses of a gateway that leads to the coordinators, or the reason why
+/// they are not known. It may block.
+pub type GatewayLookup = Arc<dyn Fn() -> Result<Vec<Multiaddr>, String> + Send + Sync>;
+
 /// Known addresses, newest first.
 #[derive(Default)]
 pub(super) struct AddressBook {
@@ -33,6 +38,8 @@ pub(super) struct AddressBook {
     discovered: Mutex<AddressesByPeer>,
     /// The names that only a search looks up, because a look-up may delay a dial by seconds.
     host_names: Mutex<BTreeMap<PeerId, String>>,
+    /// If it is set, no other address of a coordinator is dialled.
+    pub(super) gateway: OnceLock<GatewayLookup>,
 }
 
 fn insert_address(
@@ -169,6 +176,20 @@ fn dns_name(address: &Multiaddr) -> Option<String> {
 
 pub(super) fn need_resolving(addresses: &[Multiaddr]) -> bool {
     addresses.iter().any(|address| dns_name(address).is_some())
+}
+
+/// The IP addresses of the gateway; empty if the lookup fails.
+pub(super) async fn resolve_gateway(lookup: GatewayLookup) -> Vec<Multiaddr> {
+    let looking_up = tokio::task::spawn_blocking(move || lookup());
+    let reason = match tokio::time::timeout(RESOLVE_TIMEOUT, looking_up).await {
+        Ok(Ok(Ok(addresses))) => return resolve(addresses).await,
+        Ok(Ok(Err(reason))) => reason,
+        Ok(Err(error)) => error.to_string(),
+        Err(_) => "no answer in time".to_owned(),
+    };
+
+    tracing::info!(reason, "could not look up the address of the gateway");
+    Vec::new()
 }
 
 /// Resolves DNS names to IP addresses, and drops the names that cannot be resolved.

@@ -1,7 +1,9 @@
 //! The one task that owns the swarm. It selects between the swarm's events and a bounded queue of
 //! commands, and awaits nothing else.
 
-use super::addresses::{at_loopback, is_loopback, need_resolving, resolve, strip_peer_id};
+use super::addresses::{
+    at_loopback, is_loopback, need_resolving, resolve, resolve_gateway, strip_peer_id,
+};
 use super::behaviour::{Behaviour, BehaviourEvent};
 use super::connection_handler::OpenStreamRequest;
 use super::error::OpenError;
@@ -109,8 +111,16 @@ impl NetworkDriver {
             return;
         }
 
-        let addresses = self.addresses_to_try(peer);
         let dial = PendingDial::new(request);
+        if let Some(lookup) = self.shared.addresses.gateway.get().cloned()
+            && self.shared.members.has_role(&peer, PeerRole::Coordinator)
+        {
+            self.dials.insert(peer, dial);
+            self.resolving.spawn(async move { (peer, resolve_gateway(lookup).await) });
+            return;
+        }
+
+        let addresses = self.addresses_to_try(peer);
         if need_resolving(&addresses) {
             self.dials.insert(peer, dial);
             self.resolving.spawn(async move { (peer, resolve(addresses).await) });

@@ -10,7 +10,7 @@ use super::error::{Error, OpenError};
 use super::handshake_limit::HandshakeLimit;
 use super::stream::{PeerStream, StreamOrigin};
 use super::stream_protocols::{PeerRole, Protocol};
-use super::{ConnectionEvent, MultiaddrProtocol, NetworkShared, muxer};
+use super::{ConnectionEvent, GatewayLookup, MultiaddrProtocol, NetworkShared, muxer};
 use futures::future::BoxFuture;
 use libp2p::connection_limits::ConnectionLimits;
 use libp2p::{Multiaddr, PeerId, SwarmBuilder, noise, ping, tcp};
@@ -203,6 +203,12 @@ impl Network {
     /// `/p2p/…`.
     pub fn add_address(&self, peer: PeerId, address: Multiaddr) {
         self.shared.addresses.add(peer, address);
+    }
+
+    /// Dials coordinators only at the addresses that `lookup` returns at that moment. Only the
+    /// first call has an effect.
+    pub fn use_gateway(&self, lookup: GatewayLookup) {
+        self.shared.addresses.gateway.get_or_init(|| lookup);
     }
 
     /// Remembers the name that discovery looks up if this coordinator is lost.

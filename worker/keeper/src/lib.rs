@@ -141,6 +141,10 @@ pub fn control_group() -> Option<String> {
 /// Hands the boot id of an idle keeper to the keeper that replaces it.
 const BOOT_VARIABLE: &str = "LOTE_KEEPER_BOOT";
 
+/// Holds the process id of the keeper's parent, if the keeper and its tasks are to end with the
+/// thread that has started the keeper.
+pub const ENDS_WITH_VARIABLE: &str = "LOTE_KEEPER_ENDS_WITH";
+
 /// Name of the socket in the keeper's directory.
 pub const SOCKET: &str = "keeper.sock";
 

@@ -8,12 +8,13 @@ use super::pid_records::{self, PidRecords};
 use super::sockets::listen;
 use super::wire::AttemptExit;
 use super::{
-    BOOT_VARIABLE, Keeper, KeeperState, SOCKET, core_pinning, deadlines, exec_in_task,
-    measure_usage, memory_watch, priorities, private_tmp, process_tree, sample_usage, shutdown,
-    spawner_threads, sys, terminals,
+    BOOT_VARIABLE, ENDS_WITH_VARIABLE, Keeper, KeeperState, SOCKET, core_pinning, deadlines,
+    exec_in_task, measure_usage, memory_watch, priorities, private_tmp, process_tree, sample_usage,
+    shutdown, spawner_threads, sys, terminals,
 };
 use parking_lot::{Condvar, Mutex};
 use rustix::fs::{FlockOperation, flock};
+use rustix::process::{Pid, Signal};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::fs::{DirBuilder, File, OpenOptions};
 use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt, PermissionsExt};
@@ -87,12 +88,25 @@ fn set_up_own_process() -> Result<(), Error> {
     sys::set_close_on_exec();
     sys::block_termination().map_err(context("block signals"))?;
     priorities::raise_oom_score();
+    end_with_parent().map_err(context("watch the worker's process"))?;
 
     // Start a new session to detach from the terminal of `lote up`. Ignore the error if the keeper
     // already leads a session.
     let _ = rustix::process::setsid();
     rustix::process::set_child_subreaper(Some(rustix::process::getpid()))
         .map_err(|e| context("become subreaper")(e.into()))
+}
+
+/// Has the kernel send SIGTERM when the parent dies, if the worker asks for that.
+fn end_with_parent() -> io::Result<()> {
+    let Ok(parent) = std::env::var(ENDS_WITH_VARIABLE) else { return Ok(()) };
+    rustix::process::set_parent_process_death_signal(Some(Signal::TERM))?;
+
+    // No signal comes for a parent that has died already.
+    if Pid::as_raw(rustix::process::getppid()).to_string() != parent {
+        return Err(io::Error::other("it has ended"));
+    }
+    Ok(())
 }
 
 /// Kills the processes that an earlier keeper has left, and reads its exits.

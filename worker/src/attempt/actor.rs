@@ -10,6 +10,7 @@ mod checks_before_start;
 mod ending;
 mod history;
 mod launching;
+mod log_ends;
 mod preparing;
 mod reserve_resources;
 mod slurm;
@@ -32,6 +33,7 @@ use crate::disk::layout::{TaskLayout, safe_relative_path};
 use crate::machine::ResourceReservation;
 use crate::machine::clock::HostTime;
 use crate::node_files::usage_recorder::RecordingGuard;
+use crate::temporary::CountedProcess;
 use crate::users::permissions::TreeOwnership;
 use crate::users::{TaskUser, TaskUsers, pool_group_id};
 use actix::dev::ToEnvelope;
@@ -186,6 +188,8 @@ pub struct AttemptActor {
     has_launched: bool,
     /// Set while the attempt's usage is sampled.
     recording: Option<RecordingGuard>,
+    /// Set while the process runs on a temporary worker.
+    counted_process: Option<CountedProcess>,
     is_done: bool,
 }
 
@@ -304,6 +308,7 @@ impl AttemptActor {
             idling: None,
             has_launched: false,
             recording: None,
+            counted_process: None,
             is_done: false,
         })
     }

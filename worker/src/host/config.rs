@@ -7,7 +7,7 @@ use crate::transfer::Retries;
 use crate::transfer::http::HttpLimits;
 use crate::users::TaskUsers;
 use crate::{Error, WorkerConfig};
-use lote_keeper::client;
+use lote_keeper::{client, core_pinning};
 use lote_shared::open_files;
 use lote_types::model::{HostCapacity, PortRange};
 use std::time::Duration;
@@ -50,6 +50,8 @@ impl WorkerConfig {
             chunk_folder: None,
             kept_logs: None,
             hooks: Default::default(),
+            temporary: None,
+            gateway: None,
         }
     }
 
@@ -59,16 +61,28 @@ impl WorkerConfig {
     }
 
     pub(super) fn keeper_config(&self) -> client::KeeperConfig {
+        let mut environment = Vec::new();
+        if let Some(limit) = open_files::original_limit() {
+            environment.push((open_files::ORIGINAL_LIMIT_VARIABLE, limit));
+        }
+        // No later worker adopts the tasks of a temporary one that is killed.
+        if self.temporary.is_some() {
+            environment.push((lote_keeper::ENDS_WITH_VARIABLE, std::process::id().to_string()));
+        }
+
         client::KeeperConfig {
             directory: self.data_dir.join("keeper"),
             command: self.keeper_command.clone(),
-            environment: Vec::from_iter(
-                open_files::original_limit()
-                    .map(|limit| (open_files::ORIGINAL_LIMIT_VARIABLE, limit)),
-            ),
+            environment,
             wants_scope: self.task_users.is_some_and(|users| users != TaskUsers::Worker),
             longest_grace: self.longest_grace(),
         }
+    }
+
+    /// Whether tasks are held to their cores. A temporary worker that offers only a part of the
+    /// cores may have neighbours, as in pods, and all of them would choose the same cores.
+    pub(super) fn pins_cores(&self) -> bool {
+        self.temporary.is_none() || self.capacity.cores as usize >= core_pinning::allowed().len()
     }
 
     pub(crate) fn check(&self) -> Result<(), Error> {

@@ -94,7 +94,10 @@ impl Supervisor {
         self.start_reporters(&context);
         self.start_session(context, session_sender, lease);
 
-        host.run(&mut self.control, old_keeper).await
+        match self.config.temporary.clone() {
+            Some(handle) => host.run_temporary(handle, &mut self.control).await,
+            None => host.run(&mut self.control, old_keeper).await,
+        }
     }
 
     /// Waits for `back_off`, and then connects to the keeper, which is started if none runs.
@@ -181,6 +184,8 @@ impl Supervisor {
                 config.shares.clone(),
             ),
             folders: Arc::clone(&self.folders),
+            temporary: config.temporary.clone(),
+            pins_cores: config.pins_cores(),
         }
     }
 

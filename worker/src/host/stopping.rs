@@ -63,7 +63,7 @@ impl HostLoop {
         GenerationEnd::Failed("the connection to the keeper was lost".to_owned())
     }
 
-    fn notify_nodes(&self, message: impl Fn() -> ToNode) {
+    pub(super) fn notify_nodes(&self, message: impl Fn() -> ToNode) {
         for node in self.nodes.values() {
             signal(&node.actor, message());
         }
@@ -137,6 +137,6 @@ pub(super) async fn stop_keeper(
     }
 }
 
-fn milliseconds(duration: Duration) -> u64 {
+pub(super) fn milliseconds(duration: Duration) -> u64 {
     u64::try_from(duration.as_millis()).unwrap_or(u64::MAX)
 }

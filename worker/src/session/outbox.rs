@@ -156,6 +156,13 @@ impl HostOutbox {
         held_back.into_iter().for_each(|report| self.push(report));
     }
 
+    /// Whether the leader has durably recorded every message of this session.
+    pub(crate) fn is_all_acknowledged(&self) -> bool {
+        let state = self.state.lock();
+        let outbox = &state.session.outbox;
+        state.overflow.is_empty() && outbox.get(outbox.acknowledged() + 1).is_none()
+    }
+
     /// Waits until something was pushed.
     pub async fn pushed(&self) {
         self.wake.notified().await;

@@ -36,9 +36,13 @@ impl AttemptActor {
         let epilog = self.epilog();
         self.live_output.take().into_iter().for_each(|handle| _ = ctx.cancel_future(handle));
         self.recording = None;
+        self.counted_process = None;
+
         let noting = self.note_end(&outcome);
         let saving = self.save_result(&outcome);
-        if closing.is_none() && noting.is_none() && saving.is_none() && epilog.is_none() {
+        let storing_logs = self.store_log_ends(&outcome);
+        let has_uploads = saving.is_some() || storing_logs.is_some();
+        if closing.is_none() && noting.is_none() && !has_uploads && epilog.is_none() {
             return self.report_done(outcome, survivors, None, ctx);
         }
 
@@ -47,7 +51,9 @@ impl AttemptActor {
             let result = OptionFuture::from(closing).await;
             // Note the end before the result is saved, which removes a snapshot's output files.
             OptionFuture::from(noting).await;
-            let outcome = match (outcome, OptionFuture::from(saving).await.flatten()) {
+            let (failure, _) =
+                futures::join!(OptionFuture::from(saving), OptionFuture::from(storing_logs));
+            let outcome = match (outcome, failure.flatten()) {
                 (AttemptOutcome::Exited { exit_code, .. }, Some(failure)) => {
                     AttemptOutcome::Exited { exit_code, upload: Some(Box::new(failure)) }
                 }

@@ -5,6 +5,7 @@ use super::{AttemptActor, AttemptSubject};
 use crate::attempt::assigned_attempt::AssignedAttempt;
 use crate::node_files::task_history::TaskHistory;
 use crate::node_files::usage_recorder::RecordedAttempt;
+use crate::temporary::TemporaryHandle;
 use crate::users::{TaskUser, output_files};
 use actix::{AsyncContext, Context};
 use lote_types::model::{Attempt, AttemptOutcome, OutputTo};
@@ -29,7 +30,7 @@ impl AttemptActor {
 
     /// The attempt's number, if it runs the task's own command. A coordination command has the
     /// number of its subtask instead.
-    fn history_number(&self) -> Option<Attempt> {
+    pub(super) fn history_number(&self) -> Option<Attempt> {
         let work = self.task_attempt()?;
         let is_own_command = !matches!(work.launch.part, AttemptRole::Coordination { .. });
         is_own_command.then_some(work.launch.attempt.attempt)
@@ -61,6 +62,8 @@ impl AttemptActor {
     /// Called when the attempt's process has been started or adopted.
     pub(super) fn record_usage(&mut self, ctx: &mut Context<Self>) {
         self.has_launched = true;
+        self.counted_process = self.host.temporary.as_ref().map(TemporaryHandle::count_process);
+
         ctx.run_later(SAMPLING_DELAY, |actor, _| {
             let subject = actor.recorded_attempt().filter(|_| !actor.is_done);
             actor.recording = subject.map(|subject| actor.host.usage_recorder.record(subject));

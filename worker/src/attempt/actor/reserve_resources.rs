@@ -16,13 +16,15 @@ use std::sync::Arc;
 impl AttemptActor {
     /// Holds the process to the attempt's cores, memory and GPUs.
     pub(super) fn set_limits(&self, spec: &mut ProcessSpec) {
-        // An older keeper would not add cores as they become free.
-        spec.shares_cores = self.shares_cores() && self.host.keeper_features.has_confinement();
-        spec.cores = if spec.shares_cores {
-            self.host.machine.shared_cores().borrow().clone()
-        } else {
-            self.cores()
-        };
+        if self.host.pins_cores {
+            // An older keeper would not add cores as they become free.
+            spec.shares_cores = self.shares_cores() && self.host.keeper_features.has_confinement();
+            spec.cores = if spec.shares_cores {
+                self.host.machine.shared_cores().borrow().clone()
+            } else {
+                self.cores()
+            };
+        }
 
         // A container's runtime limits its memory.
         if self.memory_mib() > 0 && !self.is_in_container() {
