@@ -2,7 +2,7 @@
 //!
 //! ```text
 //! workstation                               login node               compute node
-//! Allocations ── SlurmRequest, over ssh ──> serve ── sbatch ───────> job_script.sh
+//! Allocations -- SlurmRequest, over ssh --> serve -- sbatch -------> job_script.sh
 //!   Scaler decides                                   squeue, scancel   lote worker --temporary
 //! ```
 //!
@@ -21,6 +21,7 @@ pub use allocations::Allocations;
 pub use requests::{SlurmReply, SlurmRequest, serve};
 
 use anyhow::ensure;
+use lote_types::model::Timestamp;
 use lote_types::parse::duration::Seconds;
 use serde::{Deserialize, Serialize};
 
@@ -58,14 +59,16 @@ pub struct SlurmArgs {
 pub struct SlurmSettings {
     pub sbatch_options: Vec<String>,
     max_workers: u32,
-    /// How long after each `lote remote add` allocations are requested.
+    /// The time of the last `lote remote add`.
+    added: Timestamp,
+    /// How long after that allocations are requested.
     period_seconds: u64,
     idle_seconds: u64,
 }
 
 impl SlurmArgs {
     /// Checks the options. Returns `None` without `--slurm`.
-    pub fn settings(&self) -> anyhow::Result<Option<SlurmSettings>> {
+    pub fn settings(&self, now: Timestamp) -> anyhow::Result<Option<SlurmSettings>> {
         if !self.slurm {
             return Ok(None);
         }
@@ -77,6 +80,7 @@ impl SlurmArgs {
         Ok(Some(SlurmSettings {
             sbatch_options: self.sbatch_options.clone(),
             max_workers: self.max_workers.unwrap_or(DEFAULT_MAX_WORKERS),
+            added: now,
             period_seconds,
             idle_seconds: self.idle_seconds.unwrap_or(DEFAULT_IDLE_SECONDS),
         }))
@@ -84,6 +88,15 @@ impl SlurmArgs {
 }
 
 impl SlurmSettings {
+    /// Starts the period of `--for` again. Only a command of the user may do that.
+    pub fn renew(&mut self, now: Timestamp) {
+        self.added = now;
+    }
+
+    fn requests_until(&self) -> Timestamp {
+        self.added.plus_ms(self.period_seconds.saturating_mul(1_000))
+    }
+
     /// States the most that the remote can spend: all its allocations run throughout the period,
     /// and the last ones start at its end.
     fn spending_limit(&self) -> String {
@@ -121,7 +134,7 @@ mod tests {
 
     fn settings(line: &str) -> anyhow::Result<Option<SlurmSettings>> {
         let words = std::iter::once("add").chain(line.split_whitespace());
-        CommandLine::try_parse_from(words)?.arguments.settings()
+        CommandLine::try_parse_from(words)?.arguments.settings(Timestamp(0))
     }
 
     #[test]

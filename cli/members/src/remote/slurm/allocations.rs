@@ -9,7 +9,7 @@ use crate::remote::gateway_client::GatewayClient;
 use anyhow::{Context, anyhow, bail};
 use lote_api::remotes::{RemoteReport, ReportAnswer, SlurmReport};
 use lote_shared::clock;
-use lote_types::model::{RemoteName, Timestamp};
+use lote_types::model::RemoteName;
 use std::time::Duration;
 
 /// How long cancelled allocations may take to end. Most sites kill a job after 30 s.
@@ -22,7 +22,6 @@ pub struct Allocations {
     settings: SlurmSettings,
     job_name: String,
     request: AllocationRequest,
-    requests_until: Timestamp,
     scaler: Scaler,
     /// The time limit of the options, or else the one that Slurm gave the latest allocation.
     time_limit_seconds: Option<u64>,
@@ -46,7 +45,6 @@ impl Allocations {
             job_name: format!("lote-{remote}-{cluster_id}"),
             time_limit_seconds: sbatch_options::time_limit_seconds(&sbatch_options),
             request: AllocationRequest { sbatch_options, worker_options },
-            requests_until: clock::wall().plus_ms(settings.period_seconds.saturating_mul(1_000)),
             scaler: Scaler::new(settings.max_workers, clock::monotonic()),
             slurm_error: None,
             settings,
@@ -55,7 +53,7 @@ impl Allocations {
 
     /// Checks that Slurm answers and accepts the options. Returns a sentence for the user on the
     /// most that the remote can spend.
-    pub async fn check(&mut self, gateway: &GatewayClient) -> anyhow::Result<String> {
+    pub async fn check(&self, gateway: &GatewayClient) -> anyhow::Result<String> {
         let live = self.list(gateway, Vec::new()).await.context("Slurm cannot be used")?;
 
         // A site may refuse further jobs just because these exist, and their workers need this
@@ -74,7 +72,7 @@ impl Allocations {
     /// Makes the call to Slurm that is due, if any. It is safe to drop the future.
     pub async fn step(&mut self, gateway: &GatewayClient, answer: &ReportAnswer) {
         // The wall clock also counts the time in which a laptop sleeps.
-        if clock::wall() >= self.requests_until {
+        if clock::wall() >= self.settings.requests_until() {
             self.scaler.on_expired();
         }
         self.scaler.on_answer(clock::monotonic(), answer);
@@ -134,7 +132,7 @@ impl Allocations {
             allocations: self.scaler.allocations(),
             time_limit_seconds: self.time_limit_seconds,
             max_workers: self.settings.max_workers,
-            requests_until: Some(self.requests_until.to_string()),
+            requests_until: Some(self.settings.requests_until().to_string()),
         });
         report.ended_allocations = self.scaler.ended_allocations();
         report.failures = self.scaler.failures().to_vec();
@@ -144,7 +142,7 @@ impl Allocations {
 
     /// Cancels all allocations, and waits until they have ended. Their workers use that time to
     /// send their results, so the connection must stay open.
-    pub async fn cancel_all(&mut self, gateway: &GatewayClient) -> anyhow::Result<()> {
+    pub async fn cancel_all(&self, gateway: &GatewayClient) -> anyhow::Result<()> {
         let advice = || {
             format!(
                 "the allocations may still run; end them with `scancel --name {}` on the cluster",
