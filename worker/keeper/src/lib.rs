@@ -50,7 +50,7 @@ pub mod remove_tree;
 mod requests;
 pub mod sample_usage;
 mod shutdown;
-mod sockets;
+pub mod sockets;
 pub mod spawn;
 mod spawner_threads;
 mod startup;

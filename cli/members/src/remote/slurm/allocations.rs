@@ -33,11 +33,11 @@ impl Allocations {
     /// `worker_options` are added to the command line of each worker.
     pub fn new(
         settings: SlurmSettings,
+        added: Timestamp,
         cluster_id: &str,
         remote: &RemoteName,
         mut worker_options: Vec<String>,
     ) -> Allocations {
-        worker_options.push(format!("--name={}", remote.as_str().replace('@', "-")));
         worker_options.push(format!("--idle-seconds={}", settings.idle_seconds));
         let sbatch_options = settings.sbatch_options.clone();
 

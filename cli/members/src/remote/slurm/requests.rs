@@ -3,20 +3,15 @@
 use super::commands;
 use super::listing::{self, ListedJob};
 use crate::remote::folder::RemoteFolder;
+use crate::remote::last_lines::{last_lines, last_lines_of_log};
 use anyhow::{Context, ensure};
-use lote_types::format::printable;
 use serde::{Deserialize, Serialize};
-use std::fs::{self, File};
-use std::io::{self, ErrorKind, Read, Seek, SeekFrom};
+use std::fs;
+use std::io;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, UNIX_EPOCH};
 
 const JOB_SCRIPT: &str = include_str!("job_script.sh");
-
-/// How much of a log or of an error is reported.
-const LAST_LINES_MAX: usize = 10;
-const LINE_CHARACTERS_MAX: usize = 500;
-const LOG_TAIL_BYTES: u64 = 8 * 1024;
 
 /// The log of an allocation is deleted this long after its last line.
 const LOG_LIFETIME: Duration = Duration::from_secs(30 * 24 * 60 * 60);
@@ -173,32 +168,6 @@ fn submitted_id(output: &str) -> Option<&str> {
     first_fields.rev().find(|field| listing::is_job_id(field))
 }
 
-fn last_lines(text: &str) -> Vec<String> {
-    let lines = text.lines().rev().filter(|line| !line.trim().is_empty()).take(LAST_LINES_MAX);
-    let mut lines: Vec<String> = lines.map(|line| printable(line, LINE_CHARACTERS_MAX)).collect();
-    lines.reverse();
-    lines
-}
-
-/// An allocation that never started has no log, and so no lines.
-fn last_lines_of_log(path: &Path) -> Vec<String> {
-    match read_tail(path) {
-        Ok(bytes) => last_lines(&String::from_utf8_lossy(&bytes)),
-        Err(error) if error.kind() == ErrorKind::NotFound => Vec::new(),
-        Err(error) => vec![format!("its log {} cannot be read: {error}", path.display())],
-    }
-}
-
-fn read_tail(path: &Path) -> io::Result<Vec<u8>> {
-    let mut file = File::open(path)?;
-    let start = file.metadata()?.len().saturating_sub(LOG_TAIL_BYTES);
-    file.seek(SeekFrom::Start(start))?;
-
-    let mut bytes = Vec::new();
-    file.take(LOG_TAIL_BYTES).read_to_end(&mut bytes)?;
-    Ok(bytes)
-}
-
 fn remove_old_logs(folder: &Path) -> io::Result<()> {
     let now = UNIX_EPOCH + Duration::from_millis(lote_shared::clock::files_ms());
     for entry in fs::read_dir(folder)? {
@@ -272,17 +241,5 @@ mod tests {
         assert_eq!(submitted_id("123\n"), Some("123"));
         assert_eq!(submitted_id("Your account has\n40 hours left\n123;uni\n"), Some("123"));
         assert_eq!(submitted_id("Submitted batch job\n"), None);
-    }
-
-    #[test]
-    fn only_the_end_of_a_log_is_reported() {
-        let folder = tempfile::tempdir().unwrap();
-        let log = folder.path().join("7.log");
-        assert!(last_lines_of_log(&log).is_empty());
-
-        fs::write(&log, "early\n".repeat(10_000) + "\x07last\n\n").unwrap();
-        let lines = last_lines_of_log(&log);
-        assert_eq!(lines.len(), LAST_LINES_MAX);
-        assert_eq!(lines.last().unwrap(), "last");
     }
 }

@@ -1,0 +1,76 @@
+//! `lote remote remove`: stops a remote's workers, deletes its files, and forgets it.
+
+use super::control::{self, Order, Outcome};
+use super::local_folder::LocalFolder;
+use anyhow::{anyhow, ensure};
+use lote_api::remotes;
+use lote_client::async_runtime::block_on_current_thread;
+use lote_client::common_options::{ClientOptions, client};
+use lote_terminal::output::print_result;
+use lote_types::model::RemoteName;
+use serde_json::json;
+
+#[derive(Debug, clap::Args)]
+pub struct RemoveArguments {
+    /// The name of the remote
+    name: RemoteName,
+    /// Forget a remote that is not connected without logging in; its files then stay there
+    #[arg(long)]
+    force: bool,
+    #[command(flatten)]
+    common: ClientOptions,
+}
+
+pub fn main(arguments: &RemoveArguments) -> anyhow::Result<()> {
+    let name = &arguments.name;
+    super::check_queue(&arguments.common)?;
+
+    let folder = LocalFolder::new(&arguments.common.data_dir, name.clone())?;
+    let saved = folder.read_saved()?.map(|saved| saved.options);
+    let is_listed = || -> anyhow::Result<bool> {
+        let list = super::fetch_list(&client(&arguments.common)?)?;
+        Ok(list.remotes.iter().any(|remote| remote.name == name.as_str()))
+    };
+    ensure!(
+        saved.is_some() || is_listed()?,
+        "there is no remote {name}; `lote remote list` shows the remotes"
+    );
+
+    // Without saved options, the host is unknown.
+    let is_cleaned_up = saved.is_some() && clean_up(&folder, arguments.force)?;
+
+    if is_listed()? {
+        let client = client(&arguments.common)?;
+        block_on_current_thread(client.delete(&remotes::remote_path(name.as_str())))??;
+    }
+    folder.delete()?;
+
+    if !is_cleaned_up {
+        let cache = saved.as_ref().map_or("its cache folder", |options| options.cache_folder());
+        eprintln!(
+            "lote: warning: Lote's files stay on the remote, in the subfolder of {cache} whose \
+             name ends in -{name}. Its workers can no longer connect, and exit by themselves"
+        );
+    }
+
+    let json = json!({ "name": name, "filesDeleted": is_cleaned_up });
+    print_result(arguments.common.output, &json, &format!("Remote {name} is removed."))
+}
+
+/// Stops the workers and deletes the files on the remote. Returns whether that was done.
+fn clean_up(folder: &LocalFolder, is_forced: bool) -> anyhow::Result<bool> {
+    if !is_forced {
+        let name = folder.name();
+        return control::send(folder, &Order::Remove).map(|()| true).map_err(|error| {
+            anyhow!("{error:#}\n`lote remote remove --force {name}` forgets the remote anyway")
+        });
+    }
+
+    match control::send_to_running(folder, &Order::Remove) {
+        Ok(outcome) => Ok(outcome == Some(Outcome::Done)),
+        Err(error) => {
+            eprintln!("lote: warning: {error:#}");
+            Ok(false)
+        }
+    }
+}

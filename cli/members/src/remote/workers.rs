@@ -1,0 +1,80 @@
+//! The two ways in which a remote gets its workers, behind one interface.
+
+use super::control::Requester;
+use super::gateway_client::GatewayClient;
+use super::host_worker::HostWorker;
+use super::options::SavedRemote;
+use super::reporter::Reporter;
+use super::slurm::Allocations;
+use lote_api::remotes::{RemoteReport, ReportAnswer};
+use lote_types::model::RemoteName;
+
+/// Lives across reconnections, and is replaced by each `lote remote add`.
+pub enum Workers {
+    Host(Box<HostWorker>),
+    Slurm(Box<Allocations>),
+}
+
+impl Workers {
+    pub fn new(name: &RemoteName, remote: &SavedRemote, cluster_id: &str) -> Workers {
+        let options = remote.options.worker_options(name);
+        match remote.options.slurm.clone() {
+            None => Workers::Host(Box::new(HostWorker::new(name.clone(), options))),
+            Some(settings) => {
+                let allocations =
+                    Allocations::new(settings, remote.added, cluster_id, name, options);
+                Workers::Slurm(Box::new(allocations))
+            }
+        }
+    }
+
+    /// Finds out whether the remote can work, while its user is still there to read the reason.
+    pub async fn check(
+        &mut self,
+        gateway: &GatewayClient,
+        reporter: &Reporter,
+        user: &Requester,
+    ) -> anyhow::Result<()> {
+        match self {
+            Workers::Host(worker) => worker.start_and_wait(gateway, reporter).await?,
+            Workers::Slurm(allocations) => user.tell(allocations.check(gateway).await?),
+        }
+        Ok(())
+    }
+
+    pub fn on_connected(&mut self) {
+        if let Workers::Slurm(allocations) = self {
+            allocations.on_connected();
+        }
+    }
+
+    /// Starts and stops workers as the answer requires. May be cancelled at any point.
+    pub async fn step(&mut self, gateway: &GatewayClient, answer: &ReportAnswer) {
+        match self {
+            Workers::Host(worker) => worker.step(gateway, answer).await,
+            Workers::Slurm(allocations) => allocations.step(gateway, answer).await,
+        }
+    }
+
+    /// Replaces what the report says about workers, and its warnings.
+    pub fn describe(&self, report: &mut RemoteReport) {
+        report.warnings.clear();
+        match self {
+            Workers::Host(worker) => worker.describe(report),
+            Workers::Slurm(allocations) => allocations.describe(report),
+        }
+    }
+
+    /// Returns once all workers have stored their results and exited.
+    pub async fn stop(&mut self, gateway: &GatewayClient, user: &Requester) -> anyhow::Result<()> {
+        match self {
+            Workers::Host(_) => {
+                for line in HostWorker::stop(gateway).await? {
+                    user.tell(line);
+                }
+                Ok(())
+            }
+            Workers::Slurm(allocations) => allocations.cancel_all(gateway).await,
+        }
+    }
+}
