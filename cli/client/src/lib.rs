@@ -452,6 +452,17 @@ impl Client {
             .map(drop)
     }
 
+    /// Makes an idempotent `PUT` to one of Lote's own routes, and returns its typed answer.
+    pub async fn put_and_fetch<T: DeserializeOwned>(
+        &self,
+        path: &str,
+        body: &Value,
+    ) -> anyhow::Result<T> {
+        let body = serde_json::to_vec(body)?;
+        let answer = self.batch_request(Method::PUT, path, Some(body), ResendPolicy::Safe).await?;
+        serde_json::from_slice(&answer).with_context(|| format!("reading the answer of {path}"))
+    }
+
     pub async fn delete(&self, path: &str) -> anyhow::Result<Vec<u8>> {
         self.batch_request(Method::DELETE, path, None, ResendPolicy::Never).await
     }

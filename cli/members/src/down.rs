@@ -1,8 +1,8 @@
-//! `lote down`: stops a `lote up` that runs on this machine.
+//! `lote down`: stops a `lote up` that runs on this machine, and its remotes.
 
 use crate::locked_data_dir::LockedDataDir;
 use crate::up_process::UpProcess;
-use crate::{detach, other_instances, up};
+use crate::{detach, other_instances, remote, up};
 use anyhow::{Context, ensure};
 use lote_api::job_filter::{QueueFilter, TaskDetail};
 use lote_client::Client;
@@ -33,6 +33,7 @@ pub fn main(arguments: DownArguments) -> anyhow::Result<ExitCode> {
     let Some(process) = UpProcess::find(&data_dir) else {
         if data_dir.join(ACCOUNT_FILE).exists() {
             check_nothing_runs(&data_dir)?;
+            remote::stop_all(&data_dir);
         }
         println!("lote is not running on {}", data_dir.display());
         return Ok(ExitCode::SUCCESS);
@@ -49,6 +50,9 @@ pub fn main(arguments: DownArguments) -> anyhow::Result<ExitCode> {
                  ends them, and they start again with the next `lote up`"
             );
         }
+
+        // Remotes come first, because their workers store results with the coordinator.
+        remote::stop_all(&data_dir);
 
         process.terminate()?;
         let exit = async {

@@ -16,6 +16,7 @@
 //!            lote.pid        the id of that process, for systemd
 //!            lote.log        the log of `lote up --detach`;
 //!                            `lote.log.1` is that of the start before
+//!            remotes/NAME/   the options of a remote, and the log of its connection
 //!            coordinator/    identity, raft, state, chunks
 //!            workers/N/      identity, keeper, nodes
 //! ```

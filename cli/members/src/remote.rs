@@ -85,7 +85,7 @@ fn list(common: &ClientOptions) -> anyhow::Result<()> {
 
     let mut lines = Vec::new();
     for remote in &list.remotes {
-        lines.push(format!("{}: {}", remote.name, one_line(&remote.summary)));
+        lines.push(one_line(&remote.line()));
         lines.extend(remote.details.iter().map(|detail| format!("  {}", one_line(detail))));
     }
     if lines.is_empty() {
@@ -114,19 +114,18 @@ fn check_queue(common: &ClientOptions) -> anyhow::Result<()> {
 }
 
 /// Reconnects the saved remotes of a queue that has just started, as far as ssh needs no input.
-pub(crate) fn resume_all(data_dir: &Path) -> anyhow::Result<()> {
-    for folder in LocalFolder::all(data_dir)? {
+pub(crate) fn resume_all(data_dir: &Path) {
+    for folder in list_folders(data_dir) {
         if let Err(error) = control::resume(&folder) {
             eprintln!("lote: warning: remote {} was not reconnected: {error:#}", folder.name());
         }
     }
-    Ok(())
 }
 
 /// Stops the workers and the connections of a queue's remotes. A remote that cannot be stopped
 /// causes a warning, and does not keep the queue from stopping.
-pub(crate) fn stop_all(data_dir: &Path) -> anyhow::Result<()> {
-    for folder in LocalFolder::all(data_dir)? {
+pub(crate) fn stop_all(data_dir: &Path) {
+    for folder in list_folders(data_dir) {
         let reason = match control::send_to_running(&folder, &Order::Stop) {
             Ok(None | Some(Outcome::Done)) => continue,
             Ok(Some(Outcome::NotConnected)) => "it is not connected".to_owned(),
@@ -138,5 +137,11 @@ pub(crate) fn stop_all(data_dir: &Path) -> anyhow::Result<()> {
             folder.name()
         );
     }
-    Ok(())
+}
+
+fn list_folders(data_dir: &Path) -> Vec<LocalFolder> {
+    LocalFolder::all(data_dir).unwrap_or_else(|error| {
+        eprintln!("lote: warning: the queue's remotes cannot be listed: {error:#}");
+        Vec::new()
+    })
 }

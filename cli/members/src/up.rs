@@ -10,7 +10,7 @@ use crate::remembered_options::RememberedOptions;
 use crate::up_process::UpProcess;
 use crate::up_settings::{UpArguments, UpSettings};
 use crate::write_env_file::write_when_ready;
-use crate::{detach, discovery_switch, https};
+use crate::{detach, discovery_switch, https, remote};
 use anyhow::{Context, ensure};
 use lote_client::data_dir::{self, CA_FILE, DEFAULT_DATA_DIR, EmbeddedAccount};
 use lote_client::env_file::ClientEndpoints;
@@ -85,6 +85,7 @@ pub fn main(arguments: UpArguments) -> anyhow::Result<ExitCode> {
         // `lote.env` to find the cause.
         let _ = tokio::time::timeout(CONNECT_TIMEOUT, cluster.wait_for_workers()).await;
         cluster.announce().await?;
+        remote::resume_all(cluster.folder.path());
 
         let allows_join = settings.join.is_some();
         if let Some(warning) =

@@ -27,7 +27,7 @@ const COMMAND_GROUPS: [(&str, &[&str]); 7] = [
             "forward", "schedule", "storage", "slurm",
         ],
     ),
-    ("Start on this machine", &["up", "down", "demo"]),
+    ("Start on this machine", &["up", "down", "remote", "demo"]),
     ("Look", &["status", "doctor", "usage", "events", "inspect", "console"]),
     ("Sign in", &["login", "logout", "whoami"]),
     ("Share the machines", &["pool", "fairshare", "limit", "person", "app"]),

@@ -17,7 +17,7 @@ use lote_commands::admin::{
 use lote_commands::{app, console, login, pool, schedule, storage};
 use lote_jobs::shell::forward;
 use lote_members::{
-    backup, coordinator, demo, disk, down, init, member_settings, recover, service, sim,
+    backup, coordinator, demo, disk, down, init, member_settings, recover, remote, service, sim,
     temp_data_dir, up, up_settings, worker,
 };
 use lote_shared::manual::Manual;
@@ -58,6 +58,9 @@ enum LoteCommand {
     Up(up_settings::UpArguments),
     /// Stop `lote up`, unless tasks are running. Its jobs are kept.
     Down(down::DownArguments),
+    /// Run jobs of your queue on other hosts and on Slurm clusters that you reach with ssh.
+    #[command(subcommand)]
+    Remote(remote::RemoteCommand),
     /// Run a whole workflow on a temporary cluster, kill its leader, and check the results.
     Demo(demo::DemoArguments),
     /// Set this machine up as part of a lab under systemd, or start your personal queue at boot.
@@ -215,6 +218,10 @@ enum LoteCommand {
 impl LoteCommand {
     /// Whether the command needs an orderly shutdown.
     fn is_server(&self) -> bool {
+        if let LoteCommand::Remote(remote) = self {
+            return remote.is_server();
+        }
+
         matches!(
             self,
             LoteCommand::Up(_)
@@ -337,6 +344,7 @@ fn run_command(command: LoteCommand, slurm: ExternalSubcommands) -> anyhow::Resu
     match command {
         LoteCommand::Up(up) => up::main(up),
         LoteCommand::Down(down) => down::main(down),
+        LoteCommand::Remote(remote) => remote::main(remote),
         LoteCommand::Demo(demo) => demo::main(demo),
         LoteCommand::Service(service) => service::main(service),
         LoteCommand::Init(init) => init::main(init),

@@ -46,8 +46,11 @@ pub fn main(arguments: &AddArguments) -> anyhow::Result<()> {
     super::check_queue(&arguments.common)?;
 
     let folder = LocalFolder::new(&arguments.common.data_dir, name.clone())?;
-    let saved = folder.read_saved()?.map(|saved| saved.options);
-    let options = choose_options(&name, typed, saved.as_ref())?;
+    let saved = folder.read_options()?;
+    let mut options = choose_options(&name, typed, saved.as_ref())?;
+    if let Some(slurm) = &mut options.slurm {
+        slurm.renew(clock::wall());
+    }
     control::send(&folder, &Order::Add(Box::new(options)))?;
 
     let mut text = format!(

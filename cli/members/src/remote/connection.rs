@@ -8,7 +8,8 @@ use super::control::{self, Order, Outcome, Requester};
 use super::gateway_client::GatewayClient;
 use super::host_worker::HostWorker;
 use super::local_folder::LocalFolder;
-use super::options::{RemoteOptions, SavedRemote};
+use super::options::RemoteOptions;
+use super::protocol::FolderState;
 use super::reporter::Reporter;
 use super::session::{LoginRefused, Session};
 use super::workers::Workers;
@@ -16,7 +17,6 @@ use crate::stop_signals::StopSignals;
 use anyhow::{Context, anyhow, bail};
 use lote_api::remotes::{ConnectionState, OpenRequest};
 use lote_client::async_runtime::block_on_current_thread;
-use lote_shared::clock;
 use lote_types::model::RemoteName;
 use std::convert::Infallible;
 use std::fs::File;
@@ -36,7 +36,8 @@ const FIRST_LOGIN_PAUSE: Duration = Duration::from_secs(1);
 const LOGIN_PAUSE_MAX: Duration = Duration::from_secs(60);
 /// How long a login without the user may take, including a copy of the program over a slow link.
 const LOGIN_TIMEOUT: Duration = Duration::from_secs(10 * 60);
-const RESCUED_RESULTS_INTERVAL: Duration = Duration::from_secs(5);
+/// How often the remote's folder is checked for rescued results and failed writes.
+const INSPECTION_INTERVAL: Duration = Duration::from_secs(5);
 
 #[derive(Debug, clap::Args)]
 pub struct ConnectionArguments {
@@ -46,7 +47,7 @@ pub struct ConnectionArguments {
 
 struct Connection {
     folder: LocalFolder,
-    remote: SavedRemote,
+    options: RemoteOptions,
     reporter: Reporter,
     /// Empty until the first login.
     cluster_id: String,
@@ -69,15 +70,15 @@ async fn run(folder: LocalFolder, order: Order, requester: &Requester) -> anyhow
     let mut signals = StopSignals::listen()?;
     let _lock = wait_for_lock(&folder).await?;
 
-    let saved = folder.read_saved()?;
-    let remote = match &order {
-        Order::Add(options) => SavedRemote { options: *options.clone(), added: clock::wall() },
+    let saved = folder.read_options()?;
+    let options = match &order {
+        Order::Add(options) => RemoteOptions::clone(options),
         _ => saved.context("the remote has no saved options")?,
     };
-    let reporter = Reporter::new(folder.clone(), &remote.options.destination);
+    let reporter = Reporter::new(folder.clone(), &options.destination);
     let mut connection = Connection {
         folder,
-        remote,
+        options,
         reporter: reporter.clone(),
         cluster_id: String::new(),
         session: None,
@@ -178,7 +179,7 @@ impl Connection {
     /// Whether the current login serves for the order. Only a new one can start another program.
     async fn can_carry_out(&self, order: &Order) -> bool {
         if let Order::Add(options) = order
-            && options.program != self.remote.options.program
+            && options.program != self.options.program
         {
             return false;
         }
@@ -210,7 +211,7 @@ impl Connection {
             Order::Remove => {
                 workers.stop(&gateway, requester).await?;
                 if let Some(rescued) = gateway.remove_folder().await? {
-                    let host = &self.remote.options.destination;
+                    let host = &self.options.destination;
                     requester.tell(format!("Rescued results stay in {rescued} on {host}."));
                 }
                 return Ok(ControlFlow::Break(()));
@@ -226,24 +227,24 @@ impl Connection {
         gateway: &GatewayClient,
         requester: &Requester,
     ) -> anyhow::Result<()> {
-        let remote = SavedRemote { options, added: clock::wall() };
-        let mut workers = Workers::new(self.folder.name(), &remote, &self.cluster_id);
+        let mut workers = Workers::new(self.folder.name(), &options, &self.cluster_id);
         workers.check(gateway, &self.reporter, requester).await?;
 
-        if let Some(earlier) = self.folder.read_saved()? {
-            if earlier.options.sbatch_options() != remote.options.sbatch_options() {
+        if let Some(earlier) = self.folder.read_options()? {
+            let has_other_size = earlier.sbatch_options() != options.sbatch_options();
+            if has_other_size {
                 self.reporter.open_remote(OpenRequest { forgets_size: true }).await?;
             }
-            if earlier.options != remote.options {
+            if has_other_size || earlier.cache_size_mib != options.cache_size_mib {
                 requester.tell("Workers that are already running keep their earlier options.");
             }
         }
-        self.folder.save(&remote)?;
+        self.folder.write_options(&options)?;
 
         workers.on_connected();
         self.reporter.update(|report| workers.describe(report));
         self.workers = Some(workers);
-        self.remote = remote;
+        self.options = options;
 
         // The user's next command must find the new state in the queue.
         self.reporter.next_answer().await;
@@ -252,7 +253,7 @@ impl Connection {
 
     /// Whether the first `lote remote add` has not succeeded yet.
     fn is_unsaved(&self) -> bool {
-        matches!(self.folder.read_saved(), Ok(None))
+        matches!(self.folder.read_options(), Ok(None))
     }
 
     /// Leaves nothing behind of a remote that could not be added.
@@ -260,7 +261,7 @@ impl Connection {
         if let Some(session) = &self.session {
             // Slurm has only been asked whether it would accept an allocation.
             let removal = async {
-                if self.remote.options.slurm.is_none() {
+                if self.options.slurm.is_none() {
                     HostWorker::stop(&session.gateway).await?;
                 }
                 session.gateway.remove_folder().await
@@ -277,7 +278,7 @@ impl Connection {
 
     async fn log_in(&mut self, user: Option<&Requester>) -> anyhow::Result<()> {
         let name = self.folder.name();
-        let options = &self.remote.options;
+        let options = &self.options;
         let opened = self.reporter.open_remote(OpenRequest::default()).await?;
         let folder_name = format!("{}-{name}", opened.cluster_id);
 
@@ -290,7 +291,7 @@ impl Connection {
             return Err(error);
         }
 
-        let new_workers = || Workers::new(name, &self.remote, &opened.cluster_id);
+        let new_workers = || Workers::new(name, options, &opened.cluster_id);
         self.workers.get_or_insert_with(new_workers).on_connected();
         self.cluster_id = opened.cluster_id;
         self.session = Some(session);
@@ -363,24 +364,25 @@ async fn supervise(
     gateway: &GatewayClient,
     reporter: &Reporter,
 ) -> Infallible {
-    let mut rescued_results = Ok(Vec::new());
-    let mut next_listing = Instant::now();
+    let mut folder = FolderState::default();
+    let mut next_inspection = Instant::now();
 
     loop {
         let answer = reporter.next_answer().await;
         workers.step(gateway, &answer).await;
 
-        if Instant::now() >= next_listing {
-            rescued_results = gateway.rescued_results().await;
-            next_listing = Instant::now() + RESCUED_RESULTS_INTERVAL;
+        if Instant::now() >= next_inspection {
+            folder = gateway.inspect_folder().await.unwrap_or_else(|error| FolderState {
+                warnings: vec![format!("its folder cannot be inspected: {error:#}")],
+                ..folder
+            });
+            next_inspection = Instant::now() + INSPECTION_INTERVAL;
         }
 
         reporter.update(|report| {
             workers.describe(report);
-            match &rescued_results {
-                Ok(folders) => report.rescued_results.clone_from(folders),
-                Err(error) => report.warnings.push(format!("no list of rescued results: {error}")),
-            }
+            report.rescued_results.clone_from(&folder.rescued_results);
+            report.warnings.extend_from_slice(&folder.warnings);
         });
     }
 }

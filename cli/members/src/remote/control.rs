@@ -119,7 +119,7 @@ pub fn send_to_running(folder: &LocalFolder, order: &Order) -> anyhow::Result<Op
 
 /// Starts the connection process of a saved remote, unless it is running.
 pub fn resume(folder: &LocalFolder) -> anyhow::Result<()> {
-    if folder.read_saved()?.is_none() || folder.try_lock()?.is_none() {
+    if folder.read_options()?.is_none() || folder.try_lock()?.is_none() {
         return Ok(());
     }
 

@@ -21,6 +21,7 @@ use std::path::{Path, PathBuf};
 
 /// The start of a program's file name. The rest is the hash of its content.
 pub const PROGRAM_PREFIX: &str = "lote-";
+pub const WORKER_RECORD_FILE: &str = "worker.json";
 const RESCUED_FOLDER: &str = "rescued";
 /// Size limit for the token and the address file.
 const FILE_BYTES_MAX: u64 = 4096;
@@ -72,10 +73,6 @@ impl RemoteFolder {
     /// The gateway creates this folder.
     pub fn logs(&self) -> PathBuf {
         self.path.join("logs")
-    }
-
-    pub fn worker_record(&self) -> PathBuf {
-        self.path.join("worker.json")
     }
 
     fn token_file(&self) -> PathBuf {

@@ -6,9 +6,10 @@ mod worker_process;
 
 use super::folder::RemoteFolder;
 use super::multiplexer::{Multiplexer, Stream, StreamOpener};
-use super::protocol::{self, MARKER, Request, read_message, write_message};
+use super::protocol::{self, FolderState, MARKER, Request, read_message, write_message};
 use super::slurm;
 use anyhow::Context;
+use lote_worker::transfer::chunk_folder;
 use serde::Serialize;
 use serde_json::Value;
 use std::io;
@@ -113,7 +114,7 @@ impl Gateway {
                 let reply = slurm::serve(request, &self.folder, &self.program).await;
                 Ok(serde_json::to_value(reply)?)
             }
-            Request::ListRescuedResults => self.in_folder(Gateway::list_rescued_results).await,
+            Request::InspectFolder => self.in_folder(Gateway::inspect_folder).await,
             Request::RemoveFolder => self.in_folder(Gateway::remove_folder).await,
         }
     }
@@ -130,13 +131,23 @@ impl Gateway {
         task.await?
     }
 
-    fn list_rescued_results(&self) -> anyhow::Result<Vec<String>> {
+    fn inspect_folder(&self) -> anyhow::Result<FolderState> {
         let results = self.folder.rescued_results();
         let results =
             results.with_context(|| format!("reading {}", self.folder.rescued().display()))?;
 
         let reported = results.iter().take(RESCUED_RESULTS_MAX);
-        Ok(reported.map(|path| path.display().to_string()).collect())
+        let rescued_results = reported.map(|path| path.display().to_string()).collect();
+
+        let chunks = self.folder.chunks();
+        let warning = chunk_folder::write_failure(&chunks).map(|error| {
+            format!(
+                "the cache {} cannot be written ({error}), so half of it was deleted; free some \
+                 space there, or set a smaller --cache-size",
+                chunks.display()
+            )
+        });
+        Ok(FolderState { rescued_results, warnings: warning.into_iter().collect() })
     }
 
     fn remove_folder(&self) -> anyhow::Result<Option<String>> {

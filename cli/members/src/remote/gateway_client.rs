@@ -1,7 +1,7 @@
 //! Sends requests to a gateway. `protocol::Request` says what each of them does.
 
 use super::multiplexer::StreamOpener;
-use super::protocol::{Request, WorkerProcess, read_message, write_message};
+use super::protocol::{FolderState, Request, WorkerProcess, read_message, write_message};
 use super::slurm::{SlurmReply, SlurmRequest};
 use lote_types::model::AllocationId;
 use serde::de::DeserializeOwned;
@@ -41,8 +41,8 @@ impl GatewayClient {
         self.call(Request::Slurm(request)).await
     }
 
-    pub async fn rescued_results(&self) -> anyhow::Result<Vec<String>> {
-        self.call(Request::ListRescuedResults).await
+    pub async fn inspect_folder(&self) -> anyhow::Result<FolderState> {
+        self.call(Request::InspectFolder).await
     }
 
     pub async fn remove_folder(&self) -> anyhow::Result<Option<String>> {

@@ -8,7 +8,7 @@
 //!     connection.log   its log
 //! ```
 
-use super::options::SavedRemote;
+use super::options::RemoteOptions;
 use crate::saved_membership;
 use anyhow::Context;
 use lote_client::private_file::{sync_directory, write_private};
@@ -86,12 +86,12 @@ impl LocalFolder {
         }
     }
 
-    pub fn read_saved(&self) -> anyhow::Result<Option<SavedRemote>> {
+    pub fn read_options(&self) -> anyhow::Result<Option<RemoteOptions>> {
         saved_membership::read(&self.path(), OPTIONS_FILE)
     }
 
-    pub fn save(&self, remote: &SavedRemote) -> anyhow::Result<()> {
-        write_private(&self.path().join(OPTIONS_FILE), &serde_json::to_vec_pretty(remote)?)
+    pub fn write_options(&self, options: &RemoteOptions) -> anyhow::Result<()> {
+        write_private(&self.path().join(OPTIONS_FILE), &serde_json::to_vec_pretty(options)?)
     }
 
     /// Takes the lock until the file is closed. Returns `None` if another process holds it.

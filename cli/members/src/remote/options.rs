@@ -1,21 +1,12 @@
 //! The options of a remote, which are saved so that it can be reconnected by its name alone.
 
 use super::slurm::SlurmSettings;
-use lote_types::model::{RemoteName, Timestamp};
+use lote_types::model::RemoteName;
 use serde::{Deserialize, Serialize};
 use std::path::PathBuf;
 
 /// Where the folders of remotes are by default, below the home folder on the remote.
 const DEFAULT_CACHE: &str = ".cache/lote/remotes";
-
-#[derive(Debug, Clone, Serialize, Deserialize)]
-#[serde(rename_all = "camelCase")]
-pub struct SavedRemote {
-    pub options: RemoteOptions,
-    /// The time of the last `lote remote add`. `--for` counts from here, so that a restart of the
-    /// queue does not extend it.
-    pub added: Timestamp,
-}
 
 /// These hold no key and no password.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]

@@ -40,8 +40,8 @@ pub enum Request {
     StopWorker,
     /// Answered by a `SlurmReply`.
     Slurm(SlurmRequest),
-    /// Answered by a list of folders.
-    ListRescuedResults,
+    /// Answered by a [`FolderState`].
+    InspectFolder,
     /// Answered by the folder of rescued results, if there are any. They are kept.
     RemoveFolder,
 }
@@ -54,6 +54,13 @@ pub enum WorkerProcess {
     Gone {
         last_lines: Vec<String>,
     },
+}
+
+/// What the user should know about the remote's folder.
+#[derive(Debug, Default, Serialize, Deserialize)]
+pub struct FolderState {
+    pub rescued_results: Vec<String>,
+    pub warnings: Vec<String>,
 }
 
 /// The two ports of the coordinator that a gateway leads to.

@@ -26,7 +26,7 @@ pub fn main(arguments: &RemoveArguments) -> anyhow::Result<()> {
     super::check_queue(&arguments.common)?;
 
     let folder = LocalFolder::new(&arguments.common.data_dir, name.clone())?;
-    let saved = folder.read_saved()?.map(|saved| saved.options);
+    let saved = folder.read_options()?;
     let is_listed = || -> anyhow::Result<bool> {
         let list = super::fetch_list(&client(&arguments.common)?)?;
         Ok(list.remotes.iter().any(|remote| remote.name == name.as_str()))

@@ -3,7 +3,7 @@
 use super::control::Requester;
 use super::gateway_client::GatewayClient;
 use super::host_worker::HostWorker;
-use super::options::SavedRemote;
+use super::options::RemoteOptions;
 use super::reporter::Reporter;
 use super::slurm::Allocations;
 use lote_api::remotes::{RemoteReport, ReportAnswer};
@@ -16,13 +16,12 @@ pub enum Workers {
 }
 
 impl Workers {
-    pub fn new(name: &RemoteName, remote: &SavedRemote, cluster_id: &str) -> Workers {
-        let options = remote.options.worker_options(name);
-        match remote.options.slurm.clone() {
-            None => Workers::Host(Box::new(HostWorker::new(name.clone(), options))),
+    pub fn new(name: &RemoteName, options: &RemoteOptions, cluster_id: &str) -> Workers {
+        let worker_options = options.worker_options(name);
+        match options.slurm.clone() {
+            None => Workers::Host(Box::new(HostWorker::new(name.clone(), worker_options))),
             Some(settings) => {
-                let allocations =
-                    Allocations::new(settings, remote.added, cluster_id, name, options);
+                let allocations = Allocations::new(settings, cluster_id, name, worker_options);
                 Workers::Slurm(Box::new(allocations))
             }
         }

@@ -33,7 +33,6 @@ impl Allocations {
     /// `worker_options` are added to the command line of each worker.
     pub fn new(
         settings: SlurmSettings,
-        added: Timestamp,
         cluster_id: &str,
         remote: &RemoteName,
         mut worker_options: Vec<String>,
