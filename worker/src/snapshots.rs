@@ -5,6 +5,7 @@
 //! <data dir>/folders/<boot>/layouts/<key>    a tree as files, once for each user (`layout`)
 //! <data dir>/folders/<boot>/stages/<key>     an attempt's mount points,
 //!                                            and the files that it writes (`stage`)
+//! <data dir>/folders/<boot>/empty            hides all these folders from the attempts
 //! <data dir>/folders/unsent/<name>           a stage whose attempt is gone,
 //!                                            until its files are stored (`unsent`)
 //! ```
@@ -54,6 +55,7 @@ use tokio::sync::Semaphore;
 
 const LAYOUTS_FOLDER: &str = "layouts";
 const STAGES_FOLDER: &str = "stages";
+const EMPTY_FOLDER: &str = "empty";
 const UNSENT_FOLDER: &str = "unsent";
 /// An attempt that ends sooner than this has stored its files, and never waits for its record to be
 /// synced.
@@ -146,6 +148,7 @@ impl SnapshotStore {
             (&root, 0o711),
             (&root.join(STAGES_FOLDER), 0o711),
             (&root.join(LAYOUTS_FOLDER), 0o700),
+            (&root.join(EMPTY_FOLDER), 0o555),
         ]
         .into_iter()
         .try_for_each(|(path, mode)| make_folder(path, mode))

@@ -4,7 +4,7 @@
 use super::lower_layer::FILES_FOLDER;
 use super::mount_plan::{ENTRIES_MAX, MachineEntry, MachineFiles, MountPlan, c_path, points_layer};
 use super::staging_folder::{Stage, StageRecord, UPPER_PREFIX};
-use super::{LAYOUTS_FOLDER, make_folder};
+use super::{EMPTY_FOLDER, LAYOUTS_FOLDER, make_folder};
 use crate::users::TaskUser;
 use crate::users::output_files::as_user;
 use crate::users::permissions::{self, TreeOwnership};
@@ -17,9 +17,6 @@ use std::io;
 use std::os::unix::fs::{DirBuilderExt, MetadataExt, symlink};
 use std::path::{Path, PathBuf};
 use std::time::UNIX_EPOCH;
-
-/// The folder in the stage that is mounted over the worker's own copies of the snapshot.
-const EMPTY_FOLDER: &str = "empty";
 
 /// The paths in `needed` stay visible to the attempt. `hidden` has the worker's stages and layouts.
 pub fn prepare(
@@ -35,9 +32,8 @@ pub fn prepare(
     })?;
 
     // A data folder may be in the home folder, where `find ~` would meet every file again.
-    make_folder(&stage.0.join(EMPTY_FOLDER), 0o555)?;
     plan.steps.push(MountStep::Bind {
-        source: c_path(EMPTY_FOLDER)?,
+        source: c_path(format!("../../{EMPTY_FOLDER}"))?,
         target: c_path(hidden)?,
         is_optional: true,
     });
@@ -124,7 +120,9 @@ fn overlay(
     lower: &str,
     is_volatile: bool,
 ) -> io::Result<(CString, CString)> {
-    for name in [UPPER_PREFIX, "work", "tree"] {
+    // The overlay is mounted over its own work directory, because creating and removing folders is
+    // a large part of a short task's cost.
+    for name in [UPPER_PREFIX, "tree"] {
         make_folder(&stage.0.join(format!("{name}{number}")), 0o700)?;
     }
 
@@ -133,7 +131,7 @@ fn overlay(
     let privilege_option = if is_real_root() { "redirect_dir=on" } else { "userxattr" };
     let volatile = if is_volatile { ",volatile" } else { "" };
     let options = format!(
-        "lowerdir={lower},upperdir={UPPER_PREFIX}{number},workdir=work{number},\
+        "lowerdir={lower},upperdir={UPPER_PREFIX}{number},workdir=tree{number},\
          index=off,metacopy=off,{privilege_option}{volatile}"
     );
     Ok((c_path(options)?, c_path(format!("tree{number}"))?))
