@@ -17,12 +17,7 @@ impl AttemptActor {
     pub(super) fn prepare_directories(&mut self, ctx: &mut Context<Self>) {
         self.on_admitted();
         let directories = self.directories.clone();
-        // Hand the directories to the task's user only once the worker has no more files to put
-        // there.
-        let is_filled = self.resource_files().is_empty()
-            && !self.is_in_container()
-            && self.mounted().is_none()
-            && self.subject.file_sums().is_none();
+        let is_filled = self.is_filled_when_created();
         let owner = self.owner();
         let packages = self.private_packages();
         let user_failure = self.user.as_ref().err().cloned();
@@ -67,6 +62,14 @@ impl AttemptActor {
         self.spawn_step(work, |input| input, ctx);
     }
 
+    /// Whether the worker has no files to put into the new directories, so that it can hand them to
+    /// the task's user at once.
+    fn is_filled_when_created(&self) -> bool {
+        self.resource_files().is_empty()
+            && !self.is_in_container()
+            && self.subject.file_sums().is_none()
+    }
+
     pub(super) fn fetch_files(&mut self, ctx: &mut Context<Self>) {
         let host = Arc::clone(&self.host);
         let working_dir = self.directories.working();
@@ -74,9 +77,9 @@ impl AttemptActor {
         let mut common_files = self.resource_files().to_vec();
         let directories = self.directories.clone();
         let owner = self.owner();
-        // The coordination attempt has already handed the directories to the task's user, and that
-        // attempt's processes are using them.
-        let is_released = self.role() == AttemptRole::Application;
+        // For an application, the coordination attempt has already handed the directories to the
+        // task's user, and that attempt's processes are using them.
+        let is_released = self.role() == AttemptRole::Application || self.is_filled_when_created();
         let files = match self.role() {
             AttemptRole::Coordination { common: count, .. } => common_files
                 .split_off(common_files.len().min(usize::try_from(count).unwrap_or(usize::MAX))),
