@@ -66,18 +66,24 @@ class ControlGroup:
 
 
 class Xargs:
-    name = "xargs -P2"
+    name, task = "xargs -P2", ("true",)
 
     def __init__(self):
-        self.group = ControlGroup("xargs")
+        self.group = ControlGroup(type(self).__name__.lower())
 
     def run(self, count, _turn):
         numbers = "\n".join(str(n) for n in range(count))
-        command = self.group.with_command("xargs", "-P2", "-n1", "true")
+        command = self.group.with_command("xargs", "-P2", "-n1", *self.task)
         subprocess.run(command, input=numbers, text=True, check=True)
 
     def close(self):
         self.group.remove()
+
+
+class XargsWithShell(Xargs):
+    """The baseline of `sbatch`, whose tasks are scripts."""
+
+    name, task = "xargs -P2, with a shell", ("sh", "-c", "/bin/true")
 
 
 class HyperQueue:
@@ -285,7 +291,7 @@ def everyday(fresh, lab, suffix=""):
 def measure(arguments):
     folder = tempfile.gettempdir()
     kind = subprocess.run(["stat", "-f", "-c", "%T", folder], capture_output=True, text=True, check=True)
-    sides = [Xargs()]
+    sides = [Xargs(), XargsWithShell()]
     if arguments.hyperqueue:
         sides.append(HyperQueue(arguments.hyperqueue))
 
