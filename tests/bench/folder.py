@@ -1,7 +1,6 @@
 """A project with a virtualenv comes along to machines that lack it, beside `rsync -a` to each of them.
 
-The user submits on the coordinator's host. Each worker is a network namespace that sees an empty folder in place of
-the user's home. The virtualenv has scikit-learn, from PyPI. With `--python`, its base Python travels too.
+The virtualenv has scikit-learn, from PyPI. With `--python`, its base Python travels too.
 """
 
 import argparse
@@ -13,63 +12,42 @@ import sys
 import time
 from pathlib import Path
 
-from distribute import sent
-from lote_cluster import binary, wait_for
+from lote_cluster import binary
 from rig import names, network
-from rig.network import Network
+from rig.network import Host, Network
 from rig.process import Process
+from transfer_lab import TransferLab, sent
 
+PACKAGES = ["scikit-learn", "pip", "setuptools"]
 RUN = "lote run -n --label w0 --"
 HEAVY = "for _ in $(seq 300); do dd if=/dev/zero of=heavy bs=1M count=100 conv=notrunc status=none; sleep 1; done"
 
 
-class Bench:
+def install(project: Path, *arguments: str) -> None:
+    pip = [sys.executable, "-m", "pip", "--python", project / ".venv/bin/python"]
+    subprocess.run([*pip, "install", "-q", *arguments], check=True)
+
+
+def create_virtualenv(project: Path, python: str, packages: list[str]) -> None:
+    subprocess.run([python, "-m", "venv", "--without-pip", project / ".venv"], check=True)
+    install(project, *packages)
+
+
+def serve_rsync(lab: TransferLab, host: Host) -> None:
+    """Lets `rsync` copy to `ADDRESS::to`."""
+    target = lab.folder / f"rsync-{host.name}"
+    target.mkdir()
+    settings = lab.folder / f"{host.name}.conf"
+    settings.write_text(f"reverse lookup=no\n[to]\npath={target}\nread only=no\nuid=0\ngid=0\n")
+    Process(host, ["rsync", "--daemon", "--no-detach", f"--config={settings}"], lab.folder / "rsync.log")
+
+
+class Bench(TransferLab):
     def __init__(self, net: Network, folder: Path, count: int):
-        self.net, self.folder, self.home = net, folder, folder / "home"
-        self.own, self.hosts = net.add("own"), [net.add(f"w{number}") for number in range(count)]
-        for name in ("home/proj", "bin", "shared"):
-            (folder / name).mkdir(parents=True)
-        (folder / "bin/lote").symlink_to(binary())
-        path = f"{self.home}/proj/.venv/bin:{folder}/bin:/usr/sbin:/usr/bin:/sbin:/bin"
-        self.variables = {"PATH": path, "HOME": str(self.home), "LOTE_DATA_DIR": str(folder / "c")}
-        self.shell("lote init")
-        self.start(
-            self.own,
-            f"lote coordinator --advertise {self.own.address} --batch-bind 0.0.0.0:11000 --blob-bind 0.0.0.0:11001",
-        )
-        token = self.shell(f"lote token create --uses {count + 1}").split()[0]
-        for host in [self.own, *self.hosts]:
-            apart = "" if host is self.own else f"hostname {host.name}; mount -t tmpfs none {self.home};"
-            options = f"--name {host.name} --label {host.name} --task-users worker --join {token}"
-            self.start(host, f"{apart} lote worker --data-dir {folder / host.name} {options}")
-        wait_for("the workers", lambda: self.shell("lote status --output json").count('"joined"') > count)
-        self.shell("lote pool create main --machines --here --wait")
-        for host in self.hosts:
-            (folder / f"rsync-{host.name}").mkdir()
-            settings = folder / f"{host.name}.conf"
-            settings.write_text(
-                f"reverse lookup=no\n[to]\npath={folder}/rsync-{host.name}\nread only=no\nuid=0\ngid=0\n"
-            )
-            Process(host, ["rsync", "--daemon", "--no-detach", f"--config={settings}"], folder / "rsync.log")
-
-    def start(self, host, line: str) -> None:
-        log = self.folder / f"{len(list(self.folder.glob('*.log')))}.log"
-        process = Process(host, ["unshare", "--mount", "--uts", "sh", "-ec", line], log, self.variables)
-        wait_for(line, lambda: "is up" in log.read_text() or not process.is_running(), 60)
-        assert process.is_running(), process.log_tail()
-
-    def shell(self, line: str) -> str:
-        with self.own.entered():
-            done = subprocess.run(
-                ["sh", "-ec", line],
-                cwd=self.home / "proj",
-                env=self.variables,
-                capture_output=True,
-                text=True,
-                check=False,
-            )
-        assert done.returncode == 0, f"{line}: {done.stdout}{done.stderr}"
-        return done.stdout
+        super().__init__(net, folder, binary())
+        (folder / "shared").mkdir()
+        for _ in range(count):
+            serve_rsync(self, self.add_worker())
 
     def measure(self, line: str, times: int = 1) -> tuple[float, float]:
         """The median seconds of a line, and the megabytes that leave the submitting machine for each run."""
@@ -88,10 +66,9 @@ class Bench:
             print(f"  {seconds:8.3f} s {megabytes:8.2f} MB  {command[:130]}", flush=True)
 
     def run_with_environment(self, python: str) -> None:
-        self.shell(f"{python} -m venv --without-pip .venv; echo 'import sklearn' >x.py")
-        pip = [sys.executable, "-m", "pip", "--python", self.home / "proj/.venv/bin/python"]
-        subprocess.run([*pip, "install", "-q", "scikit-learn", "pip", "setuptools"], check=True)
-        print(f"{self.shell('find . -type f | wc -l').strip()} files, {self.size() / 1e6:.0f} MB")
+        create_virtualenv(self.project, python, PACKAGES)
+        self.shell("echo 'import sklearn' >x.py")
+        print(f"{self.shell('find . -type f | wc -l').strip()} files, {self.project_bytes() / 1e6:.0f} MB")
         rsync, edit = self.rsync(), "echo pass >>x.py;"
         self.row("first run", f"{RUN} true", rsync)
         self.row("nothing changed", f"{RUN} true", rsync, 5)
@@ -99,15 +76,12 @@ class Bench:
         self.row("the first run of Python, beside a local one", f"{edit} {RUN} python x.py", "python x.py")
         self.row("the same with Python, beside a local run", f"{edit} {RUN} python x.py", "python x.py", 5)
 
-    def size(self) -> int:
-        return int(self.shell("du -sb .").split()[0])
-
     def rsync(self) -> str:
-        return f"rsync -a $PWD {self.hosts[0].address}::to"
+        return f"rsync -a $PWD {self.workers[0].address}::to"
 
     def run_at_scale(self, mbit: float) -> None:
-        first, *others = self.hosts
-        size, rsync = self.size(), self.rsync()
+        first, *others = self.workers
+        size, rsync = self.project_bytes(), self.rsync()
         many, shared = "lote job submit --label w0 --wait --array 1-1000 -- true", f"cd {self.folder}/shared;"
         self.row("1 000 tasks, beside a shared folder", many, f"{shared} {many}", 3)
         writing = "lote job submit --label w0 --wait --array 1-1000 -- sh -c 'echo {} >{}.out'; rm *.out"
@@ -124,9 +98,9 @@ class Bench:
             self.row(f"{count} files of 4 KiB", f"cd ../{count}; {RUN} true", f"cd ../{count}; {rsync}")
         unpacking, _ = self.measure("mkdir ../unpacked; tar c . | tar x -C ../unpacked")
         self.shell(f"lote host drain {first.name}")
-        self.net.unplug(first)
+        self.network.unplug(first)
         for host in [self.own, *others]:
-            self.net.slow(host, mbit)
+            self.network.slow(host, mbit)
         self.row(
             f"{len(others)} machines at {mbit:g} Mbit/s (floor {size * 8 / mbit / 1e6:.1f} s, one tar {unpacking:.1f} s)",
             f"seq {len(others)} | xargs -P0 -IN lote run -n --label wN -- true",

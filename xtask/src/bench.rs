@@ -58,6 +58,9 @@ pub enum Bench {
     Sim,
     /// Whether a simulated seed is the same run in a debug build and in an optimised one.
     Traces,
+    /// A virtualenv over slow links and results back, beside the link's rate and another build;
+    /// needs root and rsync.
+    Transfer,
 }
 
 impl Bench {
@@ -87,6 +90,7 @@ impl Bench {
             Bench::Latency => Some("latency.py"),
             Bench::Leader => Some("leader.py"),
             Bench::LongQueue => Some("long_queue.py"),
+            Bench::Transfer => Some("transfer.py"),
             Bench::LargeJobs
             | Bench::Lock
             | Bench::Snapshot

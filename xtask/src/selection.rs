@@ -64,6 +64,7 @@ pub const CI_CLUSTER_TESTS: &[&str] = &[
     "test_gpu_lending.py::test_a_forgotten_shell_is_warned_and_ended_for_a_waiting_job",
     "test_jobs_during_outages.py::test_a_worker_is_cut_off_for_more_than_the_wait",
     "test_folder_snapshots.py",
+    "test_snapshot_transfer.py",
     "test_executor_across_machines.py::test_a_colleague_reads_no_calls_and_can_submit_from_the_folder",
     "test_executor_across_machines.py::test_a_worker_is_killed_with_its_tasks[person-apart]",
     "test_executor_across_machines.py::test_everyday_calls",

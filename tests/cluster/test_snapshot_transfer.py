@@ -1,0 +1,70 @@
+"""How many bytes a snapshot costs on its way to a worker, also between members of different builds."""
+
+from __future__ import annotations
+
+import random
+from pathlib import Path
+
+import pytest
+from lote_cluster import binary
+from rig.network import Host
+from test_upgrade import unpack_release
+from transfer_lab import TransferLab, sent
+
+pytestmark = [pytest.mark.cluster, pytest.mark.timeout(240)]
+
+CHECKSUM = "find . -type f -exec md5sum {} + | sort | md5sum"
+FILE_BYTES = 100_000
+
+
+def write_package(folder: Path, files: int) -> int:
+    """Writes files that compress to about a quarter, and returns their size."""
+    words = random.Random(folder.name)
+    folder.mkdir()
+    for number in range(files):
+        lines = words.choices([f"value_{key} = call(argument)\n" for key in range(1_000)], k=FILE_BYTES // 20)
+        (folder / f"{number}.py").write_text("".join(lines)[:FILE_BYTES])
+    return files * FILE_BYTES
+
+
+def bytes_of_run(lab: TransferLab, worker: Host, source: Host) -> int:
+    """Checks the files that a task gets on `worker`, and returns what `source` has sent for that."""
+    before = sent(source)
+    assert lab.shell(f"lote run -n --label {worker.name} -- sh -c '{CHECKSUM}'") == lab.shell(CHECKSUM)
+    return sent(source) - before
+
+
+def test_a_snapshot_travels_compressed_and_a_later_one_costs_only_what_is_new(network, folder):
+    lab = TransferLab(network, folder, binary())
+    first = lab.add_worker()
+    second = lab.add_worker()
+    size = write_package(lab.project / "a", 100) + write_package(lab.project / "z", 100)
+
+    assert size / 20 < bytes_of_run(lab, first, lab.own) < size / 3
+    assert size / 20 < bytes_of_run(lab, second, first) < size / 3
+
+    lab.evict_chunks(first)
+    package = write_package(lab.project / "m", 10)
+    assert bytes_of_run(lab, first, lab.own) < package
+
+    # The first worker has only the new chunks, so it must not pass for a source of the others.
+    third = lab.add_worker()
+    bytes_of_run(lab, third, lab.own)
+    assert "a source of a file failed" not in (folder / f"{third.name}.log").read_text()
+
+
+@pytest.mark.parametrize("coordinator", ["released", "current"])
+def test_members_of_two_builds_pull_from_each_other_without_compression(network, folder, coordinator):
+    programs = {"released": unpack_release("5a9d32bd", folder), "current": binary()}
+    (other,) = programs.keys() - {coordinator}
+    lab = TransferLab(network, folder, programs[coordinator])
+    first = lab.add_worker(programs[other])
+    second = lab.add_worker(programs[coordinator])
+    size = write_package(lab.project / "a", 60)
+
+    assert size < bytes_of_run(lab, first, lab.own) < 1.2 * size
+    assert size < bytes_of_run(lab, second, first) < 1.2 * size
+
+    # A worker whose pull fails still gets the files, from the coordinator, and logs that.
+    for worker in (first, second):
+        assert "fetching the rest from a coordinator" not in (folder / f"{worker.name}.log").read_text()
