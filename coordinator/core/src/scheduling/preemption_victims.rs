@@ -126,8 +126,21 @@ impl PreemptionSet {
     /// Ranks the preemption sets of several nodes, least harm first: by the highest worth among the
     /// victims, their number, and their age.
     pub fn harm(&self) -> impl Ord + use<> {
-        let last = self.victims.last();
-        last.map(|last| (last.worth(), self.victims.len(), Reverse(last.victim.started)))
+        let last_start = self.victims.last().map(|last| last.victim.started);
+        (self.highest_worth(), self.victims.len(), Reverse(last_start))
+    }
+
+    pub fn highest_worth(&self) -> impl Ord + use<> {
+        self.victims.last().map(Candidate::worth)
+    }
+
+    /// The GPU time that the victims lose if they have no checkpoints.
+    pub fn lost_gpu_ms(&self, now: Timestamp) -> u64 {
+        let lost = |candidate: &Candidate| {
+            let gpus = u64::from(candidate.footprint.resources.gpus);
+            gpus.saturating_mul(now.since_ms(candidate.victim.started))
+        };
+        self.victims.iter().map(lost).fold(0, u64::saturating_add)
     }
 
     pub fn attempts(&self) -> impl Iterator<Item = AttemptRef> {

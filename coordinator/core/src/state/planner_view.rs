@@ -101,6 +101,10 @@ impl WaitingTask<'_> {
         self.size.is_none()
     }
 
+    pub(crate) fn is_interactive(&self) -> bool {
+        self.job.record.spec.is_interactive
+    }
+
     pub fn width(&self) -> SlotsAndNodes {
         SlotsAndNodes { slots: self.needs.slots, nodes: self.machines }
     }

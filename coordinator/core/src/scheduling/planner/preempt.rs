@@ -16,6 +16,10 @@ use std::collections::{BTreeMap, BTreeSet};
 /// Maximum number of waiting tasks for which one plan seeks tasks to preempt. Each search reads all
 /// claims on the suitable machines.
 const SEARCHES_MAX: usize = 16;
+/// A task that cannot be preempted keeps its whole machine from large jobs. Each GPU of that machine
+/// therefore counts as this much lost GPU time. In simulated labs, less left large jobs waiting,
+/// and more lost too much work.
+const BLOCKED_GPU_COST_MS: u64 = 3_600_000;
 
 #[derive(Default)]
 pub(super) struct PlannedVictims {
@@ -79,11 +83,27 @@ impl<'a> ResourcePlanner<'a> {
         });
         let mut found: Vec<SitePreemption> =
             sites.filter_map(|site| self.find_site_preemption(entry, task, site)).collect();
-        found.sort_by_key(|found| found.preemption.harm());
+        found.sort_by_cached_key(|found| {
+            let preemption = &found.preemption;
+            (preemption.highest_worth(), self.gpu_cost_ms(task, found), preemption.harm())
+        });
         let best = found.get(..task.machines.into())?;
 
         self.preempt(entry, best);
         Some(best.iter().map(|found| found.site).collect())
+    }
+
+    /// The GPU time that the cluster loses if the task starts by this preemption.
+    fn gpu_cost_ms(&self, task: &WaitingTask, found: &SitePreemption) -> u64 {
+        let lost_ms = found.preemption.lost_gpu_ms(self.now);
+
+        // A preemptible task gives way to large jobs, and most shells end soon.
+        if task.is_preemptible || task.is_interactive() {
+            return lost_ms;
+        }
+
+        let blocked_gpus = u64::from(self.machines.node(found.site).has.gpus);
+        lost_ms.saturating_add(blocked_gpus * BLOCKED_GPU_COST_MS)
     }
 
     /// Like [`ResourcePlanner::preempt_on_sites`], for a task that may be divided. The parts take

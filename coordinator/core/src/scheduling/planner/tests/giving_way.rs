@@ -141,6 +141,31 @@ fn the_youngest_of_an_owner_s_borrowers_are_beyond_the_limit() {
     assert_eq!(["submitted-first", "started-first"].map(is_beyond), [true, false]);
 }
 
+/// The machine on which `ask` starts. The borrowers on the machine with two GPUs have run `minutes`
+/// longer than those on the machine with four.
+fn machine_taken_from_borrowers(ask: Ask, minutes: u64) -> String {
+    let mut lab = Lab::new(&[size(8, 4), size(8, 2)]);
+    lab.submit("older", borrower("anna", 1).tasks(2));
+    lab.pass(minutes);
+    lab.submit("younger", borrower("anna", 1).tasks(4));
+    lab.pass(1);
+
+    lab.submit("new", ask);
+    lab.hosts("new").concat()
+}
+
+#[test]
+fn an_ordinary_job_preempts_on_the_smaller_machine_unless_much_more_work_is_lost_there() {
+    assert_eq!(machine_taken_from_borrowers(ordinary("ben", 1), 110), "m1");
+    assert_eq!(machine_taken_from_borrowers(ordinary("ben", 1), 130), "m0");
+}
+
+#[test]
+fn a_shell_or_a_borrower_preempts_where_the_least_work_is_lost() {
+    assert_eq!(machine_taken_from_borrowers(ordinary("ben", 1).interactive(), 1), "m0");
+    assert_eq!(machine_taken_from_borrowers(borrower("ben", 1).priority(1), 1), "m0");
+}
+
 #[test]
 fn no_task_is_preempted_if_the_other_victims_are_enough() {
     let mut lab = Lab::new(&[size(16, 7)]);
