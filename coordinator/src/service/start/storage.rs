@@ -91,7 +91,7 @@ impl StorageServices {
         context: &StartContext,
         holdings: &Holdings,
     ) -> Result<(), Error> {
-        let StartContext { network, background, .. } = context;
+        let StartContext { network, engine, background, .. } = context;
 
         for protocol in [Protocol::Data, Protocol::Output] {
             let incoming = network.accept(protocol)?;
@@ -100,7 +100,8 @@ impl StorageServices {
             background.spawn("moving content", serving);
         }
 
-        let swarm = SwarmService::new(self.files.chunks.clone(), holdings.clone());
+        let swarm = SwarmService::new(self.files.chunks.clone(), holdings.clone())
+            .with_remotes(engine.clone());
         for protocol in PULL_PROTOCOLS {
             let serving = swarm.clone().accept(network.accept(protocol)?);
             background.spawn("planning who pulls large files from whom", serving);
