@@ -174,7 +174,7 @@ pub fn explain_no_capacity(cluster: &Cluster, pool: &PoolRecord) -> Option<Strin
         host.state == HostState::Joined && whole.fits(size)
     };
 
-    let mut hosts = cluster.hosts().filter(|host| cluster.takes_sized_nodes(host.key));
+    let mut hosts = cluster.hosts().filter(|host| cluster.is_ordinary_host(host.key));
     Some(if hosts.any(is_large_enough) {
         format!(
             "no worker has room for {node}: the nodes that are there, also those of other \
@@ -324,7 +324,7 @@ impl Allocator {
     fn free_capacity(&self, cluster: &Cluster) -> BTreeMap<HostKey, FreeCapacity> {
         let joined = cluster.hosts().filter(|host| host.state == HostState::Joined);
         let joined = joined
-            .filter(|host| !cluster.is_draining(host.key) && cluster.takes_sized_nodes(host.key));
+            .filter(|host| !cluster.is_draining(host.key) && cluster.is_ordinary_host(host.key));
         let mut free: BTreeMap<_, _> = joined
             .map(|host| {
                 let capacity = &host.capacity;
@@ -540,7 +540,7 @@ impl Allocator {
 
         let size = self.size_of(cluster, pool);
         let takes_nodes =
-            |host: &&HostRecord| pool.spec.follows_machines || cluster.takes_sized_nodes(host.key);
+            |host: &&HostRecord| pool.spec.follows_machines || cluster.is_ordinary_host(host.key);
         let mut hosts = cluster.present_hosts().filter(takes_nodes).peekable();
         // If no host has joined yet, that does not count as a lack of capacity.
         let has_hosts = hosts.peek().is_some();

@@ -91,6 +91,10 @@ impl WaitingTask<'_> {
         self.needs_free(node, free.gpus).fit_in(free)
     }
 
+    pub(crate) fn has_same_remotes(&self, other: &WaitingTask) -> bool {
+        self.job.record.spec.remotes == other.job.record.spec.remotes
+    }
+
     /// Whether the task is expected to end before the node's worker does, if it starts at `start`.
     pub(crate) fn ends_before_worker(&self, node: &PlannedNode, start: Timestamp) -> bool {
         node.worker_end.is_none_or(|end| end.has_time_for(self.job, self.record, start))

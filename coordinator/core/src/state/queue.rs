@@ -57,6 +57,10 @@ pub struct JobShape {
 }
 
 impl JobShape {
+    pub(super) fn may_run_locally(&self) -> bool {
+        self.remotes.as_ref().is_none_or(|choice| choice.includes_local)
+    }
+
     pub(super) fn names_remote(&self, name: &RemoteName) -> bool {
         self.remotes.as_ref().is_some_and(|choice| choice.names.contains(name))
     }

@@ -48,6 +48,7 @@ pub(super) fn warning_about_shares(cluster: &Cluster, job: &JobRecord) -> Option
     let choice: HostChoice = job.spec.others.get("hosts").unwrap_or_default();
     let mut large_enough = cluster
         .nodes_of(pool.key, None)
+        .filter(|node| cluster.is_place_of_job(node.host, job.key))
         .filter_map(|node| cluster.host(node.host))
         .filter(|host| choice.admits(&host.name, &host.capacity))
         .filter(|host| Machine::of(&host.capacity).is_some_and(|machine| machine.has.gpus >= gpus))

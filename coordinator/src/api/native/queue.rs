@@ -428,13 +428,16 @@ fn wait_detail(cluster: &Cluster, task: &TaskRecord, reason: &WaitReason) -> Opt
         WaitReason::Share { share, .. } if share.name == user_limits::GPUS => {
             Some(WaitDetail::GpuLimit)
         }
+        WaitReason::Remote { .. } if reason.needs_a_change() => Some(WaitDetail::FitsNoMachine),
         WaitReason::MachineTooSmall { .. }
         | WaitReason::TooLarge { .. }
         | WaitReason::TooFewNodes { .. }
         | WaitReason::NoGpuType { .. }
         | WaitReason::Ranks { is_too_large: true, .. } => {
             let pool = cluster.pool_by_id(task.account, &cluster.job(task.job)?.spec.pool)?;
-            if cluster.nodes_of(pool.key, None).all(|node| cluster.node_accepts(node.key)) {
+            let nodes = cluster.nodes_of(pool.key, None);
+            let mut nodes = nodes.filter(|node| cluster.is_place_of_job(node.host, task.job));
+            if nodes.all(|node| cluster.node_accepts(node.key)) {
                 Some(WaitDetail::FitsNoMachine)
             } else {
                 Some(WaitDetail::FitsNoAvailableMachine)

@@ -253,7 +253,7 @@ pub(crate) fn warnings(cluster: &Cluster, key: JobKey) -> Vec<String> {
 
     let pool = cluster
         .pool_by_id(job.account, &job.spec.pool)
-        .filter(|pool| !cluster.knows_gpu_types(pool.key));
+        .filter(|pool| job.spec.remotes.is_none() && !cluster.knows_gpu_types(pool.key));
     let gpu_warning = request.gpu_type.as_ref().zip(pool).map(|(gpu_type, pool)| {
         format!(
             "no machine of `{}` knows the type of its GPUs, so any GPU will do for `{gpu_type}` \
@@ -263,12 +263,13 @@ pub(crate) fn warnings(cluster: &Cluster, key: JobKey) -> Vec<String> {
     });
 
     let is_about_request = |reason: &WaitReason| {
-        use WaitReason::{BlockedWorker, MachineTooSmall, NoGpuType, Share, TooFewNodes};
+        use WaitReason::{BlockedWorker, MachineTooSmall, NoGpuType, Remote, Share, TooFewNodes};
         matches!(
             reason,
             BlockedWorker(_)
                 | MachineTooSmall { .. }
                 | NoGpuType { .. }
+                | Remote { .. }
                 | Share { .. }
                 | TooFewNodes { .. }
         ) && reason.needs_a_change()

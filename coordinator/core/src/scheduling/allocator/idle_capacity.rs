@@ -58,7 +58,7 @@ impl Allocator {
     ) -> BTreeMap<HostKey, CapacityBalance> {
         let usable_hosts = cluster.hosts().filter(|host| host.state == HostState::Joined);
         let usable_hosts = usable_hosts
-            .filter(|host| !cluster.is_draining(host.key) && cluster.takes_sized_nodes(host.key));
+            .filter(|host| !cluster.is_draining(host.key) && cluster.is_ordinary_host(host.key));
         let mut available: BTreeMap<HostKey, CapacityBalance> = usable_hosts
             .map(|host| {
                 let memory_mib = i64::try_from(host.capacity.memory_mib).unwrap_or(i64::MAX / 2);

@@ -39,10 +39,14 @@ impl Forecast {
     }
 
     /// Whether this job has no reservation while another job of the same pool has reserved
-    /// machines.
+    /// machines that it could use.
     pub fn is_behind(&self, cluster: &Cluster, job: &JobRecord) -> bool {
-        let mut others =
-            self.reservations.iter().filter_map(|reservation| cluster.job(reservation.job));
+        let is_in_the_way = |reservation: &&TaskReservation| {
+            reservation.hosts.iter().any(|host| cluster.is_place_of_job(*host, job.key))
+        };
+        let others = self.reservations.iter().filter(is_in_the_way);
+        let mut others = others.filter_map(|reservation| cluster.job(reservation.job));
+
         self.reservation(job.key).is_none()
             && others
                 .any(|other| (other.account, &other.spec.pool) == (job.account, &job.spec.pool))
@@ -153,7 +157,9 @@ impl Forecast {
     fn explain_reserved_resources(&self, cluster: &Cluster, job: JobKey) -> Option<String> {
         let job = cluster.job(job)?;
         let pool = cluster.pool_by_id(job.account, &job.spec.pool)?.key;
-        let hosts: BTreeSet<HostKey> = cluster.nodes_of(pool, None).map(|node| node.host).collect();
+        let hosts = cluster.nodes_of(pool, None).map(|node| node.host);
+        let hosts: BTreeSet<HostKey> =
+            hosts.filter(|host| cluster.is_place_of_job(*host, job.key)).collect();
 
         let reserved = self
             .reservations

@@ -21,7 +21,7 @@ use std::collections::BTreeMap;
 
 /// Maximum number of simultaneous reservations in total.
 const RESERVATIONS_MAX: usize = 8;
-/// Maximum number of simultaneous reservations per user.
+/// Maximum number of simultaneous reservations per user. Those on remotes are counted separately.
 const RESERVATIONS_PER_USER_MAX: usize = 2;
 /// Maximum number of blocked tasks that a plan considers for a reservation.
 const BLOCKED_MAX: usize = 64;
@@ -76,6 +76,7 @@ impl<'a> ReservationTable<'a> {
     fn has_capacity_for(&self, task: &WaitingTask) -> bool {
         let has_same_owner = |other: &&WaitingTask| {
             (other.record.account, other.owner) == (task.record.account, task.owner)
+                && other.has_same_remotes(task)
         };
         self.list.len() < RESERVATIONS_MAX
             && self.reserving_tasks.iter().filter(has_same_owner).count()

@@ -41,7 +41,7 @@ impl Cluster {
         is_plain
             && self.is_per_machine_pool(node.record.pool)
             && self.planned_drain(host).is_none()
-            && self.worker_end(host).is_none()
+            && self.is_ordinary_host(host)
             && node.subtasks.is_empty()
             && self.sum_of_slot_claims(node, (job, claim))
                 == Some(self.resource_accounting.taken_on(host, &TakenResources::default()))
@@ -125,11 +125,12 @@ impl Cluster {
             .map(|pool| pool.record.key)
     }
 
-    /// At most `max` of the jobs that wait for machines, in any pool.
+    /// At most `max` of the jobs that wait for local machines, in any pool.
     pub fn first_waiting_jobs(&self, max: usize) -> Vec<JobKey> {
         let groups = self
             .planned_pools()
             .flat_map(|view| view.shapes().filter(move |(_, shape, _)| view.claims(shape)));
+        let groups = groups.filter(|(_, shape, _)| shape.may_run_locally());
         groups.flat_map(|(.., jobs)| jobs.in_order()).map(|ready| ready.job).take(max).collect()
     }
 }

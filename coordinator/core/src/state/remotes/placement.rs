@@ -58,16 +58,17 @@ impl Cluster {
         remote_pool.is_some_and(|remote_pool| remote_pool.key == pool)
     }
 
-    /// Whether the host may get nodes of pools with an Azure VM size. Their dispatcher does not
-    /// look at the clock, so that excludes workers with an end time.
-    pub fn takes_sized_nodes(&self, host: HostKey) -> bool {
+    /// Whether the host neither belongs to a remote nor has an end time. Other hosts get tasks only
+    /// from the planner, which knows their rules. So they have no prefetched tasks, and no nodes of
+    /// pools with an Azure VM size.
+    pub fn is_ordinary_host(&self, host: HostKey) -> bool {
         self.temporary_host(host).is_none_or(|host| host.remote.is_none() && host.ends_at.is_none())
     }
 
     /// Whether the host may get a new node of the pool.
     pub(in crate::state) fn takes_nodes_of(&self, host: HostKey, pool: PoolKey) -> bool {
         if !self.is_per_machine_pool(pool) {
-            return self.takes_sized_nodes(host);
+            return self.is_ordinary_host(host);
         }
 
         self.remote_of_host(host).is_none() || self.is_remote_pool(pool)
