@@ -110,6 +110,11 @@ class Machine:
     def start_as_root(self, command: list[str]) -> Process:
         return Process(self.host, self._inside(command), self._log)
 
+    def start(self, lines: str, log: Path) -> Process:
+        """Like `run`, in the background."""
+        variables = [f"{name}={value}" for name, value in self.variables.items()]
+        return Process(self.host, ["env", "-i", *variables, *self._as_user(lines)], log)
+
     def run(self, lines: str, check: bool = True) -> subprocess.CompletedProcess[str]:
         """Runs lines of shell as the user, in the home folder and without a terminal."""
         with self.host.entered():
