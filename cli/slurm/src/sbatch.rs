@@ -4,6 +4,7 @@ mod clusters_option;
 mod fit_to_partition;
 mod option_sources;
 mod script;
+mod wait;
 
 #[cfg(any(test, feature = "fuzzing"))]
 pub use fit_to_partition::JobDraft;
@@ -12,22 +13,15 @@ pub use option_sources::merge_options;
 pub use script::JobScript;
 
 use crate::invocation::{self, EarlyExit, SlurmCommand, SlurmInvocation};
-use crate::job_states::SlurmState;
-use crate::squeue::fetch_jobs;
-use lote_api::job_filter::JobQuery;
-use lote_client::{Client, error_code};
+use lote_client::error_code;
 use lote_jobs::submit;
 use lote_jobs::submit::run::NotStartedInTime;
 use lote_jobs::submit::send::UnconfirmedSubmission;
 use lote_jobs::submit::slurm::{OPTIONS, find_foreign_directive};
 use std::process::ExitCode;
-use std::time::Duration;
 
 pub const COMMAND: SlurmCommand =
     SlurmCommand { name: "sbatch", options: OPTIONS, operands: "[SCRIPT [ARGUMENT…]]" };
-
-const POLL_INTERVAL_MIN: Duration = Duration::from_millis(100);
-const POLL_INTERVAL_MAX: Duration = Duration::from_secs(1);
 
 pub fn main(arguments: &[String]) -> ExitCode {
     let invocation = match COMMAND.parse(arguments, true) {
@@ -111,32 +105,9 @@ async fn run(invocation: SlurmInvocation) -> Result<u8, EarlyExit> {
         return Ok(0);
     }
 
-    let code = wait_for_job(&client, number).await?;
+    let code = wait::wait_for_job(&client, number).await;
     lote_jobs::snapshot::pull::pull_and_report(&client, &id, true).await?;
     Ok(code)
-}
-
-/// Waits for all tasks. Returns the highest exit code, or 1 for any other failure.
-async fn wait_for_job(client: &Client, number: u64) -> Result<u8, EarlyExit> {
-    let mut interval = POLL_INTERVAL_MIN;
-    loop {
-        tokio::time::sleep(interval).await;
-        interval = (interval + interval / 8).min(POLL_INTERVAL_MAX);
-
-        // Keep polling after an error, because the cluster may be back soon.
-        let Ok(jobs) = fetch_jobs(client, JobQuery::numbers([number])).await else { continue };
-        let rows = jobs.into_rows(false);
-        if rows.iter().any(|row| row.state.is_open()) {
-            continue;
-        }
-
-        let codes = rows.iter().map(|row| match (row.state, row.task.exit_code) {
-            (SlurmState::Completed, _) => 0,
-            (SlurmState::Failed, Some(code)) => u8::try_from(code).unwrap_or(1).max(1),
-            _ => 1,
-        });
-        return Ok(codes.max().unwrap_or(0));
-    }
 }
 
 #[cfg(test)]
