@@ -208,7 +208,8 @@ impl UnpackPlan {
     }
 
     pub fn unpack(self, open: impl Fn(Manifest) -> StoredFileReader) -> io::Result<()> {
-        let UnpackPlan { layout, layout_dir, .. } = &self;
+        let layout = &self.layout;
+        let layout_dir = &self.layout_dir;
         let files = layout_dir.join(FILES_FOLDER);
         remove_tree(layout_dir)?;
         fs::create_dir_all(&files)?;
