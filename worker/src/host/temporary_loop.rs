@@ -151,9 +151,7 @@ fn record_session_event(handle: &TemporaryHandle, event: &SessionEvent) {
         SessionEvent::Refused if handle.activity().last_connected_ms.is_none() => {
             handle.interrupt(Interruption::Refused);
         }
-        SessionEvent::Refused | SessionEvent::Message(LeaderMessage::Removed) => {
-            handle.interrupt(Interruption::Removed);
-        }
+        SessionEvent::Refused => handle.interrupt(Interruption::Removed),
         // A short task may begin and end between two checks.
         SessionEvent::Message(LeaderMessage::Run(_)) => {
             handle.update(|activity| activity.last_busy_ms = boottime_ms());
