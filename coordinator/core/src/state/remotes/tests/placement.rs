@@ -132,8 +132,10 @@ fn jobs_that_wait_for_a_remote_take_neither_reservations_nor_prefetching_from_lo
     queue.dispatch();
     let desk_node = queue.w.nodes("main")[0];
     let decisions = queue.plan(2);
-    let is_prefetch = |decision: &DispatchDecision| matches!(decision, DispatchDecision::Assign { node, .. } if *node == desk_node);
-    assert!(decisions.len() == 1 && is_prefetch(&decisions[0]), "{decisions:?}");
+    assert!(
+        matches!(decisions[..], [DispatchDecision::Assign { node, .. }] if node == desk_node),
+        "{decisions:?}"
+    );
 
     let forecast = Forecast::compute(&queue.w.cluster, queue.w.now);
     assert!(forecast.is_reserved(queue.desk), "{forecast:?}");
