@@ -42,7 +42,7 @@ const SYSTEMD_UNITS: [&str; 6] = [
 
 /// The manual's files outside `docs`. They keep their relative paths, so that links between pages
 /// work.
-const MANUAL_FILES: [&str; 7] = [
+const MANUAL_FILES: [&str; 8] = [
     "README.md",
     "ARCHITECTURE.md",
     "CONTRIBUTING.md",
@@ -50,6 +50,7 @@ const MANUAL_FILES: [&str; 7] = [
     "deploy/README.md",
     "deploy/alerts.yml",
     "deploy/grafana.json",
+    "deploy/kubernetes.yml",
 ];
 
 /// Builds all packages. Uses the binaries in `programs` if given; otherwise builds binaries that
