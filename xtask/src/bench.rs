@@ -50,6 +50,9 @@ pub enum Bench {
     /// `squeue --me` and `scancel --me` behind 15 000 jobs and a million tasks of others; needs GNU
     /// time.
     LongQueue,
+    /// A personal queue on a real Slurm behind ssh, beside `tar` and `sbatch` by hand; needs root,
+    /// sshd and apt.
+    Remote,
     /// Applying an entry while a snapshot is built, and without.
     Snapshot,
     /// How long the store takes to open after 10 GB were written through it, beside a fresh one.
@@ -90,6 +93,7 @@ impl Bench {
             Bench::Latency => Some("latency.py"),
             Bench::Leader => Some("leader.py"),
             Bench::LongQueue => Some("long_queue.py"),
+            Bench::Remote => Some("remote.py"),
             Bench::Transfer => Some("transfer.py"),
             Bench::LargeJobs
             | Bench::Lock

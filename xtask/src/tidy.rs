@@ -25,7 +25,9 @@ const DEBUG_LEFTOVERS: [&str; 4] = [
 ];
 
 /// The pure cores (`ARCHITECTURE.md`): they make decisions and have no side effects.
-const CORES: [&str; 6] = [
+const CORES: [&str; 8] = [
+    "cli/members/src/remote/slurm/backoff",
+    "cli/members/src/remote/slurm/scaling",
     "coordinator/core/src/leader",
     "coordinator/core/src/state",
     "coordinator/core/src/scheduling",

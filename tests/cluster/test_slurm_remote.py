@@ -1,0 +1,210 @@
+"""`lote remote add --slurm`, with a real Slurm behind a real sshd. Each test has its own queue and remote."""
+
+from __future__ import annotations
+
+import os
+import signal
+
+import pytest
+import slurm_trials
+from harness.promises import NOTHING_IS_LOST, promise
+from lote_cluster import wait_for
+from rig import figures, names, slurm
+from rig.remote_site import SYSTEM_PATH, RemoteSite
+from slurm_site import PATIENCE, slurm_site
+
+pytestmark = [pytest.mark.cluster, pytest.mark.timeout(900)]
+
+
+@pytest.fixture(scope="module")
+def site():
+    if lacking := slurm.lacking():
+        pytest.skip(f"a real Slurm cannot run here: {lacking}")
+
+    with slurm_site() as site:
+        yield site
+
+
+@pytest.fixture
+def queue(site):
+    queue = site.add_queue(f"uni{len(site.ssh.workstations)}")
+    yield queue
+
+    # pytest shows this only if the test has failed.
+    print(queue.run("lote remote list; lote queue", check=False))
+    for log in site.ssh.user.home.glob(f".cache/lote/remotes/*-{queue.name}/logs/*"):
+        print(f"--- {log.name}\n{log.read_text()[-2000:]}")
+    queue.run("lote down", check=False)
+
+
+def test_an_allocation_is_requested_for_a_task_and_given_back(queue):
+    added = queue.add_remote(
+        '--idle-seconds 5 --for 2h -- --gres=gpu:1 -c 2 --mem 3G -t 1:00:00 --comment "it\'s \\$HOME"'
+    )
+    assert added.prompts == 1
+    assert "at most 4 allocations at a time" in added.output and "at most 12 hours" in added.output
+    assert queue.allocations() == []
+
+    queue.write("task.sh", 'echo "$(hostname) has GPU $CUDA_VISIBLE_DEVICES"; echo done >result\n')
+    queue.submit("first", "--gpus 1 sh task.sh")
+    queue.wait_for_job("first")
+    assert queue.status()["demand"]["workerSize"] == {"cores": 2, "memoryMiB": 3072, "gpus": 1}
+
+    queue.wait_for_no_allocation()
+    (allocation,) = queue.allocations()
+    assert allocation.state == "COMPLETED"
+    assert queue.site.slurm.run("squeue", "-h", "-t", "all", "-j", allocation.id, "-o", "%k") == "it's $HOME\n"
+    with promise(NOTHING_IS_LOST):
+        assert queue.run("cat result; lote logs first") == f"done\n{allocation.node} has GPU 0\n"
+
+    wait_for("an empty list", lambda: queue.status()["report"]["slurm"]["allocations"] == [], PATIENCE)
+    assert queue.status()["summary"] == "connected, no workers"
+    assert [list(node.var_tmp.iterdir()) for node in queue.site.ssh.nodes] == [[], []]
+
+
+def test_options_that_cannot_work_are_refused_and_nothing_stays(queue):
+    refused = queue.add_remote("-- --array 1-4", check=False)
+    assert refused.exit_code != 0 and refused.prompts == 0
+    assert "--array cannot be used for a remote" in refused.output
+
+    refused = queue.add_remote("-- -p nowhere", check=False)
+    assert refused.exit_code != 0
+    assert "sbatch refuses the options" in refused.output and "invalid partition specified: nowhere" in refused.output
+
+    assert queue.workstation.json("lote remote list")["remotes"] == []
+    assert not [folder for folder in queue.site.ssh.remote_folders() if folder.name.endswith(queue.name)]
+    wait_for("the end of the gateway", lambda: not queue.site.ssh.login.processes(f"-{queue.name}"))
+
+
+def test_slurm_is_found_in_a_login_shell_or_its_lack_is_named(site, network, folder):
+    """This second site has the commands of the first, but not on the PATH, and no way to its controller."""
+    other = RemoteSite(network, folder, path=SYSTEM_PATH)
+    workstation = other.add_workstation()
+    workstation.run("lote up --detach")
+
+    refused = workstation.run("lote remote add gpu1 --slurm", check=False)
+    assert refused.returncode != 0 and "was not found on the PATH, not even in a login shell" in refused.stderr
+    assert other.remote_folders() == []
+
+    other.user.write(".profile", f"echo Welcome; PATH={site.slurm.bin}:$PATH\n")
+    refused = workstation.run("lote remote add gpu1 --slurm", check=False)
+    assert refused.returncode != 0 and "Unable to contact slurm controller" in refused.stderr
+
+
+def test_tasks_that_cannot_start_get_no_allocation(queue, gate):
+    queue.add_remote("--idle-seconds 5 -- -c 1 -t 10")
+    queue.run(f"lote submit --id first {gate.wait}")
+    queue.submit("held", "--hold true")
+    queue.submit("dependent", "--after first true")
+    too_long = queue.workstation.run(f"lote submit --remote {queue.name} --time-limit 1h true", check=False)
+    assert too_long.returncode != 0 and "allocation" in too_long.stderr
+    assert queue.status()["demand"]["groups"] == []
+
+    # The size of an allocation is unknown until the first has started.
+    queue.submit("large", "--cores 8 --array 1-10 true")
+    wait_for("the size", lambda: queue.status()["demand"]["workerSize"], PATIENCE)
+    queue.wait_for_no_allocation()
+    wait_for("an empty list", lambda: queue.status()["report"]["slurm"]["allocations"] == [], PATIENCE)
+
+    status = queue.status()
+    assert status["demand"]["groups"] == [] and status["report"]["failures"] == []
+    assert len(queue.allocations()) == 1
+
+    gate.open()
+    queue.wait_for_job("dependent")
+    assert len(queue.allocations()) == 2
+
+
+def test_a_pending_allocation_has_its_reason_is_found_again_and_is_cancelled(queue):
+    queue.add_remote("-- -p closed")
+    queue.submit("waits", "true")
+    status = queue.wait_for_summary("1 allocation pending in Slurm (PartitionDown)")
+    assert status["report"]["slurm"]["timeLimitSeconds"] == 24 * 60 * 60
+    assert "PartitionDown" in queue.run("lote show waits")
+
+    (connection,) = queue.workstation.processes("remote connection")
+    names.send_signal(connection, signal.SIGKILL)
+    queue.reconnect()
+    queue.wait_for_summary("1 allocation pending in Slurm (PartitionDown)")
+
+    queue.run("lote cancel waits")
+    queue.wait_for_no_allocation()
+    assert [job.state for job in queue.allocations()] == ["CANCELLED"]
+
+
+def test_a_task_continues_after_scancel_and_restarts_after_its_worker_has_died(queue, gate):
+    queue.add_remote("-- -c 1 -t 1:00:00")
+    queue.write("task.sh", f"echo start >>starts; ./record task {gate.wait}\n")
+    queue.submit("long", "sh task.sh")
+
+    (first,) = queue.wait_for_starts(1)
+    queue.site.slurm.run("scancel", first.allocation)
+    second = queue.wait_for_starts(2)[1]
+    with promise(NOTHING_IS_LOST):
+        assert queue.run("cat starts") == "start\n"
+
+    # The worker's end is an hour away, so only Slurm's word lets the task start again.
+    queue.site.slurm.run("scancel", "--full", "--signal=KILL", second.allocation)
+    queue.wait_for_starts(3)
+    gate.open()
+    queue.wait_for_job("long")
+
+    assert queue.run("cat starts") == "start\nstart\n"
+    assert len(queue.status()["workers"]) == 1
+
+
+def test_a_failed_allocation_shows_its_last_lines_and_pauses_the_requests(queue):
+    queue.add_remote("-- -c 1 -t 10")
+    (queue.remote_folder() / "token").write_text("damaged")
+    queue.submit("waits", "true")
+
+    status = queue.wait_for_summary("the next try is in")
+    (allocation,) = queue.allocations()
+    (failure,) = status["report"]["failures"]
+    assert failure["allocation"] == allocation.id and "token" in failure["lastLines"][-1]
+    assert "after 1 failure" in queue.run("lote status", check=False)
+
+
+def test_no_allocation_is_requested_after_the_period(queue):
+    queue.add_remote("--for 1s -- -t 10")
+    queue.wait_for_summary("its --for is over")
+    queue.submit("waits", "true")
+    wait_for("the demand", lambda: queue.status()["demand"]["groups"])
+
+    assert "--for is over" in queue.run("lote show waits")
+    assert queue.allocations() == []
+
+    queue.add_remote("--for 1h -- -t 10")
+    queue.wait_for_job("waits")
+
+
+def test_remove_ends_the_allocations_and_keeps_the_results_of_their_tasks(queue, gate):
+    queue.add_remote("-- -c 1 -t 1:00:00")
+    queue.write("task.sh", f"echo saved >$1.checkpoint; ./record $1 {gate.wait}\n")
+    queue.submit("pair", "--array 1-2 sh task.sh {}")
+    queue.wait_for_starts(2)
+    folder = queue.remote_folder()
+
+    queue.run(f"lote remote remove {queue.name}")
+    assert [job.state for job in queue.allocations()] == ["CANCELLED", "CANCELLED"]
+    assert not folder.exists()
+    with promise(NOTHING_IS_LOST):
+        assert queue.run("cat 1.checkpoint 2.checkpoint") == "saved\nsaved\n"
+
+
+def test_a_sweep_outlasts_its_allocations(queue):
+    measured = slurm_trials.sweep(queue, tasks=40, task_seconds=5, minutes=1)
+    assert measured.allocations >= 4
+    figures.tell(f"a sweep on Slurm: {measured}")
+
+
+def test_trainings_outlast_their_allocations(queue):
+    measured = slurm_trials.trainings(queue, count=2, seconds=70)
+    assert min(measured.allocations) >= 2
+
+
+def test_connection_gateway_and_coordinator_are_killed_at_random(queue):
+    seed = int(os.environ.get("LOTE_SEED", os.getpid()))
+    print(f"LOTE_SEED={seed}")
+    measured = slurm_trials.kills(queue, count=int(os.environ.get("LOTE_KILLS", "6")), idle_seconds=20, seed=seed)
+    figures.tell(f"kills beside Slurm: {measured}")
