@@ -81,7 +81,7 @@ const OPTION_GROUPS: [(&str, &[&str]); 9] = [
         &["collect", "patterns", "store_in", "stdout", "stderr", "append", "keep_output"],
     ),
     ("Start", &["after", "after_any", "begin", "hold", "priority", "preemptible"]),
-    ("Machines", &["pool", "host", "not_host", "label"]),
+    ("Machines", &["pool", "remotes", "host", "not_host", "label"]),
     (
         "Failures",
         &["retries", "max_failures", "retry_memory", "signal", "if_cut_off", "no_requeue"],

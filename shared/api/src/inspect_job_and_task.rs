@@ -3,7 +3,7 @@
 use crate::jobs::{JobSummary, ReportedTaskCounts};
 use crate::states::Reported;
 use crate::task_table::TaskStatus;
-use lote_types::model::{JobState, TaskState};
+use lote_types::model::{JobState, RemoteChoice, TaskState};
 use lote_types::protocol::results_delivery::ResultsReport;
 use lote_types::spec::StartConditions;
 use serde::de::DeserializeOwned;
@@ -21,6 +21,9 @@ pub struct JobDetails {
     pub number: u32,
     pub state: Reported<JobState>,
     pub pool: String,
+    /// The remotes on which the job may run.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub remotes: Option<RemoteChoice>,
     pub priority: i16,
     #[serde(flatten)]
     pub counts: ReportedTaskCounts,

@@ -304,6 +304,7 @@ fn render_job_for_terminal(
         ("pool", job.pool.clone()),
         ("priority", job.priority.to_string()),
     ]);
+    pairs.extend(remotes_pair(job));
     pairs.extend(overview.facts());
 
     let mut lines: Vec<String> = align_pairs(&pairs).iter().map(|line| one_line(line)).collect();
@@ -320,8 +321,13 @@ fn render_job_counts(job: &JobDetails) -> Vec<String> {
         ("pool", one_line(&job.pool)),
         ("priority", job.priority.to_string()),
     ];
+    pairs.extend(remotes_pair(job));
     pairs.extend(task_counts(job).map(|(label, count)| (label, count.to_string())));
     align_pairs(&pairs)
+}
+
+fn remotes_pair(job: &JobDetails) -> Option<(&'static str, String)> {
+    job.remotes.as_ref().map(|remotes| ("remote", remotes.to_string()))
 }
 
 fn render_waiting_tasks(job: &JobDetails, active_in_run: u64) -> Vec<String> {

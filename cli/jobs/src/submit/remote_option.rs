@@ -17,24 +17,24 @@ pub struct RemoteArguments {
     /// Run on these remotes (`lote remote add`), in a snapshot of the current folder; `uni,local`
     /// also uses your own machines
     #[arg(long = "remote", value_name = "NAME[,NAME,local]")]
-    choices: Vec<RemoteChoice>,
+    remotes: Vec<RemoteChoice>,
 }
 
 impl RemoteArguments {
     pub(super) fn new(choice: Option<RemoteChoice>) -> RemoteArguments {
-        RemoteArguments { choices: choice.into_iter().collect() }
+        RemoteArguments { remotes: choice.into_iter().collect() }
     }
 
     /// The job's remotes; `None` if it runs only on local machines. Without the option, a resumed
     /// job keeps its `earlier` remotes.
     pub(super) fn choice(&self, earlier: Option<&RemoteChoice>) -> Option<RemoteChoice> {
-        if self.choices.is_empty() {
+        if self.remotes.is_empty() {
             return earlier.cloned();
         }
 
         let merged = RemoteChoice {
-            names: self.choices.iter().flat_map(|choice| choice.names.clone()).collect(),
-            includes_local: self.choices.iter().any(|choice| choice.includes_local),
+            names: self.remotes.iter().flat_map(|choice| choice.names.clone()).collect(),
+            includes_local: self.remotes.iter().any(|choice| choice.includes_local),
         };
         (!merged.names.is_empty()).then_some(merged)
     }
@@ -86,7 +86,7 @@ mod tests {
             (&["local"], Some("uni"), None),
         ] {
             let parse = |text: &str| text.parse::<RemoteChoice>().unwrap();
-            let arguments = RemoteArguments { choices: typed.iter().copied().map(parse).collect() };
+            let arguments = RemoteArguments { remotes: typed.iter().copied().map(parse).collect() };
             assert_eq!(arguments.choice(earlier.map(parse).as_ref()), expected.map(parse));
         }
     }

@@ -64,7 +64,7 @@ pub async fn prepare(
         job.fit_to_partition(&partitions, pool.as_deref(), partition)?;
     }
     job.resolve_exclusivity(partition);
-    let mails_summary = job.check_mail(partition);
+    let mails_summary = job.check_mail(partition, remotes.is_some());
     if job.request.priority > 0 && client.person().is_some() {
         job.warn("the job gets the usual priority; operators raise it with `scontrol update`");
         job.request.priority = 0;
@@ -315,9 +315,15 @@ impl JobDraft {
 
     /// Warns if the job's mail cannot be sent. Returns whether a separate job has to send the mail
     /// about the end of this array.
-    fn check_mail(&mut self, partition: Option<&Partition>) -> bool {
+    fn check_mail(&mut self, partition: Option<&Partition>, has_remotes: bool) -> bool {
         let Some(mail) = &self.size.order.rare().mail else { return false };
-        if let Some(Partition { pool, hosts, .. }) = partition
+        let needs_summary = self.request.array.is_some()
+            && !mail.is_for_each_task
+            && mail.is_for_any(&[MailEvent::End, MailEvent::Fail]);
+
+        if has_remotes {
+            self.warn("mail about a task on a remote is sent only if its machine has a sendmail");
+        } else if let Some(Partition { pool, hosts, .. }) = partition
             && !hosts.iter().any(|host| host.sends_mail)
         {
             self.warn(format!(
@@ -326,9 +332,7 @@ impl JobDraft {
             return false;
         }
 
-        self.request.array.is_some()
-            && !mail.is_for_each_task
-            && mail.is_for_any(&[MailEvent::End, MailEvent::Fail])
+        needs_summary
     }
 
     /// Collects the job's settings that `lote job submit` has no options for.

@@ -343,8 +343,14 @@ mod tests {
 
     /// Builds the form's specs, changes the last task, and reads them back.
     fn copied(form: &JobFormData, change: fn(&mut TaskSpec)) -> Result<JobFormData, NotCopyable> {
-        let submission = form.submission("j", None).unwrap();
-        let specs = SubmissionSpecs::new(&submission, &Principal::Operator, None).unwrap();
+        copy_of(&form.submission("j", None).unwrap(), change)
+    }
+
+    fn copy_of(
+        submission: &Submission,
+        change: fn(&mut TaskSpec),
+    ) -> Result<JobFormData, NotCopyable> {
+        let specs = SubmissionSpecs::new(submission, &Principal::Operator, None).unwrap();
         let mut tasks: Vec<_> = specs.singles().map(|task| task.spec).collect();
         change(tasks.last_mut().unwrap());
 
@@ -395,6 +401,14 @@ mod tests {
         let copy = copied(&form("echo", TaskValues::One), add_options).unwrap();
 
         assert_eq!(copy.words, ["echo", "--color", "#ff0000", "--frames", "10"]);
+    }
+
+    #[test]
+    fn a_job_with_remotes_is_not_copied_into_a_local_job() {
+        let local = form("x", TaskValues::One).submission("j", None).unwrap();
+        let submission = Submission { remotes: "uni".parse().ok(), ..local };
+
+        assert_eq!(copy_of(&submission, |_| {}), Err(NotCopyable::HasRemotes));
     }
 
     #[test]

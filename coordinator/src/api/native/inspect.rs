@@ -323,6 +323,7 @@ fn job_details(
         number: job.key.0,
         state: job.state.into(),
         pool: job.spec.pool.to_string(),
+        remotes: job.spec.remotes.as_deref().cloned(),
         priority: job.spec.priority,
         counts: super::jobs::task_counts(job),
         waiting: waiting.collect(),
