@@ -9,6 +9,7 @@ import pytest
 import slurm_trials
 from harness.promises import NOTHING_IS_LOST, promise
 from lote_cluster import wait_for
+from manual import lines_of
 from rig import figures, names, slurm
 from rig.remote_site import SYSTEM_PATH, RemoteSite
 from slurm_site import PATIENCE, slurm_site
@@ -60,6 +61,16 @@ def test_an_allocation_is_requested_for_a_task_and_given_back(queue):
     wait_for("an empty list", lambda: queue.status()["report"]["slurm"]["allocations"] == [], PATIENCE)
     assert queue.status()["summary"] == "connected, no workers"
     assert [list(node.var_tmp.iterdir()) for node in queue.site.ssh.nodes] == [[], []]
+
+
+def test_the_commands_of_the_manual(queue):
+    add, sweep = lines_of("docs/ssh-and-slurm.md", "--slurm")
+    (training,) = lines_of("docs/ssh-and-slurm.md", "--sync")
+    queue.write("train.py", "import sys\nopen(''.join(sys.argv[1:]) + '.ckpt', 'w').close()\n")
+
+    queue.workstation.type(add)
+    queue.run(f"{sweep}\n{training}\nlote wait --all")
+    wait_for("all results", lambda: len(list(queue.project.glob("*.ckpt"))) == 101, PATIENCE)
 
 
 def test_options_that_cannot_work_are_refused_and_nothing_stays(queue):
