@@ -129,8 +129,10 @@ def test_a_host_behind_a_second_factor(site, workstation, gate):
 
 def test_a_host_that_needs_no_input_is_reconnected(site, workstation, gate, second_gate):
     cache = "it's $HOME/a b"
+    # A script is copied much faster than a debug build.
+    workstation.user.write("program", f'#!/bin/sh\nexec {workstation.program} "$@"\n')
     workstation.run("lote up --detach")
-    workstation.run(f"lote remote add gpu1 --name gpu --cache {shlex.quote(cache)}")
+    workstation.run(f"lote remote add gpu1 --name gpu --program program --cache {shlex.quote(cache)}")
     (folder,) = (site.user.home / cache).iterdir()
     old_program = site.user.write(f"{cache}/{folder.name}/lote-0123456789abcdef", "an earlier build")
     worker = wait_for_worker(workstation, "gpu")
@@ -160,6 +162,9 @@ def test_a_host_that_needs_no_input_is_reconnected(site, workstation, gate, seco
 
     workstation.run("lote down")
     wait_until_nothing_runs(site, workstation)
+    conversion = workstation.run("lote init --data-dir .local/state/lote/queue-*", check=False)
+    assert "`lote remote remove gpu` first" in conversion.stderr
+
     workstation.run("lote up --detach")
     wait_for_worker(workstation, "gpu", other_than=worker)
 

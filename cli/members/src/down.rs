@@ -33,7 +33,7 @@ pub fn main(arguments: DownArguments) -> anyhow::Result<ExitCode> {
     let Some(process) = UpProcess::find(&data_dir) else {
         if data_dir.join(ACCOUNT_FILE).exists() {
             check_nothing_runs(&data_dir)?;
-            remote::stop_all(&data_dir);
+            remote::stop_remaining(&data_dir);
         }
         println!("lote is not running on {}", data_dir.display());
         return Ok(ExitCode::SUCCESS);

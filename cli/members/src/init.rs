@@ -47,6 +47,7 @@ pub fn main(arguments: InitArguments) -> anyhow::Result<ExitCode> {
     if data_dir::is_member(data_dir.path()) {
         bail!("{} holds a cluster already; choose another --data-dir", data_dir.path().display());
     }
+    crate::remote::check_has_none(data_dir.path())?;
 
     let was_embedded = data_dir.path().join("coordinator").exists();
     data_dir.account()?;

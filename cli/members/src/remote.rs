@@ -37,11 +37,11 @@ mod workers;
 
 use self::control::{Order, Outcome};
 use self::local_folder::LocalFolder;
-use anyhow::ensure;
+use anyhow::bail;
 use lote_api::remotes::{self, RemoteList};
+use lote_client::Client;
 use lote_client::async_runtime::block_on_current_thread;
 use lote_client::common_options::{ClientOptions, client};
-use lote_client::{Client, data_dir};
 use lote_terminal::output::{one_line, print_result};
 use std::path::Path;
 use std::process::ExitCode;
@@ -100,19 +100,6 @@ fn fetch_list(client: &Client) -> anyhow::Result<RemoteList> {
     block_on_current_thread(list)?
 }
 
-/// Fails unless the folder belongs to a running `lote up`, so that the user is not asked to log in
-/// in vain.
-fn check_queue(common: &ClientOptions) -> anyhow::Result<()> {
-    client(common)?;
-    ensure!(
-        data_dir::is_embedded_cluster(&common.data_dir),
-        "remotes belong to a queue of your own, because everything on a remote runs under your \
-         account there. Start one with `lote up --detach --data-dir FOLDER`, and select it with \
-         LOTE_DATA_DIR"
-    );
-    Ok(())
-}
-
 /// Reconnects the saved remotes of a queue that has just started, as far as ssh needs no input.
 pub(crate) fn resume_all(data_dir: &Path) {
     for folder in list_folders(data_dir) {
@@ -122,21 +109,48 @@ pub(crate) fn resume_all(data_dir: &Path) {
     }
 }
 
-/// Stops the workers and the connections of a queue's remotes. A remote that cannot be stopped
-/// causes a warning, and does not keep the queue from stopping.
+/// Stops the workers and the connections of a running queue's remotes.
 pub(crate) fn stop_all(data_dir: &Path) {
     for folder in list_folders(data_dir) {
-        let reason = match control::send_to_running(&folder, &Order::Stop) {
-            Ok(None | Some(Outcome::Done)) => continue,
-            Ok(Some(Outcome::NotConnected)) => "it is not connected".to_owned(),
-            Err(error) => format!("{error:#}"),
-        };
-        eprintln!(
-            "lote: warning: the workers of remote {} were not stopped: {reason}. They exit by \
-             themselves when they are idle, after a day at the latest",
-            folder.name()
-        );
+        stop(&folder);
     }
+}
+
+/// Stops the connections that have outlived their queue.
+pub(crate) fn stop_remaining(data_dir: &Path) {
+    for folder in list_folders(data_dir) {
+        if !matches!(folder.has_process(), Ok(false)) {
+            stop(&folder);
+        }
+    }
+}
+
+/// A failure is only a warning, so that it does not keep the queue from stopping.
+fn stop(folder: &LocalFolder) {
+    let reason = match control::send_to_running(folder, &Order::Stop) {
+        Ok(Some(Outcome::Done)) => return,
+        Ok(Some(Outcome::NotConnected) | None) => "it is not connected".to_owned(),
+        Err(error) => format!("{error:#}"),
+    };
+    eprintln!(
+        "lote: warning: the workers of remote {} were not stopped: {reason}. Without a connection \
+         they exit by themselves, within a day of their last task",
+        folder.name()
+    );
+}
+
+/// Refuses to turn a queue with remotes into a cluster, which could not stop them any more.
+pub(crate) fn check_has_none(data_dir: &Path) -> anyhow::Result<()> {
+    for folder in LocalFolder::all(data_dir)? {
+        if folder.read_options()?.is_some() {
+            let name = folder.name();
+            bail!(
+                "only a personal queue can have remotes, and this one has {name}; start the queue, \
+                 and run `lote remote remove {name}` first"
+            );
+        }
+    }
+    Ok(())
 }
 
 fn list_folders(data_dir: &Path) -> Vec<LocalFolder> {

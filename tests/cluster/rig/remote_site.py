@@ -163,6 +163,18 @@ class Typed:
 class Workstation(Machine):
     """The machine with `lote`. Its queue is not started yet."""
 
+    def __init__(self, host: Host, folder: Path, user: User):
+        super().__init__(host, folder, user, f"/home/bin:{SYSTEM_PATH}")
+        self.variables["LOTE_DISCOVER"] = "false"
+
+        #: The workstation's `lote`, as the test sees it.
+        self.program = user.home.parent / "bin/lote"
+        self.program.parent.mkdir()
+        try:
+            os.link(binary(), self.program)
+        except OSError:
+            shutil.copy(binary(), self.program)
+
     def type(self, lines: str, check: bool = True) -> Typed:
         """Runs lines of shell in a terminal, answers each password prompt, and closes the terminal afterwards."""
         keyboard, terminal = pty.openpty()
@@ -234,15 +246,7 @@ class RemoteSite:
         user.write(".ssh/id_ed25519", self._user_key.read_text()).chmod(0o600)
         user.write(".ssh/config", f"HostName login\nUser {self.user.name}\nHost gpu1\nPort {KEY_ONLY_PORT}\n")
 
-        program = user.home.parent / "bin/lote"
-        program.parent.mkdir()
-        try:
-            os.link(binary(), program)
-        except OSError:
-            shutil.copy(binary(), program)
-
-        workstation = Workstation(self.network.add(name), self._folder, user, f"/home/bin:{SYSTEM_PATH}")
-        workstation.variables["LOTE_DISCOVER"] = "false"
+        workstation = Workstation(self.network.add(name), self._folder, user)
         self.workstations.append(workstation)
         self._introduce()
         return workstation

@@ -7,7 +7,7 @@ use super::slurm::SlurmArgs;
 use anyhow::{Context, anyhow, bail, ensure};
 use clap::builder::NonEmptyStringValueParser;
 use lote_client::common_options::{ClientOptions, client};
-use lote_client::personal_queue;
+use lote_client::{data_dir, personal_queue};
 use lote_shared::clock;
 use lote_terminal::output::print_result;
 use lote_types::model::RemoteName;
@@ -43,7 +43,7 @@ pub fn main(arguments: &AddArguments) -> anyhow::Result<()> {
         Some(name) => name.clone(),
         None => typed.destination.parse().map_err(|error| anyhow!("{error}, or use --name"))?,
     };
-    super::check_queue(&arguments.common)?;
+    check_queue(&arguments.common)?;
 
     let folder = LocalFolder::new(&arguments.common.data_dir, name.clone())?;
     let saved = folder.read_options()?;
@@ -64,6 +64,19 @@ pub fn main(arguments: &AddArguments) -> anyhow::Result<()> {
     let list = super::fetch_list(&client(&arguments.common)?)?;
     let status = list.remotes.iter().find(|remote| remote.name == name.as_str());
     print_result(arguments.common.output, &serde_json::to_value(status)?, &text)
+}
+
+/// Fails unless the folder belongs to a running `lote up`, so that the user is not asked to log in
+/// in vain.
+fn check_queue(common: &ClientOptions) -> anyhow::Result<()> {
+    client(common)?;
+    ensure!(
+        data_dir::is_embedded_cluster(&common.data_dir),
+        "remotes belong to a queue of your own, because everything on a remote runs under your \
+         account there. Start one with `lote up --detach --data-dir FOLDER`, and select it with \
+         LOTE_DATA_DIR"
+    );
+    Ok(())
 }
 
 fn typed_options(arguments: &AddArguments) -> anyhow::Result<RemoteOptions> {

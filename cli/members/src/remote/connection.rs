@@ -13,7 +13,7 @@ use super::protocol::FolderState;
 use super::reporter::Reporter;
 use super::session::{LoginRefused, Session};
 use super::workers::Workers;
-use crate::stop_signals::StopSignals;
+use crate::stop_signals::StopSignalsAndHangup;
 use anyhow::{Context, anyhow, bail};
 use lote_api::remotes::{ConnectionState, OpenRequest};
 use lote_client::async_runtime::block_on_current_thread;
@@ -67,7 +67,7 @@ pub fn main(arguments: &ConnectionArguments) -> anyhow::Result<()> {
 }
 
 async fn run(folder: LocalFolder, order: Order, requester: &Requester) -> anyhow::Result<()> {
-    let mut signals = StopSignals::listen()?;
+    let mut signals = StopSignalsAndHangup::listen()?;
     let _lock = wait_for_lock(&folder).await?;
 
     let saved = folder.read_options()?;
@@ -313,7 +313,10 @@ impl Connection {
             if let (Some(session), Some(workers)) = (&mut self.session, &mut self.workers) {
                 let connected_since = Instant::now();
                 let gateway = session.gateway.clone();
+                // The end comes first, so that the requests that fail with it are not reported as
+                // failures of workers.
                 let reason = tokio::select! {
+                    biased;
                     reason = session.ended() => reason,
                     never = supervise(workers, &gateway, &self.reporter) => match never {},
                 };

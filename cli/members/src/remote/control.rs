@@ -96,10 +96,20 @@ pub fn send(folder: &LocalFolder, order: &Order) -> anyhow::Result<()> {
         return Ok(());
     }
 
+    let result = send_to_new_process(folder, order);
+    if result.is_err() {
+        // The process that has made room would have kept trying to reconnect. If this fails too,
+        // the remote's status asks for a login.
+        let _ = resume(folder);
+    }
+    result
+}
+
+fn send_to_new_process(folder: &LocalFolder, order: &Order) -> anyhow::Result<()> {
     let mut process = start_process(folder, order, Stdio::piped())?;
     let events = process.stdout.take().context("the connection process has no output")?;
-    let outcome = follow_events(events)?;
-    if outcome != Some(Outcome::Done) {
+
+    if follow_events(events)? != Some(Outcome::Done) {
         bail!("the connection process ended unexpectedly; see {}", folder.log_file().display());
     }
     Ok(())
@@ -119,7 +129,7 @@ pub fn send_to_running(folder: &LocalFolder, order: &Order) -> anyhow::Result<Op
 
 /// Starts the connection process of a saved remote, unless it is running.
 pub fn resume(folder: &LocalFolder) -> anyhow::Result<()> {
-    if folder.read_options()?.is_none() || folder.try_lock()?.is_none() {
+    if folder.read_options()?.is_none() || folder.has_process()? {
         return Ok(());
     }
 

@@ -108,6 +108,11 @@ impl LocalFolder {
         }
     }
 
+    /// Whether a connection process is running.
+    pub fn has_process(&self) -> anyhow::Result<bool> {
+        Ok(self.try_lock()?.is_none())
+    }
+
     /// Only the holder of the lock may listen.
     pub fn listen(&self) -> io::Result<UnixListener> {
         sockets::listen(&self.path(), SOCKET_FILE)

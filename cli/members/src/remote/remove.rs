@@ -6,6 +6,7 @@ use anyhow::{anyhow, ensure};
 use lote_api::remotes;
 use lote_client::async_runtime::block_on_current_thread;
 use lote_client::common_options::{ClientOptions, client};
+use lote_client::error_status;
 use lote_terminal::output::print_result;
 use lote_types::model::RemoteName;
 use serde_json::json;
@@ -23,26 +24,20 @@ pub struct RemoveArguments {
 
 pub fn main(arguments: &RemoveArguments) -> anyhow::Result<()> {
     let name = &arguments.name;
-    super::check_queue(&arguments.common)?;
-
     let folder = LocalFolder::new(&arguments.common.data_dir, name.clone())?;
     let saved = folder.read_options()?;
-    let is_listed = || -> anyhow::Result<bool> {
-        let list = super::fetch_list(&client(&arguments.common)?)?;
-        Ok(list.remotes.iter().any(|remote| remote.name == name.as_str()))
-    };
+
+    let list = super::fetch_list(&client(&arguments.common)?)?;
+    let is_listed = list.remotes.iter().any(|remote| remote.name == name.as_str());
     ensure!(
-        saved.is_some() || is_listed()?,
+        saved.is_some() || is_listed,
         "there is no remote {name}; `lote remote list` shows the remotes"
     );
 
     // Without saved options, the host is unknown.
     let is_cleaned_up = saved.is_some() && clean_up(&folder, arguments.force)?;
 
-    if is_listed()? {
-        let client = client(&arguments.common)?;
-        block_on_current_thread(client.delete(&remotes::remote_path(name.as_str())))??;
-    }
+    delete_from_queue(&arguments.common, name)?;
     folder.delete()?;
 
     if !is_cleaned_up {
@@ -55,6 +50,15 @@ pub fn main(arguments: &RemoveArguments) -> anyhow::Result<()> {
 
     let json = json!({ "name": name, "filesDeleted": is_cleaned_up });
     print_result(arguments.common.output, &json, &format!("Remote {name} is removed."))
+}
+
+fn delete_from_queue(common: &ClientOptions, name: &RemoteName) -> anyhow::Result<()> {
+    let path = remotes::remote_path(name.as_str());
+    match block_on_current_thread(client(common)?.delete(&path))? {
+        // An interrupted command may have got this far.
+        Err(error) if error_status(&error) == Some(404) => Ok(()),
+        result => result.map(drop),
+    }
 }
 
 /// Stops the workers and deletes the files on the remote. Returns whether that was done.

@@ -51,13 +51,13 @@ pub struct SshErrors {
 
 impl SshErrors {
     fn record(&mut self, line: &str) {
-        // The refusal of a jump host is followed by lines that say less.
-        if self.needs_input || line.is_empty() {
-            return;
-        }
+        let is_refusal = NEEDS_INPUT_MESSAGES.iter().any(|message| line.contains(message));
+        self.needs_input |= is_refusal;
 
-        self.needs_input = NEEDS_INPUT_MESSAGES.iter().any(|message| line.contains(message));
-        self.last_line = Some(one_line(line));
+        // The refusal of a jump host is followed by lines that say less.
+        if is_refusal || !(self.needs_input || line.is_empty()) {
+            self.last_line = Some(one_line(line));
+        }
     }
 }
 
@@ -147,7 +147,11 @@ mod tests {
     #[test]
     fn only_a_refused_login_needs_the_user() {
         let refusal = "ada@jump: Permission denied (keyboard-interactive).";
-        let errors = errors_after(&["Welcome", refusal, "Connection closed by UNKNOWN port 65535"]);
+        let errors = errors_after(&[
+            "Permission denied, please try again.",
+            refusal,
+            "Connection closed by UNKNOWN port 65535",
+        ]);
         assert!(errors.needs_input);
         assert_eq!(errors.last_line.as_deref(), Some(refusal));
 
