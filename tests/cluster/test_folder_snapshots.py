@@ -110,6 +110,9 @@ def test_commands_give_the_same_files_as_on_a_shared_folder(anna):
     assert anna(LISTING) == anna(f"cd ../local; {LISTING}")
     assert "nothing new" in anna("run -- true; run -- true")
 
+    # The worker's own copies of the files are hidden from the task.
+    assert anna("""run -- sh -c 'ls -A "${AZ_BATCH_TASK_DIR%/nodes/*}/folders"' 2>/dev/null""") == ""
+
     anna(
         "mkdir in out; for n in $(seq 12); do echo good $n >in/$n.jpg; done; for n in 2 5 9; do echo bad >in/$n.jpg; done"
     )
