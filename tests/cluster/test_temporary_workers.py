@@ -257,8 +257,8 @@ def test_a_remote_keeps_a_result_that_cannot_be_sent(queue: Queue):
 
 def test_a_killed_worker_takes_its_tasks_with_it(queue: Queue):
     queue.open_to_workers()
-    queue.run("lote pool set machine --wait-for-machine 15s")
     queue.submit(["snapshot"])
+    queue.run("lote pool set machine --wait-for-machine 15s")
     worker = queue.start_worker()
     queue.wait_for_marks(["snapshot"], ["start"])
 

@@ -1,5 +1,6 @@
 //! Deletes folder snapshots (trees) a week after their last job, and task results a week after
-//! their delivery. Undelivered results are deleted a week after their job.
+//! their delivery. Undelivered results are deleted a week after their job. The logs that temporary
+//! workers have stored are deleted after their task's retention time.
 
 use crate::clock;
 use crate::engine::{Engine, Unavailable};
@@ -267,6 +268,40 @@ mod tests {
                     .read(|cluster| cluster.results_of_deleted(ACCOUNT, None, "waiting").is_some()),
                 is_kept
             );
+        }
+    }
+
+    #[tokio::test]
+    async fn stored_logs_come_from_the_tasks_host_and_last_as_long_as_its_files() {
+        let mut w = World::new();
+        w.ok(admit_worker("own"));
+        w.ok(host_joined("own", "own", 1, capacity(8)));
+        w.ok(Action::PoolAdd { spec: Box::new(pool_spec("p", 1, 1)) });
+        let node = w.grant(w.pool_key("p"), w.cluster.host_by_peer("own").unwrap().key, true);
+        w.ready(node);
+        w.job("logged", "p");
+        let task = w.task("logged", "1");
+        let attempt = w.run(node, task);
+
+        let store = |w: &World, peer| {
+            let producer = Producer { node, attempt };
+            w.cluster.store_logs(producer, peer, Manifest::empty(), Default::default())
+        };
+        assert!(store(&w, "other").is_none());
+        let (_, actions) = store(&w, "own").unwrap();
+        apply(&mut w, actions);
+        w.exit(node, attempt, 0);
+
+        for (id, days, is_kept) in [("soon", 6, true), ("later", 2, false)] {
+            // Only a command advances the cluster's clock.
+            w.pass_ms(days * 24 * 3_600_000);
+            w.job(id, "p");
+
+            let now = w.cluster.clock();
+            let engine =
+                crate::engine::direct::start(w.reload(), Arc::new(MemoryStore::new()), move || now);
+            sweep(&engine, ACCOUNT, Timestamp(0)).await.unwrap();
+            assert_eq!(engine.read(|cluster| cluster.stored_logs(attempt).is_some()), is_kept);
         }
     }
 }

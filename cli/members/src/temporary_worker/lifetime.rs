@@ -222,7 +222,7 @@ mod tests {
         assert_eq!(wait_ms(ALLOCATION, MINUTE, StopReason::Signal, true), 20_000);
         assert_eq!(wait_ms(POD, MINUTE, StopReason::Signal, true), GRACE + 10 * MINUTE);
         assert_eq!(wait_ms(POD, MINUTE, StopReason::Signal, false), 20_000);
-        assert_eq!(wait_ms(ALLOCATION, 57 * MINUTE, StopReason::Removed, true), 150_000);
+        assert_eq!(wait_ms(ALLOCATION, 57 * MINUTE, StopReason::Idle, true), 150_000);
         assert_eq!(wait_ms(POD, MINUTE, StopReason::Removed, false), 0);
     }
 
