@@ -41,9 +41,14 @@ impl Cluster {
             return WaitReason::NoPool { pool: job.record.spec.pool.clone() };
         };
 
+        let is_multi_node = self.instances(task.key).is_some();
+        let is_place_of_task = |node: &&IndexedNode| {
+            let host = node.record.host;
+            self.is_place_of(host, job) && (!is_multi_node || self.takes_task_parts(host))
+        };
         let nodes = pool.nodes.iter().filter_map(|key| self.nodes.get(key));
-        let nodes: Vec<&IndexedNode> =
-            nodes.filter(|node| self.is_place_of(node.record.host, job)).collect();
+        let nodes: Vec<&IndexedNode> = nodes.filter(is_place_of_task).collect();
+
         let has_time = |node: &&IndexedNode| {
             let end = self.worker_end(node.record.host);
             end.is_none_or(|end| end.has_time_for(job, task, self.clock()))

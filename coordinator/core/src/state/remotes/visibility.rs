@@ -50,6 +50,7 @@ mod tests {
         let host = join_remote(&mut world);
         let spec = PoolSpec { follows_machines: true, ..pool_spec("p", 0, 4) };
         world.ok(Action::PoolAdd { spec: Box::new(spec) });
+        world.ok(Action::PoolMachines { pool: world.pool_key("p") });
         let [local_node, node] = [local_host, host].map(|host| {
             let node = world.grant(world.pool_key("p"), host, true);
             world.ready(node);
