@@ -3,7 +3,9 @@
 from __future__ import annotations
 
 import os
+import re
 import signal
+from pathlib import Path
 
 import pytest
 import slurm_trials
@@ -11,7 +13,7 @@ from harness.promises import NOTHING_IS_LOST, promise
 from lote_cluster import wait_for
 from manual import lines_of
 from rig import figures, names, slurm
-from rig.remote_site import SYSTEM_PATH, RemoteSite
+from rig.remote_site import SYSTEM_PATH
 from slurm_site import PATIENCE, slurm_site
 
 pytestmark = [pytest.mark.cluster, pytest.mark.timeout(900)]
@@ -38,6 +40,16 @@ def queue(site):
     queue.run("lote down", check=False)
 
 
+@pytest.fixture
+def start_up_files(site):
+    """Writes files of the site's user that last for one test."""
+    written = []
+    yield lambda name, text: written.append(site.ssh.user.write(name, text))
+
+    for file in written:
+        file.unlink()
+
+
 def test_an_allocation_is_requested_for_a_task_and_given_back(queue):
     added = queue.add_remote(
         '--idle-seconds 5 --for 2h -- --gres=gpu:1 -c 2 --mem 3G -t 1:00:00 --comment "it\'s \\$HOME"'
@@ -60,7 +72,8 @@ def test_an_allocation_is_requested_for_a_task_and_given_back(queue):
 
     wait_for("an empty list", lambda: queue.status()["report"]["slurm"]["allocations"] == [], PATIENCE)
     assert queue.status()["summary"] == "connected, no workers"
-    assert [list(node.var_tmp.iterdir()) for node in queue.site.ssh.nodes] == [[], []]
+    log = (queue.remote_folder() / f"logs/{allocation.id}.log").read_text()
+    assert not Path(re.search("its data folder is (/tmp/.*)", log)[1]).exists()
 
 
 def test_the_commands_of_the_manual(queue):
@@ -87,19 +100,35 @@ def test_options_that_cannot_work_are_refused_and_nothing_stays(queue):
     wait_for("the end of the gateway", lambda: not queue.site.ssh.login.processes(f"-{queue.name}"))
 
 
-def test_slurm_is_found_in_a_login_shell_or_its_lack_is_named(site, network, folder):
-    """This second site has the commands of the first, but not on the PATH, and no way to its controller."""
-    other = RemoteSite(network, folder, path=SYSTEM_PATH)
-    workstation = other.add_workstation()
-    workstation.run("lote up --detach")
+def test_slurm_is_found_in_a_login_shell_or_its_lack_is_named(queue, start_up_files):
+    start_up_files(".bashrc", f"PATH={SYSTEM_PATH}\n")
+    refused = queue.add_remote("-- -t 10", check=False)
+    assert refused.exit_code != 0 and "was not found on the PATH, not even in a login shell" in refused.output
 
-    refused = workstation.run("lote remote add gpu1 --slurm", check=False)
-    assert refused.returncode != 0 and "was not found on the PATH, not even in a login shell" in refused.stderr
-    assert other.remote_folders() == []
+    # These variables would block `sbatch`, and hide the allocation from `squeue` and `scancel`.
+    variables = "SBATCH_WAIT=1 SQUEUE_PARTITION=closed SCANCEL_PARTITION=closed"
+    start_up_files(".profile", f"echo Welcome; export PATH={queue.site.slurm.bin}:$PATH {variables}\n")
+    queue.add_remote("-- -t 10")
+    queue.submit("first", "true")
+    queue.wait_for_job("first")
 
-    other.user.write(".profile", f"echo Welcome; PATH={site.slurm.bin}:$PATH\n")
-    refused = workstation.run("lote remote add gpu1 --slurm", check=False)
-    assert refused.returncode != 0 and "Unable to contact slurm controller" in refused.stderr
+    queue.run(f"lote remote remove {queue.name}")
+    assert [job.state for job in queue.allocations()] == ["CANCELLED"]
+
+
+def test_a_remote_is_reconnected_while_slurm_refuses_jobs(queue):
+    queue.add_remote("-- -p closed")
+    (connection,) = queue.workstation.processes("remote connection")
+    names.send_signal(connection, signal.SIGKILL)
+
+    queue.site.slurm.run("scontrol", "update", "PartitionName=closed", "State=INACTIVE")
+    try:
+        queue.reconnect()
+        queue.submit("waits", "true")
+        status = queue.wait_for_summary("the next try is in")
+    finally:
+        queue.site.slurm.run("scontrol", "update", "PartitionName=closed", "State=DOWN")
+    assert "partition not available" in status["summary"]
 
 
 def test_tasks_that_cannot_start_get_no_allocation(queue, gate):
@@ -155,7 +184,8 @@ def test_a_task_continues_after_scancel_and_restarts_after_its_worker_has_died(q
         assert queue.run("cat starts") == "start\n"
 
     # The worker's end is an hour away, so only Slurm's word lets the task start again.
-    queue.site.slurm.run("scancel", "--full", "--signal=KILL", second.allocation)
+    (worker,) = [pid for node in queue.site.ssh.nodes for pid in node.processes(f"--allocation {second.allocation} ")]
+    names.send_signal(worker, signal.SIGKILL)
     queue.wait_for_starts(3)
     gate.open()
     queue.wait_for_job("long")

@@ -227,11 +227,14 @@ impl Connection {
         gateway: &GatewayClient,
         requester: &Requester,
     ) -> anyhow::Result<()> {
-        let mut workers = Workers::new(self.folder.name(), &options, &self.cluster_id);
-        workers.check(gateway, &self.reporter, requester).await?;
+        let earlier = self.folder.read_options()?;
+        let has_other_size =
+            earlier.as_ref().is_none_or(|saved| saved.sbatch_options() != options.sbatch_options());
 
-        if let Some(earlier) = self.folder.read_options()? {
-            let has_other_size = earlier.sbatch_options() != options.sbatch_options();
+        let mut workers = Workers::new(self.folder.name(), &options, &self.cluster_id);
+        workers.check(gateway, &self.reporter, requester, has_other_size).await?;
+
+        if let Some(earlier) = earlier {
             if has_other_size {
                 self.reporter.open_remote(OpenRequest { forgets_size: true }).await?;
             }

@@ -33,10 +33,17 @@ impl Workers {
         gateway: &GatewayClient,
         reporter: &Reporter,
         user: &Requester,
+        has_new_sbatch_options: bool,
     ) -> anyhow::Result<()> {
         match self {
             Workers::Host(worker) => worker.start_and_wait(gateway, reporter).await?,
-            Workers::Slurm(allocations) => user.tell(allocations.check(gateway).await?),
+            Workers::Slurm(allocations) => {
+                // Running workers need their connection back even while Slurm's controller is down.
+                if has_new_sbatch_options {
+                    allocations.check(gateway).await?;
+                }
+                user.tell(allocations.spending_limit());
+            }
         }
         Ok(())
     }

@@ -15,7 +15,7 @@ use std::time::Duration;
 /// How long cancelled allocations may take to end. Most sites kill a job after 30 s.
 const CANCEL_TIMEOUT: Duration = Duration::from_secs(180);
 /// The waits between two listings of cancelled allocations double up to this.
-const CANCEL_POLL_INTERVAL_MAX: Duration = Duration::from_secs(8);
+const CANCEL_POLL_INTERVAL_MAX: Duration = Duration::from_secs(4);
 
 /// The allocations of one remote. It outlives the connections to the gateway.
 pub struct Allocations {
@@ -50,18 +50,21 @@ impl Allocations {
         }
     }
 
-    /// Checks that Slurm answers and accepts the options. Returns a sentence for the user on the
-    /// most that the remote can spend.
-    pub async fn check(&self, gateway: &GatewayClient) -> anyhow::Result<String> {
+    /// Checks that Slurm answers and accepts the options.
+    pub async fn check(&self, gateway: &GatewayClient) -> anyhow::Result<()> {
         let live = self.list(gateway, Vec::new()).await.context("Slurm cannot be used")?;
 
-        // A site may refuse further jobs just because these exist, and their workers need this
-        // connection.
+        // A site that limits the jobs of a user may refuse another just because these exist.
         if live.is_empty() {
             let test = SlurmAction::Test(self.request.clone());
             self.carry_out(gateway, test).await.context("sbatch refuses the options")?;
         }
-        Ok(self.settings.spending_limit())
+        Ok(())
+    }
+
+    /// Tells the user the most that the remote can spend.
+    pub fn spending_limit(&self) -> String {
+        self.settings.spending_limit()
     }
 
     pub fn on_connected(&mut self) {
@@ -148,11 +151,16 @@ impl Allocations {
                 self.job_name
             )
         };
-        self.carry_out(gateway, SlurmAction::CancelAll).await.with_context(advice)?;
 
         let deadline = clock::monotonic() + CANCEL_TIMEOUT;
         let mut interval = Duration::from_secs(1);
-        while !self.list(gateway, Vec::new()).await.with_context(advice)?.is_empty() {
+        loop {
+            // This is repeated because an `sbatch` may still have been under way the first time.
+            self.carry_out(gateway, SlurmAction::CancelAll).await.with_context(advice)?;
+            if self.list(gateway, Vec::new()).await.with_context(advice)?.is_empty() {
+                return Ok(());
+            }
+
             if clock::monotonic() >= deadline {
                 bail!(
                     "the allocations were cancelled, but have not ended within {} s; `squeue \
@@ -165,7 +173,6 @@ impl Allocations {
             tokio::time::sleep(interval).await;
             interval = (interval * 2).min(CANCEL_POLL_INTERVAL_MAX);
         }
-        Ok(())
     }
 
     async fn list(

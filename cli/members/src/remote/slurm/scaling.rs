@@ -80,15 +80,20 @@ struct TrackedAllocation {
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 enum WorkerPresence {
     #[default]
-    Expected,
+    Absent,
     Connected,
-    /// It was connected, and has left or is unreachable.
-    Gone,
+    /// It has left or become unreachable since the last listing, so the allocation has probably
+    /// ended.
+    JustGone,
 }
 
 impl TrackedAllocation {
     fn is_pending(&self) -> bool {
         !self.has_started && !self.is_cancelled
+    }
+
+    fn seems_ended(&self) -> bool {
+        self.is_cancelled || self.worker == WorkerPresence::JustGone
     }
 
     /// Whether the tasks that wait can still count on this allocation.
@@ -201,7 +206,7 @@ impl Scaler {
                 allocation.worker = WorkerPresence::Connected;
                 allocation.is_cancelled = false;
             } else if allocation.worker == WorkerPresence::Connected {
-                allocation.worker = WorkerPresence::Gone;
+                allocation.worker = WorkerPresence::JustGone;
                 has_lost_worker = true;
             }
 
@@ -274,6 +279,10 @@ impl Scaler {
         let allocation = self.track(&job.id);
         allocation.was_missed = false;
         allocation.is_cancelled = false;
+        if allocation.worker == WorkerPresence::JustGone {
+            allocation.worker = WorkerPresence::Absent;
+        }
+
         match &job.state {
             JobState::Pending { reason } => allocation.reason.clone_from(reason),
             JobState::Running { node } => {
@@ -338,7 +347,7 @@ impl Scaler {
 
     /// The allocations that wait or work.
     pub fn allocations(&self) -> Vec<Allocation> {
-        let listed = self.allocations.iter().filter(|(_, allocation)| !allocation.is_cancelled);
+        let listed = self.allocations.iter().filter(|(_, allocation)| !allocation.seems_ended());
         listed
             .map(|(id, allocation)| Allocation {
                 id: id.clone(),

@@ -380,6 +380,20 @@ fn the_error_of_a_worker_that_ran_tasks_is_shown_but_pauses_nothing() {
 }
 
 #[test]
+fn an_allocation_whose_worker_has_left_is_not_shown_but_counts_until_slurm_confirms_its_end() {
+    let mut world = World::new(Site::Works, 100);
+    world.run(50);
+
+    world.jobs[0] = Phase::ended("COMPLETED", 0);
+    world.run(1);
+    assert_eq!(world.scaler.allocations().len(), 3);
+    assert_eq!(world.live_jobs(), 3);
+
+    world.run(RECHECK_DELAY.as_secs() + 1);
+    assert_eq!(world.live_jobs(), 4);
+}
+
+#[test]
 fn an_allocation_that_slurm_has_forgotten_is_reported_after_two_listings() {
     let mut world = World::new(Site::Works, 0);
     let answer = ReportAnswer { workers: vec![worker(7, false)], ..world.answer() };
