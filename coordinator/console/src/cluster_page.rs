@@ -249,8 +249,11 @@ fn render_tokens(request: &PageRequest) -> Markup {
                 tbody { @for token in &tokens { tr {
                     th scope="row" { (token.id) }
                     td { (token.admits()) }
-                    td.number { (token.uses_left) }
-                    td { (optional_timestamp(Timestamp::parse(token.expires.as_str()))) }
+                    td.number { (token.uses_left_text()) }
+                    td {
+                        @if token.remote.is_some() { "its remote is removed" }
+                        @else { (optional_timestamp(Timestamp::parse(token.expires.as_str()))) }
+                    }
                     td { (token.note) }
                     td {
                         (button(request, "Revoke", &FormAction {

@@ -173,9 +173,18 @@ pub struct TokenView {
     pub note: String,
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub grants_trust: bool,
+    /// The remote whose workers join with the token. Such a token admits any number of them, and
+    /// lasts as long as the remote.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub remote: Option<String>,
 }
 
 impl TokenView {
+    /// How many more members the token admits, as tables show it.
+    pub fn uses_left_text(&self) -> String {
+        if self.remote.is_some() { "any".to_owned() } else { self.uses_left.to_string() }
+    }
+
     /// The kind of member that the token admits, in words.
     pub fn admits(&self) -> String {
         if self.grants_trust { format!("trusted {}", self.role) } else { self.role.to_string() }

@@ -182,17 +182,15 @@ pub fn token(command: JoinTokenCommand) -> anyhow::Result<ExitCode> {
                 let JoinTokenList { tokens } = JoinTokenList::deserialize(&listing)?;
 
                 let row = |token: TokenView| {
+                    let uses_left = token.uses_left_text();
+                    let expires = match token.remote {
+                        Some(_) => "never".to_owned(),
+                        None => times::when(&Value::from(token.expires.as_str())),
+                    };
                     let [id, role, state, note] =
                         [token.id.clone(), token.admits(), token.state.to_string(), token.note]
                             .map(|text| one_line(&text));
-                    vec![
-                        id,
-                        role,
-                        state,
-                        token.uses_left.to_string(),
-                        times::when(&Value::from(token.expires)),
-                        note,
-                    ]
+                    vec![id, role, state, uses_left, expires, note]
                 };
 
                 let columns = [

@@ -265,6 +265,7 @@ pub fn tokens(cluster: &Cluster) -> Vec<TokenView> {
         expires: token.expires.to_string(),
         note: token.note.clone(),
         grants_trust: cluster.grants_trust(token.id),
+        remote: cluster.remote_of_token(token.id).map(ToString::to_string),
     });
     views.collect()
 }
