@@ -6,8 +6,10 @@ import random
 from pathlib import Path
 
 import pytest
-from lote_cluster import binary
+from lote_cluster import binary, wait_for
 from rig.network import Host
+from rig.remote_site import RemoteSite
+from test_ssh_remotes import WORKER, kill, wait_for_worker
 from test_upgrade import unpack_release
 from transfer_lab import TransferLab, sent
 
@@ -68,3 +70,27 @@ def test_members_of_two_builds_pull_from_each_other_without_compression(network,
     # A worker whose pull fails still gets the files, from the coordinator, and logs that.
     for worker in (first, second):
         assert "fetching the rest from a coordinator" not in (folder / f"{worker.name}.log").read_text()
+
+
+def test_a_remotes_next_worker_finds_the_snapshot_in_the_chunk_folder(network, folder):
+    site = RemoteSite(network, folder)
+    workstation = site.add_workstation()
+    size = 10_000_000
+    workstation.run(f"mkdir project; head -c {size} /dev/urandom >project/data; lote up --detach; lote remote add gpu1")
+    worker = wait_for_worker(workstation, "gpu1")
+
+    def bytes_over_ssh() -> int:
+        before = sent(workstation.host)
+        workstation.run('cd project; test "$(lote run -n --remote gpu1 -- md5sum data)" = "$(md5sum data)"')
+        return sent(workstation.host) - before
+
+    assert size < bytes_over_ssh() < 1.1 * size
+
+    (remote_folder,) = site.remote_folders()
+    (cache,) = site.login.var_tmp.glob("**/chunks/chunks")
+    cached = {chunk.name for chunk in cache.glob("*/*")}
+    wait_for("the chunk folder", lambda: {chunk.name for chunk in remote_folder.glob("chunks/*/*")} == cached)
+
+    kill(site.login, WORKER)
+    wait_for_worker(workstation, "gpu1", other_than=worker)
+    assert bytes_over_ssh() < 0.05 * size
