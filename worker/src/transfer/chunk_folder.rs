@@ -27,7 +27,7 @@ use std::sync::mpsc::{SyncSender, sync_channel};
 pub use adding::write_failure;
 
 /// The default size limit of a chunk folder.
-pub const DEFAULT_BYTES_MAX: u64 = 10_000_000_000;
+pub const DEFAULT_BYTES_MAX: u64 = 10 << 30;
 /// The number of chunks that may wait to be added. Further chunks are left out.
 const QUEUE_MAX: usize = 32 * 1024;
 const FILE_BYTES_MAX: u64 = (CHUNK + file_trailer::MAX) as u64;
