@@ -64,15 +64,20 @@ pub async fn find(
     }
 
     let ClusterStatus { software, health, mut hosts, .. } = client.fetch(status::PATH).await?;
-
-    // The checks are jobs, which name no remote.
-    hosts.retain(|host| host.remote.is_none());
     for name in &arguments.host {
         ensure!(
             hosts.iter().any(|host| host.name == *name),
             "no worker is called `{name}`; `lote host list` shows them"
         );
+        ensure!(
+            hosts.iter().any(|host| host.name == *name && host.remote.is_none()),
+            "`{name}` is a remote's worker, which `lote doctor` does not check; `lote remote list` \
+             shows the remote's state"
+        );
     }
+
+    // The checks are jobs that name no remote, so a remote's worker would never run them.
+    hosts.retain(|host| host.remote.is_none());
 
     // A lost worker may have the name of its replacement.
     hosts.sort_by_key(|host| host.state == MemberState::Lost);
