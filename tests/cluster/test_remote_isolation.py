@@ -6,6 +6,7 @@ import http.client
 import json
 import shlex
 import ssl
+import urllib.request
 from pathlib import Path
 
 import pytest
@@ -67,6 +68,15 @@ def ask_gateway(site: RemoteSite, method: str, path: str, headers: dict[str, str
         connection.close()
 
 
+def read_console_page(workstation: Workstation, path: str) -> str:
+    link = workstation.run("lote console").stdout.strip()
+    browser = urllib.request.build_opener(urllib.request.ProxyHandler({}), urllib.request.HTTPCookieProcessor())
+    with workstation.host.entered():
+        browser.open(link).close()
+        with browser.open(link.partition("/in?")[0] + path) as page:
+            return page.read().decode()
+
+
 def files_with(text: str, folder: Path) -> list[Path]:
     files = [path for path in folder.rglob("*") if path.is_file() and not path.is_symlink()]
     return [path for path in files if text in str(path) or text.encode() in path.read_bytes()]
@@ -90,6 +100,7 @@ def test_local_jobs_are_the_same_with_a_remote(workstation):
 
     for command in ["lote status", "lote host list"]:
         assert "remote gpu1: connected, 1 worker with 0 tasks" in workstation.run(command).stdout
+    assert "connected, 1 worker with 0 tasks" in read_console_page(workstation, "/cluster")
 
     workstation.run("lote account add colleagues")
     refused = workstation.run("lote remote add uni", check=False)
