@@ -151,7 +151,8 @@ def kills(queue: Queue, idle_seconds: int, seed: int) -> None:
         f"kill -9 at 20 random moments (seed {seed}): {dict(measured.victims)}; {measured.during_tasks} met a task",
         "lote remote add uni, or lote up --detach, up to 10 s after each",
         f"none of {measured.tasks} tasks restarted; the longest idle time of {measured.allocations} allocations was "
-        f"{measured.longest_idle_seconds:.0f} s",
+        f"{measured.longest_idle_seconds:.0f} s, or {measured.longest_seconds_without_task:.0f} s with the time in which "
+        "a result waited for the connection",
         f"the idle time of {idle_seconds} s",
     )
 

@@ -9,7 +9,7 @@ import random
 import signal
 import time
 from collections import Counter
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 
 from harness.promises import NOTHING_IS_LOST, NOTHING_RUNS_TWICE, promise
 from lote_cluster import wait_for
@@ -135,12 +135,16 @@ class Kills:
     during_tasks: int
     tasks: int
     allocations: int
+    #: The longest time in which an allocation had neither a task nor a result to deliver.
     longest_idle_seconds: float
+    #: The longest time without a task, which includes the wait of a result for the connection.
+    longest_seconds_without_task: float
 
 
 def kills(queue: Queue, count: int, idle_seconds: int, seed: int) -> Kills:
     """`kill -9` at random moments, while bursts of tasks make allocations come and go."""
     chance = random.Random(seed)
+    queue.write("task.sh", 'sleep "$2"; touch "$1.result"\n')
     queue.add_remote(f"--max-workers 3 --idle-seconds {idle_seconds} -- -c 1 -t 2:00:00")
     victims = (["connection", "gateway", "coordinator"] * count)[:count]
     chance.shuffle(victims)
@@ -151,7 +155,8 @@ def kills(queue: Queue, count: int, idle_seconds: int, seed: int) -> Kills:
         if number == 0 or chance.random() < 0.4:
             job = f"burst-{number}"
             jobs[job] = chance.randint(1, 4)
-            queue.submit(job, f"--array 1-{jobs[job]} ./record {job}/{{}} sleep {chance.randint(5, 30)}")
+            task = f"{job}-{{}}"
+            queue.submit(job, f"--array 1-{jobs[job]} ./record {task} sh task.sh {task} {chance.randint(5, 30)}")
 
         # Short waits reach the moments between a submission and the start of its worker.
         time.sleep(chance.uniform(0, chance.choice([3, 20])))
@@ -169,15 +174,18 @@ def kills(queue: Queue, count: int, idle_seconds: int, seed: int) -> Kills:
     queue.wait_for_no_allocation(PATIENCE + idle_seconds)
 
     runs = queue.runs()
-    tasks = [f"{job}/{number}" for job, size in jobs.items() for number in range(1, size + 1)]
+    tasks = [f"{job}-{number}" for job, size in jobs.items() for number in range(1, size + 1)]
     with promise(NOTHING_RUNS_TWICE):
         assert Counter(run.task for run in runs) == Counter(tasks)
 
     allocations = queue.allocations()
     assert most_at_once(allocations) <= 3, allocations
-    idle_times = [longest_idle_time(job, runs) for job in allocations if job.started]
+
+    until_delivery = [replace(run, ended=(queue.project / f"{run.task}.result").stat().st_ctime) for run in runs]
+    idle = max(longest_idle_time(job, until_delivery) for job in allocations if job.started)
+    without_task = max(longest_idle_time(job, runs) for job in allocations if job.started)
     during_tasks = sum(any(run.started < moment < run.ended for run in runs) for moment in kill_times)
-    return Kills(Counter(victims), during_tasks, len(tasks), len(allocations), max(idle_times))
+    return Kills(Counter(victims), during_tasks, len(tasks), len(allocations), idle, without_task)
 
 
 def _kill(queue: Queue, victim: str) -> None:
