@@ -168,10 +168,9 @@ def test_a_worker_gives_its_tasks_back_and_leaves_nothing(queue: Queue, fault: F
 
     # The token still works, and the tasks continue from what they have saved.
     queue.gate.open()
-    successor = queue.start_worker("--temporary --idle-seconds 5")
+    successor = queue.start_worker()
     queue.run("lote wait snapshot; lote wait scratch; ! lote wait no-requeue")
-    successor.stop(KILL_WAIT)
-    wait_for_exit(successor)
+    assert successor.stop(KILL_WAIT) == 0, successor.log_tail()
 
     with promise(NOTHING_IS_LOST):
         assert queue.run("lote logs snapshot") == "snapshot starts from: saved\nab123 has finished\n"

@@ -26,7 +26,7 @@ pub struct WorkerActivity {
     pub is_connected: bool,
     /// When it last had one.
     pub last_connected_ms: Option<u64>,
-    /// When it last had an attempt or an unsent result, or else its start.
+    /// When it last had an attempt or an unsent result, or else when its first session began.
     pub last_busy_ms: u64,
     /// The number of attempts whose process runs.
     pub processes: usize,

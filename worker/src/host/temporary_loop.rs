@@ -143,6 +143,10 @@ fn record_session_event(handle: &TemporaryHandle, event: &SessionEvent) {
                 handle.interrupt(Interruption::LeaderTooOld);
             }
             handle.update(|activity| {
+                // The time that it took to reach the cluster is no idle time.
+                if activity.last_connected_ms.is_none() {
+                    activity.last_busy_ms = boottime_ms();
+                }
                 activity.is_connected = true;
                 activity.last_connected_ms = Some(boottime_ms());
             });
