@@ -9,6 +9,7 @@ import re
 import shlex
 import signal
 import stat
+import time
 from collections.abc import Callable
 from pathlib import Path
 
@@ -118,7 +119,11 @@ def time_limit(queue: Queue, workers: list[Process]) -> None:
 
 
 def scancel(queue: Queue, workers: list[Process]) -> None:
-    """SIGTERM for every process, and SIGKILL for those that are left after the grace time."""
+    """SIGTERM for every process. The workers have to exit before SIGKILL would follow."""
+    # A task may exit before the keeper has its signal, and the keeper doubts that for a tenth of the task's run time.
+    began = time.monotonic()
+    wait_for("five seconds of work", lambda: time.monotonic() > began + 5)
+
     for pid in queue.machine.processes():
         names.send_signal(pid, signal.SIGTERM)
     for worker in workers:
