@@ -36,12 +36,18 @@ def test_a_wrong_page_is_noticed():
     assert not step.agrees_with("b failed\na done 3 12 ms\n", 0)
 
 
+def test_a_page_for_a_terminal_is_not_satisfied_by_a_pipe():
+    step = Step("lote wait fit", ["job @2 fit: done"], in_terminal=True)
+    assert step.agrees_with("job @2 fit: done\n", 0)
+    assert not step.agrees_with("job fit-1a2b3c4d: done\n", 0)
+
+
 def test_a_pipeline(reader):
     follow("docs/examples/pipeline.md", reader)
 
 
 def test_files_and_rows(reader):
-    follow("docs/examples/inputs.md", reader)
+    follow("docs/examples/inputs.md", reader, in_terminal=True, until="## A parameter sweep")
 
 
 def test_where_output_goes(reader):
@@ -50,7 +56,7 @@ def test_where_output_goes(reader):
 
 @pytest.mark.timeout(600)
 def test_python_sweep(reader):
-    follow("docs/examples/sweep.md", reader)
+    follow("docs/examples/inputs.md", reader, in_terminal=True)
 
 
 @pytest.mark.timeout(600)

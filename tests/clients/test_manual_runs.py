@@ -106,7 +106,6 @@ def test_the_first_screen(tmp_path):
     demo, _ = lines_of("README.md", "-- demo")
     (install,) = re.findall(r"`(cargo install .*?)`", (PROJECT / "README.md").read_text())
     up, submit, queue = lines_of("README.md", "lote up --detach")
-    assert up.startswith(*lines_of("docs/getting-started.md", "lote up"))
     assert "every count equals the local computation" in first(demo)
     first(install)
     try:
@@ -117,7 +116,6 @@ def test_the_first_screen(tmp_path):
         wait_for("the job's end", lambda: "done" in first(queue))
         follow("README.md", first)
         try_the_other_interfaces(clone, fresh)
-        follow("docs/getting-started.md", first)
         _, planned, _, changed, _ = [first(line) for line in lines_of("docs/starting.md", "schedule create")]
         assert "nightly" in planned and "1d" in planned and "its next job in" in changed, planned + changed
     finally:

@@ -74,7 +74,7 @@ class RealLab(guest.Guest):
         self.root(NODE2, f"on_node2 {join_line(said)}")
 
     def set_up_personal_queue(self) -> None:
-        plain, with_options = lines_of("docs/workstation.md", "lote service install")
+        plain, with_options = lines_of("docs/reference/personal-queue.md", "lote service install")
         refusal = self.root("useradd --create-home --home-dir /srv/ben ben", f"! ben '{plain}'")
         assert "loginctl enable-linger ben" in refusal
         self.root("loginctl enable-linger ben", f"ben '{with_options}'")

@@ -15,7 +15,7 @@ from manual import PROJECT
 
 #: Times, sizes, numbers of cores and the placement of a task differ between runs and machines.
 MEASURED = re.compile(r"\b\d[\d.]* (?:ms|s|min|[KMG]iB|cores?)\b|(?<=on node)\d|(?<=GPU )\d")
-#: A page shows a job as a terminal does, `@3 align`. The test reads a pipe, which has the job's id.
+#: A page shows a job as a terminal does, `@3 align`. A test that reads a pipe finds the job's id instead.
 JOB_LABEL = re.compile(r"(?<=job )@\d+ (\w+)")
 END = "end-of-command"
 
@@ -24,40 +24,60 @@ END = "end-of-command"
 class Step:
     command: str
     shown: list[str]
+    in_terminal: bool = False
+
+    def patterns(self) -> list[str]:
+        return [pattern_of(line if self.in_terminal else JOB_LABEL.sub(r"\1…", line)) for line in self.shown]
 
     def script(self) -> str:
         typed = f"{self.command}\necho {END} $?\n"
         if not self.command.endswith("# once it runs"):
             return typed
-        last = shlex.quote(pattern_of(self.shown[-1]))
-        return f"for _ in $(seq 150); do ({self.command}\n) 2>&1 | grep -qP {last} && break; sleep 0.2; done\n{typed}"
+
+        attempt = with_terminal(self.command) if self.in_terminal else self.command
+        is_shown = " && ".join(f'grep -qP {shlex.quote(pattern)} <<<"$said"' for pattern in self.patterns())
+        return f"for _ in $(seq 150); do said=$( ({attempt}\n) 2>&1); {is_shown} && break; sleep 0.2; done\n{typed}"
 
     def agrees_with(self, output: str, code: int) -> bool:
         lines = iter(output.splitlines())
-        is_shown = all(any(re.fullmatch(pattern_of(one), line.strip()) for line in lines) for one in self.shown)
+        is_shown = all(any(re.fullmatch(pattern, line.strip()) for line in lines) for pattern in self.patterns())
         return is_shown and code == int(self.command.endswith("# exits with 1"))
 
 
 def pattern_of(shown: str) -> str:
-    words = MEASURED.sub("…", JOB_LABEL.sub(r"\1…", shown)).split()
+    words = MEASURED.sub("…", shown).split()
     return r"\s+".join(map(re.escape, words)).replace("…", ".*")
 
 
-def steps_of(text: str) -> list[Step]:
+def with_terminal(script: str) -> str:
+    """A command that runs `script` in a wide terminal, which has neither colours nor progress bars."""
+    wide = shlex.quote(f"stty cols 200 rows 50\n{script}")
+    return f"SHELL=/bin/bash TERM=dumb script -qec {wide} /dev/null </dev/null"
+
+
+def steps_of(text: str, in_terminal: bool) -> list[Step]:
     typed = "".join(re.findall(r"```console\n(.*?)```", text, re.DOTALL))
     parts = [part.splitlines() for part in re.split(r"(?m)^\$ ", typed)[1:]]
-    return [Step(command, shown) for command, *shown in parts]
+    return [Step(command, shown, in_terminal) for command, *shown in parts]
 
 
-def follow(page: str, shell: Callable[[str], str]) -> None:
-    """`shell` runs a line of shell in the reader's folder, and returns its standard output."""
+def follow(page: str, shell: Callable[[str], str], *, in_terminal: bool = False, until: str | None = None) -> None:
+    """`shell` runs a line of shell in the reader's folder, and returns its standard output.
+
+    The commands write to a pipe, or with `in_terminal` to a terminal. `until` is a heading at which to stop.
+    """
     text = (PROJECT / page).read_text()
+    if until:
+        text = text[: text.index(until)]
+
     files = re.findall(r"as `([\w.]+)`:\n\n```\w+\n(.*?)```", text, re.DOTALL)
-    steps = steps_of(text)
+    steps = steps_of(text, in_terminal)
     assert steps, f"{page} has no commands"
     script = "".join(f"printf %s {shlex.quote(content)} > {name}\n" for name, content in files)
     script += "".join(step.script() for step in steps)
-    said = shell(f"bash -c {shlex.quote(script)} 2>&1 </dev/null")
+    command = with_terminal(script) if in_terminal else f"bash -c {shlex.quote(script)} 2>&1 </dev/null"
+    said = shell(command).replace("\r\n", "\n")
+
     results = list(zip(steps, re.findall(rf"(.*?){END} (\d+)\n", said, re.DOTALL), strict=True))
     for step, (output, code) in results:
         print(f"$ {step.command}  [{code}]\n{output}", end="")

@@ -103,10 +103,11 @@ impl ManualSection<'_> {
 }
 
 /// Whether the search covers this page. Developers' notes are left out: they use words such as
-/// "sweep" and "pipeline" in other senses.
-fn is_for_users(path: &str) -> bool {
+/// "sweep" and "pipeline" in other senses. The changelog is left out because it mentions most
+/// features, and would displace the pages that explain them.
+fn is_searched(path: &str) -> bool {
     !path.starts_with("docs/development/")
-        && !["ARCHITECTURE.md", "CONTRIBUTING.md"].contains(&path)
+        && !["ARCHITECTURE.md", "CONTRIBUTING.md", "docs/changelog.md"].contains(&path)
 }
 
 impl Manual {
@@ -119,7 +120,7 @@ impl Manual {
             .map(stem)
             .collect();
 
-        let pages = self.pages().filter(|(path, _)| is_for_users(path));
+        let pages = self.pages().filter(|(path, _)| is_searched(path));
         let all_sections: Vec<ManualSection> =
             pages.flat_map(|(path, text)| sections(path, text)).collect();
         let stems_of = |section: &ManualSection| -> BTreeSet<String> {
@@ -160,7 +161,7 @@ mod tests {
         ("which ports", "requirements.md"),
         ("how do I remove a dead coordinator", "cluster.md"),
         ("why 503", "troubleshooting.md"),
-        ("virtualenv", "examples/sweep.md"),
+        ("virtualenv", "examples/inputs.md"),
         ("pipeline", "examples/pipeline.md"),
         ("docker", "examples/containers.md"),
         ("jupyter", "shell.md"),
@@ -177,7 +178,7 @@ mod tests {
         ("sizes", "reference/sizes.md"),
         ("list jobs with curl", "rest.md"),
         ("should I use Slurm or Nomad", "comparison.md"),
-        ("what changed in the last release", "changelog.md"),
+        ("delete old jobs", "reference/jobs.md"),
         ("how fast are short tasks", "reference/performance.md"),
         ("how long does output stay", "examples/output.md"),
     ];
@@ -200,5 +201,13 @@ mod tests {
             manual.search("openraft").is_empty(),
             "only the notes for developers have this word"
         );
+    }
+
+    #[test]
+    fn the_changelog_is_not_searched() {
+        let manual = from_checkout().unwrap();
+        let hits = manual.search("upgrade steps");
+        assert!(!hits.is_empty());
+        assert!(hits.iter().all(|hit| hit.path != "docs/changelog.md"));
     }
 }

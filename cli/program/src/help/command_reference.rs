@@ -73,7 +73,7 @@ fn write_command(page: &mut String, command: &Command, path: &str, submit_rows: 
             && argument.get_long().is_some()
             && submit_rows.contains(&render_row(argument))
     });
-    if is_like_submit {
+    if !shared.is_empty() {
         let names: Vec<String> = shared
             .iter()
             .filter_map(|argument| Some(format!("`--{}`", argument.get_long()?)))
@@ -125,7 +125,7 @@ fn the_manual_has_all_commands() {
     lote.build();
     let mut page = "# Commands\n\nWritten by `cargo xtask docs` from the program's own help. Each \
                     takes `--help`; most take `--data-dir FOLDER`, where the cluster's settings \
-                    are ([the default](../workstation.md#which-cluster-a-command-uses)), and \
+                    are ([the default](personal-queue.md#which-cluster-a-command-uses)), and \
                     `--output json` for programs. Settings of `lote up`, `coordinator` and \
                     `worker` can also stand in a file (`--config FILE`, TOML): an option \
                     overrides its variable, which overrides the file.\n"
