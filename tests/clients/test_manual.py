@@ -12,7 +12,8 @@ from lote_cluster import binary
 from manual import PAGES, PROJECT, blocks_of
 
 pytestmark = pytest.mark.once
-COMMAND = re.compile(r"`(lote [a-z][^`]*)`|^(lote [a-z].*)$", re.MULTILINE)
+#: A line that begins with "lote is" shows the output of `lote up` or `lote down`.
+COMMAND = re.compile(r"`(lote [a-z][^`]*)`|^(lote (?!is )[a-z].*)$", re.MULTILINE)
 
 
 @functools.cache

@@ -1,4 +1,4 @@
-"""What each person may do who shares a cluster: the table of `docs/security.md`, by REST and by command."""
+"""What each user of a shared cluster may do: the table of `docs/security.md`, by REST and by command."""
 
 from __future__ import annotations
 
