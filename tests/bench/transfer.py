@@ -114,11 +114,13 @@ def one_more_package(lab: TransferLab, inputs: Inputs) -> Figure:
 @contextmanager
 def distant_task(lab: TransferLab, size: int, options: str, then: str) -> Iterator[Host]:
     """Starts a task behind a slow, long link. It writes the random file `result`, and then runs the line `then`."""
-    worker = lab.add_worker()
+    worker = lab.add_machine()
     lab.network.slow(worker, RESULT_MBIT)
     (lab.project / "task.sh").write_text(f"head -c {size} /dev/urandom >draft; sync; mv draft result; {then}")
 
+    # The delay comes first, because TCP and Yamux size their windows by the round trips of the last ten seconds.
     with delayed(worker, RESULT_ROUND_TRIP_MS):
+        lab.join(worker)
         lab.shell(f"lote job submit --label {worker.name} {options} -- sh task.sh")
         yield worker
 

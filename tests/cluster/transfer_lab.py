@@ -49,11 +49,18 @@ class TransferLab:
 
     def add_worker(self, program: Path | None = None) -> Host:
         """Adds a machine that lacks the user's home. Its name and label are `w0`, `w1` and so on."""
-        host = self.network.add(f"w{len(self.workers)}")
+        host = self.add_machine()
+        self.join(host, program)
+        return host
+
+    def add_machine(self) -> Host:
+        """Adds a machine that has no worker until `join` starts one."""
+        return self.network.add(f"w{len(self.workers)}")
+
+    def join(self, host: Host, program: Path | None = None) -> None:
         self.workers.append(host)
         setup = f"hostname {host.name}; mount -t tmpfs none {self.home};"
         self.start_worker(host, program or self.folder / "bin/lote", setup)
-        return host
 
     def start_worker(self, host: Host, program: Path, setup: str = "") -> None:
         options = f"--name {host.name} --label {host.name} --task-users worker --join {self.token}"
