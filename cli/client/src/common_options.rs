@@ -18,7 +18,7 @@ pub struct ClientOptions {
     /// Data folder of a running coordinator
     #[arg(long, env = "LOTE_DATA_DIR", default_value = ".lote", value_parser = data_dir::parser())]
     pub data_dir: PathBuf,
-    /// Output format: text for people, or JSON for programs
+    /// Output format: text for reading, or JSON for programs
     #[arg(long, value_enum, default_value_t)]
     pub output: OutputFormat,
 }

@@ -41,7 +41,7 @@ pub enum AppCommand {
         /// Allow packages to be replaced and deleted.
         #[arg(long)]
         allow_updates: Option<bool>,
-        /// Name shown to people
+        /// Name shown to users
         #[arg(long)]
         display_name: Option<String>,
         #[command(flatten)]
@@ -58,7 +58,7 @@ pub enum AppCommand {
 
 #[derive(Debug, clap::Subcommand)]
 pub enum PackageCommand {
-    /// Upload a zip as a version of an application; replaces an existing one.
+    /// Upload a zip file as a version of an application, replacing that version if it exists.
     Add {
         /// Id of the application
         name: ApplicationId,

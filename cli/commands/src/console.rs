@@ -17,7 +17,7 @@ const OPENER: &str = "xdg-open";
 
 #[derive(Debug, clap::Args)]
 pub struct ConsoleArguments {
-    /// Open it without the right to change anything or see secrets, e.g. for a screen on the wall
+    /// Open a view that cannot change anything or show secrets, e.g. for a wall display
     #[arg(long)]
     read_only: bool,
     /// Print the link instead of opening it

@@ -36,23 +36,26 @@ pub use crate::released_paths::job::*;
 /// `lote job last` searches this many recent jobs for one that a user submitted.
 const LAST_JOB_SEARCH_LIMIT: usize = 100;
 
+// The hidden commands are the long forms of `lote submit`, `lote queue` and so on.
 #[derive(Debug, clap::Subcommand)]
 pub enum JobCommand {
-    /// Create a job that runs a command once, or for each number of a range or line of a file.
+    /// Submit a job that runs a command once, or once for each input.
+    #[command(hide = true)]
     Submit(Box<SubmitArguments>),
-    /// List the jobs, the newest first, with their states and task counts.
-    #[command(visible_alias = "ls")]
+    /// List jobs, newest first, with their states and task counts.
+    #[command(hide = true, alias = "ls")]
     List(list::JobListArguments),
-    /// Show the state of a job, and why its tasks wait.
-    #[command(visible_alias = "status", alias = "info")]
+    /// Show the state of a job, and why its tasks are waiting.
+    #[command(hide = true, aliases = ["status", "info"])]
     Show {
-        /// The job: @NUMBER, @last, its id or its name. The default applies only in a terminal
+        /// The job: @NUMBER, @last, its id or its name. It can be omitted only in a terminal
         #[arg(default_value = "@last")]
         job: String,
         #[command(flatten)]
         common: ClientOptions,
     },
-    /// Follow jobs until their tasks are completed. Exits with 1 if one of them failed.
+    /// Wait for jobs to finish, and exit with 1 if any of them failed.
+    #[command(hide = true)]
     Wait {
         /// The jobs: @NUMBER, @last, their ids or their names
         #[arg(required_unless_present = "all")]
@@ -72,13 +75,14 @@ pub enum JobCommand {
         #[command(flatten)]
         common: ClientOptions,
     },
-    /// Print the output of a task, or of all tasks.
-    #[command(visible_alias = "logs", alias = "log")]
+    /// Print the output of a task, or of all tasks of a job.
+    #[command(hide = true, aliases = ["logs", "log"])]
     Cat(cat::CatArguments),
-    /// Run failed tasks again; jobs that were skipped because of them wait again.
+    /// Run a job's failed tasks again, and requeue the jobs that were skipped because of them.
+    #[command(hide = true)]
     Retry(retry::RetryArguments),
-    /// End jobs, or some tasks of one; records and files are kept.
-    #[command(alias = "kill")]
+    /// Cancel jobs, or some tasks of one job. Their records and files are kept.
+    #[command(hide = true, alias = "kill")]
     Cancel(cancel_delete_hold::JobCancelArguments),
     /// Send a signal to the running tasks of a job.
     Signal(signal::JobSignalArguments),
@@ -90,13 +94,14 @@ pub enum JobCommand {
     Files {
         /// The job: @NUMBER, @last, its id or its name
         job: String,
-        /// Id of the task; tasks of a range have their number
+        /// Id of the task; in an array, this is its number
         #[arg(default_value = "1")]
         task: String,
         #[command(flatten)]
         common: ClientOptions,
     },
-    /// Download files of a job's tasks; with several tasks, into a folder for each.
+    /// Download files from the working directories of a job's tasks. If there are several tasks,
+    /// each gets its own folder.
     Collect {
         /// The job: @NUMBER, @last, its id or its name
         job: String,
@@ -109,22 +114,22 @@ pub enum JobCommand {
         #[command(flatten)]
         common: ClientOptions,
     },
-    /// Bring back the files that a job wrote in a snapshot of your folder.
+    /// Copy the results of a job that ran in a snapshot back into your folder.
     Pull(pull::PullArguments),
-    /// Print the id of the newest job of any user; `@last` names your own.
+    /// Print the id of the newest job of any user. For your own newest job, use `@last`.
     Last {
         #[command(flatten)]
         common: ClientOptions,
     },
-    /// Delete jobs with their tasks and files; running tasks are ended.
+    /// Delete jobs with their tasks and files; running tasks are stopped.
     #[command(alias = "rm")]
     Delete(cancel_delete_hold::JobIdsArguments),
-    /// Delete your ended jobs that match some filters, with their retries.
+    /// Delete your finished jobs that match the filters, along with their retries.
     Clean(clean::CleanArguments),
-    /// Start no more tasks of these jobs until `lote job release`; running tasks continue.
+    /// Keep these jobs from starting new tasks until `lote job release`; running tasks continue.
     Hold(cancel_delete_hold::JobIdsArguments),
-    /// Lift the hold of jobs; a job that is not held starts without waiting for other jobs or its
-    /// begin time.
+    /// Release held jobs. Releasing a job that is not held lets it start without waiting for its
+    /// --after jobs or --begin time.
     Release(cancel_delete_hold::JobReleaseArguments),
 }
 

@@ -25,14 +25,14 @@ pub use crate::released_paths::login::*;
 
 #[derive(Debug, clap::Args)]
 pub struct LoginArguments {
-    /// Print a login for use on another machine. Run this on a trusted machine of the cluster
-    /// (`lote host trust`)
+    /// Print a login token, which signs you in on another machine. Run this on a trusted machine of
+    /// the cluster (`lote host trust`)
     #[arg(long)]
     token: bool,
-    /// Print the login for this user instead; for operators
+    /// Print a login token for this user instead; for operators
     #[arg(long, value_name = "USER", requires = "token")]
     person: Option<String>,
-    /// How long the printed login is valid, e.g. 12h, 30d
+    /// How long the login token is valid, e.g. 12h or 30d
     #[arg(long, value_name = "TIME", default_value = "90d")]
     expires: Seconds,
     #[command(flatten)]
@@ -41,8 +41,8 @@ pub struct LoginArguments {
 
 #[derive(Debug, clap::Args)]
 pub struct LogoutArguments {
-    /// End all logins that you printed for other machines, e.g. after a laptop was lost. It works
-    /// where `lote login --token` does
+    /// Revoke all your login tokens for other machines, e.g. after losing a laptop. Run this on a
+    /// machine where `lote login --token` works
     #[arg(long)]
     everywhere: bool,
     #[command(flatten)]

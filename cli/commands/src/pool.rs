@@ -30,16 +30,16 @@ const DEFAULT_NODE_SIZE: &str = "standard_a1_v2";
 
 #[derive(Debug, clap::Subcommand)]
 pub enum PoolCommand {
-    /// Create a pool of nodes. A node is a part of a worker's machine. With `lote up`, the default
-    /// is one node with a slot for each core.
+    /// Create a pool of nodes. A node is the part of a machine that belongs to the pool. With
+    /// `lote up`, the default is one node with a slot for each core.
     Create(PoolCreateArguments),
     /// List the pools with their numbers of nodes.
     List {
         #[command(flatten)]
         common: ClientOptions,
     },
-    /// Change a pool's rules: whether it is the default, time limits, default memory. Without
-    /// options it shows them.
+    /// Change a pool's settings, such as its time limits and default memory. Without options, show
+    /// them.
     Set(rules::PoolSetArguments),
     /// Change the number of nodes of a pool; replaces a resize that is under way.
     Resize {
@@ -47,7 +47,7 @@ pub enum PoolCommand {
         pool: String,
         #[command(flatten)]
         nodes: NodeCountOptions,
-        /// How to treat the tasks of removed nodes.
+        /// What to do with the tasks that are running on the removed nodes.
         #[arg(long, value_enum, default_value_t)]
         tasks: RunningTaskPolicy,
         /// Wait until the pool has the new number of nodes.
@@ -75,7 +75,7 @@ pub struct NodeCountOptions {
         value_parser = clap::value_parser!(u32).range(0..=i32::MAX as i64)
     )]
     nodes: Option<u32>,
-    /// Number of low-priority nodes, which give way to dedicated ones.
+    /// Number of low-priority nodes, which are preempted when dedicated nodes need the room.
     #[arg(long, value_parser = clap::value_parser!(u32).range(0..=i32::MAX as i64))]
     low_priority: Option<u32>,
 }
@@ -105,16 +105,16 @@ pub struct PoolCreateArguments {
     pool: String,
     #[command(flatten)]
     nodes: NodeCountOptions,
-    /// One node on each machine, with all of its cores, memory and GPUs, as machines come and go.
-    /// It takes no room from other pools
+    /// Create a pool of whole machines: every current and future machine gets one node with all its
+    /// cores, memory and GPUs. This reserves no capacity, so other pools still fit
     #[arg(long, conflicts_with_all = ["nodes", "low_priority", "size", "cores", "slots"])]
     machines: bool,
-    /// Size of a node by its Azure name: standard_a1_v2 has 1 core and 2 GiB, standard_d4s_v3 has 4
-    /// and 16 [default: standard_a1_v2]
+    /// Size of each node, as an Azure VM size: standard_a1_v2 has 1 core and 2 GiB, standard_d4s_v3
+    /// has 4 cores and 16 GiB [default: standard_a1_v2]
     #[arg(long)]
     size: Option<String>,
-    /// Cores of each node. With `lote up` the machine must really have them, unlike the cores of a
-    /// --size
+    /// Cores of each node. With `lote up`, the machine must really have this many cores, which
+    /// --size does not require
     #[arg(
         long,
         value_name = "N",
@@ -122,22 +122,22 @@ pub struct PoolCreateArguments {
         value_parser = clap::value_parser!(u32).range(1..=65_536)
     )]
     cores: Option<u32>,
-    /// Task slots of each node, at most four for each core [default: 1; with --cores, one for each;
-    /// without --nodes, one for each core of the machine]
+    /// Task slots of each node, at most four per core [default: 1; with --cores, one per core;
+    /// without --nodes, one per core of the machine]
     #[arg(long, value_parser = clap::value_parser!(u16).range(1..=256))]
     slots: Option<u16>,
-    /// For multi-node jobs on nodes of one size; a pool of --machines takes such jobs too. Nodes
-    /// have one slot, and share machines where they fit
+    /// Create a pool of equal nodes for multi-node jobs, which a pool with --machines also accepts.
+    /// Each node has one slot, and several nodes share a machine if they fit
     #[arg(long, visible_alias = "wide", conflicts_with_all = ["machines", "slots"])]
     multi_node: bool,
     /// Let the users of a shared cluster run container images here (`lote run --image`)
     #[arg(long)]
     allow_images: bool,
-    /// Start task: a line of shell that each node runs before it accepts tasks
+    /// Start task: a shell command that each node runs before it accepts tasks
     #[arg(long, value_name = "COMMAND")]
     start: Option<String>,
-    /// Run jobs of this pool in the folder they are submitted from, as `lote job submit --here`
-    /// does
+    /// Run this pool's jobs in the folder that they are submitted from, as with
+    /// `lote submit --here`
     #[arg(long)]
     here: bool,
     /// Storage containers that tasks may use without a key or signed URL: NAME, or NAME:read

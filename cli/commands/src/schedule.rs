@@ -32,8 +32,8 @@ const COLUMNS: [TableColumn<'_>; 6] = [
 
 #[derive(Debug, clap::Subcommand)]
 pub enum ScheduleCommand {
-    /// Create a schedule. Each of its jobs runs one command, and starts when the one before has
-    /// ended.
+    /// Create a schedule. Each of its jobs runs one command, and starts only after the previous job
+    /// has ended.
     Create(Box<ScheduleCreateArguments>),
     /// List the schedules, and when each creates its next job.
     List {
@@ -42,7 +42,7 @@ pub enum ScheduleCommand {
     },
     /// Show a schedule and its latest jobs.
     Show(ScheduleIdArguments),
-    /// Change when jobs are created. `create --replace` changes what they run.
+    /// Change when a schedule creates jobs. To change its command, use `create --replace`.
     Change {
         /// Id of the schedule
         schedule: String,
@@ -51,11 +51,11 @@ pub enum ScheduleCommand {
         #[command(flatten)]
         common: ClientOptions,
     },
-    /// Create no more jobs until `lote schedule enable`; a running job continues.
+    /// Pause a schedule until `lote schedule enable`; a running job continues.
     Disable(ScheduleIdArguments),
-    /// Create jobs again, from the next time on.
+    /// Resume a paused schedule at its next scheduled time.
     Enable(ScheduleIdArguments),
-    /// End a schedule for ever, and its running job; its jobs are kept.
+    /// End a schedule permanently and stop its running job; its jobs are kept.
     End(ScheduleIdArguments),
     /// Delete a schedule with all of its jobs, their tasks and files.
     Delete(ScheduleIdArguments),
@@ -81,8 +81,8 @@ pub struct ScheduleTimeOptions {
     /// Create no more jobs after this time: 2026-12-31, or 30d from now
     #[arg(long, value_name = "TIME")]
     end: Option<FutureTime>,
-    /// Skip a job that could not be created within this time, e.g. because the one before still
-    /// runs [default: until the next]
+    /// Skip a job if it cannot be created within this time of being due, e.g. because the previous
+    /// job is still running [default: until the next job is due]
     #[arg(long, value_name = "TIME")]
     window: Option<Seconds>,
 }
@@ -93,7 +93,7 @@ pub struct ScheduleCreateArguments {
     schedule: String,
     #[command(flatten)]
     times: ScheduleTimeOptions,
-    /// Replace the times and the command of a schedule that exists; its jobs stay
+    /// Replace the times and command of an existing schedule; its jobs are kept
     #[arg(long)]
     replace: bool,
     #[command(flatten)]

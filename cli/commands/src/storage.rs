@@ -34,9 +34,11 @@ pub enum StorageCommand {
     Cp {
         #[command(flatten)]
         common: ClientOptions,
-        /// Source. Write `./NAME` to force a local path, or `lote:NAME` for a path on the cluster
+        /// Source. Write `./NAME` to force a local path, or `lote:NAME` to force a path on the
+        /// cluster
         from: String,
-        /// Destination, in the same form. It receives the content of a source folder
+        /// Destination, written in the same way. If the source is a folder, its contents are copied
+        /// into the destination
         to: String,
     },
     /// Delete a file, a folder or a container.
@@ -50,7 +52,7 @@ pub enum StorageCommand {
         #[arg(short, long)]
         yes: bool,
     },
-    /// Print a link that opens one file for everybody who has it.
+    /// Print a link that lets anyone who has it download one file.
     #[command(alias = "url")]
     Link {
         #[command(flatten)]
@@ -61,7 +63,7 @@ pub enum StorageCommand {
         /// How long the link is valid, e.g. 12h or 7d
         #[arg(long, default_value = "7d")]
         expires: Seconds,
-        /// End all links to files of the container instead
+        /// Instead of printing a link, revoke all links to files in the container
         #[arg(long)]
         revoke: bool,
     },
@@ -76,13 +78,13 @@ pub enum StorageCommand {
         #[command(flatten)]
         common: ClientOptions,
     },
-    /// Set the number of coordinators that store each file. Writes wait until they have it; missing
-    /// copies are made at once.
+    /// Set how many coordinators store each file. A write completes when that many have it, and
+    /// missing copies are created immediately.
     Copies {
         #[command(flatten)]
         common: ClientOptions,
-        /// 1 to 9. Where there are fewer coordinators, each stores every file; a cluster has at
-        /// most 5
+        /// Number of copies, 1 to 9. If the cluster has fewer coordinators, each stores every file.
+        /// A cluster has at most 5 coordinators
         #[arg(value_parser = clap::value_parser!(u8).range(1..=i64::from(COPIES_MAX)))]
         copies: u8,
     },
@@ -91,8 +93,8 @@ pub enum StorageCommand {
         #[command(flatten)]
         common: ClientOptions,
     },
-    /// Free the space of deleted files now, which takes about half a minute; by itself it takes one
-    /// to three hours.
+    /// Free the space of deleted files now, which takes about half a minute. Otherwise, it is freed
+    /// automatically after one to three hours.
     Free {
         #[command(flatten)]
         common: ClientOptions,

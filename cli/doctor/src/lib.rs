@@ -38,7 +38,7 @@ pub struct DoctorArguments {
     /// Check only the machines of this pool, with tasks of this pool
     #[arg(long)]
     pool: Option<String>,
-    /// Make only the checks of these topics
+    /// Run only the checks for these topics
     #[arg(long, value_name = "TOPIC", value_delimiter = ',')]
     only: Vec<Topic>,
     /// Send a test mail from each machine to this address

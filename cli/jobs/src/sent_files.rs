@@ -38,15 +38,15 @@ const CONCURRENT_UPLOADS_MAX: usize = 8;
 
 #[derive(Debug, Clone, Default, clap::Args)]
 pub struct FileOptions {
-    /// Send these files or folders along; tasks find them under the same names in their working
-    /// directory
+    /// Copy these files or folders into each task's working directory, under the same names
     #[arg(long = "file", value_name = "PATH", num_args = 1..)]
     files: Vec<PathBuf>,
-    /// Send the content of this folder along, except `.git` and `.lote`
+    /// Copy the contents of this folder into each task's working directory, except `.git` and
+    /// `.lote`
     #[arg(long, value_name = "FOLDER")]
     folder: Option<PathBuf>,
-    /// Put the files of this storage container, or of a prefix in it, into each task's working
-    /// directory: `scenes`, `scenes/shot-12/`. `{}` is the task's number or line
+    /// Download the files of this storage container, or those with a prefix, into each task's
+    /// working directory: `scenes`, `scenes/shot-12/`. `{}` stands for the task's number or line
     #[arg(long = "input", value_name = "CONTAINER[/PREFIX]")]
     pub inputs: Vec<String>,
 }

@@ -43,16 +43,16 @@ const LISTED_NAMES_MAX: usize = 3;
 
 #[derive(Debug, Clone, Default, clap::Args)]
 pub struct SnapshotArguments {
-    /// Whether a job that runs here takes a snapshot of the folder along; also LOTE_BRING [default:
-    /// auto, if the machines lack it]
+    /// When to send a snapshot of the current folder; can also be set with LOTE_BRING [default:
+    /// auto, which sends one if the machines do not have the folder]
     #[arg(long, value_name = "WHEN")]
     bring: Option<SnapshotPolicy>,
-    /// Another folder to take along with the snapshot; what the job writes there goes to
-    /// lote-conflicts. Also LOTE_WITH, with `:` between folders
+    /// Include another folder in the snapshot. Files that the job writes there are saved in
+    /// lote-conflicts. Can also be set with LOTE_WITH, with `:` between folders
     #[arg(long, value_name = "FOLDER")]
     with: Vec<PathBuf>,
-    /// Files that come back every minute while a task runs in a snapshot, such as `runs/` or
-    /// '*.ckpt'. Also LOTE_SYNC, with `:` between patterns
+    /// While a task runs in a snapshot, copy matching files back every minute, e.g. `runs/` or
+    /// '*.ckpt'. Can also be set with LOTE_SYNC, with `:` between patterns
     #[arg(long, value_name = "PATTERN")]
     sync: Vec<String>,
 }

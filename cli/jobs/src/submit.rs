@@ -73,109 +73,111 @@ pub struct SubmitArguments {
     // This field is the first, because clap removes each value that it stores in a field.
     #[command(flatten)]
     options_with_braces: OptionsWithBraces,
-    /// Pool that runs the job; it may be created later [default: the default pool, or else the
-    /// oldest]
+    /// Pool to run the job in, which does not have to exist yet [default: the default pool, or else
+    /// the oldest]
     #[arg(long)]
     pub pool: Option<String>,
-    /// Name that the queue shows; several jobs may have the same
+    /// Name to show in the queue; it does not have to be unique
     #[arg(long, value_parser = clap::builder::NonEmptyStringValueParser::new())]
     name: Option<String>,
-    /// Run this line with bash, for pipes and redirections: 'sort {} > {.}.out'. Each value is
-    /// quoted
+    /// Run this command line with bash, so that pipes and redirections work: 'sort {} > {.}.out'.
+    /// Lote quotes the values that replace placeholders
     #[arg(
         long,
         value_name = "LINE",
         value_parser = clap::builder::NonEmptyStringValueParser::new()
     )]
     shell: Option<String>,
-    /// Print the command of each task, and submit nothing
+    /// Print each task's command without submitting the job
     #[arg(long)]
     dry_run: bool,
-    /// Id of the job [default: a generated one]
+    /// Unique id of the job [default: generated]
     #[arg(long)]
     id: Option<String>,
-    /// If your job --id exists, run only the commands that are not done, waiting or running in it.
-    /// Changes in files do not count
+    /// If you already have a job with this --id, run only the commands that are not yet done,
+    /// waiting or running in it. Lote compares commands, and does not detect changed files
     #[arg(long, requires = "id")]
     resume: bool,
-    /// One task for each number: `1-100`, `0-1000:10`, `20-25,3,7`, `0001-0100`. It replaces `{}`
-    /// and is in LOTE_ARRAY_INDEX
+    /// Run one task for each number: `1-100`, `0-1000:10`, `20-25,3,7`, `0001-0100`. The number
+    /// replaces `{}` in the command, and is also in LOTE_ARRAY_INDEX
     #[arg(long)]
     pub array: Option<TaskNumbers>,
-    /// One task for each line of this file, or of standard input (`-`). It replaces `{}` and is in
-    /// LOTE_ENTRY
+    /// Run one task for each line of this file, or of standard input (`-`). The line replaces `{}`
+    /// in the command, and is also in LOTE_ENTRY
     #[arg(long, value_name = "FILE", group = "rows", conflicts_with = "array")]
     each: Option<PathBuf>,
-    /// One task for each row of this CSV or TSV file. `{sample}` is the column with that name, and
-    /// `{2}` the second
+    /// Run one task for each row of this CSV or TSV file. In the command, `{sample}` stands for the
+    /// column named sample, and `{2}` for the second column
     #[arg(long, value_name = "FILE", group = "rows", conflicts_with = "array")]
     table: Option<PathBuf>,
-    /// One task for each NUL-terminated value, as from `find -print0`: in standard input, or in the
-    /// files of --each and `::::`
+    /// Run one task for each NUL-terminated value, as `find -print0` writes them. The values are
+    /// read from standard input, or from the files of --each and `::::`
     #[arg(short = '0', long, conflicts_with_all = ["array", "table", "colsep", "header"])]
     null: bool,
-    /// Split the lines of --each or --table at this text into columns `{1}`, `{2}`, …; cells may be
-    /// quoted as in CSV, and '\t' is a tab
+    /// Split the lines of --each or --table at this separator into the columns `{1}`, `{2}` and so
+    /// on. Cells may be quoted as in CSV, and '\t' means a tab
     #[arg(long, value_name = "TEXT", requires = "rows")]
     colsep: Option<String>,
-    /// Skip the header line of --each or --table and any title above it, or exactly N non-empty
-    /// lines
+    /// Skip the header line of --each or --table, and any title above it. With N, skip exactly N
+    /// non-empty lines
     #[arg(long, value_name = "N", requires = "rows", require_equals = true)]
     header: Option<Option<usize>>,
-    /// Run each task in a container of this image, with the worker's podman or docker; the task
-    /// sees the files that are sent along
+    /// Run each task in a container from this image, using the worker's podman or docker. Files
+    /// that are sent with the job are available in the container
     #[arg(long, conflicts_with_all = ["here", "cwd", "stdout", "stderr"])]
     image: Option<String>,
-    /// Task slots that each task takes.
+    /// Number of slots that each task occupies on its node.
     #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u16).range(1..))]
     slots: u16,
-    /// Retries of a task that exits with another code than 0; -1 = until it succeeds.
+    /// How many times to retry a task that exits with a non-zero code; -1 retries until it
+    /// succeeds.
     #[arg(long, default_value_t = 0, allow_negative_numbers = true)]
     #[arg(value_parser = clap::value_parser!(i32).range(-1..))]
     retries: i32,
-    /// Cancel the rest of the job when this many tasks have failed, each after its --retries;
-    /// `lote job retry` runs the rest later
+    /// Cancel the remaining tasks once this many tasks have failed and used up their --retries.
+    /// `lote retry` can run them later
     #[arg(long, value_name = "N")]
     #[arg(value_parser = clap::value_parser!(u32).range(1..).try_map(NonZeroU32::try_from))]
     max_failures: Option<NonZeroU32>,
-    /// End tasks that run longer, e.g. 90s, 10m, 1h30m or 01:30:00 [default: the pool's, or no
-    /// limit]
+    /// Stop a task that runs longer than this, e.g. 90s, 10m, 1h30m or 01:30:00 [default: the
+    /// pool's default, or no limit]
     #[arg(long)]
     pub time_limit: Option<Seconds>,
-    /// Start after this job: `JOB` or `JOB:ok` if it succeeds, `JOB:failed` if it fails, `JOB:any`
-    /// in both cases, `JOB:started` once all its tasks have started. `JOB/TASK` names one task;
-    /// with `JOB:each`, each task starts when the task of JOB with its number has succeeded
+    /// Start after another job: `JOB` or `JOB:ok` if it succeeds, `JOB:failed` if it fails,
+    /// `JOB:any` in either case, `JOB:started` once all its tasks have started. `JOB/TASK` waits
+    /// for a single task. With `JOB:each`, each task starts when the task with the same number in
+    /// JOB has succeeded
     #[arg(long, value_name = "JOB", value_delimiter = ',')]
     pub after: Vec<AfterSpec>,
     #[command(flatten)]
     pub when: start_conditions::StartArguments,
-    /// When the job ends, run this shell command on a node, or post to this URL. LOTE_AFTER has the
-    /// result
+    /// When the job ends, run this shell command on a node, or send a POST request to this URL. The
+    /// command gets the job's result in LOTE_AFTER
     #[arg(long, value_name = "COMMAND|URL", env = notify::VARIABLE, hide_env_values = true)]
     notify: Option<String>,
-    /// Most tasks that run at the same time [default: no limit]
+    /// Maximum number of tasks that run at once [default: no limit]
     #[arg(long, value_parser = clap::value_parser!(u32).range(1..=i32::MAX as i64))]
     pub max_parallel: Option<u32>,
     /// Priority, -1000 to 1000; higher runs first
     #[arg(long, default_value_t = 0, allow_negative_numbers = true)]
     #[arg(value_parser = clap::value_parser!(i16).range(-1000..=1000))]
     priority: i16,
-    /// Whether tasks keep running (`run`), or end and start again (`stop`), when their worker
-    /// reaches no coordinator [default: the pool's rule]
+    /// Whether tasks keep running (`run`) or are stopped and requeued (`stop`) when their worker
+    /// loses contact with the coordinators [default: the pool's setting]
     #[arg(long, value_name = "run|stop")]
     if_cut_off: Option<lote_types::model::IfCutOff>,
-    /// Never start a task twice: the task fails if its machine is lost or it is preempted
+    /// Never start a task twice: if its machine is lost or it is preempted, the task fails
     #[arg(long, conflicts_with_all = ["retries", "retry_memory"])]
     no_requeue: bool,
-    /// Let others see the command, the output and the files of the job
+    /// Let other users see the job's command, output and files
     #[arg(long)]
     share: bool,
-    /// Keep the job forever, regardless of `lote job retention`, and keep its output as long as its
-    /// machines have room
+    /// Keep the job forever, regardless of `lote job retention`. Its output is kept as long as its
+    /// machines have disk space
     #[arg(long)]
     keep: bool,
-    /// How long the output and files of a task stay on its machine after its end, e.g. 30d
-    /// [default: 7d; in a personal queue, as long as the disk has room]
+    /// How long to keep a finished task's output and files on its machine, e.g. 30d [default: 7d;
+    /// in a personal queue, as long as there is disk space]
     #[arg(long, value_name = "TIME")]
     keep_output: Option<Seconds>,
     #[command(flatten)]
@@ -192,10 +194,10 @@ pub struct SubmitArguments {
     store: store_option::StoreArguments,
     #[command(flatten)]
     output: output::OutputArguments,
-    /// Send standard input to the command. `lote run` sends piped input without this option
+    /// Send standard input to the command. `lote run` sends piped input even without this option
     #[arg(long)]
     stdin: bool,
-    /// Leave standard input alone, e.g. in a loop that reads from it
+    /// Do not read standard input, e.g. inside a shell loop that reads from it
     #[arg(short = 'n', long, conflicts_with = "stdin")]
     no_stdin: bool,
     /// The bytes from standard input: the script, or the command's input.
@@ -210,19 +212,19 @@ pub struct SubmitArguments {
     /// Set by other commands that submit jobs.
     #[arg(skip)]
     pub batch: Option<SlurmSettings>,
-    /// Download matching files when the job ends, e.g. `out/*.png`; with several tasks, into a
-    /// folder for each
+    /// Download matching files when the job ends, e.g. `out/*.png`. If the job has several tasks,
+    /// each gets its own folder
     #[arg(long, value_name = "PATTERN")]
     collect: Vec<String>,
-    /// Wait for the job to end and show its progress.
+    /// Wait for the job to finish, and show its progress.
     #[arg(long)]
     wait: bool,
     #[command(flatten)]
     pub common: ClientOptions,
-    /// Command and arguments, run without a shell; Lote's options come before it. Without a
-    /// command, standard input is the script. Each argument after `:::` becomes a task, as in GNU
-    /// parallel: `gzip ::: *.txt`, `convert {} {.}.png ::: *.jpg`. `:::: FILE` alone runs each line
-    /// of the file with bash
+    /// Command and arguments, run without a shell. Put Lote's options before the command. Without a
+    /// command, a script is read from standard input. As in GNU parallel, each argument after `:::`
+    /// becomes a task: `gzip ::: *.txt`, `convert {} {.}.png ::: *.jpg`. `:::: FILE` without a
+    /// command runs each line of the file with bash
     #[arg(trailing_var_arg = true)]
     command: Vec<String>,
 }

@@ -65,19 +65,19 @@ const FETCH_RETRY_DELAY: Duration = Duration::from_secs(1);
 
 #[derive(Debug, clap::Args)]
 pub struct BackupArguments {
-    /// Folder for the backup; must be empty, not exist, or have an interrupted backup, which is
-    /// continued
+    /// Folder for the backup. It must be new or empty, or contain an interrupted backup, which is
+    /// then resumed
     #[arg(required_unless_present = "forget_schedule")]
     destination: Option<PathBuf>,
-    /// Make the backup in a new subfolder of the destination, then delete all but this many of the
-    /// backups that were made so
+    /// Create the backup in a new subfolder of the destination, and keep only this many of the
+    /// backups created that way
     #[arg(long, value_name = "COUNT")]
     keep: Option<NonZeroUsize>,
-    /// How often your timer runs this backup, such as 1d. `lote status` then reports a run that
-    /// fails, and two periods without a success
+    /// Tell Lote how often your own timer runs this backup, e.g. 1d. `lote status` then warns if a
+    /// backup fails, or if none succeeds for two intervals
     #[arg(long, value_name = "DURATION", env = "LOTE_BACKUP_EVERY")]
     every: Option<Seconds>,
-    /// Make no backup, and stop expecting the backups that --every has announced
+    /// Instead of making a backup, stop expecting regular backups, which undoes --every
     #[arg(long, conflicts_with_all = ["destination", "keep"])]
     forget_schedule: bool,
     /// Data folder of the running cluster

@@ -20,7 +20,7 @@ const EXIT_TIMEOUT: Duration = up::STOP_TIMEOUT.saturating_add(Duration::from_se
 
 #[derive(Debug, clap::Args)]
 pub struct DownArguments {
-    /// End the running tasks; they start again from the beginning with the next `lote up`
+    /// Stop the running tasks too. They restart from the beginning after the next `lote up`
     #[arg(long)]
     force: bool,
     /// Data folder [default: the nearest .lote, or else that of your queue]

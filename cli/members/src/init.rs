@@ -27,11 +27,11 @@ pub struct InitArguments {
         value_parser = PathBufValueParser::new().map(data_dir::find)
     )]
     data_dir: PathBuf,
-    /// How long a worker may be cut off before it ends tasks that have `--if-cut-off stop`;
-    /// `lote host lease` changes it later.
+    /// How long a worker may be out of contact with the coordinators before it stops the tasks that
+    /// have `--if-cut-off stop`. `lote host lease` changes it later.
     #[arg(long, default_value = "60s")]
     lease: Seconds,
-    /// Name of this coordinator [default: the machine's]
+    /// Name of this coordinator [default: the host name]
     #[arg(long)]
     name: Option<String>,
     #[arg(long, value_enum, default_value_t)]

@@ -28,25 +28,25 @@ pub(super) const JOIN_PORT: u16 = 11_012;
 
 #[derive(Debug, Clone, Default, clap::Args)]
 pub struct CoordinatorArguments {
-    /// Settings file (TOML); the keys are the long flags with `_`.
+    /// Settings file (TOML). Its keys are the names of the long options, with `_` instead of `-`.
     #[arg(long, env = "LOTE_CONFIG")]
     pub config: Option<PathBuf>,
     /// Data folder, created by `lote init` or `--join` [default: .lote]
     #[arg(long, env = "LOTE_DATA_DIR")]
     pub data_dir: Option<PathBuf>,
-    /// Join the cluster of this token (`lote token create --role coordinator`).
+    /// Join a cluster with this join token, from `lote token create --role coordinator`.
     #[arg(long, env = "LOTE_JOIN")]
     pub join: Option<String>,
-    /// Replace this coordinator, by name, number or peer id.
+    /// Take the place of this coordinator, given by its name, number or peer id.
     #[arg(long, requires = "join")]
     pub replace: Option<String>,
-    /// Name of this coordinator when it joins [default: the machine's]
+    /// Name of this coordinator when it joins [default: the host name]
     #[arg(long, env = "LOTE_NAME")]
     pub name: Option<String>,
     /// Address of the Azure Batch API [default: 127.0.0.1:11000]
     #[arg(long, env = "LOTE_BATCH_BIND")]
     pub batch_bind: Option<SocketAddr>,
-    /// Address of the Blob interface [default: 127.0.0.1:11001]
+    /// Address of the Azure Blob Storage API [default: 127.0.0.1:11001]
     #[arg(long, env = "LOTE_BLOB_BIND")]
     pub blob_bind: Option<SocketAddr>,
     /// Address for other members of the cluster [default: 0.0.0.0:11010]
@@ -55,28 +55,28 @@ pub struct CoordinatorArguments {
     /// Address for machines that join [default: the IP address of --p2p-bind, port 11012]
     #[arg(long, env = "LOTE_JOIN_BIND")]
     pub join_bind: Option<SocketAddr>,
-    /// Name or address by which others reach this machine [default: the bound address, or this
-    /// machine's address in the network that had the default route at the first start]
+    /// Name or address by which other machines reach this one [default: the bound address, or its
+    /// address on the network that had the default route when Lote first started]
     #[arg(long, env = "LOTE_ADVERTISE")]
     pub advertise: Option<String>,
-    /// Domain for names as in Azure: ACCOUNT.blob.DOMAIN and ACCOUNT.batch.DOMAIN. Some clients
-    /// find the account only if it begins with core., as core.lote.example does
+    /// Domain for Azure-style host names: ACCOUNT.blob.DOMAIN and ACCOUNT.batch.DOMAIN. Some
+    /// clients find the account only if the domain begins with `core.`, as in core.lote.example
     #[arg(long, env = "LOTE_DOMAIN")]
     pub domain: Option<String>,
     /// Allow web pages of this origin to use Batch and Blob (CORS): https://dashboard.example, or *
     /// for any; may be repeated
     #[arg(long, env = "LOTE_ALLOW_ORIGIN", value_name = "ORIGIN", value_delimiter = ',')]
     pub allow_origin: Vec<String>,
-    /// Further name or address for the certificate of HTTPS, such as that of a load balancer; may
+    /// Additional name or address for the HTTPS certificate, such as that of a load balancer; may
     /// be repeated
     #[arg(long, env = "LOTE_CERTIFICATE_NAME", value_name = "NAME", value_delimiter = ',')]
     pub certificate_name: Vec<String>,
-    /// Present address of another coordinator, if all have moved: 10.0.0.7, b.example:11010; may be
-    /// repeated
+    /// Current address of another coordinator, for when all their addresses have changed, e.g.
+    /// 10.0.0.7 or b.example:11010; may be repeated
     #[arg(long, env = "LOTE_PEER", value_delimiter = ',')]
     pub peer: Vec<String>,
-    /// Also search the local network when joining, and announce this coordinator even if its folder
-    /// comes from another machine
+    /// Also search the local network when joining, and announce this coordinator even if its data
+    /// folder comes from another machine
     #[arg(
         long,
         env = discovery_switch::VARIABLE,
@@ -87,7 +87,7 @@ pub struct CoordinatorArguments {
     /// as LOTE_DISCOVER=false
     #[arg(long)]
     pub no_discover: bool,
-    /// Serve Batch and Blob to other machines over plain HTTP.
+    /// Serve the Batch and Blob APIs to other machines over plain HTTP.
     #[arg(
         long,
         env = "LOTE_INSECURE_HTTP",
@@ -98,7 +98,7 @@ pub struct CoordinatorArguments {
     /// tests [default: 3600]
     #[arg(long, env = "LOTE_STORAGE_GRACE_SECONDS")]
     pub storage_grace_seconds: Option<u64>,
-    /// Shell command that runs when the first line of `lote status` changes, with that line in
+    /// Shell command to run whenever the first line of `lote status` changes. It gets that line in
     /// LOTE_STATUS
     #[arg(long, env = "LOTE_STATUS_COMMAND", value_name = "COMMAND")]
     pub status_command: Option<String>,
@@ -106,17 +106,18 @@ pub struct CoordinatorArguments {
 
 #[derive(Debug, Clone, Default, clap::Args)]
 pub struct WorkerArguments {
-    /// Settings file (TOML); the keys are the long flags with `_`.
+    /// Settings file (TOML). Its keys are the names of the long options, with `_` instead of `-`.
     #[arg(long, env = "LOTE_CONFIG")]
     pub config: Option<PathBuf>,
     /// Data folder: identity, nodes, files of tasks [default: ~/.local/state/lote/worker-HOSTNAME;
     /// for root /var/lib/lote-worker]
     #[arg(long, env = "LOTE_DATA_DIR")]
     pub data_dir: Option<PathBuf>,
-    /// Join the cluster of this token (`lote up --allow-join`, `lote token create`); needed once.
+    /// Join a cluster with this join token, from `lote up --allow-join` or `lote token create`. It
+    /// is needed only at the first start.
     #[arg(long, env = "LOTE_JOIN")]
     pub join: Option<String>,
-    /// Name of this host [default: the machine's]
+    /// Name of this worker [default: the host name]
     #[arg(long, env = "LOTE_NAME")]
     pub name: Option<String>,
     /// Cores to offer [default: all]
@@ -128,22 +129,23 @@ pub struct WorkerArguments {
     /// GPUs to offer [default: all GPUs found]
     #[arg(long, env = lote_worker::machine::unless_in_task("LOTE_GPUS"))]
     pub gpus: Option<u32>,
-    /// Label by which jobs can choose this host: fast, or gpu=a100; may be repeated
+    /// Label that jobs can use to select this host, e.g. fast or gpu=a100; may be repeated
     #[arg(long, env = "LOTE_LABEL", value_delimiter = ',')]
     pub label: Vec<String>,
     /// Address at which other workers fetch large files from this one [default: any free port of
     /// every interface]
     #[arg(long, env = "LOTE_P2P_BIND")]
     pub p2p_bind: Option<SocketAddr>,
-    /// TCP ports at which the machines of a job reach each other, for `srun` and MPI [default:
-    /// 11100-11999]
+    /// TCP ports that the machines of a job use to connect to each other, for `srun` and MPI
+    /// [default: 11100-11999]
     #[arg(long, env = PortRange::VARIABLE, value_name = "FIRST-LAST")]
     pub step_ports: Option<PortRange>,
     /// IP address at which the other machines of a job reach this one [default: its address on the
     /// route to the coordinators]
     #[arg(long, env = "LOTE_ADVERTISE")]
     pub advertise: Option<String>,
-    /// Also search the local network when joining, if no coordinator answers where the token says
+    /// When joining, search the local network if no coordinator answers at the addresses in the
+    /// token
     #[arg(
         long,
         env = discovery_switch::VARIABLE,
@@ -154,8 +156,8 @@ pub struct WorkerArguments {
     /// as LOTE_DISCOVER=false
     #[arg(long)]
     pub no_discover: bool,
-    /// Seconds between SIGTERM and SIGKILL when a task is ended, 0 to 60 [default: 5, and 30 for
-    /// jobs from Slurm's commands]
+    /// Seconds between SIGTERM and SIGKILL when a task is stopped, 0 to 60 [default: 5; 30 for jobs
+    /// submitted with Slurm's commands]
     #[arg(long, env = "LOTE_GRACE_SECONDS")]
     pub grace_seconds: Option<u64>,
     /// Size of the cache of downloaded files, in MiB [default: a tenth of the disk, 1024 to 20480]
@@ -167,14 +169,15 @@ pub struct WorkerArguments {
     /// Limit for downloads of large files, in Mbit/s [default: no limit]
     #[arg(long, env = "LOTE_DOWNLOAD_MBIT", value_parser = clap::value_parser!(u64).range(1..))]
     pub download_mbit: Option<u64>,
-    /// Users that tasks run as. `own`: separate unprivileged users for each pool. `worker`: the
-    /// worker's user. `people`: the submitter, for jobs from a trusted machine
-    /// (`lote docs security`), otherwise as `own`. `machine`: pools may name users of the machine,
-    /// and administrators are root [default: own if the worker is root, else worker]
+    /// Which Unix users tasks run as. `own`: separate unprivileged users for each pool. `worker`:
+    /// the user that runs the worker. `people`: the user who submitted the job, if it came from a
+    /// trusted machine (`lote docs security`), and otherwise as with `own`. `machine`: pools may
+    /// choose existing users of the machine, and tasks with administrator rights run as root
+    /// [default: own if the worker runs as root, otherwise worker]
     #[arg(long, env = "LOTE_TASK_USERS")]
     pub task_users: Option<TaskUsers>,
-    /// Allow programs to create users who may log in to nodes, through the machine's SSH server at
-    /// this port [default: off; port 22 if none is given]
+    /// Let API clients create node users, who log in through the machine's SSH server on this port
+    /// [default: off; port 22 if the option has no value]
     #[arg(
         long,
         env = "LOTE_NODE_USERS",
@@ -184,23 +187,23 @@ pub struct WorkerArguments {
         default_missing_value = "22"
     )]
     pub node_users: Option<u16>,
-    /// Shell command that checks this machine; if it fails, the machine is drained until it has
-    /// passed three times in a row
+    /// Shell command that checks this machine's health. If it fails, the machine is drained until
+    /// the check passes three times in a row
     #[arg(long, env = "LOTE_HEALTH_CHECK", value_name = "COMMAND")]
     pub health_check: Option<String>,
     /// Seconds between two health checks [default: 60]
     #[arg(long, env = "LOTE_HEALTH_CHECK_SECONDS", value_name = "SECONDS")]
     pub health_check_seconds: Option<NonZeroU32>,
-    /// Shell command that runs before each task, with LOTE_JOB_NUMBER and LOTE_JOB_OWNER; if it
+    /// Shell command to run before each task, with LOTE_JOB_NUMBER and LOTE_JOB_OWNER set. If it
     /// fails, the machine is drained and the task starts elsewhere
     #[arg(long, env = "LOTE_PROLOG", value_name = "COMMAND")]
     pub prolog: Option<String>,
-    /// Shell command that runs after each task, with the same variables; if it fails, the machine
-    /// is drained
+    /// Shell command to run after each task, with the same variables as --prolog. If it fails, the
+    /// machine is drained
     #[arg(long, env = "LOTE_EPILOG", value_name = "COMMAND")]
     pub epilog: Option<String>,
-    /// Shell command by which `lote host reboot` reboots this machine, such as `systemctl reboot`
-    /// [default: none, so reboots are refused]
+    /// Shell command that `lote host reboot` runs to reboot this machine, such as
+    /// `systemctl reboot` [default: none, so reboots are refused]
     #[arg(long, env = "LOTE_REBOOT_COMMAND", value_name = "COMMAND")]
     pub reboot_command: Option<String>,
     #[command(flatten)]

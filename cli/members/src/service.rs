@@ -35,13 +35,13 @@ pub enum ServiceCommand {
     /// As root: create a lab on this machine, or join one (`lote docs sharing`). As another user:
     /// start your personal queue at boot.
     Install(InstallArguments),
-    /// Print the line that adds machines to the lab.
+    /// Print the command that adds another machine to the lab.
     Invite(invite::InviteArguments),
-    /// As root: make this machine the first machine of a lab that is lost, from its backup.
+    /// As root: restore a lost lab from its backup, with this machine as its first machine.
     Restore(restore::RestoreArguments),
-    /// Undo `install`, and keep all data. As root, this ends the tasks on this machine.
+    /// Undo `install`, but keep all data. As root, this stops the tasks on this machine.
     Uninstall {
-        /// Print the steps, and change nothing
+        /// Print the steps without changing anything
         #[arg(long)]
         dry_run: bool,
     },
@@ -55,8 +55,8 @@ pub enum ServiceCommand {
 
 #[derive(Debug, clap::Args)]
 pub struct InstallArguments {
-    /// Join the cluster of this token, as a worker or as a coordinator, whichever the token is for.
-    /// With `-`, the token is read from standard input
+    /// Join a cluster with this join token, which determines whether the machine becomes a worker
+    /// or a coordinator. `-` reads the token from standard input
     #[arg(long, env = "LOTE_JOIN", value_name = "TOKEN")]
     join: Option<String>,
     #[command(flatten)]
@@ -76,7 +76,7 @@ struct SetUpOptions {
     /// Do not link sbatch and Slurm's other commands into /usr/local/bin
     #[arg(long)]
     no_slurm: bool,
-    /// Print the steps, and change nothing
+    /// Print the steps without changing anything
     #[arg(long)]
     dry_run: bool,
 }

@@ -30,40 +30,41 @@ pub(crate) const ALL: u32 = u32::MAX;
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, clap::Args)]
 pub struct UpArguments {
-    /// Run in the background until `lote down`. A cluster that this creates is your personal queue
-    /// (`lote docs workstation`)
+    /// Run in the background until `lote down`. A cluster that is created this way is your personal
+    /// queue (`lote docs getting-started`)
     #[arg(short, long, conflicts_with = "command")]
     pub detach: bool,
     /// Set for the process that --detach starts.
     #[arg(long, hide = true, requires = "detach")]
     pub background: bool,
-    /// With --detach: from now on, do not give all your variables to the jobs of your personal
-    /// queue
+    /// With --detach: stop copying all your environment variables to the jobs of your personal
+    /// queue. The setting is remembered
     #[arg(long, requires = "detach")]
     pub no_export_all: bool,
     /// With --detach: undo --no-export-all
     #[arg(long, requires = "detach", conflicts_with = "no_export_all")]
     pub export_all: bool,
-    /// Settings file (TOML); the keys are the long flags with `_`.
+    /// Settings file (TOML). Its keys are the names of the long options, with `_` instead of `-`.
     #[arg(long, env = "LOTE_CONFIG")]
     pub config: Option<PathBuf>,
     /// Data folder [default: ./.lote; with --detach the nearest .lote, or else
     /// ~/.local/state/lote/queue-MACHINE]
     #[arg(long, env = "LOTE_DATA_DIR")]
     pub data_dir: Option<PathBuf>,
-    /// Let other machines join as workers, and print the line to run there. No new task runs as
-    /// root, unless --task-users allows it
+    /// Let other machines join as workers, and print the command to run on them. New tasks then do
+    /// not run as root, unless --task-users allows it
     #[arg(long, env = "LOTE_ALLOW_JOIN", value_parser = clap::builder::BoolishValueParser::new())]
     pub allow_join: bool,
     /// With --allow-join: name or address by which other machines reach this one [default: its
-    /// address in the network that had the default route at the first start]
+    /// address on the network that had the default route when Lote first started]
     #[arg(long, value_name = "HOST")]
     pub advertise: Option<String>,
-    /// With --allow-join: TLS port for machines that join and for their tasks, 0 = any free
-    /// [default: 11012]
+    /// With --allow-join: TLS port that joining machines and their tasks connect to; 0 picks a free
+    /// port [default: 11012]
     #[arg(long, env = "LOTE_JOIN_PORT")]
     pub join_port: Option<u16>,
-    /// With --allow-join: announce this cluster even if its folder comes from another machine
+    /// With --allow-join: announce this cluster on the local network, even if its data folder comes
+    /// from another machine
     #[arg(
         long,
         env = discovery_switch::VARIABLE,
@@ -74,70 +75,72 @@ pub struct UpArguments {
     /// as LOTE_DISCOVER=false
     #[arg(long)]
     pub no_discover: bool,
-    /// Worker hosts in this process [default: 2; 1 in a personal queue]
+    /// Number of built-in workers [default: 2; 1 in a personal queue]
     #[arg(long, env = "LOTE_WORKERS")]
     pub workers: Option<u32>,
-    /// Total cores that the workers offer to pools; may exceed the machine's, so that cloud node
-    /// sizes fit. A personal queue remembers it until you give `all` [default: 64; the machine's in
-    /// a personal queue]
+    /// Total number of cores that the workers offer. It may be more than the machine has, so that
+    /// Azure's node sizes fit. A personal queue remembers the value until you pass `all` [default:
+    /// 64; in a personal queue, the machine's cores]
     #[arg(long, env = lote_worker::machine::unless_in_task("LOTE_CORES"))]
     #[arg(value_parser = parse_count_or_all)]
     pub cores: Option<u32>,
-    /// GPUs to offer. A personal queue remembers it, with the cards in CUDA_VISIBLE_DEVICES, until
-    /// you give `all` [default: all GPUs found]
+    /// GPUs to offer. A personal queue remembers the value, and the GPUs that CUDA_VISIBLE_DEVICES
+    /// selects, until you pass `all` [default: all GPUs found]
     #[arg(long, env = lote_worker::machine::unless_in_task("LOTE_GPUS"))]
     #[arg(value_parser = parse_count_or_all)]
     pub gpus: Option<u32>,
-    /// Run up to this many tasks with `--gpus 1` on each card, 1 to 16; they share its memory. A
-    /// personal queue remembers it [default: 1]
+    /// Let up to this many tasks with `--gpus 1` share each GPU and its memory, 1 to 16. A personal
+    /// queue remembers the value [default: 1]
     #[arg(long, env = TASKS_PER_GPU_VARIABLE, value_name = "N")]
     pub tasks_per_gpu: Option<u32>,
-    /// Port of the Azure Batch API, 0 = any free [default: 11000]
+    /// Port of the Azure Batch API; 0 picks a free port [default: 11000]
     #[arg(long, env = "LOTE_BATCH_PORT")]
     pub batch_port: Option<u16>,
-    /// Port of the Blob interface, 0 = any free [default: 11001]
+    /// Port of the Azure Blob Storage API; 0 picks a free port [default: 11001]
     #[arg(long, env = "LOTE_BLOB_PORT")]
     pub blob_port: Option<u16>,
-    /// Serve Batch and Blob over HTTPS, with a certificate authority in the data folder.
-    /// `DefaultAzureCredential` needs it
+    /// Serve the Batch and Blob APIs over HTTPS, using a certificate authority in the data folder.
+    /// `DefaultAzureCredential` requires HTTPS
     #[arg(long, env = "LOTE_TLS", value_parser = clap::builder::BoolishValueParser::new())]
     pub tls: bool,
-    /// Domain for names as in Azure: ACCOUNT.blob.DOMAIN and ACCOUNT.batch.DOMAIN, which have to
-    /// lead to this machine. Some clients find the account only if it begins with core., as
-    /// core.lote.example does [default: localhost]
+    /// Domain for Azure-style host names: ACCOUNT.blob.DOMAIN and ACCOUNT.batch.DOMAIN, which must
+    /// resolve to this machine. Some clients find the account only if the domain begins with
+    /// `core.`, as in core.lote.example [default: localhost]
     #[arg(long, env = "LOTE_DOMAIN")]
     pub domain: Option<String>,
     /// Allow web pages of this origin to use Batch and Blob (CORS): https://dashboard.example, or *
     /// for any; may be repeated
     #[arg(long, env = "LOTE_ALLOW_ORIGIN", value_name = "ORIGIN", value_delimiter = ',')]
     pub allow_origin: Vec<String>,
-    /// Further name or address for the certificate of HTTPS, such as that of a load balancer; may
+    /// Additional name or address for the HTTPS certificate, such as that of a load balancer; may
     /// be repeated
     #[arg(long, env = "LOTE_CERTIFICATE_NAME", value_name = "NAME", value_delimiter = ',')]
     pub certificate_name: Vec<String>,
-    /// Port between coordinator and workers [default: any free; 11010 with --allow-join]
+    /// Port on which workers connect to the coordinator [default: any free port; 11010 with
+    /// --allow-join]
     #[arg(long, env = "LOTE_P2P_PORT")]
     pub p2p_port: Option<u16>,
-    /// Seconds that a worker may be cut off before it ends tasks that have `--if-cut-off stop`
-    /// (`lote docs outages`), 2 to 3600 [default: 60]
+    /// Seconds that a worker may be out of contact with the coordinator before it stops the tasks
+    /// that have `--if-cut-off stop`, 2 to 3600 (`lote docs outages`) [default: 60]
     #[arg(long, env = "LOTE_LEASE_SECONDS")]
     pub lease_seconds: Option<u64>,
-    /// Seconds between SIGTERM and SIGKILL when a task is ended, 0 to 60 [default: 5, and 30 for
-    /// jobs from Slurm's commands]
+    /// Seconds between SIGTERM and SIGKILL when a task is stopped, 0 to 60 [default: 5; 30 for jobs
+    /// submitted with Slurm's commands]
     #[arg(long, env = "LOTE_GRACE_SECONDS")]
     pub grace_seconds: Option<u64>,
     /// Seconds before the content of deleted files is removed from disk; use less than 600 only for
     /// tests [default: 3600]
     #[arg(long, env = "LOTE_STORAGE_GRACE_SECONDS")]
     pub storage_grace_seconds: Option<u64>,
-    /// Users that tasks run as. `own`: separate unprivileged users for each pool. `worker`: the
-    /// worker's user. `people`: the submitter, for jobs from a trusted machine
-    /// (`lote docs security`), otherwise as `own`. `machine`: pools may name users of the machine,
-    /// and administrators are root [default: own if the worker is root, else worker]
+    /// Which Unix users tasks run as. `own`: separate unprivileged users for each pool. `worker`:
+    /// the user that runs the worker. `people`: the user who submitted the job, if it came from a
+    /// trusted machine (`lote docs security`), and otherwise as with `own`. `machine`: pools may
+    /// choose existing users of the machine, and tasks with administrator rights run as root
+    /// [default: own if the worker runs as root, otherwise worker]
     #[arg(long, env = "LOTE_TASK_USERS")]
     pub task_users: Option<TaskUsers>,
-    /// Allow programs to create users who may log in to nodes, through the machine's SSH server at
-    /// this port [default: off; port 22 if none is given]
+    /// Let API clients create node users, who log in through the machine's SSH server on this port
+    /// [default: off; port 22 if the option has no value]
     #[arg(
         long,
         env = "LOTE_NODE_USERS",
@@ -147,19 +150,20 @@ pub struct UpArguments {
         default_missing_value = "22"
     )]
     pub node_users: Option<u16>,
-    /// TCP ports at which the machines of a job reach each other, for `srun` and MPI [default:
-    /// 11100-11999]
+    /// TCP ports that the machines of a job use to connect to each other, for `srun` and MPI
+    /// [default: 11100-11999]
     #[arg(long, env = PortRange::VARIABLE, value_name = "FIRST-LAST")]
     pub step_ports: Option<PortRange>,
-    /// File to write once the cluster is ready, with the content of `lote.env`; removed at the end
+    /// When the cluster is ready, write the content of `lote.env` to this file. The file is removed
+    /// when the cluster stops
     #[arg(long, env = "LOTE_READY_FILE")]
     pub ready_file: Option<PathBuf>,
     /// Keep logs in this folder: the output of tasks, including those of deleted jobs, and the
     /// cluster's own log
     #[arg(long, value_name = "FOLDER", requires = "command")]
     pub keep_logs: Option<PathBuf>,
-    /// Run this command with the cluster's settings in its environment, and exit with its code. The
-    /// cluster is temporary, on free ports, unless options say otherwise
+    /// Run this command with the cluster's settings in its environment, and exit with its exit
+    /// code. By default, the cluster is then temporary and uses free ports
     #[arg(last = true)]
     pub command: Vec<OsString>,
 }

@@ -27,8 +27,8 @@ const COMMAND_GROUPS: [(&str, &[&str]); 7] = [
             "forward", "schedule", "storage", "slurm",
         ],
     ),
-    ("Start on this machine", &["up", "down", "remote", "demo"]),
-    ("Look", &["status", "doctor", "usage", "events", "inspect", "console"]),
+    ("Start and extend a queue", &["up", "down", "remote", "demo"]),
+    ("Monitor and troubleshoot", &["status", "doctor", "usage", "events", "inspect", "console"]),
     ("Sign in", &["login", "logout", "whoami"]),
     ("Share the machines", &["pool", "fairshare", "limit", "person", "app"]),
     (
@@ -49,41 +49,31 @@ const COMMAND_GROUPS: [(&str, &[&str]); 7] = [
             "upgrade",
         ],
     ),
-    ("More", &["docs", "sim", "completion", "help"]),
+    ("Other commands", &["docs", "sim", "completion", "help"]),
 ];
 
-/// Options of `lote run` and `lote job submit`, by their ids.
-const OPTION_GROUPS: [(&str, &[&str]); 9] = [
-    ("The job", &["name", "id", "shell", "dry_run", "resume", "wait", "notify", "share", "keep"]),
-    ("Many tasks", &["array", "each", "table", "null", "colsep", "header", "max_parallel"]),
+/// Options of `lote submit` and similar commands, by their ids, grouped by what a user wants to do.
+const OPTION_GROUPS: [(&str, &[&str]); 10] = [
+    ("Submit and follow the job", &["name", "id", "shell", "dry_run", "wait", "notify", "share"]),
     (
-        "Resources of each task",
+        "Run many tasks",
+        &["array", "each", "table", "null", "colsep", "header", "max_parallel", "resume"],
+    ),
+    (
+        "Request resources for each task",
         &["cores", "memory", "gpus", "time_limit", "exclusive", "slots", "needs"],
     ),
+    ("Choose the working directory", &["here", "with", "bring", "sync", "cwd"]),
+    ("Set up the environment", &["image", "variables", "env_file", "export_all", "no_export_all"]),
+    ("Send input", &["files", "folder", "inputs", "stdin", "no_stdin"]),
     (
-        "Folder and environment",
-        &[
-            "here",
-            "bring",
-            "with",
-            "sync",
-            "cwd",
-            "image",
-            "variables",
-            "env_file",
-            "export_all",
-            "no_export_all",
-        ],
+        "Save output and results",
+        &["stdout", "stderr", "append", "collect", "patterns", "store_in", "keep_output", "keep"],
     ),
-    ("Input", &["files", "folder", "inputs", "stdin", "no_stdin"]),
+    ("Choose when to start", &["after", "after_any", "begin", "hold", "priority", "preemptible"]),
+    ("Choose the machines", &["pool", "remotes", "host", "not_host", "label"]),
     (
-        "Output and results",
-        &["collect", "patterns", "store_in", "stdout", "stderr", "append", "keep_output"],
-    ),
-    ("Start", &["after", "after_any", "begin", "hold", "priority", "preemptible"]),
-    ("Machines", &["pool", "remotes", "host", "not_host", "label"]),
-    (
-        "Failures",
+        "Handle failures",
         &["retries", "max_failures", "retry_memory", "signal", "if_cut_off", "no_requeue"],
     ),
 ];
@@ -134,9 +124,13 @@ const HIDDEN_IN_RUN: [&str; 10] = [
 const HIDDEN_IN_SHELL: [&str; 6] = ["dry_run", "image", "collect", "stdin", "no_stdin", "retries"];
 
 const SHELL_COMMAND_HELP: &str =
-    "Command and arguments [default: the shell of the user whom the task runs as]";
+    "Command and arguments [default: the shell of the user that the task runs as]";
 const RUN_COMMAND_HELP: &str =
-    "Command and arguments, run without a shell. Without a command, standard input is the script";
+    "Command and arguments, run without a shell. By default, a script is read from standard input";
+
+/// Ends the help of `lote job`, which hides the long forms of these commands.
+const JOB_HELP_FOOTER: &str = "Submit jobs, follow them and cancel them with `lote submit`, \
+                               `queue`, `show`, `logs`, `wait`, `retry` and `cancel`.";
 
 const EXAMPLES: [(&str, &str); 24] = [
     (
@@ -210,7 +204,7 @@ lote app package add tools 1.0 tools.zip --default",
         "lote limit set arnold 10
 lote submit --needs arnold -- ./render",
     ),
-    ("inspect", "lote inspect job frames"),
+    ("inspect", "lote inspect task frames 7"),
     (
         "usage",
         "lote usage --since 30d
@@ -307,6 +301,10 @@ fn with_help(command: Command, path: &str) -> Command {
         command = command.after_help(StyledStr::from(text));
     }
 
+    if path == "job" {
+        command = command.after_help(JOB_HELP_FOOTER);
+    }
+
     command.mut_subcommands(|subcommand| {
         let path = format!("{path} {}", subcommand.get_name());
         with_help(subcommand, path.trim_start())
@@ -361,7 +359,7 @@ mod tests {
         shown.sort_unstable();
         grouped.sort_unstable();
         assert_eq!(shown, grouped);
-        assert!(help("").contains("Look:\n  status "), "{}", help(""));
+        assert!(help("").contains("Monitor and troubleshoot:\n  status "), "{}", help(""));
     }
 
     #[test]

@@ -53,46 +53,45 @@ struct LoteArguments {
 
 #[derive(Debug, Subcommand)]
 enum LoteCommand {
-    /// Run a coordinator and workers on this machine until Ctrl-C, or with --detach until
-    /// `lote down`.
+    /// Start a cluster on this machine. It runs until Ctrl-C, or with --detach until `lote down`.
     Up(up_settings::UpArguments),
-    /// Stop `lote up`, unless tasks are running. Its jobs are kept.
+    /// Stop the cluster that `lote up` started, unless tasks are running. Its jobs are kept.
     Down(down::DownArguments),
-    /// Run jobs of your queue on other hosts and on Slurm clusters that you reach with ssh.
+    /// Run your personal queue's jobs on ssh hosts and Slurm clusters.
     #[command(subcommand)]
     Remote(remote::RemoteCommand),
-    /// Run a whole workflow on a temporary cluster, kill its leader, and check the results.
+    /// Run an example workflow on a temporary cluster, kill its leader, and check the results.
     Demo(demo::DemoArguments),
-    /// Set this machine up as part of a lab under systemd, or start your personal queue at boot.
+    /// Install Lote as a systemd service, for a lab (a shared cluster) or your personal queue.
     #[command(subcommand)]
     Service(service::ServiceCommand),
-    /// Create the data folder of a cluster's first coordinator, or convert that of a `lote up`.
+    /// Create the data folder of a cluster's first coordinator, or convert one from `lote up`.
     Init(init::InitArguments),
     /// Run a coordinator of a cluster until SIGTERM or Ctrl-C.
     Coordinator(member_settings::CoordinatorArguments),
-    /// Run a worker. SIGTERM stops it and leaves its tasks running; Ctrl-C ends them too.
+    /// Run a worker. SIGTERM stops only the worker; Ctrl-C also stops its tasks.
     Worker(member_settings::WorkerArguments),
     /// Create, resize and delete pools of nodes.
     #[command(subcommand)]
     Pool(pool::PoolCommand),
-    /// Submit jobs, follow them and read their output.
+    /// Change, hold and delete jobs, list their tasks, and download their files.
     #[command(subcommand)]
     Job(job::JobCommand),
-    /// List the jobs; the same as `lote job list`.
+    /// List jobs, newest first, with their states and task counts.
     #[command(aliases = ["jobs", "ls", "ps"])]
     Queue(job::list::JobListArguments),
-    /// Print the output of a job's tasks; the same as `lote job cat`.
+    /// Print the output of a task, or of all tasks of a job.
     #[command(aliases = ["log", "cat"])]
     Logs(job::cat::CatArguments),
-    /// Show the state of a job; the same as `lote job show`.
+    /// Show the state of a job, and why its tasks are waiting.
     Show {
-        /// The job: @NUMBER, @last, its id or its name. The default applies only in a terminal
+        /// The job: @NUMBER, @last, its id or its name. It can be omitted only in a terminal
         #[arg(default_value = "@last")]
         job: String,
         #[command(flatten)]
         common: ClientOptions,
     },
-    /// Wait for jobs to end; the same as `lote job wait`.
+    /// Wait for jobs to finish, and exit with 1 if any of them failed.
     Wait {
         /// The jobs: @NUMBER, @last, their ids or their names
         #[arg(required_unless_present = "all")]
@@ -103,21 +102,21 @@ enum LoteCommand {
         #[command(flatten)]
         common: ClientOptions,
     },
-    /// Run failed tasks again; the same as `lote job retry`.
+    /// Run a job's failed tasks again, and requeue the jobs that were skipped because of them.
     Retry(job::retry::RetryArguments),
-    /// End jobs or tasks; the same as `lote job cancel`.
+    /// Cancel jobs, or some tasks of one job. Their records and files are kept.
     #[command(alias = "kill")]
     Cancel(job::cancel_delete_hold::JobCancelArguments),
-    /// Create jobs at set times.
+    /// Run a command at set times or intervals.
     #[command(subcommand)]
     Schedule(schedule::ScheduleCommand),
-    /// Run one command on a pool and print its output.
+    /// Run one command on the cluster, wait for it, and print its output.
     Run(submit::SubmitArguments),
-    /// Open a shell on a node, or run a command there in this terminal.
+    /// Open a shell on a machine of the cluster, or run an interactive command there.
     Shell(submit::shell::ShellArguments),
     /// Forward a local port to a running task.
     Forward(forward::ForwardArguments),
-    /// Queue a command, once or for each input; the same as `lote job submit`.
+    /// Submit a job that runs a command once, or once for each input.
     Submit(submit::SubmitArguments),
     /// Manage application packages for pools and tasks.
     #[command(subcommand)]
@@ -125,16 +124,16 @@ enum LoteCommand {
     /// Limit how many tasks of all jobs run at once, e.g. for software licences.
     #[command(subcommand)]
     Limit(limit::LimitCommand),
-    /// List the people of a shared cluster, or shut out one who has left.
+    /// List the users of a shared cluster, or revoke a user's access.
     #[command(subcommand)]
     Person(person::PersonCommand),
-    /// Show the fair share of each user, and set how past usage counts.
-    #[command(subcommand, visible_alias = "turn", alias = "fair-share")]
+    /// Show each user's fair share, and set how past usage is weighted.
+    #[command(subcommand, aliases = ["turn", "fair-share"])]
     Fairshare(fairshare::FairshareCommand),
     /// Manage accounts, their keys and access tokens.
     #[command(subcommand)]
     Account(account::AccountCommand),
-    /// Manage the tokens with which machines join the cluster.
+    /// Manage join tokens, which let machines join the cluster.
     #[command(subcommand)]
     Token(members::JoinTokenCommand),
     /// List, drain and remove the machines of the cluster.
@@ -143,11 +142,11 @@ enum LoteCommand {
     /// Manage single nodes: disable, reboot, reimage, deallocate.
     #[command(subcommand)]
     Node(node::NodeCommand),
-    /// Open the console in a browser.
+    /// Open the web console in a browser.
     Console(console::ConsoleArguments),
     /// Sign in to the cluster from another machine, without a key.
     Login(login::LoginArguments),
-    /// Forget the login of this machine.
+    /// Sign out on this machine.
     Logout(login::LogoutArguments),
     /// Show who you are signed in as, and on which cluster.
     Whoami(login::WhoamiArguments),
@@ -158,23 +157,23 @@ enum LoteCommand {
     /// Copy files to and from the cluster's storage; list, share, verify and repair them.
     #[command(subcommand)]
     Storage(storage::StorageCommand),
-    /// Show what fills the disk of a data folder on this machine, and free space.
+    /// Show the disk usage of a data folder on this machine, or free up space.
     #[command(subcommand)]
     Disk(disk::DiskCommand),
-    /// Hold the cluster version before an upgrade of the coordinators, and release it afterwards.
+    /// Hold the cluster version during an upgrade, so that you can still roll back.
     #[command(subcommand)]
     Upgrade(upgrade::UpgradeCommand),
-    /// Show who used how much: tasks, core hours, GPU hours.
+    /// Show each user's usage: tasks, core hours and GPU hours.
     Usage(usage::UsageArguments),
     /// Show when tasks start and end.
     Events(events::EventsArguments),
-    /// Explain why a task waits or failed, and show details of jobs, pools and nodes.
+    /// Explain why a task is waiting or has failed, or show details of a pool or node.
     Inspect(inspect::InspectArguments),
     /// Copy the jobs, pools and files of a running cluster into a folder.
     Backup(backup::BackupArguments),
     /// Create a data folder from a backup.
     Restore(backup::RestoreArguments),
-    /// Make a damaged coordinator, or the only one left, a cluster of its own.
+    /// Rebuild a cluster from a single coordinator that is damaged, or is the only one left.
     Recover(recover::RecoverArguments),
     /// Simulate clusters of any size, with faults, in virtual time.
     #[command(subcommand)]
@@ -183,11 +182,11 @@ enum LoteCommand {
     Docs(docs_command::DocsArguments),
     /// Print a completion script for a shell.
     Completion {
-        /// The shell: `source <(lote completion bash)`
+        /// The shell to print the script for. Load it with `source <(lote completion bash)`
         shell: clap_complete::Shell,
     },
-    /// Run a command of Slurm here, as in `lote slurm squeue`; `install FOLDER` makes links with
-    /// their names.
+    /// Run a Slurm command on Lote, as in `lote slurm squeue`. `install FOLDER` creates links named
+    /// sbatch, squeue and so on.
     Slurm {
         /// A Slurm command, with its options
         #[arg(

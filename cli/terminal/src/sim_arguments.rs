@@ -24,7 +24,7 @@ pub enum SimCommand {
         #[arg(long, value_enum, default_value_t)]
         output: OutputFormat,
     },
-    /// Run a scenario with many seeds and stop at the first violation.
+    /// Run a scenario with many seeds, and stop at the first violated invariant.
     Sweep {
         #[command(flatten)]
         what: ScenarioArguments,
@@ -40,8 +40,8 @@ pub enum SimCommand {
         #[arg(long, value_enum, default_value_t)]
         output: OutputFormat,
     },
-    /// Run Lote's scheduler on a job log and show waits and utilisation; with --seed, repeat the
-    /// run of a scenario.
+    /// Run Lote's scheduler on a job log, and show waiting times and utilisation. With --seed,
+    /// repeat a run of a scenario instead.
     ///
     /// The log is in the Standard Workload Format, or comes from
     /// `sacct -aXP -S 2026-01-01 -o JobID,User,Submit,Eligible,Elapsed,Timelimit,AllocTRES`.
@@ -70,13 +70,13 @@ pub enum SimCommand {
         #[command(flatten)]
         what_if: Box<WhatIf>,
     },
-    /// Show as a table how many seeds it takes to find each planted bug.
+    /// Show how many seeds it takes to detect each bug that --plant can inject.
     Bugs {
         /// Maximum number of seeds for each bug
         #[arg(long, default_value_t = 500)]
         seeds: u64,
     },
-    /// Run the real consensus between coordinators under faults, with many seeds.
+    /// Run the coordinators' real consensus code under simulated faults, with many seeds.
     Raft(RaftArguments),
     /// List the built-in scenarios.
     List,
@@ -90,7 +90,7 @@ pub struct ScenarioArguments {
     /// `--set job.tasks=50000 --set 'job.run_time_ms={ fixed = 800 }'`
     #[arg(long = "set", value_name = "PATH=VALUE", value_parser = parse_change)]
     pub changes: Vec<(String, String)>,
-    /// Plant this bug, to see that it is found
+    /// Inject this known bug, to check that the simulator detects it
     #[arg(long, value_name = "BUG")]
     pub plant: Option<String>,
 }
@@ -98,14 +98,14 @@ pub struct ScenarioArguments {
 /// The options for replaying a job log.
 #[derive(Debug, clap::Args)]
 pub struct LogReplayArguments {
-    /// The machines, by commas, each as [COUNTx]CORES[:MEMORY[:GPUS]], e.g. 8,32,2x64:512G:8
-    /// [default: one with the cores that the log names]
+    /// Comma-separated list of machines, each as [COUNTx]CORES[:MEMORY[:GPUS]], e.g.
+    /// 8,32,2x64:512G:8 [default: one machine with the number of cores given in the log]
     #[arg(long, value_name = "LIST")]
     pub machines: Option<String>,
     /// Write a report with charts to this file
     #[arg(long, value_name = "FILE")]
     pub html: Option<PathBuf>,
-    /// Output format: text for people, or JSON for programs
+    /// Output format: text for reading, or JSON for programs
     #[arg(long, value_enum, default_value_t)]
     pub output: OutputFormat,
 }
@@ -120,33 +120,33 @@ pub struct WhatIf {
     /// Time limit of jobs that have none, as in `lote pool set`
     #[arg(long, value_name = "TIME")]
     pub default_time: Option<Seconds>,
-    /// Longest time limit; jobs that ask for more are left out
+    /// Maximum time limit; jobs that request more are left out
     #[arg(long, value_name = "TIME")]
     pub max_time: Option<Seconds>,
-    /// Memory for each core of jobs that ask for no memory
+    /// Memory per core for jobs that do not request memory
     #[arg(long, value_name = "SIZE")]
     pub memory_per_core: Option<MemorySize>,
-    /// Cores that jobs without GPUs must leave for each free GPU
+    /// Cores to keep free for each unused GPU; jobs without GPUs cannot take them
     #[arg(long, value_name = "N")]
     pub keep_cores_per_gpu: Option<u32>,
-    /// Waiting time after which a job goes ahead of the fair-share order [default: 1d]
+    /// Once a job has waited this long, it goes first regardless of fair share [default: 1d]
     #[arg(long, value_name = "TIME")]
     pub overdue: Option<Seconds>,
-    /// Limits for each person, by commas, e.g. gpus=8,cores=64,memory=256G
+    /// Comma-separated limits for each user, e.g. gpus=8,cores=64,memory=256G
     #[arg(long, value_name = "LIMIT=N", value_delimiter = ',', value_parser = parse_limit)]
     pub each: Vec<(String, u32)>,
-    /// Let preemptible jobs exceed the limits for each person
+    /// Let preemptible jobs exceed the limits for each user
     #[arg(long)]
     pub lend: bool,
-    /// End jobs whose GPUs are idle this long while another job waits; a job is idle after the time
-    /// in its column `GpuBusy`
+    /// Stop jobs whose GPUs have been idle for this long while another job is waiting. The log's
+    /// column `GpuBusy` gives the time after which a job is idle
     #[arg(long, value_name = "TIME")]
     pub reclaim_idle: Option<Seconds>,
     /// Make the matching jobs preemptible, e.g. QOS=scavenger or JobName=sweep,User=ann; may be
     /// repeated
     #[arg(long, value_name = "COLUMN=VALUE")]
     pub preemptible: Vec<String>,
-    /// Treat the matching jobs as shells, e.g. JobName=bash; may be repeated
+    /// Treat the matching jobs as interactive shells, e.g. JobName=bash; may be repeated
     #[arg(long, value_name = "COLUMN=VALUE")]
     pub interactive: Vec<String>,
 }
@@ -184,7 +184,7 @@ pub struct RaftArguments {
     /// Print every event
     #[arg(long, requires = "seed")]
     pub trace: bool,
-    /// Plant this bug, to see that it is found
+    /// Inject this known bug, to check that the simulator detects it
     #[arg(long, value_name = "BUG")]
     pub plant: Option<String>,
 }

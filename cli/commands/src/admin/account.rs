@@ -16,12 +16,12 @@ use std::process::ExitCode;
 
 #[derive(Debug, clap::Subcommand)]
 pub enum AccountCommand {
-    /// Create an account with pools, jobs and files of its own on the same machines.
+    /// Create an account, which has its own pools, jobs and files but shares the machines.
     Add {
         /// 3 to 24 lowercase letters and digits
         name: String,
-        /// Folder to create with the account's `lote.env`. Commands take it as `--data-dir FOLDER`
-        /// [default: ./NAME]
+        /// Folder to create for the account's `lote.env`. Pass it to commands as
+        /// `--data-dir FOLDER` [default: ./NAME]
         #[arg(long, value_name = "FOLDER")]
         to: Option<PathBuf>,
         #[command(flatten)]
@@ -32,8 +32,8 @@ pub enum AccountCommand {
         #[command(flatten)]
         common: ClientOptions,
     },
-    /// Let a user of the machines use an account. They choose it with `LOTE_ACCOUNT=NAME`; the
-    /// first account is for all.
+    /// Give a Unix user access to an account, which they select with `LOTE_ACCOUNT=NAME`. All users
+    /// can use the first account.
     Allow {
         /// Name of the account
         name: String,
@@ -42,7 +42,7 @@ pub enum AccountCommand {
         #[command(flatten)]
         common: ClientOptions,
     },
-    /// Stop letting a user of the machines use an account.
+    /// Revoke a Unix user's access to an account.
     Disallow {
         /// Name of the account
         name: String,
@@ -58,10 +58,10 @@ pub enum AccountCommand {
         #[command(flatten)]
         common: ClientOptions,
     },
-    /// Manage the account's one or two keys.
+    /// Manage the account's keys; it has one or two.
     #[command(subcommand)]
     Key(AccountKeyCommand),
-    /// Manage access tokens, for programs with fewer rights than the key gives.
+    /// Manage access tokens, which give programs fewer rights than the account key.
     #[command(subcommand)]
     Token(AccountTokenCommand),
 }
@@ -78,8 +78,8 @@ pub enum AccountKeyCommand {
         #[command(flatten)]
         common: ClientOptions,
     },
-    /// Remove a key. Programs that use it are refused, and so are signed URLs and task tokens made
-    /// with it.
+    /// Remove a key. Requests that use it are refused, as are signed URLs and task tokens that were
+    /// created with it.
     Remove {
         /// Id of the key, from `lote account key list`
         id: String,

@@ -25,8 +25,8 @@ pub enum AccountTokenCommand {
         /// Allow access to this job, its tasks and their files only
         #[arg(long, value_name = "JOB")]
         job: Option<String>,
-        /// How long the token is valid, e.g. 12h, 30d. It ends earlier if the key that signed it is
-        /// removed
+        /// How long the token is valid, e.g. 12h or 30d. Removing the key that signed it also
+        /// invalidates it
         #[arg(long, default_value = "30d")]
         expires: Seconds,
         #[command(flatten)]

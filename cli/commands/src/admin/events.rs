@@ -38,7 +38,8 @@ pub struct EventsArguments {
     /// Show only this many of the latest events
     #[arg(long, value_name = "COUNT")]
     tail: Option<usize>,
-    /// Show who changed what in the last 90 days instead: jobs, pools, machines, tokens, containers
+    /// Show the audit log instead: who changed jobs, pools, machines, tokens and storage containers
+    /// in the last 90 days
     #[arg(long, conflicts_with_all = ["follow", "after"])]
     audit: bool,
     #[command(flatten)]

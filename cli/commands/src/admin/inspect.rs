@@ -45,12 +45,14 @@ pub struct InspectArguments {
 
 #[derive(Debug, clap::Subcommand)]
 enum InspectSubject {
-    /// Show what the tasks of a job wait for, and which will never start.
+    /// Show the state of a job, and why its tasks are waiting.
+    // Hidden, because `lote show` does the same.
+    #[command(hide = true)]
     Job {
         /// The job: @NUMBER, @last, its id or its name
         job: String,
     },
-    /// Show why a task waits, or how each of its attempts ended.
+    /// Show why a task is waiting, or how each of its attempts ended.
     Task {
         /// The job: @NUMBER, @last, its id or its name
         job: String,

@@ -12,7 +12,7 @@ use std::process::ExitCode;
 
 #[derive(Debug, clap::Subcommand)]
 pub enum LimitCommand {
-    /// Set how many tasks may use this limit at the same time; tasks ask for it with
+    /// Set how many tasks may run at once under a limit. Jobs request the limit with
     /// `--needs NAME`.
     ///
     /// `cores`, `memory` and `gpus` limit the resources of one person's running tasks:
@@ -21,11 +21,11 @@ pub enum LimitCommand {
     Set {
         /// Letters, digits, `-`, `_` and `.`
         name: String,
-        /// Most tasks that use it at the same time
+        /// Maximum number of tasks that run at once under this limit
         #[arg(required_unless_present = "each")]
         most: Option<u32>,
-        /// Limit for each person, e.g. 4, or 256G for `memory` and `storage`; `all` means no limit
-        /// per person
+        /// Limit for each user, e.g. 4, or 256G for `memory` and `storage`; `all` means no limit
+        /// per user
         #[arg(long, value_name = "N", value_parser = parse_quota)]
         each: Option<PerUserQuota>,
         #[command(flatten)]
@@ -36,7 +36,7 @@ pub enum LimitCommand {
         #[command(flatten)]
         common: ClientOptions,
     },
-    /// Remove a limit; jobs that ask for it no longer wait.
+    /// Remove a limit; jobs that request it no longer wait for it.
     Remove {
         /// Name of the limit
         name: String,

@@ -36,7 +36,7 @@ pub enum JoinTokenCommand {
         /// How long the token is valid, e.g. 90s, 10m, 1h, 2d.
         #[arg(long, default_value = "1h")]
         expires: Seconds,
-        /// Trust the one worker that joins with it, as `lote host trust` does.
+        /// Trust the worker that joins with this single-use token, as `lote host trust` does.
         #[arg(long)]
         trust: bool,
         /// Note shown in `lote token list`.
@@ -73,12 +73,12 @@ pub enum HostCommand {
         #[command(flatten)]
         common: ClientOptions,
     },
-    /// Assign no more tasks to a worker, e.g. before its machine is serviced; running tasks finish.
+    /// Stop starting tasks on a worker, e.g. before maintenance; running tasks finish.
     Drain {
         /// Name or peer id of the host.
         host: String,
-        /// Begin at this time, e.g. 2026-12-24T08:00Z or 8h from now. Until then a task starts
-        /// there only if its time limit ends earlier
+        /// Start draining at this time, e.g. 2026-12-24T08:00Z, or 8h from now. Until then, a task
+        /// starts on the host only if its time limit expires before that time
         #[arg(long, value_name = "TIME")]
         at: Option<crate::times::FutureTime>,
         /// Reason to show in `lote status`, `lote host list` and `sinfo -R`
@@ -112,31 +112,32 @@ pub enum HostCommand {
     },
     /// Compare the cluster's time with the coordinator's clock.
     Clock {
-        /// Set the cluster's time back to that clock, after a start with a clock that was ahead
+        /// Set the cluster's time back to the coordinator's clock, if the cluster was started with
+        /// a clock that was ahead
         #[arg(long)]
         set: bool,
         #[command(flatten)]
         common: ClientOptions,
     },
-    /// Show or change the lease: how long a worker may be cut off before it ends tasks that have
-    /// `--if-cut-off stop`.
+    /// Show or change the lease: how long a worker may be out of contact with the coordinators
+    /// before it stops the tasks that have `--if-cut-off stop`.
     Lease {
         /// The new lease, 2s to 1h
         time: Option<lote_types::parse::duration::Seconds>,
         #[command(flatten)]
         common: ClientOptions,
     },
-    /// Allow logins from a worker's machine: its Unix users use the cluster under their own names,
+    /// Trust a worker's machine, so that its Unix users can use the cluster under their own names,
     /// without a key.
-    #[command(visible_alias = "allow-logins")]
+    #[command(alias = "allow-logins")]
     Trust {
         /// Name or peer id of the host.
         host: String,
         #[command(flatten)]
         common: ClientOptions,
     },
-    /// Refuse logins from a worker's machine, and end the logins that were made there.
-    #[command(visible_alias = "refuse-logins")]
+    /// Stop trusting a worker's machine, and revoke the logins that were created there.
+    #[command(alias = "refuse-logins")]
     Distrust {
         /// Name or peer id of the host.
         host: String,

@@ -50,7 +50,7 @@ pub struct NodeArguments {
 pub struct NodeActionArguments {
     #[command(flatten)]
     target: NodeArguments,
-    /// How to treat the tasks that run on the node.
+    /// What to do with the tasks that are running on the node.
     #[arg(long, value_enum, default_value_t)]
     tasks: RunningTaskPolicy,
 }
@@ -68,11 +68,11 @@ pub enum NodeCommand {
     Cat {
         #[command(flatten)]
         one: NodeArguments,
-        /// File below the node's folder
+        /// Path of the file, relative to the node's folder
         #[arg(default_value = "startup/stderr.txt")]
         file: String,
     },
-    /// Assign no more tasks to a node, until `enable`.
+    /// Stop starting tasks on a node until `lote node enable`.
     Disable(NodeActionArguments),
     /// Assign tasks to a node again.
     Enable(NodeArguments),
@@ -84,8 +84,8 @@ pub enum NodeCommand {
     Deallocate(NodeActionArguments),
     /// Start a deallocated node, on any machine with room for it.
     Start(NodeArguments),
-    /// Allow programs to reimage nodes through the Azure Batch API; off in a new cluster, as in
-    /// Azure.
+    /// Allow programs to reimage nodes through the Azure Batch API. As in Azure, this is off by
+    /// default.
     AllowReimage {
         /// Whether to allow reimaging
         #[arg(

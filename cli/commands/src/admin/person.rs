@@ -10,22 +10,23 @@ use std::process::ExitCode;
 
 #[derive(Debug, clap::Subcommand)]
 pub enum PersonCommand {
-    /// List the people who have signed in, with their open jobs, waiting tasks and stored files.
+    /// List the users who have signed in, with their unfinished jobs, waiting tasks and stored
+    /// files.
     List {
         #[command(flatten)]
         common: ClientOptions,
     },
-    /// Shut out a person who has left: end their logins, links, schedules and jobs. Their files
-    /// stay.
+    /// Revoke a user's access: revoke their logins and links, and end their schedules and jobs.
+    /// Their files are kept.
     Remove {
-        /// User name of the person
+        /// Name of the user
         user: String,
         #[command(flatten)]
         common: ClientOptions,
     },
-    /// Let a removed user name sign in again.
+    /// Let a removed user sign in again.
     Allow {
-        /// User name of the person
+        /// Name of the user
         user: String,
         #[command(flatten)]
         common: ClientOptions,

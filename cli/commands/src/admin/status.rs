@@ -38,8 +38,8 @@ pub struct StatusArguments {
     /// answers
     #[arg(long)]
     check: bool,
-    /// Wait until another coordinator can be stopped or replaced: all vote, and all files have
-    /// their copies
+    /// Wait until it is safe to stop or replace the next coordinator: all coordinators can vote,
+    /// and all files are fully replicated
     #[arg(long, conflicts_with = "check")]
     wait: bool,
     /// Wait no longer than this, e.g. 90s, 10m, 1h [default: no limit]

@@ -10,12 +10,12 @@ use std::process::ExitCode;
 
 #[derive(Debug, clap::Subcommand)]
 pub enum UpgradeCommand {
-    /// Show the cluster version, whether it is held, and what the next one waits for.
+    /// Show the cluster version, whether it is held, and what is needed to raise it.
     Status {
         #[command(flatten)]
         common: ClientOptions,
     },
-    /// Keep the cluster version, so that you can go back to the present build.
+    /// Hold the cluster version, so that you can roll back to the current build after an upgrade.
     Hold {
         #[command(flatten)]
         common: ClientOptions,

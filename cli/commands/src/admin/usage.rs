@@ -18,7 +18,7 @@ enum UsageGrouping {
 
 #[derive(Debug, clap::Args)]
 pub struct UsageArguments {
-    /// Group the usage by this
+    /// How to group the usage
     #[arg(long, value_enum, default_value = "person")]
     by: UsageGrouping,
     /// Start date, e.g. 2026-12-01, or how long ago, e.g. 30d [default: 400 days]

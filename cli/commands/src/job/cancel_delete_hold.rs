@@ -27,12 +27,12 @@ pub struct JobCancelArguments {
     /// Id of the job, @NUMBER or @last
     #[arg(required_unless_present_any = ["all", "mine"])]
     job: Option<String>,
-    /// Only these tasks of the job, by number or id; or more jobs
+    /// The tasks of the job to cancel, by number or id, or further jobs to cancel
     tasks: Vec<String>,
-    /// End every job that is not over
+    /// Cancel all unfinished jobs
     #[arg(long, conflicts_with = "job")]
     all: bool,
-    /// End every job of yours that is not over
+    /// Cancel all your unfinished jobs
     #[arg(long, conflicts_with_all = ["job", "all"])]
     mine: bool,
     #[command(flatten)]
@@ -53,7 +53,7 @@ pub struct JobReleaseArguments {
     /// Ids of the jobs, @NUMBER or @last
     #[arg(required_unless_present = "restored")]
     job: Vec<String>,
-    /// Release all jobs and results that are held since `lote restore`; for operators
+    /// Release all jobs and results that `lote restore` put on hold; for operators
     #[arg(long, conflicts_with = "job")]
     restored: bool,
     #[command(flatten)]

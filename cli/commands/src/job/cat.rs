@@ -25,26 +25,26 @@ const NO_FILES_CODES: [&str; 2] = ["TaskFilesUnavailable", "FileNotFound"];
 
 #[derive(Debug, Clone, clap::Args)]
 pub struct CatArguments {
-    /// The job: @NUMBER, @last, its id or its name. The default applies only in a terminal
+    /// The job: @NUMBER, @last, its id or its name. It can be omitted only in a terminal
     #[arg(default_value = "@last")]
     job: String,
-    /// Id of the task; tasks of a range have their number [default: 1]
+    /// Id of the task; in an array, this is its number [default: 1]
     task: Option<String>,
     /// Print the output of all tasks, in the order of their numbers. Exits with 1 if some output is
     /// missing
     #[arg(long, conflicts_with = "task")]
     all: bool,
-    /// Print both streams of each task that has failed
+    /// Print the stdout and stderr of each failed task
     #[arg(long, conflicts_with_all = ["task", "all", "follow"])]
     failed: bool,
-    /// Print the log of an earlier attempt; they count from 1, through the job's retries. The last
-    /// 1 MiB of the first attempt and of the last three are kept
+    /// Print the output of an earlier attempt. Attempts are numbered from 1, across all retries of
+    /// the job. Lote keeps the last 1 MiB of output for the first attempt and the last three
     #[arg(long, value_name = "N", conflicts_with_all = ["file", "follow"])]
     attempt: Option<NonZeroU32>,
     /// Print only the last N lines of each stream or file
     #[arg(long, value_name = "N")]
     tail: Option<usize>,
-    /// Put the task's input and a tab before each line; without a task, it implies --all
+    /// Prefix each line with the task's input and a tab. If no task is given, this implies --all
     #[arg(long)]
     tag: bool,
     /// Print only stdout [default: both streams in a terminal, and otherwise stdout]
@@ -56,7 +56,7 @@ pub struct CatArguments {
     /// Print this file of the task, e.g. wd/result.txt.
     #[arg(long)]
     file: Option<String>,
-    /// Keep printing until the task is completed.
+    /// Keep printing new output until the task finishes.
     #[arg(long, short)]
     follow: bool,
     /// Data folder of a running coordinator

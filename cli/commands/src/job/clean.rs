@@ -36,11 +36,11 @@ pub struct CleanArguments {
     /// Only jobs in these states: done, failed, cancelled, timeout, skipped
     #[arg(long, value_delimiter = ',', value_parser = parse_ended_status, group = "filters")]
     state: Vec<JobStatus>,
-    /// Only jobs with this in their name
+    /// Only jobs whose name contains this text
     #[arg(long, value_name = "TEXT", group = "filters")]
     #[arg(value_parser = NonEmptyStringValueParser::new())]
     name: Option<String>,
-    /// Only jobs with this in their name or command
+    /// Only jobs whose name or command contains this text
     #[arg(long, value_name = "TEXT", group = "filters")]
     #[arg(value_parser = NonEmptyStringValueParser::new())]
     search: Option<String>,

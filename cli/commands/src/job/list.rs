@@ -48,20 +48,21 @@ const SEARCH_UNSUPPORTED: &str =
 /// The options that select jobs.
 #[derive(Debug, Clone, Default, clap::Args)]
 pub struct JobListFilter {
-    /// Only your own jobs; with a key of the account, the jobs that no person owns
+    /// Only your own jobs. If you use an account key, these are the jobs that belong to no
+    /// signed-in user
     #[arg(long)]
     pub mine: bool,
-    /// Only jobs of this person
+    /// Only jobs of this user
     #[arg(long, value_name = "USER", conflicts_with = "mine")]
     pub owner: Option<String>,
-    /// Only jobs that were created since then: 2026-12-01, or how long ago, e.g. 12h or 7d
+    /// Only jobs created since this date, e.g. 2026-12-01, or within this period, e.g. 12h or 7d
     #[arg(long, value_name = "TIME")]
     pub since: Option<Since>,
-    /// Only jobs with this in their id or name
+    /// Only jobs whose id or name contains this text
     #[arg(long, value_name = "TEXT")]
     pub name: Option<String>,
-    /// Only jobs with this in their name or command; for a job with several tasks, in the command
-    /// that the queue shows
+    /// Only jobs whose name or command contains this text. For a job with several tasks, only the
+    /// command shown in the queue is searched
     #[arg(long, value_name = "TEXT", value_parser = NonEmptyStringValueParser::new())]
     pub search: Option<String>,
     #[arg(skip)]
@@ -134,10 +135,10 @@ pub struct JobListArguments {
     /// idle, held
     #[arg(long, value_delimiter = ',')]
     state: Vec<JobStatus>,
-    /// Show only this many of the newest [default: all; in a terminal, as many as fit]
+    /// Show at most this many jobs, newest first [default: all; in a terminal, as many as fit]
     #[arg(long, value_name = "COUNT")]
     limit: Option<usize>,
-    /// Keep the table up to date until Ctrl-C, with the cores and GPUs in use on each machine
+    /// Refresh the table until Ctrl-C, and also show the cores and GPUs in use on each machine
     #[arg(long)]
     watch: bool,
     #[command(flatten)]

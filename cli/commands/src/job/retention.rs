@@ -34,7 +34,7 @@ pub struct RetentionArguments {
     /// How long, e.g. 30d, or `always` [default: show the current setting]
     #[arg(value_name = "TIME", value_parser = parse_period)]
     keep: Option<RetentionPeriod>,
-    /// Confirm that older jobs are deleted now
+    /// Confirm that jobs older than this are to be deleted now
     #[arg(long, requires = "keep")]
     yes: bool,
     #[command(flatten)]

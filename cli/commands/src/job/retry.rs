@@ -28,14 +28,14 @@ const SELECTED_TASKS_MAX: u64 = 10_000;
 pub struct RetryArguments {
     /// The job: @NUMBER, @last, its id or its name
     job: String,
-    /// Make a job of its own with this id [default: the retry is a part of the job, and is also
-    /// known as JOB-retry-1]
+    /// Run the retry as a separate job with this id [default: the retry is part of the original
+    /// job, and can also be referred to as JOB-retry-1]
     #[arg(long)]
     id: Option<String>,
-    /// Only tasks of this group, as numbered by `lote job failures`
+    /// Retry only the tasks of this failure group, as numbered by `lote job failures`
     #[arg(long)]
     group: Option<u32>,
-    /// These tasks, whether they failed or succeeded: numbers as in `10-20,25`, or ids
+    /// Run these tasks again, even if they succeeded: numbers such as `10-20,25`, or ids
     #[arg(long, value_name = "TASKS", conflicts_with = "group")]
     tasks: Option<String>,
     /// New time limit of each task, e.g. 10m, 1h, 2d
@@ -43,10 +43,10 @@ pub struct RetryArguments {
     time_limit: Option<Seconds>,
     #[command(flatten)]
     resources: NewResourceOptions,
-    /// Run the tasks as your user, although another user submitted them with --here
+    /// Run the tasks as yourself, even though another user submitted them with --here
     #[arg(long)]
     as_me: bool,
-    /// Wait for the job to end and show its progress.
+    /// Wait for the job to finish, and show its progress.
     #[arg(long)]
     wait: bool,
     #[command(flatten)]

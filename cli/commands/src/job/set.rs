@@ -34,14 +34,14 @@ pub struct JobSetArguments {
     #[arg(long, allow_negative_numbers = true)]
     #[arg(value_parser = clap::value_parser!(i16).range(-1000..=1000))]
     priority: Option<i16>,
-    /// Most tasks that run at the same time
+    /// Maximum number of tasks that run at once
     #[arg(long, value_parser = clap::value_parser!(u32).range(1..=i32::MAX as i64))]
     max_parallel: Option<u32>,
-    /// End the whole job this long after it was created, e.g. 2h; time in the queue counts. `none`
-    /// removes the deadline
+    /// Stop the whole job this long after it was created, e.g. 2h, including time spent waiting.
+    /// `none` removes the deadline
     #[arg(long, alias = "time-limit", value_name = "TIME")]
     deadline: Option<JobDeadline>,
-    /// Whether others may see the command, the output and the files
+    /// Whether other users may see the job's command, output and files
     #[arg(long)]
     share: Option<bool>,
     /// Keep the job forever, regardless of `lote job retention`
@@ -92,7 +92,7 @@ pub(super) struct NewResourceOptions {
     /// New memory for each task, e.g. 4G or 500M
     #[arg(long, value_name = "SIZE")]
     memory: Option<MemorySize>,
-    /// New GPUs for each task, e.g. 0, 2, or a100:2 for a type
+    /// New number of GPUs for each task, e.g. 0, 2, or a100:2 for a specific type
     #[arg(long, value_name = "[TYPE:]N")]
     gpus: Option<GpuRequest>,
 }

@@ -53,7 +53,7 @@ fn parse_if_cut_off(text: &str) -> Result<RuleValue<IfCutOff>, String> {
 pub struct PoolSetArguments {
     /// Id of the pool
     pool: String,
-    /// Jobs that name no pool go to this one; `--default=false` takes that back
+    /// Use this pool for jobs that do not specify one; `--default=false` undoes this
     #[arg(
         long,
         value_name = "BOOL",
@@ -62,20 +62,21 @@ pub struct PoolSetArguments {
         default_missing_value = "true"
     )]
     default: Option<bool>,
-    /// Time limit of new tasks that name none, e.g. 4h, or `none`
+    /// Time limit of new tasks that do not specify one, e.g. 4h, or `none`
     #[arg(long, value_name = "TIME", value_parser = parse_time)]
     default_time: Option<RuleValue<u32>>,
-    /// Longest time limit of new tasks, e.g. 7d, or `none`
+    /// Maximum time limit of new tasks, e.g. 7d, or `none`
     #[arg(long, value_name = "TIME", value_parser = parse_time)]
     max_time: Option<RuleValue<u32>>,
-    /// Memory for each core of new jobs that ask for no memory, e.g. 4G, or `none`
+    /// Memory per core for new jobs that do not request memory, e.g. 4G, or `none`
     #[arg(long, value_name = "SIZE", value_parser = parse_memory)]
     memory_per_core: Option<RuleValue<u64>>,
-    /// Cores that tasks without GPUs must leave for each free GPU of a machine, or `none`
+    /// Cores to keep free for each unused GPU of a machine; tasks without GPUs cannot take them.
+    /// `none` turns this off
     #[arg(long, value_name = "N", value_parser = parse_cores)]
     keep_cores_per_gpu: Option<RuleValue<u32>>,
     /// Let preemptible tasks exceed their owner's limits on cores, memory and GPUs; `--lend=false`
-    /// takes that back
+    /// undoes this
     #[arg(
         long,
         value_name = "BOOL",
@@ -84,21 +85,23 @@ pub struct PoolSetArguments {
         default_missing_value = "true"
     )]
     lend: Option<bool>,
-    /// Values of Slurm's --qos that make a job preemptible, by commas, or `none`
+    /// Comma-separated values of Slurm's --qos that make a job preemptible, or `none`
     #[arg(long, value_name = "NAMES", value_delimiter = ',')]
     preemptible_qos: Option<Vec<String>>,
-    /// End a task whose GPUs have been idle this long, if that lets another job start, e.g. 2h, or
-    /// `none`
+    /// Stop a task whose GPUs have been idle for this long, e.g. 2h, if another job can then start.
+    /// `none` turns this off
     #[arg(long, value_name = "TIME", value_parser = parse_time)]
     reclaim_idle: Option<RuleValue<u32>>,
-    /// Waiting time after which a job goes ahead of the fair-share order; `none` means one day
+    /// Once a job has waited this long, it goes first regardless of fair share; `none` means one
+    /// day
     #[arg(long, value_name = "TIME", value_parser = parse_time)]
     overdue: Option<RuleValue<u32>>,
-    /// Whether tasks of new jobs `run` or `stop` while their worker reaches no coordinator. With
-    /// `none`, tasks of people and of Slurm's commands run, and all others stop
+    /// Whether the tasks of new jobs keep running (`run`) or are stopped (`stop`) when their worker
+    /// loses contact with the coordinators. With `none`, jobs from signed-in users and from Slurm's
+    /// commands keep running, and all others are stopped
     #[arg(long, value_name = "run|stop|none", value_parser = parse_if_cut_off)]
     if_cut_off: Option<RuleValue<IfCutOff>>,
-    /// How long to wait for a silent machine before its tasks with `--if-cut-off run` start
+    /// How long to wait for an unreachable machine before its tasks with `--if-cut-off run` restart
     /// elsewhere; `none` means five minutes
     #[arg(long, value_name = "TIME", value_parser = parse_time)]
     wait_for_machine: Option<RuleValue<u32>>,

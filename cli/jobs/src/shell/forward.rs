@@ -50,8 +50,8 @@ impl FromStr for PortMapping {
 pub struct ForwardArguments {
     /// The job: @NUMBER, @last, its id or its name
     job: String,
-    /// Port on the task's machine, or LOCAL:REMOTE, e.g. `9000:8888`
-    #[arg(value_name = "[HERE:]PORT")]
+    /// Port on the task's machine, optionally preceded by a different local port: `9000:8888`
+    #[arg(value_name = "[LOCAL:]PORT")]
     ports: PortMapping,
     /// Id of the task
     #[arg(long, default_value = "1")]

@@ -33,15 +33,17 @@ const POLL_INTERVAL_MAX: Duration = Duration::from_millis(300);
 
 #[derive(Debug, clap::Args)]
 pub struct PullArguments {
-    /// The job: @NUMBER, @last, its id or its name; the job may be deleted
+    /// The job: @NUMBER, @last, its id or its name. This also works for a deleted job
     job: String,
-    /// Write all stored results into this folder instead, also those that have come back already
+    /// Write all stored results into this folder instead, including those that were already copied
+    /// back
     #[arg(long, value_name = "FOLDER")]
     to: Option<PathBuf>,
-    /// Bring back this file or folder as the job got it, instead of the results; replaces nothing
+    /// Instead of copying the results, restore this file or folder as it was when the job received
+    /// it. Existing files are not overwritten
     #[arg(long, value_name = "PATH")]
     restore: Vec<PathBuf>,
-    /// Delete the stored results that have not come back
+    /// Delete the stored results that have not been copied back
     #[arg(long, conflicts_with_all = ["to", "restore"])]
     discard: bool,
     #[command(flatten)]

@@ -18,18 +18,19 @@ const DEFAULT_LEAD_TIME_S: u32 = 60;
 
 #[derive(Debug, Clone, Default, clap::Args)]
 pub struct OutputArguments {
-    /// Write standard output to this file; the tasks must run as your user. `{}` is the task's
-    /// number and `%N` its machine; `{1}`, `{/.}` and `{sample}` are as in the command
+    /// Write standard output to this file, which requires that the tasks run as your user. In the
+    /// path, `{}` is the task's number and `%N` is its machine; `{1}`, `{/.}` and `{sample}` work
+    /// as in the command
     #[arg(long, value_name = "PATH")]
     stdout: Option<String>,
-    /// Write standard error to this file, which may be the file of --stdout
+    /// Write standard error to this file, which may be the same as for --stdout
     #[arg(long, value_name = "PATH")]
     stderr: Option<String>,
     /// Append to the files of --stdout and --stderr instead of replacing them
     #[arg(long)]
     append: bool,
-    /// Send a signal before --time-limit or a preemption ends the task: `USR1@120` is 120 seconds
-    /// before [default: 60]. With `B:`, only the main process gets it
+    /// Signal a task before it is stopped by --time-limit or preemption: `USR1@120` sends USR1 120
+    /// seconds ahead [default: 60 seconds]. With `B:`, only the main process gets the signal
     #[arg(long, value_name = "[B:]SIGNAL[@SECONDS]")]
     signal: Option<WarningSignal>,
     /// The `#SBATCH` line that names the files, unless the command line named them.

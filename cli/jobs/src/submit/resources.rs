@@ -49,18 +49,19 @@ pub struct ResourceArguments {
     /// share the cores]
     #[arg(long, value_parser = clap::value_parser!(u32).range(1..))]
     pub cores: Option<u32>,
-    /// Memory reserved for each task, e.g. 4G or 500M. A task that uses more is ended [default: the
-    /// pool's, or no limit]
+    /// Memory reserved for each task, e.g. 4G or 500M. A task that uses more is killed [default:
+    /// the pool's default, or no limit]
     #[arg(long, value_name = "SIZE")]
     pub memory: Option<MemorySize>,
-    /// GPUs for each task, e.g. 2, or a100:2 for a type; their numbers are in CUDA_VISIBLE_DEVICES
+    /// GPUs for each task, e.g. 2, or a100:2 for a specific type. The task finds its GPUs in
+    /// CUDA_VISIBLE_DEVICES
     #[arg(long, value_name = "[TYPE:]N")]
     pub gpus: Option<GpuSpec>,
-    /// Give each task a machine to itself, with all of its cores and GPUs; in a pool of slots, a
-    /// node
+    /// Give each task a whole machine, with all its cores and GPUs. In a pool of slots, each task
+    /// gets a whole node
     #[arg(long)]
     pub exclusive: bool,
-    /// Run on idle capacity; tasks are requeued when other jobs need it
+    /// Use only idle resources. Tasks are stopped and requeued when other jobs need the resources
     #[arg(long)]
     pub preemptible: bool,
     /// Run only on these hosts
@@ -69,14 +70,16 @@ pub struct ResourceArguments {
     /// Do not run on these hosts
     #[arg(long, value_name = "NAME", value_delimiter = ',')]
     not_host: Vec<String>,
-    /// Run only on hosts with all of these labels (`lote worker --label`); `a|b` is one of two
+    /// Run only on hosts that have all of these labels (`lote worker --label`); `a|b` matches
+    /// either label
     #[arg(long, value_name = "LABEL", value_delimiter = ',')]
     label: Vec<String>,
-    /// Restart tasks that ran out of memory with their memory multiplied by this factor, e.g. x2,
-    /// up to the largest machine's memory
+    /// Restart a task that ran out of memory with this many times as much memory, e.g. x2, up to
+    /// the memory of the largest machine
     #[arg(long, value_name = "xN", requires = "memory")]
     retry_memory: Option<MemoryGrowth>,
-    /// Limits that each task counts against while it runs (`lote limit set NAME N`)
+    /// Count each running task against these limits, e.g. for a software licence
+    /// (`lote limit set NAME N`)
     #[arg(long, value_name = "LIMIT", value_delimiter = ',')]
     pub needs: Vec<String>,
     /// Only Slurm's commands set this.

@@ -27,7 +27,7 @@ const START_SCRIPT: &str = "\
 
 #[derive(Debug, clap::Args)]
 pub struct ShellArguments {
-    /// Go back to the shell of this job
+    /// Reconnect to the shell of this job
     #[arg(long, value_name = "JOB")]
     attach: Option<String>,
     #[command(flatten)]

@@ -46,10 +46,10 @@ impl FromStr for AfterSpec {
 /// The start conditions besides `--after`.
 #[derive(Debug, Clone, Default, PartialEq, Eq, clap::Args)]
 pub struct StartArguments {
-    /// Start when one of the --after conditions is met, not all of them
+    /// With several --after conditions, start as soon as one is met instead of waiting for all
     #[arg(long)]
     pub after_any: bool,
-    /// Start only after `lote job release`
+    /// Submit the job on hold; it starts only after `lote job release`
     #[arg(long)]
     pub hold: bool,
     /// Start no earlier than this: 22:00 (local time), 2027-01-31T22:00 (UTC),

@@ -6,12 +6,12 @@ use lote_client::Client;
 
 #[derive(Debug, Clone, Default, clap::Args)]
 pub struct StoreArguments {
-    /// When a task ends, store its files that match, e.g. `out/*.png`, in the cluster's storage,
-    /// below `JOB/TASK/`
+    /// When a task ends, upload its matching files, e.g. `out/*.png`, to `JOB/TASK/` in the
+    /// cluster's storage
     #[arg(long = "store", value_name = "PATTERN")]
     patterns: Vec<String>,
-    /// Container for --store, which is created if it is missing [default: results, or for a person
-    /// lote-results-ID, with the user id]
+    /// Storage container for --store; it is created if necessary [default: results; for a signed-in
+    /// user, lote-results-ID, where ID is the user id]
     #[arg(long, value_name = "CONTAINER")]
     store_in: Option<String>,
 }

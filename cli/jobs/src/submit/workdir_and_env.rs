@@ -13,23 +13,24 @@ use std::path::PathBuf;
 
 #[derive(Debug, Clone, Default, clap::Args)]
 pub struct PlaceArguments {
-    /// Run in the current folder, with your PATH and HOME. If the machines lack the folder, a
-    /// snapshot is sent and results come back (`lote docs folder`)
+    /// Run in the current folder, with your PATH and HOME. If the machines do not have the folder,
+    /// Lote sends a copy of it (a snapshot) and copies the results back (`lote docs folder`)
     #[arg(long)]
     here: bool,
-    /// Run in this folder of the worker's machine
+    /// Run in this folder, which must exist on the task's machine
     #[arg(long, value_name = "FOLDER", conflicts_with = "here")]
     cwd: Option<PathBuf>,
-    /// Set a variable for the tasks; without a value, it is copied from here
+    /// Set an environment variable for the tasks. Without a value, it is copied from your
+    /// environment
     #[arg(long = "env", value_name = "NAME[=VALUE]")]
     variables: Vec<String>,
-    /// Set variables from a file with NAME=VALUE on each line, as `.env` files have them
+    /// Set environment variables from a file of NAME=VALUE lines, such as a `.env` file
     #[arg(long, value_name = "FILE")]
     env_file: Option<PathBuf>,
-    /// Copy all variables from here, except those that give access to the cluster
+    /// Copy all your environment variables, except those that give access to the cluster
     #[arg(long)]
     export_all: bool,
-    /// Do not copy all variables, although your personal queue does so by default
+    /// Do not copy all your environment variables, which a personal queue does by default
     #[arg(long, conflicts_with = "export_all")]
     no_export_all: bool,
     /// Make --export-all the default on any cluster, unless a personal queue has turned it off;

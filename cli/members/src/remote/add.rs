@@ -15,20 +15,21 @@ use std::path::{Path, PathBuf};
 
 #[derive(Debug, clap::Args)]
 pub struct AddArguments {
-    /// The host, as you give it to ssh. The name of a remote, without options, reconnects it
+    /// The host, as you would give it to ssh. To reconnect an existing remote, give its name and no
+    /// options
     #[arg(value_name = "HOST", value_parser = NonEmptyStringValueParser::new())]
     destination: String,
     /// The name by which jobs choose the remote [default: HOST]
     #[arg(long)]
     name: Option<RemoteName>,
-    /// The folder on the remote below which Lote keeps its program and cached files [default:
+    /// Folder on the remote in which Lote keeps its program and cached files [default:
     /// ~/.cache/lote/remotes]
     #[arg(long, value_name = "FOLDER", value_parser = NonEmptyStringValueParser::new())]
     cache: Option<String>,
     /// Size limit of the cached files on the remote, in MiB [default: 10240]
     #[arg(long, value_name = "MIB")]
     cache_size: Option<u64>,
-    /// A build of lote that runs on the remote, if this one does not
+    /// A lote executable to use on the remote, if the local one cannot run there
     #[arg(long, value_name = "FILE")]
     program: Option<PathBuf>,
     #[command(flatten)]

@@ -15,7 +15,7 @@ use serde_json::json;
 pub struct RemoveArguments {
     /// The name of the remote
     name: RemoteName,
-    /// Forget a remote that is not connected without logging in; its files then stay there
+    /// Remove a disconnected remote without logging in to it. Lote's files then stay there
     #[arg(long)]
     force: bool,
     #[command(flatten)]

@@ -31,16 +31,17 @@ const DEFAULT_IDLE_SECONDS: u64 = 5 * 60;
 
 #[derive(Debug, Clone, clap::Args)]
 pub struct SlurmArgs {
-    /// The host is the login node of a Slurm cluster: request allocations there while tasks wait
+    /// Treat the host as the login node of a Slurm cluster, and request allocations there when
+    /// tasks are waiting
     #[arg(long)]
     slurm: bool,
 
-    /// The most allocations that may wait or run at a time [default: 4]
+    /// Maximum number of allocations that are pending or running at once [default: 4]
     #[arg(long, value_name = "N", requires = "slurm")]
     #[arg(value_parser = clap::value_parser!(u32).range(1..=256))]
     max_workers: Option<u32>,
 
-    /// Request allocations only for this long after the command, e.g. 12h [default: 3d]
+    /// Stop requesting allocations this long after you run this command, e.g. 12h [default: 3d]
     #[arg(long = "for", value_name = "TIME", requires = "slurm")]
     period: Option<Seconds>,
 

@@ -12,8 +12,8 @@ const MACHINES_MAX: u32 = 20;
 
 #[derive(Debug, clap::Args)]
 pub struct InviteArguments {
-    /// Trust the machine, so that its users can submit jobs. Root there can then act as any user.
-    /// The line works once
+    /// Trust the new machine, so that its users can submit jobs. Root on that machine can then act
+    /// as any user. The printed command works only once
     #[arg(long)]
     trust: bool,
     /// Data folder of the running cluster

@@ -15,7 +15,8 @@ use std::path::{Path, PathBuf};
 
 #[derive(Debug, clap::Args)]
 pub struct RestoreArguments {
-    /// Folder of a backup, or a folder of backups such as /var/backups/lote, for the newest one
+    /// Folder of a backup. Given a folder of several backups, such as /var/backups/lote, Lote uses
+    /// the newest
     backup: PathBuf,
     #[command(flatten)]
     options: SetUpOptions,

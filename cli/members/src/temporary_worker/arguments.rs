@@ -6,9 +6,9 @@ use std::path::PathBuf;
 
 #[derive(Debug, Clone, Default, clap::Args)]
 pub struct TemporaryArguments {
-    /// Run a worker that is meant to end, as in a pod or a batch job, optionally after this long:
-    /// 90m, 8h. When it ends, it gives its tasks back, leaves the cluster, and deletes its data
-    /// folder, which it creates below --data-dir, or else below $TMPDIR, /var/tmp or /tmp
+    /// Run a temporary worker, as in a pod or a batch job, optionally with a time limit such as 90m
+    /// or 8h. When it stops, its tasks are requeued, it leaves the cluster, and it deletes its data
+    /// folder. That folder is created in --data-dir, or else in $TMPDIR, /var/tmp or /tmp
     #[arg(
         long,
         value_name = "TIME",

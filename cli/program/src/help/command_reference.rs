@@ -6,6 +6,20 @@ use std::fmt::Write;
 /// Nearly every command has these options, so the reference lists them once.
 const COMMON_OPTIONS: [&str; 6] = ["data-dir", "output", "help", "log", "log-json", "version"];
 
+const INTRODUCTION: &str = "\
+# Commands
+
+`cargo xtask docs` generates this page from the program's help. Every command takes `--help`. Most \
+take `--data-dir FOLDER`, the folder with the cluster's settings \
+([the default](personal-queue.md#which-cluster-a-command-uses)), and `--output json` for programs.
+
+You can also put the settings of `lote up`, `coordinator` and `worker` in a TOML file, and pass it \
+with `--config FILE`. An option overrides its environment variable, which overrides the file.
+
+Some commands also have a long form, which the help does not list: `lote job submit`, `job show`, \
+`job wait`, `job retry`, `job cancel`, `job list` for `queue`, and `job cat` for `logs`.
+";
+
 fn escape_cell(text: &str) -> String {
     text.replace('|', "\\|").split_whitespace().collect::<Vec<_>>().join(" ")
 }
@@ -66,8 +80,8 @@ fn write_command(page: &mut String, command: &Command, path: &str, submit_rows: 
     write!(page, "\n## `{path}`\n\n{}.\n", escape_cell(&about).trim_end_matches('.'))
         .expect("text grows");
 
-    let is_like_submit = path != "lote job submit"
-        && arguments.iter().any(|argument| argument.get_id() == "export_all");
+    let is_like_submit =
+        path != "lote submit" && arguments.iter().any(|argument| argument.get_id() == "export_all");
     let (shared, arguments): (Vec<&Arg>, Vec<&Arg>) = arguments.into_iter().partition(|argument| {
         is_like_submit
             && argument.get_long().is_some()
@@ -80,7 +94,7 @@ fn write_command(page: &mut String, command: &Command, path: &str, submit_rows: 
             .collect();
         write!(
             page,
-            "\nThese options are as in [`lote job submit`](#lote-job-submit): {}.\n",
+            "\nThese options are as in [`lote submit`](#lote-submit): {}.\n",
             names.join(", ")
         )
         .expect("text grows");
@@ -123,17 +137,8 @@ fn write_command(page: &mut String, command: &Command, path: &str, submit_rows: 
 fn the_manual_has_all_commands() {
     let mut lote = crate::help::command();
     lote.build();
-    let mut page = "# Commands\n\nWritten by `cargo xtask docs` from the program's own help. Each \
-                    takes `--help`; most take `--data-dir FOLDER`, where the cluster's settings \
-                    are ([the default](personal-queue.md#which-cluster-a-command-uses)), and \
-                    `--output json` for programs. Settings of `lote up`, `coordinator` and \
-                    `worker` can also stand in a file (`--config FILE`, TOML): an option \
-                    overrides its variable, which overrides the file.\n"
-        .to_owned();
-    let submit = lote
-        .find_subcommand("job")
-        .and_then(|job| job.find_subcommand("submit"))
-        .expect("the command exists");
+    let mut page = INTRODUCTION.to_owned();
+    let submit = lote.find_subcommand("submit").expect("the command exists");
     let common: Vec<String> =
         submit.get_arguments().filter(|argument| !argument.is_hide_set()).map(render_row).collect();
     for command in lote

@@ -7,45 +7,45 @@ Run commands on your own machines.
 
 Usage: lote COMMAND [OPTIONS]
 
-  up --detach   Start a queue on this machine, which stays when you log out
-  submit        Queue a command, once or for each input
+  up --detach   Start a queue on this machine that keeps running after logout
+  submit        Submit a job that runs a command once, or once for each input
   run           Run one command, and print its output
   queue         List the jobs, or watch them
   logs          Print the output of a job
-  show          Show the state of a job, and why it waits or failed
-  wait          Wait for jobs to end
+  show          Show the state of a job, and why it is waiting or has failed
+  wait          Wait for jobs to finish
   retry         Run the failed tasks of a job again
-  cancel        End a job
+  cancel        Cancel a job
   job           Change, hold, delete and clean up jobs
   shell         Open a shell on a machine of the cluster
   schedule      Run a command at set times
-  status        Show the machines, and what is wrong
-  console       Open the console in a browser
+  status        Show the state of the machines, and any problems
+  console       Open the web console in a browser
   down          Stop the queue
-  docs          Read the manual; begin with `lote docs workstation`
+  docs          Read the manual; start with `lote docs getting-started`
 
 `lote --help` lists all commands, and `lote COMMAND -h` explains one.";
 
-const COMMON_JOB_OPTIONS: &str = "  --name NAME         Name that the queue shows
-  --cores N           Cores of each task; also --memory 8G and --gpus 1
-  --time-limit TIME   End a task after 90s, 10m or 1h30m
-  --here              Run in this folder; the default on `lote up`
-  --shell LINE        Run a line of bash, with pipes and redirections";
+const COMMON_JOB_OPTIONS: &str = "  --name NAME         Name to show in the queue
+  --cores N           Cores for each task; likewise --memory 8G and --gpus 1
+  --time-limit TIME   Stop a task after this long, e.g. 90s, 10m or 1h30m
+  --here              Run in the current folder (the default with `lote up`)
+  --shell LINE        Run a bash command line, with pipes and redirections";
 
 fn submit_help() -> String {
     format!(
         "\
-Queue a command, once or for each input.
+Submit a job that runs a command once, or once for each input.
 
 Usage: lote submit [OPTIONS] COMMAND... [::: INPUT...]
 
 {COMMON_JOB_OPTIONS}
-  --array 1-100       One task for each number
-  --table FILE        One task for each row; {{sample}} is a column
+  --array 1-100       Run one task for each number
+  --table FILE        Run one task for each row; {{sample}} stands for a column
   --stdout PATH       Write the output to a file, such as 'logs/{{1}}.log'
-  --after JOB         Start when JOB has succeeded; or --begin 22:00
-  --wait              Wait for the end, and show the progress
-  --dry-run           Only print the commands
+  --after JOB         Start after JOB succeeds; --begin 22:00 sets a time
+  --wait              Wait for the job to finish, and show its progress
+  --dry-run           Print the commands without submitting them
 
 Examples:
   lote submit --gpus 1 --cores 4 python train.py
