@@ -85,6 +85,11 @@ const REATTACH_HINT: (&str, &str) =
 const NO_TERMINAL_HINT: (&str, &str) =
     ("test_shell.py::test_a_terminal_is_needed_and_other_jobs_have_none", SHORT_HINTS_REASON);
 
+const OLD_OPTION_NAMES: (&str, &str) = (
+    "test_manual.py::test_every_command_with_its_options",
+    "the help does not list the old names of options, such as `--wide`, which still work",
+);
+
 const COUNT_OF_SERVICES: (&str, &str) = (
     "test_packages.py::test_the_debian_package",
     "the package has a fourth service, `lote-backup`",
@@ -159,6 +164,7 @@ const RELEASES: [ReleasedBuild; 5] = [
         is_before_task_users: false,
         skipped_tests: &[
             PEER_ID_IN_HINT,
+            OLD_OPTION_NAMES,
             WAITING_JOB_LABEL,
             REATTACH_HINT,
             NO_TERMINAL_HINT,
@@ -198,6 +204,7 @@ const RELEASES: [ReleasedBuild; 5] = [
         skipped_tests: &[
             HELD_WHILE_RUNNING,
             PEER_ID_IN_HINT,
+            OLD_OPTION_NAMES,
             WAITING_JOB_LABEL,
             REATTACH_HINT,
             NO_TERMINAL_HINT,
@@ -234,6 +241,7 @@ const RELEASES: [ReleasedBuild; 5] = [
         skipped_tests: &[
             HELD_WHILE_RUNNING,
             PEER_ID_IN_HINT,
+            OLD_OPTION_NAMES,
             WAITING_JOB_LABEL,
             REATTACH_HINT,
             NO_TERMINAL_HINT,

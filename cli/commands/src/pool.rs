@@ -128,7 +128,7 @@ pub struct PoolCreateArguments {
     slots: Option<u16>,
     /// Create a pool of equal nodes for multi-node jobs, which a pool with --machines also accepts.
     /// Each node has one slot, and several nodes share a machine if they fit
-    #[arg(long, visible_alias = "wide", conflicts_with_all = ["machines", "slots"])]
+    #[arg(long, alias = "wide", conflicts_with_all = ["machines", "slots"])]
     multi_node: bool,
     /// Let the users of a shared cluster run container images here (`lote run --image`)
     #[arg(long)]

@@ -15,9 +15,9 @@ pub enum LimitCommand {
     /// Set how many tasks may run at once under a limit. Jobs request the limit with
     /// `--needs NAME`.
     ///
-    /// `cores`, `memory` and `gpus` limit the resources of one person's running tasks:
+    /// `cores`, `memory` and `gpus` limit the resources of one user's running tasks:
     /// `lote limit set gpus --each 4`. `open-jobs`, `waiting-tasks`, `storage`, `shells` and
-    /// `connections` limit what one person may submit, store and keep open.
+    /// `connections` limit what one user may submit, store and keep open.
     Set {
         /// Letters, digits, `-`, `_` and `.`
         name: String,
