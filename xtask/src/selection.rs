@@ -84,6 +84,7 @@ pub const CI_CLUSTER_TESTS: &[&str] = &[
     "test_multi_user_cluster.py",
     "test_ssh_remotes.py",
     "test_remote_submissions.py",
+    "test_remote_isolation.py",
     "test_slurm_steps.py",
     "test_rank_distribution.py",
     "test_temporary_workers.py::test_a_worker_gives_its_tasks_back_and_leaves_nothing[scancel]",
