@@ -145,7 +145,7 @@ impl ClusterSupervisor {
 
         group.has_changes_in_flight = true;
         let generation = group.generation;
-        // An error means that the actor has stopped. Its successor reads the state anew.
+        // An error means that the actor has stopped. Its successor reads the whole state.
         ctx.spawn(address.send(changes).into_actor(self).map(move |_, this, ctx| {
             if let Some(group) = this.groups.get_mut(&pool)
                 && group.generation == generation
