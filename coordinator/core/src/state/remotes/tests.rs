@@ -5,6 +5,7 @@ mod demand;
 mod ending;
 mod membership;
 mod placement;
+mod visibility;
 
 use super::RemoteChange;
 use crate::leader::due_commands;
