@@ -159,7 +159,7 @@ mod tests {
     use std::process::Stdio;
     use tokio::io::BufReader;
 
-    const GATEWAY: &str = "#!/bin/sh\necho 'lote-remote: gateway 1'\n";
+    const GATEWAY: &str = "#!/bin/sh\necho; echo 'lote-remote: gateway 1'\n";
 
     /// Runs the dialogue with a local `sh` whose home folder is `home`, after `start_up`.
     async fn start(home: &Path, start_up: &str, cache: &str, content: &str) -> anyhow::Result<()> {
