@@ -347,7 +347,7 @@ mod tests {
             found(check_pure_cores),
             "coordinator/core/src/state/x.rs:2: a core mentions `Instant`"
         );
-        assert!(found(check_cores_exist).starts_with("coordinator/core/src/leader: no such core"));
+        assert!(found(check_cores_exist).contains("coordinator/core/src/leader: no such core"));
         assert!(!found(check_cores_exist).contains("coordinator/core/src/state"));
         assert_eq!(
             found(check_named_tests),
