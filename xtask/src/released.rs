@@ -166,6 +166,10 @@ const RELEASES: [ReleasedBuild; 5] = [
             PEER_ID_IN_HINT,
             OLD_OPTION_NAMES,
             WAITING_JOB_LABEL,
+            (
+                "test_console_usage.py::test_machines_and_jobs_that_need_a_person",
+                "it needs the slot that the test of waiting jobs frees, and that test is left out",
+            ),
             REATTACH_HINT,
             NO_TERMINAL_HINT,
             USELESS_PAUSE,
