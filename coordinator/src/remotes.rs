@@ -69,8 +69,8 @@ fn sign_of_other_users(cluster: &Cluster, own_id: u32) -> Option<&'static str> {
         .then_some("a worker runs tasks as their owners")
 }
 
-/// The members that a worker of `remote` is told of, and so accepts as peers: the coordinators, and
-/// the workers of the same remote. `None` stands for the cluster's own machines.
+/// The member list for a worker of `remote`: the coordinators, and the workers of the same remote.
+/// The worker accepts only these as peers. `None` stands for the cluster's own machines.
 pub(crate) fn visible_members(
     cluster: &Cluster,
     remote: Option<&RemoteName>,

@@ -1,8 +1,8 @@
 //! Decides when a remote requests Slurm allocations, lists them, and cancels them.
 //!
-//! This is a pure core. [`Scaler`] is told what the coordinator and Slurm have answered, and names
-//! the next call to Slurm. It stores nothing on disk: Slurm's queue is the only lasting list of
-//! allocations, so nothing is requested until that queue has been listed.
+//! This is a pure core. [`Scaler`] receives the answers of the coordinator and of Slurm, and
+//! returns the next call to Slurm. It stores nothing on disk: Slurm's queue is the only lasting
+//! list of allocations, so nothing is requested until that queue has been listed.
 //!
 //! Running allocations are never cancelled here. Their workers exit when they are idle.
 
