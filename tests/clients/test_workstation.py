@@ -87,7 +87,7 @@ def test_a_queue_from_up_to_down(ann, gate):
 
     ann(f"lote submit --id long --host desk --shell 'echo run >>runs; {gate.wait}'")
     wait_for("the task", gate.waiting)
-    assert "1 task(s) still run" in ann("lote down", 1) and gate.waiting()
+    assert "still running (1)" in ann("lote down", 1) and gate.waiting()
     ann("lote down --force")
     assert not gate.waiting()
     assert "your queue is not running" in ann("lote queue", 1)

@@ -97,9 +97,9 @@ pub enum Error {
     Identity(#[from] network::identity::Error),
     #[error(transparent)]
     Network(#[from] network::Error),
-    #[error("the HTTP client cannot be made: {0}")]
+    #[error("could not create the HTTP client: {0}")]
     Http(#[from] transfer::Error),
-    #[error("the cache of chunks cannot be opened: {0}")]
+    #[error("could not open the chunk cache: {0}")]
     Cache(#[from] chunks::Error),
     #[error("the worker's thread cannot be started: {0}")]
     Thread(io::Error),
@@ -345,7 +345,8 @@ fn open_voucher_sockets(
     if users == TaskUsers::People {
         let socket = IdentitySocket::open(identity.clone()).map_err(|error| {
             Error::Users(format!(
-                "no socket in {SOCKETS_FOLDER} for people of this machine: {error}"
+                "could not open the socket in {SOCKETS_FOLDER} through which users of this machine \
+                 sign in: {error}"
             ))
         })?;
         sockets.push(socket);

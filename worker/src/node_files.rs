@@ -152,7 +152,7 @@ fn execute(
         | NodeFileOperation::Login(_)
         | NodeFileOperation::Folder(..)
         | NodeFileOperation::Measure { .. }
-        | NodeFileOperation::Signal { .. } => Err(Error::Io("it is no file".to_owned())),
+        | NodeFileOperation::Signal { .. } => Err(Error::Io("it is not a file".to_owned())),
     }
 }
 

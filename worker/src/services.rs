@@ -102,7 +102,7 @@ impl Services {
             }
             NodeFileOperation::Login(login) => {
                 let disabled =
-                    || Error::Refused("nobody may log in to this machine's nodes".to_owned());
+                    || Error::Refused("logins to this machine's nodes are disabled".to_owned());
                 self.logins.as_ref().ok_or_else(disabled)?.carry_out(&node.root, login).await?;
                 Ok((NodeFileResponse::LoginDone, None))
             }

@@ -77,21 +77,23 @@ enum Error {
     Open(#[from] OpenError),
     #[error(transparent)]
     Stream(#[from] PeerStreamError),
-    #[error("the leader broke the rules of the session: {0}")]
+    #[error("the leader violated the session protocol: {0}")]
     Session(#[from] session::Error),
     #[error("the coordinator closed the stream")]
     Closed,
-    #[error("the coordinator did not go on with the handshake for {0} ms")]
+    #[error("the coordinator did not continue the handshake within {0} ms")]
     HandshakeTimeout(u64),
-    #[error("the leader has not renewed the lease for too long")]
+    #[error("the leader did not renew the lease in time")]
     LeaseTimeout,
-    #[error("this coordinator does not lead (term {}, leader {:?})", .0.term, .0.leader)]
+    #[error("this coordinator is not the leader (term {}, leader {:?})", .0.term, .0.leader)]
     NotLeader(LeaderRedirect),
     #[error("the leader refuses this host: {0}")]
     Refused(String),
-    #[error("the leader is of an older build, which cannot read a waiting message")]
+    #[error(
+        "the leader runs an older build, which cannot read a message that is waiting to be sent"
+    )]
     Unsendable,
-    #[error("the host is gone")]
+    #[error("the worker has stopped")]
     HostGone,
 }
 

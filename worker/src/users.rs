@@ -218,9 +218,9 @@ impl FromStr for TaskUsers {
 
     fn from_str(text: &str) -> Result<TaskUsers, String> {
         let found = Self::NAMES.into_iter().find(|(name, _)| *name == text);
-        found
-            .map(|(_, users)| users)
-            .ok_or_else(|| format!("`{text}` is none of worker, own, machine, people"))
+        found.map(|(_, users)| users).ok_or_else(|| {
+            format!("`{text}` is not valid; expected worker, own, machine or people")
+        })
     }
 }
 

@@ -140,7 +140,7 @@ async fn check_machine(target: &CheckTarget<'_>, arguments: &DoctorArguments) {
     if target.machine.member.faults.is_empty() {
         target.record(
             DoctorCheck::Worker,
-            CheckOutcome::passed("the worker reports no fault of its machine or GPU driver"),
+            CheckOutcome::passed("the worker reports no problem with its machine or GPU driver"),
         );
     }
 

@@ -173,7 +173,7 @@ fn find_placement(
         .min_by_key(|(_, pool_host)| pool_host.usable == 0);
     let (pool, pool_host) = best.ok_or("the worker has no node in the pool")?;
     if let Some(outage) = &pool_host.outage {
-        return Err(format!("the machine takes no tasks: {}", outage.reason));
+        return Err(format!("the machine does not accept tasks: {}", outage.reason));
     }
 
     let gpus_max = pools.each.gpus.and_then(|each| u32::try_from(each).ok()).unwrap_or(u32::MAX);

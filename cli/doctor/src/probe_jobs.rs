@@ -85,12 +85,12 @@ impl From<ProbeError> for CheckOutcome {
             }
             ProbeError::NotStarted(reason) => CheckOutcome::failed(
                 format!("a task cannot start: {reason}"),
-                "remove that cause on the machine; `journalctl -u lote-worker` has more",
+                "fix that problem on the machine; `journalctl -u lote-worker` shows details",
             ),
             ProbeError::PrologFailed => CheckOutcome::failed(
                 "a task cannot start, because the worker's prolog fails",
-                "fix the prolog, whose error `lote host show NAME` has; if the machine is drained, \
-                 run `lote host resume NAME`",
+                "fix the prolog (`lote host show NAME` shows its error); if the machine is \
+                 drained, run `lote host resume NAME`",
             ),
             ProbeError::NoProgram(reason) => CheckOutcome::failed(
                 format!("a task cannot run the worker's `lote`, which `sbatch` needs: {reason}"),
@@ -189,7 +189,7 @@ impl ProbeRunner {
         if self.is_interrupted.get() || Instant::now() >= self.deadline.get() {
             self.has_given_up.set(true);
             return Err(ProbeError::NotRun(
-                "the time ran out; try fewer checks, with --only or --host".to_owned(),
+                "the check timed out; run fewer checks at once, with --only or --host".to_owned(),
             ));
         }
         Ok(())
@@ -277,7 +277,7 @@ impl ProbeRunner {
             match probe_programs::parse_answers(&output).nth(index).map(serde_json::from_str) {
                 Some(answer) => answer.map(Some).map_err(|_| unsupported_by_worker()),
                 None if has_ended => {
-                    Err(ProbeError::Failed("it ended without an answer".to_owned()))
+                    Err(ProbeError::Failed("it exited without a result".to_owned()))
                 }
                 None => Ok(None),
             }
@@ -307,7 +307,7 @@ impl ProbeRunner {
         if timeout(DELETE_TIMEOUT, deletion).await != Ok(true) {
             let id = &job.submission.id;
             eprintln!(
-                "lote: warning: the job {id} is not deleted yet; if it stays, run `lote job \
+                "lote: warning: job {id} has not been deleted yet; if it remains, run `lote job \
                  delete {id}`"
             );
         }
@@ -364,7 +364,9 @@ fn has_failed_prolog(task: &TaskDetails) -> bool {
 }
 
 pub fn unsupported_by_worker() -> ProbeError {
-    ProbeError::NotRun("the worker's build lacks these checks; upgrade it".to_owned())
+    ProbeError::NotRun(
+        "the worker's version of Lote does not support these checks; upgrade it".to_owned(),
+    )
 }
 
 fn explain_failure(execution: &Value, errors: &str) -> ProbeError {

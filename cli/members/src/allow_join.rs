@@ -189,8 +189,8 @@ pub fn warning(cluster: &Cluster, allows_join: bool) -> Option<String> {
         let pool =
             cluster.default_pool(cluster.operator()?).filter(|pool| !pool.spec.follows_machines)?;
         return Some(format!(
-            "the pool `{}` does not grow when a machine joins; `lote pool create NAME --machines \
-             --here` makes one that does",
+            "the pool `{}` does not grow when a machine joins; to create a pool that does, run \
+             `lote pool create NAME --machines --here`",
             pool.id
         ));
     }

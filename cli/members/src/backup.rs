@@ -230,7 +230,11 @@ pub(crate) fn hash_file(path: &Path) -> anyhow::Result<String> {
 fn copy_file(name: &str, from: &Path, to: &Path) -> anyhow::Result<()> {
     let path = from.join(name);
     let size = fs::metadata(&path).with_context(|| format!("reading {}", path.display()))?.len();
-    ensure!(size <= FILE_BYTES_MAX, "{} has {size} bytes; that is none of Lote's", path.display());
+    ensure!(
+        size <= FILE_BYTES_MAX,
+        "{} has {size} bytes, which is too large for one of Lote's files",
+        path.display()
+    );
     let content = fs::read(&path).with_context(|| format!("reading {}", path.display()))?;
     lote_client::private_file::write_private(&to.join(name), &content)
 }
@@ -374,7 +378,7 @@ async fn fetch_chunk(client: &Client, store: &ChunkStore, id: ChunkId) -> anyhow
     let is_intact = |index: usize| {
         bytes.get(seal.unit_range(index)).is_some_and(|unit| seal.check_unit(index, unit))
     };
-    ensure!((0..seal.units.len()).all(is_intact), damaged("a part of it does not have its hash"));
+    ensure!((0..seal.units.len()).all(is_intact), damaged("a part of it does not match its hash"));
 
     let data = bytes.get(..seal.length).ok_or_else(|| damaged("it is too short"))?;
     let mut group = store.group();
@@ -438,7 +442,7 @@ fn read_verified_info(source: &Path) -> anyhow::Result<BackupInfo> {
     let path = source.join(INFO_FILE);
     let text = fs::read(&path).with_context(|| {
         format!(
-            "{} cannot be read: this is no backup, or one that was not finished",
+            "cannot read {}; the folder is not a backup, or the backup was not finished",
             path.display()
         )
     })?;
@@ -455,7 +459,7 @@ fn read_verified_info(source: &Path) -> anyhow::Result<BackupInfo> {
 
     ensure!(
         info.files.contains_key(SNAPSHOT_FILE),
-        "{} names no state; it is damaged",
+        "{} is damaged: it does not list the file with the cluster's state",
         path.display()
     );
     let names = CLUSTER_FILES.into_iter().chain([SNAPSHOT_FILE]);
@@ -497,7 +501,7 @@ fn fill_data_dir(
     let restored = restore_state(&source.join(SNAPSHOT_FILE), &coordinator_dir)?;
     ensure!(
         restored.state_hash == info.state_hash && restored.index == info.index,
-        "the restored state has hash {} at {:?}, the backup {} at {:?}",
+        "the restored state has hash {} at {:?}, but the backup records hash {} at {:?}",
         restored.state_hash,
         restored.index,
         info.state_hash,

@@ -100,7 +100,7 @@ async fn run(settings: CoordinatorSettings) -> anyhow::Result<RunEnd> {
             Ok(RunEnd::AddressChanged)
         }
         reason = coordinator.stopped() => {
-            Err(anyhow::anyhow!("the coordinator stopped by itself: {reason}"))
+            Err(anyhow::anyhow!("the coordinator stopped unexpectedly: {reason}"))
         }
     };
 
@@ -261,8 +261,8 @@ async fn read_membership_or_join(
         // Only warn about `--replace`, because the option may have been left in a unit file.
         if let Some(replaced) = &settings.replace {
             eprintln!(
-                "lote: --replace counts only when a coordinator joins, and this one has joined \
-                 before; if {replaced} is still a member, `lote host remove {replaced}` removes it"
+                "lote: --replace is ignored, because this coordinator has already joined; if \
+                 {replaced} is still a member, remove it with `lote host remove {replaced}`"
             );
         }
         return Ok(saved);
@@ -270,8 +270,8 @@ async fn read_membership_or_join(
 
     let Some(token) = token else {
         bail!(
-            "{} belongs to no cluster; make one with `lote init --data-dir {0}`, or join one with \
-             --join TOKEN",
+            "{} belongs to no cluster; create one with `lote init --data-dir {0}`, or join one \
+             with --join TOKEN",
             data_dir.path().display()
         );
     };
@@ -292,7 +292,7 @@ fn check_joined_with(
     saved_membership::check_token(data_dir.path(), &saved.cluster_id, &authority, token)?;
     ensure!(
         saved.has_joined_by(token),
-        "{} is that of a coordinator already; start it without --join, or join with an empty \
+        "{} already belongs to a coordinator; start it without --join, or join with an empty \
          --data-dir",
         data_dir.path().display()
     );
@@ -388,7 +388,10 @@ pub(crate) async fn join(
     let name = settings.name.clone().unwrap_or_else(saved_membership::machine_name);
     check_name(&name).map_err(anyhow::Error::msg)?;
     let port = settings.p2p_bind.port();
-    ensure!(port != 0, "a coordinator that joins needs a fixed port: --p2p-bind ADDRESS:PORT");
+    ensure!(
+        port != 0,
+        "a coordinator that joins needs a fixed port; set one with --p2p-bind ADDRESS:PORT"
+    );
     let host = settings.advertise.clone().unwrap_or_else(|| settings.p2p_bind.ip().to_string());
 
     let coordinator_dir = data_dir.path().join("coordinator");
@@ -406,7 +409,10 @@ pub(crate) async fn join(
     let (Some(member), Some(authority), Some(account)) =
         (response.member, response.authority, response.account)
     else {
-        bail!("the cluster's answer lacks what a coordinator needs; is it of another version?");
+        bail!(
+            "the cluster's reply lacks information that a coordinator needs; check that both run \
+             the same version of Lote"
+        );
     };
 
     data_dir.save_account(&EmbeddedAccount { name: account.name, key: account.key })?;

@@ -28,14 +28,14 @@ pub fn default_data_dir() -> anyhow::Result<PathBuf> {
     }
 
     let folder = personal_queue::default_data_dir()
-        .context("HOME is not set; name a folder with --data-dir")?;
+        .context("HOME is not set; choose a folder with --data-dir")?;
     let owner = folder
         .ancestors()
         .find_map(|ancestor| fs::metadata(ancestor).ok())
         .map(|metadata| metadata.uid());
     ensure!(
         owner.is_none_or(|owner| [0, rustix::process::geteuid().as_raw()].contains(&owner)),
-        "{} is in another user's folder; set HOME, or name a folder with --data-dir",
+        "{} is in another user's folder; set HOME, or choose a folder with --data-dir",
         folder.display()
     );
     Ok(folder)
@@ -89,8 +89,8 @@ fn set_export(data_dir: &Path, choice: Option<bool>) -> anyhow::Result<()> {
     let Some(exports_all) = choice else { return Ok(()) };
     let queue = PersonalQueue::read(data_dir)?.with_context(|| {
         format!(
-            "--detach did not create the cluster in {}, so only jobs with --export-all get your \
-             variables",
+            "the cluster in {} was not created with --detach, so only jobs submitted with \
+             --export-all get your environment variables",
             data_dir.display()
         )
     })?;
@@ -172,7 +172,7 @@ fn print_banner(data_dir: &Path, settings: &UpSettings) -> anyhow::Result<()> {
 /// Separates the background process from its terminal and its working directory, and returns its
 /// settings.
 pub fn enter_background(arguments: UpArguments) -> anyhow::Result<UpSettings> {
-    rustix::process::setsid().context("leaving the terminal")?;
+    rustix::process::setsid().context("detaching from the terminal")?;
 
     let data_dir = arguments.clone().resolve()?.data_dir.canonicalize()?;
     let has_other_instance = other_instances::has_other_worker(&data_dir);
@@ -188,8 +188,8 @@ pub fn enter_background(arguments: UpArguments) -> anyhow::Result<UpSettings> {
 
     if has_other_instance {
         eprintln!(
-            "lote: another Lote runs on this machine, and neither knows of the other's tasks. \
-             This one takes free ports, and GPUs only with --gpus"
+            "lote: another Lote runs on this machine, and the two do not know about each other's \
+             tasks. This one uses free ports, and offers GPUs only if you start it with --gpus"
         );
         if !wants_all_gpus {
             settings.gpus.get_or_insert(0);

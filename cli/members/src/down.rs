@@ -42,12 +42,13 @@ pub fn main(arguments: DownArguments) -> anyhow::Result<ExitCode> {
     lote_client::async_runtime::block_on(async {
         if !arguments.force {
             let running = count_running_tasks(&data_dir).await;
-            let running = running
-                .context("cannot tell whether tasks run (`lote down --force` stops anyway)")?;
+            let running = running.context(
+                "cannot tell whether tasks are running (use `lote down --force` to stop anyway)",
+            )?;
             ensure!(
                 running == 0,
-                "{running} task(s) still run; `lote queue` lists their jobs. `lote down --force` \
-                 ends them, and they start again with the next `lote up`"
+                "tasks are still running ({running}); `lote queue` lists their jobs. `lote down \
+                 --force` stops them, and they start again with the next `lote up`"
             );
         }
 
@@ -78,7 +79,7 @@ fn check_nothing_runs(data_dir: &Path) -> anyhow::Result<()> {
     ensure!(
         !(was_killed
             && other_instances::keeper_folders().any(|keeper| keeper.starts_with(folder.path()))),
-        "`lote up` was killed, and its tasks may still run; `lote up --detach` finds them again"
+        "`lote up` was killed, and its tasks may still run; `lote up --detach` reconnects to them"
     );
     Ok(())
 }

@@ -39,7 +39,7 @@ impl GuessedAddress {
         if history != saved
             && let Err(error) = saved_membership::write(data_dir, HISTORY_FILE, &history)
         {
-            eprintln!("lote: warning: the address {address} is not recorded: {error:#}");
+            eprintln!("lote: warning: could not record the address {address}: {error:#}");
         }
         GuessedAddress { address, history }
     }

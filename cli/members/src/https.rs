@@ -28,7 +28,10 @@ pub fn load_or_create_authority(data_dir: &LockedDataDir) -> anyhow::Result<Auth
     let path = data_dir.path().join(AUTHORITY_FILE);
     match fs::read(&path) {
         Ok(bytes) => serde_json::from_slice(&bytes).with_context(|| {
-            format!("{} is damaged; without it a new authority is made", path.display())
+            format!(
+                "{} is damaged; if you delete it, Lote creates a new certificate authority",
+                path.display()
+            )
         }),
         Err(error) if error.kind() == std::io::ErrorKind::NotFound => {
             let authority = Authority::make(clock::wall())?;

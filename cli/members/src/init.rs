@@ -39,7 +39,7 @@ pub struct InitArguments {
 }
 
 pub fn main(arguments: InitArguments) -> anyhow::Result<ExitCode> {
-    ensure!((2..=3_600).contains(&arguments.lease.0), "--lease must be 2s to 1h");
+    ensure!((2..=3_600).contains(&arguments.lease.0), "--lease must be between 2s and 1h");
     let name = arguments.name.unwrap_or_else(saved_membership::machine_name);
     check_name(&name).map_err(anyhow::Error::msg)?;
 

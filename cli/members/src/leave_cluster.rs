@@ -26,7 +26,7 @@ pub async fn leave_for(
     let served = coordinators::to_serve(data_dir, previously_joined);
     if is_another_cluster(&served, joined) {
         // A restored cluster gives the keys of these tasks to other tasks.
-        end_tasks(data_dir, grace).await.context("ending the tasks of the earlier cluster")?;
+        end_tasks(data_dir, grace).await.context("stopping the tasks of the previous cluster")?;
         saved_ends::forget_all(data_dir).context("deleting the earlier cluster's task reports")?;
     }
 
@@ -70,7 +70,7 @@ async fn end_tasks(data_dir: &Path, grace: Duration) -> anyhow::Result<()> {
     let exit = async { while keeper.events.recv().await.is_some() {} };
     tokio::time::timeout(grace + KEEPER_EXIT_TIMEOUT, exit)
         .await
-        .context("they did not end in time; reboot this machine, and join again")
+        .context("the tasks did not stop in time; reboot this machine, and join again")
 }
 
 #[cfg(test)]

@@ -69,8 +69,8 @@ impl LockedDataDir {
         let folder = LockedDataDir::lock(path)?;
         ensure!(
             !is_half_restored(&folder.path),
-            "{0} has a part of a backup alone, as `lote restore` has not come to its end; run it \
-             again with --data-dir {0}",
+            "{0} holds only part of a backup, because `lote restore` has not come to its end; run \
+             it again with --data-dir {0}",
             folder.path.display()
         );
         Ok(folder)
@@ -107,7 +107,7 @@ impl LockedDataDir {
     fn lock(path: &Path) -> anyhow::Result<LockedDataDir> {
         create_traversable(path).with_context(|| {
             format!(
-                "cannot make the data folder {}; choose a writable place with --data-dir",
+                "cannot create the data folder {}; choose a writable location with --data-dir",
                 path.display()
             )
         })?;

@@ -320,7 +320,7 @@ impl CoordinatorSettings {
         ];
         for (address, flag) in ports {
             TcpListener::bind(address).with_context(|| {
-                format!("nobody can listen at {address}; choose another address with {flag}")
+                format!("cannot listen on {address}; choose another address with {flag}")
             })?;
         }
         Ok(())
@@ -353,7 +353,7 @@ fn parse_peer_address(text: &str) -> anyhow::Result<Multiaddr> {
     match port {
         Some(port) if up_settings::is_host(host) => Ok(multiaddr(host, port)),
         _ => bail!(
-            "--peer {text} is no address; give HOST or HOST:PORT, e.g. 10.0.0.7:{}",
+            "--peer {text} is not a valid address; use HOST or HOST:PORT, such as 10.0.0.7:{}",
             P2P_BIND.port()
         ),
     }
@@ -394,8 +394,8 @@ impl CoordinatorArguments {
 
         let data_dir = self.data_dir.or(file.data_dir).or_else(default_coordinator_dir);
         let data_dir = data_dir.context(
-            "no .lote here belongs to a cluster; run `lote init`, or choose a folder with \
-             --data-dir",
+            "there is no .lote folder here that belongs to a cluster; run `lote init`, or choose a \
+             folder with --data-dir",
         )?;
 
         let settings = CoordinatorSettings {
@@ -502,13 +502,13 @@ impl WorkerArguments {
         {
             ensure!(
                 mbit != Some(0),
-                "--{option}-mbit 0 would let nothing pass; leave it out for no limit"
+                "--{option}-mbit 0 would block all transfers; omit the option for no limit"
             );
         }
 
         ensure!(
             settings.memory_mib != Some(0),
-            "--memory 0 leaves nothing for tasks; it is in MiB"
+            "--memory 0 leaves no memory for tasks; give the amount in MiB"
         );
         ensure!(
             settings.grace_ms <= 60_000,

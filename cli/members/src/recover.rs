@@ -31,10 +31,11 @@ pub fn main(arguments: RecoverArguments) -> anyhow::Result<ExitCode> {
 
     if !arguments.force_single {
         bail!(
-            "recovering {} makes it a cluster of one with what it has: writes that only other \
-             coordinators have, or that are damaged here, are lost, and the other coordinators \
-             must never run again. If one of them is sound, recover that one or let this machine \
-             join anew. To go on: --force-single",
+            "recovering {} turns it into a cluster with a single coordinator, using only the data \
+             in that folder. Changes that only other coordinators have, or that are damaged here, \
+             are lost, and the other coordinators must never run again. If one of them is intact, \
+             recover that one instead, or let this machine join again. To continue, add \
+             --force-single",
             folder.display()
         );
     }

@@ -111,7 +111,10 @@ impl RememberedOptions {
         }
 
         let note = |(option, reset)| {
-            format!("this queue remembers {option}; starting it with `{reset}` undoes that")
+            format!(
+                "this queue remembers {option} from an earlier start; to undo that, start it with \
+                 `{reset}`"
+            )
         };
         options.into_iter().map(note).collect()
     }

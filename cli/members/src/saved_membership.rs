@@ -184,7 +184,8 @@ pub fn check_token(
 ) -> anyhow::Result<()> {
     ensure!(
         token.authority == *authority,
-        "{} belongs to cluster {cluster_id}, the token to another one; choose another --data-dir",
+        "{} belongs to cluster {cluster_id}, but the token is for another one; choose another \
+         --data-dir",
         data_dir.display()
     );
     Ok(())
@@ -202,7 +203,7 @@ pub(super) fn read<T: DeserializeOwned>(data_dir: &Path, name: &str) -> anyhow::
     let path = data_dir.join(name);
     match fs::metadata(&path) {
         Ok(metadata) if metadata.len() > FILE_BYTES_MAX => {
-            bail!("{} is no file of lote", path.display())
+            bail!("{} is too large to be one of Lote's files", path.display())
         }
         Ok(_) => {}
         Err(error) if error.kind() == std::io::ErrorKind::NotFound => return Ok(None),

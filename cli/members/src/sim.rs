@@ -32,7 +32,7 @@ pub fn main(command: SimCommand) -> anyhow::Result<ExitCode> {
 /// Replaces this process with the simulator, which parses the same arguments.
 fn exec_simulator() -> anyhow::Result<ExitCode> {
     let current_exe =
-        std::env::current_exe().context("could not find out where this program lies")?;
+        std::env::current_exe().context("could not determine the path of this program")?;
     let simulator = current_exe.with_file_name(PROGRAM);
 
     let root = Path::new(env!("CARGO_MANIFEST_DIR")).ancestors().nth(2).unwrap_or(Path::new("/"));
@@ -42,7 +42,8 @@ fn exec_simulator() -> anyhow::Result<ExitCode> {
     if checkout.is_some() || !simulator.exists() {
         ensure!(
             has_source,
-            "the simulator is missing: `{PROGRAM}` belongs into {}, and packages of Lote have it",
+            "the simulator is missing: `{PROGRAM}` should be in {}; it is included in Lote's \
+             packages",
             current_exe.parent().unwrap_or(&current_exe).display()
         );
         build(&source, checkout, &simulator)?;
@@ -72,7 +73,7 @@ fn build(
                 simulator.parent().filter(|folder| folder.ends_with("bin")).and_then(Path::parent);
             let root = root.with_context(|| {
                 format!(
-                    "{} is missing: `cargo install --path {}` makes it",
+                    "{} is missing; install it with `cargo install --path {}`",
                     simulator.display(),
                     source.display()
                 )
@@ -86,7 +87,7 @@ fn build(
     }
 
     let status = command.status().context("could not start cargo, which builds the simulator")?;
-    ensure!(status.success(), "the simulator could not be built; cargo says why above");
+    ensure!(status.success(), "the simulator could not be built; see cargo's output above");
     Ok(())
 }
 

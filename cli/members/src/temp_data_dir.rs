@@ -36,7 +36,7 @@ impl TempDataDir {
         let temp_dir = std::env::temp_dir();
         let folder = tempfile::Builder::new().prefix(PREFIX).tempdir_in(&temp_dir);
         let folder = folder.with_context(|| {
-            format!("making a folder for the cluster in {}", temp_dir.display())
+            format!("creating a folder for the cluster in {}", temp_dir.display())
         })?;
 
         // Lock the marker before giving it its final name, so that no other run mistakes this
@@ -90,7 +90,8 @@ fn sweep_abandoned(parent: &Path) {
         {
             let folder = entry.path();
             eprintln!(
-                "lote: warning: {}, of an earlier cluster, is not removed: {error:#}",
+                "lote: warning: could not remove {}, which an earlier cluster left behind: \
+                 {error:#}",
                 folder.display()
             );
         }
@@ -124,7 +125,7 @@ pub(crate) fn stop_keeper(worker_data_dir: &Path) -> anyhow::Result<()> {
         }
         thread::sleep(POLL_INTERVAL);
     }
-    bail!("its tasks still run")
+    bail!("its tasks are still running")
 }
 
 /// Prepares the log folder: replaces the logs of an earlier run, and keeps all other files.

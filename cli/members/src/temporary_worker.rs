@@ -70,7 +70,9 @@ pub(crate) async fn run(
         }
         obstacle => {
             if let Some(obstacle) = obstacle {
-                report(&format!("warning: this machine runs no snapshots, because {obstacle}"));
+                report(&format!(
+                    "warning: this machine cannot run tasks in snapshots, because {obstacle}"
+                ));
             }
             serve(arguments, temporary, lifetime, &mut signals).await
         }
@@ -204,8 +206,8 @@ fn failure_of(reason: StopReason) -> Option<(ExitCode, String)> {
         StopReason::Refused => (ExitCode::FAILURE, "the leader has refused this worker"),
         StopReason::LeaderTooOld => (
             ExitCode::FAILURE,
-            "the cluster's release has no temporary workers; upgrade its coordinators, and remove \
-             this worker with `lote host remove`",
+            "the cluster's release does not support temporary workers; upgrade its coordinators, \
+             and remove this worker with `lote host remove`",
         ),
         StopReason::NoConnection => {
             (exit_code::NO_CONNECTION.into(), "gave up waiting for a connection to the cluster")

@@ -105,7 +105,7 @@ pub fn main(arguments: UpArguments) -> anyhow::Result<ExitCode> {
             let key = tokio::select! {
                 _ = signals.next() => break None,
                 reason = cluster.stopped() => {
-                    break Some(anyhow::anyhow!("the coordinator stopped by itself: {reason}"));
+                    break Some(anyhow::anyhow!("the coordinator stopped unexpectedly: {reason}"));
                 }
                 key = cluster.coordinator.other_key(&cluster.account.name, &current_key) => key,
             };
@@ -162,7 +162,7 @@ impl EmbeddedCluster {
         let task_users = embedded_worker_shares::choose_task_users(settings, &folder)?;
         ensure!(
             settings.tasks_per_gpu == 1 || task_users == TaskUsers::Worker,
-            "--tasks-per-gpu needs --task-users worker, because tasks on one card can disturb \
+            "--tasks-per-gpu needs --task-users worker, because tasks on the same GPU can disturb \
              each other"
         );
 
@@ -384,8 +384,8 @@ async fn check_resolves_to_loopback(name: &str) -> anyhow::Result<()> {
 
     ensure!(
         !addresses.is_empty() && remote.is_none(),
-        "--domain: {name} {problem}; it has to be this machine, as by the line \
-         `127.0.0.1 {name}` in /etc/hosts"
+        "--domain: {name} {problem}, but it must resolve to this machine; for example, add the \
+         line `127.0.0.1 {name}` to /etc/hosts"
     );
     Ok(())
 }
@@ -425,6 +425,7 @@ fn remove_ready_file(file: Option<&Path>) -> anyhow::Result<()> {
 
 /// The command that starts the keeper, which is this same binary.
 pub fn keeper_command() -> anyhow::Result<Vec<OsString>> {
-    let program = std::env::current_exe().context("finding this program to start keepers with")?;
+    let program = std::env::current_exe()
+        .context("finding the path of this program, which is needed to start keepers")?;
     Ok(vec![program.into(), "keeper".into()])
 }

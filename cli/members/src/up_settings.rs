@@ -450,7 +450,7 @@ impl UpSettings {
         }
         anyhow::ensure!(
             self.tls || self.certificate_names.is_empty(),
-            "--certificate-name is for the certificate of HTTPS, which --tls turns on"
+            "--certificate-name applies only to HTTPS; add --tls"
         );
         if let Some(host) = self.join.as_ref().and_then(|join| join.advertise.as_ref()) {
             anyhow::ensure!(
@@ -473,7 +473,7 @@ pub(crate) fn parse_count_or_all(text: &str) -> Result<u32, String> {
     if text == "all" {
         return Ok(ALL);
     }
-    text.parse().map_err(|_| "write a whole number, or `all`".to_owned())
+    text.parse().map_err(|_| "expected a whole number or `all`".to_owned())
 }
 
 /// Checks and returns the origins from the command line, or else from the file.

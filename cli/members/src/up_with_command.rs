@@ -110,7 +110,7 @@ async fn wait_for_command(
             },
             reason = cluster.stopped(), if failure.is_none() => {
                 send_signal(rustix::process::Signal::TERM);
-                failure = Some(anyhow!("the coordinator stopped by itself: {reason}"));
+                failure = Some(anyhow!("the coordinator stopped unexpectedly: {reason}"));
             }
         }
     }

@@ -71,8 +71,7 @@ impl MachineSetup {
         let task_users = TaskUsers::choose(settings.task_users, folder.path());
         let task_users = task_users.map_err(|reason| match settings.task_users {
             None => anyhow!(
-                "tasks would run as root, since {reason}; if they may be root, add --task-users \
-                 worker"
+                "tasks would run as root, since {reason}; to allow that, add --task-users worker"
             ),
             Some(_) => anyhow!(reason),
         })?;
@@ -218,7 +217,7 @@ pub(crate) async fn request_join(
 
     if let Some(previous) = previous.filter(|previous| previous.cluster_id != response.cluster_id) {
         bail!(
-            "{} belongs to cluster {}, the token to {}; choose another --data-dir",
+            "{} belongs to cluster {}, but the token is for cluster {}; choose another --data-dir",
             folder.path().display(),
             previous.cluster_id,
             response.cluster_id
@@ -255,7 +254,8 @@ fn parse_coordinators(saved: &SavedWorker) -> anyhow::Result<Vec<Coordinator>> {
 }
 
 fn parse_coordinator(member: &ListedMember) -> anyhow::Result<Coordinator> {
-    let peer = member.peer.parse().with_context(|| format!("`{}` is no peer id", member.peer))?;
+    let peer =
+        member.peer.parse().with_context(|| format!("`{}` is not a valid peer id", member.peer))?;
     Ok((peer, member.addresses.iter().filter_map(|address| address.parse().ok()).collect()))
 }
 

@@ -70,12 +70,16 @@ async fn wait_until_ready(http: &reqwest::Client, url: &str) -> Option<String> {
     Some(match (unreachable, local_fault) {
         // The problem is local, so starting other coordinators would not help.
         (None, Some(fault)) => fault.trim().to_owned(),
-        (None, None) => "it answers once a majority of the coordinators runs and finds each \
-                         other; if all have moved, tell each by --peer where the others are"
-            .to_owned(),
+        (None, None) => {
+            "it will answer once a majority of the coordinators are running and can reach each \
+             other; if all of them have moved, start each with --peer and the addresses of the \
+             others"
+                .to_owned()
+        }
         (Some(error), _) => format!(
-            "this machine cannot reach itself there ({:#}); --advertise takes a name or address \
-             of it, without a port, and --domain needs its DNS records",
+            "this machine cannot reach itself at that address ({:#}); check that --advertise is a \
+             name or address of this machine, without a port, and that the DNS records for \
+             --domain exist",
             anyhow::Error::from(error)
         ),
     })

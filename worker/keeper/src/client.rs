@@ -152,8 +152,8 @@ pub async fn connect_with_boot(
             starts += 1;
             if config.wants_scope && starts == SCOPE_TRIES + 1 {
                 tracing::warn!(
-                    "the keeper does not start; trying without a scope of systemd, and so without \
-                     kernel limits (see keeper.log)"
+                    "the keeper did not start; retrying without a systemd scope, and therefore \
+                     without kernel limits (see keeper.log)"
                 );
             }
             child = Some(start_keeper(config, config.wants_scope && starts <= SCOPE_TRIES, boot)?);

@@ -16,7 +16,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 pub const SOCKET: &str = "guests.sock";
-const GUESTS_NOT_ALLOWED: &str = "only a running job from Slurm's commands takes steps";
+const GUESTS_NOT_ALLOWED: &str =
+    "steps can be started only in a running job that was submitted with Slurm's commands";
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The settings for starting extra processes (guests) in an attempt.
@@ -54,7 +55,7 @@ pub fn request_guest(directory: &Path, key: &str) -> Result<UnixStream, String> 
 
     match exchange() {
         Ok((stream, Some(mut refusals))) => refusals.pop().map_or(Ok(stream), Err),
-        _ => Err("the keeper of the job's machine is of an earlier release, or does not answer"
+        _ => Err("the keeper of the job's machine is from an earlier release, or does not answer"
             .to_owned()),
     }
 }
@@ -77,7 +78,7 @@ fn start_guest(keeper: &Keeper, key: &str, stream: &UnixStream) -> Result<(), St
     let admit = || {
         let mut state = keeper.lock();
         let entry = state.table.entries.get_mut(key).filter(|entry| entry.ending.is_none());
-        let entry = entry.ok_or("the job's script does not run")?;
+        let entry = entry.ok_or("the job's script is not running")?;
         entry.has_guests = true;
         entry.guest_template.clone().ok_or(GUESTS_NOT_ALLOWED)
     };

@@ -120,7 +120,10 @@ impl Keeper {
         // keeper and worker die before the disk has space again.
         if let Err(error) = state.exit_journal.append(std::slice::from_ref(exit)) {
             if state.unrecorded.is_empty() {
-                log_line(&format!("exit of `{}` not recorded, tried again: {error}", exit.key));
+                log_line(&format!(
+                    "could not record the exit of `{}`; will retry: {error}",
+                    exit.key
+                ));
             }
             state.unrecorded.insert(exit.key.clone());
         }
@@ -160,7 +163,7 @@ impl Keeper {
             state.table.exited.values().map(|(exit, _)| exit.clone()).collect();
         state.unrecorded.clear();
         if let Err(error) = state.exit_journal.replace(&pending) {
-            log_line(&format!("{} exits are not recorded, tried again: {error}", pending.len()));
+            log_line(&format!("could not record {} exits; will retry: {error}", pending.len()));
             state.unrecorded = pending.into_iter().map(|exit| exit.key).collect();
         }
         state.compacted_bytes = state.exit_journal.length();

@@ -55,9 +55,9 @@ pub fn request_usage_and_io(
     };
 
     let response = exchange().map_err(|error| {
-        format!("its keeper is of an earlier release, or does not answer: {error}")
+        format!("its keeper is from an earlier release, or does not answer: {error}")
     })?;
-    response.ok_or_else(|| "none of its processes runs now".to_owned())
+    response.ok_or_else(|| "none of its processes is running".to_owned())
 }
 
 pub(super) fn serve(keeper: &Arc<Keeper>, listener: &UnixListener) {

@@ -37,7 +37,8 @@ pub fn raise_oom_score() {
     if let Err(error) = write_number(path, score.min(OOM_SCORE_ADJ_MAX)) {
         tracing::warn!(
             %error,
-            "could not write {path}; when memory runs out, the kernel may end services before tasks"
+            "could not write {path}; when memory runs out, the kernel may kill services before \
+             tasks"
         );
     }
 }

@@ -97,7 +97,7 @@ impl Keeper {
             && let Err(error) = self.add_spawners(state, count)
         {
             log_line(&format!(
-                "starts wait behind others that hang, as no thread can be added: {error}"
+                "could not add a thread, so new tasks wait behind tasks whose start hangs: {error}"
             ));
         }
     }
@@ -260,7 +260,7 @@ impl Keeper {
         (error, message): SpawnFailure,
     ) {
         if state.table.clean_up_failed(key) {
-            log_line(&format!("`{key}` could not be cleaned up after: {message}"));
+            log_line(&format!("could not clean up after `{key}`: {message}"));
             return self.finish(state, key, 0, sys::boottime_ms());
         }
 

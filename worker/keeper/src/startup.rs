@@ -113,8 +113,8 @@ fn end_with_parent() -> io::Result<()> {
 fn recover_state(directory: &Path, id: &str) -> Result<KeeperState, Error> {
     let pid_records_path = directory.join("mains");
     process_tree::kill_leftovers(&format!("{id}/"), &pid_records::read(&pid_records_path));
-    let pid_records =
-        PidRecords::create(&pid_records_path).map_err(context("write down main processes"))?;
+    let pid_records = PidRecords::create(&pid_records_path)
+        .map_err(context("record the main processes of tasks"))?;
 
     let (exit_journal, exits) = Journal::<AttemptExit>::open(&directory.join("exits"))
         .map_err(context("open the exit records"))?;

@@ -37,7 +37,7 @@ pub fn is_machine_stopping() -> bool {
         Err(error) => {
             tracing::warn!(
                 %error,
-                "could not ask systemd whether the machine shuts down; tasks keep running"
+                "could not ask systemd whether the machine is shutting down; tasks keep running"
             );
             false
         }

@@ -68,7 +68,8 @@ fn spawn_background(work: impl FnOnce() + Send + 'static) {
         thread::Builder::new().name("unmount".into()).stack_size(STACK_BYTES).spawn(work)
     {
         super::log_line(&format!(
-            "the mounts of an ended task stay longer, as no thread can be added: {error}"
+            "could not add a thread, so unmounting the folders of a finished task is delayed: \
+             {error}"
         ));
     }
 }

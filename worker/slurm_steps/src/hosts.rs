@@ -92,6 +92,6 @@ fn start_in_background(arguments: &[&str], listener: Option<TcpListener>) -> any
 
 fn inherited_listener() -> anyhow::Result<TcpListener> {
     let listener = TcpListener::from(std::io::stdin().as_fd().try_clone_to_owned()?);
-    listener.local_addr().context("standard input is no socket")?;
+    listener.local_addr().context("standard input is not a socket")?;
     Ok(listener)
 }

@@ -118,7 +118,10 @@ pub fn run(
     if let Err(error) =
         entry.record(&StepRecord { end: Some(StepEnd { at: clock::wall().0, ..end }), ..record })
     {
-        eprintln!("srun: warning: sacct will lack the end of step {}: {error}", plan.id());
+        eprintln!(
+            "srun: warning: could not record the end of step {} for sacct: {error}",
+            plan.id()
+        );
     }
     Ok(end.exit.shell_code())
 }

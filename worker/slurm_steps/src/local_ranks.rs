@@ -47,7 +47,7 @@ pub fn main(hash: Option<&str>) -> anyhow::Result<()> {
     let mut socket = File::from(io::stdin().as_fd().try_clone_to_owned()?);
     let launch = read_launch(&mut socket)?;
     if let Some(hash) = hash {
-        ensure!(launch.hash()? == hash, "the step was changed on its way");
+        ensure!(launch.hash()? == hash, "the step was altered in transit");
     }
 
     let search_path = launch
@@ -94,7 +94,7 @@ pub fn serve(socket: OwnedFd) -> anyhow::Result<()> {
 fn read_launch(source: &mut File) -> anyhow::Result<Box<PartSpec>> {
     match read_frame(source)?.and_then(|mut messages| messages.pop()) {
         Some(ToPart::Launch(launch)) => Ok(launch),
-        _ => bail!("srun has sent no step"),
+        _ => bail!("srun did not send a step"),
     }
 }
 
@@ -260,7 +260,7 @@ impl<'a> RankStarter<'a> {
         let rank = task.rank;
         ensure!(
             folder.is_dir(),
-            "this machine has no folder {}; --chdir names another",
+            "this machine has no folder {}; choose another with --chdir",
             folder.display()
         );
         let Some((name, arguments)) = task.command.split_first() else {

@@ -178,7 +178,7 @@ impl StepDemand {
         let mut named = Vec::new();
         for host in &self.hosts {
             let node = index_of(nodes, host)
-                .ok_or_else(|| format!("{NO_NODES}: {host} is not of this job"))?;
+                .ok_or_else(|| format!("{NO_NODES}: {host} is not part of this job"))?;
             if !named.contains(&node) {
                 named.push(node);
             }
@@ -191,7 +191,7 @@ impl StepDemand {
 
         match self.nodes.map_or(1, |(minimum, _)| minimum as usize) {
             minimum if minimum > candidates.len() => Err(format!(
-                "{NO_NODES}: {minimum} nodes are more than the job has for this step ({})",
+                "{NO_NODES}: the step needs {minimum} nodes, but the job has only {} for it",
                 candidates.len()
             )),
             _ => Ok(candidates),

@@ -33,7 +33,7 @@ fn parse_multi_prog(text: &str, tasks: usize) -> anyhow::Result<Vec<Vec<String>>
     for line in text.replace("\\\n", "").lines() {
         let fields = shell_words::split(line).with_context(|| format!("`{line}`"))?;
         let Some((ranks, command)) = fields.split_first() else { continue };
-        anyhow::ensure!(!command.is_empty(), "`{line}` names no program");
+        anyhow::ensure!(!command.is_empty(), "`{line}` does not specify a program");
 
         let ranks: Vec<usize> = match ranks.as_str() {
             "*" => (0..tasks).filter(|rank| commands[*rank].is_none()).collect(),
@@ -62,7 +62,7 @@ fn parse_multi_prog(text: &str, tasks: usize) -> anyhow::Result<Vec<Vec<String>>
     commands
         .into_iter()
         .enumerate()
-        .map(|(rank, command)| command.with_context(|| format!("no line is for task {rank}")))
+        .map(|(rank, command)| command.with_context(|| format!("there is no line for task {rank}")))
         .collect()
 }
 
@@ -94,10 +94,10 @@ mod tests {
             ["b|x y", "a|1:0", "b|x y", "a|3:1"]
         );
         for (text, reason) in [
-            ("0 a", "no line is for task 1"),
+            ("0 a", "no line for task 1"),
             ("0-2 a", "task 2"),
             ("0-1 a\n1 b", "task 1"),
-            ("*", "no program"),
+            ("*", "not specify a program"),
         ] {
             assert!(parse_multi_prog(text, 2).unwrap_err().to_string().contains(reason), "{text}");
         }

@@ -208,8 +208,8 @@ impl StepStateMachine {
                 Some(exit) => (exit, "has failed, and the other ranks of MPI would wait for it"),
                 None => (
                     StepExit::of_code(1),
-                    "has ended without MPI_Init, which others have called; --mpi=none starts each \
-                     task by itself",
+                    "exited without calling MPI_Init, which other tasks have called; use \
+                     --mpi=none to start the tasks independently",
                 ),
             };
             self.abort(now_ms, exit, &format!("task {rank} {reason}"));

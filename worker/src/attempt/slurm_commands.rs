@@ -19,7 +19,7 @@ pub fn add_to_path(path: &mut String, data_dir: &Path, program: &Path) {
         Err(error) => {
             tracing::warn!(
                 %error,
-                "could not make the links for Slurm's commands; a job may not find `srun`"
+                "could not create the links for Slurm's commands; a job may not find `srun`"
             )
         }
     }

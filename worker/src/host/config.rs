@@ -87,10 +87,10 @@ impl WorkerConfig {
 
     pub(crate) fn check(&self) -> Result<(), Error> {
         if self.coordinators.is_empty() {
-            return Err(Error::Config("no coordinator is given"));
+            return Err(Error::Config("no coordinator was specified"));
         }
         if self.keeper_command.is_empty() {
-            return Err(Error::Config("no command that starts the keeper is given"));
+            return Err(Error::Config("no command for starting the keeper was specified"));
         }
         Ok(())
     }

@@ -35,7 +35,8 @@ impl Rebooter {
             .inspect_err(|error| {
                 tracing::warn!(
                     %error,
-                    "cannot read the machine's boot in /proc, so `lote host reboot` is refused"
+                    "cannot read the machine's boot information in /proc, so `lote host reboot` \
+                     will be refused"
                 )
             })
             .ok()?;

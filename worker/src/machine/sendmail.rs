@@ -40,7 +40,7 @@ pub async fn send(mail: Mail, user: Option<TaskUser>, subject: String, body: Str
         mail.check().map_err(io::Error::other)?;
         let _waiting = QUEUE_PERMITS
             .try_acquire()
-            .map_err(|_| io::Error::other("too many mails are waiting"))?;
+            .map_err(|_| io::Error::other("too many emails are waiting to be sent"))?;
         let _sending = SEND_PERMITS.acquire().await;
 
         let mut command = Command::new(program);

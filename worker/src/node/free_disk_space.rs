@@ -34,7 +34,7 @@ pub fn clear_unfinished(data_dir: &Path) {
 pub fn remove(data_dir: &Path, path: &Path) -> io::Result<()> {
     let refused = || {
         let message = format!(
-            "`{}` is nothing that a task or a package has below {}",
+            "`{}` does not belong to a task or a package under {}",
             path.display(),
             data_dir.display()
         );
@@ -89,7 +89,7 @@ mod tests {
             task.join("up/account.json"),
         ] {
             let refused = remove(data_dir.path(), &kept).unwrap_err().to_string();
-            assert!(refused.contains("is nothing that a task or a package has"), "{refused}");
+            assert!(refused.contains("does not belong to a task or a package"), "{refused}");
             assert!(kept.exists());
         }
         clear_unfinished(data_dir.path());

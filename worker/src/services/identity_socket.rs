@@ -217,7 +217,8 @@ async fn request_pass(
                 Ok(stream) => stream,
                 Err(OpenError::NotServed) => {
                     return Err(Some(
-                        "the coordinators are older than this worker, and know no people"
+                        "the coordinators are older than this worker, and do not support signing \
+                         in users; upgrade them"
                             .to_owned(),
                     ));
                 }

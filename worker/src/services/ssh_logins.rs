@@ -120,8 +120,8 @@ impl Logins {
                     }
                     Some(_) => {
                         let reason = format!(
-                            "the node's machine has a user `{name}` of its own, or of another \
-                             node; choose another name"
+                            "the node's machine already has a user `{name}`, which is a local user \
+                             or belongs to another node; choose another name"
                         );
                         return Err(Error::Refused(reason));
                     }
@@ -228,7 +228,8 @@ fn check_name(name: &str) -> Result<(), Error> {
     }
 
     let reason = format!(
-        "`{name}` cannot name a user: a letter or _, then up to {} letters, digits, - and _ can",
+        "`{name}` is not a valid user name; use a letter or _, followed by up to {} letters, \
+         digits, - and _",
         NAME_MAX - 1
     );
     Err(Error::Refused(reason))
@@ -252,7 +253,7 @@ fn is_orphaned(entry: &PasswdEntry, node: &Path) -> bool {
 /// Sets a user's login credentials, replacing any earlier ones.
 fn set_credentials(entry: &PasswdEntry, terms: &LoginCredentials) -> io::Result<()> {
     if terms.password.as_ref().is_some_and(|password| password.contains('\n')) {
-        return Err(io::Error::other("a password has no line breaks"));
+        return Err(io::Error::other("a password must not contain line breaks"));
     }
 
     match &terms.password {
@@ -302,8 +303,9 @@ fn run(program: &str, options: &[&str], names: &[&str], input: Option<&str>) -> 
     }
     command.stdin(Stdio::piped()).stdout(Stdio::null()).stderr(Stdio::piped());
 
-    let failed =
-        |reason: String| io::Error::other(format!("`{program}` of the node's machine: {reason}"));
+    let failed = |reason: String| {
+        io::Error::other(format!("`{program}` failed on the node's machine: {reason}"))
+    };
     let mut child = command.spawn().map_err(|error| failed(error.to_string()))?;
     if let (Some(mut stdin), Some(input)) = (child.stdin.take(), input) {
         stdin.write_all(input.as_bytes())?;

@@ -108,7 +108,8 @@ impl EndStore {
             tracing::warn!(
                 %error,
                 folder = %self.folder.display(),
-                "could not save the ends of tasks; they run again if this machine restarts first"
+                "could not save the results of finished tasks; they will run again if this machine \
+                 restarts before they are reported"
             );
         }
     }
@@ -172,7 +173,7 @@ impl EndStore {
     pub async fn remove(path: PathBuf) {
         // The leader ignores ends that are sent twice.
         if let Err(error) = blocking(move || remove_if_present(&path)).await {
-            tracing::warn!(%error, "could not delete the saved ends of an earlier boot");
+            tracing::warn!(%error, "could not delete the task results of an earlier boot");
         }
     }
 }

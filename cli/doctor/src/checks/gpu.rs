@@ -17,7 +17,7 @@ pub async fn check(target: &CheckTarget<'_>) {
     let available = target.placement.available_gpus;
     if available < offered {
         let reason =
-            format!("{} of {offered} GPUs are busy, or beyond your limit", offered - available);
+            format!("{} of {offered} GPUs are busy, or exceed your limit", offered - available);
         target.record(DoctorCheck::GpuUse, CheckOutcome::skipped(reason));
     }
     if available > 0 {
@@ -54,7 +54,8 @@ fn judge_use(
 ) -> CheckOutcome {
     let library = if is_amd { "HIP" } else { "CUDA" };
     let driver_remedy = if is_amd {
-        "make `rocminfo` work for an ordinary user, by installing the ROCm that fits the driver"
+        "install the ROCm version that matches the driver, so that `rocminfo` works for an \
+         ordinary user"
     } else {
         "reboot the machine, which loads the installed driver and its module nvidia_uvm"
     };
@@ -62,22 +63,25 @@ fn judge_use(
     match trial {
         Ok(GpuTrial::Used(count)) => {
             let uuids = if has_uuids { "UUIDs as reserved" } else { "UUIDs not compared" };
-            let mig =
-                if is_partitioned { "; MIG is on, so a process uses only one part" } else { "" };
+            let mig = if is_partitioned {
+                "; MIG is enabled, so a process uses only one MIG instance"
+            } else {
+                ""
+            };
             CheckOutcome::passed(format!(
                 "{library} allocated memory on {}; {uuids}{mig}",
                 format_gpu_count(count)
             ))
         }
         Ok(GpuTrial::WrongCount { seen: 0, .. }) if is_partitioned => CheckOutcome::failed(
-            "MIG is on, and CUDA finds no part of the task's GPU",
-            "create parts with `nvidia-smi mig`, and list them in the worker's \
+            "MIG is enabled, but CUDA finds no MIG instance on the task's GPU",
+            "create MIG instances with `nvidia-smi mig`, and list them in the worker's \
              CUDA_VISIBLE_DEVICES",
         ),
         Ok(GpuTrial::WrongCount { seen, reserved }) => CheckOutcome::failed(
             format!("a task reserved {}, and {library} sees {seen}", format_gpu_count(reserved)),
             "offer only GPUs that ordinary users can open: check the worker's --gpus and the \
-             rights of the files in /dev",
+             permissions of the files in /dev",
         ),
         Ok(GpuTrial::Foreign(uuid)) => CheckOutcome::failed(
             format!("a task sees {uuid}, which it has not reserved"),
@@ -102,11 +106,13 @@ fn judge_use(
 
 async fn check_hiding(target: &CheckTarget<'_>) -> CheckOutcome {
     if target.runner.client.person().is_none() {
-        return CheckOutcome::skipped("a task from an account's key may see free GPUs");
+        return CheckOutcome::skipped(
+            "you are using an account key, whose tasks are allowed to see free GPUs",
+        );
     }
 
     let judge = |result: GpuProbeResult| match result.trial {
-        Ok(GpuTrial::Used(_)) => CheckOutcome::passed("a task without --gpus sees none"),
+        Ok(GpuTrial::Used(_)) => CheckOutcome::passed("a task without --gpus sees no GPUs"),
         Ok(_) => CheckOutcome::failed(
             "a task without --gpus sees GPUs",
             "run the worker as root on cgroup v2, which turns on the GPU filter",

@@ -43,7 +43,10 @@ pub async fn check(target: &CheckTarget<'_>) {
         target.record(DoctorCheck::Nosuid, judge_mount(result.is_nosuid));
     } else {
         for check in [DoctorCheck::RemoveIpc, DoctorCheck::Nosuid] {
-            target.record(check, CheckOutcome::skipped("the worker runs no tasks as people"));
+            target.record(
+                check,
+                CheckOutcome::skipped("the worker does not run tasks as the users who submit them"),
+            );
         }
     }
 }
@@ -74,7 +77,7 @@ fn judge_units(units: &[UnitStatus], hiding_units: &[PathBuf]) -> CheckOutcome {
         let is_needed = is_running.unwrap_or(has_coordinator && is_enabled.is_some());
         if *is_enabled == Some(true) && *is_running == Some(false) {
             return CheckOutcome::failed(
-                format!("{name} is enabled, but does not run"),
+                format!("{name} is enabled, but is not running"),
                 format!("run `systemctl start {name}`"),
             );
         } else if *is_enabled == Some(true) {
@@ -107,7 +110,7 @@ fn judge_units(units: &[UnitStatus], hiding_units: &[PathBuf]) -> CheckOutcome {
 /// `problem` is what `lote status` says about backups, which includes a late one.
 fn judge_backup(has_failed: Option<Result<bool, String>>, problem: Option<&str>) -> CheckOutcome {
     let remedy = format!(
-        "remove the cause that `journalctl -u {BACKUP_SERVICE}` shows, and run `systemctl start \
+        "fix the error that `journalctl -u {BACKUP_SERVICE}` shows, and run `systemctl start \
          {BACKUP_SERVICE}`"
     );
 
@@ -135,8 +138,8 @@ fn judge_mount(is_nosuid: bool) -> CheckOutcome {
         return CheckOutcome::passed("the worker's folder is mounted nosuid");
     }
     CheckOutcome::failed(
-        "the worker's folder is not mounted nosuid, so people cannot use images, podman or \
-         Apptainer",
+        "the worker's folder is not mounted nosuid, so signed-in users cannot use images, podman \
+         or Apptainer",
         "run the worker as a service (`lote service install`), which mounts its folder that way",
     )
 }
@@ -174,8 +177,8 @@ pub async fn send_mail(target: &CheckTarget<'_>, mail: &Mail) -> CheckOutcome {
     target.runner.delete(&job).await;
     result.map_or_else(CheckOutcome::from, |()| {
         CheckOutcome::passed(
-            "a job asked for a mail; if none arrives, read the logs of the worker and the mail \
-             agent",
+            "a test job requested an email; if none arrives, check the logs of the worker and the \
+             mail agent",
         )
     })
 }

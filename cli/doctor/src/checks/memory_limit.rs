@@ -13,7 +13,7 @@ pub async fn check(target: &CheckTarget<'_>) -> CheckOutcome {
         .with_resources(Resources { memory_mib: LIMIT_MIB, ..Resources::default() });
     match target.runner.run_probe(&job).await {
         Err(ProbeError::OverMemory) if target.machine.member.kernel_limits == Some(true) => {
-            CheckOutcome::passed("the kernel ended a task over its memory")
+            CheckOutcome::passed("the kernel killed a task that exceeded its memory limit")
         }
         Err(ProbeError::OverMemory) => CheckOutcome::passed(format!(
             "the meter ended a task over its memory; the kernel cannot, as {}",
@@ -22,7 +22,7 @@ pub async fn check(target: &CheckTarget<'_>) -> CheckOutcome {
         Err(reason) => reason.into(),
         Ok(()) => CheckOutcome::failed(
             format!(
-                "a task with a limit of {LIMIT_MIB} MiB kept {USED_MIB} MiB for {} s",
+                "a task with a limit of {LIMIT_MIB} MiB was able to use {USED_MIB} MiB for {} s",
                 HOLD_DURATION.as_secs()
             ),
             "run the worker as root under systemd, with cgroup v2 (`lote service install`)",
@@ -34,6 +34,6 @@ fn no_kernel_limit_reason<'a>(target: &'a CheckTarget) -> &'a str {
     match &target.system.cgroup_obstacle {
         Some(obstacle) => obstacle,
         None if target.machine.has_one_user => "tasks run as the worker's own user",
-        None => "the worker got no control group of its own from systemd",
+        None => "systemd did not delegate a control group to the worker",
     }
 }

@@ -14,8 +14,8 @@ use std::net::IpAddr;
 use std::time::Duration;
 use tokio::time::{Instant, timeout_at};
 
-const NO_SECOND_MACHINE: &str = "no second machine runs the check";
-const NOT_CONNECTED: &str = "it needs network.connections to pass first";
+const NO_SECOND_MACHINE: &str = "this check needs a second machine";
+const NOT_CONNECTED: &str = "network.connections must pass first";
 const READY_TIMEOUT: Duration = Duration::from_secs(16);
 
 /// A machine that takes part in the connection test.
@@ -94,7 +94,7 @@ fn judge_coordinator(
         return CheckOutcome::passed(format!("commands reach the coordinator at {url}"));
     }
     if is_loopback(&url) {
-        return CheckOutcome::skipped("the coordinator takes commands only on its own machine");
+        return CheckOutcome::skipped("the coordinator accepts commands only from its own machine");
     }
 
     let cause = format!("commands on this machine cannot connect to the coordinator at {url}");
@@ -210,7 +210,7 @@ fn judge_connections(
         ),
         _ if incoming.is_empty() => CheckOutcome::skipped(NO_SECOND_MACHINE),
         _ => CheckOutcome::passed(format!(
-            "reached by all other checked machines ({}), at a port of {ports}",
+            "all other checked machines ({}) can connect to it on a port in the range {ports}",
             incoming.len()
         )),
     }
@@ -277,6 +277,7 @@ fn judge_own_name(addresses: Result<Vec<IpAddr>, String>) -> Option<CheckOutcome
     };
     Some(CheckOutcome::warning(
         cause,
-        "in the machine's /etc/hosts, give its name only the address that the others reach",
+        "in the machine's /etc/hosts, map its name only to the address that the other machines can \
+         reach",
     ))
 }

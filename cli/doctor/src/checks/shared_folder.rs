@@ -15,8 +15,8 @@ use tokio::time::Instant;
 
 /// Each submission in the folder may wait for the answer.
 const RESPONSE_TIME_MAX: Duration = Duration::from_secs(3);
-const MOUNT_REMEDY: &str =
-    "repair the machine's mount of this folder, unless people.directory has failed too";
+const MOUNT_REMEDY: &str = "if people.directory has also failed, fix that first; \
+                            otherwise, fix the machine's mount of this folder";
 
 pub async fn check_sharing(targets: &[CheckTarget<'_>]) {
     let answers = join_all(targets.iter().map(probe_visibility)).await;
@@ -72,7 +72,7 @@ fn judge_visibility(
     let verdict = match host.sight {
         _ if host.is_silent => {
             return CheckOutcome::failed(
-                "the machine gave no answer about your current folder",
+                "the machine did not answer when asked whether it has your current folder",
                 MOUNT_REMEDY,
             );
         }
@@ -81,12 +81,14 @@ fn judge_visibility(
         }
         FolderVisibility::Closed if identity == ProbeIdentity::Person => {
             return CheckOutcome::failed(
-                "your tasks may not enter your current folder",
+                "your tasks have no permission to enter your current folder",
                 "give your user access to that path on this machine, without Kerberos",
             );
         }
         FolderVisibility::Closed => {
-            return CheckOutcome::skipped("your current folder is closed to the default user");
+            return CheckOutcome::skipped(
+                "the default user has no permission to enter your current folder",
+            );
         }
         FolderVisibility::Missing | FolderVisibility::Other if is_shared => {
             return CheckOutcome::warning(
@@ -95,8 +97,12 @@ fn judge_visibility(
             );
         }
         FolderVisibility::Same { .. } => "has your current folder",
-        FolderVisibility::Missing => "lacks your current folder, so jobs bring a snapshot",
-        FolderVisibility::Other => "has another folder at your current path, in which jobs run",
+        FolderVisibility::Missing => {
+            "does not have your current folder, so jobs run in a snapshot of it"
+        }
+        FolderVisibility::Other => {
+            "has a different folder at your current path, and jobs run in that folder"
+        }
     };
 
     if delay > RESPONSE_TIME_MAX {
@@ -126,7 +132,7 @@ pub async fn check_snapshot(target: &CheckTarget<'_>) -> CheckOutcome {
 
     target.runner.delete(&job).await;
     if let Err(error) = trial.remove(&target.runner.client, &job.submission.id).await {
-        eprintln!("lote: warning: a small test folder is left: {error:#}");
+        eprintln!("lote: warning: could not remove a small test folder: {error:#}");
     }
     outcome.unwrap_or_else(CheckOutcome::from)
 }

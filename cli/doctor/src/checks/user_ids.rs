@@ -31,11 +31,11 @@ pub async fn check(targets: &[CheckTarget<'_>]) {
 
         let outcome = match &result.local_ids {
             _ if !target.machine.serves_people => {
-                CheckOutcome::skipped("the worker runs no tasks as people")
+                CheckOutcome::skipped("the worker does not run tasks as the users who submit them")
             }
             _ if target.identity() == ProbeIdentity::Person && result.is_known == Ok(false) => {
                 CheckOutcome::failed(
-                    "your user id has no name here, so ssh and other programs fail",
+                    "your user id has no name on this machine, so ssh and other programs will fail",
                     "create your user on this machine, with the same name and id",
                 )
             }
@@ -81,10 +81,12 @@ fn judge_ids(own: &UserIds, all: &[(&str, &UserIds)]) -> CheckOutcome {
         own.iter().filter_map(difference).take(DIFFERENCES_SHOWN_MAX).collect();
 
     if differences.is_empty() {
-        return CheckOutcome::passed("the users in /etc/passwd have the usual ids");
+        return CheckOutcome::passed(
+            "the users in /etc/passwd have the same ids as on the other machines",
+        );
     }
     CheckOutcome::failed(
         differences.join("; "),
-        "give each user one id on all machines, with `usermod -u ID NAME`",
+        "give each user the same id on all machines, with `usermod -u ID NAME`",
     )
 }

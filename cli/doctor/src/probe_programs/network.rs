@@ -96,7 +96,7 @@ fn free_port() -> anyhow::Result<u16> {
         range.unreserved().skip_while(|port| *port < first).chain(range.unreserved());
     candidates
         .find(|port| std::net::TcpListener::bind((Ipv4Addr::UNSPECIFIED, *port)).is_ok())
-        .with_context(|| format!("a task can listen at no port of {range}"))
+        .with_context(|| format!("a task cannot listen on any port in the range {range}"))
 }
 
 async fn resolve_own_name() -> anyhow::Result<Vec<IpAddr>> {
@@ -152,7 +152,7 @@ async fn connect(endpoint: &Endpoint) -> ConnectionResult {
         Ok(Ok((stream, received))) if received == endpoint.greeting.as_bytes() => {
             if endpoint.has_payload { read_payload(stream).await } else { ConnectionResult::Works }
         }
-        Ok(Ok(_)) => ConnectionResult::WrongAddress("another machine answers".to_owned()),
+        Ok(Ok(_)) => ConnectionResult::WrongAddress("a different machine answered".to_owned()),
         Ok(Err(error)) if error.kind() == io::ErrorKind::NetworkUnreachable => {
             ConnectionResult::WrongAddress(error.kind().to_string())
         }

@@ -37,10 +37,10 @@ pub fn change() -> anyhow::Result<()> {
 pub fn verify(folder: &Path) -> anyhow::Result<()> {
     let has_content =
         |path: &Path| fs::read(folder.join(path)).is_ok_and(|bytes| bytes == CONTENT.as_bytes());
-    ensure!(has_content(Path::new(CREATED_FILE)), "a new file did not come back");
+    ensure!(has_content(Path::new(CREATED_FILE)), "a new file was not copied back");
     ensure!(
         has_content(&Path::new(NEW_FOLDER).join(MOVED_FILE)),
-        "a renamed folder did not come back"
+        "a renamed folder was not copied back"
     );
     ensure!(!folder.join(OLD_FOLDER).try_exists()?, "a renamed folder also kept its old name");
     ensure!(!folder.join(DELETED_FILE).try_exists()?, "a deleted file is still there");

@@ -122,7 +122,7 @@ async fn removes_ipc() -> anyhow::Result<bool> {
 
     let files = run_tool("systemd-analyze", &["cat-config", "systemd/logind.conf"]).await?;
     parse_remove_ipc(&String::from_utf8_lossy(&files.stdout))
-        .context("neither logind nor its files give RemoveIPC")
+        .context("could not read the RemoveIPC setting from logind or its configuration files")
 }
 
 /// The last setting wins. The default differs between distributions, and the main file has it in a

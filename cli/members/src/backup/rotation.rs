@@ -35,7 +35,7 @@ pub fn add<T>(
         .open(series.join(LOCK_FILE))
         .with_context(write_context)?;
     lock.try_lock()
-        .with_context(|| format!("locking {}; does another backup run?", series.display()))?;
+        .with_context(|| format!("locking {}; is another backup running?", series.display()))?;
 
     let earlier = list_backups(series).with_context(|| format!("reading {}", series.display()))?;
     let partial = series.join(PARTIAL_DIR);

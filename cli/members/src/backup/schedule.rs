@@ -38,7 +38,7 @@ impl Schedule {
         ensure!(period.0 > 0, "--every is 0; give the time between two backups, such as 1d");
 
         // The backup matters more than its record.
-        let warn = |error| eprintln!("lote: `lote status` cannot watch this backup: {error:#}");
+        let warn = |error| eprintln!("lote: `lote status` cannot monitor this backup: {error:#}");
         let has_started = self.report(BackupEvent::Started { period_seconds: period.0 });
         let has_started = has_started.map_err(warn).is_ok();
 
@@ -71,7 +71,8 @@ impl Schedule {
         })??;
         ensure!(
             is_recorded,
-            "the cluster records backup schedules only from version 13; see `lote upgrade status`"
+            "the cluster records backup schedules only from cluster version 13; see `lote upgrade \
+             status`"
         );
         Ok(())
     }

@@ -127,7 +127,7 @@ async fn add_tasks(client: &Client) -> anyhow::Result<()> {
     let path = format!("/jobs/{JOB}/addtaskcollection");
     let response = client.post(&path, &json!({ "value": tasks })).await?;
     let response: Value = serde_json::from_slice(&response)?;
-    for result in response["value"].as_array().context("the answer lists no tasks")? {
+    for result in response["value"].as_array().context("the reply lists no tasks")? {
         ensure!(result["status"] == "success", "a task was refused: {result}");
     }
 

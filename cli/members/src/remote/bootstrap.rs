@@ -122,7 +122,7 @@ impl<W: AsyncWrite + Unpin, R: AsyncBufRead + Unpin> RemoteShell<W, R> {
         loop {
             let mut line = Vec::new();
             if output.read_until(b'\n', &mut line).await? == 0 {
-                ensure!(output.limit() > 0, "the start-up files of your shell print without end");
+                ensure!(output.limit() > 0, "your shell's start-up files print too much output");
                 bail!(ShellEnded);
             }
 
@@ -144,7 +144,7 @@ fn check_last_line(line: &str, host: &str) -> anyhow::Result<()> {
             "cannot write Lote's files on {host}: {reason}. Choose another folder with --cache"
         ),
         ("cannot-run", reason) => bail!(
-            "this build of Lote does not run on {host} ({reason}). Name one that does with \
+            "this build of Lote does not run on {host} ({reason}). Choose a build that does with \
              --program FILE; `cargo xtask package` builds for older systems and other processors. \
              If programs may not run from that folder, choose another with --cache"
         ),
@@ -217,7 +217,7 @@ mod tests {
         let program = "#!/bin/sh\necho 'GLIBC_2.34' >&2; echo 'not found' >&2; exit 1\n";
 
         let message = start(home.path(), "", "cache", program).await.unwrap_err().to_string();
-        assert!(message.contains(": GLIBC_2.34 not found). Name one that does"), "{message}");
+        assert!(message.contains(": GLIBC_2.34 not found). Choose a build"), "{message}");
         assert!(contents(&home.path().join("cache")).is_empty());
     }
 

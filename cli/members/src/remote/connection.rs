@@ -145,7 +145,7 @@ impl Connection {
             }
         }
 
-        rustix::process::setsid().context("leaving the terminal")?;
+        rustix::process::setsid().context("detaching from the terminal")?;
         let listener = self.folder.listen().context("opening the control socket")?;
         listener.set_nonblocking(true)?;
         let listener = UnixListener::from_std(listener)?;
@@ -270,7 +270,8 @@ impl Connection {
                 session.gateway.remove_folder().await
             };
             if let Err(error) = removal.await {
-                requester.tell(format!("lote: warning: files stay on the remote: {error:#}"));
+                requester
+                    .tell(format!("lote: warning: Lote's files remain on the remote: {error:#}"));
             }
         }
 
@@ -338,7 +339,7 @@ impl Connection {
             pause = (2 * pause).clamp(FIRST_LOGIN_PAUSE, LOGIN_PAUSE_MAX);
 
             let login = timeout(LOGIN_TIMEOUT, self.log_in(None)).await;
-            match login.context("the login takes too long").flatten() {
+            match login.context("the login timed out").flatten() {
                 Ok(()) => {}
                 Err(error) if error.is::<LoginRefused>() => {
                     self.report_state(ConnectionState::NeedsLogin, Some(&error));

@@ -87,7 +87,7 @@ fn write_line(writer: &mut impl Write, message: &impl Serialize) -> io::Result<(
 pub fn read_order(reader: impl Read) -> anyhow::Result<Order> {
     let mut line = String::new();
     BufReader::new(reader.take(MESSAGE_BYTES_MAX)).read_line(&mut line)?;
-    serde_json::from_str(&line).context("the order cannot be read")
+    serde_json::from_str(&line).context("cannot read the request to the connection process")
 }
 
 /// Carries out an order over the existing connection, or else logs in for it.
@@ -117,7 +117,7 @@ fn send_to_new_process(folder: &LocalFolder, order: &Order) -> anyhow::Result<()
 
 /// Returns `None` if no connection process is running.
 pub fn send_to_running(folder: &LocalFolder, order: &Order) -> anyhow::Result<Option<Outcome>> {
-    let socket = folder.connect().context("reaching the connection process")?;
+    let socket = folder.connect().context("connecting to the connection process")?;
     let Some(mut socket) = socket else { return Ok(None) };
 
     // A process that is exiting closes the socket without an answer.
@@ -160,7 +160,9 @@ fn start_process(folder: &LocalFolder, order: &Order, events: Stdio) -> anyhow::
 /// Prints the messages until the order is finished. Returns `None` if the process ends first.
 fn follow_events(events: impl Read) -> anyhow::Result<Option<Outcome>> {
     for line in BufReader::new(events.take(MESSAGE_BYTES_MAX)).lines().map_while(Result::ok) {
-        match serde_json::from_str(&line).context("the connection process is of another build")? {
+        match serde_json::from_str(&line)
+            .context("the connection process belongs to a different build of Lote")?
+        {
             Event::Message(message) => eprintln!("{}", one_line(&message)),
             Event::Finished(Ok(outcome)) => return Ok(Some(outcome)),
             Event::Finished(Err(message)) => bail!("{}", one_line(&message)),

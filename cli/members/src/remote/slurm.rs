@@ -76,7 +76,10 @@ impl SlurmArgs {
         sbatch_options::check(&self.sbatch_options)?;
 
         let period_seconds = self.period.map_or(DEFAULT_PERIOD_SECONDS, |period| period.0);
-        ensure!(period_seconds > 0, "with --for 0s no allocation would be requested");
+        ensure!(
+            period_seconds > 0,
+            "with --for 0s no allocation would be requested; give a longer time"
+        );
 
         Ok(Some(SlurmSettings {
             sbatch_options: self.sbatch_options.clone(),

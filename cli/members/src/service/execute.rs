@@ -194,7 +194,8 @@ fn restore_backup(folder: &Path) -> anyhow::Result<()> {
     check_name(&name).map_err(anyhow::Error::msg)?;
 
     let backup = VerifiedBackup::open(folder)?;
-    let membership = backup.membership()?.context("the backup has no cluster's settings")?;
+    let membership =
+        backup.membership()?.context("the backup does not contain the cluster's settings")?;
 
     // The folder is open to operators, as in a new lab. Its files protect themselves.
     claim_data_folder()?;
@@ -327,7 +328,7 @@ fn create_pool() -> anyhow::Result<()> {
     wait_for(Worker, || {
         ensure!(
             fetch_cluster_status()?.hosts.iter().any(|host| host.nodes > 0),
-            "the pool gets no machine"
+            "no machine has joined the pool"
         );
         Ok(())
     })

@@ -178,8 +178,8 @@ fn check_no_other_set_up() -> anyhow::Result<()> {
     if data_dir::is_member(worker_dir) {
         ensure!(
             fs::metadata(worker_dir.join(data_dir::CLUSTER_FILE))?.uid() == 0,
-            "the worker in {} is not root's, and the service runs as root; remove that host and \
-             its folder, and join again",
+            "the worker in {} is not root's, but the service runs as root; remove the worker with \
+             `lote host remove`, delete its folder, and join again",
             worker_dir.display()
         );
     } else if let Some(other) =
@@ -225,7 +225,8 @@ fn needs_program() -> anyhow::Result<bool> {
     let is_current = is_usable && is_this_build(program)?;
     ensure!(
         is_current || !install_paths::is_packaged(),
-        "the package `lote` has another build; run `{} service install`, or remove the package",
+        "the installed package `lote` contains a different build; run `{} service install`, or \
+         remove the package",
         program.display()
     );
     Ok(!is_current)
@@ -248,8 +249,8 @@ fn outdated_files() -> anyhow::Result<Vec<ShippedFile>> {
     if install_paths::is_packaged() {
         ensure!(
             local_files().next().is_none(),
-            "an installation in /usr/local hides the package; first run `lote service uninstall`, \
-             and delete {}",
+            "an installation in /usr/local takes precedence over the package; first run `lote \
+             service uninstall`, and delete {}",
             install_paths::LOCAL_PROGRAM
         );
         return Ok(Vec::new());

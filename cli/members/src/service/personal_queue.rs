@@ -96,7 +96,7 @@ impl QueueService {
         for path in [&parsed.config, &parsed.data_dir, &parsed.ready_file].into_iter().flatten() {
             ensure!(
                 path.is_absolute(),
-                "give the full path of {}, because a service starts elsewhere",
+                "give the full path of {}, because the service starts in a different folder",
                 path.display()
             );
         }
@@ -111,7 +111,8 @@ impl QueueService {
 
         ensure!(
             !folder.to_string_lossy().contains('\n'),
-            "a unit cannot name a folder with a line break; choose another with --data-dir"
+            "a systemd unit cannot use a folder whose name contains a line break; choose another \
+             with --data-dir"
         );
 
         let mut variables = Vec::new();
@@ -224,7 +225,8 @@ fn enable(unit: &str) -> anyhow::Result<()> {
     let deadline = clock::monotonic() + MANAGER_START_TIMEOUT;
     system_tools::retry(|| clock::monotonic() < deadline, || systemctl(&["daemon-reload"]))
         .context(
-            "your own systemd does not answer (on Debian it needs the package libpam-systemd)",
+            "your systemd user instance does not answer (on Debian it needs the package \
+             libpam-systemd)",
         )?;
     systemctl(&["enable", unit])
 }

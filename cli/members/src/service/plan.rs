@@ -191,8 +191,8 @@ fn check_restore(survey: &Survey, request: &RestoreRequest) -> anyhow::Result<()
         CoordinatorFolder::Empty | CoordinatorFolder::HalfCopied => {}
         CoordinatorFolder::Copied { state_hash } => ensure!(
             *state_hash == request.state_hash,
-            "{folder} holds the interrupted restore of another backup; name that backup, or run \
-             `lote service uninstall` and move that folder away"
+            "{folder} holds the interrupted restore of another backup; complete the restore with \
+             that backup, or run `lote service uninstall` and move that folder away"
         ),
         CoordinatorFolder::Superseded | CoordinatorFolder::InUse => bail!(
             "{folder} already holds a coordinator's data; to replace it with the backup, run \

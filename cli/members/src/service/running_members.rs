@@ -80,7 +80,7 @@ pub fn stop(pid: i32, signal: Signal) -> anyhow::Result<()> {
     process.signal(signal)?;
 
     let has_ended = || {
-        ensure!(!process.is_running(), "process {pid} does not end");
+        ensure!(!process.is_running(), "process {pid} did not exit");
         Ok(())
     };
     system_tools::retry(|| true, has_ended)
@@ -102,7 +102,7 @@ pub fn read_options(pid: i32, role: MemberRole) -> anyhow::Result<Variables> {
         read_strings("environ")?.iter().filter_map(parse_variable).collect();
     ensure!(
         environment.get("SYSTEMD_EXEC_PID") != Some(&pid.to_string()),
-        "it belongs to another service, which `systemctl status {pid}` names; disable and stop \
+        "it belongs to another service, which `systemctl status {pid}` shows; disable and stop \
          that service first"
     );
 
@@ -126,7 +126,7 @@ fn as_variables(
     environment: &Variables,
 ) -> anyhow::Result<Variables> {
     let position = arguments.iter().position(|word| *word == role.to_string());
-    arguments.remove(position.with_context(|| format!("it is no `lote {role}`"))?);
+    arguments.remove(position.with_context(|| format!("the process is not `lote {role}`"))?);
 
     let command = LogArguments::augment_args(clap::Command::new("lote"));
     let command = match role {

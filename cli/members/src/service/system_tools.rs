@@ -29,7 +29,7 @@ pub fn lock() -> anyhow::Result<File> {
 
     let file =
         File::options().create(true).append(true).mode(0o600).open(LOCK_FILE).context(LOCK_FILE)?;
-    file.try_lock().context("another `lote service` is running; wait for its end")?;
+    file.try_lock().context("another `lote service` is running; wait for it to finish")?;
     Ok(file)
 }
 
@@ -65,8 +65,9 @@ pub fn property(unit: &str, name: &str) -> anyhow::Result<String> {
 
 pub fn main_pid(unit: &str) -> anyhow::Result<Option<i32>> {
     let pid = property(unit, "MainPID")?;
-    let pid: i32 =
-        pid.parse().with_context(|| format!("systemd gives `{pid}` as the process of {unit}"))?;
+    let pid: i32 = pid
+        .parse()
+        .with_context(|| format!("systemd reports `{pid}` as the process id of {unit}"))?;
     Ok((pid != 0).then_some(pid))
 }
 
@@ -74,7 +75,7 @@ pub fn main_pid(unit: &str) -> anyhow::Result<Option<i32>> {
 pub fn log_tail(unit: &str) -> String {
     match run(tool("journalctl").args(["--unit", unit, "--lines=8", "--output=cat", "--quiet"])) {
         Ok(lines) => format!("`journalctl -u {unit}` ends with:\n{lines}"),
-        Err(error) => format!("`journalctl -u {unit}` fails: {error:#}"),
+        Err(error) => format!("`journalctl -u {unit}` failed: {error:#}"),
     }
 }
 

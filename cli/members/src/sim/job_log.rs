@@ -171,7 +171,7 @@ impl JobLog {
             let value = field.parse::<f64>().ok().filter(|value| *value < TIME_MAX_S);
             value
                 .map(|value| value.max(0.0))
-                .with_context(|| format!("`{field}` is no number that a job log can have"))
+                .with_context(|| format!("`{field}` is not a valid number for a job log"))
         };
         let parse_ms = |field: &str| parse_number(field).map(|seconds| (seconds * 1_000.0) as u64);
 
@@ -307,9 +307,9 @@ mod tests {
         for (text, expected) in [
             ("", "no job that ran"),
             ("; comment\n1 2 3", "line 2: a job in the Standard Workload Format has 18 fields"),
-            ("1 1e99 0 1 1 -1 -1 1 1 -1 1 1", "line 1: `1e99` is no number"),
+            ("1 1e99 0 1 1 -1 -1 1 1 -1 1 1", "line 1: `1e99` is not a valid number"),
             ("JobID|User\n1|anna", "no column `Submit`"),
-            ("Submit|Elapsed|NCPUS\nyesterday|00:01:00|1", "line 2: `yesterday` is no time"),
+            ("Submit|Elapsed|NCPUS\nyesterday|00:01:00|1", "line 2: `yesterday` is not a time"),
             ("Submit|Elapsed|NCPUS\na|b|c|d", "line 2: the header has 3 fields"),
         ] {
             let said = format!("{:#}", read(text).unwrap_err());

@@ -42,7 +42,10 @@ fn parse_machines(text: &str) -> anyhow::Result<Vec<Resources>> {
         };
 
         let (count, machine) = parse_part().with_context(|| {
-            format!("--machines: `{part}` is no machine; write it like 32, 4x32 or 2x64:512G:8")
+            format!(
+                "--machines: `{part}` is not a valid machine size; write it like 32, 4x32 or \
+                 2x64:512G:8"
+            )
         })?;
         ensure!(
             count <= MACHINES_MAX - machines.len(),
@@ -54,18 +57,18 @@ fn parse_machines(text: &str) -> anyhow::Result<Vec<Resources>> {
     let with_memory = machines.iter().filter(|machine| machine.memory_mib > 0).count();
     ensure!(
         with_memory == 0 || with_memory == machines.len(),
-        "--machines: name the memory of all machines, or of none"
+        "--machines: give the memory of all machines, or of none"
     );
     Ok(machines)
 }
 
 fn read_log(path: &Path, selectors: JobSelectors) -> anyhow::Result<JobLog> {
     let mut bytes = Vec::new();
-    let file =
-        std::fs::File::open(path).context("it cannot be opened (a scenario needs --seed)")?;
+    let file = std::fs::File::open(path)
+        .context("it cannot be opened (to run a scenario instead, add --seed)")?;
     file.take(FILE_BYTES_MAX + 1).read_to_end(&mut bytes)?;
     ensure!(bytes.len() as u64 <= FILE_BYTES_MAX, "it is larger than 1 GiB; replay a part of it");
-    ensure!(!bytes.starts_with(&[0x1f, 0x8b]), "it is compressed; `gunzip` unpacks it");
+    ensure!(!bytes.starts_with(&[0x1f, 0x8b]), "it is compressed; unpack it with `gunzip`");
 
     // Tolerate invalid UTF-8, because the headers of old logs have names in Latin-1.
     let is_utf16 = bytes.starts_with(&[0xff, 0xfe]) || bytes.starts_with(&[0xfe, 0xff]);
@@ -123,8 +126,8 @@ pub fn main(
         (Some(text), _) => parse_machines(text)?,
         (None, Some(cores @ 1..)) => vec![Resources { cores, ..Resources::default() }],
         (None, _) => anyhow::bail!(
-            "the log does not say how large its cluster was; name the machines, like --machines \
-             4x32:256G:2"
+            "the log does not say how large its cluster was; describe the machines, for example \
+             with --machines 4x32:256G:2"
         ),
     };
 
@@ -133,11 +136,12 @@ pub fn main(
         what_if.memory_per_core.is_some() || what_if.each.iter().any(|(name, _)| name == "memory");
     ensure!(
         has_memory || !needs_memory,
-        "a rule for memory needs the memory of the machines, like --machines 4x32:256G"
+        "memory rules need the memory size of the machines; give it as in --machines 4x32:256G"
     );
     if !has_memory && log.jobs.iter().any(|job| job.resources.memory_mib > 0) {
         eprintln!(
-            "lote: the memory that jobs asked for is left out, because --machines names none"
+            "lote: the memory that jobs asked for is ignored, because --machines gives no memory \
+             sizes"
         );
         log.jobs.iter_mut().for_each(|job| job.resources.memory_mib = 0);
     }

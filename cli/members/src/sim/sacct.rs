@@ -166,19 +166,19 @@ fn split_cells(line: &str, separator: char) -> impl Iterator<Item = &str> {
 
 fn parse_time(text: &str) -> anyhow::Result<Timestamp> {
     Timestamp::parse(&format!("{text}Z"))
-        .with_context(|| format!("`{text}` is no time like 2026-01-31T08:00:00"))
+        .with_context(|| format!("`{text}` is not a time like 2026-01-31T08:00:00"))
 }
 
 fn parse_duration_ms(text: &str) -> anyhow::Result<u64> {
     let seconds = seconds(text).filter(|seconds| (*seconds as f64) < TIME_MAX_S);
-    Ok(seconds.with_context(|| format!("`{text}` is no duration like 1-02:03:04"))? * 1_000)
+    Ok(seconds.with_context(|| format!("`{text}` is not a duration like 1-02:03:04"))? * 1_000)
 }
 
 /// Reads a number, which `sacct` may shorten from 2048 to `2K`.
 fn parse_count(text: &str) -> anyhow::Result<u32> {
     let (digits, unit) = text.strip_suffix('K').map_or((text, 1), |digits| (digits, 1_024));
     let count = digits.parse::<u32>().ok().and_then(|count| count.checked_mul(unit));
-    count.with_context(|| format!("`{text}` is no number of cores, GPUs or nodes"))
+    count.with_context(|| format!("`{text}` is not a number of cores, GPUs or nodes"))
 }
 
 /// Reads `16G` as a job's total, `4Gc` for each core, and `8Gn` for each node.

@@ -58,7 +58,7 @@ impl DataFolder {
 
         fallback.ok_or_else(|| {
             anyhow!(
-                "cannot create a data folder ({}); name a folder on a local disk with --data-dir",
+                "cannot create a data folder ({}); choose a folder on a local disk with --data-dir",
                 failures.join("; ")
             )
         })

@@ -36,8 +36,8 @@ impl Route {
     ) -> anyhow::Result<Route> {
         let Some(remote) = remote else {
             let token = settings.join.as_deref().context(
-                "a temporary worker joins at each start; put a token in LOTE_JOIN, or pass it on \
-                 standard input with `--join -`",
+                "a temporary worker needs a join token at each start; put a token in LOTE_JOIN, or \
+                 pass it on standard input with `--join -`",
             )?;
             return Ok(Route::Direct(Box::new(JoinToken::parse(token)?)));
         };

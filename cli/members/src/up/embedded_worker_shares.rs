@@ -159,7 +159,7 @@ pub(super) fn choose_task_users(
     if personal_queue::is_personal(folder.path()) && settings.task_users.is_none() {
         ensure!(
             settings.join.is_none() || !rustix::process::geteuid().is_root(),
-            "--allow-join: the tasks of root's personal queue run as root; if they may, add \
+            "--allow-join: the tasks of root's personal queue run as root; to allow that, add \
              --task-users worker"
         );
         return Ok(TaskUsers::Worker);
@@ -177,7 +177,7 @@ pub(super) fn choose_task_users(
 
     match TaskUsers::choose(settings.task_users, &workers) {
         Err(reason) if settings.task_users.is_none() && settings.join.is_some() => bail!(
-            "--allow-join: tasks would run as root, since {reason}; if they may be root, add \
+            "--allow-join: tasks would run as root, since {reason}; to allow that, add \
              --task-users worker"
         ),
         Err(reason) if settings.task_users.is_none() => {

@@ -262,8 +262,8 @@ mod tests {
             assert_eq!(found, expected, "{words}");
         }
         for (words, why) in [
-            ("-N4", "more than the job has"),
-            ("-w n9", "n9 is not of this job"),
+            ("-N4", "but the job has only"),
+            ("-w n9", "n9 is not part of this job"),
             ("--gres=gpu:3", "3 GPUs"),
         ] {
             assert!(shape(words).unwrap_err().contains(why), "{words}");

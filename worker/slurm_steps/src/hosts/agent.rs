@@ -50,7 +50,7 @@ pub fn serve(listener: &TcpListener) -> anyhow::Result<()> {
             if let Err(error) = handshake::receive_request::<String>(&stream, &key)
                 .and_then(|hash| run_part(&hash, stream))
             {
-                eprintln!("lote: a step that {peer} asked for: {error:#}");
+                eprintln!("lote: a step requested by {peer} failed: {error:#}");
             }
         });
     }

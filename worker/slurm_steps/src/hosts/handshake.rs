@@ -30,7 +30,7 @@ fn sign(key: &[u8; 32], nonce: &str, body: &str) -> blake3::Hash {
 fn read_line(stream: &TcpStream) -> anyhow::Result<String> {
     let mut line = String::new();
     BufReader::with_capacity(1, stream.take(LINE_MAX)).read_line(&mut line)?;
-    ensure!(line.ends_with('\n'), "the other host ended the conversation");
+    ensure!(line.ends_with('\n'), "the other host closed the connection");
     line.pop();
     Ok(line)
 }

@@ -24,7 +24,7 @@ pub fn listen() -> anyhow::Result<TcpListener> {
     for port in range.unreserved().rev() {
         match TcpListener::bind((Ipv4Addr::UNSPECIFIED, port)) {
             Err(error) if error.kind() == io::ErrorKind::AddrInUse => {}
-            bound => return bound.with_context(|| format!("listening at port {port}")),
+            bound => return bound.with_context(|| format!("listening on port {port}")),
         }
     }
     bail!(

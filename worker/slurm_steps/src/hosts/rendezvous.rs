@@ -96,7 +96,7 @@ pub fn open(agent_port: u16) -> anyhow::Result<TcpListener> {
 
     let port: u16 = required_variable(ADDRESS_VARIABLE)?
         .rsplit_once(':')
-        .context("the meeting has no port")?
+        .context("the address of the job's first host has no port")?
         .1
         .parse()?;
     let started = Instant::now();
@@ -143,7 +143,7 @@ fn accept_host(listener: &TcpListener, key: &[u8; 32], hosts: &mut Vec<JobHost>)
             hosts.dedup();
         }
         Err(error) => {
-            eprintln!("lote: {peer} is no host of this job: {error:#}");
+            eprintln!("lote: {peer} is not a host of this job: {error:#}");
             // The caller may be gone.
             let _ = stream.write_all(b"refused\n");
         }
@@ -179,7 +179,7 @@ fn send_registration(
     registration: &(JobNode, u16),
 ) -> anyhow::Result<()> {
     handshake::send_request(stream, key, registration)?;
-    ensure!(stream.read(&mut [0])? == 0, "another job meets there");
+    ensure!(stream.read(&mut [0])? == 0, "another job is using that port");
     Ok(())
 }
 

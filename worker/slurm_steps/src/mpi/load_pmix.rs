@@ -43,7 +43,7 @@ impl fmt::Display for PmixUnavailable {
         }
         write!(
             formatter,
-            "; install it, load your MPI's module, or name the file in {OVERRIDE_VARIABLE}"
+            "; install it, load your MPI's module, or put the library's path in {OVERRIDE_VARIABLE}"
         )
     }
 }

@@ -61,7 +61,7 @@ impl PmiServer {
                 ];
             }
             "init" => PmiEffect::Refuse(
-                "it speaks PMI-2; link it with an MPI that has PMI-1 or PMIx".to_owned(),
+                "it uses PMI-2; link it with an MPI that has PMI-1 or PMIx".to_owned(),
             ),
             "finalize" => return vec![PmiEffect::Finalized, answer("finalize_ack")],
             "abort" => PmiEffect::Abort(
@@ -85,7 +85,7 @@ impl PmiServer {
             _ => {
                 let request: String = line.chars().take(40).collect();
                 PmiEffect::Refuse(format!(
-                    "srun does not serve the request {request:?}; start the program with mpirun"
+                    "srun does not support the request {request:?}; start the program with mpirun"
                 ))
             }
         };

@@ -108,7 +108,7 @@ impl AttemptActor {
                 None => Ok(()),
             });
             if let Err(error) = noted {
-                tracing::warn!(attempt = key, %error, "could not note the end of an attempt");
+                tracing::warn!(attempt = key, %error, "could not record the end of an attempt");
             }
         };
         Some(async move {

@@ -205,7 +205,7 @@ impl Allocations {
 fn reply_error(reply: SlurmReply) -> anyhow::Error {
     match reply {
         SlurmReply::Failed { last_lines } => anyhow!(last_lines.join("; ")),
-        other => anyhow!("the gateway's reply does not fit the request: {other:?}"),
+        other => anyhow!("the gateway's reply does not match the request: {other:?}"),
     }
 }
 

@@ -55,7 +55,7 @@ pub async fn run(
     if !output.status.success() {
         let errors = String::from_utf8_lossy(&output.stderr);
         match errors.trim() {
-            "" => bail!("`{program}` printed nothing and ended with {}", output.status),
+            "" => bail!("`{program}` printed nothing and exited with {}", output.status),
             errors => bail!("{errors}"),
         }
     }
@@ -130,7 +130,7 @@ async fn collect_output(command: &mut Command, input: &str) -> anyhow::Result<Ou
     let ((), stdout, stderr, status) = tokio::time::timeout(COMMAND_TIMEOUT, finished)
         .await
         .ok()
-        .with_context(|| format!("it did not end within {} s", COMMAND_TIMEOUT.as_secs()))??;
+        .with_context(|| format!("it did not finish within {} s", COMMAND_TIMEOUT.as_secs()))??;
     Ok(Output { status, stdout, stderr })
 }
 

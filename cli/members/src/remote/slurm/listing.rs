@@ -95,7 +95,7 @@ fn parse_line(line: &str) -> anyhow::Result<ListedJob> {
     let [id, state, time_limit, exit_code, node, reason @ ..] = columns.as_slice() else {
         anyhow::bail!("it has too few columns");
     };
-    ensure!(is_job_id(id), "it starts with no job id");
+    ensure!(is_job_id(id), "it does not start with a job id");
 
     let state = if *state == "PENDING" {
         let reason = reason.join(" ");
