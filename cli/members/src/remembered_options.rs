@@ -111,10 +111,7 @@ impl RememberedOptions {
         }
 
         let note = |(option, reset)| {
-            format!(
-                "this queue remembers {option} from an earlier start; to undo that, start it with \
-                 `{reset}`"
-            )
+            format!("this queue remembers {option}; starting it with `{reset}` undoes that")
         };
         options.into_iter().map(note).collect()
     }
