@@ -20,7 +20,7 @@ pub fn restrict(path: &Path) {
         tracing::warn!(
             %error,
             path = %path.display(),
-            "could not close a file to other users; only its folder protects it"
+            "could not make a file private; only the permissions of its folder protect it"
         );
     }
 }

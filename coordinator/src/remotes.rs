@@ -23,8 +23,8 @@ pub fn check_cluster(cluster: &Cluster) -> Result<(), String> {
     let version = cluster.version();
     if version < ClusterVersion::V13 {
         return Err(format!(
-            "Remotes need cluster version 13, and this cluster is at {version}; `lote upgrade \
-             status` says why it does not rise."
+            "Remotes need cluster version 13, and this cluster is at {version}; \
+             `lote upgrade status` shows what prevents the upgrade."
         ));
     }
 
@@ -57,7 +57,7 @@ fn sign_of_other_users(cluster: &Cluster, own_id: u32) -> Option<&'static str> {
 
     let mut people = cluster.roster().map(|(_, person)| person);
     if people.any(|person| !person.is_removed && person.first_id != Some(own_id)) {
-        return Some("people have signed in");
+        return Some("users have signed in");
     }
 
     // A remote's worker chooses its labels itself, so they prove nothing.

@@ -176,7 +176,9 @@ impl ReplacedCoordinators {
             let coordinators = list.into_iter().map(|replacement| replacement.coordinator);
             match find_running(coordinators.collect()).await {
                 Ok(running) => self.update(running),
-                Err(error) => tracing::error!(%error, "could not call the replaced coordinators"),
+                Err(error) => {
+                    tracing::error!(%error, "could not contact the replaced coordinators")
+                }
             }
 
             let is_alarm = !self.running.lock().is_empty();

@@ -130,7 +130,7 @@ pub enum StartMode {
 pub enum Error {
     #[error("`{path}` belongs to member {found}, not to member {asked}; an empty folder is needed")]
     OtherMember { path: PathBuf, found: MemberId, asked: MemberId },
-    #[error("`{path}` is no member's folder yet; found a cluster or join one")]
+    #[error("`{path}` is not a member's data folder yet; create a cluster or join one")]
     NoMember { path: PathBuf },
     #[error(transparent)]
     Network(#[from] net::Error),
@@ -155,13 +155,13 @@ pub enum Error {
     /// No state can be recovered. This is an error, because continuing with an empty state would
     /// hide the loss.
     #[error(
-        "nothing of the state in `{path}` is left: no snapshot and no stored state can be read, \
-         and the log does not reach back to the beginning; bring a backup back with `lote restore`"
+        "the state in `{path}` is lost: no snapshot and no stored state can be read, and the log \
+         does not go back to the beginning; restore a backup with `lote restore`"
     )]
     NothingLeft { path: PathBuf },
-    #[error("`{path}` is no coordinator's data folder: it has neither `raft` nor `state`")]
+    #[error("`{path}` is not a coordinator's data folder: it has neither `raft` nor `state`")]
     NoCoordinator { path: PathBuf },
-    #[error("`{path}` is there already; choose another folder")]
+    #[error("`{path}` already exists; choose another folder")]
     Exists { path: PathBuf },
     /// An error from the log, including the loss of acknowledged writes (such as
     /// [`log::Error::BehindMark`]).
@@ -174,8 +174,8 @@ pub enum Error {
     StateLost { snapshot: Option<u64>, purged: u64 },
     /// The log is undamaged, but lacks acknowledged writes.
     #[error(
-        "the log is an older copy of itself: it ends at entry {last:?}, or its vote is from \
-         before, and the state has entry {applied}; see `lote recover`"
+        "the log is an older copy of itself: it ends at entry {last:?} or has an outdated vote, \
+         but the state has entry {applied}; see `lote recover`"
     )]
     LogOlder { last: Option<u64>, applied: u64 },
     #[error(transparent)]

@@ -252,7 +252,8 @@ impl Coordinator {
         tokio::select! {
             reason = self.replica.stopped() => reason,
             what = self.background.ended() => {
-                format!("{what} has ended; the log has why. Start it again: nothing is lost")
+                format!("the background task for {what} has ended; the log shows why. Start the \
+                         coordinator again; no data is lost")
             }
         }
     }

@@ -88,8 +88,9 @@ impl PassIssuer {
     ) -> Result<String, String> {
         let LocalSignInRequest { user, name, wish: pass_request } = request;
         let pass_request: PassRequest = match pass_request.len() {
-            0..=REQUEST_BYTES_MAX => serde_json::from_str(&pass_request)
-                .map_err(|_| "this coordinator is older than `lote` here")?,
+            0..=REQUEST_BYTES_MAX => serde_json::from_str(&pass_request).map_err(|_| {
+                "the coordinator is older than the `lote` on this machine; upgrade the coordinator"
+            })?,
             _ => return Err("the request is too long".to_owned()),
         };
 
@@ -130,7 +131,9 @@ impl PassIssuer {
         self.engine.read(|cluster| {
             let version = cluster.version();
             if version < ClusterVersion::V10 {
-                return Err(format!("people need cluster version 10; the cluster is at {version}"));
+                return Err(format!(
+                    "signing in needs cluster version 10; the cluster is at {version}"
+                ));
             }
             if cluster.is_removed(name) {
                 return Err(removed_user_message(name));
@@ -144,8 +147,8 @@ impl PassIssuer {
             let account_id = cluster.account_by_name(requested).map(|(id, _)| id);
             account_id.filter(|id| cluster.admits_user(*id, user)).ok_or_else(|| {
                 format!(
-                    "the account `{requested}` does not list {name}; an operator adds them with \
-                     `lote account allow {requested} {name}`"
+                    "the account `{requested}` does not list {name}; an operator can add the user \
+                     with `lote account allow {requested} {name}`"
                 )
             })
         })
@@ -192,14 +195,16 @@ impl PassIssuer {
     ) -> Result<String, String> {
         let account = self.resolve_account(&user, account)?;
         if !(1..=LOGIN_SECONDS_MAX).contains(&seconds) {
-            return Err(format!("{seconds} seconds must be 1 to {LOGIN_SECONDS_MAX}"));
+            return Err(format!(
+                "the token's lifetime must be 1 to {LOGIN_SECONDS_MAX} seconds, not {seconds}"
+            ));
         }
 
         let now = clock::wall();
         if self.login_names(account, &user.name, now).len() >= LOGINS_MAX {
             return Err(format!(
-                "{} has {LOGINS_MAX} tokens for other machines already; `lote logout \
-                 --everywhere` ends them",
+                "{} has {LOGINS_MAX} tokens for other machines already; `lote logout --everywhere` \
+                 revokes them",
                 user.name
             ));
         }
@@ -289,7 +294,7 @@ fn check_trusted(cluster: &Cluster, worker: &str) -> Result<(), String> {
     }
     let name = cluster.member(worker).map_or(worker, |member| member.name.as_str());
     Err(format!(
-        "the cluster does not let users of this machine in without a key yet; an operator does \
-         with `lote host trust {name}`"
+        "the cluster does not let users of this machine sign in without a key yet; an operator can \
+         allow it with `lote host trust {name}`"
     ))
 }

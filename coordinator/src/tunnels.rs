@@ -15,7 +15,7 @@ use tokio::time::timeout;
 /// port.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(20);
 const UNREACHABLE_MESSAGE: &str =
-    "the machine of the task does not answer now, or its worker is older than this coordinator";
+    "the task's machine is not responding, or its worker is older than this coordinator";
 
 impl HostFiles {
     /// Opens a tunnel to a task. Returns how much data the tunnel has already carried, and the

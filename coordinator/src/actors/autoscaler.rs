@@ -50,7 +50,7 @@ async fn run_round(engine: &Engine, scaling: &mut AutoscalePoller) -> Result<(),
         let Ok(Some(action)) = result else {
             tracing::error!(
                 %pool,
-                "the pool's formula cannot be evaluated; its targets stay as they are"
+                "could not evaluate the pool's autoscale formula; its targets are unchanged"
             );
             continue;
         };

@@ -55,7 +55,7 @@ const LIVENESS_TIMEOUT: Duration = Duration::from_secs(2);
 
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
-    #[error("the host said nothing for {} s after connecting", HELLO_TIMEOUT.as_secs())]
+    #[error("the host sent nothing for {} s after connecting", HELLO_TIMEOUT.as_secs())]
     Silent,
     #[error("the host closed the stream")]
     Closed,
@@ -63,15 +63,15 @@ pub enum Error {
     Stream(#[from] lote_shared::network::PeerStreamError),
     #[error("could not record the host's message: {0}")]
     Unavailable(#[from] Unavailable),
-    #[error("the host was not welcomed: {0}")]
+    #[error("the host was refused: {0}")]
     Rejected(#[from] Rejection),
-    #[error("the host broke the session's rules: {0}")]
+    #[error("the host violated the session protocol: {0}")]
     Rules(#[from] session::Error),
     #[error("the host does not acknowledge the messages sent to it")]
     Slow,
     #[error("the session was ended by the leader")]
     Ended,
-    #[error("this coordinator does not lead any more")]
+    #[error("this coordinator is no longer the leader")]
     Deposed,
 }
 

@@ -130,12 +130,15 @@ async fn follow_leadership(
         let next = if *stopped.borrow() { None } else { led_term(&leadership.borrow_and_update()) };
         if next != term {
             if let Some(old) = publish.send_replace(None) {
-                tracing::info!(term, "this coordinator no longer leads and stops scheduling");
+                tracing::info!(
+                    term,
+                    "this coordinator is no longer the leader and stops scheduling"
+                );
                 old.stop().await;
             }
 
             if let Some(term) = next {
-                tracing::info!(term, "this coordinator leads and starts scheduling");
+                tracing::info!(term, "this coordinator is the leader and starts scheduling");
                 publish.send_replace(Some(Arc::new(TermActors::start(term_dependencies(
                     &dependencies,
                     term,

@@ -180,13 +180,13 @@ async fn dispatch(
         Rights::All | Rights::Person(_) => {}
         Rights::Read if matches!(request.method().as_str(), "GET" | "HEAD") => {}
         Rights::Read => {
-            let detail = "Whoever is signed in here may read and change nothing.";
+            let detail = "This sign-in is read-only, so it cannot change anything.";
             return Err(Error::new(Code::InsufficientAccountPermissions).because(detail));
         }
         Rights::Job(job) => check_own_job(api, caller.account, job, route.operation, &parameters)?,
     }
 
-    let busy = || Error::new(Code::ServerBusy).because("The request was not done in time.");
+    let busy = || Error::new(Code::ServerBusy).because("The request timed out.");
     let body = old_api_versions::convert_request(version, read_body(request, payload).await?);
     let call = BatchCall {
         api,
@@ -280,7 +280,7 @@ pub async fn perform(
     let run = audit::on_behalf_of(caller.agent.clone(), routes::run(operation, call, 200));
     tokio::time::timeout(Duration::from_secs(REQUEST_TIMEOUT_S), run)
         .await
-        .map_err(|_| Error::new(Code::ServerBusy).because("The request was not done in time."))?
+        .map_err(|_| Error::new(Code::ServerBusy).because("The request timed out."))?
 }
 
 /// Restricts a task's token: it allows every operation on the task's own job, its tasks and their
@@ -300,7 +300,7 @@ fn check_own_job(
             .read(|cluster| cluster.job_by_id(account, &id).is_some_and(|job| job.key == own_job))
     });
 
-    let detail = "The token of a task is good for operations on the task's own job only.";
+    let detail = "A task's token is valid only for operations on the task's own job.";
     if is_own {
         Ok(())
     } else {
@@ -404,7 +404,8 @@ pub(crate) async fn read_body(
     request: &HttpRequest,
     payload: &mut dev::Payload,
 ) -> Result<Bytes, Error> {
-    let timed_out = |_| Error::new(Code::ServerBusy).because("The body did not come in time.");
+    let timed_out =
+        |_| Error::new(Code::ServerBusy).because("The request body did not arrive in time.");
     tokio::time::timeout(BODY_TIMEOUT, collect_body(request, payload)).await.map_err(timed_out)?
 }
 

@@ -174,8 +174,8 @@ impl BlobApi {
     ) -> Result<(), String> {
         if !blob_address::is_container_name(name) {
             return Err(format!(
-                "`{name}` is no name of a container: 3 to 63 small letters, digits and single \
-                 hyphens"
+                "`{name}` is not a valid container name: use 3 to 63 lowercase letters, digits and \
+                 single hyphens"
             ));
         }
         if owner.is_some() {

@@ -185,7 +185,7 @@ impl ChunkServer<'_> {
     async fn keep(&mut self) -> Result<DataResponse, Error> {
         if !self.caller.is_coordinator {
             return Err(Error::Denied(
-                "only coordinators have chunks kept without a commit".into(),
+                "only coordinators may store chunks without a commit".into(),
             ));
         }
         self.with_group(ChunkWriteGroup::commit).await.map(|()| DataResponse::Kept)
@@ -280,7 +280,9 @@ impl ChunkServer<'_> {
         let producer = match (producer, self.caller.peer) {
             (None, _) => None,
             (Some(producer), Some(peer)) => Some((producer, peer.to_string())),
-            (Some(_), None) => return Err(Error::Denied("an output comes from a host".into())),
+            (Some(_), None) => {
+                return Err(Error::Denied("only a host may upload a task's output".into()));
+            }
         };
 
         let reply = self.api.storage.propose(account, action, producer).await;
@@ -343,7 +345,7 @@ fn check_metadata(metadata: &[(String, String)]) -> Result<(), Error> {
     if size <= METADATA_MAX && metadata.iter().all(|(name, _)| is_name(name)) {
         Ok(())
     } else {
-        Err(Error::Invalid("the metadata are too long or badly named".into()))
+        Err(Error::Invalid("the metadata is too long or has an invalid name".into()))
     }
 }
 

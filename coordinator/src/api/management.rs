@@ -200,7 +200,8 @@ async fn dispatch(
     if let ["batchaccounts", _, ..] = lower[..]
         && !rest[1].eq_ignore_ascii_case(&call.caller.name)
     {
-        let reason = format!("There is no account `{}`, or the token is none of it.", rest[1]);
+        let reason =
+            format!("There is no account `{}`, or the token belongs to another account.", rest[1]);
         return Err(Error::new(Code::ResourceNotFound).because(reason));
     }
 
@@ -229,8 +230,8 @@ async fn dispatch(
             applications::route(&call, method, names, &rest[3..]).await
         }
         (method, _) => Err(Error::new(Code::NotImplemented).because(format!(
-            "`{method} {path}` is not implemented by this service; accounts are made with `lote \
-             account`, and resource groups are any."
+            "`{method} {path}` is not implemented by this service. Create accounts with \
+             `lote account`. Resource groups need not be created, because any name is accepted."
         ))),
     }
 }

@@ -76,7 +76,8 @@ pub(crate) fn next_run_id(
         .filter_map(|number| JobId::new(&run_id(job.id.as_str(), kind, number)).ok());
     ids.find(|id| cluster.job_by_id(job.account, id).is_none()).ok_or_else(|| {
         let reason = format!(
-            "There are {RETRIES_MAX} jobs that {verb} `{}` already; name another with --id.",
+            "There are already {RETRIES_MAX} jobs that {verb} `{}`; choose an id for the new job \
+             with --id.",
             job.id
         );
         Error::new(Code::OperationInvalidForCurrentState).because(reason)
@@ -173,8 +174,8 @@ impl Retrier<'_> {
         });
         if parts.len() > 1 && !dry_run && (!self.is_same_job || files.is_some()) {
             let reason = format!(
-                "The job `{0}` was resumed, so its parts are copied one by one: `lote job retry \
-                 {0}`.",
+                "The job `{0}` was resumed, so its parts are copied one by one: \
+                 `lote job retry {0}`.",
                 job.id
             );
             return Err(Error::new(Code::OperationInvalidForCurrentState).because(reason));
@@ -305,7 +306,8 @@ impl Retrier<'_> {
                 Ok(())
             } else {
                 refuse(format!(
-                    "Its tasks run as somebody, who has to ask for it: `lote job retry {}`.",
+                    "The job's tasks run as the user who submitted them, so that user has to run \
+                     `lote job retry {}`.",
                     job.id
                 ))
             };
@@ -319,9 +321,9 @@ impl Retrier<'_> {
         }
 
         refuse(format!(
-            "Another user submitted these commands, and they would run as you:\n{}\n`lote job \
-             retry {1} --as-me` runs them; `lote job tasks {1} --output json` shows them with all \
-             variables.",
+            "Another user submitted these commands, and they would run as \
+             you:\n{}\n`lote job retry {1} --as-me` runs them; `lote job tasks {1} --output json` \
+             shows them with all variables.",
             commands.join("\n"),
             job.id
         ))
@@ -417,18 +419,20 @@ impl Retrier<'_> {
                 let result = match revived.len() {
                     _ if revived.contains(&first.key) => continue,
                     DEPENDENTS_MAX => {
-                        Err(format!("One retry lets at most {DEPENDENTS_MAX} jobs wait again."))
+                        Err(format!("One retry can requeue at most {DEPENDENTS_MAX} dependent \
+                                     jobs."))
                     }
                     // Do not revive a job that was skipped while its submitter was still adding
                     // tasks.
                     _ if run.is_skipped()
                         && run.spec.on_all_tasks_complete == AllTasksAction::NoAction =>
                     {
-                        Err("It may lack some of its tasks; submit it again.".to_owned())
+                        Err("It was skipped, and some of its tasks may not have been added; submit \
+                             it again.".to_owned())
                     }
                     _ => retrier.run(&first, scope).await.map_err(|error| match error.code {
                         Code::JobDependencyFailed => {
-                            format!("It also needs a job that has failed ({}).", error.detail)
+                            format!("It also depends on a job that has failed ({}).", error.detail)
                         }
                         _ => error.text(),
                     }),

@@ -55,8 +55,8 @@ pub enum Denied {
     Permission,
     /// `AuthorizationPermissionMismatch`: a task may not use this container.
     #[error(
-        "this job's tasks may not use the container `{0}`; the metadata `lote-containers` of \
-         their pool lists those that they may, and `lote pool create --containers` sets it"
+        "this job's tasks may not use the container `{0}`; the allowed containers are listed in \
+         their pool's metadata `lote-containers`, which `lote pool create --containers` sets"
     )]
     Container(String),
     /// `AuthorizationPermissionMismatch`: the container belongs to another person, or its name is
@@ -64,7 +64,7 @@ pub enum Denied {
     #[error("{0}")]
     Others(String),
     /// `AuthorizationFailure`.
-    #[error("this takes a signature of the account, or its key")]
+    #[error("this operation needs an account signature or the account's key")]
     AccountOnly,
     /// `AuthorizationResourceTypeMismatch`.
     #[error("the signature does not cover this kind of resource")]

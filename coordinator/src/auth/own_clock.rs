@@ -6,8 +6,8 @@ use std::fmt;
 use std::sync::Arc;
 
 /// The reason that the client gets with `ServerBusy`.
-pub const WRONG_CLOCK_REASON: &str =
-    "This coordinator cannot check the request, because its clock is wrong. Ask another one.";
+pub const WRONG_CLOCK_REASON: &str = "This coordinator cannot check the request, because its clock \
+                                      is wrong. Use another coordinator.";
 
 /// Tells whether this coordinator's clock disagrees with the other coordinators' clocks. The
 /// default never does.

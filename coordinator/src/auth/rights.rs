@@ -85,7 +85,7 @@ impl ResourceRef<'_> {
         match self {
             ResourceRef::Job(id) => format!("`lote job set {id} --share true` shares it."),
             ResourceRef::Schedule(_) => {
-                "Its member `jobSpecification.share` shares its jobs.".to_owned()
+                "Setting `jobSpecification.share` on the schedule shares its jobs.".to_owned()
             }
             ResourceRef::Container(_) | ResourceRef::Application(_) | ResourceRef::Cluster => {
                 format!("The metadata `{SHARE_CONTAINER}: true` of its container shares it.")
@@ -106,8 +106,8 @@ pub fn refusal_message(
     owner: Option<&Owner>,
 ) -> String {
     if right == Right::Operate {
-        return "Pools, nodes, certificates, priorities above 0 and how long jobs are kept are \
-                for operators: they have a key of the cluster's first account."
+        return "Changes to pools, nodes, certificates and job retention, and priorities above 0, \
+                are for operators only. Operators have a key of the cluster's first account."
             .to_owned();
     }
 

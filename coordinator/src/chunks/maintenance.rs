@@ -391,7 +391,7 @@ impl ChunkMaintenance {
             Some(trouble) => {
                 tracing::info!(
                     trouble,
-                    "chunk upkeep did not finish its pass; the next pass continues"
+                    "chunk maintenance did not finish its pass; the next pass continues"
                 );
                 false
             }

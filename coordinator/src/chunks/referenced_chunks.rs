@@ -13,13 +13,12 @@ const BATCH_SIZE: usize = 4_096;
 pub enum Error {
     #[error("the state cannot be read")]
     NoState,
-    #[error("the coordinator stops")]
+    #[error("the coordinator is stopping")]
     Stopping,
     /// A blob's chunk list cannot be read, so the blob's chunks are unknown.
     #[error(
-        "a list of chunks of blob `{blob}` in container `{container}` of account `{account}` is \
-         nowhere to be had; upload the blob again or delete it, for nothing is collected until \
-         then ({source})"
+        "a chunk list of blob `{blob}` in container `{container}` of account `{account}` cannot be \
+         found; upload the blob again or delete it, because no space is freed until then ({source})"
     )]
     List { account: String, container: Arc<str>, blob: Arc<str>, source: chunks::Error },
 }

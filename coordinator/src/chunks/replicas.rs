@@ -39,8 +39,8 @@ pub enum Error {
     #[error("too much content waits to be copied to another coordinator")]
     Busy,
     #[error(
-        "{missing} copies of the content could not be made; of the {others} other coordinators \
-         too few can be reached and have room"
+        "{missing} copies of the content could not be made: too few of the {others} other \
+         coordinators are reachable and have free space"
     )]
     TooFew { missing: usize, others: usize },
 }

@@ -219,7 +219,7 @@ impl SwarmService {
                                 by = %peer,
                                 ?source,
                                 %content,
-                                "a host sent wrong bytes of a file to another"
+                                "a host sent wrong bytes of a file to another host"
                             )
                         }
                         _ => tracing::debug!(

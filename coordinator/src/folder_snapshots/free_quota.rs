@@ -14,8 +14,8 @@ use lote_types::model::{AccountId, Timestamp};
 use std::collections::BTreeSet;
 
 /// The end of a refusal for the storage limit.
-pub const QUOTA_HINT: &str =
-    " Within a minute, `lote job delete` frees a job's snapshot and the results that came back.";
+pub const QUOTA_HINT: &str = " `lote job delete` frees the space of a job's snapshot and its \
+                              returned results within a minute.";
 /// A newer snapshot stays, because its job may be about to be submitted.
 const SNAPSHOT_AGE_MIN_MS: u64 = 20_000;
 /// The most blobs that one call deletes, because a write waits for it.

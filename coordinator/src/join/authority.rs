@@ -28,11 +28,11 @@ const BACKDATE_DAYS: u64 = 1;
 
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
-    #[error("a certificate could not be made: {0}")]
+    #[error("could not create a certificate: {0}")]
     Make(#[from] rcgen::Error),
     #[error("the {what} is damaged: {why}; restore it from a copy or from another coordinator")]
     Damaged { what: &'static str, why: String },
-    #[error("the certificate does not serve: {0}")]
+    #[error("the certificate cannot be used: {0}")]
     Tls(#[from] rustls::Error),
 }
 

@@ -26,9 +26,9 @@ pub enum Error {
     Unreachable(String),
     #[error("the coordinator's answer cannot be read: {0}")]
     Answer(String),
-    #[error("this machine's identity does not sign: {0}")]
+    #[error("could not sign with this machine's identity: {0}")]
     Identity(#[from] lote_shared::network::identity::SigningError),
-    #[error("the HTTPS client cannot be made: {0}")]
+    #[error("could not create the HTTPS client: {0}")]
     Client(String),
 }
 
@@ -124,7 +124,7 @@ async fn send_request(
     }
 
     let refused: JoinErrorResponse = serde_json::from_slice(&bytes)
-        .map_err(|_| JoinFailure::TryNext(format!("it answers {status}")))?;
+        .map_err(|_| JoinFailure::TryNext(format!("it returned status {status}")))?;
     if status.is_server_error() {
         return Err(JoinFailure::TryNext(refused.message));
     }

@@ -114,9 +114,9 @@ impl JoinRequest {
     /// for the user.
     pub fn check(&self) -> Result<(TokenId, [u8; 32], AdmissionRequest), String> {
         let token = self.token.parse::<TokenId>().map_err(|error| error.to_string())?;
-        let secret =
-            blake3::Hash::from_hex(&self.secret).map_err(|_| "the secret is not one".to_owned())?;
-        self.peer.parse::<PeerId>().map_err(|_| "the peer id is not one".to_owned())?;
+        let secret = blake3::Hash::from_hex(&self.secret)
+            .map_err(|_| "the secret is malformed".to_owned())?;
+        self.peer.parse::<PeerId>().map_err(|_| "the peer id is malformed".to_owned())?;
         check_name(&self.name)?;
         if let Some(replaces) = &self.replaces {
             check_name(replaces)?;
@@ -125,20 +125,23 @@ impl JoinRequest {
         if self.machine.len() > NAME_MAX
             || !self.machine.bytes().all(|byte| byte.is_ascii_hexdigit())
         {
-            return Err("the machine's hash is not one".to_owned());
+            return Err("the machine's hash is malformed".to_owned());
         }
 
         if self.addresses.len() > ADDRESSES_MAX {
-            return Err(format!("{} addresses; at most {ADDRESSES_MAX}", self.addresses.len()));
+            return Err(format!(
+                "the request has {} addresses; at most {ADDRESSES_MAX} are allowed",
+                self.addresses.len()
+            ));
         }
         for address in &self.addresses {
             if address.len() > ADDRESS_MAX || address.parse::<Multiaddr>().is_err() {
                 let shown: String = address.chars().take(ADDRESS_MAX).collect();
-                return Err(format!("`{shown}` is no multiaddress"));
+                return Err(format!("`{shown}` is not a multiaddress"));
             }
         }
         if self.role == MemberRole::Coordinator && self.addresses.is_empty() {
-            return Err("a coordinator must say where it can be reached".to_owned());
+            return Err("a coordinator must give an address at which it can be reached".to_owned());
         }
 
         let admission = AdmissionRequest {
@@ -161,5 +164,7 @@ pub fn check_name(name: &str) -> Result<(), String> {
         return Ok(());
     }
     let shown: String = name.chars().take(NAME_MAX).collect();
-    Err(format!("`{shown}` is no name: 1 to {NAME_MAX} letters, digits, `-`, `_`, `.`"))
+    Err(format!(
+        "`{shown}` is not a valid name: use 1 to {NAME_MAX} letters, digits, `-`, `_` and `.`"
+    ))
 }

@@ -126,8 +126,10 @@ async fn handle_join(
 
     let outcome = match wait_ms {
         Some(wait_ms) => {
-            let message =
-                format!("too many failed tries from {caller}; wait {} s", wait_ms.div_ceil(1000));
+            let message = format!(
+                "too many failed attempts from {caller}; wait {} s",
+                wait_ms.div_ceil(1000)
+            );
             Err(join_refusal(StatusCode::TOO_MANY_REQUESTS, "TooManyTries", message))
         }
         None => {
@@ -236,7 +238,7 @@ async fn admit_member(
             && (join_port.answers.0)(peer).await
         {
             let reason = format!(
-                "coordinator `{replaced}` runs and answers; stop it before another one takes its \
+                "coordinator `{replaced}` is still running; stop it before another one takes its \
                  place"
             );
             return Err(join_refusal(StatusCode::CONFLICT, "MemberAnswers", reason));
@@ -246,7 +248,7 @@ async fn admit_member(
     let token = Some(claim);
     let admission = Box::new(admission);
     let unavailable = |error: Unavailable| {
-        join_refusal(StatusCode::SERVICE_UNAVAILABLE, "ServerBusy", format!("{error}; ask again"))
+        join_refusal(StatusCode::SERVICE_UNAVAILABLE, "ServerBusy", format!("{error}; try again"))
     };
     let admit = |replacing| Action::MemberAdmit { token, admission, replacing };
     let reply = if is_replacing {
@@ -256,7 +258,7 @@ async fn admit_member(
     };
     let reply = reply.map_err(unavailable)?;
     let CommandOutcome::MemberAdmitted { member } = reply.map_err(translate_refusal)? else {
-        return Err(internal("the state answered something else".to_owned()));
+        return Err(internal("the cluster returned an unexpected result".to_owned()));
     };
 
     join_port.engine.read(|cluster| {
@@ -300,7 +302,7 @@ pub(super) fn check_build(build: Option<&str>, cluster: ClusterVersion) -> Resul
     // If a coordinator does not report its build, assume that it supports only cluster version 1.
     let only_version_1 = SupportedVersions { oldest: ClusterVersion(1), newest: ClusterVersion(1) };
     let (software, supported) =
-        reported.unwrap_or_else(|| ("of this newcomer".to_owned(), only_version_1));
+        reported.unwrap_or_else(|| ("of the joining coordinator".to_owned(), only_version_1));
     supported.check(&software, cluster)
 }
 
@@ -308,8 +310,11 @@ pub(super) fn check_build(build: Option<&str>, cluster: ClusterVersion) -> Resul
 fn verify_identity(request: &JoinRequest, authority: &[u8; 32]) -> Result<(), JoinRefusal> {
     let now = clock::wall();
     if now.since_ms(request.date).max(request.date.since_ms(now)) > CLOCK_SKEW_MAX_MS {
-        let message =
-            format!("your clock says {}, ours {now}; set the one that is wrong", request.date);
+        let message = format!(
+            "this machine's clock says {}, but the coordinator's says {now}; correct the one that \
+             is wrong",
+            request.date
+        );
         return Err(join_refusal(StatusCode::FORBIDDEN, "ClockSkew", message));
     }
 
@@ -324,7 +329,7 @@ fn verify_identity(request: &JoinRequest, authority: &[u8; 32]) -> Result<(), Jo
         return Ok(());
     }
 
-    let message = format!("the request is not signed by {}, for whom it asks", request.peer);
+    let message = format!("the request is for {}, but is not signed by that machine", request.peer);
     Err(join_refusal(StatusCode::FORBIDDEN, "IdentityNotProven", message))
 }
 

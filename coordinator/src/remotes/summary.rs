@@ -132,7 +132,10 @@ fn describe_pause(pause: RemotePause, report: &RemoteReport, add_command: &str) 
             format!("stopped after {failures}{last_line}; fix the cause, and run {add_command}")
         }
         RemotePause::Expired => {
-            format!("its --for is over, so it requests no allocation; {add_command} renews it")
+            format!(
+                "its --for period has expired, so it requests no more allocations; {add_command} \
+                 renews it"
+            )
         }
     }
 }
@@ -273,8 +276,8 @@ mod tests {
         check(
             paused(json!({ "kind": "expired" }), 0),
             expect![
-                "! connected, no workers; its --for is over, so it requests no allocation; `lote \
-                 remote add uni` renews it"
+                "! connected, no workers; its --for period has expired, so it requests no more \
+                 allocations; `lote remote add uni` renews it"
             ],
         );
     }

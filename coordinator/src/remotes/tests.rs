@@ -56,7 +56,7 @@ fn another_person_or_account_makes_a_cluster_shared() {
     assert_eq!(sign_of_other_users(&world.cluster, OWN_ID), None);
 
     world.ok(person("bob", PersonChange::SignIn { id: 1_002 }));
-    assert_eq!(sign_of_other_users(&world.cluster, OWN_ID), Some("people have signed in"));
+    assert_eq!(sign_of_other_users(&world.cluster, OWN_ID), Some("users have signed in"));
 
     world.ok(person("bob", PersonChange::Remove));
     assert_eq!(sign_of_other_users(&world.cluster, OWN_ID), None);

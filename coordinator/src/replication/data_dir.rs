@@ -327,7 +327,7 @@ impl StoreFactory for StateFolders {
 
     fn adopt(&mut self) -> Result<(), applier::Error> {
         let Some(name) = self.fresh.take() else {
-            return Err(applier::Error::Home("no fresh state was made".to_owned()));
+            return Err(applier::Error::Home("could not create a new state".to_owned()));
         };
 
         write_small_file(&self.folder.join(CURRENT_STATE_FILE), &format!("{name}\n"))

@@ -143,7 +143,10 @@ impl<C: RaftTypes> Replica<C> {
             // The driver has ended, so report why the member stopped.
             Ok(Err(_)) => self.stopped().await,
             Err(_) => {
-                format!("the only voter did not lead within {} s", LEADERSHIP_TIMEOUT.as_secs())
+                format!(
+                    "the only voter did not become the leader within {} s",
+                    LEADERSHIP_TIMEOUT.as_secs()
+                )
             }
         };
         Err(Error::Raft(reason))

@@ -172,14 +172,14 @@ impl HealthChecks {
             OwnHealth::new(Arc::clone(replica), Arc::clone(&upload_space), copies_status.clone());
 
         let serving = health_exchange::serve(network.accept(Protocol::Condition)?, own.clone());
-        background.spawn("telling others what is wrong here", serving);
+        background.spawn("reporting health to other coordinators", serving);
         Ok(HealthChecks { upload_space, copies_status, own })
     }
 
     /// Call this after [`membership::register`], which writes down the replaced coordinators.
     fn watch_replaced_coordinators(&self, context: &StartContext) {
         let watching = self.own.replaced().clone().watch(context.config.data_dir.clone());
-        context.background.spawn("calling replaced coordinators", watching);
+        context.background.spawn("checking for replaced coordinators", watching);
     }
 }
 
@@ -189,7 +189,7 @@ fn serve_build(context: &StartContext) -> Result<VersionTracker, Error> {
 
     let tracker = VersionTracker::new(engine.clone(), network.clone());
     let serving = version_upgrade::serve(network.accept(Protocol::Build)?);
-    background.spawn("telling others the build", serving);
+    background.spawn("reporting the build to other coordinators", serving);
     Ok(tracker)
 }
 
@@ -198,7 +198,7 @@ fn keep_cluster_version(context: &StartContext, versions: &VersionTracker) {
     let StartContext { config, leadership, background, .. } = context;
 
     let upgrading = versions.clone().keep(leadership.clone(), config.data_dir.clone());
-    background.spawn("keeping the cluster version", upgrading);
+    background.spawn("upgrading the cluster version", upgrading);
 }
 
 /// Signs users in over libp2p, and returns the issuer of their tokens.
@@ -216,6 +216,6 @@ fn serve_sign_in(context: &StartContext) -> Result<PassIssuer, Error> {
     };
 
     let serving = sign_in::serve(network.accept(Protocol::People)?, passes.clone());
-    background.spawn("letting people in", serving);
+    background.spawn("signing users in", serving);
     Ok(passes)
 }

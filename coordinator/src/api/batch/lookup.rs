@@ -160,7 +160,7 @@ fn invalid_skip_token() -> Error {
         Code::InvalidQueryParameterValue,
         "$skiptoken",
         "",
-        "it was not made by this service",
+        "it was not issued by this service",
     )
 }
 

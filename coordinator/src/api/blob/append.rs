@@ -86,7 +86,9 @@ fn find_target(call: &BlobCall) -> Result<AppendTarget, Error> {
 async fn append_block(call: &BlobCall<'_>, block: StoredBody) -> Result<HttpResponse, Error> {
     let length = block.content.length;
     if length == 0 {
-        return Err(Error::new(Code::InvalidHeaderValue).because("A block has at least one byte."));
+        return Err(
+            Error::new(Code::InvalidHeaderValue).because("A block must have at least one byte.")
+        );
     }
 
     let position = numeric_header(call, "x-ms-blob-condition-appendpos")?;

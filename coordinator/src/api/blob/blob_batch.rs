@@ -88,13 +88,15 @@ async fn run_subrequest(batch: &BlobCall<'_>, part: &Subrequest) -> Result<HttpR
     let invalid = |reason: &str| Err(Error::new(Code::InvalidInput).because(reason));
     let is_other_container = !batch.container.is_empty() && call.container != batch.container;
     if call.account.id != batch.account.id || is_other_container {
-        return invalid("This blob does not belong to what the batch is for.");
+        return invalid(
+            "This blob is not in the account or container that the batch is addressed to.",
+        );
     }
 
     match operation {
         BlobOperation::DeleteBlob => blobs::delete(&call).await,
         BlobOperation::SetBlobTier => tier_and_tags::set_tier(&call).await,
-        _ => invalid("A batch can delete blobs and set their tiers, and nothing else."),
+        _ => invalid("A batch can only delete blobs and set their tiers."),
     }
 }
 

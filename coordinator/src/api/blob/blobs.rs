@@ -172,7 +172,7 @@ pub async fn get(call: &BlobCall<'_>) -> Result<HttpResponse, Error> {
     // A damaged or missing chunk aborts the connection, because the content length has already been
     // sent.
     let stream = stream.inspect_err(
-        |error| tracing::error!(%error, "could not read a blob; the download breaks off"),
+        |error| tracing::error!(%error, "could not read a blob; the download is aborted"),
     );
     let stream = stream.map_err(std::io::Error::other);
 
@@ -285,7 +285,7 @@ pub async fn delete(call: &BlobCall<'_>) -> Result<HttpResponse, Error> {
     }
 
     if call.query("deletetype").is_some() {
-        return Err(Error::not_implemented("deleting for good what was deleted"));
+        return Err(Error::not_implemented("permanently deleting a soft-deleted blob"));
     }
 
     let action = BlobAction::Delete {

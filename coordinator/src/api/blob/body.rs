@@ -84,8 +84,9 @@ impl BodyStream {
         length: u64,
     ) -> Result<Option<Bytes>, Error> {
         let too_slow = || {
-            Error::new(Code::ServerBusy)
-                .because("It came too slowly while others waited for memory.")
+            Error::new(Code::ServerBusy).because(
+                "The body arrived too slowly while other requests were waiting for memory.",
+            )
         };
 
         if permit.is_contended() && permit.is_slow(length) {
@@ -132,7 +133,7 @@ impl BodyStream {
             }
             Err(_) => {
                 self.ended = true;
-                Err(incomplete(format!("nothing came for {} s", IDLE_TIMEOUT.as_secs())))
+                Err(incomplete(format!("no data arrived for {} s", IDLE_TIMEOUT.as_secs())))
             }
         }
     }
@@ -192,7 +193,7 @@ impl BodyStream {
             announced_length.filter(|announced_length| *announced_length != length)
         {
             let reason =
-                format!("{length} bytes came of the {announced_length} that were announced.");
+                format!("Only {length} of the announced {announced_length} bytes arrived.");
             return Err(Error::new(Code::IncompleteBody).because(reason));
         }
 
@@ -248,7 +249,7 @@ impl UploadMemoryPermit<'_> {
             Ok(Ok(permit)) => {
                 Ok(UploadMemoryPermit { api, acquired_at: monotonic(), _permit: permit })
             }
-            _ => Err(Error::new(Code::ServerBusy).because("Too many bodies are being stored.")),
+            _ => Err(Error::new(Code::ServerBusy).because("Too many uploads are in progress.")),
         }
     }
 

@@ -157,7 +157,7 @@ pub fn list_query(call: &BlobCall) -> Result<BlobListQuery, Error> {
             Ok(max) => Some(max),
             Err(_) => {
                 return Err(Error::new(Code::InvalidQueryParameterValue)
-                    .because("maxresults is no number."));
+                    .because("maxresults is not a number."));
             }
         },
     };
@@ -200,7 +200,8 @@ pub fn page_parameters(query: &BlobListQuery) -> Result<(&str, String, usize), E
             .ok()
             .and_then(|bytes| String::from_utf8(bytes).ok())
             .ok_or_else(|| {
-                Error::new(Code::InvalidQueryParameterValue).because("This marker is not ours.")
+                Error::new(Code::InvalidQueryParameterValue)
+                    .because("The marker was not issued by this server.")
             })?,
     };
 

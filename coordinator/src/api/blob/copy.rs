@@ -154,7 +154,7 @@ pub async fn load_source(
     let parts = blob_address::split(url).filter(|parts| matches!(parts.scheme, "http" | "https"));
     let parts = parts.ok_or_else(|| {
         Error::new(Code::InvalidHeaderValue)
-            .because("x-ms-copy-source must be a URL of http or https.")
+            .because("x-ms-copy-source must be an http or https URL.")
     })?;
 
     let expected = BlobChecksums::expected_for_source(call)?;
@@ -273,7 +273,7 @@ async fn find_source(
     let ResolvedTarget { account, container: Some(container), blob: Some(blob), access, .. } =
         target
     else {
-        return Err(unverified_source("The source is no blob."));
+        return Err(unverified_source("The source is not a blob."));
     };
 
     let needs = BlobOperation::GetBlob.required_permissions(Level::Blob);
@@ -442,7 +442,7 @@ async fn fetch_external(
     if let Some(token) = call.header(SOURCE_TOKEN_HEADER) {
         // Never send a token over plain HTTP.
         if !url.starts_with("https://") {
-            return Err(unverified_source("A token is sent only to a source of https."));
+            return Err(unverified_source("A source that needs a token must have an https URL."));
         }
         request = request.header("authorization", token).header("x-ms-version", SOURCE_API_VERSION);
     }
@@ -460,7 +460,9 @@ async fn fetch_external(
     match response.status().as_u16() {
         200 if range.is_none() => {}
         206 if range.is_some() => {}
-        200 => return Err(unverified_source("The source's server does not serve ranges.")),
+        200 => {
+            return Err(unverified_source("The source's server does not support range requests."));
+        }
         304 | 412 => return Err(Code::SourceConditionNotMet.into()),
         416 => return Err(Code::InvalidRange.into()),
         other => {

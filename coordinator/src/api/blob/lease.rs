@@ -44,7 +44,8 @@ pub async fn change(call: &BlobCall<'_>) -> Result<HttpResponse, Error> {
             "" => return Err(missing("x-ms-lease-action")),
             other => {
                 return Err(invalid(format!(
-                    "x-ms-lease-action `{other}`: it is acquire, renew, change, release or break."
+                    "x-ms-lease-action is `{other}`; it must be acquire, renew, change, release or \
+                     break."
                 )));
             }
         };
@@ -80,7 +81,8 @@ fn invalid(reason: String) -> Error {
 
 fn parse_lease_id(call: &BlobCall, name: &str) -> Result<Option<u128>, Error> {
     let Some(text) = call.header(name) else { return Ok(None) };
-    let id = Uuid::try_parse(text).map_err(|_| invalid(format!("{name} `{text}` is no GUID.")))?;
+    let id =
+        Uuid::try_parse(text).map_err(|_| invalid(format!("{name} `{text}` is not a GUID.")))?;
     Ok(Some(id.as_u128()))
 }
 

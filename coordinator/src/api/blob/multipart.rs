@@ -80,10 +80,9 @@ pub fn parse(boundary: &str, body: &[u8]) -> Result<Vec<Subrequest>, Error> {
             return Err(invalid("A part is longer than 128 KiB."));
         }
 
-        parts.push(
-            parse_part(&mut section.into_iter())
-                .ok_or_else(|| invalid("A part is no request, or has more than 96 headers."))?,
-        );
+        parts.push(parse_part(&mut section.into_iter()).ok_or_else(|| {
+            invalid("A part is not an HTTP request, or has more than 96 headers.")
+        })?);
     }
 
     match last_delimiter {

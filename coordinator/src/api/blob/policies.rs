@@ -36,7 +36,9 @@ pub async fn set(call: &BlobCall<'_>, body: &mut BodyStream) -> Result<HttpRespo
 
 pub(crate) fn check_count(count: usize) -> Result<(), String> {
     if count > POLICIES_MAX {
-        Err(format!("{count} policies; a container can have {POLICIES_MAX}."))
+        Err(format!(
+            "The request has {count} policies; a container can have at most {POLICIES_MAX}."
+        ))
     } else {
         Ok(())
     }
@@ -53,7 +55,7 @@ fn check(policies: &[AccessPolicy]) -> Result<(), Error> {
             return invalid(format!("The Id `{id}` must have 1 to {ID_MAX} characters."));
         }
         if !ids.insert(id) {
-            return invalid(format!("The Id `{id}` is there twice."));
+            return invalid(format!("The Id `{id}` appears twice."));
         }
 
         let permissions = policy.permissions.as_deref().unwrap_or_default();

@@ -107,12 +107,13 @@ impl<'a> BlobCall<'a> {
 
         let verdict = access.check(operation.required_permissions(level))?;
         if container.as_deref().is_some_and(|name| !blob_address::is_container_name(name)) {
-            return Err(
-                Error::new(Code::InvalidResourceName).because("This is no name of a container.")
-            );
+            return Err(Error::new(Code::InvalidResourceName)
+                .because("This is not a valid container name."));
         }
         if blob.as_deref().is_some_and(|name| !blob_address::is_blob_name(name)) {
-            return Err(Error::new(Code::InvalidResourceName).because("This is no name of a blob."));
+            return Err(
+                Error::new(Code::InvalidResourceName).because("This is not a valid blob name.")
+            );
         }
         unsupported_headers::check(headers, operation)?;
 
@@ -383,7 +384,7 @@ impl<'a> BlobCall<'a> {
                 | BlobOperation::PutBlock
                 | BlobOperation::AppendBlock
         ) {
-            return Err(Error::not_implemented("a structured body of this operation"));
+            return Err(Error::not_implemented("a structured body for this operation"));
         }
 
         if value.eq_ignore_ascii_case(structured_body::VALUE) {

@@ -41,8 +41,8 @@ pub fn check_new(name: &str, user: Option<u32>) -> Result<(), String> {
     }
 
     Err(format!(
-        "There is no container `{name}`, and people cannot create it: Lote uses `{RESULTS}` and \
-         the names that begin with `{PREFIX}`. Choose another name."
+        "There is no container `{name}`, and people cannot create it, because Lote reserves \
+         `{RESULTS}` and the names that begin with `{PREFIX}`. Choose another name."
     ))
 }
 

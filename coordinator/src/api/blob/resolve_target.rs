@@ -75,7 +75,7 @@ impl ResolvedTarget {
 
         let delegation_ended = || {
             Denied::Failed(
-                "the token behind the user delegation key has ended or was revoked".into(),
+                "the token behind the user delegation key has expired or was revoked".into(),
             )
         };
         let delegate =

@@ -132,9 +132,9 @@ impl Properties {
         }
 
         match self.cors.as_ref().map_or(0, |cors| cors.cors_rule.len()) {
-            rules if rules > CORS_RULES_MAX => {
-                Err(invalid_xml(format!("{rules} CorsRules; there can be {CORS_RULES_MAX}.")))
-            }
+            rules if rules > CORS_RULES_MAX => Err(invalid_xml(format!(
+                "The request has {rules} CorsRules; at most {CORS_RULES_MAX} are allowed."
+            ))),
             _ => Ok(()),
         }
     }

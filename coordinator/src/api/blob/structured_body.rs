@@ -93,7 +93,7 @@ impl Decoder {
                 ExpectedElement::SegmentChecksum | ExpectedElement::MessageChecksum => {
                     CHECKSUM_BYTES
                 }
-                ExpectedElement::Nothing => return Err(malformed("There is more after its end.")),
+                ExpectedElement::Nothing => return Err(malformed("There is data after its end.")),
             };
 
             let missing = element_length - self.partial.len();
@@ -163,7 +163,7 @@ impl Decoder {
         if self.expected == ExpectedElement::Nothing && self.length == self.received {
             Ok(())
         } else {
-            Err(malformed("It does not have the length that it says."))
+            Err(malformed("Its length differs from the declared length."))
         }
     }
 }
@@ -173,7 +173,7 @@ fn check_crc(digest: &Digest, expected: u64) -> Result<(), Error> {
 }
 
 fn malformed(reason: &str) -> Error {
-    Error::new(Code::InvalidInput).because(format!("The structured body makes no sense: {reason}"))
+    Error::new(Code::InvalidInput).because(format!("The structured body is not valid: {reason}"))
 }
 
 /// Puts content of a known length into a structured body.

@@ -56,18 +56,18 @@ impl TagOperator {
 impl TagExpression {
     pub fn parse(text: &str, code: Code) -> Result<TagExpression, Error> {
         let invalid = |reason: String| {
-            Error::new(code).because(format!("`{text}` is no condition on tags: {reason}."))
+            Error::new(code).because(format!("`{text}` is not a valid tag condition: {reason}."))
         };
         if text.len() > LENGTH_MAX {
             return Err(Error::new(code)
-                .because(format!("A condition on tags has at most {LENGTH_MAX} characters.")));
+                .because(format!("A tag condition can have at most {LENGTH_MAX} characters.")));
         }
 
         let mut parser = TagExpressionParser { rest: text };
         let expression = parser.parse_or(0).map_err(invalid)?;
         match parser.peek() {
             "" => Ok(expression),
-            rest => Err(invalid(format!("`{rest}` does not belong there"))),
+            rest => Err(invalid(format!("`{rest}` is unexpected"))),
         }
     }
 
@@ -145,7 +145,7 @@ impl<'a> TagExpressionParser<'a> {
     fn parse_primary(&mut self, depth: usize) -> Result<TagExpression, String> {
         if self.take("(") {
             if depth == DEPTH_MAX {
-                return Err(format!("it has more than {DEPTH_MAX} brackets in each other"));
+                return Err(format!("it has more than {DEPTH_MAX} nested parentheses"));
             }
             let inner = self.parse_or(depth + 1)?;
             return if self.take(")") { Ok(inner) } else { Err("a `)` is missing".to_owned()) };
@@ -162,7 +162,7 @@ impl<'a> TagExpressionParser<'a> {
         if self.peek().starts_with('\'') {
             Ok(TagExpression::Compare { key, operator, value: self.parse_quoted('\'')? })
         } else {
-            Err(format!("the value of `{key}` has to stand in single quotes"))
+            Err(format!("the value of `{key}` must be in single quotes"))
         }
     }
 
@@ -253,9 +253,9 @@ mod tests {
             ("a", "has to follow `a`"),
             ("a = 1", "single quotes"),
             ("a = '1", "a ' is missing"),
-            ("a = '1' b", "`b` does not belong there"),
+            ("a = '1' b", "`b` is unexpected"),
             ("(a = '1'", "a `)` is missing"),
-            (&deep, "more than 16 brackets"),
+            (&deep, "more than 16 nested parentheses"),
         ] {
             assert!(parse(text).unwrap_err().contains(reason), "{text}");
         }

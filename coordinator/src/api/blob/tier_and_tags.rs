@@ -112,7 +112,10 @@ fn parse_tags(text: &str) -> Tags {
 fn validate_tags(mut tags: Tags, code: Code) -> Result<Tags, Error> {
     let invalid = |reason: String| Err(Error::new(code).because(reason));
     if tags.len() > TAGS_MAX {
-        return invalid(format!("{} tags; a blob can have {TAGS_MAX}.", tags.len()));
+        return invalid(format!(
+            "The request has {} tags; a blob can have at most {TAGS_MAX}.",
+            tags.len()
+        ));
     }
 
     let is_allowed = |c: char| c.is_ascii_alphanumeric() || " +-./:=_".contains(c);
@@ -126,11 +129,11 @@ fn validate_tags(mut tags: Tags, code: Code) -> Result<Tags, Error> {
         }
         if !key.chars().chain(value.chars()).all(is_allowed) {
             return invalid(format!(
-                "The tag `{key}` may have letters, digits, spaces and `+-./:=_` alone."
+                "The tag `{key}` may contain only letters, digits, spaces and `+-./:=_`."
             ));
         }
         if !keys.insert(key) {
-            return invalid(format!("The tag `{key}` is there twice."));
+            return invalid(format!("The tag `{key}` appears twice."));
         }
     }
 
@@ -258,7 +261,7 @@ mod tests {
             Ok(vec![pair("project", "x y"), pair("run", "1")])
         );
         for (bad, reason) in [
-            ("a=1&a=2", "`a` is there twice"),
+            ("a=1&a=2", "`a` appears twice"),
             ("=1", "1 to 128 characters"),
             ("a=%C3%A4", "letters, digits"),
             ("a&b&c&d&e&f&g&h&i&j&k", "11 tags"),

@@ -9,8 +9,8 @@ use actix_web::http::header::HeaderMap;
 /// Headers of features that Lote lacks, each with its name in the error.
 const UNSUPPORTED: &[(&str, &str)] = &[
     ("x-ms-source-if-tags", "a condition on tags"),
-    ("x-ms-encryption-key", "a key of the customer"),
-    ("x-ms-source-encryption-key", "a key of the customer"),
+    ("x-ms-encryption-key", "a customer-provided key"),
+    ("x-ms-source-encryption-key", "a customer-provided key"),
     ("x-ms-immutability-policy-until-date", "an immutability policy"),
     ("x-ms-legal-hold", "a legal hold"),
     ("x-ms-access-tier-if-modified-since", "a condition on the tier"),
@@ -65,7 +65,7 @@ fn refuse_unsupported(headers: &HeaderMap, operation: BlobOperation) -> Result<(
         return Err(Error::not_implemented(feature));
     }
     if header_text(headers, "x-ms-tags").is_some() && !operation.creates_blob() {
-        return Err(Error::not_implemented("tags of a blob with this operation"));
+        return Err(Error::not_implemented("setting blob tags with this operation"));
     }
 
     // Refuse public access, as a new Azure account does.

@@ -227,8 +227,9 @@ pub fn parse_key_info(body: &[u8]) -> Result<(Option<Timestamp>, Timestamp), Err
     let parsed: KeyInfo = quick_xml::de::from_str(text.trim_start_matches('\u{feff}'))
         .map_err(|error| invalid(error.to_string()))?;
 
-    let time =
-        |text: &str| Timestamp::parse(text).ok_or_else(|| invalid(format!("`{text}` is no time.")));
+    let time = |text: &str| {
+        Timestamp::parse(text).ok_or_else(|| invalid(format!("`{text}` is not a valid time.")))
+    };
     let start = parsed.start.filter(|text| !text.is_empty());
     Ok((start.map(|text| time(&text)).transpose()?, time(&parsed.expiry)?))
 }
@@ -270,7 +271,7 @@ pub fn parse_policies(body: &[u8]) -> Result<Vec<AccessPolicy>, Error> {
     // Check the root element: any other document would parse as an empty list and remove all
     // policies.
     if root_element_name(text).is_none_or(|root| root != "SignedIdentifiers") {
-        return Err(invalid("It is no SignedIdentifiers.".to_owned()));
+        return Err(invalid("The document is not a SignedIdentifiers element.".to_owned()));
     }
     let identifier: SignedIdentifiers =
         quick_xml::de::from_str(text).map_err(|error| invalid(error.to_string()))?;
@@ -279,7 +280,7 @@ pub fn parse_policies(body: &[u8]) -> Result<Vec<AccessPolicy>, Error> {
         None => Ok(None),
         Some(text) => Timestamp::parse(&text)
             .map(Some)
-            .ok_or_else(|| invalid(format!("{name} `{text}` is no time."))),
+            .ok_or_else(|| invalid(format!("{name} `{text}` is not a valid time."))),
     };
 
     let policy = |identifier: SignedIdentifier| {
@@ -527,7 +528,7 @@ pub fn parse_block_list(body: &[u8]) -> Result<Vec<(BlockSource, String)>, Error
                     (2, "Committed") => Some(BlockSource::Committed),
                     (2, "Uncommitted") => Some(BlockSource::Uncommitted),
                     (2, "Latest") => Some(BlockSource::Latest),
-                    _ => return Err(invalid("This element does not belong there.")),
+                    _ => return Err(invalid("This element is not allowed here.")),
                 };
                 id.clear();
             }
@@ -536,7 +537,7 @@ pub fn parse_block_list(body: &[u8]) -> Result<Vec<(BlockSource, String)>, Error
             }
             Event::Text(text) => id.push_str(&text),
             Event::GeneralRef(_) => {
-                return Err(invalid("A block id is base64 and has no references."));
+                return Err(invalid("A block id must be base64, without XML references."));
             }
             Event::End(_) => {
                 depth -= 1;

@@ -58,7 +58,9 @@ pub async fn authorize(
         || container.as_deref().is_some_and(|name| !blob_address::is_container_name(name))
         || blob.as_deref().is_some_and(|name| !blob_address::is_blob_name(name))
     {
-        return Err(Error::Invalid("the URL does not name what the operation is for".into()));
+        return Err(Error::Invalid(
+            "the URL does not name a valid target for this operation".into(),
+        ));
     }
 
     Ok(AuthorizedTarget {

@@ -86,8 +86,8 @@ pub async fn route(
             if !context.api.engine.read(|cluster| {
                 cluster.blobs().blob(account, APPLICATIONS_CONTAINER, &blob).is_ok()
             }) {
-                let reason =
-                    "Its zip is not there yet: upload it to the package's storageUrl first.";
+                let reason = "The package's zip file has not been uploaded; upload it to the \
+                              package's storageUrl first.";
                 return Err(Error::new(Code::OperationInvalidForCurrentState).because(reason));
             }
 

@@ -132,7 +132,11 @@ fn check_account_name(name: &str) -> Result<(), Error> {
     if (3..=24).contains(&name.len()) && name.bytes().all(is_allowed) {
         Ok(())
     } else {
-        Err(Error::property("name", name, "an account has 3 to 24 small letters and digits"))
+        Err(Error::property(
+            "name",
+            name,
+            "an account name must have 3 to 24 lowercase letters and digits",
+        ))
     }
 }
 
@@ -158,7 +162,7 @@ async fn add_account(name: web::Path<String>, api: web::Data<BatchApi>) -> HttpR
     if is_new {
         HttpResponse::Ok().json(NewAccount { name: name.clone(), key: STANDARD.encode(&key) })
     } else {
-        refuse(&Error::property("name", &name, "there is such an account already"))
+        refuse(&Error::property("name", &name, "an account with this name already exists"))
     }
 }
 

@@ -169,8 +169,8 @@ async fn activate(
             .read(|cluster| cluster.blobs().blob(caller.account, &container, &blob).is_ok());
         if !is_uploaded {
             let reason = format!(
-                "Its zip has to be blob `{blob}` of container `{container}` first; `lote app \
-                 package add` uploads it."
+                "The package's zip file must first be uploaded as blob `{blob}` of container \
+                 `{container}`; `lote app package add` does that."
             );
             return Err(Error::new(Code::OperationInvalidForCurrentState).because(reason));
         }

@@ -50,7 +50,7 @@ impl AddArrayRequest {
 
         if self.task.insert("id".to_owned(), self.first.to_string().into()).is_some() {
             return Err(Error::new(Code::UnsupportedProperty)
-                .because("Tasks of an array have their numbers as ids.")
+                .because("The tasks of an array use their numbers as ids, so an id cannot be set.")
                 .with("PropertyName", "task.id"));
         }
         let task = task::add(Value::Object(self.task).to_string().as_bytes())?;

@@ -109,15 +109,15 @@ async fn client_credentials_token(
     if form.grant_type != "client_credentials" {
         return reject(
             "unsupported_grant_type",
-            "Only programs sign in here, with a client's secret (grant_type=client_credentials).",
+            "Only sign-in with a client secret is supported (grant_type=client_credentials).",
         );
     }
 
     let Some((token, expires)) = exchange(&api, &form.client_secret) else {
         return reject(
             "invalid_client",
-            "AZURE_CLIENT_SECRET is no token of this cluster, or not good any more; `lote account \
-             token issue` makes one.",
+            "AZURE_CLIENT_SECRET is not a token of this cluster, or is no longer valid; create one \
+             with `lote account token issue`.",
         );
     };
 
@@ -170,7 +170,7 @@ async fn granted_rights(
         _ => Err(Error::property(
             "rights",
             request.rights.as_str(),
-            "all, read, or job with the job's id",
+            "it must be all, read, or job together with the job's id",
         )),
     }
 }

@@ -137,7 +137,7 @@ async fn get_snapshot(
         tokio::time::sleep(POLL_INTERVAL).await;
     }
 
-    failure_response("no snapshot was made in time")
+    failure_response("timed out while waiting for a snapshot of the cluster's state")
 }
 
 /// Streams a file, reading it on the blocking pool. The open file stays readable even if it is

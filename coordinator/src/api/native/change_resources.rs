@@ -120,8 +120,8 @@ pub(super) fn open_runs(
     let open: Vec<JobRecord> = runs.filter(|run| run.takes_tasks().is_ok()).cloned().collect();
     if open.is_empty() {
         return Err(invalid_state(format!(
-            "The job `{job}` has ended; `lote job retry {job}` takes --time-limit, --cores, \
-             --memory and --gpus."
+            "The job `{job}` has ended. To run it again with other settings, use \
+             `lote job retry {job}` with --time-limit, --cores, --memory or --gpus."
         )));
     }
     Ok(open)
@@ -166,7 +166,11 @@ pub(crate) fn size_patch(
     // Early releases wrote the size of a Slurm job into its tasks' commands.
     if spec.slurm.is_none() && spec.slurm_options().is_some_and(|options| !options.user.is_empty())
     {
-        return Err(invalid_state("This job cannot change its size; submit it again.".to_owned()));
+        return Err(invalid_state(
+            "The resources of this job cannot be changed, because an earlier release submitted it; \
+             submit it again."
+                .to_owned(),
+        ));
     }
 
     options.rare.get_or_insert_default().is_resized = true;
@@ -195,9 +199,9 @@ pub(super) async fn resize(
             };
             if has_started(&run) {
                 return Err(invalid_state(format!(
-                    "Only a job that has not started can ask for other resources. After `lote \
-                     cancel {job}`, `lote job retry {job}` runs its remaining tasks with other \
-                     --cores, --memory or --gpus."
+                    "Only a job that has not started can ask for other resources. After \
+                     `lote cancel {job}`, `lote job retry {job}` runs its remaining tasks with \
+                     other --cores, --memory or --gpus."
                 )));
             }
 
@@ -341,13 +345,14 @@ impl NewTimeLimit {
         let tasks = find_open_tasks(engine, key, TASKS_MAX + 1, is_selected).await;
         if tasks.is_empty() {
             return Err(invalid_state(format!(
-                "No task of `{job}` that could get the time limit waits or runs."
+                "The job `{job}` has no waiting or running task to which the time limit could \
+                 apply."
             )));
         }
         if tasks.len() > TASKS_MAX {
             return Err(invalid_state(format!(
-                "At most {TASKS_MAX} tasks can change; cancel `{job}`, and run `lote job retry \
-                 {job} --time-limit TIME`."
+                "The time limit can be changed for at most {TASKS_MAX} tasks; cancel `{job}`, and \
+                 run `lote job retry {job} --time-limit TIME`."
             )));
         }
 
@@ -420,8 +425,8 @@ impl NewTimeLimit {
             if !self.may_end_tasks && self.limit.as_limit_ms().is_some_and(|ms| ms <= run_ms) {
                 let run_time = duration(run_ms);
                 return Err(invalid_state(format!(
-                    "Task `{}` has run for {run_time}, so this limit has already passed; \
-                     `lote cancel` ends a job.",
+                    "Task `{}` has run for {run_time}, so this limit has already passed; to stop \
+                     the job, use `lote cancel`.",
                     task.id
                 )));
             }

@@ -84,7 +84,8 @@ pub(crate) async fn accept(
         let checked = if cluster.version() >= ClusterVersion::V11 {
             snapshot.check().and_then(|()| cluster.trees_of(caller.account, &snapshot))
         } else {
-            Err("no folder comes along until the cluster is upgraded (`lote upgrade status`)"
+            Err("your folder cannot be copied to other machines until the cluster is upgraded \
+                 (`lote upgrade status`)"
                 .to_owned())
         };
 

@@ -243,7 +243,7 @@ pub fn unready_reason(sources: &StatusSources) -> Option<String> {
     // A coordinator with a full disk answers but cannot write. Raft itself detects a majority that
     // does not answer.
     let is_stuck = coordinators.iter().any(is_full) && spare_voters(&coordinators).is_none();
-    is_stuck.then(|| "no majority of the coordinators has room on its disk".to_owned())
+    is_stuck.then(|| "too few coordinators have free disk space to form a majority".to_owned())
 }
 
 fn gather_inputs(sources: &StatusSources, viewer: StatusViewer) -> HealthInputs {
@@ -458,7 +458,7 @@ impl CoordinatorReports {
 
         // Add the voters that the cluster state does not list yet, or no longer lists.
         coordinators.extend(voters.into_iter().map(|member_id| CoordinatorHealth {
-            name: format!("{member_id}, which is no member,"),
+            name: format!("{member_id}, which is not a member,"),
             is_voter: true,
             is_staying: false,
             condition: condition(member_id, ""),
@@ -540,8 +540,8 @@ mod tests {
         let [problem] = &find_problems(&inputs)[..] else { panic!("{:?}", find_problems(&inputs)) };
         assert_eq!(
             problem.text,
-            "only 1 of 2 coordinators can vote, and one more loss stops the cluster; of three any \
-             one can be lost"
+            "only 1 of 2 coordinators can vote, and one more loss stops the cluster; three \
+             coordinators can survive the loss of one"
         );
         assert!(problem.is_risky);
         // A fourth coordinator is a learner, which is normal.
@@ -608,13 +608,13 @@ mod tests {
         condition(&mut inputs, 0).refuses_content = true;
         assert_eq!(
             texts(&inputs),
-            "uploads to coordinator a are refused: too little is free on the disk"
+            "uploads to coordinator a are refused: there is too little free disk space"
         );
         condition(&mut inputs, 1).refuses_content = true;
         assert_eq!(
             texts(&inputs),
-            "uploads are refused: a file is to lie on 2 coordinators, and 1 of 3 answer and have \
-             room"
+            "uploads are refused: each file must be stored on 2 coordinators, but only 1 of 3 are \
+             reachable and have free space"
         );
         inputs.copies_wanted = 1;
         assert!(texts(&inputs).starts_with("uploads to coordinator a, coordinator b are refused"));
@@ -669,7 +669,7 @@ mod tests {
         let problems = find_problems(&inputs);
         assert_eq!(problems.len(), 3);
         assert!(problems.iter().all(|problem| !problem.is_risky));
-        assert_eq!(problems[2].text, "2 node(s) of other accounts' pools cannot be used");
+        assert_eq!(problems[2].text, "2 of the nodes in other accounts' pools cannot be used");
         assert_eq!(render(&problems).waits_for, Some(Vec::new()));
     }
 }

@@ -70,7 +70,7 @@ fn find_host<'a>(cluster: &'a Cluster, name: &str) -> Result<&'a HostRecord, Str
     let is_live = |host: &HostRecord| host.state != HostState::Lost;
     if candidates.iter().filter(|host| is_live(host)).count() > 1 {
         return Err(format!(
-            "several workers are called `{name}`; name one by its peer id from `lote host list`"
+            "several workers are called `{name}`; specify one by its peer id from `lote host list`"
         ));
     }
 

@@ -140,7 +140,7 @@ async fn create_token(
 
 pub async fn issue_token(admin: &AdminContext, request: JoinTokenRequest) -> HttpResponse {
     let Some(join_port) = &admin.doors else {
-        let message = "this `lote up` has no join port; start it with --allow-join, or make a \
+        let message = "this `lote up` has no join port; start it with --allow-join, or create a \
                        cluster with `lote init`";
         return refuse(StatusCode::CONFLICT, "NotJoinable", message);
     };
@@ -153,8 +153,8 @@ pub async fn issue_token(admin: &AdminContext, request: JoinTokenRequest) -> Htt
         && request.note.len() <= NOTE_MAX;
     if !is_valid {
         let message = format!(
-            "uses must be 1 to {USES_MAX}, expiry 1 s to a year, the note at most {NOTE_MAX} \
-             bytes; got {request:?}"
+            "a token must allow 1 to {USES_MAX} uses, expire in 1 s to a year, and have a note of \
+             at most {NOTE_MAX} bytes; got {request:?}"
         );
         return refuse(StatusCode::BAD_REQUEST, "InvalidPropertyValue", &message);
     }
@@ -369,15 +369,16 @@ async fn remove_member(
             None | Some("" | "force=false") => false,
             Some("force=true") => true,
             Some(other) => {
-                let message = format!("`{other}` is no parameter of this; there is `force=true`");
+                let message =
+                    format!("`{other}` is not a valid parameter; the only one is `force=true`");
                 return refuse(StatusCode::BAD_REQUEST, "InvalidQueryParameterValue", &message);
             }
         };
 
     let role = admin.engine.read(|cluster| cluster.member(&peer).map(|member| member.role));
     if forced && role == Some(MemberRole::Coordinator) {
-        let message = "a coordinator is not drained and cannot be forced: it leaves as soon as \
-                       the others can do without";
+        let message = "the removal of a coordinator cannot be forced: it is not drained, and \
+                       leaves as soon as the other coordinators can work without it";
         return refuse(StatusCode::BAD_REQUEST, "InvalidQueryParameterValue", message);
     }
 
@@ -445,7 +446,7 @@ async fn set_lease(
     admin: web::Data<AdminContext>,
 ) -> HttpResponse {
     if admin.doors.as_ref().is_none_or(|join_port| join_port.is_embedded) {
-        let message = "The lease of `lote up` is a setting: start it with --lease-seconds.";
+        let message = "To change the lease of `lote up`, start it with --lease-seconds.";
         return refuse(StatusCode::BAD_REQUEST, "InvalidPropertyValue", message);
     }
 

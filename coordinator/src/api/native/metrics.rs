@@ -95,12 +95,12 @@ impl Default for PrometheusMetrics {
             problems: register(
                 &mut registry,
                 "problems",
-                "What is wrong with the cluster, as `lote status` names it",
+                "Problems of the cluster, as `lote status` reports them",
             ),
             problems_by_kind: register(
                 &mut registry,
                 "problems_by_kind",
-                "The same problems, by what they are about",
+                "Problems of the cluster by kind",
             ),
             coordinators: register(
                 &mut registry,
@@ -122,8 +122,7 @@ impl Default for PrometheusMetrics {
             log_entries_behind: register(
                 &mut registry,
                 "log_entries_behind",
-                "Log entries that the coordinator lacks which is furthest behind; the leader \
-                 alone knows",
+                "Log entries that the slowest coordinator lacks; only the leader reports this",
             ),
             registry,
         }

@@ -102,7 +102,7 @@ pub async fn measure_task(
                 Ok(usage) => usage.map_err(|error| error.to_string()),
             }
         } else {
-            Err("its worker is of an earlier release".to_owned())
+            Err("its worker runs an earlier release".to_owned())
         };
         MachineUse { machine, failure: usage.as_ref().err().cloned(), used: usage.ok() }
     };
@@ -133,8 +133,8 @@ fn idle_warnings(cluster: &Cluster, job: JobKey) -> Vec<String> {
         };
         let idle_for = duration(now.since_ms(span.since));
         format!(
-            "task {} has left its GPUs idle for {idle_for}; {when}it may be ended for a waiting \
-             job",
+            "task {} has left its GPUs idle for {idle_for}; {when}it may be stopped to make room \
+             for a waiting job",
             task.id
         )
     })
@@ -235,8 +235,8 @@ pub fn status_notes(cluster: &Cluster, caller: &BatchCaller) -> Vec<String> {
         if condition.has_old_keeper && is_operator {
             let remedy = if cluster.host_speaks(host.key, SHUTDOWN_PROTOCOL) {
                 format!(
-                    "the worker replaces it once nothing runs there, which `lote host drain \
-                     {name}` hastens"
+                    "the worker replaces it once no task runs there; `lote host drain {name}` \
+                     makes that happen sooner"
                 )
             } else {
                 "upgrade the worker, which then replaces it".to_owned()
@@ -244,7 +244,7 @@ pub fn status_notes(cluster: &Cluster, caller: &BatchCaller) -> Vec<String> {
             notes.push(format!(
                 "the keeper on {name} is older than its worker, so a shutdown cuts its tasks' \
                  grace time short (a keeper from before 7732dae also lacks kernel limits and \
-                 folder snapshots, and ends its tasks in an outage); {remedy}"
+                 folder snapshots, and kills its tasks in an outage); {remedy}"
             ));
         }
 
@@ -255,11 +255,11 @@ pub fn status_notes(cluster: &Cluster, caller: &BatchCaller) -> Vec<String> {
 
         notes.extend(condition.gpu_troubles.iter().filter_map(|(gpu, trouble)| match trouble {
             GpuProblem::Lost => is_operator.then(|| {
-                format!("GPU {gpu} of {name} has fallen off the bus, and is not handed out")
+                format!("GPU {gpu} of {name} has fallen off the bus, and is not assigned to tasks")
             }),
             GpuProblem::Foreign => is_operator.then(|| {
                 format!(
-                    "a process outside Lote computes on GPU {gpu} of {name}, which is handed out \
+                    "a process outside Lote computes on GPU {gpu} of {name}, so tasks get that GPU \
                      last"
                 )
             }),

@@ -50,8 +50,8 @@ pub async fn grant(
 
     if !is_container_name(&container) {
         let reason = format!(
-            "`{container}` is no name of a container: 3 to 63 small letters, digits and single \
-             hyphens."
+            "`{container}` is not a valid container name: use 3 to 63 lowercase letters, digits \
+             and single hyphens."
         );
         return Err(Error::new(Code::InvalidRequestBody).because(reason));
     }

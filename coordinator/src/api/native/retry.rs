@@ -46,7 +46,9 @@ async fn retry(
     let invalid = |reason: String| Error::new(Code::InvalidRequestBody).because(reason);
     let (request, person): (RetryRequest, _) = VouchedRequest::open(body, api, caller)?;
     if request.job != job {
-        return Err(invalid("The body names another job than the path.".to_owned()));
+        return Err(invalid(
+            "The job in the request body differs from the job in the path.".to_owned(),
+        ));
     }
 
     retries::retry(api, caller, &request, person.as_ref()).await

@@ -32,13 +32,13 @@ pub(super) fn reachable_node(cluster: &Cluster, task: &TaskRecord) -> Result<Nod
     let node = match task.place {
         TaskPlace::Running { node } => node,
         TaskPlace::Completed { .. } => return Err(Code::TaskCompleted.into()),
-        _ => return Err(invalid_state("The task does not run yet.")),
+        _ => return Err(invalid_state("The task is not running yet.")),
     };
 
     if cluster.node(node).is_some_and(|node| cluster.host_speaks(node.host, FAULTS_PROTOCOL)) {
         Ok(node)
     } else {
-        Err(invalid_state("The task's worker is of an earlier release; upgrade the worker."))
+        Err(invalid_state("The task's worker runs an earlier release; upgrade the worker."))
     }
 }
 
@@ -51,8 +51,9 @@ async fn post(
 ) -> HttpResponse {
     let sent = async {
         let number = signal.to_string();
-        signal_number(&number)
-            .ok_or_else(|| Error::property("signal", &number, "signals are 1 to 31"))?;
+        signal_number(&number).ok_or_else(|| {
+            Error::property("signal", &number, "the signal number must be from 1 to 31")
+        })?;
 
         api.engine.linearize().await?;
         let (node, operation) = api.engine.read(|cluster| {

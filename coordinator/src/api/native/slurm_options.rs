@@ -112,7 +112,7 @@ fn build_patch(spec: &JobSpec, change: SlurmOptionChange) -> Result<Option<JobPa
             return Err(Error::property(
                 "name",
                 "",
-                format!("a name has 1 to {NAME_BYTES_MAX} bytes"),
+                format!("a name must have 1 to {NAME_BYTES_MAX} bytes"),
             ));
         }
         SlurmOptionChange::Name(name) => display_name = Some(name),
@@ -150,8 +150,8 @@ async fn get_script(
         spec.and_then(|spec| spec.process.filter(|process| process.start.is_script())?.text)
             .ok_or_else(|| {
                 Error::new(Code::ResourceNotFound).because(
-                    "The job has no script, or one that was sent as a file because it is large or \
-                     not UTF-8.",
+                    "The job has no script, or its script was sent as a file because it is large \
+                     or not UTF-8.",
                 )
             })
     };

@@ -89,8 +89,8 @@ pub(crate) async fn change(
     let actions = if version < ClusterVersion::V11 {
         legacy_actions(api, account, &job, &previous, &change).ok_or_else(|| {
             Error::new(Code::InvalidPropertyValue).because(format!(
-                "This change needs cluster version 11, and the cluster is at {version}; `lote \
-                 upgrade status` shows what keeps it there."
+                "This change needs cluster version 11, and the cluster is at {version}; \
+                 `lote upgrade status` shows what prevents the upgrade."
             ))
         })?
     } else if let Some(releases) = releases {

@@ -177,7 +177,7 @@ pub async fn submit(
     // Warn instead of refusing, because earlier releases accepted scripts with this option.
     if submission.no_requeue && !submission.has_more && version < ClusterVersion::V11 {
         let warning =
-            "--no-requeue is not followed until the cluster is upgraded (`lote upgrade status`)";
+            "--no-requeue is ignored until the cluster is upgraded (`lote upgrade status`)";
         receipt.warnings.push(warning.to_owned());
     }
     if let Some(job) = resumed.filter(|_| !submission.has_more) {
@@ -235,8 +235,8 @@ fn check_image(
     {
         None => Ok(()),
         Some(pool) => Err(Error::new(Code::OperationInvalidForCurrentState).because(format!(
-            "The pool `{}` does not let users run images such as `{image}`; an operator creates \
-             one with `lote pool create NAME --machines --allow-images`.",
+            "The pool `{}` does not let users run images such as `{image}`; an operator can create \
+             a pool that does with `lote pool create NAME --machines --allow-images`.",
             pool.id
         ))),
     }
@@ -257,7 +257,7 @@ pub(crate) fn warnings(cluster: &Cluster, key: JobKey) -> Vec<String> {
     let gpu_warning = request.gpu_type.as_ref().zip(pool).map(|(gpu_type, pool)| {
         format!(
             "no machine of `{}` knows the type of its GPUs, so any GPU will do for `{gpu_type}` \
-             (`lote worker --label gpu=TYPE`)",
+             (set the type with `lote worker --label gpu=TYPE`)",
             pool.id
         )
     });
@@ -333,7 +333,7 @@ impl JobWriter<'_> {
             self.api.engine.read(|cluster| Some(cluster.job_by_id(self.account, &self.job)?.key));
         found.ok_or_else(|| {
             let reason = format!(
-                "The job `{}` has been deleted, or its key was used for another job.",
+                "The job `{}` has been deleted, or its idempotency key was used for another job.",
                 self.job
             );
             Error::new(Code::JobNotFound).because(reason)

@@ -207,7 +207,7 @@ pub async fn read_log(
     let attempts = list(engine, caller, job, task)?;
     let found = attempts.iter().find(|found| found.attempt.number == Some(number));
     let found = found.ok_or_else(|| {
-        Error::new(Code::FileNotFound).because(format!("No attempt {number} is known."))
+        Error::new(Code::FileNotFound).because(format!("There is no record of attempt {number}."))
     })?;
 
     // Sharing a job does not share the files in its owner's folders.
@@ -267,7 +267,7 @@ impl RecordSource {
         });
         let (node, keeps_history) = node.ok_or("its node has been removed")?;
         if !keeps_history {
-            return Err("its worker is of an earlier release".to_owned());
+            return Err("its worker runs an earlier release".to_owned());
         }
 
         let read = hosts.read_record(node, self.attempt, self.directory.clone(), record);

@@ -148,7 +148,8 @@ async fn set_limit(
     let Some(per_user) = per_user else {
         let Some(action) = set_total else {
             return refuse(
-                &Error::new(Code::MissingRequiredProperty).because("Say `most`, `each` or both."),
+                &Error::new(Code::MissingRequiredProperty)
+                    .because("Specify `most`, `each` or both."),
             );
         };
         return propose(&api, account, action, success_body).await;

@@ -159,7 +159,7 @@ fn check_guest(
     }
 
     Err(Error::new(Code::OperationInvalidForCurrentState).because(format!(
-        "The job runs as `{}`. Only that person starts a step in it, from a machine with a \
+        "The job runs as `{}`. Only that person can start a step in it, from a machine with a \
          trusted worker.",
         owner.name
     )))
@@ -193,7 +193,8 @@ async fn open(
     let permit = caller.person_name().map(acquire).transpose()?;
 
     let handshake_error = |error: ws::HandshakeError| {
-        Error::new(Code::InvalidHeaderValue).because(format!("This page is a WebSocket: {error}."))
+        Error::new(Code::InvalidHeaderValue)
+            .because(format!("This route needs a WebSocket connection: {error}."))
     };
     let mut response = ws::handshake(request.head()).map_err(handshake_error)?;
     let revoked = wait_until_revoked(request.clone(), api.clone(), (api.clock)());
@@ -268,7 +269,7 @@ fn tunnel_request(
         .filter(|_| !is_completed || matches!(target, TunnelTarget::Terminal { .. }));
     let node = node.ok_or_else(|| {
         let reason =
-            if is_completed { "The task has ended." } else { "The task does not run yet." };
+            if is_completed { "The task has ended." } else { "The task is not running yet." };
         Error::new(Code::OperationInvalidForCurrentState).because(reason)
     })?;
 

@@ -160,7 +160,7 @@ impl UsageQuery {
         let by = match self.by.as_str() {
             "" => GroupBy::Person,
             by => GroupBy::ALL.iter().find(|(name, _)| *name == by).map(|(_, by)| *by).ok_or_else(
-                || invalid(format!("`by={by}` is none of person, pool, job and day.")),
+                || invalid(format!("`by={by}` is not valid; use person, pool, job or day.")),
             )?,
         };
 
@@ -171,8 +171,9 @@ impl UsageQuery {
 
         let time = Timestamp::parse(&self.since)
             .or_else(|| Timestamp::parse(&format!("{}T00:00:00Z", self.since)));
-        let time = time
-            .ok_or_else(|| invalid(format!("`since={}` is no day as 2026-12-01.", self.since)))?;
+        let time = time.ok_or_else(|| {
+            invalid(format!("`since={}` is not a date such as 2026-12-01.", self.since))
+        })?;
         Ok((by, Day::of(time).max(first)))
     }
 }
@@ -263,7 +264,7 @@ fn read_page(
         }
         std::thread::sleep(PAGE_RETRY_INTERVAL);
     }
-    Err(format!("page {number} of the usage is not there"))
+    Err(format!("page {number} of the usage records is missing"))
 }
 
 fn person_share(usage: &PersonUsage) -> PersonShare {

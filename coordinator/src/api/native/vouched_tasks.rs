@@ -125,7 +125,7 @@ impl VouchedRequest {
         let VouchedRequest { request, voucher } = self;
         voucher
             .check(clock::wall(), request.as_bytes(), api.is_alone)
-            .map_err(|reason| authentication_failed(format!("The voucher: {reason}.")))
+            .map_err(|reason| authentication_failed(format!("The voucher is not valid: {reason}.")))
             .map_err(|error| api.allow_for_own_clock(error))?;
 
         let (role, may_vouch) = api.engine.read(|cluster| {
@@ -136,7 +136,7 @@ impl VouchedRequest {
         });
         if role != Some(MemberRole::Worker) {
             return Err(authentication_failed(
-                "The voucher is of no worker of this cluster.".to_owned(),
+                "The voucher was not issued by a worker of this cluster.".to_owned(),
             ));
         }
         if !may_vouch {
@@ -151,8 +151,8 @@ impl VouchedRequest {
         match principal {
             _ if is_removed => Err(authentication_failed(removed_user_message(&person.name))),
             Principal::Person(caller) if *caller != owner => Err(authentication_failed(format!(
-                "The voucher is for `{owner}` with user id {}, and another user, `{caller}`, \
-                 calls.",
+                "The voucher is for `{owner}` with user id {}, but the request comes from another \
+                 user, `{caller}`.",
                 person.user
             ))),
             _ => Ok(person),
@@ -175,15 +175,15 @@ pub(crate) fn run_as(
     let spec = &add.spec;
     if spec.container.is_some() {
         return Err(invalid_body(
-            "A task in a container runs as the user of its image, not as a person; add it without \
-             a voucher.",
+            "A task in a container runs as the user of its image, not as the submitting user; add \
+             it without a voucher.",
         ));
     }
 
     if !spec.packages.is_empty() && principal.person().is_none() {
         return Err(invalid_body(
-            "With a key, a task that runs as a person has no packages: every holder of the key \
-             could change them.",
+            "A task that is added with an account key and runs as the submitting user cannot have \
+             packages, because every holder of the key could change them.",
         ));
     }
 
@@ -215,7 +215,7 @@ pub(in crate::api) fn check_same_person(
             if *owner != api.engine.read(|cluster| cluster.as_owner(&person.name, person.user)) =>
         {
             Err(authentication_failed(format!(
-                "The voucher is for `{}`, and the job belongs to another person.",
+                "The voucher is for `{}`, and the job belongs to another user.",
                 person.name
             )))
         }
@@ -235,7 +235,8 @@ async fn propose_tasks(
     let version = api.engine.version();
     if version < ClusterVersion::V9 {
         let reason = format!(
-            "Tasks that run as people need cluster version 9; the cluster is at {version}."
+            "Tasks that run as the submitting user need cluster version 9; the cluster is at \
+             {version}."
         );
         return Err(Error::new(Code::NotImplemented).because(reason));
     }
@@ -244,7 +245,7 @@ async fn propose_tasks(
         .request
         .split_once('\n')
         .filter(|(job, _)| *job == id)
-        .ok_or_else(|| invalid_body("What was vouched for is of another job."))?;
+        .ok_or_else(|| invalid_body("The voucher is for another job."))?;
     let job = JobId::new(job).map_err(|_| Code::JobNotFound)?;
 
     if let Ok(array) = serde_json::from_str::<AddArrayRequest>(body) {

@@ -284,7 +284,7 @@ fn tokenize(text: &str) -> Result<Vec<(FilterToken, usize)>, Error> {
                     match rest.next() {
                         None => {
                             return Err(Error {
-                                what: "a quoted text has no end".into(),
+                                what: "a quoted string is not closed".into(),
                                 position,
                             });
                         }

@@ -70,7 +70,7 @@ impl LegacyNewJob {
         let tasks = match array {
             Some(_) if !tasks.is_empty() => {
                 let reason =
-                    "a job is made with `tasks` or with an `array`; more can be added later";
+                    "a job is created with either `tasks` or an `array`; more can be added later";
                 return Err(Error::property("tasks", &tasks.len().to_string(), reason));
             }
             Some(array) => {
@@ -107,8 +107,8 @@ async fn propose(
     let version = api.engine.version();
     if version < ClusterVersion::V10 {
         let reason = format!(
-            "Jobs are made together with their tasks from cluster version 10 on; the cluster is \
-             at {version}."
+            "Creating a job together with its tasks needs cluster version 10; the cluster is at \
+             {version}."
         );
         return Err(Error::new(Code::NotImplemented).because(reason));
     }

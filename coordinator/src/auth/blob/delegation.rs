@@ -67,6 +67,8 @@ pub(super) fn check_times(parts: &[String; 6], now: Timestamp) -> Result<(), Den
     let time = |index: usize| Timestamp::parse(&parts[index]);
     match (time(2), time(3)) {
         (Some(start), Some(expiry)) if start <= now && now < expiry => Ok(()),
-        _ => Err(Denied::Failed("the user delegation key is not good at this time".to_owned())),
+        _ => Err(Denied::Failed(
+            "the user delegation key has expired or is not valid yet".to_owned(),
+        )),
     }
 }

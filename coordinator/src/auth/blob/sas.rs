@@ -116,7 +116,7 @@ pub(super) fn check_signature(
     let failed = |reason: &str| Denied::Failed(reason.to_owned());
     if fields.find("srh").or(fields.find("srq")).is_some() {
         return Err(failed(
-            "signatures that name headers or parameters of the request are not known here",
+            "signatures that name headers or parameters of the request are not supported",
         ));
     }
 
@@ -154,7 +154,7 @@ pub(super) fn check_signature(
 pub(super) fn delegating_token(query: &[(String, String)]) -> Option<Result<u64, Denied>> {
     let parts = delegation::key_parameters(&QueryFields(query))?;
     let unknown =
-        || Denied::Failed("skoid is of no user delegation key of this cluster".to_owned());
+        || Denied::Failed("skoid does not match a user delegation key of this cluster".to_owned());
     Some(delegation::token_number(&parts).ok_or_else(unknown))
 }
 

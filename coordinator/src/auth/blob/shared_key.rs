@@ -54,7 +54,9 @@ pub fn verify(request: &BlobSignedRequest, keys: &[Vec<u8>]) -> Result<(), Denie
         .split_once(':')
         .ok_or_else(|| failed("the Authorization header names no account"))?;
     if account != request.account {
-        return Err(failed("the request is signed for another account than it is addressed to"));
+        return Err(failed(
+            "the request is signed for a different account than the one in its URL",
+        ));
     }
     let signature = decode_signature(signature)
         .ok_or_else(|| failed("the signature is not base64 of 32 bytes"))?;

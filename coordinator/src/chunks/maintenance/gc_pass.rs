@@ -88,7 +88,7 @@ pub(super) async fn collect(
         while ClockReading::now().monotonic_ms < next_ms {
             tokio::time::sleep(SHUTDOWN_POLL_INTERVAL).await;
             if maintenance.is_stopping() {
-                return Err("the coordinator stops".to_owned());
+                return Err("the coordinator is stopping".to_owned());
             }
         }
     }
@@ -107,29 +107,30 @@ fn explain_leftovers(
 
     if let Some(remaining) = maintenance.remaining_deferral() {
         return Err(format!(
-            "{size} that nothing refers to stay for {} more min, as a backup may read them",
+            "{size} of unreferenced data is kept for {} more min, because a backup may read it",
             minutes(remaining)
         ));
     }
 
     if blockers.has_jumped {
         return Err(format!(
-            "{size} that nothing refers to stay for the grace period, as the clock here has jumped"
+            "{size} of unreferenced data is kept for the grace period, because this coordinator's \
+             clock has jumped"
         ));
     }
 
     if blockers.silent > 0 {
         return Err(format!(
-            "{size} that nothing refers to stay for the grace period: {} coordinator(s) do not \
-             say what is being written",
+            "{size} of unreferenced data is kept for the grace period, because {} of the \
+             coordinators did not report which uploads are in progress",
             blockers.silent
         ));
     }
 
     match blockers.oldest_ms.filter(|age| *age > grace_ms) {
         Some(age) => Err(format!(
-            "{size} that nothing refers to stay until an upload ends that began {} min ago, as it \
-             may need them",
+            "{size} of unreferenced data is kept until the end of an upload that began {} min ago, \
+             which may need it",
             minutes(Duration::from_millis(age))
         )),
         None => Ok(()),
@@ -419,7 +420,7 @@ mod tests {
         maintenance.defer_locally();
         maintenance.begin(MaintenanceKind::Free);
         let status = until(&maintenance, |status| status.collection.trouble.is_some()).await;
-        assert!(status.collection.trouble.unwrap().contains("a backup may read them"));
+        assert!(status.collection.trouble.unwrap().contains("a backup may read it"));
         assert_eq!((status.collected, status.unreferenced, status.chunks), (1, 1, 2));
         maintenance.stop();
     }

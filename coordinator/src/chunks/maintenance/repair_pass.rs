@@ -60,7 +60,7 @@ pub(super) async fn pass(
 }
 
 fn stale_state_message(error: crate::engine::Unavailable) -> String {
-    format!("this coordinator does not know the newest state yet: {error}")
+    format!("this coordinator does not have the latest state yet: {error}")
 }
 
 struct RepairPass<'a> {
@@ -246,12 +246,13 @@ impl<'a> RepairPass<'a> {
     /// Fails if the pass ended before it had checked every chunk.
     fn check_not_interrupted(&self) -> Result<(), String> {
         if self.maintenance.is_stopping() {
-            return Err("the coordinator stops".to_owned());
+            return Err("the coordinator is stopping".to_owned());
         }
         if self.is_outdated.get() {
-            return Err("the coordinators or the number of copies have changed, so everything is \
-                        looked at again"
-                .to_owned());
+            return Err(
+                "the coordinators or the number of copies have changed, so the check starts again"
+                    .to_owned(),
+            );
         }
         Ok(())
     }
@@ -470,7 +471,7 @@ impl<'a> RepairPass<'a> {
                 self.unreachable_since.answered(peer);
                 Some(held.into_iter().map(presence_from_bool).collect())
             }
-            Ok(_) => self.record_no_answer(peer, ids, "its answer makes no sense"),
+            Ok(_) => self.record_no_answer(peer, ids, "its answer is not valid"),
             // The peer is reachable but does not serve repair yet. Treat its chunks as unknown, and
             // do not count the peer as gone.
             Err(rpc::Error::Open(OpenError::NotServed)) if !self.leaving.contains_key(&peer) => {
@@ -490,7 +491,7 @@ impl<'a> RepairPass<'a> {
         reason: &str,
     ) -> Option<Vec<ChunkPresence>> {
         if self.unresponsive.insert(peer) {
-            self.error = Some(format!("{peer} does not say what it holds: {reason}"));
+            self.error = Some(format!("{peer} did not report which chunks it stores: {reason}"));
         }
 
         let silent_max_ms = self.maintenance.inner.settings.silent_max.as_millis() as u64;
@@ -513,7 +514,7 @@ impl<'a> RepairPass<'a> {
                 self.connections.insert(peer, connection);
                 Ok(held)
             }
-            other => Err(rpc::Error::Broken(format!("an answer out of turn: {other:?}"))),
+            other => Err(rpc::Error::Broken(format!("an unexpected answer: {other:?}"))),
         }
     }
 }

@@ -29,7 +29,7 @@ fn verify(maintenance: &ChunkMaintenance, pause: Duration) -> Result<(), String>
         store.list(byte, |chunk| ids.push(chunk.id)).map_err(|error| error.to_string())?;
         for id in ids {
             if maintenance.is_stopping() {
-                return Err("the coordinator stops".to_owned());
+                return Err("the coordinator is stopping".to_owned());
             }
 
             match store.read(id) {

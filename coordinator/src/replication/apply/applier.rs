@@ -36,7 +36,7 @@ pub enum Error {
     Position(#[from] codec::Error),
     #[error("snapshot `{found}` arrived where `{expected}` was announced")]
     OtherSnapshot { found: String, expected: String },
-    #[error("no fresh folder for the state: {0}")]
+    #[error("could not create a new folder for the state: {0}")]
     Home(String),
     #[error("this member has stopped: {0}")]
     Stopped(String),
@@ -270,8 +270,9 @@ impl<M: CommandMachine> Applier<M> {
         let count = replies.len();
         let answers =
             content.map_or(Some(Replies::new()), |content| content.merge_replies(replies));
-        let answers = answers
-            .ok_or_else(|| failed(format!("{count} replies are not one to each command")))?;
+        let answers = answers.ok_or_else(|| {
+            failed(format!("{count} replies do not match the number of commands"))
+        })?;
         self.set_applied(next);
         Ok(answers)
     }

@@ -248,9 +248,9 @@ impl UploadSpaceCheck {
             return Ok(());
         }
         Err(chunks::Error::Full(format!(
-            "The disk of this coordinator has {} MiB free, and {} MiB are kept for the records of \
-             the cluster. Delete blobs, whose room is free about a minute later, or make room on \
-             the disk.",
+            "The disk of this coordinator has {} MiB free, and {} MiB are reserved for the \
+             cluster's records. Delete blobs, which frees their space about a minute later, or \
+             make room on the disk.",
             free / MIB,
             reserved.div_ceil(MIB)
         )))

@@ -398,7 +398,7 @@ impl RaftLog {
         match record::decode_entry(&Bytes::from(bytes)) {
             Ok(entry) if entry.id == id => Ok(entry),
             Ok(entry) => Err(damaged(format!(
-                "entry {} stands where {} was written",
+                "found entry {} where entry {} was written",
                 entry.id.index, id.index
             ))),
             Err(flaw) => Err(damaged(flaw.to_string())),

@@ -336,7 +336,7 @@ fn replay_log(
         }
     }
 
-    Err(Error::Raft("no state could be made".to_owned()))
+    Err(Error::Raft("could not rebuild the state".to_owned()))
 }
 
 fn copy_rows(from: &dyn RowStore, to: &dyn RowStore) -> Result<(), Error> {

@@ -79,7 +79,7 @@ pub async fn serve(stream: PeerStream, driver: mpsc::Sender<ForwardedRequest>, h
         let forwarded = forwarded.and_then(|forwarded| {
             driver
                 .try_send(forwarded)
-                .map_err(|_| EngineResponse::Refused("too much is waiting".to_owned()))
+                .map_err(|_| EngineResponse::Refused("too many commands are waiting".to_owned()))
         });
 
         async move {

@@ -107,7 +107,7 @@ async fn handle_request<C: RaftTypes>(
 
     if !*guard.is_participating.borrow() && !matches!(message, RaftRequest::Remembered { .. }) {
         return RaftResponse::Refused(
-            "it has just started and asks the others what they know of it".to_owned(),
+            "it has just started and is checking its log with the other coordinators".to_owned(),
         );
     }
 

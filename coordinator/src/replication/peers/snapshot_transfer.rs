@@ -42,11 +42,11 @@ pub enum Error {
     Stream(#[from] PeerStreamError),
     #[error("snapshot file: {0}")]
     File(#[from] io::Error),
-    #[error("nothing moved for {} s", STALL_TIMEOUT.as_secs())]
+    #[error("no data was transferred for {} s", STALL_TIMEOUT.as_secs())]
     Stalled,
     #[error("refused: {0}")]
     Refused(String),
-    #[error("it is said to have {0} bytes")]
+    #[error("its announced size is {0} bytes")]
     TooLarge(u64),
     #[error("raft: {0}")]
     Raft(String),

@@ -173,7 +173,8 @@ type RpcError = RPCError<MemberId, RaftMember, RaftError<MemberId>>;
 impl RaftConnection {
     fn route(&self) -> Result<(&Arc<PeerLinks>, PeerId), Unreachable> {
         self.route.as_ref().map(|(links, peer)| (links, *peer)).ok_or_else(|| {
-            let reason = format!("member {} has no peer id, or this one no network", self.target);
+            let reason =
+                format!("member {} has no peer id, or this member has no network", self.target);
             Unreachable::new(&io::Error::new(io::ErrorKind::NotConnected, reason))
         })
     }
@@ -233,7 +234,7 @@ impl RaftConnection {
     }
 
     fn unexpected_response(&self, answer: &RaftResponse) -> RpcError {
-        let reason = format!("member {} answered {answer:?} to another question", self.target);
+        let reason = format!("member {} sent the unexpected answer {answer:?}", self.target);
         RPCError::Unreachable(Unreachable::new(&AnyError::error(reason)))
     }
 }

@@ -341,7 +341,7 @@ fn a_folder_of_something_else_is_not_recovered() {
     let folder = tempfile::tempdir().unwrap();
     fs::write(folder.path().join("letter.txt"), "dear reader").unwrap();
     let error = force_single(folder.path()).unwrap_err();
-    assert!(error.to_string().contains("is no coordinator's data folder"), "{error}");
+    assert!(error.to_string().contains("is not a coordinator's data folder"), "{error}");
     assert_eq!(fs::read_dir(folder.path()).unwrap().count(), 1, "nothing was added");
 }
 

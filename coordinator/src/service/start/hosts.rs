@@ -50,7 +50,7 @@ impl Scheduler {
         // its session does not serve them.
         let incoming = context.network.accept(Protocol::Ends)?;
         let serving = saved_ends::serve(incoming, context.engine.clone());
-        context.background.spawn("recording the saved ends of hosts", serving);
+        context.background.spawn("recording task results that hosts saved", serving);
 
         let incoming = context.network.accept(Protocol::Session)?;
         let serving = accept_sessions(incoming, Arc::clone(&self.actors), context.members.clone());
@@ -77,12 +77,12 @@ pub(super) fn serve_nodes(
     let files = Arc::new(files.with_stored_logs(chunks.clone()));
 
     let serving = node_files::serve(network.accept(Protocol::Files)?, Arc::clone(&files));
-    background.spawn("passing on files of nodes", serving);
+    background.spawn("forwarding files of nodes", serving);
 
     let serving = tunnels::serve(network.accept(Protocol::Tunnel)?, Arc::clone(&files));
-    background.spawn("passing on connections to tasks", serving);
+    background.spawn("forwarding connections to tasks", serving);
 
     let returning = folder_snapshots::run(engine.clone(), Arc::clone(&files), leadership.clone());
-    background.spawn("bringing results back", returning);
+    background.spawn("copying results back", returning);
     Ok(files)
 }

@@ -72,7 +72,7 @@ impl StorageServices {
         );
         maintenance.start();
         let serving = rpc::serve(network.accept(Protocol::Storage)?, maintenance.clone());
-        background.spawn("telling others what is stored here", serving);
+        background.spawn("reporting stored chunks to other coordinators", serving);
 
         Ok(StorageServices {
             files,
@@ -104,9 +104,9 @@ impl StorageServices {
             .with_remotes(engine.clone());
         for protocol in PULL_PROTOCOLS {
             let serving = swarm.clone().accept(network.accept(protocol)?);
-            background.spawn("planning who pulls large files from whom", serving);
+            background.spawn("planning transfers of large files", serving);
         }
-        background.spawn("watching who has large files", swarm.watch(network.clone()));
+        background.spawn("tracking which hosts have large files", swarm.watch(network.clone()));
         Ok(())
     }
 }

@@ -21,7 +21,7 @@ pub fn settings(pool: &mut ValidatedObject) -> Result<Option<AutoScale>, Error> 
         let stray = [FORMULA, INTERVAL].into_iter().find(|name| pool.has(name));
         return match stray {
             Some(name) => {
-                Err(invalid_settings(name, "it means nothing unless enableAutoScale is true"))
+                Err(invalid_settings(name, "it has no effect unless enableAutoScale is true"))
             }
             None => Ok(None),
         };
@@ -31,7 +31,7 @@ pub fn settings(pool: &mut ValidatedObject) -> Result<Option<AutoScale>, Error> 
         if pool.has(name) {
             return Err(invalid_settings(
                 name,
-                "the formula decides it, since enableAutoScale is true",
+                "the formula sets it, because enableAutoScale is true",
             ));
         }
     }
@@ -39,7 +39,7 @@ pub fn settings(pool: &mut ValidatedObject) -> Result<Option<AutoScale>, Error> 
     let change = scaling_change(pool);
     check(&change)?;
     let Some(formula) = change.formula else {
-        return Err(invalid_settings(FORMULA, "it is needed, since enableAutoScale is true"));
+        return Err(invalid_settings(FORMULA, "it is required when enableAutoScale is true"));
     };
     Ok(Some(AutoScale { formula, interval_ms: change.interval_ms.unwrap_or(INTERVAL_DEFAULT_MS) }))
 }

@@ -168,7 +168,7 @@ pub fn wall_clock(parent: &str, span: Option<Span>) -> Result<Span, Error> {
             parent,
             "maxWallClockTime",
             &span,
-            "it must be longer than nothing",
+            "it must be greater than zero",
         ));
     }
     Ok(span)
@@ -206,7 +206,7 @@ pub fn terminal(parent: &str, rows: i64, columns: i64, term: String) -> Result<T
 
     let is_name_byte = |byte: u8| byte.is_ascii_alphanumeric() || b"-+._".contains(&byte);
     if term.len() > TERM_MAX || !term.bytes().all(is_name_byte) {
-        return Err(invalid(parent, "term", &term, "it is no name of a terminal"));
+        return Err(invalid(parent, "term", &term, "it is not a valid terminal name"));
     }
     Ok(Terminal { size, term })
 }
@@ -218,7 +218,12 @@ pub fn warning(
     shell_only: bool,
 ) -> Result<WarnBefore, Error> {
     if signal_number(&signal).is_none() {
-        return Err(invalid(parent, "signal", &signal, "it is no signal, as `USR1` or `10` are"));
+        return Err(invalid(
+            parent,
+            "signal",
+            &signal,
+            "it must be a signal name or number, such as `USR1` or `10`",
+        ));
     }
     let seconds = in_range(parent, "seconds", seconds, 0..=WarnBefore::SECONDS_MAX)?;
     Ok(WarnBefore { signal, seconds, shell_only })

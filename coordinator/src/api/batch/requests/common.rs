@@ -116,7 +116,7 @@ pub fn resource_file(mut file: ValidatedObject) -> Result<ResourceFile, Error> {
             return Err(invalid_file("httpUrl needs a filePath"));
         }
         (Some(_), None, None) if prefix.is_some() => {
-            return Err(invalid_file("blobPrefix cannot go with httpUrl"));
+            return Err(invalid_file("blobPrefix cannot be combined with httpUrl"));
         }
         (Some(url), None, None) if !url.is_empty() => ResourceSource::HttpUrl(url),
         (None, Some(url), None) if !url.is_empty() => {

@@ -79,7 +79,7 @@ pub fn registry(mut registry: ValidatedObject) -> Result<Registry, Error> {
         return Err(Error::property(
             &registry.path("registryServer"),
             &parsed.server,
-            "it names no server",
+            "it does not specify a server",
         ));
     }
     Ok(parsed)

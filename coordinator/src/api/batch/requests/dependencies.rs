@@ -34,8 +34,8 @@ fn depends_on(task: &mut ValidatedObject) -> Result<DependsOn, Error> {
             &path,
             "",
             format!(
-                "the ids together may have {ID_CHARACTERS_MAX} characters; ranges of integers are \
-                 shorter"
+                "the ids may have at most {ID_CHARACTERS_MAX} characters in total; use \
+                 taskIdRanges for integer ids"
             ),
         ));
     }
@@ -51,7 +51,7 @@ fn depends_on(task: &mut ValidatedObject) -> Result<DependsOn, Error> {
             Code::TaskDependencyRangesTooLong,
             &object.path("taskIdRanges"),
             &ranges.len().to_string(),
-            format!("there may be {RANGES_MAX} ranges"),
+            format!("at most {RANGES_MAX} ranges are allowed"),
         ));
     }
 
@@ -67,7 +67,7 @@ fn bounds(range: &mut ValidatedObject) -> Result<(i32, i32), Error> {
     let start = required_i32(range, "start")?;
     let end = required_i32(range, "end")?;
     if start > end {
-        let reason = format!("it begins behind its end, {end}");
+        let reason = format!("it is greater than the end of the range, {end}");
         return Err(Error::property(&range.path("start"), &start.to_string(), reason));
     }
     Ok((start, end))

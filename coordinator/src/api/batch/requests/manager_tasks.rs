@@ -96,8 +96,7 @@ fn release(mut task: ValidatedObject) -> Result<ReleaseTask, Error> {
 
     let max_wall_clock = task.span("maxWallClockTime").unwrap_or(RELEASE_WALL_CLOCK_MAX);
     if max_wall_clock <= Span::default() || max_wall_clock > RELEASE_WALL_CLOCK_MAX {
-        let reason =
-            format!("it must be longer than nothing, and {RELEASE_WALL_CLOCK_MAX} at most");
+        let reason = format!("it must be greater than zero and at most {RELEASE_WALL_CLOCK_MAX}");
         return Err(Error::property(
             &task.path("maxWallClockTime"),
             &max_wall_clock.to_string(),

@@ -65,7 +65,7 @@ pub fn change_login(bytes: &[u8], name: &str, now: Timestamp) -> Result<LoginCha
 fn login_terms(mut user: ValidatedObject, now: Timestamp) -> Result<LoginCredentials, Error> {
     let expires = user.time("expiryTime").unwrap_or(now.plus_ms(LOGIN_LIFETIME_MS));
     if expires <= now {
-        return Err(Error::property("expiryTime", &expires.to_string(), "it is over"));
+        return Err(Error::property("expiryTime", &expires.to_string(), "it is in the past"));
     }
 
     let mut single_line = |name: &str| match user.text(name).filter(|text| !text.is_empty()) {

@@ -288,8 +288,8 @@ fn check_image(pool: &mut ValidatedObject) -> Result<bool, Error> {
         machine.object("imageReference").ok_or_else(|| Error::missing("imageReference"))?;
     for property in ["virtualMachineImageId", "sharedGalleryImageId", "communityGalleryImageId"] {
         if let Some(id) = image.text(property) {
-            let reason =
-                "images of a cloud account are not available here; name publisher, offer and sku";
+            let reason = "images of a cloud account are not available here; specify publisher, \
+                          offer and sku";
             return Err(Error::property(&image.path(property), &id, reason));
         }
     }
@@ -349,7 +349,7 @@ fn check_extra_properties(pool: &ValidatedObject) -> Result<(), Error> {
             return invalid(format!("it must have 1 to {USER_NAME_MAX} characters"));
         }
         if !users.insert(name) {
-            return invalid("there are two accounts of this name".to_owned());
+            return invalid("two user accounts have this name".to_owned());
         }
 
         let linux = account.get("linuxUserConfiguration");

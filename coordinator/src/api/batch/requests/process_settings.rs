@@ -30,8 +30,8 @@ pub fn parse_extensions(
 
     if let Some(terminal) = task.object(Terminal::MEMBER).map(terminal).transpose()? {
         if is_in_container || properties.contains_key(OutputTo::MEMBER) {
-            let reason =
-                "a task in a container, or with files for its output, cannot have a terminal";
+            let reason = "a task cannot have a terminal if it runs in a container or writes its \
+                          output to files";
             return Err(Error::property(&task.path(Terminal::MEMBER), "", reason));
         }
         properties.insert(Terminal::MEMBER.to_owned(), json!(terminal));
@@ -55,7 +55,7 @@ fn output_to(mut object: ValidatedObject) -> Result<OutputTo, Error> {
 
         let invalid = |reason: String| Err(Error::property(&object.path(name), &path, reason));
         if !path.starts_with('/') || path.ends_with('/') {
-            return invalid("it must be the whole path of a file, from `/` on".to_owned());
+            return invalid("it must be the absolute path of a file".to_owned());
         }
         if path.len() > PATH_MAX {
             return invalid(format!("it has more than {PATH_MAX} bytes"));

@@ -48,7 +48,7 @@ pub async fn evaluate(call: &BatchCall<'_>) -> Result<BatchResponse, Error> {
             return Err(Error::new(Code::PoolBeingDeleted));
         }
         if cluster.pool_scaling(record.key).is_none_or(|scaling| scaling.settings.is_none()) {
-            let detail = "Only a pool that has enableAutoScale can try formulas.";
+            let detail = "A formula can be evaluated only on a pool that has enableAutoScale set.";
             return Err(Error::new(Code::OperationInvalidForCurrentState).because(detail));
         }
         FormulaContext::of(cluster, record.key, call.now)

@@ -47,7 +47,7 @@ impl CertificateView {
             object.time("previousStateTransitionTime", *added);
             object.object("deleteCertificateError", |object| {
                 object.text("code", "PoolsReferencingCertificate");
-                object.text("message", "Pools name the certificate.");
+                object.text("message", "The certificate is still referenced by pools.");
                 let pools: Vec<_> =
                     self.pools.iter().map(|id| ("PoolId".to_owned(), id.clone())).collect();
                 object.list("values", &pools, name_value);

@@ -204,7 +204,7 @@ impl FileLocation {
             FileError::NotFound if self.is_retention_over => Code::TaskFilesCleanedup.into(),
             FileError::NotFound => Code::FileNotFound.into(),
             FileError::NodeUnavailable if self.directory.is_empty() => {
-                Error::new(Code::OperationNotValidOnNode).because("The node does not answer now.")
+                Error::new(Code::OperationNotValidOnNode).because("The node is not responding.")
             }
             FileError::NodeUnavailable => Code::TaskFilesUnavailable.into(),
             FileError::NotEmpty => Error::new(Code::OperationInvalidForCurrentState)
@@ -213,7 +213,7 @@ impl FileLocation {
                 Error::new(Code::InvalidRange).with("ContentLength", length.to_string())
             }
             FileError::OutsideRoot => {
-                Error::new(Code::InvalidUri).because("The path leaves the files of the node.")
+                Error::new(Code::InvalidUri).because("The path is outside the node's directory.")
             }
             FileError::Io(why) | FileError::Refused(why) => {
                 tracing::warn!(

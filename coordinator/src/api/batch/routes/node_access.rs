@@ -22,7 +22,7 @@ async fn node_with_logins(call: &BatchCall<'_>) -> Result<(NodeView, u16), Error
     let node = read_node(call).await?;
     let logins_disabled = || {
         Error::new(Code::OperationNotValidOnNode).because(
-            "Nobody may log in to nodes of its machine, whose worker was started without \
+            "Logging in to this node is disabled, because its worker was started without \
              --node-users.",
         )
     };
@@ -35,7 +35,7 @@ fn to_api_error(error: FileError) -> Error {
         FileError::LoginExists => Code::NodeUserExists.into(),
         FileError::LoginNotFound => Code::NodeUserNotFound.into(),
         FileError::NodeUnavailable => {
-            Error::new(Code::OperationNotValidOnNode).because("The node does not answer now.")
+            Error::new(Code::OperationNotValidOnNode).because("The node is not responding.")
         }
         error => Error::new(Code::OperationNotValidOnNode).because(error.to_string()),
     }
@@ -82,8 +82,8 @@ pub async fn upload_logs(call: &BatchCall<'_>) -> Result<BatchResponse, Error> {
     let directory = format!("{}/{}/{}", node.pool, node.record.id, uuid::Uuid::new_v4());
     let logs = requests::upload_logs(&call.body, directory.clone(), call.now)?;
     if !node.sends_logs {
-        let detail = "The worker of the node's machine is of an older build, which sends no logs; \
-                      upgrade it.";
+        let detail =
+            "The node's worker runs an older build that cannot upload logs; upgrade the worker.";
         return Err(Error::new(Code::OperationNotValidOnNode).because(detail));
     }
 

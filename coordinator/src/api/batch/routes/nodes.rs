@@ -106,8 +106,8 @@ pub async fn reimage(call: &BatchCall<'_>) -> Result<BatchResponse, Error> {
         Ok::<bool, Error>(cluster.is_reimage_allowed())
     };
     if !call.read(is_allowed).await?? {
-        let detail = "Nodes of this pool cannot be reimaged by users; an operator can (`lote node \
-                      reimage`), and can allow it (`lote node allow-reimage yes`).";
+        let detail = "Users cannot reimage the nodes of this pool. An operator can do it with \
+                      `lote node reimage`, or allow it with `lote node allow-reimage yes`.";
         return Err(Error::new(Code::OperationNotValidOnNode).because(detail));
     }
 
@@ -156,8 +156,8 @@ async fn requested_extensions(call: &BatchCall<'_>) -> Result<Vec<Value>, Error>
             "code": "ProvisioningState/failed",
             "level": "Error",
             "displayStatus": "Not run",
-            "message": "Extensions of virtual machines do not run here; have the machine or the \
-                        pool's start task do what this one does.",
+            "message": "Virtual machine extensions do not run here; set up the machine itself, or \
+                        use the pool's start task instead.",
         });
         let view = json!({ "name": extension["name"], "statuses": [status] });
         json!({ "provisioningState": "Failed", "vmExtension": extension, "instanceView": view })

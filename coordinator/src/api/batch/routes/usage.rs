@@ -45,7 +45,12 @@ pub async fn list(call: &BatchCall<'_>) -> Result<BatchResponse, Error> {
 
     let time_parameter = |name: &str| {
         let parse = |text| {
-            let error = Error::query(Code::InvalidQueryParameterValue, name, text, "it is no time");
+            let error = Error::query(
+                Code::InvalidQueryParameterValue,
+                name,
+                text,
+                "it is not a valid time",
+            );
             Timestamp::parse(text).ok_or(error)
         };
         call.query.get(name).map(parse).transpose()

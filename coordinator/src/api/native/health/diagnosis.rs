@@ -91,16 +91,16 @@ impl Diagnosis<'_> {
         if spare == Some(0) && staying > 1 && voters.clone().all(CoordinatorHealth::is_operational)
         {
             let text = format!(
-                "only {} of {staying} coordinators can vote, and {consequence}; of three any \
-                 one can be lost",
+                "only {} of {staying} coordinators can vote, and {consequence}; three coordinators \
+                 can survive the loss of one",
                 voters.count()
             );
             self.report(ProblemKind::FewVoters, true, text);
         }
 
         if !inputs.is_current && spare.is_some() {
-            let text = "this coordinator does not know the newest state: it has to catch up, or no \
-                        leader is found";
+            let text = "this coordinator does not have the latest state: it is catching up, or \
+                        there is no leader";
             self.report(ProblemKind::Behind, true, text.to_owned());
         }
     }
@@ -157,13 +157,13 @@ impl Diagnosis<'_> {
             low_on_space.map(|(coordinator, _)| inputs.display_name(coordinator)).collect();
         if accepting < wanted_copies && staying > 1 {
             let text = format!(
-                "uploads are refused: a file is to lie on {wanted_copies} coordinators, and \
-                 {accepting} of {staying} answer and have room"
+                "uploads are refused: each file must be stored on {wanted_copies} coordinators, \
+                 but only {accepting} of {staying} are reachable and have free space"
             );
             self.report(ProblemKind::RefusedUploads, true, text);
         } else if !names.is_empty() {
             let text = format!(
-                "uploads to {} are refused: too little is free on the disk",
+                "uploads to {} are refused: there is too little free disk space",
                 names.join(", ")
             );
             self.report(ProblemKind::RefusedUploads, true, text);
@@ -176,26 +176,27 @@ impl Diagnosis<'_> {
 
         let CopiesHealth { are_whole, missing, lost, .. } = inputs.copies;
         if lost > 0 {
-            let text =
-                format!("{lost} chunks of files lie on no coordinator (`lote storage status`)");
+            let text = format!(
+                "{lost} chunks of files are missing from every coordinator (`lote storage status`)"
+            );
             self.report(ProblemKind::LostFiles, true, text);
         }
         if missing > 0 {
             let text = format!(
-                "{missing} chunks of files have too few copies, and one more loss may cost files; \
+                "{missing} chunks of files have too few copies, so another failure may lose files; \
                  copies are being made"
             );
             self.report(ProblemKind::MissingCopies, true, text);
         } else if !are_whole && lost == 0 && staying > 1 {
-            let text = "the copies of files are not checked yet since their number or the \
-                        coordinators changed, or since an upgrade; this is being done";
+            let text = "the copies of files are being checked, because the number of copies, the \
+                        coordinators or the version changed";
             self.report(ProblemKind::MissingCopies, true, text.to_owned());
         }
 
         for account in inputs.single_copy_accounts.iter().filter(|_| staying > 1) {
             let text = format!(
-                "account {account} keeps one copy of each file, and the loss of any coordinator \
-                 costs files (`lote storage copies 2`)"
+                "account {account} keeps one copy of each file, so files are lost if any \
+                 coordinator is lost (`lote storage copies 2`)"
             );
             self.report(ProblemKind::SingleCopy, true, text);
         }
@@ -229,7 +230,8 @@ impl Diagnosis<'_> {
                 if inputs.lost_workers.len() == 1 { ("is", "it") } else { ("are", "the first") };
             let names = inputs.lost_workers.join(", ");
             let text = format!(
-                "worker {names} {verb} lost (`lote host remove {first}` forgets {which} for good)"
+                "worker {names} {verb} lost (`lote host remove {first}` removes {which} \
+                 permanently)"
             );
             self.report(ProblemKind::LostWorker, false, text);
         }
@@ -300,13 +302,14 @@ impl Diagnosis<'_> {
         }
 
         for (pool, nodes) in &inputs.unusable_nodes {
-            let text =
-                format!("{nodes} node(s) of pool {pool} cannot be used (`lote node list {pool}`)");
+            let text = format!(
+                "{nodes} of the nodes of pool {pool} cannot be used (`lote node list {pool}`)"
+            );
             self.report(ProblemKind::UnusableNodes, false, text);
         }
         if inputs.unusable_elsewhere > 0 {
             let text = format!(
-                "{} node(s) of other accounts' pools cannot be used",
+                "{} of the nodes in other accounts' pools cannot be used",
                 inputs.unusable_elsewhere
             );
             self.report(ProblemKind::UnusableNodes, false, text);

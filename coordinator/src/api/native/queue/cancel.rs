@@ -43,7 +43,7 @@ async fn cancel_all(
     if filter
         == (QueueFilter { open: true, with_unowned: filter.with_unowned, ..QueueFilter::default() })
     {
-        let message = "The filter has no condition; name jobs, users, names, pools or states.";
+        let message = "The filter has no condition; specify jobs, users, names, pools or states.";
         return Err(Error::new(Code::InvalidRequestBody).because(message));
     }
 
@@ -58,8 +58,10 @@ async fn cancel_all(
                 .is_some_and(|job| u64::from(job.0) != **number)
     };
     if let Some(number) = filter.numbers.iter().find(is_task_number) {
-        return Err(Error::new(Code::InvalidRequestBody)
-            .because(format!("{number} is the number of a task; name its job, or end the task.")));
+        return Err(Error::new(Code::InvalidRequestBody).because(format!(
+            "{number} is the number of a task, not of a job; specify its job, or cancel the task \
+             itself."
+        )));
     }
 
     let (found, has_more) =

@@ -75,7 +75,10 @@ fn find_conflict(submission: &Submission, choice: &RemoteChoice) -> Option<&'sta
         submission.process.folder.is_none() && submission.process.output.is_some();
 
     let conflicts = [
-        (choice.names.is_empty(), "the list of remotes is empty; name one, or leave the list out"),
+        (
+            choice.names.is_empty(),
+            "the list of remotes is empty; specify a remote, or omit the list",
+        ),
         (
             runs_in_place,
             "--remote cannot be used with --cwd, `#SBATCH --chdir` or `--bring never`: a remote \
@@ -94,8 +97,8 @@ fn find_conflict(submission: &Submission, choice: &RemoteChoice) -> Option<&'sta
         ),
         (
             has_host_output,
-            "--stdout and --stderr would name files on the remote, which do not come back without \
-             a snapshot; add --here",
+            "--stdout and --stderr would name files on the remote, which are not copied back \
+             without a snapshot; add --here",
         ),
         (
             submission.output_time_s.is_some(),
@@ -136,8 +139,8 @@ fn check_remotes(
     {
         let seconds = |ms: u64| Seconds(ms / 1_000);
         return Err(format!(
-            "the time limit is {}, but the allocations of `{name}` last {} and hold tasks of at \
-             most {}; ask for less, or add the remote again with a longer `-t`",
+            "the time limit is {}, but the allocations of `{name}` last {} and can run tasks of at \
+             most {}; lower the limit, or add the remote again with a longer `-t`",
             seconds(time_limit_ms),
             seconds(allocation_ms),
             seconds(longest_task_ms(allocation_ms))
@@ -233,7 +236,7 @@ mod tests {
             ("short,long", Some(2 * HOUR_MS), None),
             ("short,host", Some(99 * HOUR_MS), None),
             ("short,local", Some(99 * HOUR_MS), None),
-            ("short", Some(HOUR_MS), Some("`short` last 1h and hold tasks of at most 57m")),
+            ("short", Some(HOUR_MS), Some("`short` last 1h and can run tasks of at most 57m")),
             ("short,long", Some(9 * HOUR_MS), Some("`long` last 8h")),
             ("long,uni", None, Some("`uni` (remotes of this queue: host, long, short)")),
         ] {

@@ -43,7 +43,7 @@ fn find_resumable<'a>(
         // Refuse such a job: its commands are stored in another format, so every submitted task
         // would look new.
         "it comes from `sbatch`, the Batch interface or an earlier release; `lote job retry` runs \
-         its failed tasks"
+         its failed tasks again"
     } else {
         return Ok(job);
     };
@@ -96,7 +96,7 @@ pub(super) fn attach(
             return Err(cannot_resume(
                 id,
                 &format!(
-                    "--{name} holds for the whole job; run `lote job set {id} --{name} true` first"
+                    "--{name} applies to the whole job; run `lote job set {id} --{name} true` first"
                 ),
             ));
         }

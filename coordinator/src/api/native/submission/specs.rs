@@ -310,8 +310,8 @@ fn check_tasks(submission: &Submission) -> Result<(), Error> {
             };
             if *width > ID_WIDTH_MAX || !ranges.iter().all(is_valid_range) {
                 return refuse(
-                    "a range must rise in steps of at least 1 to at most 2147483647, with at most \
-                     64 digits",
+                    "a range must ascend in steps of at least 1, end at 2147483647 or below, and \
+                     have at most 64 digits",
                 );
             }
 
@@ -330,7 +330,7 @@ fn check_tasks(submission: &Submission) -> Result<(), Error> {
                 return refuse("each entry of a list needs a command, without NUL characters");
             }
             if !is_valid_id(*first) {
-                return refuse("the ids of a list must begin at 2147483647 at most");
+                return refuse("the first id of a list must be at most 2147483647");
             }
 
             let are_valid_ids =
@@ -346,9 +346,9 @@ fn check_tasks(submission: &Submission) -> Result<(), Error> {
 
     match submission.tasks.count() {
         0 => refuse("a job needs at least one task"),
-        _ if singles > SINGLE_TASKS_MAX => {
-            refuse(&format!("one request takes at most {SINGLE_TASKS_MAX} tasks beside its arrays"))
-        }
+        _ if singles > SINGLE_TASKS_MAX => refuse(&format!(
+            "a request can have at most {SINGLE_TASKS_MAX} tasks in addition to its arrays"
+        )),
         _ => Ok(()),
     }
 }

@@ -73,7 +73,7 @@ fn check_size_of_variables(submission: &Submission) -> Result<(), Error> {
     {
         return Err(Error::new(Code::RequestBodyTooLarge).because(format!(
             "The job's variables have {bytes} bytes, and the limit is {VARIABLE_BYTES_MAX}; the \
-             largest is `{}`. Unset some, or name those that the job needs with --export or --env.",
+             largest is `{}`. Unset some, or list those that the job needs with --export or --env.",
             largest.name
         )));
     }
@@ -93,14 +93,14 @@ fn check_combinations(submission: &Submission) -> Result<(), Error> {
         || terminal.is_some();
     if needs_host && let Some(image) = &submission.image {
         let reason =
-            "a task in a container has no terminal, and no folder or output file on the host";
+            "a task in a container cannot have a terminal, or a folder or output file on the host";
         return Err(Error::property("image", image, reason));
     }
 
     let has_ranks = submission.request.as_ref().is_some_and(|request| request.ranks.is_some());
     if has_ranks && (process.slurm.is_none() || submission.nodes() > 1) {
-        let reason =
-            "only a job from Slurm's commands that names no number of nodes can be divided";
+        let reason = "ranks can be spread over machines only for a job from Slurm's commands that \
+                      does not specify a number of nodes";
         return Err(Error::property("ranks", "", reason));
     }
 

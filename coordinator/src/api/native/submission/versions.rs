@@ -22,7 +22,7 @@ const SLURM_ARRAY_MAX: u64 = 10_000;
 pub(super) fn upgrade_required(feature: &str, version: ClusterVersion) -> Error {
     Error::new(Code::InvalidPropertyValue).because(format!(
         "{feature} needs a newer cluster version than {version}; `lote upgrade status` shows what \
-         keeps the cluster there."
+         prevents the upgrade."
     ))
 }
 

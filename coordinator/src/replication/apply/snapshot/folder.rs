@@ -59,7 +59,7 @@ impl Snapshots {
                         tracing::warn!(
                             path = %path.display(),
                             why,
-                            "setting a damaged snapshot aside"
+                            "moving a damaged snapshot aside"
                         );
                         fs::rename(&path, path.with_extension("damaged")).map_err(io_error)?;
                         continue;

@@ -33,7 +33,7 @@ pub enum Inconsistency {
     Truncation { from: u64, last: Option<u64> },
     #[error("entries from {from} on are missing before {first:?}")]
     Missing { from: u64, first: Option<u64> },
-    #[error("a segment starts with another state than the one before it ended with")]
+    #[error("a segment does not start with the state that the previous segment ended with")]
     State,
 }
 

@@ -157,7 +157,10 @@ impl SegmentReplay {
                 Ok(None) => break None,
                 Ok(Some((record, offset, size))) => {
                     if is_first_record != matches!(record, LogRecord::State(_)) {
-                        return Err(damaged(offset, &"the state does not stand first, and once"));
+                        return Err(damaged(
+                            offset,
+                            &"the state record is not first, or appears more than once",
+                        ));
                     }
                     is_first_record = false;
                     if let LogRecord::Entry(entry) = &record {

@@ -118,7 +118,7 @@ pub struct LogSegmentHeader {
 pub enum LogSegmentHeaderError {
     #[error("the file header is unreadable")]
     Header,
-    #[error("the file calls itself segment {0}")]
+    #[error("the file's header says that it is segment {0}")]
     Number(u64),
     #[error("version {0} is newer than this build")]
     Newer(u32),
