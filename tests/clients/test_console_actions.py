@@ -151,7 +151,7 @@ def test_files(farm, page, tmp_path):
     refused = page.request.post(
         f"{page.base}/do", form={"what": "container-make", "name": "A B"}, headers={"origin": origin}
     )
-    assert "no name of a container" in refused.text()
+    assert "not a valid container name" in refused.text()
     page.get_by_label("New container").fill("bring")
     press(page, "Create")
     settled(page, "/storage?container=bring")

@@ -208,11 +208,11 @@ def test_a_failed_allocation_shows_its_last_lines_and_pauses_the_requests(queue)
 
 def test_no_allocation_is_requested_after_the_period(queue):
     queue.add_remote("--for 1s -- -t 10")
-    queue.wait_for_summary("its --for is over")
+    queue.wait_for_summary("its --for period has expired")
     queue.submit("waits", "true")
     wait_for("the demand", lambda: queue.status()["demand"]["groups"])
 
-    assert "--for is over" in queue.run("lote show waits")
+    assert "--for period has expired" in queue.run("lote show waits")
     assert queue.allocations() == []
 
     queue.add_remote("--for 1h -- -t 10")
