@@ -419,16 +419,14 @@ impl Retrier<'_> {
                 let result = match revived.len() {
                     _ if revived.contains(&first.key) => continue,
                     DEPENDENTS_MAX => {
-                        Err(format!("One retry can requeue at most {DEPENDENTS_MAX} dependent \
-                                     jobs."))
+                        Err(format!("One retry can requeue at most {DEPENDENTS_MAX} jobs."))
                     }
                     // Do not revive a job that was skipped while its submitter was still adding
                     // tasks.
                     _ if run.is_skipped()
                         && run.spec.on_all_tasks_complete == AllTasksAction::NoAction =>
                     {
-                        Err("It was skipped, and some of its tasks may not have been added; submit \
-                             it again.".to_owned())
+                        Err("Some of its tasks may be missing; submit it again.".to_owned())
                     }
                     _ => retrier.run(&first, scope).await.map_err(|error| match error.code {
                         Code::JobDependencyFailed => {
