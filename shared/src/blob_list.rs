@@ -54,7 +54,7 @@ pub fn read(xml: &str) -> Result<ListingPage, Error> {
             Event::Eof => break,
             Event::Start(start) => {
                 if path.len() == DEPTH_MAX {
-                    return Err(invalid_listing("its elements are too deep in one another"));
+                    return Err(invalid_listing("its elements are nested too deeply"));
                 }
 
                 text.clear();
@@ -69,7 +69,7 @@ pub fn read(xml: &str) -> Result<ListingPage, Error> {
                 None => {
                     let entity = resolve_predefined_entity(&reference);
                     text.push_str(entity.ok_or_else(|| {
-                        invalid_listing(format!("`&{};` has no meaning", &*reference))
+                        invalid_listing(format!("`&{};` is not a known XML entity", &*reference))
                     })?);
                 }
             },
@@ -81,15 +81,16 @@ pub fn read(xml: &str) -> Result<ListingPage, Error> {
                     }
                     ["Blobs", "Blob", "Properties", "Content-Length"] => {
                         let length = text.trim().parse();
-                        entry.length = length
-                            .map_err(|_| invalid_listing(format!("`{text}` is no length")))?;
+                        entry.length = length.map_err(|_| {
+                            invalid_listing(format!("`{text}` is not a valid length"))
+                        })?;
                     }
                     ["Blobs", "Blob", "Properties", "Content-MD5"] => {
                         text.trim().clone_into(&mut entry.md5)
                     }
                     ["Blobs", "Blob"] | ["Containers", "Container"] => {
                         if entry.name.is_empty() {
-                            return Err(invalid_listing("something in it has no name"));
+                            return Err(invalid_listing("an entry has no name"));
                         }
                         page.entries.push(std::mem::take(&mut entry));
                     }
@@ -108,7 +109,7 @@ pub fn read(xml: &str) -> Result<ListingPage, Error> {
         }
     }
 
-    if path.is_empty() { Ok(page) } else { Err(invalid_listing("it ends in the middle")) }
+    if path.is_empty() { Ok(page) } else { Err(invalid_listing("it is truncated")) }
 }
 
 /// Decodes a blob's name. Names that XML cannot represent are percent-encoded.

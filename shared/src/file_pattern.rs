@@ -125,8 +125,8 @@ impl FilePattern {
         while let Some(step) = search.pending.pop() {
             if search.result.matches.len() >= MATCHES_MAX || search.visited.len() >= STEPS_MAX {
                 let reason = format!(
-                    "more than {MATCHES_MAX} files, or {STEPS_MAX} directories, are to be looked \
-                     at"
+                    "the search covers more than {MATCHES_MAX} files or {STEPS_MAX} directories; \
+                     use a narrower pattern"
                 );
                 search
                     .result

@@ -24,20 +24,20 @@ const DEFAULT_FILE_MODE: u32 = 0o755;
 pub enum Error {
     #[error(transparent)]
     Io(#[from] io::Error),
-    #[error("it is no zip that can be read: {0}")]
+    #[error("there is no zip archive in the file, or it is damaged: {0}")]
     Zip(#[from] zip::result::ZipError),
     #[error("entry `{0}` would not be inside the package's directory")]
     Outside(String),
     #[error(
-        "`{0}` is a link to `{1}`, which nodes need not have; links may lead to what is in the \
-         package, and to programs in /usr/bin"
+        "`{0}` is a link to `{1}`, which may not exist on the nodes; links may point only to \
+         files in the package and to programs in /usr/bin"
     )]
     Link(String, String),
-    #[error("entry `{0}` needs a password; nodes know none")]
+    #[error("entry `{0}` needs a password; create the zip without encryption")]
     Password(String),
-    #[error("entry `{0}` has the name of another one")]
+    #[error("entry `{0}` has the same name as another entry")]
     Twice(String),
-    #[error("entry `{0}` is compressed by {1}; nodes know deflate alone")]
+    #[error("entry `{0}` is compressed with {1}; only deflate is supported")]
     Method(String, String),
     #[error("it has more than {ENTRIES_MAX} entries")]
     TooMany,
@@ -181,7 +181,7 @@ fn write_file<R: Read>(
     if written != declared_size {
         return Err(io::Error::new(
             io::ErrorKind::InvalidData,
-            "an entry has another length than it says",
+            "an entry's size differs from its header",
         )
         .into());
     }

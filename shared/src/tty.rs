@@ -14,8 +14,8 @@ pub struct LocalTerminal {
 
 impl LocalTerminal {
     pub fn look() -> anyhow::Result<LocalTerminal> {
-        let size =
-            tcgetwinsize(io::stdin()).context("this needs a terminal; `lote run` does without")?;
+        let size = tcgetwinsize(io::stdin())
+            .context("this needs a terminal; `lote run` does without one")?;
         // Use a default for a size of 0, which some terminals without a window report.
         let or_default =
             |or_default: u16, default: u16| if or_default == 0 { default } else { or_default };

@@ -40,11 +40,14 @@ pub struct Voucher {
 /// Why a voucher is invalid.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum VoucherError {
-    #[error("it is not signed by the worker that it names, or for another request")]
+    #[error("it is not signed by the worker that it names, or it is for another request")]
     Signature,
     #[error("it is too old, or the clocks of worker and coordinator differ by minutes")]
     Time,
-    #[error("user id {0} is none of a person; those begin at {first}", first = Person::FIRST_USER)]
+    #[error(
+        "user id {0} belongs to a system account; regular users start at {first}",
+        first = Person::FIRST_USER
+    )]
     NoPerson(u32),
 }
 

@@ -113,7 +113,7 @@ def test_without_javascript(farm, browser):
     page.get_by_text("More", exact=True).click()
     page.get_by_label("Time limit of a task").fill("soon")
     create(page)
-    for wrong in ("a quote is not closed", "`soon` is no duration"):
+    for wrong in ("a quote is not closed", "`soon` is not a duration"):
         playwright.expect(page.locator("main")).to_contain_text(wrong, use_inner_text=True)
     page.get_by_label("Command").fill("echo 'closed'")
     page.get_by_label("Time limit of a task").fill("5m")
@@ -170,7 +170,7 @@ def test_pools(farm, visit):
     page.get_by_role("link", name="New pool").click()
     page.wait_for_url(re.compile("/lote/ui/new/pool"))
     page.get_by_label("Name").fill("farm")
-    page.get_by_label("So many, each with so many cores").check()
+    page.get_by_label("A fixed number, all of the same size").check()
     page.get_by_label("Number of nodes").fill("1")
     create(page)
     playwright.expect(page.locator(".wrong")).to_contain_text("already exists")

@@ -77,7 +77,7 @@ def test_what_is_refused_is_named(own):
     create = ["schedule", "create", "wrong", "--pool", "p"]
     for arguments, why in [
         (["--every", "10s"], "it must be a minute or more"),
-        (["--start-after", "tonight"], "`tonight` is no time"),
+        (["--start-after", "tonight"], "`tonight` is not a time"),
         (["--array", "1-3"], "several tasks cannot be used with a schedule"),
         (["--preemptible"], "never preempted"),
         (["--hold"], "the schedule's own times"),

@@ -236,7 +236,7 @@ def test_a_new_cluster_of_an_ordinary_user(lab):
 
 
 def test_wrong_options_are_refused(lab):
-    for options, says in [("--host n9", "`n9`"), ("--pool p9", "`p9`"), ("--mail 'a b'", "no mail address")]:
+    for options, says in [("--host n9", "`n9`"), ("--pool p9", "`p9`"), ("--mail 'a b'", "not a mail address")]:
         code, said, complaint = lab.type("anna", f"lote doctor {options}")
         assert (code != 0, said) == (True, "")
         assert says in complaint

@@ -107,7 +107,7 @@ def test_results_that_wait_are_shown_and_outlive_their_job(lab):
         lab.anna(f"submit {job} --hold -- sh -c 'echo {job} >result'")
     lab.anna("mv ../project ../renamed; mkdir ../project")
     for job in ("kept", "dropped"):
-        assert "is another folder than at the submission" in lab.anna(f"finish {job}", 1)
+        assert "has been replaced by another folder" in lab.anna(f"finish {job}", 1)
     assert "done, results wait" in lab.anna("lote job list") and not lab.read("result")
     assert "results wait" in lab.console_page("")
     assert "lote job pull kept --to FOLDER" in lab.anna("lote job show kept")
@@ -126,7 +126,7 @@ def test_results_that_wait_are_shown_and_outlive_their_job(lab):
     lab.anna("mkdir in; echo raw >in/a; submit tidy --wait -- rm -r in; lote job pull tidy --restore in/a")
     assert lab.read("in/a") == "raw\n"
     assert "no such file" in lab.anna("lote job pull tidy --restore in/b", 1)
-    assert "names nothing" in lab.anna("submit wrong --sync ../runs -- true", 1)
+    assert "is not a path inside" in lab.anna("submit wrong --sync ../runs -- true", 1)
 
 
 def test_results_over_the_storage_limit_arrive_once_there_is_room(lab, gate):

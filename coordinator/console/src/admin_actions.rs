@@ -59,7 +59,7 @@ pub async fn perform(request: &PageRequest, form: &SubmittedForm) -> Result<Acti
         "member-remove" => {
             parse_response(members::remove(&admin, peer(), false).await).await?;
             ActionOutcome::message(
-                "The machine is removed as soon as the others can do without it.",
+                "The machine will be removed as soon as the cluster can run without it.",
             )
         }
         "token-make" => {
@@ -101,7 +101,9 @@ pub async fn perform(request: &PageRequest, form: &SubmittedForm) -> Result<Acti
         }
         "upgrade-release" => {
             propose(request, keys::CLUSTER, Action::VersionRelease).await?;
-            ActionOutcome::message("The version rises once all coordinators support the next one.")
+            ActionOutcome::message(
+                "The cluster version will be raised once all coordinators support the next one.",
+            )
         }
         "storage-verify" => {
             start_on_all_coordinators(&stores, MaintenanceKind::Verify).await;
@@ -113,7 +115,9 @@ pub async fn perform(request: &PageRequest, form: &SubmittedForm) -> Result<Acti
         }
         "storage-free" => {
             start_on_all_coordinators(&stores, MaintenanceKind::Free).await;
-            ActionOutcome::message("The space of deleted files is free in about half a minute.")
+            ActionOutcome::message(
+                "The space of deleted files will be freed in about half a minute.",
+            )
         }
         "storage-copies" => {
             let copies = u8::try_from(form.number("copies")?).unwrap_or(0);
@@ -122,7 +126,7 @@ pub async fn perform(request: &PageRequest, form: &SubmittedForm) -> Result<Acti
             start_on_all_coordinators(&stores, MaintenanceKind::Repair).await;
             ActionOutcome::message("Missing copies are being made.")
         }
-        other => Err(Error::property("what", other, "there is nothing of this name to do")),
+        other => Err(Error::property("what", other, "there is no such action")),
     }
 }
 

@@ -194,7 +194,7 @@ pub async fn render(request: &PageRequest, now: Timestamp) -> Markup {
 
     html! {
         @if !alerts.is_empty() {
-            ul.attention aria-label="What needs you" {
+            ul.attention aria-label="Needs attention" {
                 @for Alert { subject: about, text, button: (name, page) }
                     in alerts.iter().take(ALERTS_SHOWN_MAX)
                 {

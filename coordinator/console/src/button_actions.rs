@@ -46,7 +46,7 @@ impl SubmittedForm {
 
     pub fn number(&self, name: &str) -> Result<i64, Error> {
         let text = self.get(name).trim();
-        text.parse().map_err(|_| Error::property(name, text, "it is no whole number"))
+        text.parse().map_err(|_| Error::property(name, text, "it is not a whole number"))
     }
 }
 
@@ -104,11 +104,11 @@ pub async fn handle_action(
                     .json(json!({ "said": message }));
             }
 
-            let text = html! { h1 { "That was not done" } p.warning { (message) } };
+            let text = html! { h1 { "The action failed" } p.warning { (message) } };
             layout::respond(
                 &request,
                 HttpResponse::build(status),
-                &HtmlPage::new("Not done", vec![("error", text)]),
+                &HtmlPage::new("Action failed", vec![("error", text)]),
             )
         }
     }
@@ -264,7 +264,7 @@ async fn cancel_job(request: &PageRequest, job: &str) -> Result<ActionOutcome, E
 
 async fn delete_job(request: &PageRequest, job: &str) -> Result<ActionOutcome, Error> {
     request.perform(Operation::JobDelete, &[job], &Value::Null).await?;
-    ActionOutcome::redirect("It is being deleted.", link(&[]))
+    ActionOutcome::redirect("The job is being deleted.", link(&[]))
 }
 
 async fn set_job_priority(
@@ -302,7 +302,7 @@ async fn reboot_node(
     node: &str,
 ) -> Result<ActionOutcome, Error> {
     request.perform(Operation::NodeReboot, &[pool, node], &json!({})).await?;
-    ActionOutcome::message("The node restarts.")
+    ActionOutcome::message("The node is restarting.")
 }
 
 async fn reboot_node_when_idle(
@@ -312,7 +312,7 @@ async fn reboot_node_when_idle(
 ) -> Result<ActionOutcome, Error> {
     let body = json!({ "nodeRebootOption": "taskcompletion" });
     request.perform(Operation::NodeReboot, &[pool, node], &body).await?;
-    ActionOutcome::message("The node restarts once its tasks have ended.")
+    ActionOutcome::message("The node will restart once its tasks have ended.")
 }
 
 async fn reimage_node(
@@ -327,7 +327,7 @@ async fn reimage_node(
     let pool = PoolId::new(pool).map_err(|_| Code::PoolNotFound)?;
     let action = Action::NodeChange { pool, node: node.to_owned(), change };
     request.console.api.engine.propose(request.visitor.caller.account, action).await??;
-    ActionOutcome::message("The node is emptied, and restarts.")
+    ActionOutcome::message("The node's files are being deleted, and it will restart.")
 }
 
 async fn start_node(request: &PageRequest, pool: &str, node: &str) -> Result<ActionOutcome, Error> {
@@ -391,12 +391,12 @@ async fn reboot_failed_nodes(request: &PageRequest, pool: &str) -> Result<Action
     for node in nodes.ok_or(Code::PoolNotFound)? {
         request.perform(Operation::NodeReboot, &[pool, &node], &json!({})).await?;
     }
-    ActionOutcome::message("The nodes restart.")
+    ActionOutcome::message("The nodes are restarting.")
 }
 
 async fn delete_pool(request: &PageRequest, pool: &str) -> Result<ActionOutcome, Error> {
     request.perform(Operation::PoolDelete, &[pool], &Value::Null).await?;
-    ActionOutcome::redirect("It is being deleted.", link(&["pools"]))
+    ActionOutcome::redirect("The pool is being deleted.", link(&["pools"]))
 }
 
 async fn create_container(
@@ -441,7 +441,7 @@ async fn retry(
     let mut sentences = vec![format!("{} will run again.", task_count(count))];
     sentences.extend(
         (!waiting_again.is_empty())
-            .then(|| format!("These jobs wait again: {}.", waiting_again.join(", "))),
+            .then(|| format!("These jobs are waiting again: {}.", waiting_again.join(", "))),
     );
     sentences.extend(still_skipped.iter().map(|(job, reason)| {
         format!("{} stays skipped. {reason}", job_labels::label(request, job))

@@ -30,7 +30,10 @@ pub async fn page(request: &PageRequest) -> HtmlPage {
     let members = html! {
         h2 { "Coordinators" }
         @if coordinators.is_empty() {
-            p { "This one alone. " code { "lote init" } " makes a cluster of several." }
+            p {
+                "This is the only coordinator. "
+                code { "lote init" } " creates a cluster that can have several."
+            }
         } @else {
             table {
                 thead { tr { th { "Name" } th { "Votes" } th { "Leads" } th { "Build" } th {} } }
@@ -233,13 +236,13 @@ fn render_tokens(request: &PageRequest) -> Markup {
     tokens.retain(|token| token.state == TokenState::Valid);
 
     html! {
-        h2 { "Who may join" }
+        h2 { "Join tokens" }
         @if !tokens.is_empty() {
             table {
                 thead {
                     tr {
                         th { "Token" }
-                        th { "For a" }
+                        th { "Role" }
                         th.number { "Uses left" }
                         th { "Until" }
                         th { "Note" }
@@ -289,9 +292,11 @@ fn render_version(request: &PageRequest, version: &UpgradeStatus) -> Markup {
         h2 { "Upgrading" }
         p {
             "Cluster version " (version.current.cluster) "."
-            @if let Some(next) = version.next { " The next is " (next) "." }
-            @if !awaited.is_empty() { " It waits for " (awaited.join(", ")) "." }
-            @if version.current.held_since.is_some() { " It is held: older builds can come back." }
+            @if let Some(next) = version.next { " The next version is " (next) "." }
+            @if !awaited.is_empty() { " The upgrade is waiting for " (awaited.join(", ")) "." }
+            @if version.current.held_since.is_some() {
+                " The version is held, so you can still switch back to an older build."
+            }
         }
         @if version.current.held_since.is_none() {
             (button(request, "Hold", &FormAction {
@@ -303,7 +308,10 @@ fn render_version(request: &PageRequest, version: &UpgradeStatus) -> Markup {
             (button(request, "Release …", &FormAction {
                 kind: "upgrade-release",
                 targets: &[],
-                confirmation: Some("Let the version rise? Older builds cannot come back then.")
+                confirmation: Some(
+                    "Allow the cluster version to be raised? After that, you cannot switch back \
+                     to an older build."
+                )
             }))
         }
     }

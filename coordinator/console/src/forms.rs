@@ -75,7 +75,7 @@ impl FormValues {
             text => match text.parse() {
                 Ok(number) if (min..=max).contains(&number) => number,
                 _ => {
-                    let message = format!("`{text}` is no whole number from {min} to {max}");
+                    let message = format!("`{text}` is not a whole number from {min} to {max}");
                     self.add_error(name, message);
                     default
                 }
@@ -232,7 +232,7 @@ fn render_form(
 ) -> HtmlPage {
     let html = html! {
         h1 { (kind.title()) }
-        @if !request.may_add() { p.warning { "You are signed in to look only." } }
+        @if !request.may_add() { p.warning { "You are signed in with read-only access." } }
         @else {
             @if let Some(message) = values.error_for("") { p.warning role="alert" { (message) } }
             form.fields method="post" action=(request.http.uri().path()) {
@@ -242,7 +242,7 @@ fn render_form(
                     button name="look" value="command" data-look { "Show the command" }
                 }
                 div #as-command {
-                    h2 { "The same as a command" }
+                    h2 { "Equivalent command" }
                     pre tabindex="0" { (command) }
                     button type="button" data-copy=(command) { "Copy" }
                     @if kind == FormKind::Job {

@@ -308,7 +308,10 @@ impl JobPageContext<'_> {
             @if let Some(reason) =
                 blocked_reason(self.cluster, &self.request.visitor.caller, self.outlook, job)
             {
-                p.warning { @if !is_over(job) { "Nothing runs: " } (format::sentence(&reason)) }
+                p.warning {
+                    @if !is_over(job) { "No task is running: " }
+                    (format::sentence(&reason))
+                }
             }
         }
     }
@@ -384,13 +387,13 @@ impl JobPageContext<'_> {
             @if total > 1 {
                 h2 {
                     "All " (count(total as u64)) " tasks "
-                    span.note { "Pick one to read its log. Shift picks a range." }
+                    span.note { "Click a task to read its log. Shift-click to select a range." }
                 }
                 noscript { (self.strip()) }
                 canvas.map data-map=(format!("/lote/ui/map/{}", super::page_url::encode(self.id())))
                     data-stamp=(stamp) data-lit=[highlighted] height="120" role="img"
-                    aria-label="Each task in the order of adding, in the colour of its state; the \
-                                list below has the same" {}
+                    aria-label="All tasks in the order in which they were added, coloured by \
+                                state; the list below has the same data" {}
                 p.tip hidden {}
             }
         }

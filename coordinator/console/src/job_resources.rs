@@ -54,7 +54,7 @@ pub async fn change_resources(
         gpus: parse_field(form, "gpus")?,
     };
     if needs.is_empty() {
-        return ActionOutcome::message("Nothing is changed: all fields are empty.");
+        return ActionOutcome::message("Nothing was changed, because all fields are empty.");
     }
 
     let change = NeedsChange { needs, ..NeedsChange::default() };

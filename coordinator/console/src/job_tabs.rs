@@ -42,7 +42,7 @@ pub fn events(request: &PageRequest, job: &JobId) -> Markup {
         TaskEventKind::Complete | TaskEventKind::SpecialComplete => ("done", "ended"),
         TaskEventKind::Fail => ("failed", "failed"),
         TaskEventKind::ScheduleFail => ("failed", "could not run there"),
-        TaskEventKind::Requeue => ("waiting", "waits again"),
+        TaskEventKind::Requeue => ("waiting", "requeued"),
     };
 
     html! {
@@ -106,7 +106,7 @@ pub async fn settings(request: &PageRequest, job: &JobId) -> Markup {
 
     html! {
         @if let Some(copy) = copy {
-            h2 { "The same again" }
+            h2 { "Command to submit it again" }
             @match copy.map(|job| job.command()) {
                 Err(obstacle) => { p { (obstacle.text()) } }
                 Ok(command) => {

@@ -374,8 +374,9 @@ pub async fn render(
                 } }
                 tbody { @for row in &rows { (row) } }
             }
-        } @else if next.is_some() { p { "None so far; there are more to look at." } }
-        @else { p { "None." } }
+        } @else if next.is_some() {
+            p { "No matching tasks on this page; the next page may have some." }
+        } @else { p { "None." } }
         (pagination_links(address, next))
     };
 
@@ -451,9 +452,11 @@ impl TaskTable<'_> {
                             aria-label=(format!("Choose {id}"));
                         " "
                     }
-                    a.pick href=(self.address.with(&[("task", id)])) title="Its log beside" { (id) }
+                    a.pick href=(self.address.with(&[("task", id)])) title="Show its log" { (id) }
                     " "
-                    a.open href=(self.task_url(task)) aria-label=(format!("All about {id}")) { "›" }
+                    a.open href=(self.task_url(task)) aria-label=(format!("Details of {id}")) {
+                        "›"
+                    }
                 }
                 @for (column, _) in self.columns {
                     td.input { @if let Some(input) = input { (input.cell(*column)) } }
@@ -477,7 +480,7 @@ impl TaskTable<'_> {
                 (self.result(task))
                 @if let Some(took) = self.took(task) { " · " (took) }
                 @if let Some(host) = self.host(task) { " · " (host) }
-                " · " a href=(self.task_url(task)) { "all about it" }
+                " · " a href=(self.task_url(task)) { "details" }
             }
             (task_files::render_log(
                 self.run_id(task),

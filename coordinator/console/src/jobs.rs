@@ -288,11 +288,11 @@ fn render_list(
                 tbody { @for row in rows { (row) } }
             }
         } @else if next.is_some() {
-            p { "None among these; there are older ones." }
+            p { "No matching jobs on this page; the next page has older jobs." }
         } @else {
             p {
                 "No jobs here. "
-                code { "lote submit --pool POOL -- /bin/echo hello" } " makes one."
+                code { "lote submit --pool POOL -- /bin/echo hello" } " submits one."
             }
         }
         (pagination_links(

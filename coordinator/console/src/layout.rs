@@ -135,7 +135,7 @@ pub fn respond(
                                 @if let Some(person) = &request.visitor.caller.person {
                                     " as " b { (person) }
                                 }
-                                @if !request.visitor.may_act { ", to look only" }
+                                @if !request.visitor.may_act { ", with read-only access" }
                                 "."
                             }
                             button { "Sign out" }
@@ -230,8 +230,8 @@ pub fn sign_in_page(return_cookie: Option<Cookie<'static>>) -> HttpResponse {
         p { "On a machine that has the cluster's settings, run" }
         pre { "lote console" }
         p {
-            "and open the link that it prints. It is good once, for a minute, and returns to this \
-             page."
+            "and open the link that it prints. The link works once, expires after a minute, and \
+             returns to this page."
         }
         p { a href=(link(&["help"])) { "The manual" } " needs no sign-in." }
     };

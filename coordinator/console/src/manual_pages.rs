@@ -36,7 +36,7 @@ async fn search(query: web::Query<ManualSearchQuery>) -> HttpResponse {
     let body = html! {
         h1 { "Search" }
         @if hits.is_empty() {
-            p { "No page has these words. " a href=(help_url(INDEX_PAGE)) { "All pages" } }
+            p { "No page contains these words. " a href=(help_url(INDEX_PAGE)) { "All pages" } }
         }
         dl {
             @for hits in &hits {

@@ -173,8 +173,8 @@ pub async fn page(request: &PageRequest, address: &PageUrl) -> HtmlPage {
                 }
             }
             canvas.map data-cells=(cells) height="60" role="img"
-                aria-label="A square for each node, in the colour of its state; \
-                    the table below has the same" {}
+                aria-label="A square for each node, in the colour of its state; the table below \
+                            has the same data" {}
         }
     };
 
@@ -323,14 +323,14 @@ fn detail_head(request: &PageRequest, details: &NodeDetails, pool: &str, name: &
                     (button(
                         request,
                         "Reboot now …",
-                        &action("node-reboot", Some("End its tasks, and restart the node?"))
+                        &action("node-reboot", Some("Stop its tasks, and restart the node?"))
                     ))
                     (button(
                         request,
                         "Reimage …",
                         &action(
                             "node-reimage",
-                            Some("End its tasks, and delete all files of the node?")
+                            Some("Stop its tasks, and delete all files of the node?")
                         )
                     ))
                 }
@@ -446,7 +446,7 @@ fn start_task_section(details: &NodeDetails, pool: &str) -> Markup {
                 }
             }
             p.note data-obstacle role="status" {}
-            pre tabindex="0" aria-label="What the start task wrote" { "…" }
+            pre tabindex="0" aria-label="Output of the start task" { "…" }
         }
     }
 }

@@ -25,7 +25,7 @@ pub fn page(request: &PageRequest) -> HtmlPage {
                 }
             }
             @if pools.is_empty() {
-                p { "None. " code { "lote pool create mine --nodes 4 --slots 4" } " makes one." }
+                p { "None. " code { "lote pool create mine --nodes 4 --slots 4" } " creates one." }
             } @else {
                 table {
                     thead {
@@ -107,7 +107,7 @@ pub async fn detail_page(request: &PageRequest, id: &str) -> Option<HtmlPage> {
                 (button(request, "Delete …", &FormAction {
                     kind: "pool-delete",
                     targets: &[("pool", id)],
-                    confirmation: Some("Delete the pool, and give its machines back?")
+                    confirmation: Some("Delete the pool, and release its machines?")
                 }))
             }
         }
@@ -115,8 +115,8 @@ pub async fn detail_page(request: &PageRequest, id: &str) -> Option<HtmlPage> {
         @if let Some(first) = failed.first() {
             p.warning {
                 "The start task failed on " (counted(failed.len() as u64, "node")) ". "
-                a href=(link(&["nodes", id, first])) { "Its log on the first" }
-                "; once the pool's start task is mended, reboot them. "
+                a href=(link(&["nodes", id, first])) { "See the log of the first node" }
+                "; fix the pool's start task, then reboot the nodes. "
                 (button(request, "Reboot them", &FormAction {
                     kind: "pool-reboot-failed",
                     targets: &[("pool", id)],

@@ -156,7 +156,7 @@ pub async fn detail_page(request: &PageRequest, id: &str) -> Option<HtmlPage> {
                         "End …",
                         &action(
                             "schedule-end",
-                            Some("End the schedule for ever, and its running job?")
+                            Some("End the schedule permanently, and cancel its running job?")
                         )
                     ))
                 }
@@ -215,14 +215,18 @@ pub async fn perform_action(
 ) -> Result<ActionOutcome, Error> {
     let schedule = form.get("schedule");
     let (operation, message) = match form.get("what") {
-        "schedule-pause" => {
-            (Operation::ScheduleDisable, "It creates no more jobs. A running job continues.")
-        }
-        "schedule-resume" => (Operation::ScheduleEnable, "It creates jobs again."),
-        "schedule-end" => (Operation::ScheduleTerminate, "It ends, and its running job with it."),
+        "schedule-pause" => (
+            Operation::ScheduleDisable,
+            "The schedule is paused and creates no jobs. A running job continues.",
+        ),
+        "schedule-resume" => (Operation::ScheduleEnable, "The schedule creates jobs again."),
+        "schedule-end" => (
+            Operation::ScheduleTerminate,
+            "The schedule is ending, and its running job is being cancelled.",
+        ),
         "schedule-delete" => {
             request.perform(Operation::ScheduleDelete, &[schedule], &Value::Null).await?;
-            return ActionOutcome::redirect("It is being deleted.", link(&["schedules"]));
+            return ActionOutcome::redirect("The schedule is being deleted.", link(&["schedules"]));
         }
         _ => return Err(Code::InvalidRequestBody.into()),
     };

@@ -169,12 +169,12 @@ pub async fn page(request: &PageRequest, address: &PageUrl) -> HtmlPage {
     }
 
     let html = html! {
-        h1 { "Found for “" (address.get("q")) "”" }
+        h1 { "Results for “" (address.get("q")) "”" }
         @if let Some(failure) = failure {
             p.warning { "The jobs could not be searched: " (failure) }
         }
         @if hits.is_empty() {
-            p { "Nothing has this name. A task of a certain job is found as JOB/TASK." }
+            p { "Nothing has this name. To find a task of a specific job, type JOB/TASK." }
         } @else { ul { @for (text, url) in &hits { li { a href=(url) { (text) } } } } }
         @if has_more {
             p.note {

@@ -35,7 +35,7 @@ pub async fn page(request: &PageRequest, address: &PageUrl) -> HtmlPage {
         container if !request.has_container_right(Right::Read, container) => {
             let text = html! {
                 h1 { (container) }
-                p { "There is no such container, or it belongs to another person." }
+                p { "There is no such container, or it belongs to another user." }
             };
             HtmlPage::new(container, vec![("closed", text)])
         }

@@ -133,16 +133,16 @@ pub async fn page(request: &PageRequest, address: &PageUrl) -> HtmlPage {
             }
         }
         @if total == 0 { p { "No tasks are running." } }
-        @else if answered == 0 { p { "No machine answers." } }
+        @else if answered == 0 { p { "No machine answered." } }
         @else if stuck.is_empty() {
-            p { (format::state("done", "None: each running task has written something since.")) }
+            p { (format::state("done", "None: every running task wrote output in that time.")) }
         } @else {
             table {
                 thead {
                     tr {
                         th { "Task" }
                         th.number { "No output for" }
-                        th.number { "Runs for" }
+                        th.number { "Running for" }
                         th.number { "Others took" }
                         th {}
                         th {}

@@ -181,7 +181,7 @@ fn render_head(
         @if let Some(reason) = &details.waits_because {
             @let reason = &job_labels::reword(request, reason);
             @if is_job_over { p.warning { "It never ran: " (format::sentence(reason)) "." } }
-            @else { p.warning { "It waits: " (format::sentence(reason)) } }
+            @else { p.warning { "It is waiting: " (format::sentence(reason)) } }
         }
         @if let Some(reason) = &details.waits_for_ever {
             p.warning { "It will never start: " (format::sentence(reason)) }
@@ -193,7 +193,7 @@ fn render_head(
 pub fn render_output_note(output_to: Option<OutputTo>) -> Markup {
     html! {
         @if let Some(output_to) = output_to {
-            p.note { "This task writes to files of its user: " (output_to.describe()) "." }
+            p.note { "This task's output is redirected: " (output_to.describe()) "." }
         }
     }
 }

@@ -101,7 +101,10 @@ impl<'a> TaskAttempts<'a> {
                     }
                 }
                 @if self.picked(address).is_some() {
-                    p.note { "The log and charts are the marked attempt's; the files are not." }
+                    p.note {
+                        "The log and charts show the selected attempt. The list of files does \
+                         not depend on the selection."
+                    }
                 }
             }
         }

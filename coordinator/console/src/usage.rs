@@ -86,7 +86,7 @@ pub async fn page(request: &PageRequest, address: &PageUrl) -> HtmlPage {
                     (count(busy)) " of " (counted(total, "slot"))
                     @if total == 1 { " is busy" } @else { " are busy" }
                 } @else {
-                    "No node takes tasks"
+                    "No node accepts tasks"
                 }
             }
         }
@@ -137,12 +137,13 @@ fn render_chart(chart: &Chart, period: UsagePeriod, resource: ChartResource) -> 
         p.note {
             @if is_by_day {
                 "As " code { "lote usage" }
-                " counts them: what tasks asked for, on the day on which they ended, by UTC."
+                " does, the chart counts the resources that tasks asked for, on the day (UTC) on \
+                 which they ended."
             } @else {
                 "The chart counts the resources that running tasks asked for; \
                     a slot counts as its share of the node."
                 @if let Some(since) = chart.since {
-                    " Nothing is known of the time before " (timestamp(since)) "."
+                    " No data was recorded before " (timestamp(since)) "."
                 }
             }
         }

@@ -166,7 +166,7 @@ impl<'a> PageForecast<'a> {
 
         html! {
             h2 { "Waiting jobs" }
-            @if rows.is_empty() { p { "Nothing waits." } }
+            @if rows.is_empty() { p { "No jobs are waiting." } }
             @else {
                 table {
                     thead {
@@ -181,7 +181,9 @@ impl<'a> PageForecast<'a> {
                     tbody { @for row in &rows { (row) } }
                 }
                 @if next.is_some() {
-                    p.note { "Older jobs may wait too: see " a href=(link(&[])) { "all jobs" } "." }
+                    p.note {
+                        "Older jobs may be waiting too: see " a href=(link(&[])) { "all jobs" } "."
+                    }
                 }
             }
         }

@@ -51,9 +51,10 @@ impl FromStr for GpuRequest {
             _ if count.contains(['.', '/']) => {
                 Err(format!("`{text}` is not a whole number of GPUs; {HOW_TO_SHARE_GPUS}"))
             }
-            _ => {
-                Err(format!("`{text}` is no number of GPUs; write it like 2, or a100:2 for a type"))
-            }
+            _ => Err(format!(
+                "`{text}` is not a number of GPUs; write it like 2, or like a100:2 to choose a \
+                 type"
+            )),
         }
     }
 }

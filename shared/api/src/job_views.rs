@@ -358,7 +358,7 @@ impl FromStr for JobStatus {
             .find(|status| [status.as_str(), status.word()].contains(&text));
         found.ok_or_else(|| {
             let names = JobStatus::ALL.map(JobStatus::word).join(", ");
-            format!("`{text}` is no state of a job; these are: {names}")
+            format!("`{text}` is not a job state; the states are: {names}")
         })
     }
 }

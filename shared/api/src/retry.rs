@@ -98,7 +98,8 @@ impl RetryResponse {
     /// Returns messages for the user about the dependent jobs that were skipped, and the warnings.
     pub fn notes(&self) -> Vec<String> {
         let waiting = Some(self.waiting_again.join(", ")).filter(|jobs| !jobs.is_empty());
-        let waiting = waiting.map(|jobs| format!("these jobs were skipped and wait again: {jobs}"));
+        let waiting = waiting
+            .map(|jobs| format!("these jobs had been skipped and are waiting again: {jobs}"));
         let skipped = self
             .still_skipped
             .iter()

@@ -80,7 +80,7 @@ impl UnschedulableOption {
 impl std::fmt::Display for UnschedulableOption {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         const ONE_COMMAND: &str =
-            "each job of a schedule runs one command, which may be a script that does it all";
+            "each job of a schedule runs one command, so put the work in a script";
 
         let (option, reason) = match self {
             UnschedulableOption::Id => {
@@ -98,7 +98,8 @@ impl std::fmt::Display for UnschedulableOption {
             ),
             UnschedulableOption::Store => (
                 "--store",
-                "each job would replace the files of the one before; `lote job collect` has them",
+                "each job would replace the files of the previous one; download them with `lote \
+                 job collect` instead",
             ),
             UnschedulableOption::Snapshot => {
                 ("--bring, --with and --sync", "its jobs take no snapshot; --folder sends files")
@@ -110,11 +111,11 @@ impl std::fmt::Display for UnschedulableOption {
             ),
             UnschedulableOption::Wait => (
                 "--wait and --collect",
-                "`lote job cat` shows what the jobs write, and `lote job collect` has their files",
+                "`lote logs` shows the jobs' output, and `lote job collect` downloads their files",
             ),
             UnschedulableOption::OfOtherCommands => (
                 "a terminal, a dry run and Slurm's options",
-                "it takes the options of `lote job submit`",
+                "it takes the options of `lote submit`",
             ),
         };
 

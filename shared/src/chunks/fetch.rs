@@ -39,9 +39,9 @@ pub enum Error {
     /// malicious.
     #[error("the peer sent a wrong chunk {id}: {why}")]
     WrongChunk { id: ChunkId, why: &'static str },
-    #[error("the peer answered out of turn or stopped")]
+    #[error("the peer sent an unexpected answer or stopped answering")]
     Protocol,
-    #[error("the manifest is not possible")]
+    #[error("the manifest is invalid")]
     BadManifest,
 }
 
@@ -382,7 +382,7 @@ pub async fn receive_chunk(
         bytes.resize(range.end, 0);
         stream.read_exact(&mut bytes[range.clone()]).await?;
         if !seal.check_unit(index, &bytes[range]) {
-            return Err(Error::WrongChunk { id, why: "a unit does not have its value" });
+            return Err(Error::WrongChunk { id, why: "a block does not match its hash" });
         }
     }
 
@@ -403,5 +403,9 @@ pub(super) fn decode_announced_seal(
     }
 
     let seal = Seal::decode(id, trailer, (length + trailer.len()) as u64).map_err(wrong_chunk)?;
-    if seal.length == length { Ok(seal) } else { Err(wrong_chunk("another length than announced")) }
+    if seal.length == length {
+        Ok(seal)
+    } else {
+        Err(wrong_chunk("the length differs from the announced length"))
+    }
 }

@@ -107,7 +107,7 @@ impl Seal {
         if hash_tree::fold_units(&seal.units, position) == Some(id) {
             Ok(seal)
         } else {
-            Err("unit values do not fold to the name")
+            Err("the block hashes do not match the chunk's id")
         }
     }
 

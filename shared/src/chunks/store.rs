@@ -118,13 +118,14 @@ impl ChunkStore {
         }
 
         for folder in ["tmp", "damaged", "chunks"] {
-            fs::create_dir_all(root.join(folder)).map_err(Error::io("making the chunk folder"))?;
+            fs::create_dir_all(root.join(folder))
+                .map_err(Error::io("creating the chunk folder"))?;
         }
         for byte in 0..=255_u8 {
             let folder = root.join("chunks").join(format!("{byte:02x}"));
             match fs::create_dir(&folder) {
                 Err(error) if error.kind() != ErrorKind::AlreadyExists => {
-                    return Err(Error::io("making the chunk folder")(error));
+                    return Err(Error::io("creating the chunk folder")(error));
                 }
                 _ => {}
             }
@@ -300,7 +301,7 @@ impl ChunkStore {
         range: Range<usize>,
     ) -> Result<Vec<u8>, Error> {
         let bytes = read_units(file, 0, seal, range)?;
-        bytes.ok_or_else(|| self.quarantine(id, "a unit does not have its value"))
+        bytes.ok_or_else(|| self.quarantine(id, "a block does not match its hash"))
     }
 
     /// Moves a chunk that failed verification to `damaged/`, so that a later write can store a good
@@ -590,7 +591,7 @@ impl ChunkWriteGroup {
 
         let number = self.store.inner.next_temporary.fetch_add(1, Ordering::Relaxed);
         let path = self.store.inner.root.join("tmp").join(format!("{number:016x}"));
-        let file = File::create_new(&path).map_err(Error::io("making a temporary file"))?;
+        let file = File::create_new(&path).map_err(Error::io("creating a temporary file"))?;
         let mut pending = UnflushedChunk { id, path, file: Some(file) };
         if let Some(file) = &mut pending.file {
             for unit in units {
@@ -650,7 +651,7 @@ impl ChunkWriteGroup {
         for mut pending in self.pending.drain(..) {
             let _guard = self.store.inner.rename_lock.lock();
             let path = self.store.path(pending.id);
-            fs::rename(&pending.path, path).map_err(Error::io("naming a chunk"))?;
+            fs::rename(&pending.path, path).map_err(Error::io("renaming a chunk"))?;
             pending.file = None;
         }
         Ok(())

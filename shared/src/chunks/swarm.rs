@@ -41,7 +41,7 @@ const CHUNK_WAIT_TIMEOUT: Duration = Duration::from_secs(30);
 pub enum SourceFailure {
     #[error(transparent)]
     Broken(#[from] Error),
-    #[error("it has had nothing to pass on for {} s", SLOW_SOURCE_TIMEOUT.as_secs())]
+    #[error("it has had no data to forward for {} s", SLOW_SOURCE_TIMEOUT.as_secs())]
     Slow,
     #[error("it does not hold the content")]
     Missing,
@@ -210,7 +210,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> ChunkPuller<S> {
         loop {
             match self.units.read(&mut self.stream, seal.unit_range(index).len()).await {
                 Ok(Some(unit)) if seal.check_unit(index, &unit.bytes) => return Ok(unit),
-                Ok(Some(_)) => return Err(wrong_chunk("a unit does not have its value")),
+                Ok(Some(_)) => return Err(wrong_chunk("a block does not match its hash")),
                 Ok(None) => keep_alives.record()?,
                 Err(wire_unit::Error::Malformed(why)) => return Err(wrong_chunk(why)),
                 Err(wire_unit::Error::Io(error)) => return Err(error.into()),
@@ -354,7 +354,7 @@ impl PullServer<'_> {
                     Some(units) if units > index => break,
                     Some(_) => {}
                     None => {
-                        let why = "the chunk that was passed on came to nothing";
+                        let why = "the download of the forwarded chunk did not finish";
                         return Err(io::Error::other(why).into());
                     }
                 }

@@ -65,7 +65,7 @@ pub fn check(
             let is_in_place = seal.position == (ChunkPosition::Part { offset })
                 && (is_last || entry.length == CHUNK as u64);
             if seal.length as u64 != entry.length || (is_plain && !is_in_place) {
-                return Err(bad_list("a chunk is not where the list has it"));
+                return Err(bad_list("a chunk's position differs from the list"));
             }
 
             hash_fold.push(entry.id);
@@ -74,7 +74,7 @@ pub fn check(
     }
 
     if is_plain && hash_fold.root() != Some(manifest.root) {
-        Err(bad_list("the chunks do not fold to the root"))
+        Err(bad_list("the chunks do not match the file's hash"))
     } else {
         Ok(())
     }

@@ -105,7 +105,7 @@ impl PeerIdentity {
             Some(parent) if !parent.as_os_str().is_empty() => parent,
             _ => Path::new("."),
         };
-        fs::create_dir_all(folder).map_err(io_error("make the folder of"))?;
+        fs::create_dir_all(folder).map_err(io_error("create the folder of"))?;
 
         let keypair = Keypair::generate_ed25519();
         let bytes = keypair
@@ -131,7 +131,7 @@ impl PeerIdentity {
 
 /// Signing failed.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[error("the identity's key does not sign: {0}")]
+#[error("cannot sign with the identity's key: {0}")]
 pub struct SigningError(String);
 
 /// Whether the owner of `peer` made this statement.

@@ -172,7 +172,7 @@ impl SendHalf {
 
         match tokio::time::timeout(CLOSE_TIMEOUT, closing).await {
             Ok(Ok(())) => {}
-            Ok(Err(error)) => tracing::trace!(%error, "stream was not closed in good order"),
+            Ok(Err(error)) => tracing::trace!(%error, "stream was not closed cleanly"),
             Err(_) => {
                 tracing::debug!(peer = %self.io.origin.peer, "peer does not read; stream dropped")
             }
@@ -339,7 +339,7 @@ impl<I> CancellableIo<I> {
         poll: impl FnOnce(&mut I, &mut Context<'_>) -> Poll<io::Result<R>>,
     ) -> Poll<io::Result<R>> {
         let aborted =
-            || io::Error::new(io::ErrorKind::ConnectionAborted, "the connection was given up");
+            || io::Error::new(io::ErrorKind::ConnectionAborted, "the connection was abandoned");
         if self.origin.cancel.is_cancelled() {
             return Poll::Ready(Err(aborted()));
         }

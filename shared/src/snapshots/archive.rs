@@ -29,7 +29,7 @@ pub fn locate_index(tree: &mut (impl Read + Seek)) -> io::Result<Range<u64>> {
     let start = end
         .checked_sub(length)
         .filter(|_| length <= BYTES_MAX)
-        .ok_or_else(|| invalid("the blob is no tree"))?;
+        .ok_or_else(|| invalid("the blob is not a folder archive"))?;
     Ok(start..end)
 }
 
@@ -45,7 +45,7 @@ pub fn open(tree: &mut (impl Read + Seek)) -> io::Result<(TreeIndex, String)> {
     if index.length() == start {
         Ok((index, blake3::hash(&bytes).to_string()))
     } else {
-        Err(invalid("the tree's length differs from its index"))
+        Err(invalid("the folder archive's length differs from its index"))
     }
 }
 

@@ -257,7 +257,7 @@ impl TreeIndex {
                     );
                 if !is_valid {
                     return Err(invalid(format!(
-                        "a tree cannot have the entry {:?}",
+                        "a folder archive cannot contain the entry {:?}",
                         as_path(path)
                     )));
                 }

@@ -19,8 +19,8 @@ impl SyncPatterns {
                 || pattern.split('/').any(|name| name == "..")
             {
                 return Err(format!(
-                    "`{pattern}` names nothing in the job's folder; write a pattern like `runs/` \
-                     or `*.ckpt`"
+                    "`{pattern}` is not a path inside the job's folder; write a pattern like \
+                     `runs/` or `*.ckpt`"
                 ));
             }
 

@@ -292,7 +292,7 @@ const send = async (url, request) => {
     location.hash = "not-done";
     location.reload();
   }
-  const said = await answer.json().catch(() => ({ said: `It was not done: the answer was ${answer.status} ${answer.statusText}.` }));
+  const said = await answer.json().catch(() => ({ said: `The action failed: the answer was ${answer.status} ${answer.statusText}.` }));
   return { ...said, isDone: answer.ok };
 };
 
@@ -356,8 +356,8 @@ document.addEventListener("input", (event) => {
 });
 
 const KEYS = [
-  ["/", "find"], ["g j", "jobs"], ["g t", "timeline"], ["g n", "nodes"], ["g p", "pools"], ["j, k", "next and previous row; of a job, the log of the next and previous task"], ["Enter", "open the row"],
-  ["x", "choose the row"], ["l", "to the log"], ["f", "follow the log, or not"], ["r", "retry what failed"], ["?", "this list"],
+  ["/", "find"], ["g j", "jobs"], ["g t", "timeline"], ["g n", "nodes"], ["g p", "pools"], ["j, k", "next and previous row; in a job, the log of the next and previous task"], ["Enter", "open the row"],
+  ["x", "choose the row"], ["l", "go to the log"], ["f", "start or stop following the log"], ["r", "retry the failed tasks"], ["?", "this list"],
 ];
 const help = () => {
   const dialog = document.createElement("dialog");

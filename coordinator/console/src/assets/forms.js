@@ -9,10 +9,10 @@ const send = async (form, submitter) => {
   const answer = await fetch(form.action, { method: "POST", body: new URLSearchParams(new FormData(form, submitter)) }).catch(() => undefined);
   if (!answer) return say("The coordinator does not answer. What you typed is still here: try again.");
   if (answer.status === 401) {
-    return say("You were signed out, so nothing was done. Open a new link of `lote console` in another tab, then try again: what you typed is still here.");
+    return say("You were signed out, so nothing was done. Run `lote console` and open its link in another tab, then try again: what you typed is still here.");
   }
   const text = await answer.text().catch(() => undefined);
-  if (text === undefined) return say("The answer was lost. Look whether this was done before you try again.");
+  if (text === undefined) return say("The answer was lost. Check whether this was done before you try again.");
   return { answer, page: new DOMParser().parseFromString(text, "text/html") };
 };
 

@@ -149,5 +149,5 @@ export const showLog = (log) => {
     mark.textContent = line.slice(at, at + wanted.length);
     element.append(line.slice(0, at), mark, `${line.slice(at + wanted.length)}\n`);
   }
-  if (!lines.length) element.textContent = "No line has it.";
+  if (!lines.length) element.textContent = "No line matches.";
 };

@@ -10,7 +10,7 @@ const put = async (url, body, type) => {
   for (let tried = 0; tried < TRIES; tried += 1) {
     const answer = await fetch(url, { method: "PUT", body, headers: type ? { "content-type": type } : {} }).catch(() => undefined);
     if (answer?.ok) return undefined;
-    if (answer?.status === 401) return "you were signed out: open a new link of `lote console` in another tab, then try again";
+    if (answer?.status === 401) return "you were signed out: run `lote console` and open its link in another tab, then try again";
     if (answer) {
       const said = await answer.json().catch(() => undefined);
       return said?.said ?? `the answer was ${answer.status} ${answer.statusText}`;
@@ -116,7 +116,7 @@ for (const over of ["dragover", "drop", "dragleave"]) {
     const entries = [...event.dataTransfer.items].map((item) => item.webkitGetAsEntry()).filter(Boolean);
     const found = await Promise.all(entries.map((entry) => below(entry))).catch(() => undefined);
     if (found) await bring(part, found.flat());
-    else part.querySelector("[role=status]").textContent = "What was dropped cannot be read.";
+    else part.querySelector("[role=status]").textContent = "The dropped files cannot be read.";
   });
 }
 

@@ -105,13 +105,13 @@ pub fn parse(values: &mut FormValues) -> JobFormData {
 
     job.task_values = match values.get("many") {
         "numbers" => {
-            values.require("numbers", "Which numbers? For example 1-100");
+            values.require("numbers", "Enter the numbers, for example 1-100");
             values.parse::<TaskNumbers>("numbers");
             TaskValues::Numbers(values.get("numbers").to_owned())
         }
         // Only require the container's name here: `list_files` lists its files later.
         "files" => {
-            values.require("from", "Which container?");
+            values.require("from", "Enter a storage container");
             TaskValues::One
         }
         "lines" => {
@@ -163,7 +163,7 @@ fn parse_resources(values: &mut FormValues) -> TaskResources {
 
 /// Parses the fields that the schedule form shares: the command, and where and how it runs.
 pub fn parse_common_fields(values: &mut FormValues) -> JobFormData {
-    let command = values.require("command", "What is to run?").replace("\r\n", "\n");
+    let command = values.require("command", "Enter a command").replace("\r\n", "\n");
     let words = shell::split(&shell::command_line(&command));
     if words.is_none() {
         values.add_error("command", "a quote is not closed");
@@ -181,7 +181,7 @@ pub fn parse_common_fields(values: &mut FormValues) -> JobFormData {
 
     let limit: Option<Seconds> = values.parse("time_limit");
     JobFormData {
-        pool: values.require("pool", "Which pool? It may be created later"),
+        pool: values.require("pool", "Enter a pool; it does not have to exist yet"),
         words: words.unwrap_or_default(),
         priority: i16::try_from(values.number("priority", (-1_000, 1_000), 0)).unwrap_or(0),
         slots: u16::try_from(values.number("slots", (1, u16::MAX.into()), 1)).unwrap_or(1),
@@ -256,7 +256,7 @@ fn list_files(request: &PageRequest, values: &mut FormValues, job: &mut JobFormD
     } else if files.is_empty() {
         values.add_error(
             "from",
-            format!("there are no files in `{from}`, or they belong to another person"),
+            format!("there are no files in `{from}`, or they belong to another user"),
         );
     }
 
@@ -303,7 +303,7 @@ pub fn size_fields(values: &FormValues) -> Markup {
         |name, label, hint| TextField { name, label, hint, ..TextField::default() }.render(values);
     html! {
         div.row {
-            (field("cores", "Cores", "For each task; empty: tasks share them"))
+            (field("cores", "Cores", "For each task; if empty, tasks share the cores"))
             (field("memory", "Memory", "For each task, e.g. 4G"))
         }
     }
@@ -315,9 +315,9 @@ pub fn advanced_fields(values: &FormValues) -> Markup {
         |name, label, hint| TextField { name, label, hint, ..TextField::default() }.render(values);
     html! {
         (field("gpus", "GPUs", "For each task"))
-        (field("needs", "Limits", "That each task counts against, e.g. licences"))
-        (field("slots", "Slots", "Of the node's, that each task takes; 1 if empty"))
-        (field("retries", "Retries", "Of a task that fails; -1: until it succeeds"))
+        (field("needs", "Limits", "Named limits that each task counts against, e.g. licences"))
+        (field("slots", "Slots", "How many of a node's slots each task uses; 1 if empty"))
+        (field("retries", "Retries", "How often a failed task is retried; -1 means no limit"))
         (field("time_limit", "Time limit of a task", "For example 90s, 10m or 1h30m"))
         (field("priority", "Priority", "-1000 to 1000; higher runs first"))
         (TextField {
@@ -345,7 +345,7 @@ pub fn fields(request: &PageRequest, values: &FormValues) -> Markup {
     let lines = TextField {
         name: "lines",
         label: "Lines",
-        hint: "{} in the command stands for the line, {.} for it without its ending",
+        hint: "{} in the command stands for the line, {.} for the line without its file extension",
         rows: Some(5),
         ..TextField::default()
     };
@@ -356,8 +356,8 @@ pub fn fields(request: &PageRequest, values: &FormValues) -> Markup {
             (field(
                 "starts_like",
                 "Start like the job",
-                "With its folder, standard input and script; a script gets the command's words \
-                 after the first",
+                "Reuses that job's folder, standard input and script; the command's arguments are \
+                 passed to the script",
             ))
         }
         fieldset.choices {
@@ -379,8 +379,8 @@ pub fn fields(request: &PageRequest, values: &FormValues) -> Markup {
             (TextField {
                 name: "from",
                 label: "Container",
-                hint: "Or a folder of it, as in scenes/shot-12/; {} in the command stands for the \
-                       file",
+                hint: "A storage container or a folder in one, such as scenes/shot-12/; {} in the \
+                       command stands for the file",
                 choices: &containers,
                 ..TextField::default()
             }.render(values))
@@ -409,8 +409,8 @@ pub fn fields(request: &PageRequest, values: &FormValues) -> Markup {
         (size_fields(values))
         details open[has_advanced_input(values, &["id", "max_parallel"])] {
             summary { "More" }
-            (field("id", "Id of the job", "A generated one if empty"))
-            (field("max_parallel", "Most tasks at once", ""))
+            (field("id", "Job id", "Generated if empty"))
+            (field("max_parallel", "Maximum parallel tasks", ""))
             (advanced_fields(values))
         }
     }

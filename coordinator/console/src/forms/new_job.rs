@@ -140,7 +140,7 @@ impl JobFormData {
                     && numbers.count() > INDIVIDUAL_TASKS_MAX
                 {
                     return Err(format!(
-                        "these are more than {INDIVIDUAL_TASKS_MAX} tasks; write them as one \
+                        "that would be more than {INDIVIDUAL_TASKS_MAX} tasks; write them as one \
                          range, e.g. 1-200000"
                     ));
                 }

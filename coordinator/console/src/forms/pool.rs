@@ -34,7 +34,7 @@ pub fn fields(values: &FormValues) -> Markup {
     let start = TextField {
         name: "start",
         label: "Start task",
-        hint: "A command that each node runs before it accepts tasks; empty: none",
+        hint: "A command that each node runs before it accepts tasks; optional",
         rows: Some(3),
         ..TextField::default()
     };
@@ -44,11 +44,11 @@ pub fn fields(values: &FormValues) -> Markup {
         fieldset.choices {
             legend { "Nodes" }
             (choice("machines", "One on each machine, with all of its cores"))
-            (choice("nodes", "So many, each with so many cores"))
+            (choice("nodes", "A fixed number, all of the same size"))
         }
         div.row.of-nodes {
             (field("nodes", "Number of nodes", ""))
-            (field("cores", "Cores of each", "It has as many task slots; 1 if empty"))
+            (field("cores", "Cores per node", "A node has one task slot per core; 1 if empty"))
         }
         (start.render(values))
     }
@@ -56,10 +56,10 @@ pub fn fields(values: &FormValues) -> Markup {
 
 pub fn command(values: &mut FormValues) -> String {
     let mut words = ["lote", "pool", "create"].map(str::to_owned).to_vec();
-    words.push(values.require("id", "What is it called?"));
+    words.push(values.require("id", "Enter a name"));
 
     if values.get("of") == "nodes" {
-        values.require("nodes", "How many?");
+        values.require("nodes", "Enter the number of nodes");
         let nodes = values.number("nodes", NODES_RANGE, 0);
         let cores = values.number("cores", CORES_RANGE, 1);
         words.extend([

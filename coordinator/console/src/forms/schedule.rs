@@ -37,8 +37,8 @@ pub fn fields(request: &PageRequest, values: &FormValues) -> Markup {
             (field(
                 "window",
                 "Skip if late",
-                "Skip a job that could not start within this time, e.g. 5m, because the one before \
-                 still ran",
+                "Skip a job that could not start within this time, e.g. 5m, because the previous \
+                 job was still running",
             ))
             (job::advanced_fields(values))
         }
@@ -72,7 +72,7 @@ pub fn command(values: &mut FormValues, now: Timestamp) -> String {
     parse_times(values, now);
 
     let mut words = ["lote", "schedule", "create"].map(str::to_owned).to_vec();
-    words.push(values.require("id", "What is it called?"));
+    words.push(values.require("id", "Enter a name"));
     for (name, option) in TIME_OPTIONS {
         if !values.get(name).is_empty() {
             words.extend([option.to_owned(), values.get(name).to_owned()]);
@@ -90,7 +90,7 @@ pub async fn create(
     values: &mut FormValues,
 ) -> Result<Option<String>, Error> {
     let job = job::parse_common_fields(values);
-    let id = values.require("id", "What is it called?");
+    let id = values.require("id", "Enter a name");
     let times = parse_times(values, (request.console.api.clock)());
     if !values.is_valid() {
         return Ok(None);

@@ -164,9 +164,9 @@ pub async fn draw(console: &Console, job: JobKey) -> Markup {
         Some(boxes) => render(&boxes),
         None => html! {
             p {
-                "It has more steps than can be drawn; those whose names differ in digits alone are \
-                 drawn as one. "
-                code { "lote inspect task JOB TASK" } " says what one of them waits for."
+                "The job has more steps than can be drawn, even when tasks whose names differ \
+                 only in digits are grouped. "
+                code { "lote inspect task JOB TASK" } " shows what a task is waiting for."
             }
         },
     }
@@ -200,7 +200,7 @@ fn render(boxes: &BTreeMap<String, GraphBox>) -> Markup {
     let size = (columns * width, rows * ROW_HEIGHT);
     html! {
         div.scrolled tabindex="0" role="group"
-            aria-label="A drawing; the table below has the same"
+            aria-label="Dependency graph; the table below has the same data"
         {
             svg.drawing.long[size.0 > 1000] width=[(size.0 > 1000).then_some(size.0)]
                 viewBox=(format!("0 0 {} {}", size.0.max(1000), size.1)) aria-hidden="true"

@@ -96,10 +96,10 @@ pub async fn draw(request: &PageRequest, job: JobKey, now: Timestamp) -> Markup 
 
     let height = lanes.len().min(LANES_MAX) * LANE_HEIGHT;
     html! {
-        @if lanes.is_empty() { p { "None has run." } }
+        @if lanes.is_empty() { p { "No task has run." } }
         @else {
             svg.drawing viewBox=(format!("0 0 1000 {height}"))
-                role="img" aria-label="A bar for each task, beside each other on each machine"
+                role="img" aria-label="A bar for each task, grouped by machine"
             {
                 @for (lane, (host, runs)) in lanes.iter().take(LANES_MAX).enumerate() {
                     text x="0" y=(lane * LANE_HEIGHT + 10) { (host) }

@@ -178,7 +178,7 @@ fn text(file: &ResultFile, text: &str) -> Markup {
             }
         } @else { pre tabindex="0" { (text) } }
         @if is_truncated || is_table_truncated {
-            p.note { "This is its beginning; the download has all of it." }
+            p.note { "Only the beginning is shown; download the file to see all of it." }
         }
     }
 }

@@ -279,7 +279,8 @@ async fn write_zip(
     let buffer = ZipBuffer::default();
     let send = async || {
         let piece = Bytes::from(buffer.0.take());
-        let is_gone = |_| io::Error::new(io::ErrorKind::BrokenPipe, "the browser has gone");
+        let is_gone =
+            |_| io::Error::new(io::ErrorKind::BrokenPipe, "the browser closed the connection");
         if piece.is_empty() { Ok(()) } else { sender.send(Ok(piece)).await.map_err(is_gone) }
     };
 

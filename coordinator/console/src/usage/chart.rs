@@ -195,7 +195,7 @@ impl Chart {
                         preserveAspectRatio="none"
                         role="img"
                         aria-label=(format!(
-                            "{caption}, by person; the table below has the numbers"
+                            "{caption}, by user; the table below has the numbers"
                         ))
                     {
                         @for (color, name, area) in &areas {

@@ -109,10 +109,10 @@ impl<'a> Lexer<'a> {
         let symbol = SYMBOLS.into_iter().find(|symbol| self.rest.starts_with(symbol));
         let symbol = symbol.ok_or_else(|| {
             if first.is_ascii_graphic() || first.is_alphanumeric() {
-                format!("`{first}` has no meaning here")
+                format!("unexpected character `{first}`")
             } else {
                 // Many of these characters are invisible, so show the code point too.
-                format!("`{first}` (U+{:04X}) has no meaning here", u32::from(first))
+                format!("unexpected character `{first}` (U+{:04X})", u32::from(first))
             }
         })?;
         self.take(symbol.len());
@@ -132,7 +132,7 @@ impl<'a> Lexer<'a> {
         }
 
         let number = self.take(end);
-        number.parse().map(FormulaToken::Number).map_err(|_| format!("`{number}` is no number"))
+        number.parse().map(FormulaToken::Number).map_err(|_| format!("`{number}` is not a number"))
     }
 
     fn text(&mut self) -> Result<FormulaToken, String> {
@@ -146,12 +146,14 @@ impl<'a> Lexer<'a> {
                 }
                 '\\' => match characters.next() {
                     Some((_, escaped @ ('"' | '\\'))) => text.push(escaped),
-                    _ => return Err("in a string, `\\` stands before `\"` or `\\` only".to_owned()),
+                    _ => {
+                        return Err("in a string, `\\` must be followed by `\"` or `\\`".to_owned());
+                    }
                 },
                 '\n' => break,
                 other => text.push(other),
             }
         }
-        Err("the string has no end on its line".to_owned())
+        Err("the string has no closing quote on its line".to_owned())
     }
 }

@@ -245,7 +245,7 @@ impl FormulaParser {
     ) -> Result<T, SyntaxError> {
         if self.depth == DEPTH_MAX {
             return Err(
-                self.error(format!("there are more than {DEPTH_MAX} levels in one another"))
+                self.error(format!("the expression is nested more than {DEPTH_MAX} levels deep"))
             );
         }
 

@@ -59,7 +59,7 @@ pub enum Rejection {
     Refused(Refusal),
     #[error("the host has begun a newer session")]
     Replaced,
-    #[error("the handshake got an answer that does not fit its step")]
+    #[error("the handshake received an unexpected answer")]
     OutOfOrder,
 }
 

@@ -167,7 +167,7 @@ pub fn explain_no_capacity(cluster: &Cluster, pool: &PoolRecord) -> Option<Strin
         return None;
     }
 
-    let node = format!("a node with {} core(s) and {} of memory", size.cores, Mib(size.memory_mib));
+    let node = format!("a {}-core node with {} of memory", size.cores, Mib(size.memory_mib));
     let is_large_enough = |host: &HostRecord| {
         let whole =
             FreeCapacity { cores: host.capacity.cores, memory_mib: host.capacity.memory_mib };
@@ -177,8 +177,8 @@ pub fn explain_no_capacity(cluster: &Cluster, pool: &PoolRecord) -> Option<Strin
     let mut hosts = cluster.hosts().filter(|host| cluster.is_ordinary_host(host.key));
     Some(if hosts.any(is_large_enough) {
         format!(
-            "no worker has room for {node}: the nodes that are there, also those of other \
-             accounts, have it"
+            "no worker has room for {node}: existing nodes, including those of other accounts, \
+             use the capacity"
         )
     } else {
         format!("no worker is large enough for {node}")

@@ -411,8 +411,6 @@ mod tests {
         for standing in JobStatus::ALL {
             assert_eq!(standing.as_str().parse(), Ok(standing));
         }
-        assert!(
-            "active".parse::<JobStatus>().unwrap_err().contains("`active` is no state of a job")
-        );
+        assert!("active".parse::<JobStatus>().unwrap_err().contains("`active` is not a job state"));
     }
 }

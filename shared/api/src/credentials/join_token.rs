@@ -43,13 +43,16 @@ impl std::fmt::Debug for JoinToken {
 /// Why a text cannot be parsed as a token.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum Error {
-    #[error("that is no join token; one starts with `{PREFIX}` and comes from `lote token create`")]
+    #[error(
+        "no join token was found in that text; a join token starts with `{PREFIX}` and comes from \
+         `lote token create`"
+    )]
     NotAToken,
     #[error("the token is of a newer kind (`{0}`); this lote is too old for that cluster")]
     Newer(String),
-    #[error("the token was not copied whole: {0}; copy the one line again")]
+    #[error("the token was not copied whole: {0}; copy the entire line again")]
     Damaged(&'static str),
-    #[error("the token names no address to ask at")]
+    #[error("the token contains no coordinator address")]
     NoAddress,
 }
 
@@ -80,11 +83,11 @@ impl JoinToken {
 
         let bytes = URL_SAFE_NO_PAD
             .decode(body)
-            .map_err(|_| Error::Damaged("a character does not belong there"))?;
+            .map_err(|_| Error::Damaged("it contains an invalid character"))?;
         let (bytes, checksum) =
             bytes.split_last_chunk::<CHECKSUM_BYTES>().ok_or(Error::Damaged("it is too short"))?;
         if blake3::hash(bytes).as_bytes()[..CHECKSUM_BYTES] != checksum[..] {
-            return Err(Error::Damaged("its check sum is wrong"));
+            return Err(Error::Damaged("its checksum is wrong"));
         }
 
         let token: JoinToken = codec::decode(VERSION, bytes, TEXT_MAX as u64)

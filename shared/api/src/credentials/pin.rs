@@ -48,8 +48,8 @@ impl ServerCertVerifier for PinnedAuthorityVerifier {
         let pinned = intermediates.iter().find(|shown| fingerprint(shown) == self.fingerprint);
         let Some(authority) = pinned else {
             return Err(Error::General(format!(
-                "the server belongs to another cluster: it shows no authority with the \
-                 fingerprint {}",
+                "the server belongs to another cluster: it presented no certificate authority \
+                 with the fingerprint {}",
                 hex(&self.fingerprint)
             )));
         };

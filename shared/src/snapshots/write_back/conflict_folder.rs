@@ -88,7 +88,7 @@ impl ConflictFolder {
         }
 
         Err(io::Error::other(format!(
-            "{top}/{} has no free place; move that folder away",
+            "no unused name is left for a conflict copy in {top}/{}; move that folder elsewhere",
             self.job
         )))
     }

@@ -55,7 +55,7 @@ impl RootFolder {
         let actual = folder_identity(&folder.metadata()?);
         if expected.is_some_and(|expected| !expected.matches(actual)) {
             return Err(io::Error::other(format!(
-                "{} is another folder than at the submission",
+                "{} has been replaced by another folder since the job was submitted",
                 path.display()
             )));
         }

@@ -35,8 +35,8 @@ impl HostCapacity {
         if name.is_empty() || name.starts_with(RESERVED_PREFIX) || !is_word(name) || !is_word(value)
         {
             return Err(format!(
-                "`{text}` is no label; write NAME or NAME=VALUE with letters, digits, `-`, `_` \
-                 and `.`, and not with `{RESERVED_PREFIX}` at the beginning"
+                "`{text}` is not a valid label; write NAME or NAME=VALUE with letters, digits, \
+                 `-`, `_` and `.`, and do not start it with `{RESERVED_PREFIX}`"
             ));
         }
 

@@ -86,9 +86,9 @@ impl fmt::Display for MemberName<'_> {
 /// The text is not a valid role or token id.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum InvalidRoleOrToken {
-    #[error("`{0}` is no role; a member is a `coordinator` or a `worker`")]
+    #[error("`{0}` is not a role; a member is a `coordinator` or a `worker`")]
     Role(String),
-    #[error("`{0}` is no token id; `lote token list` shows them (16 hexadecimal digits)")]
+    #[error("`{0}` is not a token id; `lote token list` shows them (16 hexadecimal digits)")]
     Token(String),
 }
 

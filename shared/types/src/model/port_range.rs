@@ -63,7 +63,7 @@ impl FromStr for PortRange {
                 Ok(PortRange { first, last })
             }
             _ => Err(format!(
-                "`{text}` is no range of at least {COUNT_MIN} ports between {FIRST_MIN} and \
+                "`{text}` is not a range of at least {COUNT_MIN} ports between {FIRST_MIN} and \
                  65535; write it as {}",
                 PortRange::default()
             )),

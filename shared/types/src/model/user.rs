@@ -66,13 +66,14 @@ impl Person {
     pub fn check(id: u32, name: &str) -> Result<(), String> {
         if id < Person::FIRST_USER {
             return Err(format!(
-                "user id {id} is none of a person; those begin at {}",
+                "user id {id} belongs to a system account; regular users start at {}",
                 Person::FIRST_USER
             ));
         }
         if (61_184..=65_519).contains(&id) {
             return Err(format!(
-                "user id {id} is none of a person; systemd gives 61184 to 65519 to services"
+                "user id {id} belongs to a system account; systemd reserves 61184 to 65519 for \
+                 services"
             ));
         }
         if name.is_empty() || name == id.to_string() {

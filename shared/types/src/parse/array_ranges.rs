@@ -147,7 +147,7 @@ impl FromStr for TaskNumbers {
                 format!("{} is in two of the ranges", next.first)
             } else {
                 format!(
-                    "{} lies between {} and {}; write ranges that follow each other",
+                    "{} lies between {} and {}; the ranges must not overlap",
                     next.first,
                     previous.first,
                     previous.highest()
@@ -160,11 +160,12 @@ impl FromStr for TaskNumbers {
         let numbers = TaskNumbers { ranges, width: padded.max().unwrap_or(0) };
 
         match numbers.count() {
-            _ if numbers.width > WIDTH_MAX => {
-                Err(format!("a number has {} digits; at most {WIDTH_MAX}", numbers.width))
-            }
+            _ if numbers.width > WIDTH_MAX => Err(format!(
+                "a number has {} digits; at most {WIDTH_MAX} are allowed",
+                numbers.width
+            )),
             count if count > TASKS_MAX => {
-                Err(format!("these are {count} tasks; at most {TASKS_MAX}"))
+                Err(format!("that would be {count} tasks; at most {TASKS_MAX} are allowed"))
             }
             _ => Ok(numbers),
         }
@@ -188,15 +189,18 @@ mod tests {
         assert_eq!(numbers("0008-0010"), "0008 0009 0010");
         assert_eq!(numbers("0-10:4,9"), "0 4 8 9");
         for (text, why) in [
-            ("1-9:2,2-10:2", "2 lies between 1 and 9; write ranges that follow each other"),
-            (&format!("{}1", "0".repeat(70_000)), "a number has 70001 digits; at most 64"),
+            ("1-9:2,2-10:2", "2 lies between 1 and 9; the ranges must not overlap"),
+            (
+                &format!("{}1", "0".repeat(70_000)),
+                "a number has 70001 digits; at most 64 are allowed",
+            ),
             ("4-1", "4 comes after 1"),
             ("1-x", "`x` is not a number"),
             ("1,,2", "`` is not a number"),
             ("1-9:0", "the step must be at least 1"),
             ("1-5,5", "5 is in two of the ranges"),
             ("1-10%2", "write `--array 1-10 --max-parallel 2` for at most 2 at once"),
-            ("0-20000000", "these are 20000001 tasks; at most 10000000"),
+            ("0-20000000", "that would be 20000001 tasks; at most 10000000 are allowed"),
             ("1-3000000000:100000000", "3000000000 is above 2147483647"),
         ] {
             assert_eq!(text.parse::<TaskNumbers>().unwrap_err(), why);

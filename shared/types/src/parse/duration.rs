@@ -15,8 +15,8 @@ impl FromStr for Seconds {
         let seconds = if text.contains(':') { parse_clock(text) } else { parse_units(text) };
         seconds.map(Seconds).ok_or_else(|| {
             format!(
-                "`{text}` is no duration; write it like 90s, 10m, 1h30m, 2d or 01:30:00 (hours, \
-                 minutes, seconds)"
+                "`{text}` is not a duration; write it like 90s, 10m, 1h30m, 2d or 01:30:00 \
+                 (hours, minutes, seconds)"
             )
         })
     }

@@ -23,7 +23,8 @@ impl FromStr for MemorySize {
     type Err = String;
 
     fn from_str(text: &str) -> Result<MemorySize, String> {
-        let invalid = || format!("`{text}` is no amount of memory; write it like 4G, 1.5G or 500M");
+        let invalid =
+            || format!("`{text}` is not an amount of memory; write it like 4G, 1.5G or 500M");
         let digits = text.find(|c: char| !c.is_ascii_digit() && c != '.').unwrap_or(text.len());
         let (number, unit) = text.split_at(digits);
         let number: f64 = number.parse().map_err(|_| invalid())?;

@@ -11,8 +11,8 @@ pub fn parse_future_time(text: &str, now: Timestamp) -> Result<Timestamp, String
     };
     Timestamp::parse(text).or_else(from_now).ok_or_else(|| {
         format!(
-            "`{text}` is no time; write it like 2026-12-24T02:00Z (UTC), 2026-12-24T02:00+01:00, \
-             or 8h from now"
+            "`{text}` is not a time; write it like 2026-12-24T02:00Z (UTC), \
+             2026-12-24T02:00+01:00, or 8h from now"
         )
     })
 }

@@ -128,7 +128,7 @@ pub struct BlobHeaders {
 /// verification.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
 pub enum Error {
-    #[error("the URL is not one of this storage")]
+    #[error("the URL does not belong to this cluster's storage")]
     NotOurs,
     #[error("no such container")]
     ContainerNotFound,
@@ -138,13 +138,13 @@ pub enum Error {
     Denied(String),
     #[error("chunk {0} is not here")]
     Missing(ChunkId),
-    #[error("the request makes no sense: {0}")]
+    #[error("invalid request: {0}")]
     Invalid(String),
     /// A temporary failure; the caller may retry.
     #[error("busy: {0}")]
     Busy(String),
     #[error("failed: {0}")]
     Failed(String),
-    #[error("the attempt has been given up, so its output is not taken")]
+    #[error("the attempt was abandoned, so its output is not accepted")]
     Fenced,
 }

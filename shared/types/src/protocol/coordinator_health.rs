@@ -32,13 +32,12 @@ pub struct FullDisk {
 impl FullDisk {
     /// The full description, for operators.
     pub fn details(&self) -> String {
-        let largest = self
-            .largest
-            .as_ref()
-            .map(|file| format!("; the largest file beside the cluster's own is {file}"));
+        let largest = self.largest.as_ref().map(|file| {
+            format!("; the largest file that does not belong to the cluster is {file}")
+        });
         format!(
-            "{} MiB are free below {}{}. `lote disk show` on that machine tells what fills it, \
-             and `lote disk remove` makes room",
+            "{} MiB are free below {}{}. `lote disk show` on that machine shows what uses the \
+             space, and `lote disk remove` frees some",
             self.free_mib,
             self.folder,
             largest.unwrap_or_default()
@@ -52,7 +51,7 @@ impl fmt::Display for FullDisk {
         write!(
             f,
             "the disk of this coordinator is full, {} MiB are free. `lote disk show` on its \
-             machine tells what fills it, and `lote disk remove` makes room",
+             machine shows what uses the space, and `lote disk remove` frees some",
             self.free_mib
         )
     }

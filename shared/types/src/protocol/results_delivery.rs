@@ -138,25 +138,26 @@ impl ResultsReport {
 
         if let Some(files) = self.outdated_in_rounds.files() {
             sentences.push(format!(
-                "--sync has an older version of {files}, or none, because the task writes faster \
-                 than a round can read; save less often"
+                "--sync has an older version of {files}, or none, because the task changed the \
+                 data while it was being copied; save less often"
             ));
         }
         if let Some(files) = self.outdated_at_resume.files() {
             sentences.push(format!(
-                "a task resumed with an older version of {files}, or none, because it wrote faster \
-                 than --sync could read; check that its files agree"
+                "a task resumed with an older version of {files}, or none, because it changed the \
+                 data while --sync was copying it; check that its files are consistent"
             ));
         }
 
         if self.has_more {
-            sentences
-                .push(format!("further tasks have such notes; `lote job pull {job}` counts all"));
+            sentences.push(format!(
+                "more tasks have such notes; `lote job pull {job}` reports the totals"
+            ));
         }
         if self.needs_sync {
             sentences.push(
-                "the job's files come back when a task ends; next time, `--sync PATTERN` or \
-                 LOTE_SYNC saves checkpoints every minute"
+                "the job's files are copied back only when a task ends; next time, `--sync \
+                 PATTERN` or LOTE_SYNC saves checkpoints every minute"
                     .to_owned(),
             );
         }

@@ -174,8 +174,8 @@ impl Snapshot {
     pub fn check(&self) -> Result<(), String> {
         if self.others.len() >= TREES_MAX || self.after.len() > AWAITED_MAX {
             return Err(format!(
-                "a job takes at most {TREES_MAX} folders along, and the results of {AWAITED_MAX} \
-                 jobs"
+                "a job's snapshot can contain at most {TREES_MAX} folders, and the results of at \
+                 most {AWAITED_MAX} jobs"
             ));
         }
 

@@ -214,7 +214,7 @@ impl ProcessSettings {
             |hash: &str| hash.len() == 64 && hash.bytes().all(|digit| digit.is_ascii_hexdigit());
         ensure(
             self.sums.as_ref().is_none_or(|sums| is_hash(&sums.hash)),
-            "the files' hash is no SHA-256 hash",
+            "the files' hash is not a SHA-256 hash",
         )?;
 
         let mut mails = self
@@ -233,7 +233,7 @@ impl ProcessSettings {
         };
         ensure(
             self.functions.iter().all(is_function),
-            "a function must be a variable as bash exports it",
+            "an exported shell function must be in bash's format",
         )?;
 
         ensure(

@@ -171,7 +171,7 @@ fn what_no_node_could_unpack_is_known_before() {
                 file(writer, "a", None, b"x");
                 file(writer, "a/b", None, b"x");
             }),
-            Some("name of another"),
+            Some("same name as another"),
         ),
     ] {
         let folder = tempfile::tempdir().unwrap();

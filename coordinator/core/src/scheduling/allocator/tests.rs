@@ -519,7 +519,7 @@ fn a_pool_without_nodes_says_who_has_the_room() {
     rig.w.ok(Action::PoolAdd { spec: Box::new(pool_spec("q", 1, 1)) });
     rig.settle();
     assert!(
-        why(&rig, "q").starts_with("no worker has room for a node with 1 core(s)"),
+        why(&rig, "q").starts_with("no worker has room for a 1-core node"),
         "{}",
         why(&rig, "q")
     );

@@ -75,7 +75,7 @@ pub fn explain_queue_position(
         0 if first_jobs[0] == job => "this job is first".to_owned(),
         0 => format!("job `{}` is first", cluster.job(first_jobs[0])?.id),
         1 => format!("{} is first", display_name(other)),
-        _ => format!("{people_before} people are ahead"),
+        _ => format!("{people_before} users are ahead"),
     };
 
     let you =
@@ -84,7 +84,7 @@ pub fn explain_queue_position(
     let usage = CoreHours(view.recent_usage(other, now)).to_string();
     let unit = if usage == "1" { "core hour" } else { "core hours" };
     Some(format!(
-        "{} used {usage} {unit} lately, {you} {own_usage}: {first} in the queue",
+        "{} used {usage} {unit} recently, {you} {own_usage}: {first} in the queue",
         display_name(other)
     ))
 }

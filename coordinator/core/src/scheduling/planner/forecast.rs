@@ -189,7 +189,8 @@ impl Forecast {
         let clauses: Vec<String> = reserved.chain(drained).take(LISTED_HOSTS_MAX).collect();
         (!clauses.is_empty()).then(|| {
             format!(
-                "the room that it fits is kept: {}. A short time limit may let it start before",
+                "the free resources that it needs are reserved: {}. With a short time limit, it \
+                 may start earlier",
                 clauses.join("; ")
             )
         })
@@ -219,8 +220,8 @@ impl TaskReservation {
                 )
             }
             (Some(start), Some(after)) => format!(
-                "{message} and will be free by {}, when {after} has to end, unless a job comes \
-                 before it",
+                "{message} and will be free by {}, when {after} has to end, unless another job \
+                 overtakes it",
                 format_minute(start)
             ),
             (_, None) => message,

@@ -153,7 +153,7 @@ mod tests {
         assert!(w.assign(nodes[0], &[task]).is_empty());
         patch(&mut w, r#"{"hosts":{"labels":["fast"]}}"#);
         assert!(
-            w.cluster.explain_task(task).unwrap().to_string().contains("names hosts or labels")
+            w.cluster.explain_task(task).unwrap().to_string().contains("specific hosts or labels")
         );
         patch(&mut w, &format!(r#"{{"hosts":{{"except":["{first}"]}}}}"#));
         assert!(w.assign(nodes[0], &[task]).is_empty());

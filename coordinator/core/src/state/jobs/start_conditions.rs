@@ -50,11 +50,12 @@ impl fmt::Display for StartObstacle {
         match self {
             StartObstacle::Held => f.write_str("it is held"),
             StartObstacle::HeldByCluster(ClusterHold::Restored) => f.write_str(
-                "its job comes from a backup and may have run since; `lote job release` starts it",
+                "its job was restored from a backup and is held, because it may already have run; \
+                 `lote job release` starts it",
             ),
             StartObstacle::HeldByCluster(ClusterHold::PrologFailed(_)) => f.write_str(
-                "its job is held, as the prolog failed on two machines; `lote job release` tries \
-                 again",
+                "its job is held, because the prolog failed on two machines; `lote job release` \
+                 tries again",
             ),
             StartObstacle::NotBefore(at) => write!(f, "its job begins at {at}"),
             StartObstacle::Awaits { job, task: Some(task), until: DependencyEvent::Each } => {
@@ -68,8 +69,8 @@ impl fmt::Display for StartObstacle {
             }
             StartObstacle::Never(outcome) => write!(
                 f,
-                "its dependency cannot be met ({outcome}); retry that job, or `lote job release` \
-                 starts this one"
+                "its dependency cannot be met ({outcome}); retry that job, or start this one \
+                 anyway with `lote job release`"
             ),
             StartObstacle::Changing => {
                 f.write_str("the start conditions of its job are being changed")

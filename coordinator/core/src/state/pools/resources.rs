@@ -674,7 +674,7 @@ mod tests {
         assert_eq!((w.assign(nodes[0], &a).len(), w.assign(nodes[1], &b).len()), (2, 0));
         assert_eq!(
             why(&w, b[0]),
-            "it needs `arnold`, of which 2 may be in use and are (`lote limit list`)"
+            "it needs `arnold`, whose limit of 2 has been reached (`lote limit list`)"
         );
         assert_eq!(w.cluster.limits().collect::<Vec<_>>(), [("arnold", 2, 2)]);
         w.ok(set(Some(3)));

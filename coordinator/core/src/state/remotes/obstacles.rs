@@ -47,11 +47,14 @@ impl RemoteObstacle {
             }
             RemoteObstacle::OtherPool(pool) => write!(
                 f,
-                "remote {remote} works only for the default pool of machines, and the job is in \
-                 pool `{pool}`"
+                "remote {remote} runs only jobs of the default pool of machines, but this job is \
+                 in pool `{pool}`"
             ),
             RemoteObstacle::SeveralMachines => {
-                write!(f, "needs several machines; remote {remote} runs each task on one")
+                write!(
+                    f,
+                    "needs several machines; remote {remote} runs each task on a single machine"
+                )
             }
             RemoteObstacle::TooLarge { needs, has } => {
                 write!(f, "needs {needs}; a worker of remote {remote} has {}", has.short_of(needs))

@@ -39,26 +39,27 @@ impl fmt::Display for NeverStarts {
         match self {
             NeverStarts::TooLarge { needs, slots, pool } => write!(
                 f,
-                "it needs {needs} slots, and nodes of pool `{pool}` have {slots}: only another \
-                 pool or fewer required slots help"
+                "it needs {needs} slots, and nodes of pool `{pool}` have only {slots}; use \
+                 another pool, or ask for fewer slots"
             ),
             NeverStarts::Blocked { on: dependency } => {
                 write!(
                     f,
-                    "it depends on {dependency}, which ended without satisfying it: \
-                     only its reactivation helps"
+                    "it depends on {dependency}, which ended without satisfying the dependency; \
+                     retry that task"
                 )
             }
             NeverStarts::Taken { id } => write!(
                 f,
-                "it depends on `{id}`, which is the id of the job's preparation or release, so \
-                 that no task can have it"
+                "it depends on `{id}`, which is the id of the job's preparation or release task; \
+                 tasks cannot depend on those"
             ),
             NeverStarts::Circle { through } => {
                 let names: Vec<String> = through.iter().map(|id| format!("`{id}`")).collect();
                 write!(
                     f,
-                    "it depends on itself, by way of {}: only the deletion of one helps",
+                    "it depends on itself, through {}; delete one of these tasks to break the \
+                     cycle",
                     names.join(", ")
                 )
             }

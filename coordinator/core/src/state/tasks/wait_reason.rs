@@ -193,10 +193,10 @@ impl fmt::Display for WaitReason {
             WaitReason::Start(obstacle) => obstacle.fmt(f),
             WaitReason::Backoff { until } => write!(f, "its retry is due at {until}"),
             WaitReason::Dependency { on, state: None } => {
-                write!(f, "it depends on {on}, which is not there")
+                write!(f, "it depends on {on}, which does not exist")
             }
             WaitReason::Dependency { on, state: Some(TaskState::Completed) } => {
-                write!(f, "it depends on {on}, whose end does not satisfy what depends on it")
+                write!(f, "it depends on {on}, which ended without satisfying the dependency")
             }
             WaitReason::Dependency { on, state: Some(state) } => {
                 write!(f, "it depends on {on}, which is {}", state.as_str())
@@ -207,9 +207,11 @@ impl fmt::Display for WaitReason {
                 write!(f, "node {node} has not confirmed that its previous run has ended")
             }
             WaitReason::ParallelLimit { limit } => {
-                write!(f, "its job runs maxParallelTasks = {limit} already")
+                write!(f, "its job already runs maxParallelTasks = {limit} at a time")
             }
-            WaitReason::Assigned { node } => write!(f, "node {node} has it and will start it"),
+            WaitReason::Assigned { node } => {
+                write!(f, "it is assigned to node {node}, which will start it")
+            }
             WaitReason::NoPool { pool } => write!(f, "there is no pool `{pool}`"),
             WaitReason::NoReadyNode { nodes: 0, resizing_to: None, .. } => {
                 f.write_str("its pool has no nodes")
@@ -223,13 +225,16 @@ impl fmt::Display for WaitReason {
             }
             WaitReason::NoFreeSlots { free: 0, .. } => f.write_str("all slots are busy"),
             WaitReason::NoFreeSlots { needs, free } => {
-                write!(f, "needs {needs} slots, largest free node has {free}")
+                write!(f, "needs {needs} slots, but no node has more than {free} free")
             }
             WaitReason::Manager => {
                 f.write_str("its job's manager task has not started, or waits to start again")
             }
             WaitReason::Preparing { node } => {
-                write!(f, "node {node} has it and runs its job's preparation task first")
+                write!(
+                    f,
+                    "it is assigned to node {node}, which runs its job's preparation task first"
+                )
             }
             WaitReason::PreparationFailed { nodes } => {
                 write!(
@@ -238,23 +243,23 @@ impl fmt::Display for WaitReason {
                 )
             }
             WaitReason::NoChosenHost => f.write_str(
-                "its job names hosts or labels, and no such host of its pool takes tasks (`lote \
-                 host list`)",
+                "its job asks for specific hosts or labels, and no matching host in its pool \
+                 accepts tasks (`lote host list`)",
             ),
             WaitReason::CannotStart => f.write_str(
-                "its job could not start on the machines that take tasks now; `lote inspect task` \
-                 has the reasons",
+                "its job could not start on the machines that accept tasks; `lote inspect task` \
+                 shows why",
             ),
-            WaitReason::NoMounts => f.write_str(
-                "no machine that suits it can mount its folder; `lote host list` has the reasons",
-            ),
+            WaitReason::NoMounts => {
+                f.write_str("no suitable machine can mount its folder; `lote host list` shows why")
+            }
             WaitReason::OldWorkers => f.write_str(
                 "the workers of its pool are too old for Slurm's scripts, terminals and warning \
                  signals; upgrade one (`lote host list`)",
             ),
             WaitReason::NoNodeForManager => f.write_str(
-                "it is a manager task, and no node is free of other tasks and of the kind it may \
-                 use",
+                "it is a manager task, and no node of a kind that it may use is free of other \
+                 tasks",
             ),
             WaitReason::NoInterNodeCommunication => f.write_str(
                 "it is a multi-instance task, and its pool has enableInterNodeCommunication = \
@@ -274,12 +279,12 @@ impl fmt::Display for WaitReason {
                 )
             }
             WaitReason::NoEmptyNodes { needs, empty } => {
-                write!(f, "needs {needs} empty nodes, {empty} are there")
+                write!(f, "needs {needs} empty nodes; empty at the moment: {empty}")
             }
             WaitReason::Limit { name, most } => {
                 write!(
                     f,
-                    "it needs `{name}`, of which {most} may be in use and are (`lote limit list`)"
+                    "it needs `{name}`, whose limit of {most} has been reached (`lote limit list`)"
                 )
             }
             WaitReason::Share { share, owner, borrows_with } => {
@@ -323,19 +328,19 @@ impl fmt::Display for WaitReason {
                 )
             }
             WaitReason::InLine => f.write_str(
-                "a machine has room for it; it starts unless that room is reserved for another \
-                 job or a drain",
+                "a machine has room for it; it will start unless that machine is reserved for \
+                 another job or a planned drain",
             ),
             WaitReason::MachineUnknown => f.write_str(
-                "the workers of its pool do not say what their machines have; upgrade them",
+                "the workers of its pool do not report their machines' resources; upgrade them",
             ),
             WaitReason::BlockedWorker(worker) => worker.fmt(f),
             WaitReason::Remote { remote, obstacle } => obstacle.write(f, remote),
             WaitReason::WorkersEndTooSoon => f.write_str(
-                "the temporary workers that suit it end too soon for its time limit, or else for \
-                 the longest successful run of its job",
+                "the suitable temporary workers end too soon for its time limit (or, if it has \
+                 none, for the longest successful run of its job)",
             ),
-            WaitReason::Dispatching => f.write_str("it is about to be given to a node"),
+            WaitReason::Dispatching => f.write_str("it is about to be assigned to a node"),
         }
     }
 }
@@ -354,13 +359,12 @@ fn write_no_ready_node(
 ) -> fmt::Result {
     write!(f, "none of the {nodes} nodes of its pool takes tasks")?;
     if disabled > 0 {
-        write!(f, ", {disabled} by request (`lote node enable`, `lote host resume`)")?;
+        write!(f, "; {disabled} drained or disabled (`lote node enable`, `lote host resume`)")?;
     }
     if failed > 0 {
         write!(
             f,
-            ", {failed} as their start task failed or they are unusable (`lote pool \
-             list`, `lote node list`)"
+            "; {failed} unusable or with a failed start task (`lote pool list`, `lote node list`)"
         )?;
     }
     resizing_to.map_or(Ok(()), |target| write!(f, "; it is being resized to {target}"))
@@ -382,19 +386,18 @@ fn write_user_limit(
     let each = amount(share.each.into());
 
     if exceeds_limit_alone(share) {
-        write!(f, "needs {needs} of `{name}`, and one person may have at most {each}")?;
+        write!(f, "needs {needs} of `{name}`, but each user may have at most {each}")?;
     } else if share.has >= share.each.into() {
-        write!(f, "{owner} has {has} of `{name}`, and one person may have no more at a time")?;
+        write!(f, "{owner} has {has} of `{name}`, and no user may have more at a time")?;
     } else {
         write!(
             f,
-            "needs {needs} of `{name}`; {owner} has {has}, and one person may have at \
-             most {each}"
+            "needs {needs} of `{name}`; {owner} has {has}, and each user may have at most {each}"
         )?;
     }
 
     f.write_str(" (`lote limit list`)")?;
     borrows_with
         .iter()
-        .try_for_each(|option| write!(f, "; with {option} it could borrow what is free"))
+        .try_for_each(|option| write!(f, "; with {option} it could borrow unused resources"))
 }

@@ -93,7 +93,7 @@ fn spec_j_d2_a_parent_that_comes_later() {
     assert_eq!(place(&w, b), TaskPlace::Dependent);
     assert!(w.assign(node, &[b]).is_empty(), "it is not given out");
     let reason = |w: &World| w.cluster.explain_task(b).unwrap().to_string();
-    assert_eq!(reason(&w), "it depends on task `A`, which is not there");
+    assert_eq!(reason(&w), "it depends on task `A`, which does not exist");
     let a = w.task("j", "a");
     let attempt = w.run(node, a);
     assert_eq!(reason(&w), "it depends on task `A`, which is running");
@@ -175,7 +175,7 @@ fn spec_j_d6_a_blocked_task_is_released_by_a_reactivated_parent() {
     let b = add(&mut w, "b", on(&["a"], &[]));
     run(&mut w, node, a, 1);
     let reason = w.cluster.explain_task(b).unwrap().to_string();
-    assert_eq!(reason, "it depends on task `a`, whose end does not satisfy what depends on it");
+    assert_eq!(reason, "it depends on task `a`, which ended without satisfying the dependency");
     w.reactivate("j", "a").unwrap();
     run(&mut w, node, a, 0);
     assert_eq!(place(&w, b), TaskPlace::Ready);
@@ -415,7 +415,7 @@ fn a_range_of_many_costs_one_watch_and_goes_with_its_job() {
     }
     assert_eq!(
         w.cluster.explain_task(children[0]).unwrap().to_string(),
-        "it depends on task 999998, which is not there"
+        "it depends on task 999998, which does not exist"
     );
     assert_eq!(w.reload().digest(), w.cluster.digest());
     w.delete("j").unwrap();

@@ -50,7 +50,7 @@ fn what_waits_for_ever_and_what_does_not() {
     add(&mut w, "c", 1, &["b"]);
     for (id, slots, on, expected) in [
         ("fits", 2, &[][..], None),
-        ("large", 3, &[], Some("needs 3 slots, and nodes of pool `p` have 2")),
+        ("large", 3, &[], Some("needs 3 slots, and nodes of pool `p` have only 2")),
         ("later", 1, &["to-come"], None),
         ("large-later", 3, &["to-come"], Some("needs 3 slots")),
         ("blocked", 1, &["fails"], Some("depends on task `fails`, which ended without")),
@@ -73,7 +73,7 @@ fn what_waits_for_ever_and_what_does_not() {
         }
     }
     let circle = w.cluster.never_starts(w.task_named("j", "a").key).unwrap().to_string();
-    assert!(circle.contains("by way of `c`, `b`, `a`"), "{circle}");
+    assert!(circle.contains("through `c`, `b`, `a`"), "{circle}");
     let job = w.job_record("j").key;
     let waiting: Vec<_> = w.cluster.waiting(job).collect();
     let large = waiting.iter().find(|waiting| waiting.example == task_id("large")).unwrap();

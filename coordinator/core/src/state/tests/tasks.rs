@@ -286,7 +286,7 @@ fn spec_j_s3_max_parallel_tasks_counts_what_was_given_out() {
     let given = w.assign(node, &tasks);
     assert_eq!(given.len(), 2);
     let limit = w.cluster.explain_task(tasks[4]).unwrap().to_string();
-    assert_eq!(limit, "its job runs maxParallelTasks = 2 already");
+    assert_eq!(limit, "its job already runs maxParallelTasks = 2 at a time");
     w.report(node, given[0], true, Some(exited(0)));
     assert_eq!(w.assign(node, &tasks).len(), 1);
 }
@@ -299,9 +299,9 @@ fn every_reason_to_wait_is_told() {
     let why = |w: &World, task| {
         w.cluster.explain_task(task).map(|reason| reason.to_string()).unwrap_or_default()
     };
-    assert_eq!(why(&w, a), "it is about to be given to a node");
+    assert_eq!(why(&w, a), "it is about to be assigned to a node");
     let given = w.assign(node, &[a]);
-    assert_eq!(why(&w, a), format!("node {node} has it and will start it"));
+    assert_eq!(why(&w, a), format!("it is assigned to node {node}, which will start it"));
     assert_eq!(why(&w, b), "all slots are busy");
     w.report(node, given[0], true, None);
     assert_eq!(why(&w, a), "");
@@ -316,8 +316,8 @@ fn every_reason_to_wait_is_told() {
     attempt(&mut w, node, b, 1);
     assert_eq!(why(&w, b), format!("its retry is due at {}", w.now.plus_ms(1_000)));
     w.phase(node, lote_types::protocol::host::NodePhase::Unusable);
-    let unusable = "none of the 1 nodes of its pool takes tasks, 1 as their start task failed or \
-                    they are unusable (`lote pool list`, `lote node list`)";
+    let unusable = "none of the 1 nodes of its pool takes tasks; 1 unusable or with a failed \
+                    start task (`lote pool list`, `lote node list`)";
     assert_eq!(why(&w, a), unusable);
 }
 

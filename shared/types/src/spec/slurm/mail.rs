@@ -45,10 +45,10 @@ impl Mail {
 
         match self.to.iter().find(|text| !is_address(text)) {
             Some(text) => {
-                Err(format!("{text:?} is no mail address; write it like anna@example.org"))
+                Err(format!("{text:?} is not a mail address; write it like anna@example.org"))
             }
             None if (1..=ADDRESSES_MAX).contains(&self.to.len()) => Ok(()),
-            None => Err(format!("a mail goes to 1 to {ADDRESSES_MAX} addresses")),
+            None => Err(format!("give 1 to {ADDRESSES_MAX} mail addresses")),
         }
     }
 

@@ -40,7 +40,7 @@ fn a_job_at_its_limit_beside_free_gpus_hears_of_borrowing() {
     let mut lab = Lab::new(&[size(8, 4)]);
     lend(&mut lab, true);
     lab.submit("sweep", gpus("anna", 1).tasks(3));
-    assert!(lab.why("sweep").ends_with("with --preemptible it could borrow what is free"));
+    assert!(lab.why("sweep").ends_with("with --preemptible it could borrow unused resources"));
     lab.submit("rest", gpus("ben", 2));
     assert!(!lab.why("sweep").contains("borrow"));
 }

@@ -51,7 +51,10 @@ fn no_task_spans_several_workers_of_a_remote() {
     let wide = queue.w.gang("wide", task_add("0"), 2);
 
     assert_eq!(queue.plan(1), []);
-    assert_eq!(queue.why(wide), "needs several machines; remote uni runs each task on one");
+    assert_eq!(
+        queue.why(wide),
+        "needs several machines; remote uni runs each task on a single machine"
+    );
 }
 
 #[test]
@@ -87,7 +90,7 @@ fn remotes_get_nodes_only_in_the_default_pool_of_machines() {
     let mut job = Job::new("j", "uni", cores(1));
     job.spec.pool = pool_id("sized");
     let task = queue.submit(job);
-    assert!(queue.why(task).ends_with("and the job is in pool `sized`"), "{}", queue.why(task));
+    assert!(queue.why(task).ends_with("but this job is in pool `sized`"), "{}", queue.why(task));
 }
 
 #[test]
