@@ -87,9 +87,9 @@ def show_bytes_sent() -> None:
             pool = lote.Executor(bring="always", hold=True)
             stack.callback(pool.terminate)
             pool.submit(len, os.urandom(size))
-            while "comes along" not in (note := notes.queue.get(timeout=120).getMessage()):
+            while "is copied" not in (note := notes.queue.get(timeout=120).getMessage()):
                 pass
-            print(f"the snapshot of {name}:{note.partition('comes along')[2]}")
+            print(f"the snapshot of {name}:{note.partition('is copied')[2]}")
 
 
 def main():

@@ -126,7 +126,7 @@ def test_job_submit_keeps_its_released_defaults(slurm):
 
     job = json.loads(done.stdout)["job"]
     assert printed(slurm, "defaults") == [f"unset {job} {job} - - 200"]
-    assert re.search("not followed: --partition=elsewhere .* --nodelist=nowhere .* --mincpus=9000", done.stderr)
+    assert re.search("are ignored: --partition=elsewhere .* --nodelist=nowhere .* --mincpus=9000", done.stderr)
     assert "not set here: SLURM_NODELIST" in done.stderr
     assert job_submit(slurm, f"#SBATCH -d afterok:{job}\ntrue").returncode == 0
     assert "has not failed" in job_submit(slurm, f"#SBATCH -d afternotok:{job}\ntrue").stderr

@@ -97,11 +97,11 @@ def test_a_script_for_slurm_runs_as_its_lines_say(lote, tmp_path):
         code, said, complained = lote("job", "submit", "--wait", "--output", "json", *given, **options)
         job, wanted = json.loads(said), ["7"] if "--array" in given else ["1", "2", "3"]
         assert code == 0 and job["taskCounts"]["succeeded"] == len(wanted), complained
-        assert job["job"].startswith("fit-") and "not followed: --partition=long (here: --pool)" in complained
+        assert job["job"].startswith("fit-") and "are ignored: --partition=long (use --pool)" in complained
         assert [lote("job", "cat", job["job"], number)[1] for number in wanted] == [f"sample {n}\n" for n in wanted]
     before = lote("job", "list")[1]
     code, _, complained = lote("job", "submit", input=text.replace("--mem=100M", "--nodes=2"))
-    assert code == 1 and "line 3 of the script, `#SBATCH --nodes=2` has no equal here" in complained
+    assert code == 1 and "line 3 of the script, `#SBATCH --nodes=2` is not supported" in complained
     code, _, complained = lote("job", "submit", "--id", "huge", input="#SBATCH --cpus-per-task=9000\ntrue\n")
     assert code == 0 and "needs 9000 cores; the largest machine" in complained
     assert lote("job", "delete", "huge")[0] == 0
@@ -171,7 +171,7 @@ def test_mended_files_run_again(lote, tmp_path):
     assert lote("job", "submit", "--id", "lost", *sent, "--", "./fit.sh")[0] == 1
     (tmp_path / "fit.sh").unlink()
     code, said, complained = lote("job", "retry", "lost", "--wait")
-    assert code == 1 and "not here any more, so the first copies run: `fit.sh`" in complained, said + complained
+    assert code == 1 and "uses the copies that were sent first: `fit.sh`" in complained, said + complained
     (tmp_path / "elsewhere").mkdir()
     elsewhere = {"XDG_STATE_HOME": str(tmp_path / "elsewhere")}
     assert "does not know where the files" in lote("job", "retry", "lost", env=elsewhere)[2]
@@ -233,15 +233,15 @@ def test_what_is_brought_replaces_nothing_that_was_changed_here(lote, tmp_path, 
     threading.Thread(target=edit).start()
     files = ["--file", "sent.txt", "--file", "both.txt", "--collect", "*", "--collect", "out", "--collect", "none"]
     code, _, complained = lote("run", "--id", "brings", *files, "--", "sh", "-c", task)
-    assert code == 0 and "1 file(s) stay as they are" in complained and "no file matches `none`" in complained
+    assert code == 0 and "not overwritten (1 in all)" in complained and "no file matches `none`" in complained
     read = lambda: {path.name: path.read_text() for path in tmp_path.rglob("*") if path.is_file()}
     expected = {"sent.txt": "hours of work", "both.txt": "hours of work", "result.txt": "new\n", "a": "42\n"}
     assert read() == expected
     # What was brought is replaced by what is brought next, unless somebody has changed it.
     again = ["job", "collect", "brings", "*.txt"]
-    assert "1 file(s) brought" in lote(*again)[2]
+    assert "1 file downloaded" in lote(*again)[2]
     (tmp_path / "result.txt").write_text("corrected")
-    assert "0 file(s) brought" in lote(*again)[2]
+    assert "0 files downloaded" in lote(*again)[2]
     assert read() == expected | {"result.txt": "corrected"}
 
 

@@ -67,7 +67,7 @@ def test_the_page_on_remotes(project):
 
 
 def test_a_job_runs_on_a_remote_only_if_it_names_it(project):
-    assert "comes along" not in project.run("lote run true 2>&1")
+    assert "is copied (" not in project.run("lote run true 2>&1")
     assert project.run("lote run hostname").strip() == LOCAL
 
     project.run("LOTE_BRING=never lote submit --remote gpu1 --id first --sync '*.log' --shell 'hostname >first.log'")
@@ -161,5 +161,5 @@ def test_a_job_that_cannot_run_on_a_remote_is_refused_before_its_snapshot(projec
         ("lote slurm srun -M gpu1 true", "lote run --remote gpu1"),
     ]:
         refusal = project.failure(line)
-        assert reason in refusal and "comes along" not in refusal, line
+        assert reason in refusal and "is copied (" not in refusal, line
     assert project.run("lote job list --output json").count('"id"') == jobs.count('"id"')

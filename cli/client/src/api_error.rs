@@ -90,17 +90,17 @@ impl ApiError {
         let name = |kind| self.resource_name(kind);
         Some(match self.code.as_str() {
             "JobNotFound" => format!("there is no job `{}`", name("jobs")),
-            "JobExists" => format!("there is a job `{}` already", name("jobs")),
+            "JobExists" => format!("the job `{}` already exists", name("jobs")),
             "JobBeingDeleted" => format!("the job `{}` is still being deleted", name("jobs")),
             "JobCompleted" | "JobTerminating" => format!("the job `{}` has ended", name("jobs")),
             "JobScheduleNotFound" => format!("there is no schedule `{}`", name("jobschedules")),
             "JobScheduleExists" => {
-                format!("there is a schedule `{}` already", name("jobschedules"))
+                format!("the schedule `{}` already exists", name("jobschedules"))
             }
             "JobScheduleCompleted" => format!("the schedule `{}` has ended", name("jobschedules")),
             "TaskNotFound" => format!("the job `{}` has no task `{}`", name("jobs"), name("tasks")),
             "PoolNotFound" => format!("there is no pool `{}`", name("pools")),
-            "PoolExists" => format!("there is a pool `{}` already", name("pools")),
+            "PoolExists" => format!("the pool `{}` already exists", name("pools")),
             "PoolBeingDeleted" => format!("the pool `{}` is still being deleted", name("pools")),
             "NodeNotFound" => {
                 format!("the pool `{}` has no node `{}`", name("pools"), name("nodes"))
@@ -108,14 +108,16 @@ impl ApiError {
             "FileNotFound" => format!("there is no file `{}`", name("files")),
             "ApplicationNotFound" => format!("there is no application `{}`", name("applications")),
             "ActiveJobAndScheduleQuotaReached" => {
-                "the account has as many active jobs as it may have".to_owned()
+                "the account has reached its limit of active jobs".to_owned()
             }
             "PoolQuotaReached" => {
-                format!("the account has {POOLS_MAX} pools, and may not have more")
+                format!("the account has reached its limit of {POOLS_MAX} pools")
             }
-            "AuthenticationFailed" => "the cluster does not accept the account's key, or the \
-                                       clocks here and there differ by minutes"
-                .to_owned(),
+            "AuthenticationFailed" => {
+                "the cluster does not accept the account's key, or this machine's clock differs \
+                 from the cluster's by several minutes"
+                    .to_owned()
+            }
             _ if self.status < 500 && !self.message.is_empty() => {
                 self.message.trim_end_matches('.').to_owned()
             }
@@ -164,13 +166,13 @@ impl ApiError {
             "ApplicationNotFound" => "`lote app list` shows the applications".to_owned(),
             "TaskNotFound" => format!("`lote job tasks {}` shows its tasks", name("jobs", "JOB")),
             "NodeNotFound" => format!("`lote node list {}` shows its nodes", name("pools", "POOL")),
-            "FileNotFound" => {
-                "what a task writes to its working folder is in wd/, as in wd/result.txt".to_owned()
-            }
+            "FileNotFound" => "a file that a task writes to its working folder is in wd/, as in \
+                               wd/result.txt"
+                .to_owned(),
             "JobExists" => format!(
-                "choose another --id, or remove it with `lote job delete {}` if it is yours; \
-                 --name need not be unique; `lote job submit --resume` runs only the commands \
-                 that it lacks",
+                "choose another --id, or remove the job with `lote job delete {}` if it is yours; \
+                 --name need not be unique; `lote job submit --resume` continues the job, and \
+                 runs only the commands that it lacks",
                 name("jobs", "JOB")
             ),
             "JobBeingDeleted" => "try again in a moment, or choose another --id".to_owned(),
@@ -178,9 +180,7 @@ impl ApiError {
                 "choose another name, or change its size with `lote pool resize {} --nodes N`",
                 name("pools", "POOL")
             ),
-            "PoolBeingDeleted" => {
-                "try again when `lote pool list` does not show it any more".to_owned()
-            }
+            "PoolBeingDeleted" => "try again when `lote pool list` no longer shows it".to_owned(),
             "ActiveJobAndScheduleQuotaReached" => "one job can have many tasks: `--each FILE` \
                                                    makes one for each line, `--array 1-1000` for \
                                                    each number"
@@ -190,7 +190,7 @@ impl ApiError {
                                        upload the ones that you need"
                 .to_owned(),
             "AuthenticationFailed" => {
-                "`lote.env` in the cluster's data folder has the key that counts".to_owned()
+                "`lote.env` in the cluster's data folder has the current key".to_owned()
             }
             _ => return None,
         })
@@ -235,7 +235,7 @@ mod tests {
         for (refused, cause, next) in [
             (
                 refused(Method::POST, "/pools", "mine", Code::PoolExists, ""),
-                "there is a pool `mine` already (PoolExists)",
+                "the pool `mine` already exists (PoolExists)",
                 "`lote pool resize mine",
             ),
             (
@@ -250,7 +250,7 @@ mod tests {
             ),
             (
                 refused(Method::POST, "/jobs", "j", Code::ActiveJobAndScheduleQuotaReached, ""),
-                "the account has as many active jobs as it may have",
+                "the account has reached its limit of active jobs",
                 "--array",
             ),
             (

@@ -336,7 +336,7 @@ impl Client {
 
             let response = self.blob_request(Method::GET, path, &query, None).await?;
             let response = String::from_utf8(self.read_body(response).await?)?;
-            let page = blob_list::read(&response).context("reading a list of the storage")?;
+            let page = blob_list::read(&response).context("reading a storage listing")?;
             entries.extend(page.entries);
 
             match page.next {

@@ -58,7 +58,10 @@ pub fn parse_coordinators(env: &BTreeMap<String, String>) -> anyhow::Result<Vec<
     {
         let urls = pair.split_once(',');
         let (batch, blob) = urls.with_context(|| {
-            format!("{OTHER_COORDINATORS_VARIABLE} has `{pair}`, not BATCH_URL,BLOB_URL")
+            format!(
+                "{OTHER_COORDINATORS_VARIABLE} contains `{pair}`, which does not have the form \
+                 BATCH_URL,BLOB_URL"
+            )
         })?;
         if coordinators.iter().all(|known| known.batch != batch) {
             coordinators.push(with_account(
@@ -193,15 +196,15 @@ fn read_error_message(path: &Path, error: &std::io::Error) -> String {
     if path.with_file_name("coordinator").is_dir() || path.with_file_name(ACCOUNT_FILE).exists() {
         return format!(
             "no coordinator answers for {folder}: it is not running (start it with `lote up` or \
-             `lote coordinator`), or it waits for a majority of the coordinators; its log says \
-             which"
+             `lote coordinator`), or it is waiting for a majority of the coordinators; its log \
+             shows the cause"
         );
     }
 
     if path.with_file_name("cluster.json").exists() {
         return format!(
-            "{folder} is a worker's; name the folder of a coordinator with --data-dir or \
-             LOTE_DATA_DIR"
+            "{folder} is a worker's data folder; specify a coordinator's folder with --data-dir \
+             or LOTE_DATA_DIR"
         );
     }
 
@@ -240,8 +243,8 @@ fn lab_machine_message() -> Option<String> {
          lote-worker` shows why"
             .to_owned()
     } else {
-        "this machine has a lab's coordinator, but no worker to sign users in; an operator adds \
-         one with the line that `lote service invite --trust` prints"
+        "this machine has a lab's coordinator, but no worker to sign users in; an operator can \
+         add one with the command that `lote service invite --trust` prints"
             .to_owned()
     };
     Some(message)

@@ -90,9 +90,7 @@ impl Client {
 pub(crate) fn explain_older_coordinator(error: anyhow::Error) -> anyhow::Error {
     match error_code(&error) {
         "InvalidUri" => {
-            anyhow!(
-                "the coordinator is of an earlier build than this command; upgrade the coordinator"
-            )
+            anyhow!("the coordinator is older than this command; upgrade the coordinator")
         }
         _ => error,
     }

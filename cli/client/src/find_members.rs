@@ -122,7 +122,7 @@ pub fn find(
 
     match matching.as_slice() {
         [member] => Ok(member.peer.clone()),
-        [] => bail!("no member is called `{name_or_id}`; `lote host list` shows them"),
+        [] => bail!("no member is called `{name_or_id}`; `lote host list` shows the members"),
         _ => {
             let line = |member: &&MemberDetails| {
                 let description = format!(

@@ -118,8 +118,8 @@ impl Client {
         if let Some(file) = env.get_mut("LOTE_CA_FILE").filter(|file| !Path::new(file).exists()) {
             ensure!(
                 adjacent_ca_file.exists(),
-                "{} is missing: the cluster is served over HTTPS, and clients know it by that \
-                 file. Copy it from where {} comes from; it lies beside it there",
+                "{} is missing: the cluster is served over HTTPS, and clients need that \
+                 certificate to verify it. Copy it from the folder that {} came from",
                 adjacent_ca_file.display(),
                 path.display()
             );
@@ -289,7 +289,7 @@ impl Client {
             let error = match self.get_bytes(path).await {
                 Ok(bytes) => {
                     if is_reported {
-                        eprintln!("lote: the cluster answers again");
+                        eprintln!("lote: the cluster is reachable again");
                     }
                     return Ok(serde_json::from_slice(&bytes)?);
                 }
@@ -664,7 +664,8 @@ pub fn encode_path(name: &str) -> String {
 
 /// Extracts the path and query from a link in a response, for use in the next request.
 fn path_and_query(link: &str) -> anyhow::Result<String> {
-    let url = reqwest::Url::parse(link).with_context(|| format!("`{link}` is no link"))?;
+    let url = reqwest::Url::parse(link)
+        .with_context(|| format!("the cluster returned an invalid link: `{link}`"))?;
     let pairs: Vec<String> =
         url.query_pairs().map(|(name, value)| format!("{name}={value}")).collect();
     Ok(format!("{}?{}", url.path(), pairs.join("&")))

@@ -104,9 +104,9 @@ impl VouchedSubmitter {
                 .map(|peer| socket_dir.join(peer))
                 .find(|socket| socket.exists());
             let socket = socket.context(
-                "--here: tasks are to run as you, and no worker of this cluster is on this \
-                 machine to vouch for you; submit from one that has a worker, or send the files \
-                 with `lote job submit --folder .`",
+                "--here runs tasks as you, but no worker of this cluster is on this machine to \
+                 confirm who you are; submit from a machine that has a worker, or send the files \
+                 with `lote submit --folder .`",
             )?;
             return Ok(Some(VouchedSubmitter { socket }));
         }
@@ -120,9 +120,9 @@ impl VouchedSubmitter {
             && let Some(name) = names.first()
         {
             bail!(
-                "--here: the workers of this cluster run tasks as {name}, not as you; leave it \
-                 out and send what the task needs (--file), or have a worker that is root run \
-                 with --task-users people"
+                "--here: the workers of this cluster run tasks as {name}, not as you; omit --here \
+                 and send the files that the task needs with --file, or run a worker as root with \
+                 --task-users people"
             );
         }
 
@@ -156,7 +156,7 @@ impl VouchedSubmitter {
         if let Ok(local_worker::WorkerRefusal { refused: reason }) =
             serde_json::from_slice(&response)
         {
-            bail!("the worker of this machine does not vouch for you: {reason}");
+            bail!("the worker of this machine refused to confirm who you are: {reason}");
         }
         serde_json::from_slice(&response).with_context(context)
     }

@@ -20,13 +20,13 @@ pub fn hide_argument(option: &str, variable: &str, command_length: usize) -> any
         arguments.split_at(arguments.len().saturating_sub(command_length));
     let Some((value, remaining)) = take_argument(own_arguments, option) else { return Ok(()) };
 
-    let program = std::env::current_exe().context("looking for this program")?;
+    let program = std::env::current_exe().context("locating the `lote` executable")?;
     let error = Command::new(program)
         .args(remaining.iter().skip(1))
         .args(command)
         .env(variable, value)
         .exec();
-    Err(error).with_context(|| format!("starting anew without {option} among the arguments"))
+    Err(error).with_context(|| format!("restarting to remove {option} from the command line"))
 }
 
 /// Prefix of the pipe descriptor that replaces a token.
@@ -44,7 +44,7 @@ pub fn take_token(argument: Option<String>) -> anyhow::Result<Option<String>> {
         return read_token_line().map(Some);
     }
     if let Some(pipe) = argument.strip_prefix(PIPE_PREFIX) {
-        let descriptor: u32 = pipe.parse().context("--join names no pipe")?;
+        let descriptor: u32 = pipe.parse().context("--join has an invalid pipe descriptor")?;
         let token = fs::read_to_string(format!("/proc/self/fd/{descriptor}"))
             .context("reading the token")?;
         return Ok(Some(token));
@@ -61,7 +61,7 @@ pub fn restart(token: Option<&str>) -> anyhow::Result<Infallible> {
         take_argument(&arguments, "--join").map_or(arguments, |(_, remaining)| remaining);
 
     // The path of a program that an upgrade has replaced does not exist.
-    let program = std::env::current_exe().context("looking for this program")?;
+    let program = std::env::current_exe().context("locating the `lote` executable")?;
     let program = if program.exists() { program } else { "/proc/self/exe".into() };
     let mut command = Command::new(program);
     command.args(remaining.iter().skip(1));
@@ -78,9 +78,10 @@ fn pipe_with_token(token: &str) -> anyhow::Result<PipeReader> {
     // Validate first, because an oversized token would fill the pipe and block.
     JoinToken::parse(token)?;
 
-    let (reader, mut writer) = std::io::pipe().context("handing the token over")?;
-    writer.write_all(token.as_bytes()).context("handing the token over")?;
-    fcntl_setfd(&reader, FdFlags::empty()).context("handing the token over")?;
+    let (reader, mut writer) =
+        std::io::pipe().context("passing the token to the restarted process")?;
+    writer.write_all(token.as_bytes()).context("passing the token to the restarted process")?;
+    fcntl_setfd(&reader, FdFlags::empty()).context("passing the token to the restarted process")?;
     Ok(reader)
 }
 

@@ -33,8 +33,8 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 /// A pass that expires within this time is renewed, so that it cannot expire during a request.
 const RENEWAL_MARGIN_MS: u64 = 30 * 60 * 1_000;
 
-const NEW_LOGIN_HINT: &str = "print another with `lote login --token` on a machine of the cluster, \
-                              and run `lote login` here";
+const NEW_LOGIN_HINT: &str = "create a new login with `lote login --token` on a machine of the \
+                              cluster, and run `lote login` here";
 
 /// Where a pass came from.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -94,7 +94,7 @@ impl RenewingPass {
         let PassSource::Machine(socket) = &self.source else {
             bail!(LoginEnded(format!(
                 "the cluster does not accept the login of {} any more: it has ended, or the \
-                 machine that made it is no longer trusted; {NEW_LOGIN_HINT}",
+                 machine that issued it is no longer trusted; {NEW_LOGIN_HINT}",
                 pass.person
             )));
         };
@@ -112,7 +112,7 @@ pub fn find() -> anyhow::Result<Option<(RenewingPass, CoordinatorUrls)>> {
             let requested_account = chosen_account().unwrap_or_else(|| pass.account.clone());
             ensure!(
                 requested_account == pass.account,
-                "LOTE_ACCOUNT names `{requested_account}`, and the login here is for account `{}`; \
+                "LOTE_ACCOUNT names `{requested_account}`, but this login is for account `{}`; \
                  {NEW_LOGIN_HINT}",
                 pass.account
             );
@@ -217,8 +217,8 @@ fn find_reachable_coordinator(pass: &Pass) -> anyhow::Result<CoordinatorUrls> {
     let safe: Vec<&CoordinatorUrls> = safe_coordinators(pass).collect();
     ensure!(
         !safe.is_empty(),
-        "the coordinators answer by plain HTTP alone, where others could read your token on its \
-         way; they need HTTPS (`lote coordinator` without --insecure-http)"
+        "the coordinators serve only plain HTTP, so others could read your token in transit; \
+         signing in needs HTTPS (`lote coordinator` without --insecure-http)"
     );
 
     let is_reachable = |endpoints: &&&CoordinatorUrls| accepts_connections(&endpoints.batch);
@@ -284,16 +284,19 @@ pub fn has_pass_file(folder: &Path) -> bool {
 }
 
 pub fn from_text(text: &str) -> anyhow::Result<Pass> {
-    const WHAT: &str =
-        "this is no login; `lote login --token` on a machine of the cluster prints one";
+    const WHAT: &str = "this is not a login token; `lote login --token` on a machine of the \
+                        cluster prints one";
     // Remove whitespace, because terminals and mail programs wrap long lines.
     let text: String = text.split_whitespace().collect();
     ensure!(text.len() <= RESPONSE_BYTES_MAX * 2, WHAT);
 
     let encoded = text.strip_prefix(LOGIN_TEXT_PREFIX).context(WHAT)?;
-    let bytes =
-        URL_SAFE_NO_PAD.decode(encoded).ok().context("the login is not whole; copy all of it")?;
-    serde_json::from_slice(&bytes).context("the login is not whole, or made by a newer build")
+    let bytes = URL_SAFE_NO_PAD
+        .decode(encoded)
+        .ok()
+        .context("the login token is not whole; copy all of it")?;
+    serde_json::from_slice(&bytes)
+        .context("the login token is not whole, or was created by a newer build")
 }
 
 /// Reads the pass that `lote login` saved.
@@ -306,7 +309,7 @@ pub fn read_login() -> anyhow::Result<Option<Pass>> {
 
 pub fn save_login(pass: &Pass) -> anyhow::Result<PathBuf> {
     let folder = config_folder().context(
-        "there is no folder to keep the login in: HOME is not set, or is another user's",
+        "there is no folder to keep the login in: HOME is not set, or belongs to another user",
     )?;
     let file = folder.join(LOGIN_FILE);
     write(&file, pass)?;
@@ -375,7 +378,7 @@ fn cache_pass(socket: &Path, pass: &Pass) {
 
 fn write(file: &Path, pass: &Pass) -> anyhow::Result<()> {
     if let Some(folder) = file.parent() {
-        fs::create_dir_all(folder).with_context(|| format!("making {}", folder.display()))?;
+        fs::create_dir_all(folder).with_context(|| format!("creating {}", folder.display()))?;
     }
     write_private(file, &serde_json::to_vec_pretty(pass)?)
 }

@@ -47,12 +47,15 @@ fn decode_unicode(bytes: &[u8]) -> anyhow::Result<String> {
         _ => {
             let without_bom = bytes.strip_prefix(b"\xef\xbb\xbf").unwrap_or(bytes);
             std::str::from_utf8(without_bom)
-                .context("its text is not in UTF-8; save it as that")?
+                .context("its text is not in UTF-8; save it as UTF-8")?
                 .to_owned()
         }
     };
 
-    ensure!(!text.contains('\0'), "it is no text, or UTF-16 without a mark; save it as UTF-8");
+    ensure!(
+        !text.contains('\0'),
+        "it is a binary file, or UTF-16 without a byte order mark; save it as UTF-8"
+    );
     Ok(text)
 }
 
@@ -133,7 +136,9 @@ mod tests {
         {
             assert_eq!(decode(&saved).unwrap(), "é\nb", "{saved:?}");
         }
-        assert!(decode(b"\xe9").unwrap_err().to_string().contains("save it as that"));
+        assert!(
+            decode(b"\xe9").unwrap_err().to_string().contains("not in UTF-8; save it as UTF-8")
+        );
         assert!(decode(b"a\0\n\0").unwrap_err().to_string().contains("save it as UTF-8"));
     }
 }

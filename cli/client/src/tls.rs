@@ -21,7 +21,9 @@ pub fn http_client_for_fingerprint(
     authority: Option<&str>,
 ) -> anyhow::Result<reqwest::ClientBuilder> {
     let hash = authority.map(blake3::Hash::from_hex).transpose();
-    pinned_client(hash.context("the authority's hash is no such")?.map(Into::into))
+    pinned_client(
+        hash.context("the fingerprint of the certificate authority is invalid")?.map(Into::into),
+    )
 }
 
 fn pinned_client(fingerprint: Option<[u8; 32]>) -> anyhow::Result<reqwest::ClientBuilder> {

@@ -66,14 +66,14 @@ impl Client {
         let response = send(endpoints, request).await?;
         if response.status().as_u16() != 101 {
             check_status(Method::GET, path, response).await?;
-            bail!("{} does not open a WebSocket", endpoints.batch);
+            bail!("{} did not accept the WebSocket connection", endpoints.batch);
         }
 
         let accepted =
             response.headers().get("sec-websocket-accept").map(|accepted| accepted.as_bytes());
         ensure!(
             accepted == Some(&ws::hash_key(key.as_bytes())[..]),
-            "what answers at {} is no WebSocket",
+            "the server at {} sent an invalid WebSocket handshake",
             endpoints.batch
         );
 
@@ -106,7 +106,7 @@ impl WebSocketReceiver {
         loop {
             let frame = timeout(IDLE_TIMEOUT, self.frames.next())
                 .await
-                .context("the cluster says nothing")?;
+                .context("the cluster has stopped responding")?;
             let Some(frame) = self.fragments.join(frame.context("the connection was closed")??)
             else {
                 continue;

@@ -99,7 +99,7 @@ impl FileSet {
     pub fn from_options(options: &FileOptions) -> anyhow::Result<FileSet> {
         let mut files = FileSet::default();
         if let Some(folder) = &options.folder {
-            ensure!(folder.is_dir(), "--folder {} is no folder", folder.display());
+            ensure!(folder.is_dir(), "--folder {} is not a folder", folder.display());
             files.folder = Some(files.add_folder(folder, Path::new(""))?);
         }
         for path in &options.files {
@@ -139,17 +139,19 @@ impl FileSet {
         let name = if is_below {
             path.components().filter(|part| matches!(part, Component::Normal(_))).collect()
         } else {
-            PathBuf::from(
-                path.file_name()
-                    .with_context(|| format!("--file {} has no name", path.display()))?,
-            )
+            PathBuf::from(path.file_name().with_context(|| {
+                format!("--file {} does not end in a file name", path.display())
+            })?)
         };
 
         if std::fs::metadata(path).with_context(|| format!("--file {}", path.display()))?.is_dir() {
             return self.add_folder(path, &name).map(drop);
         }
         if name.ends_with(ENV_FILE) {
-            eprintln!("lote: {} goes along, and with it the account's key", path.display());
+            eprintln!(
+                "lote: {} is sent with the job, and it contains the account's key",
+                path.display()
+            );
         }
         self.insert(&name, path)
     }
@@ -191,7 +193,8 @@ impl FileSet {
         self.by_name.insert(utf8_name(name, path)?.to_owned(), FileSource::File(path.to_owned()));
         ensure!(
             self.by_name.len() <= FILES_MAX,
-            "more than {FILES_MAX} files; pack them, or use a container of your own"
+            "cannot send more than {FILES_MAX} files; pack them into an archive, or upload them \
+             to a storage container"
         );
         Ok(())
     }
@@ -217,7 +220,7 @@ impl FileSet {
         for (name, content) in self.by_name.iter().filter(|(name, _)| !name.ends_with('/')) {
             ensure!(
                 can_be_listed(name),
-                "{name:?} cannot go along with --here; give it another name"
+                "{name:?} cannot be sent with --here because of its name; rename it"
             );
 
             let mut hasher = Sha256::new();
@@ -228,7 +231,7 @@ impl FileSet {
                         File::open(path).with_context(|| format!("reading {}", path.display()))?;
                     std::io::copy(&mut std::io::BufReader::new(file), &mut hasher)?;
                 }
-                FileSource::Sent(..) => bail!("{name} is not here any more"),
+                FileSource::Sent(..) => bail!("{name} no longer exists on this machine"),
             }
 
             let hash: String = hasher.finalize().iter().map(|byte| format!("{byte:02x}")).collect();
@@ -363,8 +366,7 @@ async fn open_container(
 }
 
 fn utf8_name<'a>(name: &'a Path, path: &Path) -> anyhow::Result<&'a str> {
-    name.to_str()
-        .with_context(|| format!("the name of {} is not UTF-8; give it another", path.display()))
+    name.to_str().with_context(|| format!("the name of {} is not UTF-8; rename it", path.display()))
 }
 
 pub(super) type FingerprintedFiles = BTreeMap<String, (FileSource, BlobFingerprint)>;
@@ -432,7 +434,7 @@ pub async fn list_sent_files(
     let mut blobs = client
         .blobs_from(container, "")
         .await?
-        .with_context(|| format!("the container `{container}` is gone"))?;
+        .with_context(|| format!("the storage container `{container}` no longer exists"))?;
 
     let mut sent = BTreeMap::new();
     if let Some((length, _)) = blobs.remove(TREE_FILE) {

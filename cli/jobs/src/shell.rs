@@ -113,7 +113,7 @@ pub async fn attach_terminal(
             Ok(ExitCode::SUCCESS)
         }
         ConnectionEnd::Lost => {
-            bail!("the connection did not come back; `lote shell --attach {job}` tries again")
+            bail!("the connection could not be restored; `lote shell --attach {job}` tries again")
         }
     }
 }
@@ -128,9 +128,9 @@ async fn detach(client: &Client, job: &str, on_hangup: OnHangup) -> anyhow::Resu
 
 fn print_reattach_hint(job: &str) {
     let hint =
-        format!("`lote shell --attach {job}` goes back to it, `lote job cancel {job}` ends it");
+        format!("`lote shell --attach {job}` reconnects to it, `lote job cancel {job}` stops it");
     eprintln!(
-        "lote: the shell runs on for {} minutes; {}",
+        "lote: the shell keeps running for {} minutes; {}",
         RECONNECT_TIMEOUT.as_secs() / 60,
         labels::reword(&hint)
     );
@@ -187,7 +187,9 @@ async fn relay_with_reconnect(
         }
 
         let since = *lost_at.get_or_insert_with(|| {
-            eprint!("\r\nlote: the connection was lost; trying again, Ctrl-C leaves\r\n");
+            eprint!(
+                "\r\nlote: the connection was lost; trying again (press Ctrl-C to give up)\r\n"
+            );
             Instant::now()
         });
         if since.elapsed() > RECONNECT_TIMEOUT {

@@ -84,7 +84,7 @@ impl SnapshotArguments {
                 Ok(relative) => format!("./{}", relative.display()),
                 Err(_) if pattern.starts_with('/') => {
                     bail!(
-                        "--sync {pattern}: name files below {}, as in `./runs/`",
+                        "--sync {pattern}: the pattern must be inside {}, as in `./runs/`",
                         display_path(folder)
                     )
                 }
@@ -212,8 +212,8 @@ pub async fn choose_placement(
         );
         if needs.depends_on_silent_hosts(&probe) {
             eprintln!(
-                "lote: warning: {message}, so it does not count as shared; if it is, use `--bring \
-                 never` or LOTE_BRING=never"
+                "lote: warning: {message}, so it does not count as shared; if the folder is \
+                 shared, use `--bring never` or LOTE_BRING=never"
             );
         } else {
             print_note(submission, &message);
@@ -238,10 +238,10 @@ pub async fn choose_placement(
                     .await;
             }
             Err(error) if has_alternative => {
-                obstacle = Some(format!("it cannot come along: {error:#}"))
+                obstacle = Some(format!("it cannot be copied: {error:#}"))
             }
             Err(error) => {
-                return Err(error.context(format!("{} cannot come along", display_path(&folder))));
+                return Err(error.context(format!("{} cannot be copied", display_path(&folder))));
             }
         }
     }
@@ -262,9 +262,12 @@ pub async fn choose_placement(
             warn_of_copies(&folder, &probe)
         }
         (_, Some(obstacle)) => restrict_to_sharing_hosts(&folder, hosts, &obstacle, submission)?,
-        _ if policy == SnapshotPolicy::Never => {
-            restrict_to_sharing_hosts(&folder, hosts, "`--bring never` keeps it here", submission)?
-        }
+        _ if policy == SnapshotPolicy::Never => restrict_to_sharing_hosts(
+            &folder,
+            hosts,
+            "`--bring never` prevents copying it",
+            submission,
+        )?,
         _ => restrict_to_sharing_hosts(&folder, hosts, "a mount may be missing there", submission)?,
     }
 
@@ -290,7 +293,7 @@ async fn send_for_remotes(
     probe.unseen = probe_hosts::find_unseen_jobs(client, submission, folder).await?;
 
     let listing = list_snapshot(folder, options, &probe, submission)
-        .with_context(|| format!("{} cannot come along", display_path(folder)))?;
+        .with_context(|| format!("{} cannot be copied", display_path(folder)))?;
     let needs = JobRequirements::new(submission, SnapshotPolicy::Always);
     upload_snapshot(client, listing, sync_patterns, &needs, &probe, submission).await
 }
@@ -346,7 +349,7 @@ pub async fn keep_schedule_in_place(
 fn warn_of_copies(folder: &str, probe: &FolderProbeResults) {
     let advice = match check_snapshot(folder, probe) {
         Ok(()) => "`--bring always` or LOTE_BRING=always sends yours".to_owned(),
-        Err(error) => format!("yours cannot come along: {error:#}"),
+        Err(error) => format!("yours cannot be copied: {error:#}"),
     };
     eprintln!(
         "lote: {} is another folder on {}, and tasks there run in that copy; {advice}",
@@ -404,8 +407,8 @@ fn identify_shared_folder(folder: &str, hosts: &[HostProbeResult]) -> Option<Sam
 
 /// Fails with the reason why no snapshot of this folder can run, whatever its files are.
 fn check_snapshot(folder: &str, probe: &FolderProbeResults) -> anyhow::Result<()> {
-    const ALTERNATIVE: &str = "`lote job submit` with `--folder .` in place of `--here` sends the \
-                           files to a scratch folder";
+    const ALTERNATIVE: &str = "`lote submit` with `--folder .` in place of `--here` sends the \
+                               files to a scratch folder";
 
     scan::check_sendable(&fs::canonicalize(folder).with_context(|| display_path(folder))?)?;
 
@@ -503,7 +506,10 @@ pub async fn retake_for_retry(client: &Client, job: &str) -> anyhow::Result<Opti
         SnapshotListing::new(Path::new(&previous.folder.path), &extra_folders, None, &[], false)?
             .upload(client, &probe)
             .await?;
-    eprintln!("lote: {} comes along as it is now {summary}", display_path(&previous.folder.path));
+    eprintln!(
+        "lote: {} is copied again in its current state {summary}",
+        display_path(&previous.folder.path)
+    );
     Ok(Some(snapshot))
 }
 

@@ -38,7 +38,7 @@ use crate::sent_files::{FileOptions, collect, origin_record};
 use crate::{follow, local_time, snapshot};
 use anyhow::{bail, ensure};
 use clap::builder::TypedValueParser;
-use lote_client::common_options::{ClientOptions, client, print_json_value};
+use lote_client::common_options::{ClientOptions, choose_wording, client, print_json_value};
 use lote_client::jobs::{labels, reference};
 use lote_client::{Client, error_code, hints};
 use lote_shared::clock;
@@ -232,7 +232,7 @@ pub struct SubmitArguments {
 pub async fn submit(mut arguments: SubmitArguments) -> anyhow::Result<ExitCode> {
     ensure!(
         arguments.wait || arguments.collect.is_empty(),
-        "--collect needs --wait; later, `lote job collect JOB PATTERN` brings files here"
+        "--collect needs --wait; later, `lote job collect JOB PATTERN` downloads the files"
     );
 
     arguments.check_unread_input()?;
@@ -260,11 +260,15 @@ pub async fn submit(mut arguments: SubmitArguments) -> anyhow::Result<ExitCode> 
         }
         OutputFormat::Text => {
             let all_flag = if count > 1 || arguments.resume { " --all" } else { "" };
+            let wait_effect = choose_wording("waits for it", "follows it");
+            let logs_effect = choose_wording("shows its output", "shows what it wrote");
             let hint = format!(
-                "`lote job wait {id}` follows it, `lote job cat {id}{all_flag}` shows what it wrote"
+                "`lote job wait {id}` {wait_effect}, `lote job cat {id}{all_flag}` {logs_effect}"
             );
             let hint = hints::next_step(hint, &format!("tasks/{id}"));
-            println!("job {}: {count} task(s); {hint}", labels::label(&id))
+
+            let noun = choose_wording(if count == 1 { "task" } else { "tasks" }, "task(s)");
+            println!("job {}: {count} {noun}; {hint}", labels::label(&id))
         }
     }
     Ok(ExitCode::SUCCESS)

@@ -240,7 +240,7 @@ fn parse(argv: &[OsString]) -> Result<(LoteArguments, OutputFormat), clap::Error
 
     // A script whose variable is empty must fail, and not read another job.
     if has_default_job(&matches) && !stdout_is_terminal() {
-        let message = "name the job; it defaults to @last only in a terminal\n";
+        let message = "specify a job; the job defaults to @last only in a terminal\n";
         return Err(clap::Error::raw(ErrorKind::MissingRequiredArgument, message));
     }
 
@@ -400,7 +400,8 @@ fn run_command(command: LoteCommand, slurm: ExternalSubcommands) -> anyhow::Resu
         }
         LoteCommand::Slurm { words: argv } => slurm(&argv).with_context(|| {
             format!(
-                "Slurm's `{}` is not here; docs/reference/slurm.md has what is",
+                "Slurm's `{}` is not supported; docs/reference/slurm.md lists the supported \
+                 commands",
                 argv[0].display()
             )
         }),

@@ -42,7 +42,7 @@ class Cluster:
             name, value = pair.split("=", 1)
             self.env[name] = value
         self.close()
-        raise LoteError("`lote up` ended before the cluster was there")
+        raise LoteError("`lote up` exited before the cluster was ready")
 
     def close(self) -> None:
         """Ends the cluster and removes what it has stored."""
@@ -51,7 +51,7 @@ class Cluster:
             if self._process.returncode:
                 errors.seek(0)
                 said = errors.read().decode(errors="replace").strip()
-                raise LoteError(f"`lote up` ended with {self._process.returncode}: {said}")
+                raise LoteError(f"`lote up` exited with code {self._process.returncode}: {said}")
 
     def __enter__(self) -> Self:
         return self

@@ -100,7 +100,7 @@ class Command:
         messages = read_messages(stderr)
         if exit_code:
             reason = messages.text.removeprefix("lote: ")
-            error = LoteError(reason or f"`lote job {words[0]}` ended with {exit_code}")
+            error = LoteError(reason or f"`lote job {words[0]}` exited with {exit_code}")
             error.code = messages.error_code
             raise error
         return messages

@@ -131,7 +131,7 @@ class Job:
             elif self._is_wanted():
                 self._command.warn(f"still waiting for job {self._id}: {error}")
             else:
-                self._command.warn(f"job {self._id} may still run, and `lote cancel {self._id}` ends it: {error}")
+                self._command.warn(f"job {self._id} may still be running; `lote cancel {self._id}` stops it: {error}")
                 self._fail_all(error)
 
     def _look(self) -> None:
@@ -148,10 +148,10 @@ class Job:
             self.changed_at = time.monotonic()
         elif job["waiting"] and not job["running"] and time.monotonic() - self.changed_at > _EXPLAIN_AFTER_S:
             waiting = job["waiting"][0]
-            self._command.warn(f"`{self._name}` waits ({waiting['forEver'] or waiting['because']})")
+            self._command.warn(f"`{self._name}` is waiting ({waiting['forEver'] or waiting['because']})")
 
         if has_ended:
-            self._fail_all(TaskError(f"job {self._id} was ended before this call; `lote job show {self._id}` says why"))
+            self._fail_all(TaskError(f"job {self._id} was ended before this call; `lote show {self._id}` says why"))
 
     def _cancel_unwanted(self) -> None:
         tasks = [task for task, call in self._open.items() if not call.is_wanted() and task not in self._cancelled]
@@ -192,7 +192,7 @@ class Job:
         # A notebook saves itself while its calls run, which is no news.
         remarks = set(delivery.get("remarks", ())) - {"changed_meanwhile"}
         if remarks or any(count for count, _ in tallies):
-            self._command.warn(f"files differ from a run in a shared folder; `lote job show {self._id}` names them")
+            self._command.warn(f"files differ from a run in a shared folder; `lote show {self._id}` lists them")
 
     def _complete(self, task: str, execution: dict[str, Any]) -> None:
         call = self._open[task]

@@ -18,8 +18,8 @@ _NO_EXPORT_ALL = "--no-export-all"
 
 _REFUSED = {
     "`submit` and `map` make the tasks": "array each colsep header table null shell stdin",
-    "an executor makes many jobs; `name` names them": "id resume",
-    "calls run in your folder; `with_` takes other folders along": "here cwd image file folder input",
+    "an executor creates many jobs; use `name` to name them": "id resume",
+    "calls run in your folder; `with_` sends other folders too": "here cwd image file folder input",
     "futures deliver the results": "wait collect output dry_run help",
     "the cluster decides how many calls run; `max_parallel` limits each job": "max_workers",
     "each call has a process of its own; do the set-up in the function": (

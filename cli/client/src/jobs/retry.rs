@@ -55,7 +55,7 @@ async fn post(
 
     let response = response.map_err(|error| match error_code(&error) {
         "InvalidUri" | "UnsupportedHttpVerb" => anyhow!(
-            "the coordinator is older than this `lote` and cannot make the retry; upgrade the \
+            "the coordinator is older than this `lote` and cannot retry the job; upgrade the \
              coordinator, or use the `lote` of its build"
         ),
         code if CODES_WITH_FULL_DETAIL.contains(&code)

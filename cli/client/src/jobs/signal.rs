@@ -12,7 +12,7 @@ const CONCURRENT_REQUESTS_MAX: usize = 16;
 pub fn parse(text: &str) -> Result<u8, String> {
     let number = signal_number(text).and_then(|number| number.try_into().ok());
     number
-        .ok_or_else(|| format!("there is no signal `{text}`; `kill -l` names the signals 1 to 31"))
+        .ok_or_else(|| format!("there is no signal `{text}`; `kill -l` lists the signals 1 to 31"))
 }
 
 /// Sends the signal to the tasks. Returns how many tasks got the signal. A failure for one task

@@ -100,8 +100,9 @@ async fn wait_and_report(
         ended = completion => ended?,
         _ = tokio::signal::ctrl_c() => {
             bar.finish_and_clear();
-            let hint = format!("`lote job wait {job}` follows it, `lote job cancel {job}` ends it");
-            eprintln!("lote: the job runs on; {}", labels::reword(&hint));
+            let hint =
+                format!("`lote job wait {job}` waits for it, `lote job cancel {job}` cancels it");
+            eprintln!("lote: the job keeps running; {}", labels::reword(&hint));
             return Ok(WaitOutcome::Interrupted);
         }
     };
@@ -233,7 +234,7 @@ async fn poll_until_complete(
     let mut countdown = Countdown::default();
     loop {
         let JobProgressReport { run, state, terminate_reason, counts } =
-            fetch_progress(client, job).await.context("looking how far it is")?;
+            fetch_progress(client, job).await.context("reading the job's progress")?;
         let completed = counts.succeeded + counts.failed;
         let total = counts.active + counts.running + completed;
         ensure!(total > 0, "the job `{job}` has no tasks");

@@ -291,7 +291,7 @@ pub async fn cancel_job(client: &Client, job: &str) -> anyhow::Result<()> {
         Err(error)
             if !["JobNotFound", "JobCompleted", "JobTerminating"].contains(&error_code(&error)) =>
         {
-            Err(error.context(format!("ending the job `{job}`, which may run on")))
+            Err(error.context(format!("cancelling the job `{job}`, which may still be running")))
         }
         _ => Ok(()),
     }

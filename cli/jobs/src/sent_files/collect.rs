@@ -78,7 +78,8 @@ pub async fn collect_files(
     }
 
     let created = || details["creationTime"].as_str().and_then(Timestamp::parse);
-    let since = since.or_else(created).context("the answer does not say when the job was made")?;
+    let since =
+        since.or_else(created).context("the cluster's answer lacks the job's creation time")?;
     let collector_for_run =
         |(job, sent)| (job, FileCollector { client, job, patterns, sent, since });
     let runs: &BTreeMap<&str, FileCollector> = &sent.into_iter().map(collector_for_run).collect();
@@ -94,19 +95,20 @@ pub async fn collect_files(
         runs[latest.run(task)]
             .collect_task(task, &destination)
             .await
-            .with_context(|| format!("bringing files of task {task}"))
+            .with_context(|| format!("downloading the files of task {task}"))
     });
     let downloads: Vec<TaskDownloads> =
         downloads.buffer_unordered(CONCURRENT_DOWNLOADS_MAX).try_collect().await?;
 
     let count: usize = downloads.iter().map(|downloads| downloads.downloaded).sum();
-    eprintln!("lote: {count} file(s) brought to {}", destination.display());
+    let noun = if count == 1 { "file" } else { "files" };
+    eprintln!("lote: {count} {noun} downloaded to {}", destination.display());
     for pattern in patterns
         .iter()
         .filter(|pattern| !downloads.iter().any(|task| task.matched.contains(*pattern)))
     {
         let command = labels::reword(&format!("`lote job files {job} TASK`"));
-        eprintln!("lote: no file matches `{pattern}`; {command} lists what there is in wd/");
+        eprintln!("lote: no file matches `{pattern}`; {command} lists what is in wd/");
     }
 
     let kept: Vec<String> = downloads
@@ -118,8 +120,8 @@ pub async fn collect_files(
         let more = if kept.len() > NAMES_SHOWN_MAX { ", …" } else { "" };
         let command = labels::reword(&format!("`lote job collect {job} PATTERN --to FOLDER`"));
         eprintln!(
-            "lote: {} file(s) stay as they are, for they were changed here after the job was \
-             submitted: {}{more}; {command} brings what the task has",
+            "lote: files that were changed here after the job was submitted are not overwritten \
+             ({} in all): {}{more}; {command} downloads the task's versions",
             kept.len(),
             kept[..kept.len().min(NAMES_SHOWN_MAX)].join(", ")
         );
@@ -156,7 +158,7 @@ impl FileCollector<'_> {
 
             let is_inside =
                 Path::new(name).components().all(|part| matches!(part, Component::Normal(_)));
-            ensure!(is_inside, "`{name}` would not be below {}", destination.display());
+            ensure!(is_inside, "`{name}` would be written outside {}", destination.display());
             let target = destination.join(name);
             match self
                 .download_file(
@@ -201,7 +203,11 @@ impl FileCollector<'_> {
         }
 
         if let Ok(existing) = fs::metadata(target) {
-            ensure!(existing.is_file(), "{} is there and is no file", target.display());
+            ensure!(
+                existing.is_file(),
+                "{} already exists and is not a regular file",
+                target.display()
+            );
             if !is_untouched(&existing, self.since) && !is_as_sent(target)? {
                 let is_same = sent_files::fingerprint_file(target)?
                     == sent_files::fingerprint_file(temporary.path())?;

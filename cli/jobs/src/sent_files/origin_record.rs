@@ -230,17 +230,19 @@ impl FileChanges {
         let mut notes = Vec::new();
         if !self.changed.is_empty() {
             notes.push(format!(
-                "sends again what has changed since the first run: {}",
+                "the retry sends again the files that have changed since the first run: {}",
                 format_names(self.changed.keys())
             ));
         }
         if self.origin.is_none() {
-            let note = "this machine does not know where the files of the job came from, so their \
-                       first copies run; submit the job again to run changed ones";
+            let note = "this machine does not know where the files of the job came from, so the \
+                        retry uses the copies that were sent first; submit the job again to use \
+                        changed files";
             notes.push(note.to_owned());
         } else if !self.missing.is_empty() {
             notes.push(format!(
-                "not here any more, so the first copies run: {}",
+                "these files no longer exist here, so the retry uses the copies that were sent \
+                 first: {}",
                 format_names(self.missing.iter())
             ));
         }
@@ -281,13 +283,14 @@ impl FileChanges {
         let mut files = FileSet::from(files);
         let sums = is_checked.then(|| files.add_sums()).transpose();
         let sums = sums.context(
-            "the tasks check their files, so all of them must be here; submit the job again",
+            "the tasks verify the checksums of their files, so all of the files must still exist \
+             on this machine; submit the job again",
         )?;
 
         in_tree.iter().for_each(|name| _ = files.by_name.remove(*name));
         let tree = (!in_tree.is_empty()).then(|| (self.container.clone(), TREE_FILE.to_owned()));
         Ok(NewFiles {
-            container: files.send(client, tree).await.context("sending what has changed")?,
+            container: files.send(client, tree).await.context("sending the changed files")?,
             sums,
         })
     }

@@ -39,7 +39,10 @@ impl FromStr for PortMapping {
         let (local, remote) = text.split_once(':').unwrap_or((text, text));
         let parse_port = |text: &str| {
             text.parse().map_err(|_| {
-                format!("`{text}` is no port; write `8888`, or `9000:8888` for another one here")
+                format!(
+                    "`{text}` is not a port; write `8888`, or `9000:8888` to use the local port \
+                     9000"
+                )
             })
         };
         Ok(PortMapping { local: parse_port(local)?, remote: parse_port(remote)? })
@@ -85,8 +88,8 @@ pub async fn main(arguments: &ForwardArguments) -> anyhow::Result<()> {
 
     let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, *local)).await.with_context(|| {
         format!(
-            "listening on port {local} of this machine; `lote forward {job} OTHER:{remote}` takes \
-             another one"
+            "listening on port {local} of this machine; `lote forward {job} OTHER:{remote}` uses \
+             another local port"
         )
     })?;
 
@@ -154,7 +157,8 @@ mod tests {
         assert_eq!(reader("8888"), Ok(PortMapping { local: 8888, remote: 8888 }));
         assert_eq!(reader("0:22"), Ok(PortMapping { local: 0, remote: 22 }));
         assert!(
-            reader("http").unwrap_err().contains("`http` is no port") && reader("1:70000").is_err()
+            reader("http").unwrap_err().contains("`http` is not a port")
+                && reader("1:70000").is_err()
         );
     }
 }

@@ -53,7 +53,10 @@ impl IgnoreRules {
         if path.symlink_metadata().is_ok() {
             let file =
                 IgnoreFile::parse(folder, &text_encoding::read(&path)?).with_context(|| {
-                    format!("{} takes patterns as .gitignore does", display_path(&path))
+                    format!(
+                        "{} must contain patterns in the syntax of .gitignore",
+                        display_path(&path)
+                    )
                 })?;
             self.files.push(file);
         }

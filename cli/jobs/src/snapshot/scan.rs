@@ -35,8 +35,8 @@ impl ScanPurpose {
     /// How the user keeps a file from being sent.
     fn remedy(self) -> &'static str {
         match self {
-            ScanPurpose::Snapshot => "name what tasks do not need in .loteignore",
-            ScanPurpose::Copy => "send only what tasks need, with --file",
+            ScanPurpose::Snapshot => "list the files that tasks do not need in .loteignore",
+            ScanPurpose::Copy => "use --file to send only the files that tasks need",
         }
     }
 }
@@ -61,22 +61,22 @@ pub struct FolderScan {
 pub fn check_sendable(folder: &Path) -> anyhow::Result<()> {
     let canonical = folder.canonicalize().with_context(|| display_path(folder))?;
     let name = display_path(folder);
-    ensure!(canonical.is_dir(), "{name} is no folder; name the folder that has it");
+    ensure!(canonical.is_dir(), "{name} is not a folder; specify the folder that contains it");
 
     let holds_home = home_dir()
         .and_then(|home| home.canonicalize().ok())
         .is_some_and(|home| home.starts_with(&canonical));
-    ensure!(!holds_home, "{name} has your whole home folder; change to a project's folder");
+    ensure!(!holds_home, "{name} contains your whole home folder; change to a project's folder");
 
     ensure!(
         is_sendable_folder(folder) && is_sendable_folder(&canonical),
-        "{name} is a folder of the system; change to a project's folder"
+        "{name} is a system folder; change to a project's folder"
     );
     ensure!(
         !PRIVATE_NAMES.iter().any(|private| canonical.ends_with(private)),
-        "{name} may have keys; change to a project's folder"
+        "{name} may contain secret keys; change to a project's folder"
     );
-    ensure!(folder.to_str().is_some(), "the name of {name} is not UTF-8; give it another");
+    ensure!(folder.to_str().is_some(), "the name of {name} is not UTF-8; rename it");
 
     withhold_credentials::refuse_key_folder(folder, "change to a project's folder")
 }
@@ -257,8 +257,8 @@ impl FolderScan {
             format!("{} ({})", display_path(as_path(name)), DecimalBytes(*size))
         }));
         bail!(
-            "it has {count} files of {}, most in {largest}; name data in {IGNORE_FILE}, or send \
-             all with `--bring always` or LOTE_BRING=always",
+            "it has {count} files totalling {}, most in {largest}; list the data to leave out in \
+             {IGNORE_FILE}, or send everything with `--bring always` or LOTE_BRING=always",
             DecimalBytes(bytes)
         )
     }

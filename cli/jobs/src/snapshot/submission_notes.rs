@@ -27,7 +27,7 @@ pub fn snapshot_note(
         format!(" without the results of {}", labels(&probe.unseen))
     };
 
-    let mut note = format!("{subject} comes along{missing_results} {summary}");
+    let mut note = format!("{subject} is copied{missing_results} {summary}");
     if needs.fits_only_own_machine(probe) {
         note.push_str(
             "\nlote: only this machine can run the job; `--bring never` or LOTE_BRING=never runs \
@@ -45,9 +45,9 @@ pub fn dependency_warning(unseen: &[UnseenJob]) -> Option<String> {
     }
 
     Some(format!(
-        "the job will not see the results of {dependencies}, because it gets only those of \
-         snapshots of the same folder; submit both from one folder with `--bring always` or \
-         LOTE_BRING=always"
+        "the job will not see the results of {dependencies}, because results are passed on only \
+         between snapshots of the same folder; submit both from one folder with `--bring always` \
+         or LOTE_BRING=always"
     ))
 }
 

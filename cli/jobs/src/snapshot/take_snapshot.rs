@@ -189,7 +189,7 @@ impl SnapshotListing {
             ))
         });
         let lists = [
-            ("with it", others.collect::<Vec<_>>().join(", ")),
+            ("also copied", others.collect::<Vec<_>>().join(", ")),
             (
                 "these links lead outside, so results written through them do not come back in \
                  place",

@@ -334,7 +334,8 @@ pub async fn fetch_index(
             )
             .await?;
 
-        let size = u64::from_le_bytes(*bytes.last_chunk().context("the blob is no tree")?);
+        let size =
+            u64::from_le_bytes(*bytes.last_chunk().context("the blob is not a stored folder")?);
         bytes.truncate(bytes.len() - 8);
         anyhow::Ok((bytes, size.min(BYTES_MAX)))
     };

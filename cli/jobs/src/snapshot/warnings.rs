@@ -188,8 +188,8 @@ fn serial_tasks_warning(submission: &Submission) -> Option<String> {
     let option =
         if submission.process.slurm.is_some() { "--dependency=singleton" } else { "--after" };
     Some(format!(
-        "in a snapshot, the tasks do not see each other's files, even one after the other; to \
-         hand on a checkpoint, submit separate jobs with {option}"
+        "in a snapshot, the tasks do not see each other's files, even if they run one after the \
+         other; to pass on a checkpoint, submit separate jobs with {option}"
     ))
 }
 

@@ -58,9 +58,9 @@ impl SubmitArguments {
         // The input may be a script, whose arguments must not run as commands.
         ensure!(
             self.command_source() != CommandSource::InputLines || !stdin::has_waiting_data(),
-            "there is no command before the list, and other input waits on standard input; add \
+            "there is no command before the list, but there is data on standard input; add \
              --stdin to run that input as a script with each value as its argument, or -n to \
-             ignore it and run each value as a line of shell"
+             ignore it and run each value as a shell command"
         );
 
         if let Some(program) = self.program()
@@ -86,12 +86,12 @@ impl SubmitArguments {
         if self.command_source() == CommandSource::Script {
             ensure!(
                 !(self.command.is_empty() && std::io::stdin().is_terminal()),
-                "there is nothing to run: end with a command, or give a script by standard input"
+                "there is nothing to run: end with a command, or pass a script on standard input"
             );
             let script = stdin::read()?;
             ensure!(
                 !script.trim_ascii().is_empty(),
-                "there is nothing to run: the script that came by standard input is empty"
+                "there is nothing to run: the script on standard input is empty"
             );
             self.input = Some(script);
         } else if self.stdin {

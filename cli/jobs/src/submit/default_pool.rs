@@ -29,7 +29,8 @@ pub async fn find_or_create(client: &Client, data_dir: &Path) -> anyhow::Result<
             create_first_pool(client, is_joinable || personal_queue::is_personal(data_dir)).await
         }
         0 => bail!(
-            "there is no pool; `lote pool create main --machines --wait` makes one of all machines"
+            "there is no pool; `lote pool create main --machines --wait` creates one from all \
+             machines"
         ),
         _ => {
             let views: Vec<PoolRulesView> = serde_json::from_value(
@@ -61,14 +62,14 @@ async fn create_first_pool(client: &Client, may_grow: bool) -> anyhow::Result<Va
         local_pool::mark_as_here(&mut body);
         "commands run in the folder where they are typed"
     } else {
-        "files that a command names go along with it"
+        "files that a command names are sent with it"
     };
 
     match client.post("/pools", &body).await {
         // A concurrent command has created the pool.
         Err(error) if error_code(&error) == "PoolExists" => {}
         result => {
-            result.context("making a pool")?;
+            result.context("creating a pool")?;
             eprintln!("lote: made the pool `{FIRST}` {size}; {folder_note}");
         }
     }

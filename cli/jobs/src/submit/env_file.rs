@@ -38,7 +38,7 @@ pub fn parse(
             let resolve = |name: &str| variables.get(name).cloned().or_else(|| lookup(name));
             let value = expand(&value, resolve, bytes_left).ok_or_else(|| {
                 line_error(format!(
-                    "with {name} the variables have more than {} MiB",
+                    "with {name}, the total size of the variables exceeds {} MiB",
                     BYTES_MAX >> 20
                 ))
             })?;
@@ -70,7 +70,7 @@ fn parse_entry(text: &str) -> Result<(Option<NameAndValue<'_>>, &str), String> {
     let (name, rest) = text.split_at(text.find(is_end).unwrap_or(text.len()));
     let rest = rest.trim_start_matches(is_blank).strip_prefix('=');
     let Some(rest) = rest.filter(|_| !name.is_empty()) else {
-        return Err(format!("`{line}` is no NAME=VALUE"));
+        return Err(format!("`{line}` does not have the form NAME=VALUE"));
     };
     let name = name.strip_prefix('\'').and_then(|name| name.strip_suffix('\'')).unwrap_or(name);
 
@@ -90,7 +90,7 @@ fn parse_entry(text: &str) -> Result<(Option<NameAndValue<'_>>, &str), String> {
     if trailing.is_empty() || trailing.starts_with('#') {
         Ok((Some((name, value)), &rest[trailing.len()..]))
     } else {
-        Err(format!("`{trailing}` stands behind the closing quote of {name}"))
+        Err(format!("unexpected `{trailing}` after the closing quote of {name}"))
     }
 }
 
@@ -218,14 +218,14 @@ mod tests {
     #[test]
     fn what_cannot_be_read_is_named() {
         for (text, why) in [
-            ("A=1\n\nB", "line 3: `B` is no NAME=VALUE"),
-            ("=1", "line 1: `=1` is no NAME=VALUE"),
+            ("A=1\n\nB", "line 3: `B` does not have the form NAME=VALUE"),
+            ("=1", "line 1: `=1` does not have the form NAME=VALUE"),
             ("A=1\nB='it", "line 2: the value of B has no closing '"),
-            ("A=\"1\n2\"\nB=\"x\" y", "line 3: `y` stands behind the closing quote of B"),
+            ("A=\"1\n2\"\nB=\"x\" y", "line 3: unexpected `y` after the closing quote of B"),
             // Each variable is twice as long as the previous one.
             (
                 &format!("A=12345678\n{}", "A=${A}${A}\n".repeat(60)),
-                "line 19: with A the variables have more than 2 MiB",
+                "line 19: with A, the total size of the variables exceeds 2 MiB",
             ),
         ] {
             assert_eq!(parse(text, |_| None).unwrap_err().to_string(), why);

@@ -142,7 +142,7 @@ pub fn lookalike_hint(word: &str) -> String {
     let lookalike = word.chars().find_map(|letter| match letter {
         '\u{2010}'..='\u{2015}' | '\u{2212}' => Some((letter, "a typographic dash", "hyphens")),
         '\u{a0}' | '\u{2000}'..='\u{200b}' | '\u{202f}' => {
-            Some((letter, "a no-break or other special space", "a plain blank"))
+            Some((letter, "a no-break or other special space", "a plain space"))
         }
         _ => None,
     });

@@ -82,7 +82,7 @@ fn read_values(file: &Path) -> anyhow::Result<Vec<String>> {
 
     if lines.len() < line_count {
         eprintln!(
-            "lote: {}: {} empty line(s) are skipped; `::: ''` gives a task an empty value",
+            "lote: {}: empty lines are skipped ({} in all); `::: ''` gives a task an empty value",
             display_name(file),
             line_count - lines.len()
         );
@@ -186,12 +186,16 @@ pub(super) fn from_command_with(
 /// group is empty.
 fn cartesian_product(groups: &[Vec<Vec<String>>]) -> anyhow::Result<Vec<Vec<String>>> {
     let count = groups.iter().map(Vec::len).fold(1, usize::saturating_mul);
-    ensure!(count <= LIST_TASKS_MAX, "these are {count} tasks; at most {LIST_TASKS_MAX}");
+    ensure!(
+        count <= LIST_TASKS_MAX,
+        "the lists make {count} tasks, but a job may have at most {LIST_TASKS_MAX}; split the lists"
+    );
 
     let values = count * groups.iter().map(|rows| rows[0].len()).sum::<usize>();
     ensure!(
         values <= VALUES_MAX,
-        "these tasks have {values} values together; at most {VALUES_MAX}"
+        "the tasks have {values} values in total, but a job may have at most {VALUES_MAX}; split \
+         the lists"
     );
 
     let entry = |number: usize| {
@@ -286,7 +290,7 @@ mod tests {
                 .contains("at least one argument")
         );
         let wide = format!("x{}{}", " ::: 0 1 2 3 4 5 6 7 8 9".repeat(6), " ::: a".repeat(200));
-        assert!(from_command(&words(&wide)).unwrap_err().to_string().contains("values together"));
+        assert!(from_command(&words(&wide)).unwrap_err().to_string().contains("values in total"));
     }
 
     #[test]

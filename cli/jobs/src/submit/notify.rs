@@ -30,7 +30,7 @@ pub fn is_url(notify: &str) -> bool {
 
 /// Prepares the URL for use between quotes.
 fn escape_url(url: &str) -> anyhow::Result<String> {
-    let url = reqwest::Url::parse(url).context("this is no URL")?;
+    let url = reqwest::Url::parse(url).context("this is not a valid URL")?;
     Ok(url.as_str().replace('\\', "%5C").replace('"', "%22"))
 }
 
@@ -44,7 +44,8 @@ pub fn for_job(notify: &str, job: &str) -> anyhow::Result<Notification> {
     let id = notification_job_id(job);
     ensure!(
         id.len() <= 64,
-        "the job's name is too long for one more, `{id}`; --id gives it a shorter one"
+        "the id of the notification job, `{id}`, would be too long; give the job a shorter id \
+         with --id"
     );
 
     let (script, environment) = if is_url(notify) {

@@ -88,7 +88,8 @@ impl FromStr for WarningSignal {
                 Ok(WarningSignal(WarnBefore { signal, seconds, shell_only: flags.contains('B') }))
             }
             _ => Err(format!(
-                "`{text}` is no signal with seconds; write it like USR1@120 or B:TERM@60"
+                "`{text}` is not a signal with a number of seconds; write it like USR1@120 or \
+                 B:TERM@60"
             )),
         }
     }
@@ -137,8 +138,8 @@ impl OutputArguments {
     pub fn warning(&self, has_time_limit: bool) -> anyhow::Result<Option<&WarnBefore>> {
         ensure!(
             has_time_limit || self.signal.is_none(),
-            "--signal comes before the end of --time-limit, which is not given; add that or \
-             --preemptible"
+            "--signal warns a task before it is stopped, so it needs --time-limit, which is not \
+             given; add --time-limit or --preemptible"
         );
         Ok(self.signal.as_ref().map(|WarningSignal(warning)| warning))
     }
@@ -153,10 +154,7 @@ impl OutputArguments {
         pattern_values: &PatternValues<'_>,
     ) -> anyhow::Result<Option<OutputTo>> {
         if !self.is_typed() {
-            ensure!(
-                !self.append,
-                "--append adds to the files of --stdout and --stderr, which are not given"
-            );
+            ensure!(!self.append, "--append needs --stdout or --stderr, whose files it appends to");
             return Ok(None);
         }
 
@@ -164,8 +162,8 @@ impl OutputArguments {
             self.directive.as_ref().filter(|_| person.is_some() && !place.is_shared())
         {
             eprintln!(
-                "lote: `{directive}` is not followed without --here; `lote job cat` shows what the \
-                 tasks write"
+                "lote: `{directive}` is ignored without --here; `lote logs` shows the output of \
+                 the tasks"
             );
             return Ok(None);
         }
@@ -179,15 +177,15 @@ impl OutputArguments {
             match &self.directive {
                 Some(directive) => {
                     eprintln!(
-                        "lote: `{directive}` is not followed, as tasks run as {task_users}; \
-                         `lote job cat` shows what they write, and --here has them run as you"
+                        "lote: `{directive}` is ignored, because tasks run as {task_users}; `lote \
+                         logs` shows their output, and --here has them run as you"
                     );
                     return Ok(None);
                 }
                 None => bail!(
-                    "--stdout and --stderr name files of yours, and tasks run as {task_users}; \
-                     --here has them run as you where workers allow it, \
-                     and `lote job cat` shows what others write"
+                    "--stdout and --stderr write to your own files, but tasks run as \
+                     {task_users}; --here has them run as you where workers allow it, and \
+                     otherwise `lote logs` shows their output"
                 ),
             }
         }

@@ -177,7 +177,8 @@ impl PreparedJob {
         let inputs = &arguments.files.inputs;
         ensure!(
             person.is_none() || inputs.is_empty(),
-            "--input cannot be used with --here: others might change the files on their way"
+            "--input cannot be used with --here: other users could change the files before the \
+             task reads them"
         );
 
         let notification = arguments.notify.as_ref().map(|notify| notify::for_job(notify, &id));

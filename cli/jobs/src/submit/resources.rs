@@ -36,7 +36,8 @@ impl FromStr for GpuSpec {
         let GpuRequest { count, of_type } = text.parse()?;
         if count == 0 {
             return Err(format!(
-                "`{text}` is no number of GPUs; leave the option out for a job without them"
+                "`{text}` is not a valid number of GPUs; leave the option out for a job without \
+                 them"
             ));
         }
         Ok(GpuSpec { count, of_type })

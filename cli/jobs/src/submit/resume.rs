@@ -158,8 +158,8 @@ impl<'a> TaskMatcher<'a> {
 
         if let Some(first) = self.kept.first() {
             notes.push(format!(
-                "{} changed row(s) run as new tasks, because only a failed task is replaced; task \
-                 {} (`{}`) is {}",
+                "changed rows run as new tasks ({} in all), because only a failed task is \
+                 replaced; task {} (`{}`) is {}",
                 self.kept.len(),
                 first.id,
                 first.input_or_id(),
@@ -170,8 +170,8 @@ impl<'a> TaskMatcher<'a> {
         let unmatched_count = self.unmatched.values().filter(|row| must_run(row)).count();
         if unmatched_count > 0 {
             notes.push(format!(
-                "the job still counts {unmatched_count} task(s) that did not succeed and are not \
-                 among these commands"
+                "the job still has tasks that did not succeed and are not among these commands \
+                 ({unmatched_count} in all)"
             ));
         }
         if unmatched_count > 0 && has_table {
@@ -231,7 +231,7 @@ impl<'a> TaskMatcher<'a> {
         );
         ensure!(
             !row.status.is_open(),
-            "task {id} is {} with another command; cancel it, or wait for its end",
+            "task {id} is {} with another command; cancel it, or wait for it to finish",
             row.status.word()
         );
         Ok(true)

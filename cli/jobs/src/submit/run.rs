@@ -43,7 +43,7 @@ impl fmt::Display for NotStartedInTime {
 pub async fn main(mut arguments: SubmitArguments) -> anyhow::Result<ExitCode> {
     ensure!(
         !arguments.is_sweep(),
-        "`lote run` is for one task; `lote job submit --wait` follows many"
+        "`lote run` is for one task; use `lote submit --wait` for several tasks"
     );
     if !arguments.stdin && !arguments.no_stdin {
         arguments.stdin = arguments.program().is_some_and(|program| stdin::should_forward(program));
@@ -116,7 +116,7 @@ pub async fn submit_and_await_start(
     client: &Client,
     arguments: &mut SubmitArguments,
 ) -> anyhow::Result<ControlFlow<ExitCode, (String, Interrupts)>> {
-    ensure!(!arguments.resume, "--resume is an option of `lote job submit`");
+    ensure!(!arguments.resume, "--resume is an option of `lote submit`");
     let job = arguments
         .id
         .get_or_insert_with(|| arguments.name.as_deref().map_or_else(new_job_id, job_id_from_name))

@@ -47,8 +47,8 @@ pub async fn send(
     let body = vouched_body(prepared.person.as_ref(), &request).await?;
     let response = match with_retries(|| client.create_repeatable(PATH, &body, &request.id)).await {
         Err(error) if UNKNOWN_ROUTE_CODES.contains(&error_code(&error)) => bail!(
-            "the coordinator is older than this `lote` and cannot take its schedules; upgrade the \
-             coordinator, or use the `lote` of the coordinator's build"
+            "the coordinator is older than this `lote` and cannot accept its schedules; upgrade \
+             the coordinator, or use the `lote` of the coordinator's build"
         ),
         response => response?,
     };

@@ -56,14 +56,14 @@ const FOLLOWED: &[&str] = &[
 ];
 /// Directives that cannot be ignored without changing the script's behaviour, with their remedies.
 const REFUSED: [(&str, &str); 6] = [
-    ("begin", "take the line out, and use `lote job submit --begin`"),
-    ("container-image", "take the line out, and use `lote job submit --image`"),
+    ("begin", "remove the line, and use `lote job submit --begin`"),
+    ("container-image", "remove the line, and use `lote job submit --image`"),
     ("hetjob", "submit a job for each part"),
     ("input", "have the script read the file, or use `lote slurm sbatch`"),
     (
         "nodes",
-        "a task runs on one machine; --array and --each spread many, and `lote slurm sbatch` \
-         spans machines",
+        "a task runs on one machine; use --array or --each for many tasks, or `lote slurm sbatch` \
+         for a job that spans machines",
     ),
     ("wrap", "write the command into the script"),
 ];
@@ -112,8 +112,8 @@ impl SubmittedScript {
 
         if let Some((line, text)) = find_foreign_directive(&text) {
             eprintln!(
-                "lote: line {line} of the script, `{text}`, and others like it are not followed; \
-                 `lote job submit --help` has the options"
+                "lote: line {line} of the script, `{text}`, and others like it are ignored; `lote \
+                 submit --help` lists the options to use instead"
             );
         }
 
@@ -131,8 +131,8 @@ pub fn ignore_directives(arguments: &mut SubmitArguments, submitter: &str) {
     let Some(mut script) = SubmittedScript::read(arguments) else { return };
     if !parse_directives(&script.text).is_empty() {
         eprintln!(
-            "lote: {submitter} does not follow the #SBATCH lines of the script; `lote job submit \
-             --wait` does"
+            "lote: {submitter} ignores the #SBATCH lines of the script; `lote submit --wait` \
+             honours them"
         );
         script.kind = ScriptKind::DirectivesIgnored;
     }
@@ -179,10 +179,7 @@ pub fn apply_directives(arguments: &mut SubmitArguments) -> anyhow::Result<()> {
         eprintln!("lote: {warning}");
     }
     if !ignored.is_empty() {
-        eprintln!(
-            "lote: these #SBATCH lines are not followed: {}",
-            list_with_equivalents(&ignored)
-        );
+        eprintln!("lote: these #SBATCH lines are ignored: {}", list_with_equivalents(&ignored));
     }
 
     let kind = ScriptKind::DirectivesFollowed;
@@ -201,7 +198,7 @@ fn partition_directives(
     });
     for directive in &all_directives {
         if let Some((_, remedy)) = REFUSED.iter().find(|(option, _)| *option == directive.option) {
-            bail!("{} has no equal here: {remedy}", directive.location());
+            bail!("{} is not supported: {remedy}", directive.location());
         }
     }
 
@@ -231,7 +228,7 @@ fn apply_start_conditions(
     for dependency in &start.after {
         let DependencyTarget::Id(id) = &dependency.on else {
             bail!(
-                "`#SBATCH --dependency=singleton` has no equal here: use --after JOB, or `lote \
+                "`#SBATCH --dependency=singleton` is not supported: use --after JOB, or `lote \
                  slurm sbatch`"
             );
         };
@@ -248,7 +245,7 @@ fn list_with_equivalents(ignored: &[Directive]) -> String {
         .iter()
         .find(|(option, _)| *option == directive.option)
     {
-        Some((_, equivalent)) => format!("{directive} (here: {equivalent})"),
+        Some((_, equivalent)) => format!("{directive} (use {equivalent})"),
         None => directive.to_string(),
     };
     ignored.iter().map(describe).collect::<Vec<_>>().join(", ")
@@ -321,11 +318,11 @@ mod tests {
         for (line, why) in [
             (
                 "--nodes=2",
-                "line 2 of the script, `#SBATCH --nodes=2` has no equal here: a task runs on one \
+                "line 2 of the script, `#SBATCH --nodes=2` is not supported: a task runs on one \
                  machine",
             ),
             ("hetjob", "submit a job for each part"),
-            ("--begin=now+60", "take the line out"),
+            ("--begin=now+60", "remove the line"),
             ("--dependency=singleton", "--after JOB"),
             ("--time=10m", "no time that sbatch knows"),
             ("--array=1-x", "`x` is not a number"),

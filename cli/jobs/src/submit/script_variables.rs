@@ -59,8 +59,8 @@ pub(super) fn add(
         .collect();
     if script.kind != ScriptKind::Plain && !missing.is_empty() {
         eprintln!(
-            "lote: the script reads what is not set here: {}; --env sets it, and `lote slurm \
-             sbatch` sets more",
+            "lote: the script reads variables that are not set here: {}; set them with --env, or \
+             use `lote slurm sbatch`, which sets more of Slurm's variables",
             Vec::from_iter(missing).join(", ")
         );
     }

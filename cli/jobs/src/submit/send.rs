@@ -31,7 +31,7 @@ impl fmt::Display for UnconfirmedSubmission {
         let UnconfirmedSubmission { job, why: reason } = self;
         write!(
             f,
-            "it is not known whether the job `{job}` was submitted: {reason}; look with `lote job \
+            "it is not known whether the job `{job}` was submitted: {reason}; check `lote job \
              list` before you submit it again"
         )
     }
@@ -122,8 +122,8 @@ async fn explain_partial_failure(
     match error.downcast_ref::<UnconfirmedSubmission>() {
         Some(UnconfirmedSubmission { why: reason, .. }) if request.has_more => {
             anyhow!(
-                "the job `{id}` was not submitted whole: {reason}; \
-                 if `lote job list` still has it, `lote job delete {id}` removes it"
+                "the job `{id}` was not submitted completely: {reason}; if `lote job list` still \
+                 shows it, `lote job delete {id}` removes it"
             )
         }
         None if request.continues => {
@@ -147,7 +147,7 @@ pub async fn send_request(
     match if request.dry_run { post().await } else { with_retries(post).await } {
         Ok(response) => serde_json::from_slice(&response).context("reading the cluster's answer"),
         Err(error) if UNKNOWN_ROUTE_CODES.contains(&error_code(&error)) => Err(anyhow!(
-            "the coordinator is older than this `lote` and cannot take its jobs; upgrade the \
+            "the coordinator is older than this `lote` and cannot accept its jobs; upgrade the \
              coordinator, or submit with the `lote` of the coordinator's build"
         )),
         Err(error) if !is_transient(&error) || request.dry_run => Err(error),

@@ -56,8 +56,11 @@ pub async fn main(arguments: ShellArguments) -> anyhow::Result<ExitCode> {
         .await;
     }
 
-    ensure!(!submit.is_sweep(), "`lote shell` is for one task; `lote job submit` makes many");
-    ensure!(!submit.dry_run, "--dry-run is an option of `lote job submit` and `lote run`");
+    ensure!(
+        !submit.is_sweep(),
+        "`lote shell` is for one task; use `lote submit` for several tasks"
+    );
+    ensure!(!submit.dry_run, "--dry-run is an option of `lote submit` and `lote run`");
     if submit.program().is_none() {
         let folder = if submit.place.is_shared() {
             ".".to_owned()

@@ -109,8 +109,8 @@ fn refusal_message(dependencies: &[AfterSpec], detail: &str) -> String {
         .find(|dependency| dependency.task.as_ref().is_some_and(is_about_task))
         .or_else(|| candidates.next())
     else {
-        return "a job in --after has already ended in another way than this job requires; `lote \
-                queue` shows how"
+        return "a job in --after has already ended, but not with the result that this job \
+                requires; `lote queue` shows its state"
             .to_owned();
     };
 
@@ -123,14 +123,15 @@ fn refusal_message(dependencies: &[AfterSpec], detail: &str) -> String {
         DependencyEvent::Failed => (
             format!("has not failed ({outcome})"),
             format!(
-                "`--after {name}` starts when it has succeeded, `--after {name}:any` in both cases"
+                "`--after {name}` waits for success instead, and `--after {name}:any` accepts \
+                 either result"
             ),
         ),
         _ => (
             format!("has failed ({outcome})"),
             format!(
-                "`lote job retry {id}` runs what failed again, `--after {name}:any` starts in \
-                 both cases"
+                "`lote job retry {id}` runs its failed tasks again, and `--after {name}:any` \
+                 accepts either result"
             ),
         ),
     };

@@ -150,15 +150,15 @@ pub fn should_forward(program: &str) -> bool {
         StdinOwnership::Offered if is_ready_soon() => true,
         StdinOwnership::Offered => {
             eprintln!(
-                "lote: nothing comes by standard input, so `{program}` has none; --stdin waits \
-                 for it"
+                "lote: no data has arrived on standard input, so `{program}` gets no input; use \
+                 --stdin to wait for it"
             );
             false
         }
         StdinOwnership::OfScript => {
             eprintln!(
-                "lote: `{program}` does not read what the script was given; --stdin sends it, -n \
-                 is silent"
+                "lote: `{program}` does not get the standard input of the calling script; --stdin \
+                 sends it, and -n hides this note"
             );
             false
         }
@@ -205,7 +205,7 @@ pub fn read() -> anyhow::Result<Vec<u8>> {
 
     ensure!(
         bytes.len() as u64 <= INPUT_BYTES_MAX,
-        "more than {} MiB come by standard input; send a file with --file",
+        "standard input is larger than {} MiB; send a file with --file",
         INPUT_BYTES_MAX >> 20
     );
     Ok(bytes)

@@ -71,7 +71,8 @@ pub fn pipefail_hint(arguments: &SubmitArguments, sweep: Option<&Sweep>) -> Opti
         CommandSource::Words | CommandSource::Script => false,
     };
 
-    let condition = if arguments.image.is_some() { ", if the image's `sh` has that" } else { "" };
+    let condition =
+        if arguments.image.is_some() { ", if the image's `sh` supports that" } else { "" };
     is_needed.then(|| {
         format!(
             "a task succeeds even if a command before `|` fails; to notice such a failure, begin \
@@ -172,7 +173,8 @@ fn check_columns(arguments: &SubmitArguments, sweep: &Sweep) -> anyhow::Result<O
             used_columns(template, &[], width)?.into_iter().find(|(_, column)| column.is_none())
         {
             let reason = format!(
-                "a task has {width} value(s); in a regular expression, write `{{3,3}}` for `{{3}}`"
+                "the last value of a task is `{{{width}}}`; in a regular expression, write \
+                 `{{3,3}}` for `{{3}}`"
             );
             ensure!(arguments.shell.is_none(), "there is no value for `{text}`: {reason}");
             return Ok(Some(format!("`{text}` becomes empty: {reason}")));

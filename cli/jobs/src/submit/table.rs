@@ -271,7 +271,7 @@ fn check_columns(
         (width == 1).then(|| format!("no line has the separator of --colsep{suggestion}")),
         rows.iter().find(|row| row.cells.len() != first.cells.len()).map(|row| {
             format!(
-                "{} has {} column(s), but line {} has {}{suggestion}",
+                "{} has a different number of columns ({}) than line {} ({}){suggestion}",
                 row.describe(),
                 row.cells.len(),
                 first.line,

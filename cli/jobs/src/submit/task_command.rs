@@ -44,8 +44,8 @@ impl CommandWithFiles {
             && !Path::new(program).exists()
         {
             eprintln!(
-                "lote: `{program}` is taken for the name of a program; for a line of shell write: \
-                 --shell {}",
+                "lote: `{program}` is taken for the name of a program; to run a shell command, \
+                 write: --shell {}",
                 shell::quote_for_shell(command)
             );
         }
@@ -63,8 +63,8 @@ impl CommandWithFiles {
         let is_local = program.starts_with("./") && Path::new(program).is_file();
         if is_local && text_encoding::has_crlf_shebang(Path::new(program)) {
             eprintln!(
-                "lote: `{program}` has the line ends of Windows, so its first line names no \
-                 program that there is; sed -i 's/\\r$//' {program} mends it"
+                "lote: `{program}` has Windows line endings, so the interpreter in its first line \
+                 will not be found; fix it with: sed -i 's/\\r$//' {program}"
             );
         }
 
@@ -169,7 +169,10 @@ fn named_files<'a>(
         if fits {
             bytes_left -= length;
         } else {
-            eprintln!("lote: {0} is large and stays here; --file {0} sends it", file.display());
+            eprintln!(
+                "lote: {0} is too large to be sent automatically; --file {0} sends it",
+                file.display()
+            );
         }
         fits
     });

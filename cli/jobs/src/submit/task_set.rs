@@ -95,7 +95,7 @@ fn read_input_lines(arguments: &SubmitArguments) -> anyhow::Result<Option<SweepL
 
     let skipped_count = input_count - list.entries.len();
     if skipped_count > 0 {
-        eprintln!("lote: {skipped_count} input(s) are empty or comments, and are skipped");
+        eprintln!("lote: inputs that are empty or comments are skipped ({skipped_count} in all)");
     }
     Ok(Some(SweepList { command: arguments.shell_command("{}"), ..list }))
 }
@@ -126,8 +126,8 @@ fn check_lists(arguments: &SubmitArguments) -> anyhow::Result<()> {
             .find(|long| definition.get_arguments().any(|known| known.get_long() == Some(long)))
         {
             bail!(
-                "--{option} stands in a list; put options before the command, or write `--` there \
-                 if it is a value"
+                "--{option} appears in a list of inputs; put options before the command, or write \
+                 `--` there if it is a value"
             );
         }
     }

@@ -170,7 +170,8 @@ impl PlaceArguments {
             let names: Vec<String> = names.filter(|name| !name.starts_with("LOTE_")).collect();
             if !names.is_empty() && !self.is_sbatch && !self.is_export_implied {
                 eprintln!(
-                    "lote: --export-all leaves out what gives access to the cluster: {}",
+                    "lote: --export-all leaves out the variables that give access to the cluster: \
+                     {}",
                     names.join(", ")
                 );
             }
@@ -195,8 +196,9 @@ impl PlaceArguments {
                 Some((name, value)) => (name, value.to_owned()),
                 None => (
                     variable.as_str(),
-                    std::env::var(variable)
-                        .with_context(|| format!("--env {variable}: it is not set here"))?,
+                    std::env::var(variable).with_context(|| {
+                        format!("--env {variable}: this variable is not set in your environment")
+                    })?,
                 ),
             };
             environment.insert(checked_name(name)?, value);
@@ -271,7 +273,12 @@ mod tests {
                 .environment("")
         };
         assert!(wrong("a-b=1").unwrap_err().to_string().contains("`a-b` cannot be the name"));
-        assert!(wrong("LOTE_SURELY_NOT_SET").unwrap_err().to_string().contains("not set here"));
+        assert!(
+            wrong("LOTE_SURELY_NOT_SET")
+                .unwrap_err()
+                .to_string()
+                .contains("not set in your environment")
+        );
         assert!(!is_exportable("AZ_BATCH_TASK_ID") && !is_exportable("BASH_FUNC_x%%"));
         assert!(is_exportable("VIRTUAL_ENV"));
     }

@@ -65,7 +65,7 @@ pub fn main(arguments: &DocsArguments) -> anyhow::Result<ExitCode> {
     let query = arguments.words.join(" ");
     match look_up(Manual::installed(), &query) {
         Some(text) => print!("{text}"),
-        None => bail!("no page of the manual has `{query}`; `lote docs` lists all pages"),
+        None => bail!("no page of the manual matches `{query}`; `lote docs` lists all pages"),
     }
     Ok(ExitCode::SUCCESS)
 }

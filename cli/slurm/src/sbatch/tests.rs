@@ -88,7 +88,7 @@ fn output_goes_where_the_user_wants_it() {
 #[test]
 fn what_would_change_results_is_refused() {
     for (words, script, why) in [
-        ("", "#SBATCH --constraint=a*2", "`*` has no equal here"),
+        ("", "#SBATCH --constraint=a*2", "`*` is not supported"),
         ("--what", "", "unrecognized option '--what'"),
         ("", "#SBATCH -N1\n#SBATCH --what=1", "line 3 of the script: unrecognized option 'what'"),
         ("", "#SBATCH hetjob", "submit a job for each"),
@@ -96,8 +96,8 @@ fn what_would_change_results_is_refused() {
         ("--gpus=a100:1,t4:1", "", "of one type"),
         ("--gres=shard:1", "", "--tasks-per-gpu"),
         ("--gpus=0.25", "", "--tasks-per-gpu"),
-        ("-d afterok:x", "", "Job dependency problem: `x` is no number"),
-        ("--propagate=HEAP", "", "`HEAP` is no limit"),
+        ("-d afterok:x", "", "Job dependency problem: `x` is not a valid job number"),
+        ("--propagate=HEAP", "", "`HEAP` is not a known resource limit"),
         ("-Ntwo", "", "Invalid numeric value"),
         ("", "#SBATCH \u{2013}mem=1G", "a typographic dash (U+2013)"),
         ("--deadline=now+1minute -t5", "", "cannot end before"),

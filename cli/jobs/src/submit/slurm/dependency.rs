@@ -42,7 +42,9 @@ pub fn parse(
     let is_any = text.contains('?');
     if is_any && text.contains(',') {
         return Err(InvalidDependency(
-            "a list of dependencies has either `,` for all or `?` for any".to_owned(),
+            "a list of dependencies may use either `,` (all of them) or `?` (any of them), but \
+             not both"
+                .to_owned(),
         ));
     }
 
@@ -65,7 +67,7 @@ pub fn parse(
             None => {
                 let known = KINDS.map(|(name, _)| name).join(", ");
                 return Err(InvalidDependency(format!(
-                    "`{kind}` has no equal here; {known} and singleton have"
+                    "`{kind}` is not supported; the supported types are {known} and singleton"
                 )));
             }
         };
@@ -84,19 +86,21 @@ fn parse_job(
     naming: JobNaming,
 ) -> Result<Vec<JobDependency>, String> {
     if job.contains('+') {
-        return Err(format!("the delay in `{job}` has no equal here; --begin sets a time"));
+        return Err(format!(
+            "the delay in `{job}` is not supported; use --begin to set a start time"
+        ));
     }
 
     let (other, index) = match naming {
         JobNaming::Ids if job.is_empty() => return Ok(Vec::new()),
         JobNaming::Ids => (
             DependencyTarget::Id(
-                JobId::new(job).map_err(|_| format!("`{job}` is no id of a job"))?,
+                JobId::new(job).map_err(|_| format!("`{job}` is not a valid job id"))?,
             ),
             None,
         ),
         JobNaming::Numbers => {
-            let invalid = || format!("`{job}` is no number of a job");
+            let invalid = || format!("`{job}` is not a valid job number");
             let (number, index) = parse_job_and_index(job).ok_or_else(invalid)?;
             (DependencyTarget::Number(JobKey(number.try_into().map_err(|_| invalid())?)), index)
         }
@@ -123,7 +127,7 @@ pub fn parse_job_and_index(text: &str) -> Option<(u64, Option<String>)> {
 
 /// The tasks that the index of a job's id names: `3`, `4-9`.
 pub fn parse_task_ids(index: &str) -> Result<Vec<TaskId>, String> {
-    let invalid = |_| format!("`{index}` names no tasks of an array");
+    let invalid = |_| format!("`{index}` is not a valid array index or range");
     let numbers: TaskNumbers =
         index.split('%').next().unwrap_or_default().parse().map_err(invalid)?;
     if numbers.count() > TASKS_MAX {
@@ -185,12 +189,12 @@ mod tests {
         }
         for (text, why) in [
             ("afterok:1?afterok:2,afterok:3", "either `,`"),
-            ("afterburstbuffer:1", "`afterburstbuffer` has no equal"),
+            ("afterburstbuffer:1", "`afterburstbuffer` is not supported"),
             ("after:1+10", "the delay"),
-            ("afterok:1_x", "names no tasks"),
+            ("afterok:1_x", "not a valid array index"),
             ("afterok:1_[1-5000]", "more than 1000"),
-            ("afterok:x", "no number"),
-            ("afterok", "no number"),
+            ("afterok:x", "not a valid job number"),
+            ("afterok", "not a valid job number"),
         ] {
             assert!(again(text).unwrap_err().contains(why), "{text}");
         }

@@ -10,8 +10,8 @@ pub use crate::released_paths::submit_slurm_hosts::*;
 fn parse_constraint(text: &str) -> Result<Vec<String>, String> {
     if let Some(letter) = text.chars().find(|letter| "*!".contains(*letter)) {
         return Err(format!(
-            "Invalid feature specification: `{letter}` has no equal here; write labels of hosts \
-             as `a&b`, `a|b` or `(a|b)&c`"
+            "Invalid feature specification: `{letter}` is not supported; write labels of hosts as \
+             `a&b`, `a|b` or `(a|b)&c`"
         ));
     }
 
@@ -22,8 +22,8 @@ fn parse_constraint(text: &str) -> Result<Vec<String>, String> {
         .skip(1)
         .any(|rest| rest.split(']').next().is_some_and(|inside| inside.contains('|')))
     {
-        return Err("Invalid feature specification: `[a|b]` has no equal here; write `a|b`, \
-                    which lets the nodes of a job differ, or one label"
+        return Err("Invalid feature specification: `[a|b]` is not supported; write `a|b`, which \
+                    lets the nodes of a job differ, or one label"
             .to_owned());
     }
 
@@ -37,12 +37,13 @@ fn parse_constraint(text: &str) -> Result<Vec<String>, String> {
             ')' | ']' => {
                 depth = depth
                     .checked_sub(1)
-                    .ok_or("Invalid feature specification: `)` closes nothing")?
+                    .ok_or("Invalid feature specification: `)` has no matching `(`")?
             }
             '&' | ',' if depth == 0 => conditions.push(std::mem::take(&mut condition)),
             '&' | ',' => {
                 return Err(
-                    "Invalid feature specification: in parentheses there is `|` alone".to_owned()
+                    "Invalid feature specification: only `|` is allowed inside parentheses"
+                        .to_owned(),
                 );
             }
             letter => {
@@ -54,9 +55,9 @@ fn parse_constraint(text: &str) -> Result<Vec<String>, String> {
     conditions.push(condition);
 
     if depth > 0 || (has_open_choice && conditions.len() > 1) {
-        return Err(
-            "Invalid feature specification: write `a|b` in parentheses beside `&`".to_owned()
-        );
+        return Err("Invalid feature specification: to combine `|` with `&`, use matching \
+                    parentheses, as in `(a|b)&c`"
+            .to_owned());
     }
     if conditions.iter().flat_map(|condition| condition.split('|')).any(str::is_empty) {
         return Err("Invalid feature specification: a label is missing".to_owned());
@@ -104,10 +105,10 @@ mod tests {
         }
         for (text, why) in [
             ("[a|b]", "write `a|b`"),
-            ("a*2", "`*` has no equal"),
-            ("a|b&c", "in parentheses beside"),
-            ("(a&b)|c", "`|` alone"),
-            ("(a", "in parentheses"),
+            ("a*2", "`*` is not supported"),
+            ("a|b&c", "to combine `|` with `&`"),
+            ("(a&b)|c", "only `|` is allowed"),
+            ("(a", "matching parentheses"),
             ("a&", "a label is missing"),
         ] {
             assert!(read(text).unwrap_err().contains(why), "{text}");

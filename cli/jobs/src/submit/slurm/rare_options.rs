@@ -83,8 +83,8 @@ fn parse_mail(directives: &Directives, user: &str, warnings: &mut Vec<String>) -
             "TIME_LIMIT" => mail.events.push(MailEvent::TimeLimit),
             "ARRAY_TASKS" => mail.is_for_each_task = true,
             _ => warnings.push(format!(
-                "no mail is sent for --mail-type={kind}; BEGIN, END, FAIL, REQUEUE and TIME_LIMIT \
-                 have one"
+                "no mail is sent for --mail-type={kind}; the supported types are BEGIN, END, \
+                 FAIL, REQUEUE and TIME_LIMIT"
             )),
         }
     }
@@ -114,7 +114,8 @@ pub(super) fn deadline_s(directives: &Directives, now: u64) -> Result<Option<u64
 
     match deadline.saturating_sub(now) / 1_000 {
         left_s if left_s < needed_s.max(1) => Err(format!(
-            "the job cannot end before its --deadline={text}; give a later one, or less --time"
+            "the job cannot end before its --deadline={text}; give a later deadline or a shorter \
+             --time"
         )),
         left_s => Ok(Some(left_s)),
     }

@@ -168,8 +168,12 @@ impl Directives {
     /// The value of `--time`; `None` if the job has no limit.
     pub fn time_limit_s(&self) -> anyhow::Result<Option<u64>> {
         let Some(directive) = self.last("time") else { return Ok(None) };
-        let seconds = slurm_seconds(&directive.value)
-            .with_context(|| format!("{} has no time that sbatch knows", directive.location()))?;
+        let seconds = slurm_seconds(&directive.value).with_context(|| {
+            format!(
+                "{} has no time that sbatch knows; write minutes, HH:MM:SS or D-HH:MM:SS",
+                directive.location()
+            )
+        })?;
         Ok((seconds > 0).then_some(seconds))
     }
 }
@@ -218,7 +222,10 @@ fn propagated_limits(list: &str) -> anyhow::Result<Vec<(ProcessLimit, Option<u64
             .find(|(_, known)| *known == name.trim_start_matches("RLIMIT_"));
         found.map(|(limit, _)| current(*limit)).with_context(|| {
             let known = ProcessLimit::ALL.map(|(_, name)| name).join(", ");
-            format!("--propagate: `{name}` is no limit; write ALL, NONE, or some of {known}")
+            format!(
+                "--propagate: `{name}` is not a known resource limit; write ALL, NONE, or some of \
+                 {known}"
+            )
         })
     };
 

@@ -114,7 +114,7 @@ fn check_program_placeholder(words: &[String], list: &SweepList) -> Option<Strin
     let mut values = list.entries.iter().flat_map(|values| fill(program, values, 1));
     let value = values.find(|value| value.contains(char::is_whitespace))?;
     Some(format!(
-        "`{value}` is taken for the name of a program; to run each input as a line of shell, give \
+        "`{value}` is taken for the name of a program; to run each input as a shell command, give \
          no command, or begin the line of --shell with `eval`"
     ))
 }

@@ -37,7 +37,7 @@ pub(super) fn skip_comments(
     let mut messages = Vec::new();
     if let Some(first) = comments.first() {
         messages.push(format!(
-            "skipped {} row(s) that begin with `#`; the first is {}",
+            "skipped the rows that begin with `#` ({} in all); the first is {}",
             comments.len(),
             first.describe()
         ));
@@ -55,8 +55,8 @@ pub(super) fn skip_comments(
     let mut doubtful = rows.iter().filter(|row| begins_with_hash(row));
     if let Some(first) = doubtful.next() {
         messages.push(format!(
-            "{} row(s) begin with `#`, but run as tasks; the first is {}. To skip a row, write a \
-             space after its `#`",
+            "some rows begin with `#`, but run as tasks ({} in all); the first is {}. To skip a \
+             row, write a space after its `#`",
             1 + doubtful.count(),
             first.describe()
         ));
@@ -78,19 +78,24 @@ mod tests {
     #[test]
     fn comments_are_skipped_and_other_rows_with_a_hash_run() {
         for (text, template, running, message) in [
-            ("id,file\n# b,2\na,1\n# c,3\n", "{id}", "a", "skipped 2 row(s)"),
+            ("id,file\n# b,2\na,1\n# c,3\n", "{id}", "a", "with `#` (2 in all)"),
             ("id\tage\n#q2:types\tnumeric\na\t1\n", "{id}", "a", "the first is line 2"),
-            ("id,file\n#controls\n#\na,1\n", "{id}", "a", "skipped 2 row(s)"),
-            ("id,file\n# one, two, three\na,1\n", "{id}", "a", "skipped 1 row(s)"),
-            ("id,file\n\"# one, two\",\na,1\n", "{id}", "a", "skipped 1 row(s)"),
+            ("id,file\n#controls\n#\na,1\n", "{id}", "a", "with `#` (2 in all)"),
+            ("id,file\n# one, two, three\na,1\n", "{id}", "a", "with `#` (1 in all)"),
+            ("id,file\n\"# one, two\",\na,1\n", "{id}", "a", "with `#` (1 in all)"),
             ("id,file\n# b,\"2\nc,3\"\na,1\n", "{id}", "a", "which are skipped too"),
-            ("id,file\n#b,2\na,1\n", "{id}", "#b a", "1 row(s) begin with `#`, but run"),
+            ("id,file\n#b,2\na,1\n", "{id}", "#b a", "but run as tasks (1 in all)"),
             ("id,file,,\n#b,2\n", "{id}", "#b", "but run as tasks"),
             ("colour\n#ff0000\n# blue\n", "{colour}", "#ff0000", "but run as tasks"),
             ("#id,file\na,1\n", "{file}", "a", ""),
             ("id,file\na,#1\n", "{id}", "a", ""),
             // Comments do not mislead the guesses of the separator and of the header.
-            ("Runs\nrate\tseed\n# a,b\n# c,d\n# e,f\n0.1\t7\n", "{1}", "0.1", "skipped 3 row(s)"),
+            (
+                "Runs\nrate\tseed\n# a,b\n# c,d\n# e,f\n0.1\t7\n",
+                "{1}",
+                "0.1",
+                "with `#` (3 in all)",
+            ),
         ] {
             let (first_cells, messages) = parse(text, None, template);
             assert_eq!(first_cells, running, "{text:?}");
