@@ -111,7 +111,7 @@ def test_a_job_has_one_name_in_a_terminal(new_user):
     assert f"job {job} align: 0 succeeded, 1 failed" in messages[-2]
     assert f"skipped because job {job} align (failed)" in messages[-1]
     messages += [typed(anna, "job failures align"), typed(anna, "retry align"), typed(anna, "wait align", 1)]
-    assert f"job {job} align (retry): 1 task(s) run again" in messages[-2]
+    assert f"job {job} align (retry): retrying 1 of its tasks" in messages[-2]
     assert not RANDOM_DIGITS.search("".join(messages)), messages
 
     assert "missing" in anna.ok("logs align --stderr")

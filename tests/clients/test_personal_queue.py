@@ -182,7 +182,7 @@ def test_nine_tasks_share_two_cards(gate, second_gate):
         ann(f"lote submit --id fit --array 1-9 --gpus 1 --env TF_FORCE_GPU_ALLOW_GROWTH=0 --shell '{task}'")
         wait_for("six tasks", lambda: cards().total() == 6)
         assert cards() == {"0 false 0\n": 3, "1 false 0\n": 3}
-        assert "one of 3 shares of a card" in ann("lote host list")
+        assert "counts as 3 GPUs" in ann("lote host list")
 
         # After a restart of the worker, the next task gets the card that task 2 leaves.
         process = json.loads((ann.home / QUEUE / "process.json").read_text())["id"]

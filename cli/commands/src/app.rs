@@ -163,7 +163,7 @@ async fn explain_missing_version<T>(
         let list: ApplicationList = client.fetch("/lote/applications").await?;
         ensure!(
             list.applications.iter().all(|application| application.id != name.as_str()),
-            "`{name}` has no version `{version}`; `lote app list` shows those that it has"
+            "`{name}` has no version `{version}`; `lote app list` shows its versions"
         );
     }
     result
@@ -179,7 +179,7 @@ async fn upload(
     let length = std::fs::metadata(zip).with_context(context)?.len();
     ensure!(
         length <= ZIP_BYTES_MAX,
-        "{} has {length} bytes; a package may have {ZIP_BYTES_MAX}",
+        "{} has {length} bytes, but a package may have at most {ZIP_BYTES_MAX}",
         zip.display()
     );
 
@@ -189,7 +189,8 @@ async fn upload(
         && ZIP_SIGNATURES.contains(&&signature[..]);
     ensure!(
         is_zip,
-        "{} is no zip; a package is one, e.g. made with `zip -r app.zip bin lib`",
+        "there is no zip header in {}; a package must be a zip file, created for example with `zip \
+         -r app.zip bin lib`",
         zip.display()
     );
     lote_shared::package_zip::check(zip).with_context(|| {

@@ -70,8 +70,8 @@ pub fn login(arguments: LoginArguments) -> anyhow::Result<ExitCode> {
             &common, &person, expires.0,
         ))??,
         None if is_personal_queue => bail!(
-            "a personal queue needs no login; a laptop reaches it through SSH, as `lote docs \
-             workstation` describes under \"From a laptop\""
+            "a personal queue needs no login; to use it from a laptop, connect through SSH, as \
+             `lote docs getting-started` describes under \"From a laptop\""
         ),
         None => request_from_local_workers(&PassRequest::Login {
             account: sign_in::chosen_account(),
@@ -109,7 +109,11 @@ fn login_from_stdin(common: &ClientOptions) -> anyhow::Result<ExitCode> {
     };
 
     let pass = sign_in::from_text(&text)?;
-    ensure!(lote_shared::clock::wall() < pass.expires, "this login ended at {}", pass.expires);
+    ensure!(
+        lote_shared::clock::wall() < pass.expires,
+        "this login expired at {}; get a new one with `lote login --token`",
+        pass.expires
+    );
 
     let (renewing_pass, interfaces) = sign_in::use_login(pass.clone())?;
     let client = Client::from_pass(renewing_pass, interfaces)?;
@@ -119,7 +123,13 @@ fn login_from_stdin(common: &ClientOptions) -> anyhow::Result<ExitCode> {
 
     let report =
         json!({ "person": pass.person, "expires": pass.expires.to_string(), "file": file });
-    let text = format!("you are {} until {}; `lote logout` forgets it", pass.person, pass.expires);
+    let text = choose_wording(
+        format!(
+            "you are signed in as {} until {}; `lote logout` signs you out",
+            pass.person, pass.expires
+        ),
+        format!("you are {} until {}; `lote logout` forgets it", pass.person, pass.expires),
+    );
     output::print_result(common.output, &report, &text)?;
     Ok(ExitCode::SUCCESS)
 }
@@ -151,8 +161,9 @@ fn request_from_local_workers<T: DeserializeOwned>(request: &PassRequest) -> any
     match first_error {
         Some(error) => Err(error),
         None => bail!(
-            "no worker that runs as root is on this machine to vouch for you; do this on a \
-             machine of the cluster, or ask an operator for `lote login --token --person YOU`"
+            "cannot verify who you are, because no worker runs as root on this machine; run this \
+             command on a machine of the cluster, or ask an operator to run `lote login --token \
+             --person YOU`"
         ),
     }
 }
@@ -165,8 +176,8 @@ async fn issue_login_as_operator(
     let user = UserDatabase::default().user(person).context("looking up the user")?;
     let user = user.with_context(|| {
         format!(
-            "this machine knows no user `{person}` (`getent passwd {person}`); run it where that \
-             user is known"
+            "there is no user `{person}` on this machine (see `getent passwd {person}`); run the \
+             command on a machine that has this user"
         )
     })?;
 
@@ -188,9 +199,18 @@ pub fn logout(arguments: &LogoutArguments) -> anyhow::Result<ExitCode> {
     };
 
     let text = match (ended, is_deleted) {
-        (Some(ended), _) => format!("{ended} logins of yours for other machines have ended"),
-        (None, true) => "the login is forgotten here".to_owned(),
-        (None, false) => "there was no login here".to_owned(),
+        (Some(ended), _) => choose_wording(
+            format!("revoked {ended} of your logins for other machines"),
+            format!("{ended} logins of yours for other machines have ended"),
+        ),
+        (None, true) => {
+            choose_wording("you are signed out on this machine", "the login is forgotten here")
+                .to_owned()
+        }
+        (None, false) => {
+            choose_wording("there is no saved login on this machine", "there was no login here")
+                .to_owned()
+        }
     };
     output::print_result(
         arguments.common.output,

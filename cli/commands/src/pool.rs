@@ -7,7 +7,7 @@ use anyhow::{Context, bail, ensure};
 use indicatif::{ProgressBar, ProgressStyle};
 use lote_api::azure_pool::{self, vm_configuration};
 use lote_api::wording;
-use lote_client::common_options::{ClientOptions, client};
+use lote_client::common_options::{ClientOptions, choose_wording, client};
 use lote_client::{Client, data_dir, encode_segment, error_code, hints};
 use lote_jobs::local_pool::{HERE_METADATA_KEY, local_cores, pool_definition};
 use lote_terminal::output::{self, OutputFormat, cell, print_result};
@@ -157,7 +157,10 @@ pub fn main(command: PoolCommand) -> anyhow::Result<ExitCode> {
             PoolCommand::Set(arguments) => rules::main(arguments).await?,
             PoolCommand::List { common } => list(&common).await?,
             PoolCommand::Resize { pool, nodes, tasks, wait, common } => {
-                ensure!(!nodes.is_empty(), "to how many? --nodes or --low-priority says it");
+                ensure!(
+                    !nodes.is_empty(),
+                    "specify the new size of the pool with --nodes or --low-priority"
+                );
                 let mut body = json!({ "nodeDeallocationOption": tasks.as_str() });
                 nodes.add_to_request(&mut body);
 
@@ -177,8 +180,7 @@ pub fn main(command: PoolCommand) -> anyhow::Result<ExitCode> {
                     deleted => drop(deleted?),
                 }
 
-                let state =
-                    lote_client::common_options::choose_wording("being deleted", "given up");
+                let state = choose_wording("being deleted", "given up");
                 print_result(
                     common.output,
                     &json!({ "deleting": pool }),
@@ -204,8 +206,8 @@ async fn resize(client: &Client, pool: &str, body: &Value) -> anyhow::Result<()>
         tokio::time::sleep(POLL_INTERVAL).await;
     }
     bail!(
-        "the pool `{pool}` is still being resized; `lote inspect pool {pool}` shows what it waits \
-         for"
+        "the pool `{pool}` is still being resized; `lote inspect pool {pool}` shows what it is \
+         waiting for"
     )
 }
 
@@ -219,10 +221,9 @@ fn check_cores(size: &str, nodes: u64, local_cores: u64) -> anyhow::Result<()> {
     };
     ensure!(
         cores * nodes <= local_cores,
-        "{nodes} node(s) with {cores} core(s) each need {} cores, \
-         and this machine has {local_cores}: \
-         try {suggestion}, or a cloud's --size such as {DEFAULT_NODE_SIZE}, \
-         whose cores need not exist",
+        "the requested nodes ({nodes} with --cores {cores} each) need {} cores, and this machine \
+         has {local_cores}: try {suggestion}, or a cloud size such as --size {DEFAULT_NODE_SIZE}, \
+         which is not limited by the machine's real cores",
         cores * nodes
     );
     Ok(())
@@ -236,7 +237,8 @@ async fn create(arguments: &PoolCreateArguments) -> anyhow::Result<()> {
     } else if arguments.nodes.is_empty() {
         ensure!(
             is_embedded,
-            "how many nodes? --machines makes one on each machine, --nodes N makes N"
+            "specify how many nodes the pool has: --machines for one on each machine, or --nodes N \
+             for a fixed number"
         );
         pool_definition(&arguments.pool)
     } else {
@@ -252,7 +254,7 @@ async fn create(arguments: &PoolCreateArguments) -> anyhow::Result<()> {
         let size = sizes.size(name);
         if !sizes.lists(name) {
             eprintln!(
-                "lote: size `{name}` is none that is known: a node takes {} core and {} MiB",
+                "lote: size `{name}` is unknown, so each node gets {} core and {} MiB",
                 size.cores, size.memory_mib
             );
         }
@@ -292,8 +294,8 @@ async fn create(arguments: &PoolCreateArguments) -> anyhow::Result<()> {
     let total_slots = slots * pool["targetDedicatedNodes"].as_u64().unwrap_or(0);
     if is_embedded && arguments.size.is_none() && total_slots > 4 * cores {
         eprintln!(
-            "lote: {total_slots} tasks will share the {cores} cores of this machine; \
-             without --nodes it is one for each core"
+            "lote: {total_slots} tasks will share the {cores} cores of this machine; omit --nodes \
+             to run one task per core"
         );
     }
 
@@ -341,7 +343,15 @@ async fn report_or_wait(
                      has"
                 )
             } else {
-                format!("pool {pool} gets {target} node(s); `lote pool list` shows how many it has")
+                choose_wording(
+                    format!(
+                        "pool {pool} is being resized (target nodes: {target}); `lote pool list` \
+                         shows how many it has"
+                    ),
+                    format!(
+                        "pool {pool} gets {target} node(s); `lote pool list` shows how many it has"
+                    ),
+                )
             };
             return print_result(output, &json!({ "pool": pool, "nodes": target }), &text);
         }
@@ -364,7 +374,9 @@ async fn report_or_wait(
 
         if polls_without_progress == EXPLAIN_AFTER_POLLS && awaits_machines {
             bar.suspend(|| {
-                eprintln!("lote: no worker has joined yet; `lote token create` lets one join")
+                eprintln!(
+                    "lote: no worker has joined yet; create a join token with `lote token create`"
+                )
             });
         }
         if polls_without_progress == EXPLAIN_AFTER_POLLS && current < target {
@@ -380,11 +392,11 @@ async fn report_or_wait(
     };
 
     wait_until_ready(client, pool).await?;
-    print_result(
-        output,
-        &json!({ "pool": pool, "nodes": target }),
-        &format!("pool {pool} has {target} node(s)"),
-    )
+    let text = choose_wording(
+        format!("pool {pool} is ready (nodes: {target})"),
+        format!("pool {pool} has {target} node(s)"),
+    );
+    print_result(output, &json!({ "pool": pool, "nodes": target }), &text)
 }
 
 /// Waits until every node accepts tasks, or reports which node cannot and why.
@@ -438,7 +450,7 @@ async fn list(common: &ClientOptions) -> anyhow::Result<()> {
             cell(&pool["state"]),
             current_and_target(pool, "Dedicated"),
             current_and_target(pool, "LowPriority"),
-            lote_client::common_options::choose_wording(wording::size(&size), size),
+            choose_wording(wording::size(&size), size),
             match pool["vmSize"] == WHOLE_MACHINE {
                 true => "by cores".to_owned(),
                 false => cell(&pool["taskSlotsPerNode"]),

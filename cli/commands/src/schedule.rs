@@ -157,7 +157,14 @@ pub fn main(command: ScheduleCommand) -> anyhow::Result<ExitCode> {
             }
             ScheduleCommand::End(arguments) => {
                 arguments
-                    .send_action("terminate", "ended", "ends, and its running job with it")
+                    .send_action(
+                        "terminate",
+                        "ended",
+                        choose_wording(
+                            "is ending, together with its running job",
+                            "ends, and its running job with it",
+                        ),
+                    )
                     .await?
             }
             ScheduleCommand::Delete(ScheduleIdArguments { schedule, common }) => {
@@ -231,7 +238,10 @@ async fn report_next_job(
     let info = &details["executionInfo"];
     let latest = match &info["recentJob"]["id"] {
         Value::Null => String::new(),
-        job => format!("; `lote job cat {}` shows what its latest job writes", cell(job)),
+        job => choose_wording(
+            format!("; `lote logs {}` shows the output of its latest job", cell(job)),
+            format!("; `lote job cat {}` shows what its latest job writes", cell(job)),
+        ),
     };
     let next = match &info["nextRunTime"] {
         Value::Null => "creates no more jobs".to_owned(),
@@ -274,7 +284,7 @@ async fn fetch_job_statuses(client: &Client, jobs: &[&Value]) -> BTreeMap<String
 fn report_failures(statuses: &BTreeMap<String, JobStatus>) {
     for (job, status) in statuses {
         if matches!(status, JobStatus::Failed | JobStatus::TimedOut) {
-            eprintln!("lote: {job} has failed; `lote job show {job}` says why");
+            eprintln!("lote: {job} has failed; `lote show {job}` says why");
         }
     }
 }

@@ -62,7 +62,8 @@ impl FromStr for Since {
         let found = Timestamp::parse(text).or_else(day).or_else(ago);
         found.map(Since).ok_or_else(|| {
             format!(
-                "`{text}` is no time; write a day like 2026-12-01, or how long ago like 12h or 7d"
+                "`{text}` is not a valid time; write a date such as 2026-12-01, or a time ago such \
+                 as 12h or 7d"
             )
         })
     }

@@ -4,7 +4,7 @@ use crate::admin::account_token::{self, AccountTokenCommand};
 use anyhow::{Context, ensure};
 use lote_api::accounts::{AccountKeys, AccountList, AccountSummary, NewAccount, NewKey};
 use lote_client::Client;
-use lote_client::common_options::{ClientOptions, client, print_json_value};
+use lote_client::common_options::{ClientOptions, choose_wording, client, print_json_value};
 use lote_client::data_dir::{self, CA_FILE, write_gitignore};
 use lote_client::env_file::{self, ClientEndpoints, ENV_FILE, format_env};
 use lote_client::private_file::write_private;
@@ -157,8 +157,8 @@ pub fn main(command: AccountCommand) -> anyhow::Result<ExitCode> {
                 print_result(common.output, &json!(response), &response.key)?;
                 if common.output == OutputFormat::Text {
                     eprintln!(
-                        "lote: key {} is good from now on, and so is the one before until it is \
-                         removed",
+                        "lote: key {} is now valid. The previous key also stays valid until you \
+                         remove it",
                         response.id
                     );
                 }
@@ -197,7 +197,7 @@ async fn add(name: &str, folder: &Path, common: &ClientOptions) -> anyhow::Resul
     let client = client(common)?;
     ensure!(
         !folder.exists(),
-        "{} is there already; choose another folder with --to",
+        "{} already exists; choose another folder with --to",
         folder.display()
     );
 
@@ -212,7 +212,7 @@ async fn add(name: &str, folder: &Path, common: &ClientOptions) -> anyhow::Resul
     // Create the folder before the account, because the cluster returns the key only once.
     std::fs::create_dir_all(folder.parent().unwrap_or(folder))
         .and_then(|()| std::fs::create_dir(folder))
-        .with_context(|| format!("making {}", folder.display()))?;
+        .with_context(|| format!("creating {}", folder.display()))?;
     let folder = std::fs::canonicalize(folder)?;
 
     let path = format!("/lote/accounts/{}", lote_client::encode_segment(name));
@@ -224,7 +224,7 @@ async fn add(name: &str, folder: &Path, common: &ClientOptions) -> anyhow::Resul
             client
                 .delete(&path)
                 .await
-                .context("removing the account, whose key could not be written")?;
+                .context("removing the new account, because its key could not be saved")?;
         }
         written
     };
@@ -238,11 +238,11 @@ async fn add(name: &str, folder: &Path, common: &ClientOptions) -> anyhow::Resul
     };
 
     let report = json!({ "name": name, "settings": file });
-    print_result(
-        common.output,
-        &report,
-        &format!("account {name} is there; its users need {}", folder.display()),
-    )
+    let text = choose_wording(
+        format!("created account {name}; give its users the folder {}", folder.display()),
+        format!("account {name} is there; its users need {}", folder.display()),
+    );
+    print_result(common.output, &report, &text)
 }
 
 /// Writes the new account's `lote.env`, and returns its path.

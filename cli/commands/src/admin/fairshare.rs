@@ -2,7 +2,7 @@
 
 use anyhow::{Context, ensure};
 use lote_api::usage::{FairShare, FairShareChange, PersonShare};
-use lote_client::common_options::{ClientOptions, client};
+use lote_client::common_options::{ClientOptions, choose_wording, client};
 use lote_terminal::output::{self, TableColumn};
 use lote_types::parse::duration::Seconds;
 use serde::Deserialize;
@@ -47,7 +47,7 @@ pub fn main(command: FairshareCommand) -> anyhow::Result<ExitCode> {
 
                 let columns = [
                     TableColumn::Name("PERSON"),
-                    TableColumn::Number("CORE HOURS LATELY"),
+                    TableColumn::Number(choose_wording("RECENT CORE HOURS", "CORE HOURS LATELY")),
                     TableColumn::Number("CORES NOW"),
                     TableColumn::Number("GPUS NOW"),
                 ];
@@ -58,7 +58,7 @@ pub fn main(command: FairshareCommand) -> anyhow::Result<ExitCode> {
                 if let Some(Seconds(seconds)) = half_life {
                     ensure!(
                         seconds > 0 && seconds % SECONDS_PER_HOUR == 0,
-                        "--half-life takes whole hours, as 12h or 7d"
+                        "--half-life must be a whole number of hours, such as 12h or 7d"
                     );
                     change.half_life_hours = Some(
                         (seconds / SECONDS_PER_HOUR)
@@ -71,9 +71,15 @@ pub fn main(command: FairshareCommand) -> anyhow::Result<ExitCode> {
                 let rules: Value = serde_json::from_slice(&response)?;
                 let FairShare { half_life_hours, gpu_cores, .. } = FairShare::deserialize(&rules)?;
 
-                let text = format!(
-                    "half of what people used is forgotten after {half_life_hours} hours, and a \
-                     GPU counts as {gpu_cores} cores"
+                let text = choose_wording(
+                    format!(
+                        "past usage counts half as much after {half_life_hours} hours, and a GPU \
+                         counts as {gpu_cores} cores"
+                    ),
+                    format!(
+                        "half of what people used is forgotten after {half_life_hours} hours, and \
+                         a GPU counts as {gpu_cores} cores"
+                    ),
                 );
                 output::print_result(common.output, &rules, &text)?;
             }

@@ -5,7 +5,7 @@ use crate::times;
 use anyhow::{Context, bail, ensure};
 use lote_api::hosts::{HostDetails, JobOnHost, RebootPhase, path};
 use lote_client::api_error::UNKNOWN_ROUTE_CODES;
-use lote_client::common_options::{ClientOptions, client};
+use lote_client::common_options::{ClientOptions, choose_wording, client};
 use lote_client::{Client, encode_segment, error_code, find_members, is_transient};
 use lote_shared::clock;
 use lote_terminal::output::{self, TableColumn, one_line, or_dash};
@@ -87,7 +87,7 @@ fn render_properties(details: &HostDetails) -> String {
 }
 
 pub(super) fn describe_gpu_shares(tasks_per_gpu: u32) -> String {
-    format!("each GPU is one of {tasks_per_gpu} shares of a card")
+    format!("each card is shared, and counts as {tasks_per_gpu} GPUs")
 }
 
 fn describe_reboot_phase(phase: RebootPhase) -> String {
@@ -139,11 +139,21 @@ pub async fn reboot(
     let client = client(common)?;
     let (peer, before) = find_members::reboot(&client, common, host, reason).await?;
     let plan = match before.tasks {
-        0 => format!("{host} reboots now, and gets tasks again when it is back"),
-        tasks => format!(
-            "{host} gets no more tasks, and reboots when its {tasks} task(s) have ended; `{}` \
-             takes that back",
-            common.host_command("resume", host)
+        0 => choose_wording(
+            format!("{host} is rebooting, and will accept tasks again when it is back"),
+            format!("{host} reboots now, and gets tasks again when it is back"),
+        ),
+        tasks => choose_wording(
+            format!(
+                "{host} accepts no new tasks, and will reboot when its running tasks ({tasks}) \
+                 have finished; `{}` cancels the reboot",
+                common.host_command("resume", host)
+            ),
+            format!(
+                "{host} gets no more tasks, and reboots when its {tasks} task(s) have ended; `{}` \
+                 takes that back",
+                common.host_command("resume", host)
+            ),
         ),
     };
     if !should_wait {
@@ -157,7 +167,7 @@ pub async fn reboot(
     eprintln!("{plan}");
     let after = wait_for_reboot(&client, &peer)
         .await
-        .with_context(|| format!("waiting for the reboot of {host}"))?;
+        .with_context(|| format!("waiting for {host} to reboot"))?;
 
     let drain = after.summary.drain.map(|drain| one_line(&drain.reason));
     if after.reboots == before.reboots {
@@ -169,7 +179,10 @@ pub async fn reboot(
 
     let text = match drain {
         None => format!("{host} has rebooted, and gets tasks again"),
-        Some(reason) => format!("{host} has rebooted, and has another drain: {reason}"),
+        Some(reason) => choose_wording(
+            format!("{host} has rebooted, but is drained for another reason: {reason}"),
+            format!("{host} has rebooted, and has another drain: {reason}"),
+        ),
     };
     output::print_result(common.output, &json!({ "peer": peer, "hasRebooted": true }), &text)
 }
@@ -192,7 +205,7 @@ async fn wait_for_reboot(client: &Client, peer: &str) -> anyhow::Result<HostDeta
             None => return Ok(details),
             Some(RebootPhase::Overdue) => {
                 bail!(
-                    "{}; the worker is resumed if it still returns",
+                    "{}; if the machine comes back later, its worker is resumed automatically",
                     describe_reboot_phase(RebootPhase::Overdue)
                 )
             }

@@ -10,7 +10,9 @@ use lote_api::jobs::JobSummary;
 use lote_api::resource_usage::{JobUse, MachineUse, SEES_NO_GPU_NOTE};
 use lote_api::task_table::TaskStatus;
 use lote_api::wording;
-use lote_client::common_options::{ClientOptions, plain_sentence, stdout_is_terminal};
+use lote_client::common_options::{
+    ClientOptions, choose_wording, plain_sentence, stdout_is_terminal,
+};
 use lote_client::jobs::{details, labels, latest_runs, reference};
 use lote_client::{Client, api_error, encode_segment, error_code};
 use lote_jobs::follow::failures;
@@ -347,7 +349,10 @@ fn render_waiting_tasks(job: &JobDetails, active_in_run: u64) -> Vec<String> {
     let if_empty = if assigned > 0 { "no other task waits" } else { "no task waits" };
     lines.push(table_or(if_empty, &["TASKS", "FIRST", "WAITS BECAUSE"], rows));
     if assigned > 0 {
-        lines.push(format!("{assigned} more are with their nodes, which will start them"));
+        lines.push(choose_wording(
+            format!("tasks that are assigned to a node and about to start: {assigned}"),
+            format!("{assigned} more are with their nodes, which will start them"),
+        ));
     }
     lines
 }
@@ -376,7 +381,11 @@ fn render_job_notes(job: &JobDetails, usage: Option<JobUse>) -> Vec<String> {
             .map(|line| one_line(&labels::reword(&line))),
     );
 
-    let verdict = if is_over(job) { "never ran" } else { "waits for ever" };
+    let verdict = if is_over(job) {
+        "never ran"
+    } else {
+        choose_wording("can never start", "waits for ever")
+    };
     for waiting in &job.waiting {
         if let Some(reason) = &waiting.for_ever {
             lines.push(one_line(&format!("{} {verdict}: {reason}", waiting.example)));
@@ -409,7 +418,7 @@ fn render_task(
             if is_waiting { "waits because" } else { "did not run because" },
             waits_because.as_deref(),
         ),
-        ("waits for ever", task.waits_for_ever.as_deref()),
+        (choose_wording("can never start", "waits for ever"), task.waits_for_ever.as_deref()),
         ("failed with", failure.as_deref()),
     ];
     lines.extend(
@@ -422,11 +431,17 @@ fn render_task(
     );
 
     if let Some(input) = &task.input {
-        lines.push(format!("takes {} large files, {} bytes", input.files, input.bytes));
+        lines.push(choose_wording(
+            format!("large input files: {} ({} bytes)", input.files, input.bytes),
+            format!("takes {} large files, {} bytes", input.files, input.bytes),
+        ));
         lines.push(String::new());
         lines.push(table_or(
-            "no node of the pool is known to hold any of it",
-            &["NODE THAT HOLDS OF IT", "BYTES"],
+            choose_wording(
+                "no node of the pool is known to have a copy of these files",
+                "no node of the pool is known to hold any of it",
+            ),
+            &[choose_wording("NODE WITH A COPY", "NODE THAT HOLDS OF IT"), "BYTES"],
             input
                 .held_by
                 .iter()
@@ -480,14 +495,16 @@ fn render_pool(pool: &PoolDetails) -> String {
         ("tasks ready", or_dash(pool.tasks_ready)),
     ]);
 
-    lines.extend(pool.no_room.iter().map(|reason| format!("gets no nodes: {reason}")));
+    lines.extend(pool.no_room.iter().map(|reason| {
+        choose_wording(format!("cannot get nodes: {reason}"), format!("gets no nodes: {reason}"))
+    }));
     lines.extend(
         pool.resize_errors.iter().map(|error| format!("resize error: {}", one_line(error))),
     );
     if let Some(run) = &pool.scaled_by_formula {
         lines.extend(align_pairs(&[
             ("formula ran", or_dash(run.last_run.as_ref())),
-            ("came to", or_dash(run.results.as_ref())),
+            (choose_wording("result", "came to"), or_dash(run.results.as_ref())),
             ("failed", or_dash(run.error.as_ref())),
             ("runs next", or_dash(run.next_run.as_ref())),
         ]));
@@ -570,7 +587,7 @@ fn render_node(node: &NodeDetails) -> String {
     });
     lines.push(String::new());
     lines.push(table_or(
-        "it holds no task",
+        choose_wording("the node has no tasks", "it holds no task"),
         &["JOB", "TASK", "ATTEMPT", "SLOTS", "STARTED", "ENDING"],
         rows,
     ));

@@ -1,7 +1,7 @@
 //! `lote limit`: limits on resources that all jobs share, such as licences, and per-person quotas.
 
 use lote_api::usage::{LimitChange, LimitList, LimitUse, PersonalLimit};
-use lote_client::common_options::{ClientOptions, client};
+use lote_client::common_options::{ClientOptions, choose_wording, client};
 use lote_client::encode_segment;
 use lote_terminal::output::{self, TableColumn, one_line, or_dash};
 use lote_types::model::Mib;
@@ -82,7 +82,7 @@ fn parse_quota(text: &str) -> Result<PerUserQuota, String> {
                 .map(PerUserQuota::Number)
                 .or_else(|| memory().map(PerUserQuota::Memory));
             quota.ok_or_else(|| {
-                "a number, an amount of memory like 256G, or `all` is expected".to_owned()
+                "expected a number, an amount of memory such as 256G, or `all`".to_owned()
             })
         }
     }
@@ -109,8 +109,8 @@ pub fn main(command: LimitCommand) -> anyhow::Result<ExitCode> {
             LimitCommand::Set { name, most, each, common } => {
                 anyhow::ensure!(
                     is_measured_in_mib(&name) || !matches!(each, Some(PerUserQuota::Memory(_))),
-                    "--each of `{name}` is a number; only `{MEMORY_LIMIT}` and `storage` take a \
-                     size"
+                    "--each must be a plain number for `{name}`; only `{MEMORY_LIMIT}` and \
+                     `storage` take a size"
                 );
 
                 let personal = each
@@ -145,7 +145,7 @@ pub fn main(command: LimitCommand) -> anyhow::Result<ExitCode> {
                     TableColumn::Name("LIMIT"),
                     TableColumn::Number("MOST"),
                     TableColumn::Number("IN USE"),
-                    TableColumn::Number("EACH PERSON"),
+                    TableColumn::Number(choose_wording("PER USER", "EACH PERSON")),
                 ];
                 output::print_list(common.output, "limits", &limits, &columns, row)?;
             }

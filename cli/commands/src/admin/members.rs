@@ -9,7 +9,7 @@ use lote_api::members::{
 use lote_api::states::MemberState;
 use lote_api::status::shared_mark;
 use lote_client::Client;
-use lote_client::common_options::{ClientOptions, client, print_json_value};
+use lote_client::common_options::{ClientOptions, choose_wording, client, print_json_value};
 use lote_client::find_members::{
     DRAIN_POLL_INTERVAL, find, members, prefer_workers, request_maintenance, role_and_state,
 };
@@ -287,11 +287,20 @@ async fn drain(
         && !in_maintenance
         && !wait
     {
-        format!("{host} is drained at {}; `{resume_command}` takes that back", at.0)
+        choose_wording(
+            format!("{host} will be drained at {}; `{resume_command}` cancels this", at.0),
+            format!("{host} is drained at {}; `{resume_command}` takes that back", at.0),
+        )
     } else if busy_nodes > 0 && !wait {
-        format!(
-            "{host} gets no more tasks; {busy_nodes} of its nodes still run some, and `lote host \
-             list` shows when it is drained"
+        choose_wording(
+            format!(
+                "{host} accepts no new tasks, but tasks are still running on {busy_nodes} of its \
+                 nodes; `lote host list` shows when it is drained"
+            ),
+            format!(
+                "{host} gets no more tasks; {busy_nodes} of its nodes still run some, and `lote \
+                 host list` shows when it is drained"
+            ),
         )
     } else {
         format!("{host} is drained; `{resume_command}` gives it tasks again")
@@ -316,8 +325,8 @@ async fn remove(common: &ClientOptions, host: &str, force: bool) -> anyhow::Resu
 
     if let (Some(token), OutputFormat::Text) = (&removal.revoked_token, common.output) {
         eprintln!(
-            "lote: token {token}, with which it joined, was good for more machines and is \
-             revoked: it could have come back with it"
+            "lote: token {token} is revoked, because the machine could have used it to join again. \
+             Other machines that have yet to join need a new token"
         );
     }
 
@@ -338,16 +347,38 @@ async fn remove(common: &ClientOptions, host: &str, force: bool) -> anyhow::Resu
 fn describe_removal(host: &str, peer: &str, removal: &MemberRemoval) -> String {
     if removal.leaving.is_some() {
         let chunks = match removal.needed_for_chunks.flatten() {
-            Some(count) => format!("{count} chunks that lie on too few others"),
-            None => "chunks that lie on too few others".to_owned(),
+            Some(count) => choose_wording(
+                format!("{count} chunks that have too few other copies"),
+                format!("{count} chunks that lie on too few others"),
+            ),
+            None => choose_wording(
+                "chunks that have too few other copies",
+                "chunks that lie on too few others",
+            )
+            .to_owned(),
         };
-        format!(
-            "{host} ({peer}) is leaving, and has to run until it is out, which `lote host list` of \
-             another coordinator shows: {chunks} are copied to others first, and one that is to \
-             vote in its place has to have caught up"
+        choose_wording(
+            format!(
+                "{host} ({peer}) is leaving; keep it running until `lote host list` on another \
+                 coordinator no longer shows it. First, {chunks} are copied to other coordinators, \
+                 and any coordinator that takes over its vote has to catch up"
+            ),
+            format!(
+                "{host} ({peer}) is leaving, and has to run until it is out, which `lote host \
+                 list` of another coordinator shows: {chunks} are copied to others first, and one \
+                 that is to vote in its place has to have caught up"
+            ),
         )
     } else if removal.nodes_until_lease_ends.unwrap_or(0) > 0 {
-        format!("{host} ({peer}) is removed; what it ran starts elsewhere when its lease is over")
+        choose_wording(
+            format!(
+                "{host} ({peer}) is removed; its tasks restart on other machines when its lease \
+                 expires"
+            ),
+            format!(
+                "{host} ({peer}) is removed; what it ran starts elsewhere when its lease is over"
+            ),
+        )
     } else {
         format!("{host} ({peer}) is removed")
     }
@@ -387,7 +418,12 @@ async fn show_or_set_lease(common: &ClientOptions, lease_ms: Option<u64>) -> any
     let text = if lease == longest {
         format!("the lease is {lease}")
     } else {
-        format!("the lease is {lease}; a worker may still hold one of {longest}")
+        choose_wording(
+            format!(
+                "the lease is {lease}; some workers may still hold an earlier lease of {longest}"
+            ),
+            format!("the lease is {lease}; a worker may still hold one of {longest}"),
+        )
     };
     output::print_result(common.output, &response, &text)
 }
@@ -404,9 +440,15 @@ async fn set_trust(common: &ClientOptions, host: &str, is_trusted: bool) -> anyh
         .await?;
 
     let text = if is_trusted {
-        format!(
-            "users of {host} can use the cluster under their own names; its administrator can use \
-             it under each of them"
+        choose_wording(
+            format!(
+                "users of {host} can use the cluster under their own names; the administrator of \
+                 {host} can act as any of them"
+            ),
+            format!(
+                "users of {host} can use the cluster under their own names; its administrator can \
+                 use it under each of them"
+            ),
         )
     } else {
         format!("users of {host} can no longer use the cluster without a key or a token")
@@ -418,8 +460,8 @@ async fn set_trust(common: &ClientOptions, host: &str, is_trusted: bool) -> anyh
     let root_hosts: Vec<String> = root_hosts.map(|host| one_line(&host.name)).collect();
     if is_trusted && !root_hosts.is_empty() {
         eprintln!(
-            "lote: tasks on {} run as root, so everyone who may use the cluster can do anything \
-             there; `lote worker --task-users people` changes that",
+            "lote: tasks on {} run as root, so every user of the cluster has full control there; \
+             start the workers with `lote worker --task-users people` to prevent this",
             root_hosts.join(", ")
         );
     }
@@ -471,7 +513,9 @@ async fn wait_until(
                 failures += 1;
                 continue;
             }
-            Err(error) => return Err(error.context(format!("{host} goes on draining"))),
+            Err(error) => {
+                return Err(error.context(format!("{host} continues to drain")));
+            }
         };
 
         failures = 0;

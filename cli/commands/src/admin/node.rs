@@ -3,7 +3,7 @@
 use crate::admin::inspect;
 use lote_api::inspect_pool_and_node::PoolDetails;
 use lote_api::wording;
-use lote_client::common_options::{ClientOptions, client, plain_sentence};
+use lote_client::common_options::{ClientOptions, choose_wording, client, plain_sentence};
 use lote_client::{Client, encode_segment, error_code};
 use lote_terminal::output::{
     self, OutputFormat, TableColumn, cell, one_line, or_dash, print_result,
@@ -116,16 +116,31 @@ pub fn main(command: NodeCommand) -> anyhow::Result<ExitCode> {
                 client.get_after(&path, &mut 0, &mut std::io::stdout()).await?;
             }
             NodeCommand::Disable(arguments) => {
-                change_with_task_policy(&arguments, "disable", "gets no tasks").await?
+                change_with_task_policy(
+                    &arguments,
+                    "disable",
+                    choose_wording("accepts no new tasks", "gets no tasks"),
+                )
+                .await?
             }
             NodeCommand::Enable(target) => {
                 change_node(&target, &json!({ "change": "enable" }), "gets tasks again").await?
             }
             NodeCommand::Reboot(arguments) => {
-                change_with_task_policy(&arguments, "reboot", "starts anew").await?
+                change_with_task_policy(
+                    &arguments,
+                    "reboot",
+                    choose_wording("is restarting", "starts anew"),
+                )
+                .await?
             }
             NodeCommand::Reimage(arguments) => {
-                change_with_task_policy(&arguments, "reimage", "is wiped and starts anew").await?
+                change_with_task_policy(
+                    &arguments,
+                    "reimage",
+                    choose_wording("is being wiped and restarted", "is wiped and starts anew"),
+                )
+                .await?
             }
             NodeCommand::Deallocate(arguments) => {
                 change_with_task_policy(&arguments, "deallocate", "is deallocated").await?

@@ -1,7 +1,7 @@
 //! `lote person`: the people who use the cluster.
 
 use lote_api::people::{PATH, PersonRemoval, PersonView};
-use lote_client::common_options::{ClientOptions, client};
+use lote_client::common_options::{ClientOptions, choose_wording, client};
 use lote_client::encode_segment;
 use lote_terminal::output::{self, plain};
 use lote_types::format::size;
@@ -54,13 +54,21 @@ pub fn main(command: PersonCommand) -> anyhow::Result<ExitCode> {
                 let PersonRemoval { has_signed_in, logins, schedules, jobs, containers } = removal;
                 if !has_signed_in {
                     eprintln!(
-                        "lote: `{user}` had never signed in; `lote person list` shows the names"
+                        "lote: `{user}` has never signed in; check the name with `lote person \
+                         list`"
                     );
                 }
 
-                let text = format!(
-                    "{user} is shut out. Ended: logins {logins}, schedules {schedules}, jobs \
-                     {jobs}, containers' links {containers}"
+                let text = choose_wording(
+                    format!(
+                        "{user} can no longer sign in. Logins revoked: {logins}, schedules ended: \
+                         {schedules}, jobs cancelled: {jobs}, storage containers whose links were \
+                         revoked: {containers}"
+                    ),
+                    format!(
+                        "{user} is shut out. Ended: logins {logins}, schedules {schedules}, jobs \
+                         {jobs}, containers' links {containers}"
+                    ),
                 );
                 output::print_result(common.output, &json!(removal), &text)?;
             }

@@ -114,7 +114,7 @@ async fn wait_until_safe(data_dir: &Path, limit: Option<Seconds>) -> anyhow::Res
         Ok(status) => status,
         Err(_) => {
             bail!(
-                "after {seconds} s it is not safe yet to stop or replace a coordinator: \
+                "after {seconds} s, it is still not safe to stop or replace a coordinator: \
                  {last_reason}"
             )
         }
@@ -125,9 +125,9 @@ async fn wait_until_safe(data_dir: &Path, limit: Option<Seconds>) -> anyhow::Res
 fn maintenance_blocker(status: &ClusterStatus) -> anyhow::Result<Option<String>> {
     let Some(waits_for) = &status.health.waits_for else {
         bail!(
-            "the coordinator that answers is of an older build, which does not know whether files \
-             have their copies; run this on a coordinator that is upgraded, or use `lote storage \
-             status`"
+            "the coordinator that answered runs an older build, which cannot report whether all \
+             files have enough copies; run this command on an upgraded coordinator, or use `lote \
+             storage status`"
         );
     };
     Ok((!waits_for.is_empty()).then(|| waits_for.join("; ")))

@@ -58,7 +58,7 @@ pub fn main(arguments: &UsageArguments) -> anyhow::Result<ExitCode> {
     let client = client(common)?;
     let UsageReport { usage: lines, left, .. } =
         lote_client::async_runtime::block_on(client.fetch(&path))?
-            .context("asking who used what")?;
+            .context("fetching the usage report")?;
 
     if *csv {
         write_csv(std::io::stdout(), key_fields, &lines)?;
@@ -78,7 +78,7 @@ pub fn main(arguments: &UsageArguments) -> anyhow::Result<ExitCode> {
     }
 
     if left > 0 && (*csv || common.output == OutputFormat::Text) {
-        eprintln!("lote: {left} more lines are not shown; --since and --by make it fewer");
+        eprintln!("lote: {left} more lines are not shown; shorten the report with --since or --by");
     }
     Ok(ExitCode::SUCCESS)
 }

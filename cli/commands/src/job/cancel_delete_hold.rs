@@ -6,7 +6,7 @@ use anyhow::{Context, bail};
 use futures::{StreamExt, stream};
 use lote_api::job_views::JobStatus;
 use lote_api::jobs::{JobSummary, LISTED_JOBS_MAX, RELEASE_RESTORED_PATH, ReleasedJobs};
-use lote_client::common_options::{ClientOptions, client};
+use lote_client::common_options::{ClientOptions, choose_wording, client};
 use lote_client::error_report::CodedMessage;
 use lote_client::jobs::latest_runs::{self, LatestRuns};
 use lote_client::jobs::{labels, reference, start_conditions};
@@ -74,7 +74,7 @@ impl JobAction {
         let path = format!("/jobs/{}", encode_segment(job));
         match self {
             JobAction::Cancel => {
-                let mut outcome = "had ended already";
+                let mut outcome = choose_wording("had already ended", "had ended already");
                 for run in [job.to_owned()]
                     .into_iter()
                     .chain(latest_runs::fetch(client, job).await?.retries)
@@ -86,7 +86,10 @@ impl JobAction {
                         Err(error)
                             if ["JobCompleted", "JobBeingTerminated"]
                                 .contains(&error_code(&error)) => {}
-                        result => outcome = result.map(|_| "ends")?,
+                        result => {
+                            outcome =
+                                result.map(|_| choose_wording("is being cancelled", "ends"))?
+                        }
                     }
                 }
 
@@ -108,8 +111,9 @@ impl JobAction {
                     details.and_then(|details| details.with_retries)
                 {
                     eprintln!(
-                        "lote: results of job {} have not come back. Stored ones stay for \
-                         seven days: `lote job pull {number}` takes `--to FOLDER` or `--discard`",
+                        "lote: the results of job {} have not been copied back to your folder. \
+                         Stored results are kept for seven days: run `lote job pull {number}` with \
+                         `--to FOLDER` to fetch them, or with `--discard` to delete them",
                         labels::label(job)
                     );
                 }
@@ -175,12 +179,15 @@ pub async fn cancel(arguments: &JobCancelArguments) -> anyhow::Result<ExitCode> 
         .await?;
         let names: Vec<String> = open.into_iter().map(|job| job.job).collect();
         if names.is_empty() && output == OutputFormat::Text {
-            println!("no job is left to end");
+            println!("{}", choose_wording("there are no jobs to cancel", "no job is left to end"));
         }
 
         let exit_code = apply_to_each(&client, output, JobAction::Cancel, &names).await?;
         if more > 0 {
-            bail!("{more} more jobs are not over; the same command ends them too");
+            bail!(
+                "{more} more jobs are still running or waiting; run the command again to cancel \
+                 them"
+            );
         }
         return Ok(exit_code);
     };
@@ -215,7 +222,8 @@ pub async fn release(
         lines.push(format!("job {} is released", labels::label(job)));
     }
     let text = if lines.is_empty() {
-        "no job is held since a restore".to_owned()
+        choose_wording("no jobs are on hold because of a restore", "no job is held since a restore")
+            .to_owned()
     } else {
         lines.join("\n")
     };
@@ -356,18 +364,21 @@ async fn cancel_tasks(
         match error_code(&error) {
             "TaskCompleted" => {
                 ended.push(task);
-                eprintln!("lote: task {task} had ended already");
+                eprintln!("lote: task {task} had already ended");
             }
             "TaskNotFound" => {
                 exit_code = ExitCode::FAILURE;
                 eprintln!("lote: job {} has no task {task}", labels::label(job));
                 CodedMessage::from_error(&error).about_job(job).report_as_error(output);
             }
-            _ => return Err(error).context(format!("ending task {task}")),
+            _ => return Err(error).context(format!("cancelling task {task}")),
         }
     }
 
-    let text = format!("{} task(s) of job {} end", ended.len(), labels::label(job));
+    let text = choose_wording(
+        format!("cancelling {} of the tasks of job {}", ended.len(), labels::label(job)),
+        format!("{} task(s) of job {} end", ended.len(), labels::label(job)),
+    );
     output::print_result(output, &json!({ "cancelled": ended }), &text)?;
     Ok(exit_code)
 }

@@ -107,7 +107,7 @@ pub async fn main(arguments: &CatArguments) -> anyhow::Result<()> {
             );
             if runs.failed > 0 {
                 let command = labels::reword(&format!("`lote logs {job} --failed`"));
-                eprintln!("lote: {command} prints that of the {} that failed", runs.failed);
+                eprintln!("lote: {command} prints the output of the {} that failed", runs.failed);
             }
         }
     }
@@ -209,7 +209,7 @@ impl TaskOutputSource<'_> {
 
     async fn find_attempt(&self, client: &Client, number: u32) -> anyhow::Result<TaskAttempt> {
         let attempts = history::fetch_attempts(client, self.run, self.task).await?;
-        let attempts = attempts.context("--attempt needs a coordinator of a later release")?;
+        let attempts = attempts.context("the coordinator is too old for --attempt; upgrade it")?;
         if let Some(attempt) = attempts.iter().find(|attempt| attempt.number == Some(number)) {
             return Ok(attempt.clone());
         }
@@ -220,7 +220,10 @@ impl TaskOutputSource<'_> {
             Some(last) if last < number => {
                 bail!("task {task} has no attempt {number}; its latest is attempt {last}")
             }
-            Some(_) => bail!("task {task} keeps only its first attempt and its last three"),
+            Some(_) => bail!(
+                "attempt {number} of task {task} is no longer stored; Lote keeps only a task's \
+                 first attempt and its last three"
+            ),
         }
     }
 
@@ -244,7 +247,7 @@ impl TaskOutputSource<'_> {
                 report_redirection(task, &completed_task);
             }
             return read_error.map_or(Ok(()), |error| {
-                Err(error.context("reading what the completed task wrote"))
+                Err(error.context("reading the output of the completed task"))
             });
         }
 
@@ -261,8 +264,8 @@ impl TaskOutputSource<'_> {
         {
             ensure_can_run(client, run, task).await?;
             bail!(
-                "task {task} has not started yet: --follow waits for it, `lote inspect task {run} \
-                 {task}` says why"
+                "task {task} has not started yet; use --follow to wait for it, or `lote inspect \
+                 task {run} {task}` to see why it is waiting"
             );
         }
 

@@ -58,7 +58,7 @@ fn parse_ended_status(text: &str) -> Result<JobStatus, String> {
     let status = text.parse().ok().filter(|status| ENDED.contains(status));
     status.ok_or_else(|| {
         let names = ENDED.map(JobStatus::word).join(", ");
-        format!("`{text}` is not a state of an ended job; these are: {names}")
+        format!("`{text}` is not a state of an ended job; choose from: {names}")
     })
 }
 
@@ -113,7 +113,7 @@ pub(super) async fn main(arguments: &CleanArguments) -> anyhow::Result<()> {
 
     let text = match outcome.deleted.len() {
         0 => "no job to delete".to_owned(),
-        count => format!("deleted {count} job(s)"),
+        count => format!("jobs deleted: {count}"),
     };
     outcome.spared.extend(plan.spared);
     output::print_result(output, &outcome_json(&outcome, &matching), &text)
@@ -153,11 +153,11 @@ async fn clean(client: &Client, jobs: &[u32], dry_run: bool) -> anyhow::Result<C
 fn confirm(count: usize) -> anyhow::Result<()> {
     ensure!(
         std::io::stdin().is_terminal(),
-        "nothing was deleted, because there is no terminal to confirm it in; give --yes and a \
-         filter to delete these {count} job(s)"
+        "nothing was deleted, because there is no terminal to ask for confirmation; pass --yes and \
+         a filter to delete the matching jobs ({count})"
     );
 
-    let question = format!("lote: delete these {count} job(s) with their retries and logs?");
+    let question = format!("lote: delete the matching jobs ({count}) with their retries and logs?");
     ensure!(confirmation::ask(&question)?, "nothing was deleted");
     Ok(())
 }

@@ -39,11 +39,11 @@ const COLUMNS: [TableColumn<'_>; 9] = [
     TableColumn::Number("TOOK"),
 ];
 
-const OWNERS_UNSUPPORTED: &str =
-    "the coordinator is of an earlier build, which knows no owners of jobs; upgrade it";
+const OWNERS_UNSUPPORTED: &str = "the coordinator runs an older build, which does not record the \
+                                  owners of jobs; upgrade it";
 
-const SEARCH_UNSUPPORTED: &str =
-    "the coordinator is of an earlier build, which cannot search commands; upgrade it";
+const SEARCH_UNSUPPORTED: &str = "the coordinator runs an older build, which cannot search for \
+                                  jobs by their command; upgrade it";
 
 /// The options that select jobs.
 #[derive(Debug, Clone, Default, clap::Args)]
@@ -168,7 +168,10 @@ pub async fn main(arguments: &JobListArguments) -> anyhow::Result<()> {
         let is_partial = filter.has_conditions() || arguments.limit.is_some();
         if more > 0 && arguments.limit.is_none_or(|limit| limit > LISTED_JOBS_MAX) {
             let consequence = if is_partial { "are not shown" } else { "have no task counts" };
-            eprintln!("lote: {more} older ones {consequence}; `--state` shows those in one state");
+            eprintln!(
+                "lote: {more} older jobs {consequence}; use `--state` to list only the jobs in one \
+                 state"
+            );
         }
         let jobs = fetch_batch_jobs(&client, &jobs, is_partial).await?;
         return output::print_result(OutputFormat::Json, &json!({ "jobs": jobs }), "");
@@ -184,7 +187,7 @@ pub async fn main(arguments: &JobListArguments) -> anyhow::Result<()> {
         let hint = if total <= LISTED_JOBS_MAX as u64 {
             format!("`--limit {total}` shows all")
         } else {
-            "`--state` shows those in one state".to_owned()
+            "use `--state` to list only the jobs in one state".to_owned()
         };
         eprintln!("lote: {more} older ones are not shown; {hint}");
     }

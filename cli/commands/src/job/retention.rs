@@ -2,7 +2,7 @@
 
 use anyhow::{Context, bail};
 use lote_api::jobs::JobRetention;
-use lote_client::common_options::{ClientOptions, client};
+use lote_client::common_options::{ClientOptions, choose_wording, client};
 use lote_terminal::output::{self, one_line};
 use lote_types::format;
 use lote_types::parse::duration::Seconds;
@@ -25,7 +25,12 @@ fn parse_period(text: &str) -> Result<RetentionPeriod, String> {
         _ => text
             .parse()
             .map(|Seconds(seconds)| RetentionPeriod::For(seconds.saturating_mul(1_000)))
-            .map_err(|_| format!("`{text}` is neither `always` nor a time like 30d or 12h")),
+            .map_err(|_| {
+                format!(
+                    "`{text}` is not a retention time; write a duration like 30d or 12h, or \
+                     `always`"
+                )
+            }),
     }
 }
 
@@ -62,12 +67,12 @@ pub async fn main(arguments: &RetentionArguments) -> anyhow::Result<()> {
         let response = client.get(&format!("/lote/retention?keepMs={ms}")).await?;
         let expired = JobRetention::deserialize(response)?
             .would_go
-            .context("the coordinator did not name the jobs that would be deleted")?;
+            .context("the coordinator did not report which jobs would be deleted")?;
         if expired.jobs != 0 {
             bail!(
-                "{} job(s) ended more than {} ago and would be deleted now, with their tasks and \
-                 files; the oldest: {}. `lote job set JOB --keep true` keeps one, `lote job \
-                 retention {} --yes` deletes them",
+                "{} of the jobs ended more than {} ago and would be deleted now, with their tasks \
+                 and files; the oldest: {}. Use `lote job set JOB --keep true` to keep a job, or \
+                 confirm with `lote job retention {} --yes`",
                 expired.jobs,
                 format::duration(ms),
                 one_line(&expired.oldest.join(", ")),
@@ -91,12 +96,16 @@ fn duration_argument(ms: u64) -> String {
 
 fn describe_retention(keep_ms: Option<u64>) -> String {
     match keep_ms {
-        Some(ms) => {
+        Some(ms) => choose_wording(
+            format!(
+                "jobs are deleted {} after they end, except those with --keep",
+                format::duration(ms)
+            ),
             format!(
                 "jobs are deleted {} after their end, but for those with --keep",
                 format::duration(ms)
-            )
-        }
+            ),
+        ),
         None => "jobs are kept until you delete them".to_owned(),
     }
 }

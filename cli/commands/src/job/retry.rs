@@ -5,7 +5,7 @@
 use super::set::NewResourceOptions;
 use anyhow::ensure;
 use lote_api::retry::{RetryRequest, RetryResponse, RetrySelection};
-use lote_client::common_options::{ClientOptions, client};
+use lote_client::common_options::{ClientOptions, choose_wording, client};
 use lote_client::jobs::retry::{plan, run};
 use lote_client::jobs::{labels, python_calls, reference};
 use lote_client::{Client, encode_segment, hints};
@@ -85,8 +85,8 @@ pub async fn main(arguments: &RetryArguments) -> anyhow::Result<ExitCode> {
 
     ensure!(
         !python_calls::is_executor_job(&client, name).await?,
-        "job {label} cannot be retried, because its calls exist only while their program waits \
-         for them; {}",
+        "job {label} cannot be retried, because its Python calls exist only while the program that \
+         submitted them is waiting; {}",
         python_calls::RETRY_ADVICE
     );
 
@@ -111,7 +111,8 @@ pub async fn main(arguments: &RetryArguments) -> anyhow::Result<ExitCode> {
         let command = collected.command(arguments.id.as_ref().unwrap_or(name));
         let command = labels::reword(&format!("`{command}`"));
         eprintln!(
-            "lote: a retry does not repeat --collect; when it has ended, {command} brings its files"
+            "lote: a retry does not repeat --collect; when it has ended, run {command} to download \
+             its files"
         );
     }
 
@@ -120,9 +121,17 @@ pub async fn main(arguments: &RetryArguments) -> anyhow::Result<ExitCode> {
     }
 
     labels::look_up(&client, &job).await;
-    let hint =
-        hints::next_step(format!("`lote job wait {job}` follows it"), &format!("tasks/{job}"));
-    let text = format!("job {}: {tasks} task(s) run again; {hint}", labels::label(&job));
+    let hint = hints::next_step(
+        choose_wording(
+            format!("`lote job wait {job}` shows the progress"),
+            format!("`lote job wait {job}` follows it"),
+        ),
+        &format!("tasks/{job}"),
+    );
+    let text = choose_wording(
+        format!("job {}: retrying {tasks} of its tasks; {hint}", labels::label(&job)),
+        format!("job {}: {tasks} task(s) run again; {hint}", labels::label(&job)),
+    );
     output::print_result(
         output,
         &json!({ "job": job, "tasks": tasks, "waitingAgain": waiting_again }),
@@ -140,8 +149,8 @@ async fn retry_each_submission(
 ) -> anyhow::Result<RetryResponse> {
     ensure!(
         request.id.is_none() || plan.parts.len() == 1,
-        "--id makes one job, but these tasks come from several submissions ({}); leave it out, or \
-         choose tasks with --tasks",
+        "--id creates a single job, but these tasks come from several submissions ({}); omit --id, \
+         or choose tasks with --tasks",
         plan.parts.join(", ")
     );
 
@@ -181,8 +190,8 @@ async fn retry_with_changed_files(
     }
     if plan.has_text {
         eprintln!(
-            "lote: what came by standard input runs as it was; submit the job again if it has \
-             changed"
+            "lote: the retry uses the same standard input as the original job; if the input has \
+             changed, submit the job again"
         );
     }
 
@@ -223,7 +232,7 @@ fn parse_task_ids(selection: &str) -> anyhow::Result<Vec<String>> {
     };
     ensure!(
         numbers.count() <= SELECTED_TASKS_MAX,
-        "--tasks: at most {SELECTED_TASKS_MAX} tasks at a time"
+        "--tasks accepts at most {SELECTED_TASKS_MAX} tasks at a time"
     );
     Ok(numbers.texts(numbers.ranges()).collect())
 }

@@ -259,7 +259,7 @@ fn check_deadline(run: &Value, limit: Seconds) -> anyhow::Result<String> {
     const OTHER_OPTION: &str = "--task-time-limit sets the limit of each task";
 
     let created = run["creationTime"].as_str().and_then(Timestamp::parse);
-    let age_ms = clock::wall().since_ms(created.context("reading when the job was created")?);
+    let age_ms = clock::wall().since_ms(created.context("reading the job's creation time")?);
     let left_ms = limit.0.saturating_mul(1_000).saturating_sub(age_ms);
     ensure!(
         left_ms > 0,

@@ -52,7 +52,7 @@ pub async fn main(arguments: &JobSignalArguments) -> anyhow::Result<()> {
     for name in selected {
         ensure!(
             tasks.iter().any(|task| task.task == *name),
-            "task {name} of job {label} does not run"
+            "task {name} of job {label} is not running"
         );
     }
 
@@ -63,7 +63,10 @@ pub async fn main(arguments: &JobSignalArguments) -> anyhow::Result<()> {
         running_tasks::SignalRequest { signal: *signal, to },
     )
     .await?;
-    ensure!(count > 0, "no task of job {label} runs; `lote job tasks {id}` shows their states");
+    ensure!(
+        count > 0,
+        "no task of job {label} is running; `lote job tasks {id}` shows their states"
+    );
 
     output::print_result(
         common.output,

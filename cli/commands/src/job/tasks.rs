@@ -94,7 +94,9 @@ pub async fn main(arguments: &JobTasksArguments) -> anyhow::Result<()> {
     }
 
     if tasks.len() == SHOWN_MAX {
-        eprintln!("lote: there may be more; --state narrows it down, and --csv prints all");
+        eprintln!(
+            "lote: there may be more tasks; filter them with --state, or print all with --csv"
+        );
     }
     Ok(())
 }

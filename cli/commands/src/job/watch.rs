@@ -46,7 +46,8 @@ pub(super) async fn run(
          -t`. Programs can follow `lote events --follow --output json`"
     );
 
-    let mut resizes = signal(SignalKind::window_change()).context("watching the window's size")?;
+    let mut resizes =
+        signal(SignalKind::window_change()).context("watching the size of the terminal")?;
     let first_client = client(common)?;
     let mut view = fetch_view(&first_client, filter, limit.unwrap_or(FIRST_JOBS_MAX)).await?;
     let mut connection = Some(first_client);
@@ -81,7 +82,7 @@ async fn refresh(
 
     let client = connection.take().map_or_else(|| client(common), Ok)?;
     let response = timeout(RESPONSE_TIMEOUT, fetch_view(&client, filter, rows)).await;
-    let view = response.map_err(|_| anyhow!("the cluster does not answer"))??;
+    let view = response.map_err(|_| anyhow!("the cluster is not responding"))??;
 
     *connection = Some(client);
     Ok(view)

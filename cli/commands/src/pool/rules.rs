@@ -41,7 +41,7 @@ fn parse_cores(text: &str) -> Result<RuleValue<u32>, String> {
     }
     let cores = text
         .parse()
-        .map_err(|_| format!("`{text}` is no number of cores; `none` removes the rule"))?;
+        .map_err(|_| format!("`{text}` is not a number of cores; `none` removes the rule"))?;
     Ok(RuleValue(Some(cores)))
 }
 

@@ -94,7 +94,7 @@ fn progress_bar(bytes: u64) -> anyhow::Result<ProgressBar> {
 
 /// Lists a local folder's files by relative name, except cluster keys.
 fn list_local(folder: &Path) -> anyhow::Result<BTreeMap<String, PathBuf>> {
-    withhold_credentials::refuse_key_folder(folder, "copy the files that are needed one by one")?;
+    withhold_credentials::refuse_key_folder(folder, "copy the files that you need one by one")?;
 
     let mut files = BTreeMap::new();
     let entries = WalkDir::new(folder).follow_links(true).min_depth(1).into_iter();
@@ -123,7 +123,7 @@ async fn upload(client: &Client, from: &Path, to: &RemotePath) -> anyhow::Result
         let file_name = from
             .file_name()
             .and_then(|name| name.to_str())
-            .context("the file has no name in UTF-8")?;
+            .context("the file's name is missing or is not valid UTF-8")?;
         vec![(target_name(&to.name, file_name), from.to_owned())]
     };
 
@@ -179,7 +179,11 @@ async fn download(client: &Client, from: &RemotePath, to: &Path) -> anyhow::Resu
     for (name, (length, fingerprint)) in blobs {
         let is_inside =
             Path::new(&name).components().all(|part| matches!(part, Component::Normal(_)));
-        ensure!(is_inside, "`{name}` would not be below {}", to.display());
+        ensure!(
+            is_inside,
+            "cannot download `{name}`, because it would be written outside {}",
+            to.display()
+        );
         let target = if !is_file {
             to.join(&name)
         } else if is_into_folder {
@@ -241,14 +245,14 @@ async fn download_file(
     let existing = fs::metadata(target).ok();
     ensure!(
         existing.as_ref().is_none_or(fs::Metadata::is_file),
-        "{} is there and is no file",
+        "{} already exists and is not a regular file; choose another destination",
         target.display()
     );
 
     let mut partial = target.as_os_str().to_owned();
     partial.push(PARTIAL_SUFFIX);
     let partial = PathBuf::from(partial);
-    fs::create_dir_all(target.parent().context("it is no file")?)?;
+    fs::create_dir_all(target.parent().context("the destination is not a file path")?)?;
     let mut offset = fs::metadata(&partial).map_or(0, |metadata| metadata.len());
     if fingerprint.is_none_or(|fingerprint| offset > fingerprint.length) {
         offset = 0;
@@ -274,7 +278,7 @@ async fn download_file(
     let actual = tokio::task::spawn_blocking(move || fingerprint_file(&partial_path)).await??;
     if expected.is_some_and(|expected| expected != actual) {
         fs::remove_file(&partial)?;
-        anyhow::bail!("it has changed on the cluster while it was copied; copy it again");
+        anyhow::bail!("the file changed on the cluster while it was being copied; copy it again");
     }
 
     if let Some(existing) = existing {

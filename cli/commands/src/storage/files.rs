@@ -7,6 +7,7 @@ use anyhow::{bail, ensure};
 use futures::{StreamExt, TryStreamExt, stream};
 use indicatif::BinaryBytes;
 use lote_api::storage::SignedLink;
+use lote_client::common_options::choose_wording;
 use lote_client::{Client, encode_path};
 use lote_terminal::output::{self, OutputFormat, TableColumn};
 use lote_types::parse::duration::Seconds;
@@ -97,14 +98,17 @@ pub async fn remove(client: &Client, location: &str, is_confirmed: bool) -> anyh
     let count = blobs.len();
     if !is_file
         && !is_confirmed
-        && !confirm(&format!("lote: delete {count} file(s) in `{location}`?"))?
+        && !confirm(&format!("lote: delete all files in `{location}` ({count} in total)?"))?
     {
         bail!("nothing was deleted");
     }
 
     if location.name.is_empty() {
         client.delete_container(&location.container).await?;
-        return Ok(format!("deleted container {location} with {count} file(s)"));
+        return Ok(choose_wording(
+            format!("deleted container {location} and its files ({count})"),
+            format!("deleted container {location} with {count} file(s)"),
+        ));
     }
 
     let folder = location.name.trim_end_matches('/');
@@ -114,13 +118,16 @@ pub async fn remove(client: &Client, location: &str, is_confirmed: bool) -> anyh
         async move { client.delete_blob(container, &encode_path(&blob)).await }
     });
     deletions.buffer_unordered(CONCURRENT_DELETES_MAX).try_collect::<Vec<()>>().await?;
-    Ok(format!("deleted {count} file(s)"))
+    Ok(choose_wording(format!("files deleted: {count}"), format!("deleted {count} file(s)")))
 }
 
 /// Creates a signed URL with which anyone can read one file.
 pub async fn link(client: &Client, location: &str, expires: Seconds) -> anyhow::Result<String> {
     let RemotePath { container, name } = parse_remote(location)?;
-    ensure!(!name.is_empty(), "`{location}` is a container; a link opens one file");
+    ensure!(
+        !name.is_empty(),
+        "`{location}` is a container, but a link can only point to a single file"
+    );
 
     let body = json!({ "container": container, "blob": name, "expiresInSeconds": expires.0 });
     let SignedLink { query } =
@@ -131,5 +138,8 @@ pub async fn link(client: &Client, location: &str, expires: Seconds) -> anyhow::
 pub async fn revoke(client: &Client, location: &str) -> anyhow::Result<String> {
     let RemotePath { container, .. } = parse_remote(location)?;
     client.delete(&format!("/lote/storage/links/{container}")).await?;
-    Ok(format!("no link to a file of `{container}` works any longer"))
+    Ok(choose_wording(
+        format!("revoked all links to files in `{container}`"),
+        format!("no link to a file of `{container}` works any longer"),
+    ))
 }

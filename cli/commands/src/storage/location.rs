@@ -28,8 +28,8 @@ pub fn parse_remote(text: &str) -> anyhow::Result<RemotePath> {
         |byte: u8| byte.is_ascii_lowercase() || byte.is_ascii_digit() || b"-$".contains(&byte);
     ensure!(
         (3..=63).contains(&container.len()) && container.bytes().all(is_name_byte),
-        "`{text}`: a path on the cluster begins with a container's name: 3 to 63 lower-case \
-         letters, digits and `-`"
+        "invalid path `{text}`: a path on the cluster begins with a container's name, which has 3 \
+         to 63 lower-case letters, digits and `-`"
     );
     Ok(RemotePath { container: container.to_owned(), name: name.to_owned() })
 }
@@ -55,15 +55,17 @@ pub async fn decide_direction<F: Future<Output = anyhow::Result<bool>>>(
 ) -> anyhow::Result<CopyDirection> {
     let ambiguous = |text: &str| {
         anyhow::anyhow!(
-            "`{text}` could be here or on the cluster: write ./{text} for the one here, \
-             {REMOTE_PREFIX}{text} for the other"
+            "`{text}` could be here or on the cluster: write ./{text} for the local path, or \
+             {REMOTE_PREFIX}{text} for the path on the cluster"
         )
     };
 
     let is_local = [from, to].map(is_explicitly_local);
     let is_remote = [from, to].map(|text| text.starts_with(REMOTE_PREFIX));
     Ok(match (is_local, is_remote) {
-        ([true, true], _) => bail!("both {from} and {to} are on this machine; `cp` copies there"),
+        ([true, true], _) => {
+            bail!("both {from} and {to} are on this machine; use `cp` for a local copy")
+        }
         ([true, false], _) => CopyDirection::Upload(from.into(), parse_remote(to)?),
         ([false, true], _) => CopyDirection::Download(parse_remote(from)?, to.into()),
         (_, [true, true]) => CopyDirection::WithinCluster(parse_remote(from)?, parse_remote(to)?),
@@ -81,7 +83,7 @@ pub async fn decide_direction<F: Future<Output = anyhow::Result<bool>>>(
                     CopyDirection::WithinCluster(parse_remote(from)?, parse_remote(to)?)
                 }
                 (false, true) => return Err(ambiguous(to)),
-                (false, false) => bail!("there is no `{from}`, neither here nor on the cluster"),
+                (false, false) => bail!("there is no `{from}` on this machine or on the cluster"),
             }
         }
     })

@@ -105,7 +105,7 @@ async fn wait_until_finished(
             Ok(response) => response,
             Err(error) => {
                 failures += 1;
-                ensure!(failures < POLL_FAILURES_MAX, error.context("asking for the progress"));
+                ensure!(failures < POLL_FAILURES_MAX, error.context("fetching the progress"));
                 continue;
             }
         };
