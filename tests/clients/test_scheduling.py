@@ -156,7 +156,7 @@ def test_a_job_above_what_one_person_may_have_is_refused_or_its_owner_is_warned(
         assert re.search(r"memory .* 1 GiB", lote("limit", "list")[1])
         assert "each user may have at most 1 GiB" in submit(lote, "greedy", "--memory 1100M")
         refused = slurm.call("sbatch", "--gres=gpu:2", "--wrap", "true")
-        assert refused.returncode == 1 and "2 GPUs; one person may have at most 1" in refused.stderr
+        assert refused.returncode == 1 and "2 GPUs; each user may have at most 1" in refused.stderr
     finally:
         lote("limit", "remove", "gpus")
         lote("limit", "remove", "memory")

@@ -96,7 +96,7 @@ def test_jobs_begin_at_their_time_and_change_while_they_wait(wide):
     wide.run("scontrol", "update", f"JobId={job}", "TimeLimit=7", "Priority=1005", "Comment=later")
     assert wide.run("squeue", "-h", "-j", str(job), "-o", "%l %Q %k") == "7:00 1005 later\n"
     refused = wide.call("scontrol", "update", f"JobId={job}", "NumNodes=2")
-    assert refused.returncode == 1 and "NumNodes has no equal" in refused.stderr
+    assert refused.returncode == 1 and "NumNodes cannot be changed" in refused.stderr
     wide.run("scontrol", "update", f"JobId={job}", "StartTime=now")
     assert wide.ended(job) == {str(job): "COMPLETED"}
     assert wide.read("late.out") == "begun\n"

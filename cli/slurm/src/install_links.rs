@@ -27,27 +27,30 @@ fn run(arguments: &[String]) -> anyhow::Result<String> {
     let folder = match arguments {
         [word] if word == "--help" || word == "-h" => {
             return Ok(format!(
-                "Makes links to `lote` with the names of Slurm's commands: {}\n\nUsage: lote \
+                "Creates links to `lote` with the names of Slurm's commands: {}\n\nUsage: lote \
                  slurm install FOLDER",
                 NAMES.join(", ")
             ));
         }
         [folder] if !folder.starts_with('-') => folder,
-        _ => bail!("name the folder of the links: `lote slurm install ~/slurm`"),
+        _ => bail!("specify a folder for the links, as in `lote slurm install ~/slurm`"),
     };
 
-    let program = std::env::current_exe().context("looking for the program of this command")?;
+    let program = std::env::current_exe().context("finding the path of the `lote` program")?;
     create_links(Path::new(folder), &program)?;
     Ok(format!("{} now has {}; put it on your PATH", folder, NAMES.join(", ")))
 }
 
 pub fn create_links(folder: &Path, program: &Path) -> anyhow::Result<()> {
-    fs::create_dir_all(folder).with_context(|| format!("making {}", folder.display()))?;
+    fs::create_dir_all(folder).with_context(|| format!("creating {}", folder.display()))?;
 
     let is_taken =
         |path: &Path| fs::symlink_metadata(path).is_ok_and(|metadata| !metadata.is_symlink());
     if let Some(name) = NAMES.into_iter().find(|name| is_taken(&folder.join(name))) {
-        bail!("{} has a program `{name}` that is no link; choose another folder", folder.display());
+        bail!(
+            "{} already has a program `{name}` that is not a link; choose another folder",
+            folder.display()
+        );
     }
 
     for name in NAMES {
@@ -65,7 +68,7 @@ pub fn create_links(folder: &Path, program: &Path) -> anyhow::Result<()> {
             }
             Err(_) => {}
         }
-        symlink(program, &path).with_context(|| format!("making {}", path.display()))?;
+        symlink(program, &path).with_context(|| format!("creating {}", path.display()))?;
     }
     Ok(())
 }
@@ -89,7 +92,7 @@ mod tests {
             create_links(folder.path(), old)
                 .unwrap_err()
                 .to_string()
-                .contains("`squeue` that is no link")
+                .contains("`squeue` that is not a link")
         );
         assert_eq!(
             fs::read_link(folder.path().join("sbatch")).unwrap(),

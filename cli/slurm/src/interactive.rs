@@ -27,14 +27,15 @@ pub const COMMAND: SlurmCommand =
 
 /// The options that `sbatch` lacks.
 pub const OWN_OPTIONS: [OptionSpec; 4] = [
-    ignored("bell", ' ', Nothing, "it never rings"),
-    works("immediate", 'I', Maybe, "gives up if the job has not started after so many seconds"),
-    ignored("no-bell", ' ', Nothing, "it never rings"),
+    ignored("bell", ' ', Nothing, "Lote never rings the terminal bell"),
+    works("immediate", 'I', Maybe, "gives up if the job has not started after this many seconds"),
+    ignored("no-bell", ' ', Nothing, "Lote never rings the terminal bell"),
     works(
         "no-shell",
         ' ',
         Nothing,
-        "returns when the job has started; `srun --jobid` uses it, and `scancel` ends it",
+        "returns when the job has started; use the job with `srun --jobid`, and end it with \
+         `scancel`",
     ),
 ];
 const ALL_OPTIONS: [OptionSpec; OPTIONS.len() + OWN_OPTIONS.len()] = {
@@ -107,7 +108,7 @@ fn build_allocation(mut invocation: SlurmInvocation) -> Result<InteractiveAlloca
     let mode = if terminal_size().is_some() && (is_shell || std::io::stdout().is_terminal()) {
         AttachMode::Terminal
     } else {
-        AttachMode::Command(take_input(is_shell, "salloc", "`cat | salloc …` sends it")?)
+        AttachMode::Command(take_input(is_shell, "salloc", "use `cat | salloc …` to send it")?)
     };
 
     Ok(InteractiveAllocation {

@@ -111,7 +111,7 @@ impl SlurmCommand {
             match spec.does {
                 OptionSupport::Refused => {
                     return Err(EarlyExit::Failed(format!(
-                        "{}: error: --{name} has no equal here: {}",
+                        "{}: error: --{name} is not supported: {}",
                         self.name, spec.note
                     )));
                 }
@@ -124,7 +124,11 @@ impl SlurmCommand {
         }
 
         if !ignored.is_empty() && std::io::stderr().is_terminal() {
-            eprintln!("{}: no effect here: {}", self.name, ignored.join(", "));
+            eprintln!(
+                "{}: these options have no effect in Lote: {}",
+                self.name,
+                ignored.join(", ")
+            );
         }
         Ok(())
     }

@@ -23,7 +23,7 @@ pub fn main(arguments: &[OsString]) -> ExitCode {
 
 fn exec_job(command_line: &[OsString]) -> anyhow::Result<std::convert::Infallible> {
     let Some((program, arguments)) = command_line.split_first() else {
-        bail!("`lote slurm inside` needs a program")
+        bail!("`lote slurm inside` needs a program to run")
     };
 
     let text = std::env::var(slurm::OPTIONS_VARIABLE)
@@ -84,5 +84,5 @@ fn exec_job(command_line: &[OsString]) -> anyhow::Result<std::convert::Infallibl
     }
 
     let error = command.exec();
-    Err(error).with_context(|| format!("{} cannot run", program.display()))
+    Err(error).with_context(|| format!("cannot run {}", program.display()))
 }

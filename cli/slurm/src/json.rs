@@ -20,7 +20,7 @@ pub fn is_requested(invocation: &SlurmInvocation) -> anyhow::Result<bool> {
     let is_known = matches!(parser, "" | "latest") || PARSERS.contains(&parser);
     anyhow::ensure!(
         is_known,
-        "the data parser `{parser}` is not supported; name none, or one of {}",
+        "the data parser `{parser}` is not supported; omit it, or use one of {}",
         PARSERS.join(", ")
     );
     Ok(true)

@@ -32,7 +32,10 @@ pub fn find_exceeded_limit(
     amounts.into_iter().find_map(|(per_node, limit, unit): (u64, _, _)| {
         let requested = per_node.saturating_mul(nodes.into());
         limit.filter(|limit| requested > *limit).map(|limit| {
-            format!("{requested} {unit}; one person may have at most {limit} (`lote limit list`)")
+            format!(
+                "the job needs {requested} {unit}; each user may have at most {limit} (`lote \
+                 limit list`)"
+            )
         })
     })
 }
@@ -64,8 +67,8 @@ pub fn find_shortfall(
     let partition = partitions.partitions.iter().find(|partition| partition.pool == pool)?;
     if nodes > 1 && !partition.takes_wide {
         return Some(format!(
-            "several nodes; `{pool}` takes jobs on one node, and `lote pool create NAME \
-             --machines` makes one for others"
+            "several nodes requested, but `{pool}` only takes single-node jobs; create a partition \
+             for multi-node jobs with `lote pool create NAME --machines`"
         ));
     }
 
@@ -74,7 +77,8 @@ pub fn find_shortfall(
         all_hosts.iter().filter(|host| choice.is_none_or(|choice| host.is_among(choice))).collect();
     if hosts.is_empty() {
         let reason = format!(
-            "no machine of `{pool}` has these names and labels; `sinfo -N -o '%N %f'` shows them"
+            "no machine of `{pool}` has the requested names and labels; `sinfo -N -o '%N %f'` \
+             shows them"
         );
         return (!all_hosts.is_empty()).then_some(reason);
     }
@@ -100,7 +104,10 @@ pub fn find_shortfall(
         });
         let per_task = ranks.part(&demand.resources, 1);
         return ranks.machines_needed(&demand.resources, sizes).is_none().then(|| {
-            format!("{count} tasks of {per_task}; all machines of `{pool}` together hold fewer")
+            format!(
+                "{count} tasks of {per_task} requested, but all machines of `{pool}` together hold \
+                 fewer"
+            )
         });
     }
 
@@ -112,8 +119,9 @@ pub fn find_shortfall(
     };
     let fitting: u32 = hosts.iter().filter(fits).map(|host| host.nodes).sum();
     if fitting > 0 {
-        return (fitting < nodes)
-            .then(|| format!("{nodes} nodes; `{pool}` has {fitting} that are large enough"));
+        return (fitting < nodes).then(|| {
+            format!("{nodes} nodes requested, but `{pool}` has {fitting} that are large enough")
+        });
     }
 
     let largest =
@@ -125,9 +133,14 @@ pub fn find_shortfall(
     ];
     let shortfall = amounts.iter().find(|(requested, available, _)| requested > available);
     Some(shortfall.map_or_else(
-        || "no machine of the partition has all of it".to_owned(),
+        || {
+            "no machine of the partition has the requested cores, memory and GPUs together"
+                .to_owned()
+        },
         |(requested, available, unit)| {
-            format!("{requested} {unit}; the largest machine of `{pool}` has {available}")
+            format!(
+                "{requested} {unit} requested, but the largest machine of `{pool}` has {available}"
+            )
         },
     ))
 }
@@ -192,7 +205,10 @@ pub mod tests {
         let lack =
             |cores, gpus| super::find_shortfall(&partitions, None, None, &demand(cores, gpus), 1);
         assert_eq!(lack(8, 2), None);
-        assert_eq!(lack(9, 0).as_deref(), Some("9 cores; the largest machine of `gpu` has 8"));
+        assert_eq!(
+            lack(9, 0).as_deref(),
+            Some("9 cores requested, but the largest machine of `gpu` has 8")
+        );
         let choice = HostChoice { names: vec!["n1".to_owned()], ..HostChoice::default() };
         assert!(
             super::find_shortfall(&partitions, None, Some(&choice), &demand(1, 0), 1)

@@ -11,13 +11,13 @@ use lote_client::Client;
 use lote_jobs::submit::getopt::ValueKind::{Nothing, Value};
 use lote_jobs::submit::getopt::{OptionSpec, works};
 
-const FORMAT: OptionSpec = works("format", 'o', Value, "the columns");
-const HELP: OptionSpec = works("help", ' ', Nothing, "names the options that work");
+const FORMAT: OptionSpec = works("format", 'o', Value, "the columns to print");
+const HELP: OptionSpec = works("help", ' ', Nothing, "lists the supported options");
 const NO_HEADER: OptionSpec = works("noheader", 'n', Nothing, "no header");
-const PARSABLE: OptionSpec = works("parsable", 'p', Nothing, "`|` behind each column");
-const PARSABLE_2: OptionSpec = works("parsable2", 'P', Nothing, "`|` between columns");
+const PARSABLE: OptionSpec = works("parsable", 'p', Nothing, "ends each column with `|`");
+const PARSABLE_2: OptionSpec = works("parsable2", 'P', Nothing, "separates columns with `|`");
 const VERSION: OptionSpec =
-    works("version", 'V', Nothing, "the release of Slurm whose commands these are like");
+    works("version", 'V', Nothing, "prints the Slurm version that Lote is compatible with");
 
 /// The recent usage that decides the fair-share order.
 #[derive(Debug)]

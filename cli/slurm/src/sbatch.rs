@@ -41,7 +41,7 @@ pub fn failure(reason: impl std::fmt::Display) -> EarlyExit {
 pub fn submission_failure(error: &anyhow::Error) -> EarlyExit {
     if let Some(UnconfirmedSubmission { why: reason, .. }) = error.downcast_ref() {
         return failure(format!(
-            "It is not known whether the job was submitted: {reason}\nLook with `squeue --me` and \
+            "It is not known whether the job was submitted: {reason}\nCheck with `squeue --me` and \
              `sacct` before you submit it again"
         ));
     }
@@ -76,8 +76,8 @@ async fn run(invocation: SlurmInvocation) -> Result<u8, EarlyExit> {
         && let Some((line, text)) = find_foreign_directive(&text)
     {
         eprintln!(
-            "sbatch: warning: line {line} of the script, `{text}`, and others like it are not \
-             followed; write #SBATCH lines"
+            "sbatch: warning: line {line} of the script, `{text}`, and others like it are ignored; \
+             write #SBATCH lines instead"
         );
     }
 

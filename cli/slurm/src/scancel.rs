@@ -27,24 +27,24 @@ const OPTIONS: &[OptionSpec] = &[
     ignored("clusters", 'M', Value, "there is one cluster"),
     ignored("ctld", ' ', Nothing, "requests always go to a coordinator"),
     works("full", 'f', Nothing, "the signal goes to all processes of the job"),
-    works("help", ' ', Nothing, "names the options that work"),
+    works("help", ' ', Nothing, "lists the supported options"),
     ignored("hurry", 'H', Nothing, "files are kept in any case"),
-    refused("interactive", 'i', Nothing, "name the jobs, and look at them with squeue"),
+    refused("interactive", 'i', Nothing, "list the jobs with squeue, and cancel them by number"),
     works("jobname", 'n', Value, "jobs with this name"),
     works("me", ' ', Nothing, "your jobs"),
     lote_jobs::submit::getopt::alias("name", "jobname", Value),
     works("nodelist", 'w', Value, "jobs on these hosts"),
     works("partition", 'p', Value, "jobs of this partition"),
     works("qos", 'q', Value, "jobs with this QOS"),
-    works("quiet", 'Q', Nothing, "says nothing of jobs that have ended"),
+    works("quiet", 'Q', Nothing, "does not report jobs that have already ended"),
     refused("reservation", 'R', Value, "there are no named reservations"),
     ignored("sibling", ' ', Value, "there is one cluster"),
     works("signal", 's', Value, "sends this signal to the job's steps; `KILL` cancels the job"),
     works("state", 't', Value, "jobs in this state"),
-    works("usage", ' ', Nothing, "names the options that work"),
+    works("usage", ' ', Nothing, "lists the supported options"),
     works("user", 'u', Value, "jobs of this user"),
-    works("verbose", 'v', Nothing, "names the jobs that it ends"),
-    works("version", 'V', Nothing, "the release of Slurm whose commands these are like"),
+    works("verbose", 'v', Nothing, "prints the jobs that it cancels"),
+    works("version", 'V', Nothing, "prints the Slurm version that Lote is compatible with"),
     works("wckey", ' ', Value, "jobs with this WCKey"),
 ];
 
@@ -82,7 +82,7 @@ async fn run(invocation: &SlurmInvocation) -> anyhow::Result<()> {
         let target = match id.step {
             Some(StepId::Number(step)) => SignalTarget::Step(step),
             Some(StepId::Batch) => SignalTarget::Main,
-            _ => bail!("job {} has only the step `batch` and numbered ones", id.job),
+            _ => bail!("invalid step of job {}; specify `batch` or a step number", id.job),
         };
         let mut step_selection = selection.clone();
         step_selection.ids = vec![id.clone()];
@@ -140,8 +140,7 @@ async fn send_signal(
         let is_pending = rows.iter().any(|row| id.matches(row) && row.state == SlurmState::Pending);
         ensure!(
             !is_pending,
-            "Kill job error on job id {}: Job is pending execution; without --signal it is \
-             cancelled",
+            "Kill job error on job id {}: Job is pending execution; omit --signal to cancel it",
             id.job
         );
         ensure!(
@@ -157,8 +156,8 @@ async fn send_signal(
             bail!("Kill job error on job step id {}.{step}: Invalid job id specified", row.id())
         }
         (SignalTarget::Steps, Some(_)) => eprintln!(
-            "scancel: warning: no step runs, so no process got the signal; --batch and --full \
-             reach the script"
+            "scancel: warning: no step is running, so no process got the signal; use --batch or \
+             --full to signal the script"
         ),
         _ => {}
     }

@@ -33,7 +33,7 @@ const OPTIONS: &[OptionSpec] = &[
     ignored("details", 'd', Nothing, "details are always shown"),
     ignored("federation", ' ', Nothing, "there is one cluster"),
     ignored("future", 'F', Nothing, "there are no future nodes"),
-    works("help", 'h', Nothing, "names the options that work"),
+    works("help", 'h', Nothing, "lists the supported options"),
     ignored("hide", ' ', Nothing, "no partition is hidden"),
     works(
         "json",
@@ -42,14 +42,14 @@ const OPTIONS: &[OptionSpec] = &[
         "prints JSON for `show job`, `step`, `node`, `partition` and `reservation`",
     ),
     ignored("local", ' ', Nothing, "there is one cluster"),
-    works("oneliner", 'o', Nothing, "a line for each"),
+    works("oneliner", 'o', Nothing, "one line for each record"),
     ignored("quiet", 'Q', Nothing, "only errors are printed"),
     ignored("sibling", ' ', Nothing, "there is one cluster"),
     refused("uid", 'u', Value, "commands run as you"),
-    works("usage", ' ', Nothing, "names the options that work"),
+    works("usage", ' ', Nothing, "lists the supported options"),
     ignored("verbose", 'v', Nothing, "errors always state their cause"),
-    works("version", 'V', Nothing, "the release of Slurm whose commands these are like"),
-    works("yaml", ' ', Maybe, "the same as --json, which YAML includes"),
+    works("version", 'V', Nothing, "prints the Slurm version that Lote is compatible with"),
+    works("yaml", ' ', Maybe, "the same as --json, because JSON is valid YAML"),
 ];
 
 /// The subcommands of `scontrol`, and how Lote treats each.
@@ -58,26 +58,23 @@ pub const SUBCOMMANDS: &[(&str, &str)] = &[
     ("show step [N[.STEP]]", "running steps"),
     ("show partition [NAME]", "pools"),
     ("show node [NAME]", "machines"),
-    ("show config", "what programs ask for"),
-    ("show hostnames [LIST]", "one name a line; also of `SLURM_JOB_NODELIST`"),
-    ("show hostlist NAMES", "the shortest way to write names"),
+    ("show config", "the settings that programs commonly read"),
+    ("show hostnames [LIST]", "one name per line; the default list is `SLURM_JOB_NODELIST`"),
+    ("show hostlist NAMES", "the names as a compact host list"),
     ("show reservation", "there are none"),
     ("hold N", "keeps a job, or tasks of an array, from starting"),
-    ("release N", "lifts the hold; a begin time and dependencies stay"),
-    ("requeue N", "starts a job, or a task of an array, again; also after its end"),
+    ("release N", "releases the hold; a begin time and dependencies still apply"),
+    ("requeue N", "restarts a job, or a task of an array, even after it has ended"),
     ("requeuehold N", "the same, but the job then waits for `release`"),
     ("update JobId=N NAME=VALUE…", scontrol_update::UPDATABLE_FIELDS),
-    (
-        "update NodeName=LIST State=DRAIN Reason=TEXT",
-        "drains hosts; `State=RESUME` takes that back",
-    ),
+    ("update NodeName=LIST State=DRAIN Reason=TEXT", "drains hosts; `State=RESUME` undoes this"),
     (
         "reboot ASAP [Reason=TEXT] LIST",
         "as `lote host reboot`: drains hosts, reboots each when it is idle, and resumes it",
     ),
     ("write batch_script N [FILE]", "the job's script; `-` prints it"),
     ("ping", "whether the cluster answers"),
-    ("version", "the release of Slurm whose commands these are like"),
+    ("version", "prints the Slurm version that Lote is compatible with"),
 ];
 
 /// The error codes with which the cluster refuses to restart a task in its own job, so that a retry
@@ -210,9 +207,11 @@ fn run(invocation: &SlurmInvocation) -> Result<String, EarlyExit> {
             Err(failure(format!("too few arguments for keyword:{verb}")))
         }
         [verb, ..] => Err(failure(format!(
-            "{verb} has no equal here; `lote --help` has the commands of the cluster"
+            "{verb} is not supported; `lote --help` lists the commands that manage the cluster"
         ))),
-        [] => Err(failure("it has no command line of its own; `scontrol show job` shows jobs")),
+        [] => Err(failure(
+            "interactive mode is not supported; specify a command, such as `scontrol show job`",
+        )),
     }
 }
 
@@ -282,7 +281,8 @@ fn show_hostnames(list: &[&str]) -> Result<String, EarlyExit> {
         ["SLURM_NODELIST", "SLURM_JOB_NODELIST"].iter().find_map(|name| std::env::var(name).ok())
     };
     let list = if list.is_empty() { variable() } else { Some(list.join(",")) };
-    let list = list.ok_or_else(|| failure("name hosts, as SLURM_NODELIST is not set"))?;
+    let list =
+        list.ok_or_else(|| failure("specify a host list, because SLURM_NODELIST is not set"))?;
     Ok(expand_hostlist(&list)?.iter().map(|host| format!("{host}\n")).collect())
 }
 

@@ -70,8 +70,17 @@ fn parse_update(name: &str, value: &str, now: u64) -> Result<JobUpdate, String> 
         ),
         "priority" => match value.parse::<i64>() {
             Ok(priority @ 1..=2_000) => JobUpdate::Priority(priority - PRIORITY_BASE),
-            Ok(0) => return Err("`scontrol hold` keeps a job from starting".to_owned()),
-            _ => return Err(format!("{}; it is 1 to 2000, and usually 1000", invalid())),
+            Ok(0) => {
+                return Err("Priority=0 is not supported; use `scontrol hold` to keep a job from \
+                            starting"
+                    .to_owned());
+            }
+            _ => {
+                return Err(format!(
+                    "{}; it must be from 1 to 2000, and the default is 1000",
+                    invalid()
+                ));
+            }
         },
         "partition" => JobUpdate::Partition(value.to_owned()),
         "dependency" => {
@@ -99,7 +108,7 @@ fn parse_update(name: &str, value: &str, now: u64) -> Result<JobUpdate, String> 
         "jobname" | "name" => JobUpdate::SlurmOption(SlurmOptionChange::Name(value.to_owned())),
         "requeue" => match value {
             "0" | "1" => JobUpdate::SlurmOption(SlurmOptionChange::Requeue(value == "1")),
-            _ => return Err(format!("{}; it is 0 or 1", invalid())),
+            _ => return Err(format!("{}; it must be 0 or 1", invalid())),
         },
         "nice" => JobUpdate::SlurmOption(SlurmOptionChange::Nice(rare_options::parse_nice(value)?)),
         "minmemorynode" => JobUpdate::SlurmOption(SlurmOptionChange::MemoryPerNode(
@@ -114,11 +123,13 @@ fn parse_update(name: &str, value: &str, now: u64) -> Result<JobUpdate, String> 
             JobUpdate::SlurmOption(SlurmOptionChange::Gpus(parse_gpus(value).ok_or_else(invalid)?))
         }
         "numcpus" => JobUpdate::Cpus(count()?),
-        "partitionname" => return Err("`lote pool` changes partitions".to_owned()),
+        "partitionname" => {
+            return Err("scontrol cannot change partitions; use `lote pool`".to_owned());
+        }
         _ => {
             return Err(format!(
-                "{name} has no equal here: cancel the job, and submit it as it is to be; \
-                 {UPDATABLE_FIELDS} can change"
+                "{name} cannot be changed; cancel the job and submit it again. These fields can be \
+                 changed: {UPDATABLE_FIELDS}"
             ));
         }
     })
@@ -156,7 +167,7 @@ fn parse_arguments(arguments: &[&str], now: u64) -> Result<(String, Vec<JobUpdat
         }
     }
 
-    let job = job.ok_or("No job is named: scontrol update JobId=N NAME=VALUE")?;
+    let job = job.ok_or("No job is named; usage: scontrol update JobId=N NAME=VALUE")?;
     if changes.is_empty() { Err("No changes specified".to_owned()) } else { Ok((job, changes)) }
 }
 
@@ -177,7 +188,7 @@ async fn update_nodes(arguments: &[&str]) -> Result<(), EarlyExit> {
             "reason" => reason = Some(value),
             _ => {
                 return Err(failure(format!(
-                    "{name} of a node cannot change here; State and Reason can"
+                    "{name} of a node cannot be changed; only State and Reason can"
                 )));
             }
         }
@@ -227,7 +238,8 @@ pub async fn update(client: &Client, arguments: &[&str]) -> Result<(), EarlyExit
             .any(|change| !matches!(change, JobUpdate::TimeLimit(_) | JobUpdate::TimeLimitDelta(_)))
     {
         return Err(failure(format!(
-            "of a task TimeLimit alone can change: scontrol update JobId={job}"
+            "only TimeLimit can be changed for a single task of an array; to change the whole job, \
+             use scontrol update JobId={job}"
         )));
     }
 
@@ -256,7 +268,8 @@ pub async fn update(client: &Client, arguments: &[&str]) -> Result<(), EarlyExit
                 .filter(|limit| *limit > 0)
             {
                 None => Err(failure(
-                    "the job has no time limit, or none would be left; write the whole TimeLimit",
+                    "the job has no time limit to adjust, or no time would be left; specify an \
+                     absolute TimeLimit",
                 )),
                 limit => apply_time_limit(limit).await,
             },
@@ -479,7 +492,7 @@ mod tests {
         for (arguments, reason) in [
             (&["JobId=1"][..], "No changes"),
             (&["TimeLimit=5"], "No job is named"),
-            (&["JobId=1", "NumNodes=2"], "NumNodes has no equal"),
+            (&["JobId=1", "NumNodes=2"], "NumNodes cannot be changed"),
             (&["JobId=1", "Priority=9999"], "1 to 2000"),
             (&["JobId=1", "TimeLimit=soon"], "Invalid TimeLimit"),
             (&["JobId=1", "x"], "Invalid input: x"),

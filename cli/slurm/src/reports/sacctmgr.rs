@@ -20,12 +20,12 @@ pub const COMMAND: SlurmCommand = SlurmCommand {
     options: &[
         works("associations", 's', Nothing, "a line for each account of a user"),
         HELP,
-        ignored("immediate", 'i', Nothing, "it changes nothing"),
+        ignored("immediate", 'i', Nothing, "`sacctmgr` makes no changes in Lote"),
         NO_HEADER,
         PARSABLE,
         PARSABLE_2,
-        ignored("quiet", 'Q', Nothing, "it prints only the table"),
-        ignored("readonly", 'r', Nothing, "it changes nothing"),
+        ignored("quiet", 'Q', Nothing, "only the table is ever printed"),
+        ignored("readonly", 'r', Nothing, "`sacctmgr` makes no changes in Lote"),
         VERSION,
     ],
     operands: "show associations|users|accounts|qos|clusters [user=NAME] [account=NAME] \
@@ -84,15 +84,15 @@ async fn report(invocation: SlurmInvocation) -> anyhow::Result<String> {
             (entity, rest)
         }
         _ => bail!(
-            "only `sacctmgr show` is supported, as there are no trees of accounts or QOS; `lote \
-             person` and `lote limit` make changes"
+            "only `sacctmgr show` is supported, because Lote has no trees of accounts or QOS; use \
+             `lote person` and `lote limit` to make changes"
         ),
     };
 
-    let (entity, default_format) =
-        ENTITIES.into_iter().find(|(name, _)| abbreviates(entity, name)).with_context(|| {
-            format!("there is no list of `{entity}`; write sacctmgr {}", COMMAND.operands)
-        })?;
+    let (entity, default_format) = ENTITIES
+        .into_iter()
+        .find(|(name, _)| abbreviates(entity, name))
+        .with_context(|| format!("cannot list `{entity}`; usage: sacctmgr {}", COMMAND.operands))?;
 
     let mut with_associations = entity == "associations" || invocation.has("associations");
     let mut format = None;
@@ -111,7 +111,7 @@ async fn report(invocation: SlurmInvocation) -> anyhow::Result<String> {
             _ if abbreviates(name, "accounts") => accounts.extend(values),
             _ if abbreviates(name, "qos") => qos.extend(values),
             _ if abbreviates(name, "clusters") => {}
-            _ => bail!("Unknown condition: {word}; write sacctmgr {}", COMMAND.operands),
+            _ => bail!("Unknown condition: {word}; usage: sacctmgr {}", COMMAND.operands),
         }
     }
 

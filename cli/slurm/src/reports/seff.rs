@@ -20,7 +20,7 @@ pub fn main(arguments: &[String]) -> ExitCode {
 
 async fn report(invocation: SlurmInvocation) -> anyhow::Result<String> {
     let mut selection = JobSelection::from_ids(invocation.operands.iter().map(String::as_str))?;
-    ensure!(!selection.ids.is_empty(), "name a job: seff 12");
+    ensure!(!selection.ids.is_empty(), "specify a job, as in `seff 12`");
 
     let client = invocation::client()?;
     let jobs = selection.fetch_jobs(&client, TaskDetail::Usage).await?;

@@ -17,13 +17,13 @@ use std::process::ExitCode;
 pub const COMMAND: SlurmCommand = SlurmCommand {
     name: "sprio",
     options: &[
-        works("format", 'o', Value, "fields by their letters: `%i %r %u %o %Y %F %N`"),
+        works("format", 'o', Value, "the fields to print, by letter: `%i %r %u %o %Y %F %N`"),
         HELP,
         works("jobs", 'j', Value, "jobs with these numbers"),
-        works("long", 'l', Nothing, "the user too"),
-        works("noheader", 'h', Nothing, "no first line"),
+        works("long", 'l', Nothing, "also shows the user"),
+        works("noheader", 'h', Nothing, "no header"),
         works("partition", 'p', Value, "jobs of these partitions"),
-        works("sort", 'S', Value, "by these fields, as in `-Y,-F`"),
+        works("sort", 'S', Value, "sorts by these fields, as in `-Y,-F`"),
         works("user", 'u', Value, "jobs of these users"),
         VERSION,
         refused(

@@ -21,12 +21,12 @@ pub const COMMAND: SlurmCommand = SlurmCommand {
             "allsteps",
             'a',
             Nothing,
-            "as without it: the line `N.batch` covers all steps on all nodes",
+            "the default: the line `N.batch` covers all steps on all nodes",
         ),
         alias("fields", "format", Value),
         FORMAT,
         HELP,
-        works("helpformat", 'e', Nothing, "names the columns"),
+        works("helpformat", 'e', Nothing, "lists the available columns"),
         works("jobs", 'j', Value, "jobs with these numbers"),
         works("noconvert", ' ', Nothing, "memory in bytes"),
         NO_HEADER,
@@ -74,11 +74,11 @@ async fn report(invocation: SlurmInvocation) -> anyhow::Result<String> {
     let units = MemoryUnits::from_invocation(&invocation)?;
     let mut selection =
         JobSelection::from_invocation(&invocation, invocation.operands.iter().map(String::as_str))?;
-    ensure!(!selection.ids.is_empty(), "name a job: sstat -j 12");
+    ensure!(!selection.ids.is_empty(), "specify a job, as in `sstat -j 12`");
     for id in &selection.ids {
         ensure!(
             id.step.is_none_or(|step| step == StepId::Batch),
-            "a running job is measured as a whole: sstat -j {}",
+            "steps are not measured separately; use `sstat -j {}` for the whole job",
             id.job
         );
     }

@@ -66,7 +66,10 @@ pub async fn prepare(
     job.resolve_exclusivity(partition);
     let mails_summary = job.check_mail(partition, remotes.is_some());
     if job.request.priority > 0 && client.person().is_some() {
-        job.warn("the job gets the usual priority; operators raise it with `scontrol update`");
+        job.warn(
+            "the job gets the usual priority, because only operators can raise it (with `scontrol \
+             update`)",
+        );
         job.request.priority = 0;
     }
 
@@ -129,7 +132,8 @@ impl JobDraft {
             let advice =
                 if is_part_of_gpu { format!("; {HOW_TO_SHARE_GPUS}") } else { String::new() };
             return Err(failure(format!(
-                "{} has no equal here: GPUs alone are counted, of one type{advice}",
+                "{} is not supported: the only generic resources are whole GPUs of one \
+                 type{advice}",
                 directive.location()
             )));
         }
@@ -230,8 +234,8 @@ impl JobDraft {
             && partition.is_some_and(|partition| !partition.takes_wide)
         {
             self.warn(format!(
-                "the job gets one node instead of {nodes}, because its partition gives a job no \
-                 more"
+                "the job gets one node instead of {nodes}, because its partition allows only one \
+                 node per job"
             ));
             self.size = self.size_on(1)?;
         }
@@ -307,8 +311,8 @@ impl JobDraft {
             && !self.request.is_exclusive
         {
             self.warn(format!(
-                "`{pool}` runs one job on each node; small jobs share the nodes of `lote pool \
-                 create NAME --machines`"
+                "`{pool}` runs one job on each node; to let small jobs share nodes, create a \
+                 partition with `lote pool create NAME --machines`"
             ));
         }
     }
@@ -322,12 +326,12 @@ impl JobDraft {
             && mail.is_for_any(&[MailEvent::End, MailEvent::Fail]);
 
         if has_remotes {
-            self.warn("mail about a task on a remote is sent only if its machine has a sendmail");
+            self.warn("mail about a task on a remote is sent only if its machine has `sendmail`");
         } else if let Some(Partition { pool, hosts, .. }) = partition
             && !hosts.iter().any(|host| host.sends_mail)
         {
             self.warn(format!(
-                "no mail is sent, because no worker of `{pool}` has found a sendmail"
+                "no mail is sent, because no worker of `{pool}` has found a sendmail program"
             ));
             return false;
         }

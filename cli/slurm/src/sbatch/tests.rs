@@ -92,7 +92,7 @@ fn what_would_change_results_is_refused() {
         ("--what", "", "unrecognized option '--what'"),
         ("", "#SBATCH -N1\n#SBATCH --what=1", "line 3 of the script: unrecognized option 'what'"),
         ("", "#SBATCH hetjob", "submit a job for each"),
-        ("--gres=fpga:1", "", "GPUs alone are counted"),
+        ("--gres=fpga:1", "", "the only generic resources"),
         ("--gpus=a100:1,t4:1", "", "of one type"),
         ("--gres=shard:1", "", "--tasks-per-gpu"),
         ("--gpus=0.25", "", "--tasks-per-gpu"),

@@ -59,7 +59,7 @@ pub fn run(mut invocation: SlurmInvocation, request: &StepRequest) -> Result<Exi
             take_input(
                 invocation.has("input"),
                 "srun",
-                "--input=all sends it, and --input=none is silent",
+                "use --input=all to send it, or --input=none to silence this warning",
             )
             .map_err(failure)?,
         ),
@@ -85,13 +85,13 @@ pub fn take_input(
         _ if is_requested => return stdin::read().map(Some),
         StdinOwnership::Own => return stdin::read().map(Some),
         StdinOwnership::Offered if stdin::is_ready_soon() => return stdin::read().map(Some),
-        StdinOwnership::Offered => "nothing comes by standard input",
+        StdinOwnership::Offered => "no data has arrived on standard input",
         _ if terminal_size().is_some()
             || !rustix::io::ioctl_fionread(std::io::stdin()).is_ok_and(|bytes| bytes > 0) =>
         {
             return Ok(None);
         }
-        _ => "standard input belongs to the script around this command",
+        _ => "standard input belongs to the calling script",
     };
 
     eprintln!("{command}: warning: the program gets no input, because {reason}; {remedy}");

@@ -24,7 +24,7 @@ use std::os::unix::net::UnixStream;
 /// first machine.
 pub fn to_first_machine(invocation: &SlurmInvocation, agent: &str) -> anyhow::Result<u8> {
     let launch = build_part_spec(invocation, std::env::vars_os().collect())?;
-    let socket = hosts::connect(agent, &launch).context("reaching the job's first machine")?;
+    let socket = hosts::connect(agent, &launch).context("connecting to the job's first machine")?;
     run_launcher(BlockedSignals::hold(), agent.to_owned(), socket, launch)
 }
 
@@ -75,11 +75,11 @@ async fn find_socket_path(client: &Client, id: &str) -> anyhow::Result<String> {
         ([row], _) => row.path_ids(),
         ([first, ..], _) => {
             bail!(confirm_error(&format!(
-                "several of its tasks run; name one, such as {}",
+                "several of its tasks are running; specify one, such as {}",
                 first.id()
             )))
         }
-        (_, Some(row)) => bail!(confirm_error(&format!("it is {}", row.state.long_name()))),
+        (_, Some(row)) => bail!(confirm_error(&format!("the job is {}", row.state.long_name()))),
         (_, None) => bail!(unknown()),
     };
 
