@@ -129,6 +129,11 @@ def test_variables_come_along_unless_they_are_turned_off(ann):
     assert seed("--prefer-export-all") == ""
 
 
+def test_the_queue_starts_even_if_its_output_is_not_read(ann):
+    assert "panicked" not in ann("set -o pipefail; lote up --detach | true")
+    assert "already up" in ann("lote up --detach")
+
+
 def test_the_queue_never_stands_in_for_another_cluster(ann):
     ann("lote up --detach; lote queue")
     assert "no cluster seems to run" in ann("lote queue --data-dir .lote", 1)

@@ -11,6 +11,7 @@ use anyhow::{Context, ensure};
 use lote_client::data_dir::{self, ACCOUNT_FILE};
 use lote_client::env_file::{ENV_FILE, read_env};
 use lote_client::personal_queue::{self, PersonalQueue};
+use lote_terminal::broken_pipe;
 use std::fs::{self, File, OpenOptions, Permissions};
 use std::io::{self, BufRead, BufReader};
 use std::os::unix::fs::{MetadataExt, OpenOptionsExt, PermissionsExt};
@@ -47,6 +48,9 @@ pub fn is_new(data_dir: &Path) -> bool {
 }
 
 pub fn main(arguments: &UpArguments) -> anyhow::Result<ExitCode> {
+    // A closed pipe ends this process with success, so nothing is printed until the work is done.
+    broken_pipe::exit_on_broken_pipe();
+
     let settings = arguments.clone().resolve()?;
     let data_dir = &std::path::absolute(&settings.data_dir)?;
 
@@ -56,8 +60,10 @@ pub fn main(arguments: &UpArguments) -> anyhow::Result<ExitCode> {
             "lote is already up on {}, so these options have no effect; run `lote down` first",
             data_dir.display()
         );
+        save_export_choice(data_dir, arguments.export_choice())?;
+
         println!("lote is already up on {}", data_dir.display());
-        set_export(data_dir, arguments.export_choice())?;
+        print_export_choice(arguments.export_choice());
         return Ok(ExitCode::SUCCESS);
     }
 
@@ -70,7 +76,8 @@ pub fn main(arguments: &UpArguments) -> anyhow::Result<ExitCode> {
             .write(data_dir)?;
     }
 
-    set_export(data_dir, arguments.export_choice().or(is_new.then_some(true)))?;
+    let export_choice = arguments.export_choice().or(is_new.then_some(true));
+    save_export_choice(data_dir, export_choice)?;
     let log = open_log(data_dir)
         .with_context(|| format!("opening {LOG_FILE} in {}", data_dir.display()))?;
     drop(locked);
@@ -80,12 +87,13 @@ pub fn main(arguments: &UpArguments) -> anyhow::Result<ExitCode> {
     io::copy(&mut File::open(data_dir.join(LOG_FILE))?, &mut io::stderr())?;
     ensure!(is_ready, "the cluster in {} did not start", data_dir.display());
 
+    print_export_choice(export_choice);
     print_banner(data_dir, &settings)?;
     Ok(ExitCode::SUCCESS)
 }
 
-/// Saves whether jobs get all of their owner's variables, and says so.
-fn set_export(data_dir: &Path, choice: Option<bool>) -> anyhow::Result<()> {
+/// Saves whether jobs get all of their owner's variables.
+fn save_export_choice(data_dir: &Path, choice: Option<bool>) -> anyhow::Result<()> {
     let Some(exports_all) = choice else { return Ok(()) };
     let queue = PersonalQueue::read(data_dir)?.with_context(|| {
         format!(
@@ -95,6 +103,11 @@ fn set_export(data_dir: &Path, choice: Option<bool>) -> anyhow::Result<()> {
         )
     })?;
     PersonalQueue { exports_all, ..queue }.write(data_dir)?;
+    Ok(())
+}
+
+fn print_export_choice(choice: Option<bool>) {
+    let Some(exports_all) = choice else { return };
 
     if exports_all {
         println!(
@@ -106,7 +119,6 @@ fn set_export(data_dir: &Path, choice: Option<bool>) -> anyhow::Result<()> {
             "Jobs get only your PATH and HOME, unless you submit them with --env or --export-all."
         );
     }
-    Ok(())
 }
 
 fn open_log(data_dir: &Path) -> io::Result<File> {
@@ -142,7 +154,7 @@ pub fn print_how_to_select(data_dir: &Path) -> anyhow::Result<()> {
     if data_dir::from_env_or_default().canonicalize().ok() != Some(data_dir.canonicalize()?) {
         let folder = data_dir.to_string_lossy();
         println!(
-            "Commands use this cluster only after:  export LOTE_DATA_DIR={}",
+            "To use this cluster in other commands, run:  export LOTE_DATA_DIR={}",
             shell_words::quote(&folder)
         );
     }
