@@ -49,7 +49,7 @@ def test_a_backup_that_does_not_fit_is_refused_and_reported(members, small_disk,
 
     resize(small_disk, free_mib=45)
     code, said = members.run(*backup)
-    assert code == 1 and "needs 40.0 MiB more on the coordinator's own disk" in said, said
+    assert code == 1 and "needs another 40.0 MiB on the coordinator's own disk" in said, said
     assert "the last scheduled backup on c1 failed: the backup needs" in health(members)
     members.ok("backup", "on-another-disk")
     assert "backup" in members.operate("status")["health"]["kinds"], "a backup by hand repairs no schedule"

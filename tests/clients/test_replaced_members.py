@@ -34,7 +34,7 @@ def test_a_worker_leaves_its_tasks_and_coordinators_for_a_restored_cluster(membe
 
     stop(members, "w1")
     members.worker("w1", "--join", members.token())
-    assert "ending 1 task" not in members.log("w1"), "a join of the same cluster keeps the tasks"
+    assert "stopping the running tasks" not in members.log("w1"), "a join of the same cluster keeps the tasks"
 
     members.operate("restore", str(members.home / "backup"), at="restored")
     members.binds["restored"] = [f"--{port}-bind=127.0.0.1:0" for port in ("batch", "blob", "p2p", "join")]
@@ -42,7 +42,7 @@ def test_a_worker_leaves_its_tasks_and_coordinators_for_a_restored_cluster(membe
     stop(members, "w1")
     assert gate.waiting()
     members.worker("w1", "--join", members.token(at="restored"))
-    assert "ending 1 task" in members.log("w1") and not gate.waiting()
+    assert "stopping the running tasks (1)" in members.log("w1") and not gate.waiting()
 
     def sessions(coordinator: str) -> list[int | None]:
         return [host["session"] for host in members.operate("status", at=coordinator)["hosts"]]

@@ -131,7 +131,7 @@ def test_a_sound_lab_passes_for_a_person_and_for_the_operator(lab):
         assert f"as {who}: CUDA allocated memory on 2 GPUs; UUIDs as" in report.having("passed")["n2", "gpu.use"]
 
     said = lab.operate(lines_of("docs/doctor.md", "lote doctor")[0])
-    assert "n1,n2,n3: a new file, a rename and a deletion came back" in said
+    assert "n1,n2,n3: a new file, a rename and a deletion were copied back" in said
     settings = (lab.folder / "coordinator/lote.env").read_text().splitlines()
     keys = [line.partition("KEY=")[2].strip("'\"") for line in settings if "KEY=" in line]
     with promise(RIGHTS_ARE_KEPT):
@@ -232,7 +232,7 @@ def test_the_commands_of_the_manual_with_a_mail(lab):
 def test_a_new_cluster_of_an_ordinary_user(lab):
     code, said, complaint = lab.type("ben", "cd ..; lote up -- lote doctor --only limits")
     assert code == 0, said + complaint
-    assert "the meter ended a task over its memory; the kernel cannot, as" in said
+    assert "exceeded its memory limit; the kernel cannot enforce the limit, because" in said
 
 
 def test_wrong_options_are_refused(lab):

@@ -98,7 +98,7 @@ def test_a_second_machine_in_two_commands(network, folder, user):
     assert [(pool["id"], pool["currentDedicatedNodes"]) for pool in pair.listed("pool")] == [("machine", 2)]
     assert pair.on_second(f'python3 -c "{ASKS_BATCH}"') == f"https://{pair.first.host.address}:11012/healthz"
     ids.add(pair.on_second("id -u"))
-    assert ("no new task runs as root" in up.log.read_text()) == (user is None)
+    assert ("new tasks do not run as root" in up.log.read_text()) == (user is None)
     with promise(RIGHTS_ARE_KEPT):
         assert ids == {str(pair.id)} if user else "0" not in ids
         trusted = {host["name"] for host in pair.listed("host") if host["isTrusted"]}

@@ -237,7 +237,8 @@ impl ProbeRunner {
         self.poll(async || {
             let task = inspect().await?;
             if task.attempts_given == 0 && submitted.elapsed() > PLACEMENT_TIMEOUT {
-                let reason = task.waits_because.unwrap_or_else(|| "its job has ended".to_owned());
+                let reason =
+                    task.waits_because.unwrap_or_else(|| "the check's job has ended".to_owned());
                 return Err(ProbeError::NotRun(format!("there is no room for a task: {reason}")));
             }
             Ok((task.attempts_given > 0).then_some(()))
@@ -380,7 +381,7 @@ fn explain_failure(execution: &Value, errors: &str) -> ProbeError {
         (Some("TaskEnded"), _)
             if EndCause::from_failure("TaskEnded", &message) == Some(EndCause::TimeLimit) =>
         {
-            ProbeError::Failed("it hung until its time limit".to_owned())
+            ProbeError::Failed("it did not finish within its time limit".to_owned())
         }
         (Some("TaskEnded"), _) => ProbeError::NotRun(message),
         (Some("FailureExitCode"), Some(code))

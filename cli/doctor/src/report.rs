@@ -221,9 +221,9 @@ impl DoctorReport {
             (first.outcome.has_failed(), first.outcome.is_warning(), !first.outcome.has_passed())
         });
 
-        let caller = self.person.as_deref().unwrap_or("an account's key");
+        let caller = self.person.as_deref().unwrap_or("an account key");
         let mut lines =
-            vec![format!("Lote {}, checked with the rights of {caller}", self.software)];
+            vec![format!("Lote {}, checked with the permissions of {caller}", self.software)];
         for (first, hosts) in groups {
             let (label, detail, remedy) = match &first.outcome {
                 CheckOutcome::Passed { detail } => ("ok", detail, None),

@@ -134,8 +134,8 @@ pub fn root_notice(users: TaskUsers) -> &'static str {
              --task-users machine"
         }
         TaskUsers::Own | TaskUsers::People => {
-            "with --allow-join no new task runs as root, so tasks cannot write to root's folders; \
-             --task-users worker runs them as root"
+            "with --allow-join, new tasks do not run as root, so they cannot write to root's \
+             folders; to run them as root, add --task-users worker"
         }
     }
 }
@@ -144,13 +144,13 @@ pub fn root_notice(users: TaskUsers) -> &'static str {
 pub async fn print_invitation(env: &BTreeMap<String, String>) {
     match create_join_command(env).await {
         Ok(line) => println!(
-            "To add a machine, run this line there. It works once, within an hour; `lote token \
-             create` makes another token:\n  {line}"
+            "To add a machine, run this line there. The token works once, and expires in an hour \
+             (`lote token create` creates another):\n  {line}"
         ),
         // Keep the cluster running without a new token, because machines that have already joined
         // need none.
         Err(error) => {
-            eprintln!("lote: could not make a join token: {error:#}; try `lote token create`")
+            eprintln!("lote: could not create a join token: {error:#}; try `lote token create`")
         }
     }
 }

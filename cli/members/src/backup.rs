@@ -159,8 +159,8 @@ pub(crate) fn print_held_jobs(cluster: &Cluster) {
     }
 
     println!(
-        "these jobs may have run since the backup, so the cluster holds them and their \
-         undelivered results:"
+        "these jobs may have run since the backup, so they are on hold, and their remaining \
+         results are not delivered yet:"
     );
     for job in jobs {
         let owner = cluster.owner(job.key).map(|owner| format!(" of {owner}")).unwrap_or_default();
@@ -192,7 +192,7 @@ fn print_summary(
 /// Creates a folder that only its owner can read, because it will hold the account's keys.
 fn create_private_dir(folder: &Path) -> anyhow::Result<()> {
     let created = fs::DirBuilder::new().recursive(true).mode(0o700).create(folder);
-    created.with_context(|| format!("making {}", folder.display()))
+    created.with_context(|| format!("creating {}", folder.display()))
 }
 
 /// Creates the backup folder, or reuses that of an interrupted backup, whose chunks are still
@@ -432,7 +432,10 @@ impl VerifiedBackup {
             .and_then(|()| adjust(&destination))
             .and_then(|()| destination.set_filled());
         filled.with_context(|| {
-            format!("{} cannot be started until it is restored in full", data_dir.display())
+            format!(
+                "the restore into {} is incomplete, so Lote cannot start from that folder yet",
+                data_dir.display()
+            )
         })
     }
 }

@@ -230,7 +230,7 @@ impl CoordinatorSetup {
         }
         println!("  settings  {}", data_dir.env_path().display());
         println!(
-            "Let a worker in with:  lote token create --data-dir {}",
+            "To add a worker, create a join token with:  lote token create --data-dir {}",
             data_dir.path().display()
         );
     }
@@ -240,8 +240,8 @@ fn check_not_superseded(data_dir: &LockedDataDir) -> anyhow::Result<()> {
     let mark = data_dir.path().join(lote_client::data_dir::SUPERSEDED_FILE);
     ensure!(
         !mark.try_exists()?,
-        "this coordinator was replaced or removed, and would run its old jobs again; to start it \
-         anyway, delete {}",
+        "this coordinator was replaced or removed, and starting it would run its old jobs again; \
+         to start it anyway, delete {}",
         mark.display()
     );
     Ok(())
@@ -368,7 +368,7 @@ fn coordinator_name(argument: &str) -> anyhow::Result<String> {
     let replaced = MemberName::parse(argument);
     ensure!(
         replaced.allows(MemberRole::Coordinator),
-        "--replace {argument}: a coordinator can replace only a coordinator"
+        "--replace {argument}: only a coordinator can be replaced"
     );
     Ok(replaced.name.to_owned())
 }
@@ -381,7 +381,8 @@ pub(crate) async fn join(
 ) -> anyhow::Result<SavedCoordinator> {
     ensure!(
         token.role == MemberRole::Coordinator,
-        "the token is for a {}; make one with `lote token create --role coordinator`",
+        "the token is for a {}; create a coordinator's token with `lote token create --role \
+         coordinator`",
         token.role
     );
 
@@ -396,7 +397,7 @@ pub(crate) async fn join(
 
     let coordinator_dir = data_dir.path().join("coordinator");
     std::fs::create_dir_all(&coordinator_dir)
-        .with_context(|| format!("making {}", coordinator_dir.display()))?;
+        .with_context(|| format!("creating {}", coordinator_dir.display()))?;
     let identity = PeerIdentity::load_or_create(&coordinator_dir.join("identity"))?;
 
     let joining_member = JoiningMember {

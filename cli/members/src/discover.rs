@@ -23,7 +23,8 @@ pub async fn join(
     match client::join(token, identity, joining_member).await {
         Err(Error::Unreachable(reason)) if may_discover => {
             println!(
-                "no coordinator answers where the token says; looking on the local network ..."
+                "no coordinator answers at the addresses in the token; searching the local \
+                 network ..."
             );
             join_by_discovery(token, identity, joining_member, reason).await
         }

@@ -57,7 +57,7 @@ pub fn main(command: DiskCommand) -> anyhow::Result<ExitCode> {
             for path in paths {
                 free_disk_space::remove(&folder.data_dir, &path)
                     .with_context(|| format!("removing {}", path.display()))?;
-                println!("{} is removed", path.display());
+                println!("{} was removed", path.display());
             }
         }
     }

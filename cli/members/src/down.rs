@@ -66,7 +66,7 @@ pub fn main(arguments: DownArguments) -> anyhow::Result<ExitCode> {
             format!("`lote up` did not stop within {} s", EXIT_TIMEOUT.as_secs())
         })?;
 
-        println!("lote is down. Its jobs stay in {}", data_dir.display());
+        println!("lote is down. Its jobs are saved in {}", data_dir.display());
         Ok(ExitCode::SUCCESS)
     })?
 }

@@ -69,8 +69,8 @@ pub fn main(arguments: InitArguments) -> anyhow::Result<ExitCode> {
         OutputFormat::Text => {
             if was_embedded {
                 println!(
-                    "The cluster in {} takes other machines from now on; `lote up` does not start \
-                     it any more.",
+                    "The cluster in {} now accepts other machines, and can no longer be started \
+                     with `lote up`.",
                     data_dir.path().display()
                 );
             }
@@ -78,7 +78,7 @@ pub fn main(arguments: InitArguments) -> anyhow::Result<ExitCode> {
             println!("cluster   {}", saved.cluster_id);
             println!("authority {authority}");
             println!(
-                "The keys of the cluster are in {}; keep the folder to yourself.",
+                "The keys of the cluster are in {}; keep that folder private.",
                 data_dir.path().display()
             );
             println!(
@@ -88,11 +88,11 @@ pub fn main(arguments: InitArguments) -> anyhow::Result<ExitCode> {
 
             if was_embedded {
                 println!(
-                    "The workers of `lote up` keep running in it until `lote host remove` removes \
-                     them."
+                    "The built-in workers of `lote up` keep running inside the coordinator until \
+                     you remove them with `lote host remove`."
                 );
                 println!(
-                    "Make a pool that grows to every machine with:  lote pool create main \
+                    "Create a pool that includes every machine with:  lote pool create main \
                      --machines --here"
                 );
             }

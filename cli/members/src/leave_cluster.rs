@@ -60,8 +60,8 @@ async fn end_tasks(data_dir: &Path, grace: Duration) -> anyhow::Result<()> {
 
     if !keeper.running.is_empty() {
         println!(
-            "ending {} task(s), because this worker's earlier coordinators are not part of the \
-             cluster that it joins ...",
+            "stopping the running tasks ({}), because this worker's previous coordinators are not \
+             part of the cluster that it is joining ...",
             keeper.running.len()
         );
     }

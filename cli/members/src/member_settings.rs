@@ -446,7 +446,7 @@ impl WorkerArguments {
     }
 
     pub fn resolve(self) -> anyhow::Result<WorkerSettings> {
-        ensure!(self.temporary.temporary.is_none(), "only `lote worker` can be --temporary");
+        ensure!(self.temporary.temporary.is_none(), "--temporary works only with `lote worker`");
 
         let file: MemberSettingsFile =
             self.config.as_deref().map(read_settings_file).transpose()?.unwrap_or_default();

@@ -70,31 +70,38 @@ fn render_text(recovery: &Recovery) -> String {
 
     if recovery.unchanged {
         lines.push(format!(
-            "sound, a cluster of one already: state up to {index}; nothing was changed"
+            "the data is intact up to {index}, and this is already the only coordinator; nothing \
+             was changed"
         ));
         return lines.join("\n");
     }
 
-    lines.push(format!("the state reaches {index}, made from {} and the log", recovery.source));
+    lines.push(format!("recovered the state up to {index} from {} and the log", recovery.source));
     lines.push(format!("state hash {}", recovery.state_hash));
     lines.push(match (recovery.known_until, recovery.index) {
         (Some(known), index) => {
             let first = index.map_or(0, |index| index + 1);
             format!(
-                "lost: entries {first} to {known}, and any after that which stood only in what is \
-                 damaged"
+                "lost: entries {first} to {known}, and any later entries that were stored only in \
+                 the damaged files"
             )
         }
         (None, _) if recovery.flaws.is_empty() => {
-            "nothing that this folder knows of is lost".to_owned()
+            "no changes that this coordinator had received were lost".to_owned()
         }
-        (None, _) => {
-            "nothing is known to be lost; what stood only in what is damaged would be".to_owned()
-        }
+        (None, _) => "no loss was detected, but any changes that were stored only in the damaged \
+                      files are lost"
+            .to_owned(),
     });
 
-    lines.push(format!("it is member {} now, alone; start it as usual", recovery.member));
-    lines.push("what was there before is in `replaced` until the next recovery".to_owned());
+    lines.push(format!(
+        "this is now the only coordinator (member {}); start it as usual",
+        recovery.member
+    ));
+    lines.push(
+        "the previous files are kept in the subfolder `replaced` until the next recovery"
+            .to_owned(),
+    );
     lines.join("\n")
 }
 
@@ -115,11 +122,11 @@ mod tests {
         };
         expect_test::expect![[r"
             found: log file `1.log` is damaged at offset 7: why
-            the state reaches entry 70, made from snapshot s and the log
+            recovered the state up to entry 70 from snapshot s and the log
             state hash ab
-            lost: entries 71 to 90, and any after that which stood only in what is damaged
-            it is member 4 now, alone; start it as usual
-            what was there before is in `replaced` until the next recovery"]]
+            lost: entries 71 to 90, and any later entries that were stored only in the damaged files
+            this is now the only coordinator (member 4); start it as usual
+            the previous files are kept in the subfolder `replaced` until the next recovery"]]
         .assert_eq(&render_text(&recovery));
     }
 }

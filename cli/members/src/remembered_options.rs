@@ -111,7 +111,7 @@ impl RememberedOptions {
         }
 
         let note = |(option, reset)| {
-            format!("this queue remembers {option}; starting it with `{reset}` undoes that")
+            format!("this queue remembers {option}; to undo that, start it with `{reset}`")
         };
         options.into_iter().map(note).collect()
     }

@@ -133,8 +133,8 @@ fn stop(folder: &LocalFolder) {
         Err(error) => format!("{error:#}"),
     };
     eprintln!(
-        "lote: warning: the workers of remote {} were not stopped: {reason}. Without a connection \
-         they exit by themselves, within a day of their last task",
+        "lote: warning: the workers of remote {} were not stopped: {reason}. Without a \
+         connection, they exit automatically within a day of their last task",
         folder.name()
     );
 }

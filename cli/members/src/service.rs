@@ -117,7 +117,7 @@ fn install(arguments: InstallArguments) -> anyhow::Result<()> {
     let token = secret_arguments::take_token(join)?.as_deref().map(JoinToken::parse).transpose()?;
     ensure!(
         up_options.is_empty(),
-        "options after `--` are for a personal queue; those of a lab go into \
+        "options after `--` are for a personal queue; for a lab, put the options in \
          /etc/default/lote-coordinator and /etc/default/lote-worker"
     );
     options.check()?;
@@ -132,8 +132,8 @@ fn install(arguments: InstallArguments) -> anyhow::Result<()> {
     if options.dry_run {
         if plan.awaits_join {
             println!(
-                "The cluster's answer to the join decides about this machine's coordinator: it \
-                 runs only if the cluster lists it."
+                "This machine's coordinator would be started only if, after the join, the cluster \
+                 still lists it as a member."
             );
         }
         return Ok(());
@@ -147,9 +147,7 @@ fn install(arguments: InstallArguments) -> anyhow::Result<()> {
     if plan.creates_cluster {
         invite::print(Path::new(lote_client::data_dir::SERVICE_DATA_DIR), false)?;
     } else if request.token.is_none() {
-        println!(
-            "`lote service invite` on a coordinator's machine prints the line that adds machines."
-        );
+        println!("To add machines, run `lote service invite` on a coordinator's machine.");
     }
     Ok(())
 }
@@ -158,8 +156,8 @@ fn uninstall(dry_run: bool) -> anyhow::Result<()> {
     let _lock = system_tools::lock()?;
     run_steps(&plan::uninstall(&machine_survey::Installation::find()?), dry_run)?;
     println!(
-        "The program, its settings, the user {}, {} and {} stay. `lote service install` starts \
-         Lote again.",
+        "The program, its settings, the user {}, and the folders {} and {} are kept. `lote \
+         service install` starts Lote again.",
         install_paths::USER,
         install_paths::DATA_ROOT,
         install_paths::BACKUP_DIR

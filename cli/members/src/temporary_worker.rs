@@ -191,10 +191,10 @@ async fn work_until_stopped(
 
 fn describe_stop(reason: StopReason, lifetime: Lifetime) -> String {
     match (reason, lifetime.idle_ms) {
-        (StopReason::TimeLimit, _) => "the time limit is near; ending tasks ...".to_owned(),
-        (StopReason::Removed, _) => "removed from the cluster; ending tasks ...".to_owned(),
+        (StopReason::TimeLimit, _) => "the time limit is near; stopping tasks ...".to_owned(),
+        (StopReason::Removed, _) => "removed from the cluster; stopping tasks ...".to_owned(),
         (StopReason::Idle, Some(idle_ms)) => format!("idle for {}; leaving ...", duration(idle_ms)),
-        _ => "ending tasks ...".to_owned(),
+        _ => "stopping tasks ...".to_owned(),
     }
 }
 
@@ -206,8 +206,8 @@ fn failure_of(reason: StopReason) -> Option<(ExitCode, String)> {
         StopReason::Refused => (ExitCode::FAILURE, "the leader has refused this worker"),
         StopReason::LeaderTooOld => (
             ExitCode::FAILURE,
-            "the cluster's release does not support temporary workers; upgrade its coordinators, \
-             and remove this worker with `lote host remove`",
+            "the cluster's version of Lote does not support temporary workers; upgrade its \
+             coordinators, and remove this worker with `lote host remove`",
         ),
         StopReason::NoConnection => {
             (exit_code::NO_CONNECTION.into(), "gave up waiting for a connection to the cluster")

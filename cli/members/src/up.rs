@@ -292,7 +292,9 @@ impl EmbeddedCluster {
             && let Some(path) = self.coordinator.console_link(&self.account.name).await
         {
             let link = format!("{}{path}", self.batch_endpoint);
-            return format!("{link}  (good once, for ten minutes; `lote console` makes another)");
+            return format!(
+                "{link}  (works once, within ten minutes; `lote console` prints a new link)"
+            );
         }
 
         let folder = self.folder.path().display().to_string();

@@ -487,8 +487,8 @@ pub fn resolve_origins(
         let is_host = |host: &str| !host.is_empty() && !host.contains(['/', '?', '#', ' ']);
         anyhow::ensure!(
             origin == "*" || host.is_some_and(is_host),
-            "--allow-origin `{origin}` must be like https://dashboard.example, without a path, or \
-             *"
+            "--allow-origin `{origin}` must be like https://dashboard.example, without a path; \
+             use * to allow any origin"
         );
     }
     Ok(origins)
@@ -503,8 +503,8 @@ pub fn resolve_certificate_names(
     for name in &names {
         anyhow::ensure!(
             is_host(name.strip_prefix("*.").unwrap_or(name)),
-            "--certificate-name `{name}` must be a name or an address, without a port: \
-             lb.example, 10.0.0.9"
+            "--certificate-name `{name}` must be a name or an address without a port, such as \
+             lb.example or 10.0.0.9"
         );
     }
     Ok(names)
@@ -521,7 +521,7 @@ pub fn is_host(text: &str) -> bool {
 pub fn read_settings_file<T: serde::de::DeserializeOwned>(path: &Path) -> anyhow::Result<T> {
     let text = lote_client::text_encoding::read(path)?;
     toml::from_str(&text)
-        .with_context(|| format!("{} is not a settings file of lote", path.display()))
+        .with_context(|| format!("{} is not a valid Lote settings file", path.display()))
 }
 
 #[cfg(test)]

@@ -106,8 +106,8 @@ pub(super) async fn run(
             joined
         }
         (None, None) => bail!(
-            "{} belongs to no cluster; join one with --join TOKEN (`lote token create` on a \
-             coordinator)",
+            "{} belongs to no cluster; join one with --join TOKEN (run `lote token create` on a \
+             coordinator to get a token)",
             folder.path().display()
         ),
     };
@@ -124,15 +124,15 @@ pub(super) async fn run(
     let stop = async {
         match signal {
             StopSignal::Interrupt => {
-                println!("ending tasks ...");
+                println!("stopping tasks ...");
                 worker.shutdown(grace).await;
             }
             StopSignal::Terminate if is_machine_stopping() => {
-                println!("the machine shuts down; ending tasks ...");
+                println!("the machine is shutting down; stopping tasks ...");
                 worker.stop_with_machine().await;
             }
             StopSignal::Terminate => {
-                println!("leaving tasks to the keeper ...");
+                println!("stopping the worker; its tasks keep running ...");
                 worker.detach().await;
             }
         }
@@ -199,7 +199,7 @@ pub(crate) async fn request_join(
 ) -> anyhow::Result<SavedWorker> {
     ensure!(
         token.role == MemberRole::Worker,
-        "the token is for a {}; make one with `lote token create --role worker`",
+        "the token is for a {}; create a worker's token with `lote token create --role worker`",
         token.role
     );
     if let Some(SavedWorker { cluster_id, authority: Some(authority), .. }) = previous {

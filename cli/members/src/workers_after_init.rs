@@ -92,9 +92,9 @@ impl EmbeddedWorkers {
                 let run = async { worker::run(arguments.resolve()?, Some(signals)).await };
                 if let Err(error) = run.await {
                     eprintln!(
-                        "lote: {name} does not run in this coordinator: {error:#}. Start it with \
-                         `lote worker --data-dir {}`, or free its nodes with `lote host remove \
-                         {name}`",
+                        "lote: the built-in worker {name} could not run inside this coordinator: \
+                         {error:#}. Start it with `lote worker --data-dir {}`, or free its nodes \
+                         with `lote host remove {name}`",
                         worker_dir.display()
                     );
                 }

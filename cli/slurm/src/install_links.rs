@@ -38,7 +38,7 @@ fn run(arguments: &[String]) -> anyhow::Result<String> {
 
     let program = std::env::current_exe().context("finding the path of the `lote` program")?;
     create_links(Path::new(folder), &program)?;
-    Ok(format!("{} now has {}; put it on your PATH", folder, NAMES.join(", ")))
+    Ok(format!("{} now has links for {}; add that folder to your PATH", folder, NAMES.join(", ")))
 }
 
 pub fn create_links(folder: &Path, program: &Path) -> anyhow::Result<()> {

@@ -27,7 +27,7 @@ fn exec_job(command_line: &[OsString]) -> anyhow::Result<std::convert::Infallibl
     };
 
     let text = std::env::var(slurm::OPTIONS_VARIABLE)
-        .context("`lote slurm inside` is for jobs that sbatch submits")?;
+        .context("`lote slurm inside` works only inside a job that was submitted with sbatch")?;
     let slurm_options: SlurmJobOptions = serde_json::from_str(&text)
         .with_context(|| format!("reading the variable {}", slurm::OPTIONS_VARIABLE))?;
 

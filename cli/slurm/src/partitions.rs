@@ -105,8 +105,8 @@ pub fn find_shortfall(
         let per_task = ranks.part(&demand.resources, 1);
         return ranks.machines_needed(&demand.resources, sizes).is_none().then(|| {
             format!(
-                "{count} tasks of {per_task} requested, but all machines of `{pool}` together hold \
-                 fewer"
+                "{count} tasks of {per_task} requested, but all machines of `{pool}` together \
+                 hold fewer than that"
             )
         });
     }

@@ -33,7 +33,7 @@ const OPTIONS: &[OptionSpec] = &[
         "duplicates",
         'D',
         Nothing,
-        "a job that ran again has one line; `lote inspect task` shows its runs",
+        "a requeued job has only one line; `lote inspect task` shows all its attempts",
     ),
     works("endtime", 'E', Value, "jobs that were submitted before this time"),
     ignored("federation", ' ', Nothing, "there is one cluster"),

@@ -54,7 +54,7 @@ const OPTIONS: &[OptionSpec] = &[
 
 /// The subcommands of `scontrol`, and how Lote treats each.
 pub const SUBCOMMANDS: &[(&str, &str)] = &[
-    ("show job [N]", "jobs that the cluster still has"),
+    ("show job [N]", "jobs that have not been deleted"),
     ("show step [N[.STEP]]", "running steps"),
     ("show partition [NAME]", "pools"),
     ("show node [NAME]", "machines"),
@@ -70,7 +70,8 @@ pub const SUBCOMMANDS: &[(&str, &str)] = &[
     ("update NodeName=LIST State=DRAIN Reason=TEXT", "drains hosts; `State=RESUME` undoes this"),
     (
         "reboot ASAP [Reason=TEXT] LIST",
-        "as `lote host reboot`: drains hosts, reboots each when it is idle, and resumes it",
+        "the same as `lote host reboot`: drains hosts, reboots each when it is idle, and resumes \
+         it",
     ),
     ("write batch_script N [FILE]", "the job's script; `-` prints it"),
     ("ping", "whether the cluster answers"),
@@ -151,9 +152,12 @@ fn run(invocation: &SlurmInvocation) -> Result<String, EarlyExit> {
         ["write", "batch_script", job, file @ ..] => {
             invocation::block_on(write_script(job, file.first().copied()))
         }
-        ["create" | "delete", entity, ..] if entity.to_lowercase().starts_with("res") => Err(
-            failure("reservations are not supported; `lote host drain --at` keeps a machine free"),
-        ),
+        ["create" | "delete", entity, ..] if entity.to_lowercase().starts_with("res") => {
+            Err(failure(
+                "reservations are not supported; use `lote host drain --at` to keep a machine \
+                 free from a given time",
+            ))
+        }
         ["show", "hostlistsorted", names @ ..] => {
             Ok(hostlist::join(expand_hostlist(&names.join(","))?) + "\n")
         }

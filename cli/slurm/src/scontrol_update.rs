@@ -28,9 +28,10 @@ const PAUSE_MS: u64 = 60_000;
 
 /// The manual's text about the fields that can be changed.
 pub const UPDATABLE_FIELDS: &str = "TimeLimit, Priority, Partition, Dependency, StartTime, \
-                           ArrayTaskThrottle, Features, ReqNodeList, ExcNodeList, Comment, \
-                           Account, QOS, JobName, Nice, Requeue; before the start also \
-                           MinMemoryNode, MinMemoryCPU, MinCPUsNode, NumCPUs, CPUsPerTask, Gres";
+                                    ArrayTaskThrottle, Features, ReqNodeList, ExcNodeList, \
+                                    Comment, Account, QOS, JobName, Nice, Requeue; for a job that \
+                                    has not started, also MinMemoryNode, MinMemoryCPU, \
+                                    MinCPUsNode, NumCPUs, CPUsPerTask, Gres";
 
 /// One requested change to a job.
 #[derive(Debug, Clone, PartialEq, Eq)]

@@ -62,7 +62,8 @@ fn judge_use(
 
     match trial {
         Ok(GpuTrial::Used(count)) => {
-            let uuids = if has_uuids { "UUIDs as reserved" } else { "UUIDs not compared" };
+            let uuids =
+                if has_uuids { "the UUIDs match the reserved GPUs" } else { "UUIDs not compared" };
             let mig = if is_partitioned {
                 "; MIG is enabled, so a process uses only one MIG instance"
             } else {

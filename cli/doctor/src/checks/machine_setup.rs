@@ -101,7 +101,7 @@ fn judge_units(units: &[UnitStatus], hiding_units: &[PathBuf]) -> CheckOutcome {
 
     if enabled.is_empty() {
         return CheckOutcome::skipped(
-            "no system unit of Lote is in use; `lote service install` starts Lote at boot",
+            "Lote does not run as a system service; use `lote service install` to start it at boot",
         );
     }
     CheckOutcome::passed(format!("enabled: {}", enabled.join(", ")))

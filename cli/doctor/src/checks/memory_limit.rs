@@ -16,7 +16,8 @@ pub async fn check(target: &CheckTarget<'_>) -> CheckOutcome {
             CheckOutcome::passed("the kernel killed a task that exceeded its memory limit")
         }
         Err(ProbeError::OverMemory) => CheckOutcome::passed(format!(
-            "the meter ended a task over its memory; the kernel cannot, as {}",
+            "the worker killed a task that exceeded its memory limit; the kernel cannot enforce \
+             the limit, because {}",
             no_kernel_limit_reason(target)
         )),
         Err(reason) => reason.into(),

@@ -45,7 +45,7 @@ fn judge_pmix(result: &MpiProbeResult, with_pmix: Option<&str>) -> CheckOutcome 
             INSTALL_REMEDY,
         ),
         (Ok(None), Some(other)) => CheckOutcome::warning(
-            format!("there is no libpmix, but {other} has one"),
+            format!("libpmix is missing on this machine, but is installed on {other}"),
             INSTALL_REMEDY,
         ),
         (Ok(None), None) => CheckOutcome::skipped(

@@ -157,9 +157,9 @@ async fn round_trip(
         .with_deadline(pull::pull_and_report(&runner.client, &job.submission.id, true))
         .await?;
     Ok(match delivery.and_then(|()| snapshot_round_trip::verify(trial.path())) {
-        Ok(()) => {
-            CheckOutcome::passed("a new file, a rename and a deletion came back from a snapshot")
-        }
+        Ok(()) => CheckOutcome::passed(
+            "a new file, a rename and a deletion were copied back from a snapshot",
+        ),
         Err(error) => CheckOutcome::failed(
             format!("{error:#}"),
             "keep the worker's data folder on a local ext4 or XFS disk with free space",

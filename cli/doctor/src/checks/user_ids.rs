@@ -53,7 +53,7 @@ fn judge_lookup(result: &PeopleProbeResult) -> CheckOutcome {
     match &result.is_known {
         Err(reason) if is_slow => CheckOutcome::failed(reason, CACHE),
         Err(reason) => {
-            CheckOutcome::failed(reason, "install `getent`, with which Lote finds users")
+            CheckOutcome::failed(reason, "install `getent`, which Lote uses to look up users")
         }
         Ok(_) if is_slow => CheckOutcome::failed(
             format!("`getent` took {:.1} s to look up a user", result.lookup_time.as_secs_f32()),

@@ -40,7 +40,7 @@ impl DiskReservation for BackupRoom {
         }
 
         Err(chunks::Error::Full(format!(
-            "the backup needs {} more on the coordinator's own disk, which can spare only {}; \
+            "the backup needs another {} on the coordinator's own disk, which can spare only {}; \
              free some space, or choose a folder on another disk",
             size(bytes),
             size(spare)

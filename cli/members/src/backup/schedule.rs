@@ -35,7 +35,10 @@ impl Schedule {
         period: Seconds,
         make_backup: impl FnOnce() -> anyhow::Result<T>,
     ) -> anyhow::Result<T> {
-        ensure!(period.0 > 0, "--every is 0; give the time between two backups, such as 1d");
+        ensure!(
+            period.0 > 0,
+            "--every must not be 0; give the time between two backups, such as 1d"
+        );
 
         // The backup matters more than its record.
         let warn = |error| eprintln!("lote: `lote status` cannot monitor this backup: {error:#}");

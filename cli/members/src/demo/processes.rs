@@ -67,7 +67,8 @@ impl MemberProcesses {
 
     /// Prepares `lote SUBCOMMAND` with the member's name and data folder.
     pub fn command(&self, subcommand: &str, member: DemoMember) -> anyhow::Result<Command> {
-        let mut command = Command::new(std::env::current_exe().context("finding this program")?);
+        let mut command =
+            Command::new(std::env::current_exe().context("finding the path of this program")?);
         command.args([subcommand, "--name", &member.to_string()]);
         command.arg("--data-dir").arg(self.data_dir(member)).stdin(Stdio::null());
 
@@ -140,7 +141,7 @@ impl MemberProcesses {
 
         let deadline = clock::monotonic() + STOP_TIMEOUT;
         while has_children() {
-            ensure!(clock::monotonic() < deadline, "a task of the demo did not end");
+            ensure!(clock::monotonic() < deadline, "a task of the demo did not stop");
             // A worker that was interrupted while it started has not stopped its keeper.
             for worker in &workers {
                 stop_keeper(&self.data_dir(*worker))?;

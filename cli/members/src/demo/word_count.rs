@@ -37,7 +37,10 @@ pub fn parse(text: &str) -> anyhow::Result<BTreeMap<String, u64>> {
         Some((word.to_owned(), count.parse().ok()?))
     };
     text.lines()
-        .map(|line| parse_line(line).with_context(|| format!("not a count and a word: `{line}`")))
+        .map(|line| {
+            parse_line(line)
+                .with_context(|| format!("expected a count and a word, but found `{line}`"))
+        })
         .collect()
 }
 

@@ -227,7 +227,7 @@ async fn wait_for_tasks(
 async fn first_failure(client: &Client) -> anyhow::Result<String> {
     let tasks = client.list(&format!("/jobs/{JOB}/tasks"), TASK_COUNT).await?;
     let failed = tasks.iter().find(|task| task["executionInfo"]["result"] == "failure");
-    let failed = failed.context("the job counts a failed task, but lists none")?;
+    let failed = failed.context("the job reports a failed task, but its list of tasks has none")?;
     Ok(format!("{}: {}", failed["id"], failed["executionInfo"]))
 }
 

@@ -73,9 +73,9 @@ fn check_queue(common: &ClientOptions) -> anyhow::Result<()> {
     client(common)?;
     ensure!(
         data_dir::is_embedded_cluster(&common.data_dir),
-        "remotes belong to a queue of your own, because everything on a remote runs under your \
-         account there. Start one with `lote up --detach --data-dir FOLDER`, and select it with \
-         LOTE_DATA_DIR"
+        "remotes can be added only to a personal queue, because everything on a remote runs under \
+         your account there. Start one with `lote up --detach --data-dir FOLDER`, and select it \
+         with LOTE_DATA_DIR"
     );
     Ok(())
 }
@@ -123,7 +123,10 @@ fn privacy_note(data_dir: &Path) -> anyhow::Result<String> {
     } else {
         "their variables"
     };
-    Ok(format!("Only jobs that name it are sent there, with their folder and {variables}."))
+    Ok(format!(
+        "Only jobs that ask for this remote are sent there, together with their folder and \
+         {variables}."
+    ))
 }
 
 #[cfg(test)]

@@ -138,7 +138,10 @@ fn check_last_line(line: &str, host: &str) -> anyhow::Result<()> {
     match line.split_once(' ').unwrap_or((line, "")) {
         ("gateway", version) if version == protocol::VERSION.to_string() => Ok(()),
         ("gateway", _) => {
-            bail!("--program is another version of Lote; build it from the source of this one")
+            bail!(
+                "the --program file is a different version of Lote; build it from the same source \
+                 as this version"
+            )
         }
         ("cannot-write", reason) => bail!(
             "cannot write Lote's files on {host}: {reason}. Choose another folder with --cache"

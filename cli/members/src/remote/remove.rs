@@ -44,12 +44,12 @@ pub fn main(arguments: &RemoveArguments) -> anyhow::Result<()> {
         let cache = saved.as_ref().map_or("its cache folder", |options| options.cache_folder());
         eprintln!(
             "lote: warning: Lote's files stay on the remote, in the subfolder of {cache} whose \
-             name ends in -{name}. Its workers can no longer connect, and exit by themselves"
+             name ends in -{name}. Its workers can no longer connect, and will exit automatically"
         );
     }
 
     let json = json!({ "name": name, "filesDeleted": is_cleaned_up });
-    print_result(arguments.common.output, &json, &format!("Remote {name} is removed."))
+    print_result(arguments.common.output, &json, &format!("Remote {name} was removed."))
 }
 
 fn delete_from_queue(common: &ClientOptions, name: &RemoteName) -> anyhow::Result<()> {

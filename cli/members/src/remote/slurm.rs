@@ -120,7 +120,10 @@ impl SlurmSettings {
         let spent = format!("{limits} Together they can run for at most {amount}");
         match time_limit {
             Some(_) => format!("{spent}."),
-            None => format!("{spent}, plus the partition's time limit for each of the last ones."),
+            None => format!(
+                "{spent}, plus the partition's time limit for each allocation that is still \
+                 running at the end."
+            ),
         }
     }
 }

@@ -122,7 +122,10 @@ fn service_command(role: MemberRole) -> anyhow::Result<Command> {
     if role == Coordinator {
         let id = |option| anyhow::Ok(run(tool("id").args([option, USER]))?.parse::<u32>()?);
         let user = id("-u")?;
-        ensure!(user != 0, "the user {USER} has root's id; give that user an id of its own");
+        ensure!(
+            user != 0,
+            "the user {USER} has the same user id as root; give that user a different id"
+        );
         command.uid(user).gid(id("-g")?);
     }
     Ok(command)

@@ -50,8 +50,8 @@ pub fn print(data_dir: &Path, grants_trust: bool) -> anyhow::Result<()> {
              {line}\n"
         );
         println!(
-            "Those machines run tasks. For a machine where users also submit jobs, use `lote \
-             service invite --trust`."
+            "Those machines will only run tasks. For a machine where users also submit jobs, use \
+             `lote service invite --trust`."
         );
     }
 

@@ -178,8 +178,8 @@ fn check_no_other_set_up() -> anyhow::Result<()> {
     if data_dir::is_member(worker_dir) {
         ensure!(
             fs::metadata(worker_dir.join(data_dir::CLUSTER_FILE))?.uid() == 0,
-            "the worker in {} is not root's, but the service runs as root; remove the worker with \
-             `lote host remove`, delete its folder, and join again",
+            "the worker in {} is not owned by root, but the service runs as root; remove the \
+             worker with `lote host remove`, delete its folder, and join again",
             worker_dir.display()
         );
     } else if let Some(other) =

@@ -46,7 +46,7 @@ pub fn install(arguments: &InstallArguments) -> anyhow::Result<()> {
     print_and_run(format!("enable {unit}"), dry_run, || enable(&unit))?;
 
     if UpProcess::find(&queue.data_dir).is_some() {
-        println!("Your queue is already up, and keeps its present options until the next boot.");
+        println!("Your queue is already up, and keeps its current options until the next boot.");
     } else {
         print_and_run("start your queue", dry_run, || start(&unit))?;
     }
@@ -76,7 +76,7 @@ pub fn uninstall(dry_run: bool) -> anyhow::Result<()> {
         crate::locked_data_dir::remove_if_exists(&path)?;
         systemctl(&["daemon-reload"])
     })?;
-    println!("Your jobs stay, and a running queue stays up until `lote down`.");
+    println!("Your jobs are kept, and a running queue stays up until `lote down`.");
     Ok(())
 }
 

@@ -177,9 +177,9 @@ fn check_install(
 
     ensure!(
         !(creates_cluster && survey.coordinator.membership.is_none() && survey.has_backups),
-        "{0} has backups, but {folder} has no cluster; mount its disk, or run `lote service \
-         restore {0}`. To test a backup, use `lote restore`. For a new cluster, move the backups \
-         away",
+        "{0} has backups, but {folder} has no cluster; mount the disk with the cluster's data, or \
+         run `lote service restore {0}`. To test a backup, use `lote restore`. For a new cluster, \
+         move the backups away",
         install_paths::BACKUP_DIR
     );
     token.map_or(Ok(()), |token| check_token(survey, token))
@@ -203,8 +203,8 @@ fn check_restore(survey: &Survey, request: &RestoreRequest) -> anyhow::Result<()
     let worker = survey.worker.membership.as_ref();
     ensure!(
         worker.is_none_or(|worker| worker.cluster_id == request.cluster_id),
-        "the worker of this machine belongs to another cluster than the backup; to leave that \
-         cluster, run `lote service uninstall`, and move {} away",
+        "the worker of this machine belongs to another cluster, not to that of the backup; to \
+         leave its current cluster, run `lote service uninstall`, and move {} away",
         install_paths::member_dir(MemberRole::Worker).display()
     );
     Ok(())
@@ -222,8 +222,8 @@ fn check_token(survey: &Survey, token: &JoinToken) -> anyhow::Result<()> {
         let authority = member.membership.as_ref().and_then(|saved| saved.authority);
         ensure!(
             authority.is_none_or(|authority| authority == token.authority),
-            "the {} of this machine belongs to another cluster than the token; to leave that \
-             cluster, run `lote service uninstall`, and move {} and {} away",
+            "the {} of this machine belongs to another cluster, not to that of the token; to \
+             leave its current cluster, run `lote service uninstall`, and move {} and {} away",
             member.role,
             install_paths::DATA_ROOT,
             install_paths::BACKUP_DIR
@@ -298,8 +298,8 @@ impl InstallPlan {
         });
         if restarts_coordinator && survey.is_cluster_set_up {
             self.notes.push(
-                "the coordinator starts with this build; older builds can open its data again \
-                 only after an earlier `lote upgrade hold`"
+                "the coordinator restarts with this build; you can go back to an older build only \
+                 if you ran `lote upgrade hold` beforehand"
                     .to_owned(),
             );
         }
@@ -467,7 +467,7 @@ impl fmt::Display for InstallStep {
             Self::HandOverFolder => {
                 write!(
                     f,
-                    "give {} to the user {}",
+                    "change the owner of {} to the user {}",
                     install_paths::member_dir(MemberRole::Coordinator).display(),
                     install_paths::USER
                 )
@@ -475,7 +475,10 @@ impl fmt::Display for InstallStep {
             Self::CreateCluster => write!(f, "create the cluster"),
             Self::RestoreBackup(backup) => write!(f, "restore {}", backup.display()),
             Self::MarkSuccessor => {
-                write!(f, "let `lote status` report any of the backup's coordinators that runs")
+                write!(
+                    f,
+                    "make `lote status` warn if a coordinator of the old cluster is still running"
+                )
             }
             Self::Join(token) => {
                 write!(f, "join the cluster at {} as a {}", token.addresses.join(", "), token.role)

@@ -61,9 +61,9 @@ fn describe_request(
     let cluster = backup.cluster();
     ensure!(
         cluster.version_held().is_none() || cluster.version() >= ClusterVersion::V12,
-        "{folder} was made during `lote upgrade hold`, at a cluster version without tokens that \
-         grant trust; run `lote restore {folder} --data-dir {}` and `lote service install`, and \
-         let this machine's worker join with a token",
+        "{folder} was made during `lote upgrade hold`, at a cluster version that is too old for \
+         `lote service restore`; run `lote restore {folder} --data-dir {}` and `lote service \
+         install`, and let this machine's worker join with a token",
         install_paths::member_dir(MemberRole::Coordinator).display()
     );
 
@@ -95,14 +95,14 @@ fn check_old_coordinators(cluster: &Cluster) -> anyhow::Result<()> {
 
 fn print_next_steps(cluster: &Cluster) -> anyhow::Result<()> {
     println!("The lab is restored. Lote runs on this machine, and starts at boot.");
-    println!("No backup has the options in /etc/default/lote-*, so add yours again.");
+    println!("Backups do not include the options in /etc/default/lote-*, so add yours again.");
     println!(
         "If an old coordinator's machine is repaired, boot it with the kernel option \
-         `systemd.unit=rescue.target`, and run `{STOP_COMMAND}` there. Otherwise it runs its old \
-         jobs.\n"
+         `systemd.unit=rescue.target`, and run `{STOP_COMMAND}` there. Otherwise that coordinator \
+         will run its old jobs again.\n"
     );
 
-    println!("Each other machine has to join again, and stays trusted if it was before.");
+    println!("All other machines have to join again. Those that were trusted stay trusted.");
     invite::print(install_paths::member_dir(MemberRole::Coordinator), false)?;
     backup::print_held_jobs(cluster);
     Ok(())

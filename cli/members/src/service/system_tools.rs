@@ -48,7 +48,7 @@ pub fn run(command: &mut Command) -> anyhow::Result<String> {
     }
 
     match String::from_utf8_lossy(&output.stderr).trim() {
-        "" => bail!("{name} ended with {}", output.status),
+        "" => bail!("{name} failed with {}", output.status),
         stderr => bail!("{}", stderr.trim_start_matches("lote: ")),
     }
 }
@@ -90,7 +90,7 @@ pub fn read_if_present(path: &Path) -> anyhow::Result<Option<String>> {
 
 pub fn write(path: &Path, content: &[u8], mode: u32) -> anyhow::Result<()> {
     if let Some(folder) = path.parent() {
-        fs::create_dir_all(folder).with_context(|| format!("making {}", folder.display()))?;
+        fs::create_dir_all(folder).with_context(|| format!("creating {}", folder.display()))?;
     }
     lote_client::private_file::write_with_mode(path, content, mode)
 }

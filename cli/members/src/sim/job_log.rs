@@ -47,7 +47,7 @@ impl<'a> JobLineFilter<'a> {
     ) -> anyhow::Result<JobLineFilter<'a>> {
         let parse_condition = |text: &'a str| {
             let (name, value) = text.split_once('=').with_context(|| {
-                format!("`{text}` selects no jobs; write it like JobName=sweep")
+                format!("`{text}` is not a valid job filter; write it like JobName=sweep")
             })?;
             let index = match columns {
                 Some(columns) => columns.find(&[name]),

@@ -126,8 +126,8 @@ pub fn main(
         (Some(text), _) => parse_machines(text)?,
         (None, Some(cores @ 1..)) => vec![Resources { cores, ..Resources::default() }],
         (None, _) => anyhow::bail!(
-            "the log does not say how large its cluster was; describe the machines, for example \
-             with --machines 4x32:256G:2"
+            "the log does not say how large its cluster was; name the machines, for example with \
+             --machines 4x32:256G:2"
         ),
     };
 

@@ -154,7 +154,9 @@ impl SkippedJobs {
         ];
 
         let nonzero = reasons.iter().filter(|(count, _)| *count > 0);
-        nonzero.map(|(count, reason)| format!("Left out, as they {reason}: {count}.")).collect()
+        nonzero
+            .map(|(count, reason)| format!("Jobs left out because they {reason}: {count}."))
+            .collect()
     }
 }
 
@@ -268,7 +270,7 @@ impl ReplaySummary {
         sentences.extend(self.skipped.sentences());
 
         if self.cut_short > 0 {
-            sentences.push(format!("Ended early by the pool's time limit: {}.", self.cut_short));
+            sentences.push(format!("Jobs stopped by the pool's time limit: {}.", self.cut_short));
         }
         if self.preemptions > 0 {
             sentences.push(format!(
@@ -279,18 +281,18 @@ impl ReplaySummary {
         }
         if self.has_lending {
             sentences.push(format!(
-                "Users within their limits waited {} in total while another user was beyond a \
-                 limit.",
+                "Users within their limits waited {} in total while another user was over a limit.",
                 format_wait(self.all.wait_within_limits_ms)
             ));
         }
         if self.reclaimed > 0 {
-            sentences.push(format!("Ended because their GPUs were idle: {}.", self.reclaimed));
+            sentences
+                .push(format!("Jobs stopped because their GPUs were idle: {}.", self.reclaimed));
         }
         if self.shells > 0 {
             let percent = 100.0 * self.shells_within_minute as f64 / self.shells as f64;
             sentences.push(format!(
-                "Of {} shells, {percent:.1} % started within a minute.",
+                "Of {} interactive jobs, {percent:.1} % started within a minute.",
                 self.shells
             ));
         }
@@ -329,7 +331,7 @@ impl ReplaySummary {
     /// Says how many users the table leaves out.
     pub fn omitted_users_note(&self) -> Option<String> {
         let more = self.by_user.len().checked_sub(USERS_SHOWN_MAX).filter(|more| *more > 0)?;
-        Some(format!("Further users: {more}; --output json has all."))
+        Some(format!("Users not shown: {more}; use --output json to see all of them."))
     }
 
     pub fn render_text(&self) -> String {

@@ -62,7 +62,7 @@ impl SacctColumns {
         for names in [SUBMIT, ELAPSED, &[TRES, CORES].concat()] {
             ensure!(
                 columns.find(names).is_some(),
-                "the first line names no column `{}`; `sacct -aXP -o \
+                "the first line has no column `{}`; `sacct -aXP -o \
                  JobID,User,Submit,Eligible,Elapsed,Timelimit,AllocTRES` prints all that a replay \
                  needs",
                 names[0]

@@ -7,7 +7,7 @@ use lote_jobs::submit::getopt::{OptionSpec, alias, ignored, refused, warns, work
 pub const COMMAND: SlurmCommand =
     SlurmCommand { name: "srun", options: OPTIONS, operands: "PROGRAM [ARGUMENT…]" };
 
-const JOB_OPTION_NOTE: &str = "outside a job, as for `sbatch`";
+const JOB_OPTION_NOTE: &str = "outside a job, works as in `sbatch`";
 
 /// All options of `srun`. The options that request resources apply when `srun` has to create a job.
 const OPTIONS: &[OptionSpec] = &[
@@ -25,7 +25,7 @@ const OPTIONS: &[OptionSpec] = &[
     ignored("cores-per-socket", ' ', Value, "CPU topology is not considered"),
     ignored("cpu-bind", ' ', Value, "the tasks of a step share its cores"),
     alias("cpu_bind", "cpu-bind", Value),
-    ignored("cpu-freq", ' ', Value, "the host decides"),
+    ignored("cpu-freq", ' ', Value, "the machine's own settings apply"),
     alias("cpus", "cpus-per-task", Value),
     alias("cpus-per", "cpus-per-task", Value),
     works("cpus-per-gpu", ' ', Value, "cores for each GPU"),
@@ -36,7 +36,7 @@ const OPTIONS: &[OptionSpec] = &[
     works("distribution", 'm', Value, "`block`, `cyclic`, `plane=N` or `arbitrary`, among nodes"),
     works("error", 'e', Value, "the file for standard error [default: the same as --output]"),
     works("exact", ' ', Nothing, "the step runs only on the cores that it has taken"),
-    works("exclude", 'x', Value, "hosts where it does not run"),
+    works("exclude", 'x', Value, "does not run on these hosts"),
     works(
         "exclusive",
         ' ',
@@ -57,7 +57,7 @@ const OPTIONS: &[OptionSpec] = &[
         Value,
         "`none`, `single:N` and `per_task:N`; other values have no effect",
     ),
-    ignored("gpu-freq", ' ', Value, "the host decides"),
+    ignored("gpu-freq", ' ', Value, "the machine's own settings apply"),
     works("gpus", 'G', Value, "GPUs, like `2` or `TYPE:2`, divided among the nodes"),
     works("gpus-per-node", ' ', Value, "GPUs on each host"),
     works("gpus-per-task", ' ', Value, "each task gets this many GPUs of its own"),
@@ -76,8 +76,13 @@ const OPTIONS: &[OptionSpec] = &[
     works("licenses", 'L', Value, "takes one unit of each named limit (`lote limit set`)"),
     works("mail-type", ' ', Value, JOB_OPTION_NOTE),
     works("mail-user", ' ', Value, JOB_OPTION_NOTE),
-    works("mem", ' ', Value, "outside a job, as for `sbatch`; steps share the memory of their job"),
-    ignored("mem-bind", ' ', Value, "the host decides"),
+    works(
+        "mem",
+        ' ',
+        Value,
+        "outside a job, works as in `sbatch`; steps share the memory of their job",
+    ),
+    ignored("mem-bind", ' ', Value, "the machine's own settings apply"),
     alias("mem_bind", "mem-bind", Value),
     works("mem-per-cpu", ' ', Value, JOB_OPTION_NOTE),
     works("mem-per-gpu", ' ', Value, JOB_OPTION_NOTE),
@@ -86,19 +91,24 @@ const OPTIONS: &[OptionSpec] = &[
         "mpi",
         ' ',
         Value,
-        "the default and `pmi2` serve MPICH and Open MPI; `pmix` also fails without `libpmix`; \
-         `none` serves neither",
+        "the default and `pmi2` support MPICH and Open MPI; `pmix` does too, but fails if \
+         `libpmix` is missing; `none` turns MPI support off",
     ),
-    works("multi-prog", ' ', Nothing, "the program is a file that has the command of each task"),
-    ignored("network", ' ', Value, "the host decides"),
+    works("multi-prog", ' ', Nothing, "PROGRAM is a file that lists the command of each task"),
+    ignored("network", ' ', Value, "the machine's own settings apply"),
     works("nice", ' ', Maybe, JOB_OPTION_NOTE),
-    warns("no-kill", 'k', Maybe, "a job that loses a host starts again"),
-    works("nodelist", 'w', Value, "runs on these hosts of the job; outside a job, as for `sbatch`"),
+    warns("no-kill", 'k', Maybe, "a job that loses a host is restarted"),
+    works(
+        "nodelist",
+        'w',
+        Value,
+        "runs on these hosts of the job; outside a job, works as in `sbatch`",
+    ),
     works(
         "nodes",
         'N',
         Value,
-        "runs on this many hosts of the job; outside a job, as for `sbatch`",
+        "runs on this many hosts of the job; outside a job, works as in `sbatch`",
     ),
     works("ntasks", 'n', Value, "the number of tasks to run [default: the job's number of tasks]"),
     ignored("ntasks-per-core", ' ', Value, "CPU topology is not considered"),
@@ -124,8 +134,8 @@ const OPTIONS: &[OptionSpec] = &[
         "propagate",
         ' ',
         Maybe,
-        "outside a job, as for `sbatch`; a step has the limits of the shell that starts it, but \
-         `MEMLOCK` only if the job has lowered it",
+        "outside a job, works as in `sbatch`; a step inherits the limits of the shell that starts \
+         it, except that `MEMLOCK` is inherited only if the job has lowered it",
     ),
     works("pty", ' ', Maybe, "task 0 has the terminal, and the others have no input or output"),
     works(
@@ -143,8 +153,8 @@ const OPTIONS: &[OptionSpec] = &[
     ignored("slurmd-debug", ' ', Value, "Lote has no slurmd"),
     ignored("sockets-per-node", ' ', Value, "CPU topology is not considered"),
     ignored("switches", ' ', Value, "network topology is not considered"),
-    refused("task-epilog", ' ', Value, "run it after the program"),
-    refused("task-prolog", ' ', Value, "run it before the program"),
+    refused("task-epilog", ' ', Value, "run that command yourself after the program"),
+    refused("task-prolog", ' ', Value, "run that command yourself before the program"),
     alias("tasks-per-node", "ntasks-per-node", Value),
     refused("test-only", ' ', Nothing, "`sbatch --test-only` checks a job"),
     ignored("thread-spec", ' ', Value, "no cores are reserved for the system"),

@@ -147,7 +147,8 @@ impl Allocations {
     pub async fn cancel_all(&self, gateway: &GatewayClient) -> anyhow::Result<()> {
         let advice = || {
             format!(
-                "the allocations may still run; end them with `scancel --name {}` on the cluster",
+                "the allocations may still be running; cancel them with `scancel --name {}` on \
+                 the cluster",
                 self.job_name
             )
         };

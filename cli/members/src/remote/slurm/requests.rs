@@ -82,8 +82,9 @@ impl RemoteJobs<'_> {
 
     async fn submit(&self, allocation: &AllocationRequest) -> anyhow::Result<SlurmReply> {
         let output = self.sbatch("--parsable", allocation).await?;
-        let id = submitted_id(&output)
-            .with_context(|| format!("`sbatch` printed no job id, but: {}", output.trim()))?;
+        let id = submitted_id(&output).with_context(|| {
+            format!("`sbatch` did not print a job id; its output was: {}", output.trim())
+        })?;
         Ok(SlurmReply::Submitted { id: id.to_owned() })
     }
 

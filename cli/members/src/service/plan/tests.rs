@@ -124,7 +124,7 @@ fn a_restore_joins_an_existing_worker_and_makes_no_pool_or_backup() {
             check the settings in /etc/default/lote-worker
             stop and disable lote-coordinator.service
             restore /backup
-            let `lote status` report any of the backup's coordinators that runs
+            make `lote status` warn if a coordinator of the old cluster is still running
             give /var/lib/lote/coordinator to the user lote
             enable and (re)start lote-coordinator.service
             add this machine as a trusted worker
@@ -141,7 +141,7 @@ fn only_a_restore_completes_an_interrupted_one() {
     assert!(steps(restore_on(&machine(CoordinatorFolder::HalfCopied))).contains("restore /backup"));
 
     let remaining = steps(restore_on(&machine(copied("monday"))));
-    assert!(!remaining.contains("restore /backup") && remaining.contains("`lote status` report"));
+    assert!(!remaining.contains("restore /backup") && remaining.contains("`lote status` warn"));
 
     for folder in [CoordinatorFolder::HalfCopied, copied("monday")] {
         assert_refused(install_on(&machine(folder), None), "was interrupted");
@@ -162,5 +162,5 @@ fn a_restore_overwrites_no_other_cluster() {
 #[test]
 fn installing_a_plainly_restored_folder_makes_it_the_successor() {
     let survey = Survey { is_freshly_restored: true, ..machine(CoordinatorFolder::InUse) };
-    assert!(steps(install_on(&survey, None)).contains("`lote status` report"));
+    assert!(steps(install_on(&survey, None)).contains("`lote status` warn"));
 }
