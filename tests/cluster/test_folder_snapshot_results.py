@@ -109,7 +109,7 @@ def test_results_that_wait_are_shown_and_outlive_their_job(lab):
     for job in ("kept", "dropped"):
         assert "has been replaced by another folder" in lab.anna(f"finish {job}", 1)
     assert "done, results wait" in lab.anna("lote job list") and not lab.read("result")
-    assert "results wait" in lab.console_page("")
+    assert "results not copied back yet" in lab.console_page("")
     assert "lote job pull kept --to FOLDER" in lab.anna("lote job show kept")
     with promise(RIGHTS_ARE_KEPT):
         assert "another folder" not in lab.attempt("ben", "lote job show kept; scontrol show job")[1]

@@ -95,8 +95,8 @@ pub async fn perform(request: &PageRequest, form: &SubmittedForm) -> Result<Acti
         "upgrade-hold" => {
             propose(request, keys::CLUSTER, Action::VersionHold).await?;
             ActionOutcome::message(
-                "The version is held: you can switch to the new build and back until you release \
-                 it.",
+                "The cluster version is held: until you release it, you can switch to the new \
+                 build and back.",
             )
         }
         "upgrade-release" => {

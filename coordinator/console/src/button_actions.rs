@@ -248,7 +248,7 @@ async fn cancel_task(request: &PageRequest, job: &str, task: &str) -> Result<Act
 async fn pause_job(request: &PageRequest, job: &str) -> Result<ActionOutcome, Error> {
     let body = json!({ "disableTasks": "wait" });
     request.perform(Operation::JobDisable, &[job], &body).await?;
-    ActionOutcome::message("The job starts no more tasks. Running tasks will finish.")
+    ActionOutcome::message("The job will start no more tasks. Running tasks will finish.")
 }
 
 async fn resume_job(request: &PageRequest, job: &str) -> Result<ActionOutcome, Error> {
@@ -359,7 +359,7 @@ async fn enable_autoscaling(
 
 async fn disable_autoscaling(request: &PageRequest, pool: &str) -> Result<ActionOutcome, Error> {
     request.perform(Operation::PoolDisableAutoScale, &[pool], &Value::Null).await?;
-    ActionOutcome::message("The pool keeps its present size.")
+    ActionOutcome::message("The pool keeps its current size.")
 }
 
 async fn set_start_task(
@@ -375,7 +375,9 @@ async fn set_start_task(
 
     task["commandLine"] = json!(form.get("command"));
     request.perform(Operation::PoolPatch, &[pool], &json!({ "startTask": task })).await?;
-    ActionOutcome::message("New nodes run the start task, and so do nodes that you reboot.")
+    ActionOutcome::message(
+        "The start task will run on new nodes, and on existing nodes when you reboot them.",
+    )
 }
 
 /// Reboots the nodes whose start task has failed.

@@ -36,7 +36,7 @@ pub async fn page(request: &PageRequest) -> HtmlPage {
             }
         } @else {
             table {
-                thead { tr { th { "Name" } th { "Votes" } th { "Leads" } th { "Build" } th {} } }
+                thead { tr { th { "Name" } th { "Voter" } th { "Leader" } th { "Build" } th {} } }
                 tbody {
                     @for (member, raft) in &coordinators {
                         tr {
@@ -221,7 +221,8 @@ fn render_load(load: &LoadSummary) -> [Markup; 3] {
 }
 
 fn remove_button(request: &PageRequest, name: &str, peer: &str) -> Markup {
-    let confirmation = format!("Remove {name}? Its running tasks start again on other machines.");
+    let confirmation =
+        format!("Remove {name}? Its running tasks will be restarted on other machines.");
     let targets = [("peer", peer)];
     button(
         request,
@@ -244,7 +245,7 @@ fn render_tokens(request: &PageRequest) -> Markup {
                         th { "Token" }
                         th { "Role" }
                         th.number { "Uses left" }
-                        th { "Until" }
+                        th { "Valid until" }
                         th { "Note" }
                         th {}
                     }
@@ -276,8 +277,14 @@ fn render_tokens(request: &PageRequest) -> Markup {
                     "A token for "
                     select name="role" { option { "worker" } option { "coordinator" } }
                 }
-                label { "uses " input type="number" name="uses" min="1" max="10000" value="1"; }
-                label { "hours " input type="number" name="hours" min="1" max="8784" value="1"; }
+                label {
+                    "Number of uses "
+                    input type="number" name="uses" min="1" max="10000" value="1";
+                }
+                label {
+                    "Valid for (hours) "
+                    input type="number" name="hours" min="1" max="8784" value="1";
+                }
                 button { "Create" }
             }
         ))

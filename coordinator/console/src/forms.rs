@@ -247,8 +247,9 @@ fn render_form(
                     button type="button" data-copy=(command) { "Copy" }
                     @if kind == FormKind::Job {
                         p.note {
-                            "The form's tasks start in an empty folder. From a terminal, the \
-                             command may use your current folder and environment."
+                            "Tasks that are created with this form start in an empty folder. If \
+                             you run the command in a terminal, its tasks may use your current \
+                             folder and environment instead."
                         }
                     }
                 }

@@ -190,7 +190,7 @@ impl JobPageContext<'_> {
                     " · priority " (job.spec.priority) " · created " (timestamp(job.created))
                     @if let Some(ended) = job.ended { " · ended " (timestamp(ended)) }
                     @if let Some(first) = first_run {
-                        " · retries "
+                        " · retry of "
                         a href=(link(&["jobs", first.id.as_str()])) {
                             (job_names::label(self.cluster, &request.visitor.caller, first))
                         }

@@ -93,8 +93,8 @@ pub fn render(
                 th { "Result" }
                 th { "Reason" }
                 th.number { "Tasks" }
-                th { "Which" }
-                th { "Where" }
+                th { "Task ids" }
+                th { "Machines" }
                 th {}
             } }
             tbody {
@@ -108,14 +108,16 @@ pub fn render(
                         td {
                             (number)
                             @if let Some(letter) = group_letter(number) {
-                                " " b.reason title="Its mark in the grid" { (letter) }
+                                " " b.reason title="The group's letter in the task grid" {
+                                    (letter)
+                                }
                             }
                         }
                         td { (result_text(&cause)) }
                         td.line {
                             a.view href=(url) {
                                 @if cause.line.is_empty() {
-                                    "(nothing)"
+                                    "(no message)"
                                 } @else {
                                     (redaction.redact(&cause.line))
                                 }

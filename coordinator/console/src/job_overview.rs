@@ -83,7 +83,9 @@ impl OnlyTask {
         let engine = &request.console.api.engine;
         let account = request.visitor.caller.account;
         let usage = match resource_usage::job_usage(engine, account, &self.run) {
-            Ok(usage) if usage.measured > 0 => html! { h2 { "Use" } p { "It " (usage) "." } },
+            Ok(usage) if usage.measured > 0 => {
+                html! { h2 { "Resource usage" } p { "It " (usage) "." } }
+            }
             _ => task::render_usage(request, (&self.run, &self.id)).await,
         };
 

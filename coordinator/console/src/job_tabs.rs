@@ -49,8 +49,8 @@ pub fn events(request: &PageRequest, job: &JobId) -> Markup {
         h2 { "Latest events" }
         @if events.is_empty() {
             p {
-                "No events. A coordinator keeps only the latest events of all jobs, and none from \
-                 before its start."
+                "No events. A coordinator keeps only the latest events of all jobs, and none \
+                 from before it was last started."
             }
         }
         @else {
@@ -61,7 +61,7 @@ pub fn events(request: &PageRequest, job: &JobId) -> Markup {
                     th { "Event" }
                     th { "Node" }
                     th.number { "Exit code" }
-                    th { "Why" }
+                    th { "Reason" }
                 } }
                 tbody {
                     @for event in &events {

@@ -367,7 +367,7 @@ pub async fn render(
                     @for (column, text) in &columns { (heading(&column.to_string(), text)) }
                     (heading("result", "Result"))
                     th.number { "Retries" }
-                    (heading("took", "Took"))
+                    (heading("took", "Duration"))
                     th { "Machine" }
                     th { "At" }
                     @if has_lines { (line_heading) }
@@ -380,7 +380,7 @@ pub async fn render(
         (pagination_links(address, next))
     };
 
-    let placeholder = || html! { p.note { "Pick a task to read its log." } };
+    let placeholder = || html! { p.note { "Select a task to read its log." } };
     (list, panel.unwrap_or_else(placeholder))
 }
 

@@ -34,8 +34,8 @@ pub fn render_status(cluster: &Cluster, job: &JobRecord) -> Markup {
         cluster.results_delay(job.key, None, lote_coordinator::clock::wall()).is_some();
     html! {
         (status)
-        @if results_wait { ", results wait" }
-        @if jobs::is_rest_held(cluster, job) { ", rest held" }
+        @if results_wait { ", results not copied back yet" }
+        @if jobs::is_rest_held(cluster, job) { ", remaining tasks held" }
     }
 }
 
@@ -70,7 +70,9 @@ pub fn blocked_reason(
                 outcomes.map(|outcome| label_outcome(cluster, caller, outcome)).collect();
             format!(" ({})", outcomes.join("; "))
         });
-        return Some(format!("Never started, because of how another job ended{dependency}"));
+        return Some(format!(
+            "Never started, because a dependency on another job was not met{dependency}"
+        ));
     }
 
     let is_stuck = job.counts.active > 0 && job.counts.running == 0 && !is_over(job);
@@ -96,8 +98,8 @@ pub fn estimate_time_left(cluster: &Cluster, job: &JobRecord, now: Timestamp) ->
 
     let took_ms = now.0.saturating_sub(job.created.0).max(1);
     let rate = match done.saturating_mul(60_000) / took_ms {
-        0 => format!("{} an hour", count(done.saturating_mul(3_600_000) / took_ms)),
-        per_minute => format!("{} a minute", count(per_minute)),
+        0 => format!("{} per hour", count(done.saturating_mul(3_600_000) / took_ms)),
+        per_minute => format!("{} per minute", count(per_minute)),
     };
     let left_ms = estimate_left_ms(took_ms, done, remaining)?;
     is_progressing.then(|| format!("{rate}, about {} left", duration(left_ms)))

@@ -107,7 +107,7 @@ pub fn respond(
         html lang="en" {
             (head(&page.title, &script))
             body {
-                a.skip href="#main" { "Skip to the page" }
+                a.skip href="#main" { "Skip to content" }
                 header {
                     a.name href=(ROOT) { "Lote" }
                     button.to-pages type="button" popovertarget="pages" { "Menu" }
@@ -177,7 +177,7 @@ fn outdated_warning(request: &PageRequest) -> Markup {
     let peers = peer_urls(request);
     html! {
         p.warning #outdated role="alert" hidden {
-            "Not connected. This page shows the state at " time {}
+            "Not connected. This page shows the state as of " time {}
             ", and updates itself once the coordinator answers."
             @if !peers.is_empty() {
                 span #others {
@@ -249,7 +249,7 @@ pub fn sign_in_page(return_cookie: Option<Cookie<'static>>) -> HttpResponse {
 
 /// A page that forwards the browser to `path`.
 pub fn redirect_page(path: &str) -> String {
-    let body = html! { p { a href=(path) { "To the console" } } };
+    let body = html! { p { a href=(path) { "Go to the console" } } };
     plain_document(
         "Signed in",
         &body,

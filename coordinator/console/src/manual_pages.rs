@@ -71,7 +71,8 @@ async fn show(path: web::Path<String>) -> HttpResponse {
         @if files.is_empty() {
             h1 { "Not in the manual" }
             p {
-                "This is a part of Lote's source code, or there is no such page. "
+                "The manual has no such page. The link may refer to a file of Lote's source \
+                 code. "
                 a href=(help_url(INDEX_PAGE)) { "All pages" }
             }
         } @else {

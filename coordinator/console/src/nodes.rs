@@ -163,7 +163,7 @@ pub async fn page(request: &PageRequest, address: &PageUrl) -> HtmlPage {
     let map = html! {
         @if total > 0 {
             nav.chips aria-label="What the map shows" {
-                "Map of "
+                "Colour by "
                 @for (option, name, text) in MapColouring::ALL {
                     a href=(address.with(&[("by", name)]))
                         aria-current=[(option == colouring).then_some("true")]
@@ -387,7 +387,7 @@ fn recent_tasks_section(request: &PageRequest, node: &Value) -> Markup {
             h2 { "Recent tasks" }
             table {
                 thead {
-                    tr { th { "Task" } th { "State" } th { "Began" } th.number { "Exit code" } }
+                    tr { th { "Task" } th { "State" } th { "Started" } th.number { "Exit code" } }
                 }
                 tbody {
                     @for recent in &recent {

@@ -35,7 +35,7 @@ pub fn page(request: &PageRequest) -> HtmlPage {
                             th.number { "Nodes" }
                             th.number { "Target" }
                             th.number { "Busy" }
-                            th.number { "Slots each" }
+                            th.number { "Slots per node" }
                             th { "Size" }
                             th {}
                         }
@@ -146,7 +146,7 @@ fn render_size(request: &PageRequest, id: &str, details: &PoolDetails, pool: &Va
         h2 { "Size" }
         @if is_machine_pool {
             p {
-                "It has a node on each machine. "
+                "This pool has a node on each machine. "
                 code { "lote host drain MACHINE" }
                 " takes one out of service."
             }
@@ -161,7 +161,7 @@ fn render_size(request: &PageRequest, id: &str, details: &PoolDetails, pool: &Va
                             value=(pool["targetDedicatedNodes"]);
                     }
                     label {
-                        "of low priority "
+                        "Low priority "
                         input type="number" name="low" min="0" max="10000"
                             value=(pool["targetLowPriorityNodes"]);
                     }
@@ -170,7 +170,7 @@ fn render_size(request: &PageRequest, id: &str, details: &PoolDetails, pool: &Va
             ))
         } @else {
             pre { (formula) }
-            @if let Some(results) = &run.results { p.note { "Last: " (results) } }
+            @if let Some(results) = &run.results { p.note { "Latest result: " (results) } }
             @if let Some(error) = &run.error { p.warning { (error) } }
             (button(request, "Stop scaling", &FormAction {
                 kind: "pool-fixed",
@@ -217,9 +217,9 @@ fn render_nodes(pool: &str, nodes: &[NodeSummary]) -> Markup {
         h2 { "Nodes" }
         @if nodes.len() > 100 {
             p.note {
-                "The first 100; "
+                "Only the first 100 nodes are shown; "
                 a href=(format!("{}?pool={}", link(&["nodes"]), super::page_url::encode(pool))) {
-                    "all"
+                    "show all"
                 }
             }
         }

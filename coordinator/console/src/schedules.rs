@@ -202,7 +202,7 @@ async fn render_jobs(request: &PageRequest, id: &str) -> Markup {
     html! {
         h2 { "Latest jobs" }
         table {
-            thead { tr { th { "Job" } th { "State" } th { "Created" } th { "Took" } } }
+            thead { tr { th { "Job" } th { "State" } th { "Created" } th { "Duration" } } }
             tbody { @for row in ids.filter_map(row) { (row) } }
         }
     }

@@ -147,7 +147,7 @@ fn render_blobs(request: &PageRequest, address: &PageUrl, container: &str) -> Ma
             " › "
             a href=(address.with(&[("below", ""), ("after", "")])) { (container) }
         }
-        @if !prefix.is_empty() { p.note { "Below " (prefix) } }
+        @if !prefix.is_empty() { p.note { "Folder " (prefix) } }
         @else if request.visitor.may_act && table.is_some() {
             p {
                 a.danger href=(address.with(&[("delete", "ask"), ("after", "")])) {
@@ -269,7 +269,7 @@ fn render_copies(request: &PageRequest, status: &StorageStatus) -> Markup {
     ]
     .into_iter()
     .filter(|(count, _)| *count > 0)
-    .map(|(count, problem)| format!("{} {problem}", counted(count, "piece")))
+    .map(|(count, problem)| format!("{} {problem}", counted(count, "chunk")))
     .collect();
 
     let last_verified = |coordinator: &CoordinatorStorage| {
@@ -290,7 +290,7 @@ fn render_copies(request: &PageRequest, status: &StorageStatus) -> Markup {
         }
         @for problems in &problems { p.warning { (problems) } }
         table {
-            thead { tr { th { "Coordinator" } th.number { "Holds" } th { "Last checked" } } }
+            thead { tr { th { "Coordinator" } th.number { "Stored" } th { "Last checked" } } }
             tbody { @for coordinator in &status.coordinators { tr {
                 th scope="row" { (coordinator.name.as_deref().unwrap_or("this one")) }
                 td.number {

@@ -128,7 +128,7 @@ pub async fn page(request: &PageRequest, address: &PageUrl) -> HtmlPage {
         }
         @if total > CHECKED_TASKS_MAX {
             p.note {
-                "Only the " (CHECKED_TASKS_MAX) " tasks that have run longest are checked, of "
+                "Only the " (CHECKED_TASKS_MAX) " longest-running tasks are checked, out of "
                 (count(total as u64)) "."
             }
         }
@@ -143,7 +143,7 @@ pub async fn page(request: &PageRequest, address: &PageUrl) -> HtmlPage {
                         th { "Task" }
                         th.number { "No output for" }
                         th.number { "Running for" }
-                        th.number { "Others took" }
+                        th.number { "Other tasks took" }
                         th {}
                         th {}
                     }

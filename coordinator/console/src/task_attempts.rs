@@ -68,7 +68,7 @@ impl<'a> TaskAttempts<'a> {
                         tr {
                             th.number { "No." }
                             th { "Node" }
-                            th { "Began" }
+                            th { "Started" }
                             th { "Ended" }
                             th { "Outcome" }
                             th.number { "Exit code" }

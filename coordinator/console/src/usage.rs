@@ -136,8 +136,8 @@ fn render_chart(chart: &Chart, period: UsagePeriod, resource: ChartResource) -> 
         ))
         p.note {
             @if is_by_day {
-                "As " code { "lote usage" }
-                " does, the chart counts the resources that tasks asked for, on the day (UTC) on \
+                "Like " code { "lote usage" }
+                ", the chart counts the resources that tasks asked for, on the day (UTC) on \
                  which they ended."
             } @else {
                 "The chart counts the resources that running tasks asked for; \

@@ -175,7 +175,7 @@ impl<'a> PageForecast<'a> {
                             @if has_owners { th { "Owner" } }
                             th.number { "Tasks" }
                             th { "Next start" }
-                            th { "Why it waits" }
+                            th { "Reason for waiting" }
                         }
                     }
                     tbody { @for row in &rows { (row) } }

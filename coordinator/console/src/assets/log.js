@@ -134,7 +134,7 @@ export const showLog = (log) => {
   if (!known) return;
   known.write = undefined;
   if (!wanted) {
-    element.textContent = known.text ? "" : "(nothing)";
+    element.textContent = known.text ? "" : "(no output)";
     if (!known.text) return;
     known.write = terminal(element);
     known.write(known.text);

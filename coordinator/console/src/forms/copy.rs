@@ -35,19 +35,19 @@ impl NotCopyable {
     pub fn text(self) -> &'static str {
         match self {
             NotCopyable::HasMore => {
-                "The console cannot copy this job: it has files from elsewhere, dependencies or \
-                 other settings."
+                "The console cannot copy this job: it has input files, dependencies or other \
+                 settings that the form does not support."
             }
             NotCopyable::Differ => {
-                "The console cannot copy this job: its form fills in only `{}`, and these tasks \
-                 differ in other ways."
+                "The console cannot copy this job: the form supports only the placeholder `{}`, \
+                 and the job's tasks differ in other ways."
             }
             NotCopyable::TooMany => {
                 "The console cannot copy this job: it has too many different tasks."
             }
             NotCopyable::HasRemotes => {
-                "The console cannot copy this job: it names remotes, and only `lote submit \
-                 --remote` can send your folder there."
+                "The console cannot copy this job: it runs on remotes, and only \
+                 `lote submit --remote` can send your folder there."
             }
         }
     }

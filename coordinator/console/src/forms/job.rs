@@ -115,7 +115,7 @@ pub fn parse(values: &mut FormValues) -> JobFormData {
             TaskValues::One
         }
         "lines" => {
-            values.require("lines", "Write a line for each task");
+            values.require("lines", "Enter one line for each task");
 
             // Without a `{}` placeholder, a program gets the line as its last argument, but a shell
             // script would never see the line.
@@ -124,7 +124,7 @@ pub fn parse(values: &mut FormValues) -> JobFormData {
                 && !script::contains_placeholder(command)
                 && !command.contains(ENTRY_VARIABLE)
             {
-                values.add_error("command", "write {} where the line belongs");
+                values.add_error("command", "write {} where the line belongs in the command");
             }
 
             let lines = values.get("lines").lines().map(str::trim).filter(|line| !line.is_empty());
@@ -269,7 +269,7 @@ pub fn command_fields(request: &PageRequest, values: &FormValues) -> Markup {
     let command = TextField {
         name: "command",
         label: "Command",
-        hint: "As in a terminal; several lines are a script",
+        hint: "As you would type it in a terminal; several lines run as a script",
         rows: Some(4),
         ..TextField::default()
     };
@@ -400,8 +400,8 @@ pub fn fields(request: &PageRequest, values: &FormValues) -> Markup {
             ))
             (TextField {
                 name: "store_in",
-                label: "In the container",
-                hint: "Below JOB/TASK/; your default container if empty",
+                label: "Container for results",
+                hint: "Files are stored under JOB/TASK/; if empty, your default container is used",
                 choices: &containers,
                 ..TextField::default()
             }.render(values))

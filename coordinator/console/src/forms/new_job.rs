@@ -90,8 +90,8 @@ impl JobFormData {
             && (process.start.file().is_some() || process.has_tree || !process.functions.is_empty())
         {
             return format!(
-                "# No option names the script or the files of `{job}`; `lote job retry --tasks` \
-                 runs its tasks again."
+                "# There is no equivalent command, because no option reuses the script or the \
+                 files of `{job}`; `lote retry --tasks` runs its tasks again."
             );
         }
 

@@ -26,10 +26,22 @@ pub fn fields(request: &PageRequest, values: &FormValues) -> Markup {
     html! {
         (field("id", "Name", "Its jobs are called NAME:job-1, NAME:job-2, …"))
         (job::command_fields(request, values))
-        (field("every", "Every", "From one job to the next, e.g. 10m, 1h or 1d; one job if empty"))
+        (field(
+            "every",
+            "Every",
+            "The interval between jobs, e.g. 10m, 1h or 1d; if empty, only one job is created"
+        ))
         div.row {
-            (field("start_after", "First job", "2026-12-24T02:00Z, or 8h from now; now if empty"))
-            (field("end", "No jobs after", "2026-12-31, or 30d from now"))
+            (field(
+                "start_after",
+                "First job",
+                "A time such as 2026-12-24T02:00Z, or a delay such as 8h; if empty, it starts now"
+            ))
+            (field(
+                "end",
+                "No jobs after",
+                "A date such as 2026-12-31, or a period from now such as 30d"
+            ))
         }
         (job::size_fields(values))
         details open[job::has_advanced_input(values, &["window"])] {

@@ -230,10 +230,10 @@ fn render(boxes: &BTreeMap<String, GraphBox>) -> Markup {
         table {
             thead { tr {
                 th { "Tasks" }
-                th.number { "How many" }
+                th.number { "Count" }
                 th.number { "Done" }
                 th.number { "Failed" }
-                th { "After" }
+                th { "Depends on" }
             } }
             tbody {
                 @for (name, graph_box) in boxes {

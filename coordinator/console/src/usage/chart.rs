@@ -35,7 +35,7 @@ impl ChartUser {
     pub fn name(&self) -> &str {
         match self {
             ChartUser::Person(name) => name,
-            ChartUser::Account => "(the account)",
+            ChartUser::Account => "(no user name)",
             ChartUser::Others => "(others)",
         }
     }
@@ -258,7 +258,7 @@ impl Chart {
         html! {
             @if !top_users.is_empty() {
                 table.who {
-                    thead { tr { th { "Person" } th.number { (heading) } th {} } }
+                    thead { tr { th { "User" } th.number { (heading) } th {} } }
                     tbody {
                         @for (rank, (user, sum)) in people
                             .filter(|(_, (user, sum))| **user != ChartUser::Others || *sum > 0)
