@@ -88,7 +88,7 @@ pub(crate) fn add_to_spec(
     let contents = if user == snapshot.person.as_ref().map(|person| person.user) {
         cluster.contents_for(job, snapshot, &spec.id)
     } else {
-        Err("the job's folder is another user's".to_owned())
+        Err("the job's folder belongs to another user".to_owned())
     };
 
     spec.assignment.get_or_insert_default().mounted = Some(Box::new(MountedSnapshot {

@@ -220,7 +220,8 @@ pub(crate) async fn propose_with_retry(
             Err(Unavailable::Busy | Unavailable::Full(_)) => {
                 if !std::mem::replace(&mut has_warned, true) {
                     tracing::warn!(
-                        "the disk is full; this coordinator finishes starting once there is room"
+                        "the disk is full; this coordinator will finish starting once there is \
+                         free space"
                     );
                 }
             }
@@ -443,7 +444,7 @@ impl MemberPublisher {
             let addresses = own.addresses.join(", ");
             return replica.halt(format!(
                 "another process runs as this coordinator, at {addresses}, from a copy of its \
-                 folder; only one of them may ever run"
+                 folder; only one of the two copies may ever be used"
             ));
         }
 

@@ -419,7 +419,7 @@ fn require_length(
                 is_short.then(|| {
                     Err(io::Error::new(
                         io::ErrorKind::UnexpectedEof,
-                        "the host ended the file early",
+                        "the host stopped sending before the end of the file",
                     ))
                 })
             }

@@ -189,7 +189,10 @@ impl ReplacedCoordinators {
     fn update(&self, running: Vec<OldCoordinator>) {
         let mut known = self.running.lock();
         for coordinator in running.iter().filter(|coordinator| !known.contains(coordinator)) {
-            tracing::warn!(%coordinator, "a replaced coordinator runs, and may run jobs again");
+            tracing::warn!(
+                %coordinator,
+                "a replaced coordinator is still running, and may run jobs a second time"
+            );
         }
         *known = running;
     }

@@ -128,7 +128,7 @@ pub enum StartMode {
 
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
-    #[error("`{path}` belongs to member {found}, not to member {asked}; an empty folder is needed")]
+    #[error("`{path}` belongs to member {found}, not to member {asked}; use an empty folder")]
     OtherMember { path: PathBuf, found: MemberId, asked: MemberId },
     #[error("`{path}` is not a member's data folder yet; create a cluster or join one")]
     NoMember { path: PathBuf },
@@ -146,8 +146,8 @@ pub enum Error {
     )]
     Unversioned { path: PathBuf },
     #[error(
-        "`{path}` is missing or unreadable although this member has run before, so its number is \
-         unknown; see `lote recover`"
+        "`{path}` is missing or unreadable although this member has run before, so its member id \
+         is unknown; see `lote recover`"
     )]
     MemberUnknown { path: PathBuf },
     #[error("a recovery of `{path}` was interrupted; finish it with `lote recover`")]

@@ -135,7 +135,7 @@ pub struct TestOverrides {
 
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
-    #[error("port {port} is taken; choose another with {flag} (port 0 is any free one)")]
+    #[error("port {port} is taken; choose another with {flag} (0 selects any free port)")]
     PortTaken { port: u16, flag: &'static str },
     #[error("cannot listen on {address}: {source}")]
     Listen { address: SocketAddr, source: std::io::Error },

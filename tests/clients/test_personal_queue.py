@@ -95,7 +95,7 @@ def test_time_left_respects_the_deadline_until_it_is_removed(ann, gate):
     assert re.search(r"^time left +(19|20) min", in_terminal(ann, "lote job show fit"), re.MULTILINE)
     assert re.fullmatch(r"1\d:\d\d\n", ann("lote slurm squeue -h -n fit -o %L"))
 
-    assert "still ends" not in ann("lote job set fit --deadline none --task-time-limit 9h")
+    assert "will still be stopped" not in ann("lote job set fit --deadline none --task-time-limit 9h")
     assert show(ann, "fit")["overview"]["timeLeftMs"] > 8 * 3_600_000
 
 

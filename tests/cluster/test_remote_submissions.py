@@ -82,7 +82,7 @@ def test_a_job_runs_on_a_remote_only_if_it_names_it(project):
 
 def test_a_job_without_a_snapshot_keeps_its_results_in_storage(project):
     submit = "lote submit --remote gpu1 --file input --wait"
-    assert "--store keeps them" in project.run(f"{submit} -- true 2>&1")
+    assert "use --store to keep them" in project.run(f"{submit} -- true 2>&1")
 
     project.run(f"{submit} --id stored --store out --shell 'cat input >out; hostname >>out'")
     project.run("lote storage cp results/stored/1/out ./fetched")

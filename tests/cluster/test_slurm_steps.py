@@ -92,7 +92,7 @@ def test_only_its_owner_enters_a_job_and_is_inside_its_limits(lab):
 
     for line in (f"{enter} touch entered", f"scancel -f -s USR1 {job}", f"scontrol write batch_script {job} -"):
         assert lab.person("ben", line)[:2] == (1, ""), line
-    assert "Only that person" in lab.operate(f"! {enter} touch entered 2>&1")
+    assert "Only that user" in lab.operate(f"! {enter} touch entered 2>&1")
     assert not (lab.home / "entered").exists()
 
     assert lab.person("anna", f"{enter} {TAKE_MEMORY}")[0] == 137

@@ -109,7 +109,7 @@ def test_people_see_what_their_gpus_do(lab, gate):
     assert "GPU filter" in lab.ok("anna", "lote host list")
     (lab.gpus / "process-0").write_text(str(os.getpid()))
     (lab.gpus / "load-1").write_text("87")
-    wait_for("the note", lambda: says(None, "a process outside Lote computes on GPU 0 of node1"))
+    wait_for("the note", lambda: says(None, "a process outside Lote is using GPU 0 of node1"))
     busy = f"echo $LOTE_GPUS $$; while [ -e {gate.closed} ]; do :; done"
     gpu, process = lab.start("anna", "train", busy, "--gpus 1 --memory 1G").split()
     assert gpu == "1"

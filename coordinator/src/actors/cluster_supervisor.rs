@@ -203,7 +203,7 @@ impl ClusterSupervisor {
             generation = group.generation,
             %reason,
             wait_ms,
-            "a pool's actors failed and are restarted; its tasks keep running"
+            "a pool's actors failed and are being restarted; its tasks keep running"
         );
         group.last_failure = Some(reason);
 

@@ -213,7 +213,10 @@ impl HostRegistry {
             HostsProposal::HostLost { host, is_again: false }
                 if let Some(worker) = live_host_name(host) =>
             {
-                tracing::warn!(worker, "a worker is lost; its tasks start again elsewhere");
+                tracing::warn!(
+                    worker,
+                    "a worker is lost; its tasks will be restarted on other machines"
+                );
             }
             HostsProposal::LeaseExpired { host, is_again: false }
                 if let Some(worker) = live_host_name(host) =>
@@ -393,7 +396,7 @@ impl HostRegistry {
             Some((cluster.host(host)?.name.clone(), cluster.planned_drain(host)?.reason.clone()))
         });
         if let Some((worker, reason)) = fault {
-            tracing::warn!(worker, reason, "a worker is drained after a failure");
+            tracing::warn!(worker, reason, "a worker was drained after a failure");
         }
     }
 }

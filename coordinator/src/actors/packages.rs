@@ -75,15 +75,15 @@ fn find_package(
     application: Option<&ApplicationRecord>,
     reference: &PackageReference,
 ) -> Result<(PackageVersion, String, String), String> {
-    let application = application.ok_or("the application is not there any more")?;
+    let application = application.ok_or("the application no longer exists")?;
     match application.resolve_version(reference.version.as_ref()) {
         Some(package) => {
             Ok((package.version.clone(), package.container.clone(), package.blob.clone()))
         }
         None if reference.version.is_some() => {
-            Err("the application has no such version any more".to_owned())
+            Err("the application no longer has this version".to_owned())
         }
-        None => Err("the application has no default version any more".to_owned()),
+        None => Err("the application no longer has a default version".to_owned()),
     }
 }
 

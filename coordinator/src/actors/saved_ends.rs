@@ -20,7 +20,8 @@ pub async fn serve(mut incoming: IncomingStreams, engine: Engine) {
                 tracing::info!(
                     %peer,
                     %error,
-                    "could not record the tasks that ended before a host restarted; it will retry"
+                    "could not record the tasks that ended before a host restarted; the host \
+                     will try again"
                 );
             }
         });

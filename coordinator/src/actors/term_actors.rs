@@ -198,7 +198,7 @@ async fn forward_events(mut events: Receiver<Arc<Vec<StateEvent>>>, roots: RootA
             Err(RecvError::Lagged(missed)) => {
                 tracing::warn!(
                     missed,
-                    "the leader's actors missed events and read the state again"
+                    "the leader's actors missed some events and are reloading the cluster's state"
                 );
                 deliver(&roots, None).await;
             }

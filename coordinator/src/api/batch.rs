@@ -180,7 +180,7 @@ async fn dispatch(
         Rights::All | Rights::Person(_) => {}
         Rights::Read if matches!(request.method().as_str(), "GET" | "HEAD") => {}
         Rights::Read => {
-            let detail = "This sign-in is read-only, so it cannot change anything.";
+            let detail = "You are signed in with read-only access, so you cannot change anything.";
             return Err(Error::new(Code::InsufficientAccountPermissions).because(detail));
         }
         Rights::Job(job) => check_own_job(api, caller.account, job, route.operation, &parameters)?,

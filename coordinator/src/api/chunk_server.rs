@@ -171,7 +171,7 @@ impl ChunkServer<'_> {
 
     async fn have(&mut self, ids: Vec<ChunkId>) -> Result<DataResponse, Error> {
         if ids.len() > HAVE_MAX {
-            return Err(Error::Invalid(format!("at most {HAVE_MAX} names at a time")));
+            return Err(Error::Invalid(format!("a request can name at most {HAVE_MAX} chunks")));
         }
 
         // Adopt the existing chunks into the group, so that they are not collected before the
@@ -207,7 +207,7 @@ impl ChunkServer<'_> {
                 .map_err(refusal_error)
         });
         result
-            .unwrap_or_else(|| Err(Error::Failed("the state was not read".into())))
+            .unwrap_or_else(|| Err(Error::Failed("the cluster's state could not be read".into())))
             .map(DataResponse::Resolved)
     }
 
@@ -233,7 +233,7 @@ impl ChunkServer<'_> {
             let blobs = page.items.iter().filter_map(entry).collect();
             Ok(DataResponse::Entries { blobs, next: page.next })
         });
-        result.unwrap_or_else(|| Err(Error::Failed("the state was not read".into())))
+        result.unwrap_or_else(|| Err(Error::Failed("the cluster's state could not be read".into())))
     }
 
     /// Makes the manifest's content durable on this coordinator.

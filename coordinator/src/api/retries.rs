@@ -76,7 +76,7 @@ pub(crate) fn next_run_id(
         .filter_map(|number| JobId::new(&run_id(job.id.as_str(), kind, number)).ok());
     ids.find(|id| cluster.job_by_id(job.account, id).is_none()).ok_or_else(|| {
         let reason = format!(
-            "There are already {RETRIES_MAX} jobs that {verb} `{}`; choose an id for the new job \
+            "There are already {RETRIES_MAX} {verb} jobs for `{}`; choose an id for the new job \
              with --id.",
             job.id
         );
@@ -174,8 +174,8 @@ impl Retrier<'_> {
         });
         if parts.len() > 1 && !dry_run && (!self.is_same_job || files.is_some()) {
             let reason = format!(
-                "The job `{0}` was resumed, so its parts are copied one by one: \
-                 `lote job retry {0}`.",
+                "The job `{0}` was extended with --resume and consists of several parts, which \
+                 cannot be copied in one request; use `lote retry {0}`, which retries each part.",
                 job.id
             );
             return Err(Error::new(Code::OperationInvalidForCurrentState).because(reason));
@@ -283,7 +283,9 @@ impl Retrier<'_> {
         };
         retried.warnings.extend(self.api.engine.read(size_warnings).unwrap_or_default());
         if let Err(error) = self.notify_again(job, &id).await {
-            retried.warnings.push(format!("the retry sends no notification. {}", error.text()));
+            retried
+                .warnings
+                .push(format!("no notification will be sent for the retry. {}", error.text()));
         }
         Ok(RetryResponse { job: id.to_string(), ..retried })
     }
@@ -307,7 +309,7 @@ impl Retrier<'_> {
             } else {
                 refuse(format!(
                     "The job's tasks run as the user who submitted them, so that user has to run \
-                     `lote job retry {}`.",
+                     `lote retry {}`.",
                     job.id
                 ))
             };
@@ -322,7 +324,7 @@ impl Retrier<'_> {
 
         refuse(format!(
             "Another user submitted these commands, and they would run as \
-             you:\n{}\n`lote job retry {1} --as-me` runs them; `lote job tasks {1} --output json` \
+             you:\n{}\n`lote retry {1} --as-me` runs them; `lote job tasks {1} --output json` \
              shows them with all variables.",
             commands.join("\n"),
             job.id

@@ -60,9 +60,9 @@ pub fn parse_authorization<'a>(
     ))?;
 
     if scheme.eq_ignore_ascii_case("bearer") {
-        let detail = "The bearer token was not issued by this cluster, has ended or was revoked. \
-                      Create one with `lote account token issue`; programs that use \
-                      DefaultAzureCredential get theirs from the variables in lote.env";
+        let detail = "The bearer token was not issued by this cluster, has expired or was \
+            revoked. Create one with `lote account token issue`; programs that use \
+            DefaultAzureCredential get theirs from the variables in lote.env";
         return Err(Error::Failed(detail.into()));
     }
     if !scheme.eq_ignore_ascii_case("sharedkey") {

@@ -180,7 +180,7 @@ pub fn bearer_access(
     container: Option<&str>,
 ) -> Result<BlobAccess, Denied> {
     let Some(bearer) = bearer.filter(|bearer| bearer.account == account) else {
-        let reason = "the bearer token is none of this account, has ended or was revoked";
+        let reason = "the bearer token does not belong to this account, has expired or was revoked";
         return Err(Denied::Failed(reason.to_owned()));
     };
 

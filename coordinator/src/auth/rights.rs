@@ -88,7 +88,9 @@ impl ResourceRef<'_> {
                 "Setting `jobSpecification.share` on the schedule shares its jobs.".to_owned()
             }
             ResourceRef::Container(_) | ResourceRef::Application(_) | ResourceRef::Cluster => {
-                format!("The metadata `{SHARE_CONTAINER}: true` of its container shares it.")
+                format!(
+                    "Setting the metadata `{SHARE_CONTAINER}: true` on its container shares it."
+                )
             }
         }
     }

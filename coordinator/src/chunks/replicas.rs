@@ -36,7 +36,7 @@ const IDLE_TIMEOUT: Duration = Duration::from_secs(10);
 /// Why a second copy was not made. The caller may retry later.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum Error {
-    #[error("too much content waits to be copied to another coordinator")]
+    #[error("too much content is waiting to be copied to another coordinator")]
     Busy,
     #[error(
         "{missing} copies of the content could not be made: too few of the {others} other \

@@ -238,7 +238,7 @@ impl SwarmService {
                     self.send_sources(stream, &sources).await?;
                 }
                 SwarmRequest::Want { .. } | SwarmRequest::Pull { .. } => {
-                    let why = "this conversation is about one content".to_owned();
+                    let why = "a stream can be used to download only one file".to_owned();
                     data::send(stream, &SwarmResponse::Invalid(why)).await?;
                     tokio::io::AsyncWriteExt::flush(stream).await?;
                 }

@@ -22,7 +22,7 @@ const RESPONSE_BYTES_MAX: usize = 4 * 1024 * 1024;
 pub enum Error {
     #[error("the cluster refuses: {message} ({code})")]
     Refused { code: String, message: String },
-    #[error("no coordinator of the token answers: {0}")]
+    #[error("none of the coordinators listed in the join token answers: {0}")]
     Unreachable(String),
     #[error("the coordinator's answer cannot be read: {0}")]
     Answer(String),

@@ -58,7 +58,10 @@ async fn spread_first_pool(engine: &Engine) -> Result<(), Error> {
     if let Some((account, pool)) = first_pool
         && let Err(refusal) = engine.propose(account, Action::PoolSpread { pool }).await?
     {
-        tracing::info!(%refusal, "the pool `{FIRST_POOL}` keeps its size");
+        tracing::info!(
+            %refusal,
+            "could not extend the pool `{FIRST_POOL}` to machines that join; it keeps its size"
+        );
     }
     Ok(())
 }

@@ -28,8 +28,8 @@ use std::net::{IpAddr, Ipv4Addr};
 use std::sync::Arc;
 
 /// The error message for a coordinator that tries to join a cluster started by `lote up`.
-pub const ONLY_WORKERS: &str =
-    "only workers can join a `lote up`; for more coordinators, stop it and run `lote init`";
+pub const ONLY_WORKERS: &str = "only workers can join a cluster that was started with `lote up`; \
+    to add coordinators, stop it and run `lote init`";
 
 /// Shared state of the join port's handler.
 #[derive(Debug, Clone)]
@@ -206,7 +206,8 @@ async fn admit_member(
     if matches!(audience, Audience::Remotes(_))
         && !join_port.engine.read(|cluster| is_token_of_remote(cluster, &claim))
     {
-        let message = format!("token {} belongs to no remote of this cluster", claim.token);
+        let message =
+            format!("token {} does not belong to any remote of this cluster", claim.token);
         return Err(join_refusal(StatusCode::FORBIDDEN, "TokenNotFound", message));
     }
 
@@ -238,8 +239,8 @@ async fn admit_member(
             && (join_port.answers.0)(peer).await
         {
             let reason = format!(
-                "coordinator `{replaced}` is still running; stop it before another one takes its \
-                 place"
+                "coordinator `{replaced}` runs and answers requests, so it cannot be replaced; \
+                 stop it first"
             );
             return Err(join_refusal(StatusCode::CONFLICT, "MemberAnswers", reason));
         }

@@ -269,8 +269,8 @@ mod tests {
         check(
             paused(json!({ "kind": "afterFailure", "seconds": 300 }), 2),
             expect![
-                "connected, no workers; the next try is in 5 min, after 2 failures (cannot mount)\n\
-                 allocation 7 failed with:\n  starting\n  cannot mount"
+                "connected, no workers; the next try is in 5 min, after 2 failures (cannot \
+                 mount)\nallocation 7 failed with:\n  starting\n  cannot mount"
             ],
         );
         check(

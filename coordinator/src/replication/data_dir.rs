@@ -238,7 +238,7 @@ impl StateFolders {
                 }
                 Err(why) => why,
             };
-            tracing::warn!(state = name, why, "the state is rebuilt from snapshot and log");
+            tracing::warn!(state = name, why, "rebuilding the state from the snapshot and the log");
             self.move_aside(&name)?;
         }
 

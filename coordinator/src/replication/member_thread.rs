@@ -380,7 +380,7 @@ fn flush_periodically(
             // The failure may last for hours, so it is logged once.
             Err(_) if is_logged => {}
             Err(error) => {
-                tracing::warn!(%error, "the store could not be flushed; it is tried again");
+                tracing::warn!(%error, "could not flush the store; trying again");
                 is_logged = true;
             }
         }

@@ -227,7 +227,8 @@ async fn poll_voters<C: RaftTypes>(
         if is_late && let Some(join) = join.take() {
             tracing::warn!(
                 missing = ?unanswered,
-                "not all coordinators have confirmed this one's log; it joins without their answer"
+                "some coordinators have not confirmed that this coordinator's log is up to date; \
+                 joining without their answer"
             );
             join();
         }

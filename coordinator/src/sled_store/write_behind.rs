@@ -174,7 +174,8 @@ impl WriteBehindShared {
             if state.full.replace(error.clone()).is_none() {
                 tracing::error!(
                     %error,
-                    "the disk is full; changes of the stored state wait in memory"
+                    "the disk is full; changes to the stored state are kept in memory until \
+                     there is free space"
                 );
             }
             // Wake the waiting callers, because they must not block on a full disk.

@@ -144,7 +144,7 @@ impl Query {
     pub fn after(&self) -> Result<Option<String>, Error> {
         let Some(token) = self.get("$skiptoken") else { return Ok(None) };
         let invalid_token = || {
-            let reason = "it was not made by this service";
+            let reason = "it was not issued by this service";
             Error::query(Code::InvalidQueryParameterValue, "$skiptoken", token, reason)
         };
         pagination::decode_token(token)

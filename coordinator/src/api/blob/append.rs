@@ -27,7 +27,7 @@ pub async fn create(call: &BlobCall<'_>, body: &mut BodyStream) -> Result<HttpRe
     let headers = call.stored_headers(true)?;
     let metadata = call.stored_metadata()?;
     if !body.read(0).await.is_ok_and(|body| body.is_empty()) {
-        let reason = "An append blob is made without content.";
+        let reason = "An append blob must be created empty; append its content afterwards.";
         return Err(Error::new(Code::InvalidHeaderValue).because(reason));
     }
 
@@ -136,7 +136,8 @@ async fn append_block(call: &BlobCall<'_>, block: StoredBody) -> Result<HttpResp
         call.api.storage.backend.linearize().await?;
     }
 
-    Err(Error::new(Code::ServerBusy).because("The blob grew during every attempt to append to it."))
+    Err(Error::new(Code::ServerBusy)
+        .because("Other requests kept appending to the blob at the same time; try again."))
 }
 
 fn numeric_header(call: &BlobCall, name: &str) -> Result<Option<u64>, Error> {

@@ -159,7 +159,8 @@ pub async fn get(call: &BlobCall<'_>) -> Result<HttpResponse, Error> {
     let is_structured = call.header(structured_body::HEADER).is_some();
     if let Some(requested) = requested_range_checksums(call) {
         if is_structured {
-            let reason = "A structured body has its checksums; ask for no other.";
+            let reason = "A structured body already contains checksums, so no other checksum can \
+                be requested.";
             return Err(Error::new(Code::InvalidHeaderValue).because(reason));
         }
         return range_with_checksums(call, &info, content, is_partial.then_some(bytes), requested)
@@ -226,7 +227,7 @@ async fn range_with_checksums(
     kinds: ChecksumKinds,
 ) -> Result<HttpResponse, Error> {
     let Some(bytes) = range.filter(|range| range.end - range.start <= CHECKSUM_RANGE_MAX) else {
-        let reason = "Checksums of a range need a range of at most 4 MiB.";
+        let reason = "A checksum can be requested only for a range of at most 4 MiB.";
         return Err(Error::new(Code::OutOfRangeInput).because(reason));
     };
 

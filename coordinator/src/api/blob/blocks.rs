@@ -126,8 +126,10 @@ pub async fn commit(call: &BlobCall<'_>, body: &mut BodyStream) -> Result<HttpRe
 }
 
 fn blocks_changed_error() -> Error {
-    Error::new(Code::ServerBusy)
-        .because("The blob's blocks changed during every attempt to commit them.")
+    Error::new(Code::ServerBusy).because(
+        "Other requests kept changing the blob's blocks while they were being committed; try \
+             again.",
+    )
 }
 
 /// Stages a block outside a Blob request. The caller must have checked the right to write the blob.
@@ -300,9 +302,8 @@ pub async fn list(call: &BlobCall<'_>) -> Result<HttpResponse, Error> {
         "uncommitted" => (false, true),
         "all" => (true, true),
         _ => {
-            return Err(
-                Error::new(Code::InvalidQueryParameterValue).because("blocklisttype is unknown.")
-            );
+            return Err(Error::new(Code::InvalidQueryParameterValue)
+                .because("blocklisttype must be committed, uncommitted or all."));
         }
     };
 

@@ -172,7 +172,8 @@ pub fn list_query(call: &BlobCall) -> Result<BlobListQuery, Error> {
     // Refuse this option: clients use it to detect whether the account has a hierarchical
     // namespace.
     if include.iter().any(|value| value == "permissions") {
-        let reason = "include=permissions is for accounts with a hierarchical namespace.";
+        let reason =
+            "include=permissions is supported only for accounts with a hierarchical namespace.";
         return Err(Error::new(Code::InvalidQueryParameterValue).because(reason));
     }
 

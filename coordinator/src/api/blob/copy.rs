@@ -226,7 +226,7 @@ async fn load_from_cluster(
     adopted.map_err(|error| match error {
         transfer::Error::Store(error) => Error::from(error),
         error => {
-            tracing::error!(%error, "could not keep the source of a copy; the copy fails");
+            tracing::error!(%error, "could not store the source's content; the blob copy fails");
             Error::from(Code::InternalError)
         }
     })?;

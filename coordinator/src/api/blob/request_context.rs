@@ -302,7 +302,8 @@ impl<'a> BlobCall<'a> {
             let starts_validly = bytes.next().is_some_and(|b| b.is_ascii_alphabetic() || b == b'_');
             if !starts_validly || !bytes.all(|b| b.is_ascii_alphanumeric() || b == b'_') {
                 let reason = format!(
-                    "`{name}` must be letters, digits and `_`, and not begin with a digit."
+                    "`{name}` may contain only letters, digits and `_`, and must not begin with \
+                     a digit."
                 );
                 return Err(Error::new(Code::InvalidMetadata).because(reason));
             }

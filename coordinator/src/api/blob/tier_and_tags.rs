@@ -223,8 +223,10 @@ async fn update_metadata(
         }
     }
 
-    Err(Error::new(Code::ServerBusy)
-        .because("The blob changed during every attempt to change its metadata."))
+    Err(Error::new(Code::ServerBusy).because(
+        "Other requests kept changing the blob while its metadata was being updated; try \
+             again.",
+    ))
 }
 
 #[cfg(test)]

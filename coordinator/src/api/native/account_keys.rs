@@ -101,7 +101,7 @@ async fn remove_key(
         None => refuse(&Error::property(
             "id",
             &id,
-            "the account has no such key; `lote account key list` shows them",
+            "the account has no such key; `lote account key list` shows its keys",
         )),
     }
 }

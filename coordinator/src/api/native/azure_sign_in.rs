@@ -54,8 +54,8 @@ async fn managed_identity_token(
 ) -> HttpResponse {
     let secret = request.headers().get(SECRET_HEADER).and_then(|secret| secret.to_str().ok());
     let Some((token, expires)) = secret.and_then(|secret| exchange(&api, secret)) else {
-        let reason = "X-IDENTITY-HEADER is no secret of this cluster, or not good any more; \
-                      lote.env has the one of today as IDENTITY_HEADER";
+        let reason = "X-IDENTITY-HEADER is not a secret of this cluster, or is no longer valid; \
+            use the current value of IDENTITY_HEADER from lote.env";
         return HttpResponse::Unauthorized().json(json!({
             "statusCode": 401,
             "message": reason,

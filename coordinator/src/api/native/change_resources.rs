@@ -200,8 +200,8 @@ pub(super) async fn resize(
             if has_started(&run) {
                 return Err(invalid_state(format!(
                     "Only a job that has not started can ask for other resources. After \
-                     `lote cancel {job}`, `lote job retry {job}` runs its remaining tasks with \
-                     other --cores, --memory or --gpus."
+                     `lote cancel {job}`, `lote retry {job}` runs its remaining tasks with other \
+                     --cores, --memory or --gpus."
                 )));
             }
 
@@ -351,8 +351,8 @@ impl NewTimeLimit {
         }
         if tasks.len() > TASKS_MAX {
             return Err(invalid_state(format!(
-                "The time limit can be changed for at most {TASKS_MAX} tasks; cancel `{job}`, and \
-                 run `lote job retry {job} --time-limit TIME`."
+                "The time limit can be changed for at most {TASKS_MAX} tasks; cancel `{job}`, \
+                 and run `lote retry {job} --time-limit TIME`."
             )));
         }
 
@@ -399,8 +399,8 @@ impl NewTimeLimit {
                 && self.limit.as_limit_ms().is_none_or(|ms| deadline < start.plus_ms(ms))
             {
                 return Some(format!(
-                    "the job's deadline still ends it in {}; `lote job set @{} --deadline none` \
-                     removes the deadline",
+                    "the job will still be stopped by its deadline in {}; \
+                     `lote job set @{} --deadline none` removes the deadline",
                     duration(deadline.since_ms(now)),
                     run.first_run().0
                 ));

@@ -108,10 +108,12 @@ fn check_sync(cluster: &Cluster, snapshot: &Snapshot) -> Result<(), String> {
     }
 
     if cluster.version() < ClusterVersion::V12 {
-        return Err("--sync works once the cluster is upgraded (`lote upgrade status`)".to_owned());
+        return Err("--sync cannot be used until the cluster is upgraded (`lote upgrade status`)"
+            .to_owned());
     }
     if snapshot.courier.is_some_and(|host| !cluster.host_speaks(host, RESULTS_PROTOCOL)) {
-        return Err("--sync works once the worker of the submitting machine is upgraded".to_owned());
+        return Err("--sync cannot be used until the worker on the submitting machine is upgraded"
+            .to_owned());
     }
 
     SyncPatterns::new(&snapshot.sync).map(drop)

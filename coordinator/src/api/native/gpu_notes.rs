@@ -57,8 +57,8 @@ pub(super) fn warning_about_shares(cluster: &Cluster, job: &JobRecord) -> Option
 
     large_enough.all(|host| host.capacity.refuses_gpu_count(gpus)).then(|| {
         format!(
-            "its tasks will fail, because {name} shares its GPUs (--tasks-per-gpu); ask for one \
-             share with --gpus 1, or for all GPUs with --exclusive"
+            "the job's tasks will fail, because {name} shares each GPU among several tasks \
+             (--tasks-per-gpu); ask for one share with --gpus 1, or for all GPUs with --exclusive"
         )
     })
 }

@@ -224,7 +224,7 @@ pub(super) fn local_fault(sources: &StatusSources) -> Option<LocalFault> {
 
     refuses_clients(own.clock_off_ms).then(|| LocalFault {
         code: "clockWrong",
-        description: "the clock of this coordinator is wrong, and it refuses clients".to_owned(),
+        description: "the clock of this coordinator is wrong, so it refuses clients".to_owned(),
     })
 }
 
@@ -525,10 +525,13 @@ mod tests {
             without("abc", &[1]),
             "coordinator b does not answer, and one more loss stops the cluster"
         );
-        assert_eq!(without("abcde", &[1]), "coordinator b does not answer, and 1 more can be lost");
+        assert_eq!(
+            without("abcde", &[1]),
+            "coordinator b does not answer, and the cluster can survive the loss of 1 more"
+        );
         assert_eq!(
             without("abc", &[1, 2]),
-            "coordinator b, c do not answer, and no majority is left"
+            "coordinator b, c do not answer, and the remaining coordinators are not a majority"
         );
         assert_eq!(without("a", &[]), "", "one that is alone is well");
     }
@@ -575,10 +578,10 @@ mod tests {
             "{told}"
         );
         inputs.coordinators[2].condition = None;
-        assert!(
-            texts(&inputs)
-                .contains("c does not answer, and no majority is left; the disk of coordinator b")
-        );
+        assert!(texts(&inputs).contains(
+            "c does not answer, and the remaining coordinators are not a majority; the disk of \
+             coordinator b"
+        ));
 
         let mut alone = cluster("a");
         condition(&mut alone, 0).full =

@@ -226,7 +226,7 @@ pub fn describe_wait(
             detail.map_or_else(|| reason.to_string(), |detail| format!("{reason}; {detail}"))
         }
         WaitReason::Assigned { node } => {
-            format!("node {} has it and will start it", node_name(cluster, *node))
+            format!("it is assigned to node {}, which will start it", node_name(cluster, *node))
         }
         WaitReason::PreviousRunEnding { node } => {
             let node = node_name(cluster, *node);
@@ -401,18 +401,18 @@ pub(super) fn latest_attempt(cluster: &Cluster, task: &TaskRecord) -> Option<Att
         (
             TaskPlace::Ready | TaskPlace::Waiting { .. } | TaskPlace::Dependent,
             Some(AwaitedEnd::Closed),
-        ) => "its end is not confirmed",
+        ) => "its node has not confirmed that it ended",
         (TaskPlace::Ready | TaskPlace::Waiting { .. } | TaskPlace::Dependent, _) => return None,
         (TaskPlace::Assigned { .. } | TaskPlace::Preparing { launched: true, .. }, _) => {
-            "given to the node, not started"
+            "assigned to the node, but not started yet"
         }
-        (TaskPlace::Preparing { .. }, _) => "waits for the job's preparation on the node",
+        (TaskPlace::Preparing { .. }, _) => "waiting for the job's preparation task on the node",
         (TaskPlace::Coordinating { launched: false, .. }, _) => {
-            "runs the coordination command on its nodes"
+            "running the coordination command on its nodes"
         }
         (TaskPlace::Coordinating { .. } | TaskPlace::Running { .. }, None) => "running",
         (TaskPlace::Coordinating { .. } | TaskPlace::Running { .. }, Some(_)) => {
-            "running, asked to end"
+            "running, but asked to stop"
         }
         (TaskPlace::Completed { result: TaskResult::Success }, _) => "success",
         (TaskPlace::Completed { result: TaskResult::Failure }, _) => "failure",
@@ -435,9 +435,9 @@ pub(super) fn latest_attempt(cluster: &Cluster, task: &TaskRecord) -> Option<Att
 fn past_attempt(past: &PastAttempt, may_read: bool) -> AttemptDetails {
     let (outcome, exit_code) = match &past.outcome {
         PastOutcome::Exited { exit_code } => {
-            ("ended by itself, retried".to_owned(), Some(*exit_code))
+            ("exited and was retried".to_owned(), Some(*exit_code))
         }
-        PastOutcome::Killed => ("ended on request, given out again".to_owned(), None),
+        PastOutcome::Killed => ("stopped on request and requeued".to_owned(), None),
         PastOutcome::Lost { .. } if !may_read => ("lost by its node".to_owned(), None),
         PastOutcome::CannotStart { .. } if !may_read => ("could not start there".to_owned(), None),
         PastOutcome::Lost { reason } => (format!("lost by its node: {reason}"), None),

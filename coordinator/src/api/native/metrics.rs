@@ -105,14 +105,14 @@ impl Default for PrometheusMetrics {
             coordinators: register(
                 &mut registry,
                 "coordinators",
-                "Coordinators by whether they answer",
+                "Coordinators by whether they respond",
             ),
             hosts: register(&mut registry, "hosts", "Hosts by state"),
             nodes: register(&mut registry, "nodes", "Nodes of all pools by state"),
             loads: register(
                 &mut registry,
                 "host_used_ratio",
-                "How much of a worker's machine is in use, by its number and by resource",
+                "How much of each worker's machine is in use, by worker number and resource",
             ),
             disk_free: register(
                 &mut registry,

@@ -79,7 +79,7 @@ fn describe_failure(
         // Show only the failure code: the message and the path can reveal programs, files and
         // containers.
         _ if !may_read => failure.code.to_string(),
-        Some(code) => format!("exit code {code}; `lote node cat {file}` shows what it wrote"),
+        Some(code) => format!("exit code {code}; `lote node cat {file}` shows its output"),
         None => format!("{}: {}", failure.code, failure.message),
     }
 }

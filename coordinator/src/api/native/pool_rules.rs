@@ -142,5 +142,9 @@ pub fn operator_required_reason(
     let (host, needed_from) = conflicts.find(|(host, _)| {
         cluster.claims_on_machine(*host).any(|(holder, _)| holder.key == task.key)
     })?;
-    Some(format!("its machine `{}` is needed from {needed_from} on", cluster.host(host)?.name))
+    Some(format!(
+        "its machine `{}` is needed from {needed_from} onwards, for a reservation or a planned \
+         drain",
+        cluster.host(host)?.name
+    ))
 }

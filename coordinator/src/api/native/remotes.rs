@@ -142,7 +142,7 @@ fn check_may_open(cluster: &Cluster, caller: &BatchCaller) -> Result<(), Error> 
         .map_err(|reason| Error::new(Code::RemoteRefused).because(reason))?;
 
     if caller.who(cluster) != Principal::Operator {
-        let message = "Only a holder of the cluster's key can add a remote.";
+        let message = "Adding a remote requires the cluster's account key.";
         return Err(Error::new(Code::InsufficientAccountPermissions).because(message));
     }
     Ok(())

@@ -235,16 +235,17 @@ pub fn status_notes(cluster: &Cluster, caller: &BatchCaller) -> Vec<String> {
         if condition.has_old_keeper && is_operator {
             let remedy = if cluster.host_speaks(host.key, SHUTDOWN_PROTOCOL) {
                 format!(
-                    "the worker replaces it once no task runs there; `lote host drain {name}` \
-                     makes that happen sooner"
+                    "the worker replaces the keeper once no task runs there; \
+                     `lote host drain {name}` makes that happen sooner"
                 )
             } else {
-                "upgrade the worker, which then replaces it".to_owned()
+                "upgrade the worker, which then replaces the keeper".to_owned()
             };
             notes.push(format!(
-                "the keeper on {name} is older than its worker, so a shutdown cuts its tasks' \
-                 grace time short (a keeper from before 7732dae also lacks kernel limits and \
-                 folder snapshots, and kills its tasks in an outage); {remedy}"
+                "the keeper on {name} is older than its worker, so tasks get less time to exit \
+                 when the machine shuts down (the keeper is the process that supervises tasks; \
+                 one from before release 7732dae also lacks kernel limits and folder snapshots, \
+                 and kills its tasks in an outage); {remedy}"
             ));
         }
 
@@ -259,8 +260,8 @@ pub fn status_notes(cluster: &Cluster, caller: &BatchCaller) -> Vec<String> {
             }),
             GpuProblem::Foreign => is_operator.then(|| {
                 format!(
-                    "a process outside Lote computes on GPU {gpu} of {name}, so tasks get that GPU \
-                     last"
+                    "a process outside Lote is using GPU {gpu} of {name}, so tasks get that GPU \
+                     only if no other is free"
                 )
             }),
             GpuProblem::Idle(task) => {

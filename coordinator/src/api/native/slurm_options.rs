@@ -89,7 +89,8 @@ fn check_qos(
 
     if !names.is_empty() && is_qos_among(qos, names) != is_preemptible {
         return Err(Error::new(Code::OperationInvalidForCurrentState).because(
-            "A job cannot change whether it is preemptible; submit it again with this QOS.",
+            "This QOS would change whether the job is preemptible, which cannot be changed after \
+             submission; submit the job again with this QOS.",
         ));
     }
     Ok(())

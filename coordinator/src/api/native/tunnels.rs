@@ -159,7 +159,7 @@ fn check_guest(
     }
 
     Err(Error::new(Code::OperationInvalidForCurrentState).because(format!(
-        "The job runs as `{}`. Only that person can start a step in it, from a machine with a \
+        "The job runs as `{}`. Only that user can start a step in it, from a machine with a \
          trusted worker.",
         owner.name
     )))

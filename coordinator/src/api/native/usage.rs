@@ -411,7 +411,7 @@ mod tests {
         for since in ["2024-10-01", "2024-10-01T12:00:00Z"] {
             assert_eq!(read("day", since).unwrap(), (GroupBy::Day, Day(19_997)), "{since}");
         }
-        assert!(read("user", "").unwrap_err().text().contains("`by=user` is none of"));
+        assert!(read("user", "").unwrap_err().text().contains("`by=user` is not valid"));
         assert!(read("", "yesterday").unwrap_err().text().contains("2026-12-01"));
     }
 }

@@ -140,7 +140,8 @@ impl VouchedRequest {
             ));
         }
         if !may_vouch {
-            let reason = "The voucher is of a worker that no operator trusts (`lote host trust`).";
+            let reason = "The voucher was issued by a worker that is not trusted; an operator can \
+                trust it with `lote host trust`.";
             return Err(authentication_failed(reason.to_owned()));
         }
 

@@ -473,7 +473,7 @@ impl FilterParser<'_> {
             FilterOperators::Prefix => false,
         };
         if !is_allowed {
-            let message = format!("`{}` does not take this operator", field.path);
+            let message = format!("`{}` does not support this operator", field.path);
             return Err(Error { what: message, position });
         }
         self.next += 1;

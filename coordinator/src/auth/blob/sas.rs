@@ -237,7 +237,7 @@ fn check_times(
         "" => Ok(None),
         text => Timestamp::parse(text)
             .map(Some)
-            .ok_or_else(|| Denied::Failed(format!("{name} is not a time"))),
+            .ok_or_else(|| Denied::Failed(format!("{name} is not a valid time"))),
     };
     let expiry = signed_or_stored("se", parse("se")?, policy.and_then(|policy| policy.expiry))?;
     let start = signed_or_stored("st", parse("st")?, policy.and_then(|policy| policy.start))?;

@@ -462,7 +462,7 @@ impl<'a> RepairPass<'a> {
     /// as gone.
     fn query_presence(&mut self, peer: PeerId, ids: &[ChunkId]) -> Option<Vec<ChunkPresence>> {
         if self.unresponsive.contains(&peer) {
-            return self.record_no_answer(peer, ids, "it did not answer before");
+            return self.record_no_answer(peer, ids, "it did not answer an earlier request");
         }
 
         let request = StorageRequest::Holds { ids: ids.to_vec() };

@@ -167,8 +167,8 @@ pub async fn build<M: CommandMachine>(machine: &StateMachine<M>) -> Result<Curre
                 tracing::warn!(
                     %error,
                     again_in_s,
-                    "could not write a snapshot; \
-                     the old one and the log are kept, and it is tried again"
+                    "could not write a snapshot; keeping the old one and the log, and trying \
+                     again later"
                 );
                 if !machine.pause(pause).await {
                     break;

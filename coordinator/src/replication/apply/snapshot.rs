@@ -167,7 +167,7 @@ impl SnapshotReader {
 
         let damaged = |reason: &str| Error::Damaged { path: path.clone(), why: reason.to_owned() };
         if magic != MAGIC {
-            return Err(damaged("it does not start like a snapshot"));
+            return Err(damaged("it does not start with a snapshot header"));
         }
         if version > VERSION {
             return Err(Error::NewerFormat { path, found: version });

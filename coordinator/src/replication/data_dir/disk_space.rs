@@ -317,8 +317,8 @@ fn log_change(has_space: bool, free: u64, folder: &Path) {
         tracing::error!(
             free,
             %folder,
-            "the disk is full; this coordinator neither leads nor accepts entries until there \
-             is room"
+            "the disk is full; this coordinator cannot be the leader or accept log entries until \
+             there is free space"
         );
     }
 }

@@ -61,7 +61,7 @@ pub fn check(change: &ScalingChange) -> Result<(), Error> {
         let formula = parse(text)?;
         formula.check().map_err(|error| syntax_error(text, &error))?;
         if formula.is_empty() {
-            return Err(invalid_settings(FORMULA, "it has no statement"));
+            return Err(invalid_settings(FORMULA, "it contains no statements"));
         }
     }
 

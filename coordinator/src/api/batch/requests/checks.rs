@@ -247,7 +247,7 @@ pub fn recurrence(parent: &str, times: Recurrence) -> Result<Recurrence, Error> 
             parent,
             "doNotRunAfter",
             &last,
-            &format!("it is not after doNotRunUntil, {first}"),
+            &format!("it must be later than doNotRunUntil, which is {first}"),
         ));
     }
     Ok(Recurrence { start_window, interval, ..times })

@@ -31,8 +31,7 @@ pub fn container(task: &mut ValidatedObject) -> Result<Option<Container>, Error>
         && !in_image_directory
         && !mounts.iter().any(|mount| mount.source == MountSource::Task)
     {
-        let reason = "it must be containerImageDefault if the mounts that are listed have no Task \
-                      among them";
+        let reason = "it must be containerImageDefault unless the listed mounts include Task";
         return Err(Error::property(
             &settings.path("workingDirectory"),
             "taskWorkingDirectory",

@@ -28,7 +28,7 @@ pub fn add(bytes: &[u8]) -> Result<JobSpec, Error> {
     let spec = spec(&mut job, id)?;
 
     if spec.auto_pool.as_ref().is_some_and(|auto| auto.lifetime == PoolLifetime::JobSchedule) {
-        let reason = "a pool for all jobs of a schedule can be made by a schedule only";
+        let reason = "only a job schedule can create a pool with the lifetime of a schedule";
         let path = "poolInfo.autoPoolSpecification.poolLifetimeOption";
         return Err(Error::property(path, "jobschedule", reason));
     }

@@ -51,8 +51,8 @@ pub fn add(bytes: &[u8]) -> Result<PoolSpec, Error> {
     if spec.vm_size.eq_ignore_ascii_case(WHOLE_MACHINE) {
         let is_sized = spec.target_dedicated > 0 || spec.target_low_priority > 0;
         if is_sized || spec.auto_scale.is_some() {
-            let reason = "such a pool has one node on each machine, so it takes no number of \
-                          nodes and no formula";
+            let reason = "this kind of pool has one node on each machine, so it cannot have a \
+                target number of nodes or an autoscale formula";
             return Err(Error::property("vmSize", &spec.vm_size, reason));
         }
         spec.task_slots_per_node = per_machine_pools::SLOTS_MAX;

@@ -18,7 +18,8 @@ pub fn parse_extensions(
     let mut properties = Map::new();
     if let Some(destination) = task.object(OutputTo::MEMBER).map(output_to).transpose()? {
         if is_in_container {
-            let reason = "the output of a container goes into the directory of its task";
+            let reason = "the output of a task in a container cannot be redirected; it is written \
+                to the task's directory";
             return Err(Error::property(&task.path(OutputTo::MEMBER), "", reason));
         }
         properties.insert(OutputTo::MEMBER.to_owned(), json!(destination));

@@ -73,7 +73,8 @@ pub async fn remote_login(call: &BatchCall<'_>) -> Result<BatchResponse, Error> 
 /// Responds as Azure does for Linux nodes.
 pub async fn remote_desktop(call: &BatchCall<'_>) -> Result<BatchResponse, Error> {
     read_node(call).await?;
-    let detail = "Nodes run Linux, which has no remote desktop; ask for the remote login settings.";
+    let detail = "Nodes run Linux, which has no remote desktop; use the remote login settings to \
+        connect with SSH instead.";
     Err(Error::new(Code::OperationNotValidOnNode).because(detail))
 }
 

@@ -354,7 +354,7 @@ pub async fn reactivate(call: &BatchCall<'_>) -> Result<BatchResponse, Error> {
 /// A Lote extension: as [`reactivate`], but a running task is ended first.
 pub async fn requeue(call: &BatchCall<'_>) -> Result<BatchResponse, Error> {
     if call.api.engine.version() < ClusterVersion::V10 {
-        let reason = "Tasks are requeued from cluster version 10 on.";
+        let reason = "Requeuing a task needs cluster version 10 or later.";
         return Err(Error::new(Code::NotImplemented).because(reason));
     }
 

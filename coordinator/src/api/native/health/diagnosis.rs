@@ -125,8 +125,8 @@ impl Diagnosis<'_> {
 
         if inputs.ahead_ms > AHEAD_MAX_MS {
             let text = format!(
-                "the cluster's time is {} ahead of the clock; if the clock is right, `lote host \
-                 clock --set` sets it back",
+                "the cluster's time is {} ahead of the clock; if the clock is right, \
+                 `lote host clock --set` resets the cluster's time to it",
                 lote_types::format::age(inputs.ahead_ms)
             );
             self.report(ProblemKind::WrongClock, false, text);
@@ -261,7 +261,8 @@ impl Diagnosis<'_> {
 
         for (name, reason) in &inputs.failed_workers {
             let text = format!(
-                "worker {name} is drained, as {reason} (`lote host resume {name}` after the repair)"
+                "worker {name} is drained, as {reason} (`lote host resume {name}` returns \
+                 it to service once that is fixed)"
             );
             self.report(ProblemKind::UnfitWorker, false, text);
         }
@@ -271,8 +272,8 @@ impl Diagnosis<'_> {
         for (name, (job, reason)) in &inputs.unfit_workers {
             let reason = reason.as_ref().map(|reason| format!(": {reason}")).unwrap_or_default();
             let text = format!(
-                "tasks of job {job} start elsewhere, but not on worker {name}{reason} (`lote host \
-                 resume {name}` after the repair)"
+                "tasks of job {job} start elsewhere, but not on worker {name}{reason} \
+                 (`lote host resume {name}` returns it to service once that is fixed)"
             );
             self.report(ProblemKind::UnfitWorker, false, text);
         }
@@ -295,8 +296,8 @@ impl Diagnosis<'_> {
 
         for name in &inputs.full_disk_workers {
             let text = format!(
-                "worker {name} takes no tasks, as its disk is full (`lote disk show` on that \
-                 machine)"
+                "worker {name} takes no tasks, because its disk is full (`lote disk show` on \
+                 that machine shows what uses the space)"
             );
             self.report(ProblemKind::UnusableNodes, false, text);
         }
@@ -333,9 +334,9 @@ impl HealthInputs {
     fn quorum_outlook(&self) -> String {
         match spare_voters(&self.coordinators) {
             None if self.coordinators.len() == 1 => "nothing can be written".to_owned(),
-            None => "no majority is left".to_owned(),
+            None => "the remaining coordinators are not a majority".to_owned(),
             Some(0) => "one more loss stops the cluster".to_owned(),
-            Some(spare) => format!("{spare} more can be lost"),
+            Some(spare) => format!("the cluster can survive the loss of {spare} more"),
         }
     }
 

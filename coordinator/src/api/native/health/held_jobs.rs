@@ -17,7 +17,8 @@ pub(super) fn describe(cluster: &Cluster, is_visible: impl Fn(AccountId) -> bool
     let mut sentences = Vec::new();
     if !restored.is_empty() {
         sentences.push(format!(
-            "{} held since the restore, and may have run after the backup (`{RELEASE_COMMAND}`)",
+            "{} held since the restore, and may have run after the backup was made \
+             (`{RELEASE_COMMAND}` releases the hold)",
             subject(&restored)
         ));
     }
@@ -26,8 +27,8 @@ pub(super) fn describe(cluster: &Cluster, is_visible: impl Fn(AccountId) -> bool
         let example =
             failed.iter().find_map(|job| prolog_failure(cluster, job)).unwrap_or_default();
         sentences.push(format!(
-            "{} held, as the prolog failed on two machines{example} (`lote job release` after the \
-             repair)",
+            "{} held, as the prolog failed on two machines{example} (`lote job release` releases \
+             the hold once the prolog is fixed)",
             subject(&failed)
         ));
     }

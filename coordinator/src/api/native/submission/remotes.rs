@@ -102,8 +102,8 @@ fn find_conflict(submission: &Submission, choice: &RemoteChoice) -> Option<&'sta
         ),
         (
             submission.output_time_s.is_some(),
-            "--remote cannot be used with --keep-output: a remote's worker deletes its files when \
-             it ends; --stdout keeps the whole output in your folder",
+            "--remote cannot be used with --keep-output: a remote's worker deletes its files \
+             when it ends; use --stdout to keep the whole output in your folder",
         ),
     ];
     conflicts.into_iter().find_map(|(applies, reason)| applies.then_some(reason))
@@ -162,8 +162,8 @@ pub(super) fn warning(cluster: &Cluster, submission: &Submission) -> Option<&'st
 
     if submission.snapshot.is_none() && submission.store.is_none() {
         return Some(
-            "the job has no snapshot, so the files that its tasks write on a remote are deleted \
-             when the worker ends; --store keeps them",
+            "the job has no snapshot of your folder, so the files that its tasks write on a \
+             remote are deleted when the worker ends; use --store to keep them",
         );
     }
     if submission.snapshot.is_some() && choice.includes_local && !can_mount_locally(cluster) {

@@ -42,7 +42,7 @@ fn find_resumable<'a>(
     } else if job.spec.slurm.is_some() || !job.spec.faults.is_native() {
         // Refuse such a job: its commands are stored in another format, so every submitted task
         // would look new.
-        "it comes from `sbatch`, the Batch interface or an earlier release; `lote job retry` runs \
+        "it comes from `sbatch`, the Batch interface or an earlier release; `lote retry` runs \
          its failed tasks again"
     } else {
         return Ok(job);

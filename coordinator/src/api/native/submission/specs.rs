@@ -118,7 +118,8 @@ impl<'a> SubmissionSpecs<'a> {
             return Err(Error::property(
                 "sent",
                 "",
-                "these files were not sent for a container; send them again with --folder",
+                "the folder was sent in a format that a task in a container cannot use; submit \
+                 the job again with --folder",
             ));
         }
 

@@ -72,8 +72,9 @@ fn check_size_of_variables(submission: &Submission) -> Result<(), Error> {
         && let Some(largest) = all().max_by_key(|variable| variable.value.len())
     {
         return Err(Error::new(Code::RequestBodyTooLarge).because(format!(
-            "The job's variables have {bytes} bytes, and the limit is {VARIABLE_BYTES_MAX}; the \
-             largest is `{}`. Unset some, or list those that the job needs with --export or --env.",
+            "The job's environment variables have {bytes} bytes, and the limit is \
+             {VARIABLE_BYTES_MAX}; the largest is `{}`. Unset some, or list those that the job \
+             needs with --export or --env.",
             largest.name
         )));
     }
@@ -83,7 +84,7 @@ fn check_size_of_variables(submission: &Submission) -> Result<(), Error> {
 fn check_combinations(submission: &Submission) -> Result<(), Error> {
     let Submission { process, terminal, .. } = submission;
     if terminal.is_some() && process.output.is_some() {
-        let reason = "a task with files for its output cannot have a terminal";
+        let reason = "a task whose output is redirected to files cannot have a terminal";
         return Err(Error::property(Terminal::MEMBER, "", reason));
     }
 

@@ -112,7 +112,7 @@ impl Snapshots {
         };
         tracing::warn!(
             snapshot = %path.display(),
-            "a snapshot is older than the log and is removed"
+            "removing a snapshot that is older than the log"
         );
         fs::remove_file(&path).map_err(|source| Error::io(&path, source))
     }

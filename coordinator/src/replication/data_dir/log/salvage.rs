@@ -86,7 +86,7 @@ impl SalvagedLog {
             }
             None if end < header.mark.end => {
                 self.flaws.push(format!(
-                    "log file `{name}` ends at offset {end}, {} were written",
+                    "log file `{name}` ends at offset {end}, but {} bytes were written",
                     header.mark.end
                 ));
             }
