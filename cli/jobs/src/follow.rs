@@ -1,5 +1,6 @@
 //! Follows a job after its submission.
 
+mod failure_origin;
 pub mod failures;
 pub(crate) mod gpu_note;
 pub mod progress;

@@ -1,7 +1,7 @@
 //! Waits for a job with a progress bar, and reports its outcome.
 
 use super::time_left::Countdown;
-use super::{failures, usage_summary};
+use super::{failure_origin, failures, usage_summary};
 use crate::snapshot::pull;
 use anyhow::{Context, ensure};
 use indicatif::{ProgressBar, ProgressStyle};
@@ -16,7 +16,7 @@ use lote_client::error_report::{CodedMessage, command_error};
 use lote_client::jobs::{details, labels, python_calls, waiting_reason};
 use lote_client::{Client, api_error, encode_segment, error_code, hints};
 use lote_terminal::output::OutputFormat;
-use lote_types::model::{FailureInfo, JobState};
+use lote_types::model::JobState;
 use lote_types::spec::FailureLimit;
 use serde::Deserialize;
 use serde_json::{Value, json};
@@ -150,12 +150,16 @@ async fn failure_hint(
     job: &str,
     groups: &[FailureSummary],
 ) -> anyhow::Result<String> {
-    if groups.iter().all(|group| group.code == FailureInfo::SKIPPED) {
-        return Ok(
-            "tasks of an earlier job failed; `lote job retry` of the first job that failed \
-                   runs those tasks and then these"
-                .to_owned(),
-        );
+    if failure_origin::are_all_skipped(groups) {
+        let Some(origin) = failure_origin::find(client, job).await else {
+            let hint = "these tasks were skipped because tasks of an earlier job failed; run \
+                        `lote retry` on the first job that failed";
+            return Ok(hint.to_owned());
+        };
+        return Ok(format!(
+            "these tasks were skipped because job `{origin}` failed; `lote retry {origin}` runs \
+             its failed tasks again, and then the skipped ones"
+        ));
     }
     if python_calls::is_executor_job(client, job).await? {
         return Ok(python_calls::RETRY_ADVICE.to_owned());
@@ -286,9 +290,17 @@ async fn poll_until_complete(
                 Some(reason) => (CommandCode::JobEnded, format!("is {state} ({reason})")),
                 None => (CommandCode::JobEnded, format!("is {state}")),
             };
-            let message = format!(
+            let mut message = format!(
                 "the job `{job}` {outcome}, {completed} of its {total} tasks are completed"
             );
+            if matches!(code, CommandCode::JobSkipped)
+                && let Some(origin) = failure_origin::find(client, &run).await
+            {
+                message += &format!(
+                    "; the failure began in job `{origin}`, so run `lote retry {origin}` to \
+                     continue"
+                );
+            }
             return Err(command_error(code, message));
         }
 
@@ -327,10 +339,11 @@ fn bar_message(counts: ReportedTaskCounts, time_left: Option<String>) -> String 
 /// Names the ended jobs that a skipped job waited for, with their states.
 async fn skip_reason(client: &Client, job: &str) -> String {
     let job_details = details(client, job).await.unwrap_or_default();
-    job_details.skipped_by.iter().flatten().for_each(labels::remember);
+    let causes = failure_origin::causes(job_details.skipped_by.unwrap_or_default());
+    causes.iter().for_each(labels::remember);
 
     let describe = |other: &JobSummary| format!("job `{}` ({})", other.job, other.status_name());
-    let ended: Vec<String> = job_details.skipped_by.iter().flatten().map(describe).collect();
+    let ended: Vec<String> = causes.iter().map(describe).collect();
     let dependencies = if ended.is_empty() { "a job".to_owned() } else { ended.join(" and ") };
     // Scripts written for earlier releases match the end of this sentence.
     let requirement = choose_wording("--after requires", "--after has it");

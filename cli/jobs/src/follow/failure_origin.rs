@@ -1,0 +1,89 @@
+//! Traces a skipped job, or a job with skipped tasks, back to the stage of its pipeline that
+//! failed. That stage is the one to retry.
+
+use super::failures::fetch_groups_so_far;
+use lote_api::job_views::JobStatus;
+use lote_api::jobs::{FailureSummary, JobSummary};
+use lote_client::Client;
+use lote_client::jobs::{details, labels};
+use lote_types::model::FailureInfo;
+use lote_types::spec::{DependencyEvent, DependencyTarget};
+
+/// Bounds the requests that are made for one message.
+const STAGES_MAX: usize = 20;
+
+/// The earliest stage before `job` that its failure can be traced to. The search stops at a stage
+/// that cannot be read, because the result only improves a message.
+pub(super) async fn find(client: &Client, job: &str) -> Option<String> {
+    let mut origin = failed_predecessor(client, job).await?;
+    for _ in 1..STAGES_MAX {
+        let Some(earlier) = failed_predecessor(client, &origin).await else { break };
+        origin = earlier;
+    }
+
+    labels::look_up(client, &origin).await;
+    Some(origin)
+}
+
+/// The job whose failure caused `job`, or all of its failed tasks, to be skipped.
+async fn failed_predecessor(client: &Client, job: &str) -> Option<String> {
+    let job_details = details(client, job).await.ok()?;
+    if let Some(ended) = job_details.skipped_by {
+        return ended.into_iter().find(|other| !has_succeeded(other)).map(|other| other.job);
+    }
+
+    let groups = fetch_groups_so_far(client, job).await.ok()?;
+    if !are_all_skipped(&groups) {
+        return None;
+    }
+
+    let start = job_details.start?;
+    for dependency in &start.after {
+        if dependency.until == DependencyEvent::Each
+            && let DependencyTarget::Id(id) = &dependency.on
+            && !fetch_groups_so_far(client, id.as_str()).await.ok()?.is_empty()
+        {
+            return Some(id.to_string());
+        }
+    }
+    None
+}
+
+/// Whether there are failed tasks, and none of them has run.
+pub(super) fn are_all_skipped(groups: &[FailureSummary]) -> bool {
+    !groups.is_empty() && groups.iter().all(|group| group.code == FailureInfo::SKIPPED)
+}
+
+/// The jobs to blame among the ended dependencies of a skipped job. A job that has succeeded counts
+/// only if all have, as with `--after JOB:failed`.
+pub(super) fn causes(mut ended: Vec<JobSummary>) -> Vec<JobSummary> {
+    if !ended.iter().all(has_succeeded) {
+        ended.retain(|other| !has_succeeded(other));
+    }
+    ended
+}
+
+fn has_succeeded(job: &JobSummary) -> bool {
+    job.status_name() == JobStatus::Done.word()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use lote_api::states::Reported;
+
+    fn blamed(ended: &[(&str, JobStatus)]) -> Vec<String> {
+        let summaries = ended.iter().map(|&(job, status)| JobSummary {
+            job: job.to_owned(),
+            standing: Some(Reported::Known(status)),
+            ..JobSummary::default()
+        });
+        causes(summaries.collect()).into_iter().map(|cause| cause.job).collect()
+    }
+
+    #[test]
+    fn a_job_that_succeeded_is_blamed_only_if_no_other_failed() {
+        assert_eq!(blamed(&[("good", JobStatus::Done), ("bad", JobStatus::Failed)]), ["bad"]);
+        assert_eq!(blamed(&[("good", JobStatus::Done)]), ["good"]);
+    }
+}
