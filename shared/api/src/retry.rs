@@ -97,14 +97,15 @@ pub struct RetryResponse {
 impl RetryResponse {
     /// Returns messages for the user about the dependent jobs that were skipped, and the warnings.
     pub fn notes(&self) -> Vec<String> {
-        let waiting = Some(self.waiting_again.join(", ")).filter(|jobs| !jobs.is_empty());
-        let waiting = waiting
-            .map(|jobs| format!("these jobs had been skipped and are waiting again: {jobs}"));
+        let waiting = self
+            .waiting_again
+            .iter()
+            .map(|job| format!("job `{job}` had been skipped, and is waiting again"));
         let skipped = self
             .still_skipped
             .iter()
-            .map(|(job, reason)| format!("the job {job} stays skipped. {reason}"));
-        waiting.into_iter().chain(skipped).chain(self.warnings.clone()).collect()
+            .map(|(job, reason)| format!("job `{job}` stays skipped. {reason}"));
+        waiting.chain(skipped).chain(self.warnings.clone()).collect()
     }
 }
 

@@ -209,16 +209,11 @@ async fn retry_with_changed_files(
         );
     }
 
-    print_notes(client, retried.clone()).await;
+    print_notes(client, &retried).await;
     Ok(retried)
 }
 
-async fn print_notes(client: &Client, mut retried: RetryResponse) {
-    for job in &mut retried.waiting_again {
-        labels::look_up(client, job).await;
-        *job = labels::label(job);
-    }
-
+async fn print_notes(client: &Client, retried: &RetryResponse) {
     for note in retried.notes() {
         labels::look_up_mentioned(client, &note).await;
         eprintln!("lote: {}", output::plain(&labels::reword(&note)));

@@ -6,6 +6,7 @@ use indicatif::{ProgressBar, ProgressStyle};
 use lote_api::jobs::ArrayProgress;
 use lote_api::submission::{PATH, Submission, SubmissionReceipt};
 use lote_client::api_error::{self, UNKNOWN_ROUTE_CODES};
+use lote_client::jobs::labels;
 use lote_client::outage_retry::{EXPLAIN_AFTER, RETRY_INTERVAL, with_retries};
 use lote_client::run_as_submitter::{VouchedSubmitter, vouched_body};
 use lote_client::{Client, encode_segment, error_code, is_transient};
@@ -31,8 +32,8 @@ impl fmt::Display for UnconfirmedSubmission {
         let UnconfirmedSubmission { job, why: reason } = self;
         write!(
             f,
-            "it is not known whether the job `{job}` was submitted: {reason}; check `lote job \
-             list` before you submit it again"
+            "it is not known whether the job `{job}` was submitted: {reason}; check `lote queue` \
+             before you submit it again"
         )
     }
 }
@@ -69,9 +70,11 @@ pub async fn send_submission(
         };
 
         let prefix = if is_slurm_job { "warning" } else { "lote" };
-        receipt.warnings.iter().for_each(|warning| {
-            bar.suspend(|| eprintln!("{prefix}: {}", lote_terminal::output::plain(warning)))
-        });
+        for warning in &receipt.warnings {
+            labels::look_up_mentioned(client, warning).await;
+            let warning = labels::reword(warning);
+            bar.suspend(|| eprintln!("{prefix}: {}", lote_terminal::output::plain(&warning)));
+        }
 
         if request.dry_run {
             break;
@@ -122,7 +125,7 @@ async fn explain_partial_failure(
     match error.downcast_ref::<UnconfirmedSubmission>() {
         Some(UnconfirmedSubmission { why: reason, .. }) if request.has_more => {
             anyhow!(
-                "the job `{id}` was not submitted completely: {reason}; if `lote job list` still \
+                "the job `{id}` was not submitted completely: {reason}; if `lote queue` still \
                  shows it, `lote job delete {id}` removes it"
             )
         }
