@@ -74,10 +74,10 @@ impl VouchedSubmitter {
     }
 
     /// Whether at least one host runs all its tasks as the current user.
-    pub async fn any_host_runs_as_caller(client: &Client) -> bool {
+    pub async fn any_host_runs_as_caller(client: &Client) -> anyhow::Result<bool> {
         let own_uid = rustix::process::geteuid().as_raw();
-        let hosts = find_members::local_hosts(client).await;
-        hosts.is_ok_and(|hosts| hosts.iter().any(|host| check_task_user(host, own_uid).is_ok()))
+        let hosts = find_members::local_hosts(client).await.context("listing the workers")?;
+        Ok(hosts.iter().any(|host| check_task_user(host, own_uid).is_ok()))
     }
 
     fn find_among(

@@ -58,9 +58,9 @@ async fn create_first_pool(client: &Client, may_grow: bool) -> anyhow::Result<Va
 
     // Default to the submitter's folder only if tasks run as the submitter: other users could not
     // read or write it.
-    let folder_note = if tasks_run_as_caller(client).await {
+    let folder_note = if tasks_run_as_caller(client).await? {
         local_pool::mark_as_here(&mut body);
-        "commands run in the folder where they are typed"
+        "commands run in the folder from which you submit them"
     } else {
         "files that a command names are sent with it"
     };
@@ -78,16 +78,17 @@ async fn create_first_pool(client: &Client, may_grow: bool) -> anyhow::Result<Va
 
 /// Whether tasks run as the current user. Waits briefly for the workers of a cluster that has just
 /// started.
-async fn tasks_run_as_caller(client: &Client) -> bool {
+async fn tasks_run_as_caller(client: &Client) -> anyhow::Result<bool> {
     let own_uid = rustix::process::geteuid().as_raw();
     for _ in 0..POLLS_MAX {
-        let hosts = find_members::local_hosts(client).await.unwrap_or_default();
+        let hosts = find_members::local_hosts(client).await.context("listing the workers")?;
         if !hosts.is_empty() {
             // The same person may have another user id on a machine that has joined.
-            return hosts.iter().filter_map(HostStatusReport::user).any(|(id, _)| id == own_uid)
-                || VouchedSubmitter::is_among(&hosts);
+            let mut task_users = hosts.iter().filter_map(HostStatusReport::user);
+            let has_own_user = task_users.any(|(id, _)| id == own_uid);
+            return Ok(has_own_user || VouchedSubmitter::is_among(&hosts));
         }
         tokio::time::sleep(POLL_INTERVAL).await;
     }
-    false
+    Ok(false)
 }

@@ -172,20 +172,20 @@ impl OutputArguments {
             && let Some(task_users) = VouchedSubmitter::default_task_user(client).await
             // Machines need no common user ids, because the files of a snapshot come back as the
             // submitter's.
-            && !(place.is_here() && VouchedSubmitter::any_host_runs_as_caller(client).await)
+            && !(place.is_here() && VouchedSubmitter::any_host_runs_as_caller(client).await?)
         {
             match &self.directive {
                 Some(directive) => {
                     eprintln!(
                         "lote: `{directive}` is ignored, because tasks run as {task_users}; `lote \
-                         logs` shows their output, and --here has them run as you"
+                         logs` shows their output. Use --here to run them as you"
                     );
                     return Ok(None);
                 }
                 None => bail!(
-                    "--stdout and --stderr write to your own files, but tasks run as \
-                     {task_users}; --here has them run as you where workers allow it, and \
-                     otherwise `lote logs` shows their output"
+                    "--stdout and --stderr write to your own files, but tasks run as {task_users}; \
+                     --here has them run as you if the workers allow it. Otherwise, read their \
+                     output with `lote logs`"
                 ),
             }
         }

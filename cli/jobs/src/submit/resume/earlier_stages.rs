@@ -7,7 +7,7 @@
 use crate::submit::start_conditions::AfterSpec;
 use lote_api::task_table::TaskRow;
 use lote_client::jobs::latest_runs;
-use lote_client::{Client, is_transient};
+use lote_client::{Client, error_status};
 use lote_types::model::{JobId, TaskId};
 use lote_types::parse::parallel_placeholders::SweepEntry;
 use lote_types::spec::table_row::RowKey;
@@ -33,12 +33,19 @@ impl EarlierStage {
     ) -> anyhow::Result<Vec<EarlierStage>> {
         let mut stages = Vec::new();
         for dependency in after.iter().filter(|after| after.until == DependencyEvent::Each) {
-            match latest_runs::fetch_task_rows(client, &dependency.id).await {
-                Ok(rows) => stages.push(EarlierStage::new(JobId::new(&dependency.id)?, rows)),
-                Err(error) if is_transient(&error) => return Err(error),
-                // A user may follow a job without the right to read it, and the submission reports
-                // a job that does not exist.
-                Err(_) => {}
+            let job = &dependency.id;
+            match latest_runs::fetch_task_rows(client, job).await {
+                Ok(rows) => stages.push(EarlierStage::new(JobId::new(job)?, rows)),
+                // The submission reports a job that does not exist.
+                Err(error) if error_status(&error) == Some(404) => {}
+                // A user may follow a job without the right to read it.
+                Err(error) if error_status(&error) == Some(403) => eprintln!(
+                    "lote: warning: you may not read the tasks of job `{job}`, so your rows are \
+                     paired with its tasks by task number only"
+                ),
+                Err(error) => {
+                    return Err(error.context(format!("reading the tasks of job `{job}`")));
+                }
             }
         }
         Ok(stages)
