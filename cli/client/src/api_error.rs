@@ -156,12 +156,15 @@ impl ApiError {
         Some(match code {
             // A coordinator refuses a request with a member that its build does not know.
             "InvalidUri" | "InvalidRequestBody" if self.path.starts_with("/lote/") => {
-                "the cluster may be older than this command; `lote upgrade status` shows its builds"
+                "the cluster may be older than this command; `lote upgrade status` shows which \
+                 builds it runs"
                     .to_owned()
             }
             "JobNotFound" => "`lote job list` shows the jobs".to_owned(),
             "JobScheduleNotFound" => "`lote schedule list` shows the schedules".to_owned(),
-            "JobScheduleExists" => "choose another name, or change it with --replace".to_owned(),
+            "JobScheduleExists" => {
+                "choose another name, or use --replace to update the existing schedule".to_owned()
+            }
             "PoolNotFound" => "`lote pool list` shows the pools".to_owned(),
             "ApplicationNotFound" => "`lote app list` shows the applications".to_owned(),
             "TaskNotFound" => format!("`lote job tasks {}` shows its tasks", name("jobs", "JOB")),
@@ -171,8 +174,8 @@ impl ApiError {
                 .to_owned(),
             "JobExists" => format!(
                 "choose another --id, or remove the job with `lote job delete {}` if it is yours; \
-                 --name need not be unique; `lote job submit --resume` continues the job, and \
-                 runs only the commands that it lacks",
+                 --name need not be unique; `lote submit --resume` continues the job, and runs \
+                 only the commands that are new or have failed",
                 name("jobs", "JOB")
             ),
             "JobBeingDeleted" => "try again in a moment, or choose another --id".to_owned(),

@@ -221,7 +221,7 @@ impl Client {
             .response
             .headers()
             .get("etag")
-            .context("the answer has no ETag")?
+            .context("the cluster's response has no ETag header")?
             .to_str()?
             .to_owned())
     }

@@ -32,7 +32,7 @@ pub const SERVICE_WORKER_DIR: &str = "/var/lib/lote/worker";
 
 /// Explains [`is_skipped`].
 const SKIPPED_REASON: &str =
-    "the .lote in this folder belongs to another user, and is used only with `--data-dir .lote`";
+    "the .lote folder here belongs to another user, and is used only with `--data-dir .lote`";
 
 /// The parser of a client's `--data-dir`. Only the default value may lead to the personal queue.
 pub fn parser() -> impl TypedValueParser<Value = PathBuf> {

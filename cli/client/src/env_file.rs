@@ -225,7 +225,7 @@ fn read_error_message(path: &Path, error: &std::io::Error) -> String {
 
     format!(
         "no cluster seems to run here: there is no {file}; start one with `lote up` or `lote up \
-         --detach`, or name its folder with --data-dir or LOTE_DATA_DIR{worker_hint}"
+         --detach`, or specify its data folder with --data-dir or LOTE_DATA_DIR{worker_hint}"
     )
 }
 
@@ -237,14 +237,17 @@ fn lab_machine_message() -> Option<String> {
     }
 
     let message = if rustix::process::geteuid().as_raw() < Person::FIRST_USER {
-        format!("this machine's lab signs in only ordinary users; {OPERATOR_ELSEWHERE_ADVICE}")
+        format!(
+            "the shared cluster on this machine signs in only ordinary users; \
+             {OPERATOR_ELSEWHERE_ADVICE}"
+        )
     } else if has_worker {
-        "this machine's worker signs users in, but does not answer; `systemctl status \
+        "cannot sign you in, because this machine's worker does not answer; `systemctl status \
          lote-worker` shows why"
             .to_owned()
     } else {
-        "this machine has a lab's coordinator, but no worker to sign users in; an operator can \
-         add one with the command that `lote service invite --trust` prints"
+        "this machine runs the coordinator of a shared cluster, but no worker to sign users in; an \
+         operator can add one with the command that `lote service invite --trust` prints"
             .to_owned()
     };
     Some(message)

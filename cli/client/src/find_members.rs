@@ -136,7 +136,10 @@ pub fn find(
                 )
             };
             let lines: String = matching.iter().map(line).collect();
-            bail!("{} members are called `{name_or_id}`. Say which one:{lines}", matching.len())
+            bail!(
+                "{} members are called `{name_or_id}`. Specify one of them:{lines}",
+                matching.len()
+            )
         }
     }
 }

@@ -14,12 +14,9 @@ pub fn next_step(commands: String, log_subpath: &str) -> String {
     match std::env::var_os(TEMPORARY_CLUSTER) {
         Some(logs) if !io::stdout().is_terminal() => {
             if logs.is_empty() {
-                "`lote up --keep-logs FOLDER -- COMMAND` keeps what tasks wrote".to_owned()
+                "`lote up --keep-logs FOLDER -- COMMAND` keeps the output of the tasks".to_owned()
             } else {
-                format!(
-                    "what was written is kept in {}",
-                    Path::new(&logs).join(log_subpath).display()
-                )
+                format!("the output is kept in {}", Path::new(&logs).join(log_subpath).display())
             }
         }
         _ => labels::reword(&commands),

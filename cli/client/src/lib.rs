@@ -148,7 +148,10 @@ impl Client {
         (account, credentials): (String, ClientCredentials),
         env_path: Option<&Path>,
     ) -> anyhow::Result<Client> {
-        let first = endpoints.first().context("no coordinator is known")?.clone();
+        let first = endpoints
+            .first()
+            .context("the cluster's settings contain no coordinator address")?
+            .clone();
         let http = http.connect_timeout(COORDINATOR_TIMEOUT).build()?;
 
         // Always reload from `lote.env`, which replaces `stopped.lote.env` when the coordinator

@@ -100,7 +100,8 @@ pub(crate) fn down_message(data_dir: &Path) -> Option<String> {
     let is_queue = is_personal(data_dir) && !data_dir::is_member(data_dir);
     is_queue.then(|| {
         format!(
-            "your queue is not running; `lote up --detach` starts it with the jobs in {}",
+            "your queue is not running; `lote up --detach` starts it again, with the jobs that are \
+             stored in {}",
             data_dir.display()
         )
     })
@@ -109,8 +110,8 @@ pub(crate) fn down_message(data_dir: &Path) -> Option<String> {
 /// Warns that an option passes a job's variables to `readers`.
 pub fn warn_about_exported_variables(option: &str, readers: &str) {
     eprintln!(
-        "lote: warning: jobs of this queue carry all your variables, including passwords and \
-         tokens. With {option}, {readers} can read them; --no-export-all leaves them out of new \
-         jobs"
+        "lote: warning: jobs in this queue store all your environment variables, including \
+         passwords and tokens. With {option}, {readers} can read them; --no-export-all leaves them \
+         out of new jobs"
     );
 }

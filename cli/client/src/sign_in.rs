@@ -224,7 +224,7 @@ fn find_reachable_coordinator(pass: &Pass) -> anyhow::Result<CoordinatorUrls> {
     let is_reachable = |endpoints: &&&CoordinatorUrls| accepts_connections(&endpoints.batch);
     let found = safe.iter().find(is_reachable).with_context(|| {
         let urls: Vec<&str> = safe.iter().map(|endpoints| endpoints.batch.as_str()).collect();
-        format!("no coordinator answers this machine at {}", urls.join(", "))
+        format!("no coordinator is reachable from this machine at {}", urls.join(", "))
     })?;
     Ok((*found).clone())
 }
@@ -294,7 +294,7 @@ pub fn from_text(text: &str) -> anyhow::Result<Pass> {
     let bytes = URL_SAFE_NO_PAD
         .decode(encoded)
         .ok()
-        .context("the login token is not whole; copy all of it")?;
+        .context("the login token is not whole; copy the entire line")?;
     serde_json::from_slice(&bytes)
         .context("the login token is not whole, or was created by a newer build")
 }

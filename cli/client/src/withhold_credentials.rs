@@ -76,8 +76,8 @@ fn find_key_file(folder: &Path) -> Option<&'static str> {
 pub fn refuse_key_folder(folder: &Path, remedy: &str) -> anyhow::Result<()> {
     ensure!(
         find_key_file(folder).is_none_or(|file| file == ENV_FILE),
-        "{} is the data folder of a cluster, a backup or a folder of logins, and has its keys; \
-         {remedy}",
+        "{} is the data folder of a cluster, a backup or a folder of logins, and contains secret \
+         keys; {remedy}",
         folder.display()
     );
     Ok(())

@@ -194,7 +194,7 @@ async fn upload(
         zip.display()
     );
     lote_shared::package_zip::check(zip).with_context(|| {
-        format!("no node could unpack {}; make it with `zip -r`", zip.display())
+        format!("no node could unpack {}; create it with `zip -r`", zip.display())
     })?;
 
     let list: ApplicationList = client.fetch("/lote/applications").await?;

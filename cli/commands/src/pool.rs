@@ -382,8 +382,8 @@ async fn report_or_wait(
         if polls_without_progress == EXPLAIN_AFTER_POLLS && current < target {
             bar.suspend(|| {
                 eprintln!(
-                    "lote: {current} of {target} nodes; \
-                     no worker has room for another one yet (`lote status` shows them)"
+                    "lote: {current} of {target} nodes; no worker has room for another one yet \
+                     (`lote status` shows the workers)"
                 );
             });
         }
@@ -481,9 +481,10 @@ fn shortfall_reasons(pool: &Value) -> Vec<String> {
     };
     match missing("Dedicated") + missing("LowPriority") {
         missing if missing > 0 && errors.is_empty() && pool["allocationState"] == "resizing" => {
+            let noun = if missing == 1 { "node" } else { "nodes" };
             vec![format!(
-                "{id}: gets {missing} more node(s) as soon as workers have room for them, which \
-                 `lote host list` shows"
+                "{id}: gets {missing} more {noun} as soon as workers have room; `lote host list` \
+                 shows their capacity"
             )]
         }
         _ => errors,
@@ -522,6 +523,6 @@ mod tests {
         );
         let error = json!([{ "code": "AllocationFailed", "message": "no host has the 4 cores" }]);
         assert_eq!(pool(0, "steady", error), ["p: AllocationFailed: no host has the 4 cores"]);
-        assert!(pool(1, "resizing", Value::Null)[0].starts_with("p: gets 3 more node(s)"));
+        assert!(pool(1, "resizing", Value::Null)[0].starts_with("p: gets 3 more nodes"));
     }
 }

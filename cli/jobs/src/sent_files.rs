@@ -580,6 +580,6 @@ mod tests {
         write("lote.env", "");
         assert_eq!(names(), ["a.txt", "cluster/", "customers/account.json"]);
         write("account.json", account);
-        assert!(files().unwrap_err().to_string().contains("has its keys"));
+        assert!(files().unwrap_err().to_string().contains("contains secret keys"));
     }
 }

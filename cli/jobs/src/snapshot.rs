@@ -206,7 +206,7 @@ pub async fn choose_placement(
     let hosts = &probe.hosts[..];
     if hosts.iter().any(is_silent) {
         let message = format!(
-            "no answer came from {} about {}",
+            "no answer came from {} when Lote checked for the folder {}",
             host_names(hosts, is_silent),
             display_path(&folder)
         );
@@ -305,7 +305,7 @@ pub async fn keep_schedule_in_place(
     person: Option<&VouchedSubmitter>,
     job: &mut Submission,
 ) -> anyhow::Result<()> {
-    const REASON: &str = "a schedule takes no snapshot; `--folder .` sends its files";
+    const REASON: &str = "a schedule cannot use a snapshot; use `--folder .` to send the files";
 
     let Some(folder) = job.process.folder.clone() else { return Ok(()) };
     let needs = JobRequirements::new(job, SnapshotPolicy::Never);
@@ -334,7 +334,8 @@ pub async fn keep_schedule_in_place(
     match choose_without_snapshot(hosts) {
         FolderPlacement::WhereShared => restrict_to_sharing_hosts(&folder, hosts, REASON, job)?,
         FolderPlacement::InCopies => eprintln!(
-            "lote: {} is another folder on {}, and jobs there run in that copy",
+            "lote: the path {} is another folder on {}, not the one that you see here, and jobs \
+             there run in that copy",
             display_path(&folder),
             host_names(hosts, lacks_folder)
         ),
@@ -348,11 +349,12 @@ pub async fn keep_schedule_in_place(
 
 fn warn_of_copies(folder: &str, probe: &FolderProbeResults) {
     let advice = match check_snapshot(folder, probe) {
-        Ok(()) => "`--bring always` or LOTE_BRING=always sends yours".to_owned(),
-        Err(error) => format!("yours cannot be copied: {error:#}"),
+        Ok(()) => "`--bring always` or LOTE_BRING=always sends your version".to_owned(),
+        Err(error) => format!("your version cannot be copied: {error:#}"),
     };
     eprintln!(
-        "lote: {} is another folder on {}, and tasks there run in that copy; {advice}",
+        "lote: the path {} is another folder on {}, not the one that you see here, and tasks there \
+         run in that copy; {advice}",
         display_path(folder),
         host_names(&probe.hosts, lacks_folder)
     );
@@ -420,7 +422,7 @@ fn check_snapshot(folder: &str, probe: &FolderProbeResults) -> anyhow::Result<()
     let obstacles: Option<Vec<_>> =
         probe.hosts.iter().map(|host| Some((&host.name, host.mount_obstacle.as_ref()?))).collect();
     if let Some([(host, reason), ..]) = obstacles.as_deref() {
-        bail!("no machine can mount it. {}: {}. {ALTERNATIVE}", plain(host), plain(reason));
+        bail!("no machine can mount a snapshot. {}: {}. {ALTERNATIVE}", plain(host), plain(reason));
     }
 
     Ok(())
@@ -455,7 +457,7 @@ async fn upload_snapshot(
 ) -> anyhow::Result<()> {
     ensure!(
         sync_patterns.is_empty() || probe.knows_sync,
-        "--sync works once the coordinators are upgraded"
+        "--sync needs newer coordinators; upgrade them"
     );
 
     submission.process.folder = Some(listing.folder().display().to_string());

@@ -77,7 +77,9 @@ pub async fn resolve_exact(client: &Client, argument: &str) -> anyhow::Result<St
     if let Some(id) = guess_reference(client, argument).await {
         labels::look_up(client, &id).await;
         let job = labels::label(&id);
-        eprintln!("lote: `{argument}` is read as an id; write `@{argument}` for the job {job}");
+        eprintln!(
+            "lote: `{argument}` is treated as a job id; write `@{argument}` for the job {job}"
+        );
     } else if stdout_is_terminal() || JobLabel::generated_stem(argument).is_none() {
         suggest_numbers(client, argument).await;
     }
@@ -113,17 +115,20 @@ async fn suggest_numbers(client: &Client, word: &str) {
 
     let advice = match matches.by_name.as_slice() {
         [] => return,
-        [job] => format!("write `@{}` for your job of that name", job.number),
-        _ => format!("write the number of a job of that name: {}", list_namesakes(&matches)),
+        [job] => format!("write `@{}` to refer to your job with that name", job.number),
+        _ => format!(
+            "write the number of one of the jobs with that name: {}",
+            list_namesakes(&matches)
+        ),
     };
-    eprintln!("lote: `{}` is read as an id here; {advice}", one_line(word));
+    eprintln!("lote: `{}` is treated as a job id, not as a name; {advice}", one_line(word));
 }
 
 /// Lists jobs that have the same name: `@5 (running), @3 (failed)`.
 fn list_namesakes(matches: &JobMatches) -> String {
     let describe = |job: &JobSummary| format!("@{} ({})", job.number, one_line(job.status_name()));
     let listed: Vec<String> = matches.by_name.iter().map(describe).collect();
-    let more = if matches.has_more { ", and more that `lote queue` shows" } else { "" };
+    let more = if matches.has_more { ", and more (see `lote queue`)" } else { "" };
     format!("{}{more}", listed.join(", "))
 }
 
@@ -145,7 +150,7 @@ pub async fn find(client: &Client, reference: &str) -> anyhow::Result<Option<Str
         return find_own_latest(client).await;
     }
     let Ok(number) = reference.parse() else {
-        bail!("`@{reference}` names no job; write a number as in `@17`, or `@last`");
+        bail!("`@{reference}` names no job; after `@`, write a number as in `@17`, or `@last`");
     };
 
     let query =

@@ -56,7 +56,7 @@ async fn post(
     let response = response.map_err(|error| match error_code(&error) {
         "InvalidUri" | "UnsupportedHttpVerb" => anyhow!(
             "the coordinator is older than this `lote` and cannot retry the job; upgrade the \
-             coordinator, or use the `lote` of its build"
+             coordinator, or use the `lote` of the coordinator's build"
         ),
         code if CODES_WITH_FULL_DETAIL.contains(&code)
             && !api_error::error_detail(&error).is_empty() =>

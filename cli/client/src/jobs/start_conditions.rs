@@ -18,8 +18,8 @@ pub async fn change(
     match client.post(&format!("/lote/jobs/{}/start", encode_segment(job)), &json!(change)).await {
         Err(error) if ["InvalidUri", "UnsupportedHttpVerb"].contains(&error_code(&error)) => {
             bail!(
-                "the coordinator is older than this `lote`; upgrade it, or use its own `lote` for \
-                 the job {job}"
+                "the coordinator is older than this `lote`; upgrade it, or use the `lote` of the \
+                 coordinator's build for the job {job}"
             )
         }
         response => {
@@ -33,7 +33,7 @@ pub fn describe_release(before: &StartConditions) -> String {
     let awaited_job = before.unmet().next().map(|dependency| match &dependency.on {
         DependencyTarget::Id(id) => format!("the job {}", labels::label(id.as_str())),
         DependencyTarget::Number(_) | DependencyTarget::Singleton => {
-            "earlier jobs of its name".to_owned()
+            "earlier jobs with the same name".to_owned()
         }
     });
     match awaited_job.or(before.not_before.map(|at| format!("its begin time, {at}"))) {

@@ -119,7 +119,9 @@ fn jobs(render_jobs: &[JobOnHost]) -> String {
 fn render_history(details: &HostDetails) -> String {
     let entries = match details.history.as_deref() {
         None => {
-            return "the history begins at cluster version 12 (`lote upgrade status`)".to_owned();
+            return "the history is recorded only from cluster version 12 on (see `lote upgrade \
+                    status`)"
+                .to_owned();
         }
         Some([]) => return "no events yet".to_owned(),
         Some(entries) => entries,
@@ -205,7 +207,8 @@ async fn wait_for_reboot(client: &Client, peer: &str) -> anyhow::Result<HostDeta
             None => return Ok(details),
             Some(RebootPhase::Overdue) => {
                 bail!(
-                    "{}; if the machine comes back later, its worker is resumed automatically",
+                    "the reboot of the machine has {}; if it comes back later, its worker is \
+                     resumed automatically",
                     describe_reboot_phase(RebootPhase::Overdue)
                 )
             }

@@ -25,8 +25,8 @@ use std::process::ExitCode;
 
 /// Maximum number of nodes whose failures are shown.
 const FAILURES_SHOWN_MAX: usize = 3;
-const NOT_THE_LEADER: &str = "another coordinator leads and gives out its tasks; ask that one for \
-                              more (`lote status` shows who leads)";
+const NOT_THE_LEADER: &str = "another coordinator is the leader and assigns the tasks; ask it for \
+                              details (`lote status` shows the leader)";
 
 #[derive(Debug, clap::Args)]
 pub struct InspectArguments {
@@ -465,7 +465,10 @@ fn render_task(
     let headings = ["ATTEMPT", "NODE", "STARTED", "ENDED", "EXIT CODE", "MEMORY", "OUTCOME"];
     lines.push(table_or("no attempt has started", &headings, attempts));
     if more > 0 {
-        lines.push(format!("{more} more: given back unstarted, or too long ago to be kept"));
+        lines.push(format!(
+            "{more} more attempts are not shown: they were returned before they started, or are \
+             too old"
+        ));
     }
 
     lines.join("\n")

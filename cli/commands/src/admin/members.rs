@@ -481,7 +481,7 @@ async fn wait_until_gone(
     let mut report = |nodes: Option<usize>| {
         let nodes = nodes.unwrap_or(0);
         if output == OutputFormat::Text && last_reported != Some(nodes) {
-            eprintln!("{host} is draining: {nodes} nodes to give up");
+            eprintln!("{host} is draining, and still has {nodes} nodes to give up");
             last_reported = Some(nodes);
         }
     };
@@ -536,8 +536,8 @@ fn render_member_list(members: &[MemberDetails]) -> String {
 
     let mut capacities = members.iter().filter_map(|member| member.public.room_for_nodes.as_ref());
     if capacities.any(|capacity| capacity.starts_with(ANY_SIZE)) {
-        text +=
-            "\n\n`lote up` offers nodes more cores than the machine has, so that cloud sizes fit.";
+        text += "\n\n`lote up` offers more cores than the machine has, so that pools with a \
+                 cloud's VM sizes fit.";
     }
     text
 }
@@ -732,7 +732,8 @@ mod tests {
         assert!(find("c").unwrap_err().to_string().contains("host list"));
         assert_eq!(
             find("b").unwrap_err().to_string(),
-            "2 members are called `b`. Say which one:\n  coordinator, a member since Monday:\n    \
+            "2 members are called `b`. Specify one of them:\n  \
+             coordinator, a member since Monday:\n    \
              lote host remove coordinator/b\n  worker, lost, a member since Tuesday:\n    \
              lote host remove worker/b"
         );

@@ -169,10 +169,13 @@ fn print_status(client: &Client, status: &ClusterStatus) {
     println!("version  {}", crate::admin::upgrade::describe_version(status));
 
     if let Some(error) = &replica.snapshot_trouble {
-        println!("         no new snapshot, tried again: {}", one_line(error));
+        println!(
+            "         cannot save a snapshot of the state, and keeps trying: {}",
+            one_line(error)
+        );
     }
     if let Some(error) = &replica.disk_trouble {
-        println!("         it writes nothing: {error}");
+        println!("         cannot write to its disk: {error}");
     }
 
     println!("\n{}", render_coordinators(status));
@@ -320,8 +323,8 @@ fn clock_warning(member: &str, off_ms: i64) -> Option<String> {
     let side = if off_ms > 0 { "ahead of" } else { "behind" };
     (off_ms.unsigned_abs() > CLOCK_OFF_MS).then(|| {
         format!(
-            "The clock of member {member} is {seconds} s {side} the median of the members: it \
-             does not lead while another can. Set it right."
+            "The clock of member {member} is {seconds} s {side} the median of the members, so it \
+             will not be the leader while another coordinator can be. Correct its clock."
         )
     })
 }

@@ -56,7 +56,8 @@ pub fn main(command: UpgradeCommand) -> anyhow::Result<ExitCode> {
 /// version waits for.
 pub fn describe_version(status: &ClusterStatus) -> String {
     let Some(UpgradeStatus { current, next, waits_for }) = &status.version else {
-        return "1 or unknown: the coordinator that answered is of a build without versions"
+        return "1 or unknown: the coordinator that answered runs a build that has no cluster \
+                versions"
             .to_owned();
     };
 
@@ -101,7 +102,8 @@ mod tests {
         for (version, expected) in [
             (
                 json!(null),
-                "1 or unknown: the coordinator that answered is of a build without versions",
+                "1 or unknown: the coordinator that answered runs a build that has no cluster \
+                 versions",
             ),
             (json!({ "cluster": 2 }), "2"),
             (json!({ "cluster": 2, "heldSince": "noon" }), "2, held since noon"),

@@ -159,8 +159,8 @@ async fn report_remaining_retries(client: &Client, job: &str, retries: &[String]
     for retry in retries {
         labels::look_up(client, retry).await;
         let note = format!(
-            "job `{job}` has a retry, which stays as job `{retry}`; `lote job delete {retry}` \
-             deletes it"
+            "job `{job}` has a retry, which stays in the queue as job `{retry}`; `lote job delete \
+             {retry}` deletes it"
         );
         eprintln!("lote: {}", labels::reword(&note));
     }
@@ -329,8 +329,8 @@ async fn is_task(client: &Client, job: &str, argument: &str) -> anyhow::Result<b
 
     if !exists(client.get(&format!("/jobs/{}", encode_segment(argument))).await)? {
         bail!(
-            "`{argument}` is neither a task of the job `{job}` nor a job; \
-             `lote job tasks {job}` and `lote job list` show them"
+            "`{argument}` is neither a task of the job `{job}` nor a job; `lote job tasks {job}` \
+             lists the tasks, and `lote queue` lists the jobs"
         );
     }
     Ok(false)

@@ -102,12 +102,13 @@ pub async fn main(arguments: &CatArguments) -> anyhow::Result<()> {
         let count = runs.active + runs.running + runs.succeeded + runs.failed;
         if count > 1 {
             let command = labels::reword(&format!("`lote job cat {job} --all`"));
-            eprintln!(
-                "lote: the job has more tasks, {count} in all; {command} prints the output of each"
-            );
+            eprintln!("lote: the job has {count} tasks; {command} prints the output of each");
             if runs.failed > 0 {
                 let command = labels::reword(&format!("`lote logs {job} --failed`"));
-                eprintln!("lote: {command} prints the output of the {} that failed", runs.failed);
+                eprintln!(
+                    "lote: {command} prints the output of the failed tasks ({} in all)",
+                    runs.failed
+                );
             }
         }
     }

@@ -189,7 +189,9 @@ pub async fn main(arguments: &JobListArguments) -> anyhow::Result<()> {
         } else {
             "use `--state` to list only the jobs in one state".to_owned()
         };
-        eprintln!("lote: {more} older ones are not shown; {hint}");
+        eprintln!(
+            "lote: only the newest jobs are listed, and {more} older ones are not shown; {hint}"
+        );
     }
     Ok(())
 }

@@ -269,7 +269,7 @@ fn check_deadline(run: &Value, limit: Seconds) -> anyhow::Result<String> {
     );
 
     Ok(format!(
-        "the whole job ends in {}, {limit} after its creation, even if it still waits; \
+        "the whole job ends in {}, {limit} after its creation, even if it is still waiting; \
          {OTHER_OPTION}",
         format::duration(left_ms)
     ))

@@ -42,8 +42,8 @@ pub(super) async fn run(
 ) -> anyhow::Result<()> {
     ensure!(
         stdout_is_terminal() && common.output == OutputFormat::Text,
-        "--watch redraws a terminal, so it needs one and cannot print JSON; over SSH, use `ssh \
-         -t`. Programs can follow `lote events --follow --output json`"
+        "--watch needs a terminal, and cannot print JSON; over SSH, use `ssh -t`. Programs can \
+         follow `lote events --follow --output json`"
     );
 
     let mut resizes =

@@ -5,6 +5,7 @@ use super::location::{CopyDirection, RemotePath, decide_direction};
 use anyhow::{Context, ensure};
 use futures::{StreamExt, TryStreamExt, stream};
 use indicatif::{BinaryBytes, ProgressBar, ProgressStyle};
+use lote_client::common_options::choose_wording;
 use lote_client::{BlobFingerprint, Client, withhold_credentials};
 use lote_jobs::sent_files::{fingerprint_file, keep_attributes};
 use std::collections::BTreeMap;
@@ -30,9 +31,12 @@ pub struct CopyTotals {
 
 impl std::fmt::Display for CopyTotals {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        write!(f, "{} file(s) copied, {}", self.files, BinaryBytes(self.bytes))?;
+        let noun = choose_wording(if self.files == 1 { "file" } else { "files" }, "file(s)");
+        write!(f, "{} {noun} copied, {}", self.files, BinaryBytes(self.bytes))?;
+
         if self.unchanged > 0 {
-            write!(f, "; {} were the same already", self.unchanged)
+            let remark = choose_wording("skipped as unchanged", "were the same already");
+            write!(f, "; {} {remark}", self.unchanged)
         } else {
             Ok(())
         }

@@ -4,7 +4,7 @@ use anyhow::{Context, ensure};
 use indicatif::{BinaryBytes, ProgressBar, ProgressStyle};
 use lote_api::storage::{ChunkStoreStatus, CoordinatorStorage, MaintenancePass, StorageStatus};
 use lote_client::Client;
-use lote_client::common_options::{ClientOptions, client};
+use lote_client::common_options::{ClientOptions, choose_wording, client};
 use lote_terminal::output::{one_line, or_dash, print_result, table};
 use serde::Deserialize;
 use serde_json::{Value, json};
@@ -130,12 +130,15 @@ fn render_status(status: &StorageStatus) -> String {
     // coordinators.
     let is_unknown =
         status.are_whole == Some(false) && status.under_replicated == 0 && status.lost == 0;
-    let caveat = if is_unknown { "; not everything has been looked at yet" } else { "" };
+    let caveat = if is_unknown { "; not all chunks have been checked yet" } else { "" };
+
+    let noun = if status.copies == 1 { "coordinator" } else { "coordinators" };
+    let noun = choose_wording(noun, "coordinator(s)");
 
     let mut lines = vec![
         format!("files    {}, {}", status.files, BinaryBytes(status.file_bytes)),
         format!(
-            "chunks   {}, {}, on {} coordinator(s) each ({} wanted); deduplication {ratio}",
+            "chunks   {}, {}, on {} {noun} each ({} wanted); deduplication {ratio}",
             status.chunks,
             BinaryBytes(status.bytes),
             status.copies,
@@ -246,7 +249,8 @@ mod tests {
         let text = render_status(&StorageStatus::deserialize(&status).unwrap());
         for expected in [
             "files    2, 4.00 KiB",
-            "chunks   3, 1.50 MiB, on 2 coordinator(s) each (3 wanted); deduplication 1.50",
+            "chunks   3, 1.50 MiB, on 2 coordinator",
+            " each (3 wanted); deduplication 1.50",
             "trouble  1 with too few copies, 0 lost",
             "c1           3       2.00 KiB  noon        1 of 3  noon",
             "c2           silent",

@@ -111,7 +111,7 @@ fn format_exit_code(code: Option<i32>, failure_code: &str) -> String {
         // Do not name a signal that the cluster sent, because the failure already gives the reason.
         Some(code) if failure_code != "FailureExitCode" => return code.to_string(),
         Some(134) => "SIGABRT",
-        Some(137) => "SIGKILL, often for want of memory",
+        Some(137) => "SIGKILL, often out of memory",
         Some(139) => "SIGSEGV",
         Some(143) => "SIGTERM",
         Some(code) => return code.to_string(),

@@ -95,7 +95,10 @@ pub async fn main(arguments: &ForwardArguments) -> anyhow::Result<()> {
 
     follow::task::wait_until_started(&client, job, task).await?;
     let address = listener.local_addr()?;
-    println!("http://{address} is port {remote} of the machine of task {task}; Ctrl-C ends it");
+    println!(
+        "http://{address} is forwarded to port {remote} on the machine of task {task}; press \
+         Ctrl-C to stop"
+    );
 
     loop {
         let (connection, _) = listener.accept().await?;

@@ -79,7 +79,7 @@ pub async fn main(
         return output::print_result(
             common.output,
             &json!({ "discarded": job }),
-            &format!("the waiting results of job {} are deleted", labels::label(job)),
+            &format!("deleted the stored results of job {}", labels::label(job)),
         );
     }
 
@@ -323,7 +323,10 @@ impl RunResults {
         let (folder, target) = self.destination(to)?;
         let written = self.write(client, &pending, folder, &target).await;
         totals.add(&written.with_context(|| {
-            format!("the results stay stored for `lote job pull {} --to FOLDER`", self.id)
+            format!(
+                "the results are still stored, and `lote job pull {} --to FOLDER` fetches them",
+                self.id
+            )
         })?);
         Ok(totals)
     }

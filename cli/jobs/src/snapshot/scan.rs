@@ -201,7 +201,7 @@ impl FolderScan {
     pub fn warnings(&self) -> Vec<String> {
         let mut warnings = Vec::new();
         for (kind, text) in [
-            (Exclusion::Private, "these may hold keys, and are sent too"),
+            (Exclusion::Private, "these files may hold keys, but are sent too"),
             (Exclusion::Ignored, ".loteignore applies only to snapshots, so these are sent too"),
         ] {
             let mut paths: Vec<_> = self

@@ -191,8 +191,8 @@ impl SnapshotListing {
         let lists = [
             ("also copied", others.collect::<Vec<_>>().join(", ")),
             (
-                "these links lead outside, so results written through them do not come back in \
-                 place",
+                "these links lead outside the folder, so results that are written through them are \
+                 not copied back to their targets",
                 outward_links,
             ),
         ];

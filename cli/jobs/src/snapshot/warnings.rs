@@ -41,7 +41,7 @@ pub fn advice_for_outside_paths<'a>(
     {
         Some(folder) => {
             format!(
-                "`--with {0}` or LOTE_WITH={0} sends that folder for reading",
+                "`--with {0}` or LOTE_WITH={0} sends a copy of that folder for the job to read",
                 display_path(folder)
             )
         }
@@ -88,8 +88,8 @@ fn outside_paths_warning(submission: &Submission, listing: &SnapshotListing) -> 
     }
 
     Some(format!(
-        "the job names {} outside its snapshot. Another machine may lack such files, and results \
-         there do not come back. Write results inside the folder; {}",
+        "the job names {} outside its snapshot. Another machine may not have such files, and \
+         results that are written there are not copied back. Write results inside the folder; {}",
         abbreviated_list(paths.iter().map(display_path)),
         advice_for_outside_paths(folder, &paths)
     ))
@@ -148,8 +148,8 @@ fn outside_output_warning(submission: &Submission, listing: &SnapshotListing) ->
     let path = output.paths().chain(entry_paths).find(is_outside)?;
 
     Some(format!(
-        "{} is outside the folder, so the output does not come back there; name a file in the \
-         folder",
+        "{} is outside the folder, so the output does not come back there; choose a path inside \
+         the folder",
         display_path(path)
     ))
 }

@@ -67,9 +67,9 @@ impl SubmitArguments {
             && stdin::is_unsent(program, self.command.len())
         {
             eprintln!(
-                "lote: standard input is not sent to `{program}`; --stdin sends it, `:::: -` after \
-                 the command makes a task of each line, and without a command it is the script \
-                 itself"
+                "lote: standard input is not sent to `{program}`; --stdin sends it. You can also \
+                 add `:::: -` after the command to run a task for each line, or omit the command \
+                 to run the input as a script"
             );
         }
         Ok(())

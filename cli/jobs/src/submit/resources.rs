@@ -18,7 +18,9 @@ impl FromStr for MemoryGrowth {
     fn from_str(text: &str) -> Result<MemoryGrowth, String> {
         let factor =
             text.trim_start_matches('x').parse().ok().filter(|factor| (2..=16).contains(factor));
-        factor.map(MemoryGrowth).ok_or_else(|| format!("`{text}` must be x2 to x16"))
+        factor
+            .map(MemoryGrowth)
+            .ok_or_else(|| format!("`{text}` is not a valid factor; it must be between x2 and x16"))
     }
 }
 

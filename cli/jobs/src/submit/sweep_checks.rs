@@ -87,8 +87,8 @@ fn check_parallel_habits(arguments: &SubmitArguments, sweep: &Sweep) -> Option<S
         let program = arguments.command.first()?;
         if arguments.no_stdin && program.parse::<u32>().is_ok() {
             return Some(format!(
-                "`{program}` is taken for the name of a program; -n takes no number, and a task \
-                 gets one value of each list"
+                "`{program}` is taken for the name of a program; -n takes no number in Lote, and \
+                 each task gets one value from each list"
             ));
         }
         if arguments.header.is_some() && program == ":" {

@@ -268,7 +268,8 @@ fn check_columns(
 
     let first = &rows[0];
     let warnings = [
-        (width == 1).then(|| format!("no line has the separator of --colsep{suggestion}")),
+        (width == 1)
+            .then(|| format!("no line contains the separator given with --colsep{suggestion}")),
         rows.iter().find(|row| row.cells.len() != first.cells.len()).map(|row| {
             format!(
                 "{} has a different number of columns ({}) than line {} ({}){suggestion}",

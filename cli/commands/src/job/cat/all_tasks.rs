@@ -112,7 +112,7 @@ async fn stream_output(
     match row.status {
         TaskStatus::NotRun => bail!("the job ended before the task started"),
         TaskStatus::Waiting if !arguments.follow && arguments.attempt.is_none() => {
-            bail!("the task is waiting; --follow waits for its end")
+            bail!("the task is waiting; use --follow to wait for it to finish")
         }
         _ => {
             TaskOutputSource { arguments, run: &row.run, task: &row.id }.print(client, out).await?
@@ -120,7 +120,7 @@ async fn stream_output(
     }
     ensure!(
         arguments.follow || arguments.attempt.is_some() || !row.status.is_open(),
-        "the task is running; --follow waits for its end"
+        "the task is running; use --follow to wait for it to finish"
     );
     Ok(())
 }

@@ -22,9 +22,11 @@ fn parse_constraint(text: &str) -> Result<Vec<String>, String> {
         .skip(1)
         .any(|rest| rest.split(']').next().is_some_and(|inside| inside.contains('|')))
     {
-        return Err("Invalid feature specification: `[a|b]` is not supported; write `a|b`, which \
-                    lets the nodes of a job differ, or one label"
-            .to_owned());
+        return Err(
+            "Invalid feature specification: `[a|b]` is not supported; write `a|b`, which allows \
+             the nodes of a job to have different labels, or a single label"
+                .to_owned(),
+        );
     }
 
     let mut conditions = Vec::new();

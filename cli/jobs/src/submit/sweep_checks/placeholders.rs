@@ -82,7 +82,7 @@ fn is_parallel_form(braced: &str) -> bool {
 fn check_parallel_forms<'a>(templates: impl Iterator<Item = &'a str>) -> Option<String> {
     let text = Vec::from_iter(templates).join(" ");
     let remedy = |placeholder: &str| match placeholder {
-        "{%}" => "--gpus 1 gives each task a GPU, and LOTE_SLOT has its slot",
+        "{%}" => "--gpus 1 gives each task a GPU, and LOTE_SLOT contains its slot number",
         "{#}" => "`{#}` is the task's number",
         _ => "compute it with --shell, as in --shell 'f={}; COMMAND \"${f%.fastq.gz}\"'",
     };

@@ -210,8 +210,8 @@ fn count_header_rows(
     let has_number = first.cells.iter().any(|cell| cell.parse::<f64>().is_ok());
     ensure!(
         has_number && titles == 0,
-        "{} has no name that the command uses; give --header={titles} if it is data, or \
-         --header={} if it is the header",
+        "{} contains none of the column names that the command uses; give --header={titles} if it \
+         is data, or --header={} if it is the header",
         first.describe(),
         titles + 1
     );
