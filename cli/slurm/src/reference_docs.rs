@@ -97,7 +97,7 @@ fn write_command(page: &mut String, command: &SlurmCommand) {
 #[test]
 fn the_manual_has_all_options_of_slurm() {
     let mut page = INTRODUCTION.to_owned();
-    writeln!(page, "\n`--version` says `slurm {VERSION}`, as programs choose their options by it.")
+    writeln!(page, "\n`--version` prints `slurm {VERSION}`, because programs use it to choose their options.")
         .expect("text grows");
     page.push_str("\n| program | tested with |\n| --- | --- |\n");
     for (name, what) in TESTED_PROGRAMS {
