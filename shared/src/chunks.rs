@@ -63,7 +63,7 @@ pub use crate::released_paths::chunks::*;
 /// Why chunks could not be read or written.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
-    #[error("chunk {0} is not here")]
+    #[error("chunk {0} is not stored on this machine")]
     Missing(ChunkId),
     /// The bytes do not match the chunk's hash. Never served; the file was moved aside.
     #[error("chunk {id} is damaged: {why}")]
@@ -71,7 +71,7 @@ pub enum Error {
     /// A chunk list is inconsistent with its manifest.
     #[error("list {id} is unusable: {why}")]
     BadList { id: ChunkId, why: &'static str },
-    #[error("bytes {start} to {end} are not all inside a file of {length}")]
+    #[error("bytes {start} to {end} are out of range for a file of {length} bytes")]
     OutOfRange { start: u64, end: u64, length: u64 },
     #[error("{what} failed: {source}")]
     Io { what: &'static str, source: std::io::Error },
@@ -79,7 +79,7 @@ pub enum Error {
     #[error("{0}")]
     Full(String),
     /// The background thread of an asynchronous call has ended, because of a shutdown or a panic.
-    #[error("the chunk store's worker ended")]
+    #[error("the chunk store's background thread has stopped")]
     Stopped,
 }
 

@@ -14,8 +14,9 @@ pub struct LocalTerminal {
 
 impl LocalTerminal {
     pub fn look() -> anyhow::Result<LocalTerminal> {
-        let size = tcgetwinsize(io::stdin())
-            .context("this needs a terminal; `lote run` does without one")?;
+        let size = tcgetwinsize(io::stdin()).context(
+            "this command needs a terminal; `lote run` does without one, so use that instead",
+        )?;
         // Use a default for a size of 0, which some terminals without a window report.
         let or_default =
             |or_default: u16, default: u16| if or_default == 0 { default } else { or_default };

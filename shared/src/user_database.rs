@@ -157,7 +157,7 @@ impl UserDatabase {
     }
 
     fn timed_out(&self, program: &str) -> io::Error {
-        let message = format!("`{program}` gave no answer in {} s", self.timeout.as_secs());
+        let message = format!("`{program}` did not answer within {} s", self.timeout.as_secs());
         io::Error::new(io::ErrorKind::TimedOut, message)
     }
 }

@@ -42,7 +42,9 @@ pub struct Voucher {
 pub enum VoucherError {
     #[error("it is not signed by the worker that it names, or it is for another request")]
     Signature,
-    #[error("it is too old, or the clocks of worker and coordinator differ by minutes")]
+    #[error(
+        "it is too old, or the clocks of the worker and the coordinator differ by several minutes"
+    )]
     Time,
     #[error(
         "user id {0} belongs to a system account; regular users start at {first}",

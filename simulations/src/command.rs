@@ -37,7 +37,10 @@ impl Invocation {
                 std::fs::read_to_string(&arguments.scenario)
                     .with_context(|| format!("could not read `{}`", arguments.scenario))?
             }
-            None => bail!("`{}` is neither a file nor one of `lote sim list`", arguments.scenario),
+            None => bail!(
+                "`{}` is neither a file nor a scenario that `lote sim list` shows",
+                arguments.scenario
+            ),
         };
 
         let scenario = Scenario::parse_with(&text, &arguments.changes);
@@ -67,10 +70,9 @@ impl Invocation {
 /// Looks up a planted bug by name, tolerating differences in spelling.
 fn find_bug<T: Copy + Debug>(name: &str, bugs: &[T]) -> anyhow::Result<T> {
     let has_name = |bug: &T| format!("{bug:?}").eq_ignore_ascii_case(&name.replace('-', ""));
-    bugs.iter()
-        .copied()
-        .find(has_name)
-        .with_context(|| format!("--plant {name}: there is none; there are {bugs:?}"))
+    bugs.iter().copied().find(has_name).with_context(|| {
+        format!("--plant {name}: there is no such bug; the known bugs are {bugs:?}")
+    })
 }
 
 pub fn main(command: SimCommand) -> anyhow::Result<ExitCode> {
@@ -85,7 +87,9 @@ pub fn main(command: SimCommand) -> anyhow::Result<ExitCode> {
             replay(&Invocation::from_arguments(arguments)?, seed, until, trace)
         }
         SimCommand::Replay { seed: None, .. } => {
-            anyhow::bail!("a scenario needs --seed; `lote sim replay FILE` replays a job log")
+            anyhow::bail!(
+                "replaying a scenario needs --seed; to replay a job log, use `lote sim replay FILE`"
+            )
         }
         SimCommand::Bugs { seeds } => Ok(print_bug_table(seeds)),
         SimCommand::Raft(arguments) => raft::main(&arguments),

@@ -62,7 +62,7 @@ pub fn page(scenario: &Scenario, report: &SimulationReport) -> String {
     };
 
     let slots = [
-        ("slots of nodes that take tasks", series(|sample| sample.slots)),
+        ("slots on nodes that accept tasks", series(|sample| sample.slots)),
         ("processes", series(|sample| sample.processes)),
     ];
     chart(&mut out, "Utilisation", slots);
@@ -79,7 +79,7 @@ pub fn page(scenario: &Scenario, report: &SimulationReport) -> String {
     let leaderless = series(|sample| u64::from(!sample.has_leader));
     chart(
         &mut out,
-        "Bytes a second on all links",
+        "Bytes per second on all links",
         [("bytes/s", samples.windows(2).map(rate).collect()), ("", Vec::new())],
     );
     axis.write_faults(&mut out, &report.series.marks, &leaderless);
@@ -320,7 +320,7 @@ mod tests {
         for part in [
             "Utilisation",
             "Tasks",
-            "Bytes a second",
+            "Bytes per second",
             "Faults",
             "disconnect",
             "Task latency",

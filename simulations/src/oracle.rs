@@ -311,7 +311,7 @@ impl Oracle {
             self.violated(
                 at_ms,
                 "everything_finishes",
-                format!("{attempt} still runs although its task is completed"),
+                format!("{attempt} is still running although its task is completed"),
             );
         }
     }

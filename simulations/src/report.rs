@@ -157,20 +157,22 @@ impl fmt::Display for Bottleneck {
             Bottleneck::Slots { per_mille } => {
                 write!(
                     f,
-                    "slots: {} of their time was used; more slots would help",
+                    "slots: they were in use {} of the time; more slots would help",
                     per_cent(per_mille)
                 )
             }
             Bottleneck::LastTasks { tail_ms } => {
                 write!(
                     f,
-                    "the last tasks: for {} s nothing waited any more; more slots would not help",
+                    "the last tasks: no task was waiting during the final {} s; more slots would \
+                     not help",
                     tail_ms / 1_000
                 )
             }
             Bottleneck::Supply { per_mille } => write!(
                 f,
-                "not the slots, of whose time {} was used: adding, the log, or faults",
+                "not the slots, which were in use {} of the time, but task submission, the \
+                 replicated log, or faults",
                 per_cent(per_mille)
             ),
         }

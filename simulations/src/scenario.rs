@@ -25,7 +25,7 @@ pub enum Error {
     Toml(#[from] toml::de::Error),
     #[error("the scenario cannot be written")]
     Written(#[from] toml::ser::Error),
-    #[error("there is no `{0}` in the scenario to be changed")]
+    #[error("the scenario has no setting `{0}`")]
     NoSuch(String),
     #[error("`{name}` {why}")]
     Value { name: &'static str, why: &'static str },
@@ -444,20 +444,20 @@ impl Scenario {
             });
         }
         if self.jobs().filter(|job| job.file_mib > 0).count() > 1 {
-            return Err(Error::Value { name: "job.file_mib", why: "must not be of two jobs" });
+            return Err(Error::Value { name: "job.file_mib", why: "can be set for only one job" });
         }
 
         for job in self.jobs() {
             if !(1..=100).contains(&job.tasks_per_call) {
                 return Err(Error::Value {
                     name: "job.tasks_per_call",
-                    why: "must be at most 100, and not 0",
+                    why: "must be between 1 and 100",
                 });
             }
             if !(1..=self.pool.slots_per_node).contains(&job.slots) {
                 return Err(Error::Value {
                     name: "job.slots",
-                    why: "must fit on a node, and not be 0",
+                    why: "must be at least 1, and must fit on a node",
                 });
             }
             if job.instances > 0
@@ -465,14 +465,14 @@ impl Scenario {
             {
                 return Err(Error::Value {
                     name: "job.instances",
-                    why: "needs a pool of machines or nodes of one slot, and tasks that depend on \
-                          none",
+                    why: "needs a pool of machines or nodes with one slot, and tasks without \
+                          dependencies",
                 });
             }
             if job.hanging > 0 && job.wall_clock_ms == 0 {
                 return Err(Error::Value {
                     name: "job.wall_clock_ms",
-                    why: "must end tasks that hang",
+                    why: "must be set if the job has hanging tasks",
                 });
             }
         }
@@ -481,13 +481,13 @@ impl Scenario {
             if planned.times > 1 && planned.every_ms == 0 {
                 return Err(Error::Value {
                     name: "faults.planned.every_ms",
-                    why: "must tell repeated faults apart",
+                    why: "must be greater than 0 for a fault that repeats",
                 });
             }
             if planned.share.is_some_and(|share| share > 1_000) {
                 return Err(Error::Value {
                     name: "faults.planned.share",
-                    why: "must be at most 1000, of a thousand",
+                    why: "is in thousandths, so it must be at most 1000",
                 });
             }
         }
@@ -569,7 +569,7 @@ mod tests {
             (
                 "tasks_per_call = 100",
                 "tasks_per_call = 101",
-                "`job.tasks_per_call` must be at most 100, and not 0",
+                "`job.tasks_per_call` must be between 1 and 100",
             ),
             ("count = 50", "count = 0", "`hosts.count` must be greater than 0"),
             ("[hosts]", "[hosts]\nspeed = 3", "unknown field `speed`"),

@@ -516,14 +516,15 @@ impl Simulation {
         }
 
         if now_ms < self.world.scenario.checks.same_shares_until_ms {
-            let message = "all tasks have ended before the shares could be compared".to_owned();
+            let message =
+                "all tasks finished before the users' shares could be compared".to_owned();
             self.world.oracle.violated(now_ms, "people_get_the_same", message);
         }
 
         let waves = self.world.series.waves();
         let expected = self.world.scenario.checks.waves;
         if waves < expected {
-            let message = format!("the pool grew {waves} times and not {expected}");
+            let message = format!("the pool grew {waves} times instead of {expected}");
             self.world.oracle.violated(now_ms, "pools_follow_their_formula", message);
         }
     }

@@ -208,7 +208,7 @@ def test_gpus_that_every_task_sees_and_gpus_that_a_stranger_fills(lab):
 
 
 def test_the_callers_id_belongs_to_another_user(lab):
-    fault = replaced("tasks", "/etc/passwd", "sed s/^cleo:/dora:/", "who is `dora`")
+    fault = replaced("tasks", "/etc/passwd", "sed s/^cleo:/dora:/", "belongs to `dora`")
     with lab.broken("n2", fault.damage, fault.repair):
         report = lab.doctor("--only people", user="cleo")
     assert fault.says in only_failure(report, "n2", "tasks")

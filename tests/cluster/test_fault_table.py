@@ -93,7 +93,7 @@ class Table:
         for line in self.lab.anna("sacct -XnP -o JobName,State,Restarts,SystemComment").splitlines():
             name, row = line.split("|", 1)
             # The comment may go on to say where the files of a run are whose machine came back too late.
-            rows.setdefault(name, set()).add(row.partition(". a task started again without")[0])
+            rows.setdefault(name, set()).add(row.partition(". a task was restarted without")[0])
         return rows
 
     def wait_until_shown(self, row: Callable[[Kind], str]) -> None:

@@ -119,7 +119,7 @@ SCENARIOS = {
     "sync-ignored-second-run": Scenario(
         "echo runs/ >.loteignore; run 'mkdir runs; echo first >runs/log'; "
         + synced("runs/", "mkdir -p runs; echo second >runs/log", "grep -q second runs/log", "echo end >>runs/log"),
-        says="never saw",
+        says="not in its snapshot",
     ),
     # The order of times.
     "newest-folder-is-sent": Scenario(f"{CHECKPOINTS}; run '{KEEP_NEWEST}'", check="[ -d ck/1000 ]"),
@@ -163,7 +163,7 @@ SCENARIOS = {
     "colleagues-folder": Scenario("ben: mkdir d\nrun 'echo anna >d/a; true'", says=ASIDE),
     "user-protects-file": Scenario("echo 1 >a; " + held("echo 2 >a; true", "chmod 444 a"), says="may not write"),
     "task-sets-acl": Scenario(
-        "run 'echo 1 >a; chmod 600 a; setfacl -m u:cleo:r a'", "a", "gave a did not", "[ $(stat -c %a a) = 600 ]"
+        "run 'echo 1 >a; chmod 600 a; setfacl -m u:cleo:r a'", "a", "set on a were not", "[ $(stat -c %a a) = 600 ]"
     ),
     # Which version stays.
     "corrected-run": Scenario(
@@ -175,10 +175,11 @@ SCENARIOS = {
     ),
     "ignored-output": Scenario(
         'echo out/ >.loteignore; for v in 1 2; do run "mkdir -p out; echo $v | tee out/$v >out/last"; done',
-        says="never saw",
+        says="not in its snapshot",
     ),
     "ignored-log": Scenario(
-        "echo '*.log' >.loteignore; for v in 1 2; do submit $v --wait --stdout a.log -- echo $v; done", says="never saw"
+        "echo '*.log' >.loteignore; for v in 1 2; do submit $v --wait --stdout a.log -- echo $v; done",
+        says="not in its snapshot",
     ),
     "ignored-file-of-user": Scenario("echo a | tee .loteignore >a; run 'echo task >a'", "a", ASIDE, "grep -qx a a"),
     "failed-later-run": Scenario(
@@ -223,7 +224,7 @@ SCENARIOS = {
         "mkdir ../archive; echo only >a; LOTE_WITH=../archive run 'mv a ../archive'", "../archive/a", "--with"
     ),
     "hard-link": Scenario("echo 1 >a; ln a b; run 'echo 2 >>a'", "b", "hard links of a"),
-    "pipe": Scenario("run 'mkfifo p'", "p", "do not come back: p"),
+    "pipe": Scenario("run 'mkfifo p'", "p", "are not copied back: p"),
 }
 
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from pathlib import Path
 
 import pytest
@@ -132,15 +133,16 @@ def test_results_that_wait_are_shown_and_outlive_their_job(lab):
 def test_results_over_the_storage_limit_arrive_once_there_is_room(lab, gate):
     lab.operate("lote limit set storage --each 1M")
     lab.anna(f"submit big --sync big -- sh -c 'seq 900000 >big; {gate.wait}'")
-    wait_for("the pause", lambda: "--sync pauses on n2" in lab.anna("lote job show big"), PATIENCE)
+    wait_for("the pause", lambda: "--sync is paused on n2" in lab.anna("lote job show big"), PATIENCE)
     gate.open()
-    assert "results wait on n2" in lab.anna("lote job wait big", 1)
+    assert "results are still on n2" in lab.anna("lote job wait big", 1)
 
     lab.shut_down()
     lab.operate("lote limit set storage --each 1G")
     lab.start_again("n2")
     wait_for("the file", lambda: lab.read("big").endswith("900000\n"), PATIENCE)
-    wait_for("the end of the wait", lambda: "results wait" not in lab.anna("lote job show big"))
+    delays = "results (wait|are still on|have not been|will be)"
+    wait_for("the end of the wait", lambda: not re.search(delays, lab.anna("lote job show big")))
 
 
 def test_slurms_commands_name_a_conflict_and_a_failure_shows_no_file_of_the_worker(lab):

@@ -188,7 +188,7 @@ def test_results_wait_for_their_machine_and_belong_to_their_owner(lab, person):
         assert "NoNewPrivs:\t1" in person("run -- cat /proc/self/status")
     assert "Read-only file system" in person("run -- touch ../../../beside", 1)
     lab.operate("lote limit set storage --each 1M")
-    assert "cannot be brought back" in person("run --id full -- sh -c 'seq 900000 >big'", 1)
+    assert "could not be copied back" in person("run --id full -- sh -c 'seq 900000 >big'", 1)
     assert person("lote job cat full --file unsaved/big | tail -1") == "900000\n"
     assert "runs only on n2" in person("truncate -s 3G large; lote run --here -- true")
     assert "most in large (3.22 GB)" in person("run -- true", 1)
@@ -218,7 +218,7 @@ def test_a_virtualenv_comes_along_with_its_editable_package(anna):
     )
     command = """sh -c 'python -c "import mine; print(mine.x)" | cat - ~/extra/n >out; echo x >.venv/new'"""
     said = anna(f". .venv/bin/activate; run --with ~/extra -- {command}")
-    assert "~/lib (editable)" in said and "such changes do not come back" in said, said
+    assert "~/lib (editable)" in said and "such changes are not copied back" in said, said
     assert (anna.read("out"), anna.read(".venv/new")) == ("7\n8\n", "")
 
 

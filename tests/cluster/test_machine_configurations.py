@@ -138,7 +138,7 @@ def test_gpus_follow_a_driver_that_comes_late_and_breaks(start_lab: StartLab, nv
 def test_a_worker_outlives_a_driver_that_hangs_or_crashes(start_lab: StartLab, nvml: Path) -> None:
     (nvml / "hang").write_text("1")
     lab = start_lab(NVIDIA, machines=1)
-    wait_for("the report", lambda: "the driver cannot be read (timed out)" in lab.status())
+    wait_for("the report", lambda: "the driver cannot be queried (timed out)" in lab.status())
 
     (nvml / "hang").unlink()
     wait_for("the GPUs", lambda: ":2" in lab.anna("sinfo -h -o %G"))
@@ -205,7 +205,7 @@ def test_steps_and_mpi_pass_a_firewall_that_opens_their_range(start_lab: StartLa
 
 @pytest.mark.parametrize(
     ("open_ports", "verdict", "words"),
-    [("22", "REJECT", "where the machines of this job meet"), ("11100:11324", "DROP", ":11999: connection timed out")],
+    [("22", "REJECT", "machines connect to each other"), ("11100:11324", "DROP", ":11999: connection timed out")],
     ids=["meeting", "step"],
 )
 def test_a_closed_port_is_named_within_30_seconds(
@@ -243,7 +243,7 @@ def test_libpmix_is_found_or_its_lack_is_named(start_lab: StartLab) -> None:
     for step in ("srun --mpi=pmix true", "srun sh -c '[ $(hostname) = n2 ] || exec ./openmpi'"):
         state, _, errors = lab.run(MPI_JOB, step)
         assert state == "FAILED"
-        assert "error: Open MPI cannot start on n2, because libpmix fails (it is not found" in errors
+        assert "error: Open MPI cannot start on n2, because libpmix fails (it was not found" in errors
         assert "--mpi=none" not in errors
 
     # A virtualenv that is not activated, whose programs find their libraries themselves.

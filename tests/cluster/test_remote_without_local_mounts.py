@@ -19,7 +19,7 @@ def test_jobs_run_on_the_remote_and_notifications_in_the_folder(network, folder)
     workstation = RemoteSite(network, folder).add_workstation()
     project = workstation.user.write("project/input", "").parent
     workstation.run(f"{START_QUEUE}; lote remote add gpu1")
-    assert "namespaces are switched off" in workstation.run("lote host list").stdout
+    assert "namespaces are disabled" in workstation.run("lote host list").stdout
 
     done = workstation.run("cd project; lote run --remote gpu1,local --notify 'hostname >notified' hostname")
     assert done.stdout == "login\n"

@@ -52,7 +52,7 @@ def test_a_snapshot_travels_compressed_and_a_later_one_costs_only_what_is_new(ne
     # The first worker has only the new chunks, so it must not pass for a source of the others.
     third = lab.add_worker()
     bytes_of_run(lab, third, lab.own)
-    assert "a source of a file failed" not in (folder / f"{third.name}.log").read_text()
+    assert "a file from one source" not in (folder / f"{third.name}.log").read_text()
 
 
 @pytest.mark.parametrize("coordinator", ["released", "current"])

@@ -298,7 +298,7 @@ def test_a_worker_that_cannot_start_says_why_and_leaves_nothing(queue: Queue):
     exit_code, reason = failure(f"unshare --map-root-user sh -ec {shlex.quote(without_namespaces)}")
     assert exit_code == 3
     assert "login cannot run tasks" in reason
-    assert "namespaces are switched off" in reason
+    assert "namespaces are disabled" in reason
 
     queue.open_to_workers()
     queue.run("lote down")

@@ -302,7 +302,7 @@ fn an_output_of_an_attempt_that_nobody_knows_replaces_nothing() {
         let attempt = AttemptRef { task: TaskKey(1), attempt: Attempt(1) };
         let producer = Some(Producer { node: NodeKey(1), attempt });
         let error = world.store.upload(&container, "out", &file, &[], producer).await.unwrap_err();
-        assert!(matches!(&error, Error::Refused(why) if why.contains("given up")), "{error}");
+        assert!(matches!(&error, Error::Refused(why) if why.contains("abandoned")), "{error}");
         assert!(!error.is_transient());
         assert_eq!(world.get("/out").await.text().await.unwrap(), "of the current attempt");
     });

@@ -82,14 +82,15 @@ impl HostContext {
         if let Err(error) = self.keeper.send(request)
             && !self.keeper.is_closed()
         {
-            tracing::warn!(%error, "could not send a request to the keeper");
+            tracing::warn!(%error, "could not send a request to the task supervisor (keeper)");
         }
     }
 
     /// The host label that says whether this machine can run tasks in a folder snapshot.
     pub fn mounts_label(&self) -> (String, String) {
         let old_keeper = (!self.keeper_features.has_confinement()).then_some(
-            "its keeper is of an earlier release, and is replaced once no task runs there",
+            "its task supervisor (keeper) is from an earlier release, and will be replaced once no \
+             task is running there",
         );
         (
             MOUNTS_LABEL.to_owned(),
@@ -121,7 +122,7 @@ impl ClusterCaFile {
                 tracing::warn!(
                     %error,
                     file = %self.file.display(),
-                    "tasks cannot check the cluster's certificate"
+                    "tasks will not be able to verify the cluster's certificate"
                 );
             }
         }

@@ -155,7 +155,7 @@ impl HookRunner {
 
     fn report(&self, report: HookReport) {
         if let Some(reason) = report.failure() {
-            tracing::error!(reason, "a hook of this machine failed");
+            tracing::error!(reason, "a hook script failed on this machine");
         }
         self.outgoing.push(HostMessage::Hook(report));
     }
@@ -224,7 +224,7 @@ impl HookRunner {
         let Some(command) = &self.hooks.epilog else { return };
         if let Err(failure) = hook::run(command, &job.variables(), TASK_HOOK_TIMEOUT).await {
             let reason = format!("its epilog {failure}");
-            tracing::error!(reason, job = job.number, "a hook of this machine failed");
+            tracing::error!(reason, job = job.number, "a hook script failed on this machine");
             if must_pass {
                 self.outgoing.push(HostMessage::Failed { reason });
             }

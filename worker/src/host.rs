@@ -152,7 +152,8 @@ impl Supervisor {
 
             tracing::error!(
                 reason,
-                "the worker's actors failed and are restarted; tasks keep running"
+                "the worker had an internal error and is restarting its components; tasks keep \
+                 running"
             );
 
             let was_stable =
@@ -270,7 +271,7 @@ impl HostLoop {
                 Ok(None) => {
                     tracing::warn!(
                         path = %path.display(),
-                        "removing a directory that belongs to no node"
+                        "removing a directory that does not belong to any node"
                     );
                     let _ = lote_keeper::remove_tree::remove_tree(&path);
                 }

@@ -305,7 +305,7 @@ impl Worker {
     pub async fn leave(self, target: Option<RescueTarget>) -> Vec<UnsentResult> {
         let snapshots = Arc::clone(&self.snapshots);
         if tokio::time::timeout(LEAVE_TIMEOUT, self.shutdown(LEAVE_GRACE)).await.is_err() {
-            tracing::warn!("the worker's actors did not stop in time");
+            tracing::warn!("the worker's components did not stop in time");
         }
 
         let rescuing =

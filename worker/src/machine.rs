@@ -84,7 +84,7 @@ impl MachineResources {
         let memory_fault = read_memory_mib().err().map(|error| {
             let message = format!(
                 "only {ASSUMED_MEMORY_MIB} MiB are offered, because /proc/meminfo cannot be read: \
-                 {error}; restart the worker with a whole /proc"
+                 {error}; restart the worker with full access to /proc"
             );
             MachineFault::fatal(FaultSubject::Memory, &message)
         });
@@ -117,7 +117,9 @@ impl MachineResources {
         lists: VisibleGpuLists,
     ) -> Result<MachineResources, String> {
         let machine = MachineResources::new(GpuChoice { count: gpus, lists });
-        machine.watch_gpus(gpus).map_err(|error| format!("the GPUs cannot be watched: {error}"))?;
+        machine
+            .watch_gpus(gpus)
+            .map_err(|error| format!("the GPUs cannot be monitored: {error}"))?;
         machine.gpus().check_count()?;
         Ok(machine)
     }

@@ -160,7 +160,7 @@ fn execute(
 /// root, readable by its task, and not a pipe or device, which could block.
 pub fn open_below(root: &Path, path: &Path) -> io::Result<File> {
     let outside =
-        || io::Error::new(io::ErrorKind::PermissionDenied, "it is not below the node's directory");
+        || io::Error::new(io::ErrorKind::PermissionDenied, "it is not inside the node's directory");
     let path = path.strip_prefix(root).ok().and_then(Path::to_str).ok_or_else(outside)?;
     match NodeRoot::at(root)?.open_file(path) {
         Ok((file, _)) => Ok(file),

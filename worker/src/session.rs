@@ -293,8 +293,8 @@ impl SessionTask {
         for (file, ends) in store.of_earlier_boots().await {
             match self.network.open(leader, Protocol::Ends).await {
                 Err(OpenError::NotServed) => tracing::warn!(
-                    "the leader's release cannot record tasks that ended before this machine \
-                     restarted; they will run again"
+                    "the leader's release is too old to record tasks that finished before this \
+                     machine restarted; they will run again"
                 ),
                 stream => {
                     let (mut send, mut receive) = stream?.split();

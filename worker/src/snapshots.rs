@@ -114,9 +114,10 @@ pub fn mount_obstacle(trial_folder: &Path) -> Option<String> {
 fn describe_obstacle(error: &io::Error) -> String {
     let cause = error.get_ref().map_or_else(|| error.kind().to_string(), |own| own.to_string());
     let remedy = if rustix::process::geteuid().is_root() {
-        "it needs Linux 5.11, the right to mount, and its data folder on a local disk"
+        "this requires Linux 5.11 or later, permission to mount, and a data folder on a local disk"
     } else {
-        "it needs Linux 5.11, user namespaces or root, and its data folder on a local disk"
+        "this requires Linux 5.11 or later, user namespaces or root, and a data folder on a local \
+         disk"
     };
     format!("its worker cannot mount an overlay ({cause}); {remedy}")
 }
@@ -128,8 +129,8 @@ async fn sync_record_soon(stage: Stage) {
     {
         tracing::warn!(
             %error,
-            "could not sync the record of a task's files; \
-             after a power cut they would stay on this machine"
+            "could not flush the record of a task's files to disk; after a power failure, the \
+             files would not be copied back from this machine"
         );
     }
 }

@@ -87,7 +87,7 @@ impl Terminals {
                 None => {
                     tracing::warn!(
                         attempt = key,
-                        "could not get the terminal of an attempt from the keeper"
+                        "could not get a task's terminal from the task supervisor (keeper)"
                     )
                 }
             }

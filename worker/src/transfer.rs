@@ -33,7 +33,7 @@ pub enum Error {
     Denied(u16, String),
     #[error("the server answered {0}")]
     Conflict(u16),
-    #[error("no answer in time")]
+    #[error("the server did not answer in time")]
     TimedOut,
     #[error("the server answered {0}")]
     Status(u16),

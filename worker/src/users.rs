@@ -132,8 +132,8 @@ impl TaskUsers {
         if let UserIdentity::Person(person) = identity {
             if ids::is_claimed(person.user) {
                 return refused(format!(
-                    "the task is to run as {} with user id {}, which this worker has given to \
-                     other tasks; the person needs another id",
+                    "the task must run as {} with user id {}, but this worker has assigned that id \
+                     to other tasks; give the user another id",
                     person.name, person.user
                 ));
             }
@@ -142,11 +142,13 @@ impl TaskUsers {
             return match is_allowed {
                 true => Ok(Some(TaskUser::person(person, pool_group_id(node)))),
                 false if person.is_root() => refused(
-                    "the task is to run as root, which only a `lote up` of root allows".to_owned(),
+                    "the task must run as root, which is allowed only if root started the cluster \
+                     with `lote up`"
+                        .to_owned(),
                 ),
                 false => refused(format!(
-                    "the task is to run as {}, which the worker does not allow (`--task-users \
-                     people` would)",
+                    "the task must run as {}, which the worker does not allow; to allow it, start \
+                     the worker with `--task-users people`",
                     person.name
                 )),
             };
@@ -166,8 +168,8 @@ impl TaskUsers {
             }
             UserIdentity::AutoUser { scope: AutoUserScope::Task, .. } if ids::are_scarce() => {
                 return refused(
-                    "the worker's container has too few user ids for a user of each task; use the \
-                     scope `pool`"
+                    "the worker's container has too few user ids to give each task its own user; \
+                     use the auto-user scope `pool`"
                         .to_owned(),
                 );
             }
@@ -195,8 +197,9 @@ impl TaskUsers {
                     Some((user, group)) if self == TaskUsers::Machine => (name, user, group),
                     Some((user, _)) => {
                         return refused(format!(
-                            "user account `{name}` asks for user id {user} of the machine, which \
-                             the host does not allow (`--task-users machine` on its worker would)"
+                            "user account `{name}` asks for the machine's user id {user}, which \
+                             the worker does not allow; to allow it, start the worker with \
+                             `--task-users machine`"
                         ));
                     }
                 }

@@ -34,7 +34,7 @@ def program() -> str:
     ours = os.path.join(sysconfig.get_path("scripts"), "lote")
     found = ours if os.access(ours, os.X_OK) else shutil.which("lote")
     if found is None:
-        raise LoteError(f"there is no program `lote`, neither at {ours} nor on PATH")
+        raise LoteError(f"there is no program `lote` at {ours} or on PATH")
     return found
 
 
@@ -100,7 +100,7 @@ class Command:
         messages = read_messages(stderr)
         if exit_code:
             reason = messages.text.removeprefix("lote: ")
-            error = LoteError(reason or f"`lote job {words[0]}` exited with {exit_code}")
+            error = LoteError(reason or f"`lote job {words[0]}` exited with code {exit_code}")
             error.code = messages.error_code
             raise error
         return messages

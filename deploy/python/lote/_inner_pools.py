@@ -26,9 +26,9 @@ def _refuse_script_definition(_pickler: object, value: object) -> Any:
     is_definition = isinstance(value, (type, FunctionType)) or hasattr(type(value), "cache_info")
     if is_definition and value.__module__ == "__main__" and _has_fresh_process():
         raise pickle.PicklingError(
-            f"`{getattr(value, '__qualname__', value)}` is defined in your script, which a process that a call starts "
-            'with "spawn" or "forkserver" does not have. Use multiprocessing.get_context("fork"), or move it into a '
-            "module"
+            f"`{getattr(value, '__qualname__', value)}` is defined in your script, so it is not available in processes "
+            'that a call starts with "spawn" or "forkserver". Use multiprocessing.get_context("fork"), or move the '
+            "definition into a module"
         )
     return NotImplemented
 

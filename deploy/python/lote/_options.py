@@ -17,12 +17,12 @@ _PREFER_EXPORT_ALL = "--prefer-export-all"
 _NO_EXPORT_ALL = "--no-export-all"
 
 _REFUSED = {
-    "`submit` and `map` make the tasks": "array each colsep header table null shell stdin",
+    "tasks are created by `submit` and `map`": "array each colsep header table null shell stdin",
     "an executor creates many jobs; use `name` to name them": "id resume",
-    "calls run in your folder; `with_` sends other folders too": "here cwd image file folder input",
-    "futures deliver the results": "wait collect output dry_run help",
+    "calls run in your folder; use `with_` to send other folders too": "here cwd image file folder input",
+    "results are returned through futures": "wait collect output dry_run help",
     "the cluster decides how many calls run; `max_parallel` limits each job": "max_workers",
-    "each call has a process of its own; do the set-up in the function": (
+    "each call runs in its own process; do any set-up in the function": (
         "initializer initargs max_tasks_per_child mp_context"
     ),
 }
@@ -36,7 +36,7 @@ class JobOptions:
         for keyword, value in keywords.items():
             for reason, refused in _REFUSED.items():
                 if keyword in refused.split():
-                    raise TypeError(f"lote.Executor takes no `{keyword}`: {reason}")
+                    raise TypeError(f"lote.Executor does not accept `{keyword}`: {reason}")
             self._words += _words("--" + keyword.rstrip("_").replace("_", "-"), value)
 
         # An older `lote` lacks the option. The probe then fails like one with a wrong keyword.

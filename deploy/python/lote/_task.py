@@ -24,7 +24,8 @@ def main(folder: str, manifest: str, task: str) -> None:
     except FileNotFoundError:
         sys.exit(
             f'lote: this machine lacks {files.folder}. If it has its own copy of your folder, pass bring="always". '
-            f"If .loteignore leaves the calls out, add the line `!{PREFIX}*`. A call that has ended cannot be retried"
+            f"If .loteignore excludes the executor's files, add the line `!{PREFIX}*` to it. "
+            "A call that has ended cannot be retried"
         )
 
     try:

@@ -5,7 +5,7 @@ use std::str::FromStr;
 
 /// The advice for a request for a part of a GPU.
 pub const HOW_TO_SHARE_GPUS: &str =
-    "to run several tasks on one card, start your own queue with `lote up --tasks-per-gpu N`";
+    "to run several tasks on one GPU, start your own queue with `lote up --tasks-per-gpu N`";
 
 /// `job` is the URL-encoded job id.
 pub fn path(job: &str) -> String {

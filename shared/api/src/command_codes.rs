@@ -24,19 +24,20 @@ macro_rules! command_codes {
 
 command_codes! {
     InvalidArguments "The command line cannot be parsed."
-    ClusterNotFound "No data folder, login or variable names a cluster."
+    ClusterNotFound "No cluster is specified by a data folder, a login or an environment variable."
     ClusterUnreachable "The cluster is stopped, or no coordinator accepts connections."
     ClusterTimeout "The cluster did not answer in time. It may still have carried out the request."
     LoginEnded "The cluster no longer accepts this machine's login."
     SubmissionUnconfirmed "It is not known whether the job was submitted."
     JobHeld "The awaited job is held."
-    JobSkipped "The awaited job was skipped, because its `--after` was not met."
+    JobSkipped "The awaited job was skipped, because its `--after` condition was not met."
     JobCancelled "The awaited job was cancelled before all of its tasks had run."
     JobTimedOut "The awaited job reached its time limit before all of its tasks had run."
     MaxFailuresReached "The awaited job reached its `--max-failures`."
     JobEnded "The awaited job ended in another way before all of its tasks had run."
     NoSnapshot "`lote job pull` has nothing to fetch, because the job did not run in a snapshot."
     ResultsMissing "Some files that the job wrote in a snapshot could not be fetched."
-    ResultsNeedPull "A note: only `lote job wait` or `lote job pull` brings the job's files back."
+    ResultsNeedPull "This is a note, not an error: the job's files are copied back only by `lote \
+                     wait` or `lote job pull`."
     Failed "Any other error. A later release may give it a more specific code."
 }

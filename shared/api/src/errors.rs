@@ -75,7 +75,8 @@ codes! {
     NodeUserExists 409 "The specified node user already exists."
     JobExists 409 "The specified job already exists."
     CertificateExists 409 "The specified certificate already exists."
-    JobDependencyFailed 409 "A job that this one was to wait for did not end as it needs it."
+    JobDependencyFailed 409 "A job that this job depends on did not finish with the required \
+                             result."
     CertificateStateActive 409
         "The specified certificate is active, and its deletion has not failed."
     InvalidCertificateReferences 409 "A reference to a certificate cannot be satisfied."

@@ -84,8 +84,9 @@ pub struct JobUse {
 }
 
 /// Explains why a job that asked for no GPU did not get a free one either.
-pub const SEES_NO_GPU_NOTE: &str = "a task of this job could see no GPU, because other tasks held \
-                                    all of them when it started; with --gpus 1 it waits for one";
+pub const SEES_NO_GPU_NOTE: &str = "a task of this job could see no GPU, because other tasks were \
+                                    using all of them when it started; submit with --gpus 1 to \
+                                    wait for a free GPU";
 
 impl fmt::Display for JobUse {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {

@@ -89,25 +89,29 @@ impl std::fmt::Display for UnschedulableOption {
             UnschedulableOption::SeveralTasks => ("several tasks", ONE_COMMAND),
             UnschedulableOption::MaxParallel => ("--max-parallel", ONE_COMMAND),
             UnschedulableOption::MaxFailures => ("--max-failures", ONE_COMMAND),
-            UnschedulableOption::StartConditions => {
-                ("--after, --begin and --hold", "the schedule's own times start its jobs")
-            }
+            UnschedulableOption::StartConditions => (
+                "--after, --begin and --hold",
+                "the schedule's own times determine when its jobs start",
+            ),
             UnschedulableOption::Preemptible => (
                 "--preemptible",
-                "its jobs are never preempted; a lower --priority lets others start first",
+                "scheduled jobs are never preempted; use a lower --priority to let other jobs \
+                 start first",
             ),
             UnschedulableOption::Store => (
                 "--store",
                 "each job would replace the files of the previous one; download them with `lote \
                  job collect` instead",
             ),
-            UnschedulableOption::Snapshot => {
-                ("--bring, --with and --sync", "its jobs take no snapshot; --folder sends files")
-            }
+            UnschedulableOption::Snapshot => (
+                "--bring, --with and --sync",
+                "scheduled jobs do not run in a snapshot of your folder; use --folder to send \
+                 files",
+            ),
             UnschedulableOption::Remote => (
                 "--remote",
-                "its jobs take no snapshot; schedule the command `lote run --remote …`, which \
-                 takes a new one each time",
+                "scheduled jobs do not run in a snapshot of your folder; instead, schedule the \
+                 command `lote run --remote …`, which takes a new snapshot each time",
             ),
             UnschedulableOption::Wait => (
                 "--wait and --collect",
@@ -115,7 +119,7 @@ impl std::fmt::Display for UnschedulableOption {
             ),
             UnschedulableOption::OfOtherCommands => (
                 "a terminal, a dry run and Slurm's options",
-                "it takes the options of `lote submit`",
+                "a schedule takes the options of `lote submit`",
             ),
         };
 

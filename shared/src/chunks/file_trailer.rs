@@ -90,7 +90,7 @@ impl Seal {
             return Err("impossible length or offset");
         }
         if file_length != (length + trailer_length(length)) as u64 {
-            return Err("file length does not fit the trailer");
+            return Err("the file's length does not match its trailer");
         }
 
         let units = match unit_count(length) {

@@ -43,7 +43,7 @@ pub enum SourceFailure {
     Broken(#[from] Error),
     #[error("it has had no data to forward for {} s", SLOW_SOURCE_TIMEOUT.as_secs())]
     Slow,
-    #[error("it does not hold the content")]
+    #[error("it does not have the requested data")]
     Missing,
 }
 
@@ -277,7 +277,7 @@ impl PullServer<'_> {
                 SwarmRequest::Pull { id } if is_serving() => self.send_chunk(stream, id).await?,
                 SwarmRequest::Pull { .. } => data::send(stream, &SwarmResponse::Missing).await?,
                 _ => {
-                    let why = "only chunks can be asked for here".to_owned();
+                    let why = "only chunks can be requested from this peer".to_owned();
                     data::send(stream, &SwarmResponse::Invalid(why)).await?;
                 }
             }

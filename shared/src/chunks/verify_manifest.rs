@@ -20,7 +20,7 @@ pub fn check(
 ) -> Result<(), Error> {
     let bad_list = |why| Error::BadList { id: manifest.root, why };
     if !manifest.is_plausible() {
-        return Err(bad_list("the manifest contradicts itself"));
+        return Err(bad_list("the manifest is inconsistent"));
     }
 
     let Some((top, depth)) = manifest.list() else {

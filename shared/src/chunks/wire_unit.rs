@@ -107,14 +107,16 @@ impl UnitReader {
             COMPRESSED_UNIT_FOLLOWS => {
                 let frame_length = usize::from(stream.read_u16().await?);
                 if frame_length >= length {
-                    return Err(Error::Malformed("a compressed unit is no shorter than its bytes"));
+                    return Err(Error::Malformed(
+                        "a compressed block is not smaller than its uncompressed data",
+                    ));
                 }
 
                 let frame = read_bytes(stream, frame_length).await?;
                 let bytes = self.decompress(&frame, length)?;
                 Ok(Some(WireUnit { bytes, frame: Some(frame) }))
             }
-            _ => Err(Error::Malformed("a unit has an unknown marker")),
+            _ => Err(Error::Malformed("a block has an unknown marker")),
         }
     }
 
@@ -123,8 +125,8 @@ impl UnitReader {
         let mut bytes = Vec::with_capacity(length);
         match self.decompressor.decompress_to_buffer(frame, &mut bytes) {
             Ok(decoded) if decoded == length => Ok(Bytes::from(bytes)),
-            Ok(_) => Err(Error::Malformed("a compressed unit has the wrong length")),
-            Err(_) => Err(Error::Malformed("a compressed unit cannot be decoded")),
+            Ok(_) => Err(Error::Malformed("a compressed block has the wrong length")),
+            Err(_) => Err(Error::Malformed("a compressed block cannot be decoded")),
         }
     }
 }
@@ -206,11 +208,11 @@ mod tests {
     #[test]
     fn a_frame_that_is_not_exactly_its_unit_is_refused() {
         let cases = [
-            (framed(&vec![0; 64 << 20]), UNIT, "a compressed unit cannot be decoded"),
-            (framed(&text(UNIT)), UNIT - 1, "a compressed unit cannot be decoded"),
-            (framed(&text(UNIT - 1)), UNIT, "a compressed unit has the wrong length"),
-            (framed(b"short"), 5, "a compressed unit is no shorter than its bytes"),
-            (vec![3], UNIT, "a unit has an unknown marker"),
+            (framed(&vec![0; 64 << 20]), UNIT, "a compressed block cannot be decoded"),
+            (framed(&text(UNIT)), UNIT - 1, "a compressed block cannot be decoded"),
+            (framed(&text(UNIT - 1)), UNIT, "a compressed block has the wrong length"),
+            (framed(b"short"), 5, "a compressed block is not smaller than its uncompressed data"),
+            (vec![3], UNIT, "a block has an unknown marker"),
         ];
         for (wire, length, reason) in cases {
             assert_eq!(read(&wire, length).unwrap_err().to_string(), reason);

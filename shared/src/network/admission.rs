@@ -83,7 +83,7 @@ fn admit(
             %peer,
             %role,
             %protocol,
-            "refused a stream that this peer's role may not open"
+            "refused a stream that the peer's role does not permit"
         );
         return Err(NOT_ALLOWED);
     }

@@ -74,7 +74,10 @@ impl Discovery {
         let is_search_due = self.schedule.advance(now, !lost.is_empty(), rand::random_range);
 
         if is_search_due {
-            tracing::info!(?lost, "searching for coordinators that do not answer");
+            tracing::info!(
+                ?lost,
+                "some coordinators do not answer; searching for their new addresses"
+            );
             self.search_by_multicast().await;
             futures::future::join_all(lost.iter().map(|peer| self.search_by_name(*peer))).await;
         }

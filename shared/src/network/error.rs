@@ -10,7 +10,7 @@ pub enum Error {
     Listen { address: Multiaddr, reason: String },
     #[error("cannot set up the transport: {0}")]
     Transport(String),
-    #[error("{0} is already being accepted")]
+    #[error("there is already a listener for {0}")]
     AlreadyAccepted(Protocol),
 }
 
@@ -21,28 +21,28 @@ pub enum OpenError {
     #[error("peer `{peer}` is not a member that serves {protocol}")]
     NotAllowed { peer: PeerId, protocol: Protocol },
     /// The peer's allow-list or role rules forbid the stream.
-    #[error("peer `{peer}` refused {protocol}: this machine's role may not open it")]
+    #[error("peer `{peer}` refused {protocol}: this machine's role does not permit it")]
     Refused { peer: PeerId, protocol: Protocol },
     #[error("an operator has removed this machine from the cluster")]
     Removed,
-    #[error("a machine does not open streams to itself")]
+    #[error("a machine cannot open a stream to itself")]
     ToSelf,
     /// A different peer answered at every address of the peer.
-    #[error("at `{address}` another peer answered: `{found}` instead of `{peer}`")]
+    #[error("the wrong peer answered at `{address}`: `{found}` instead of `{peer}`")]
     WrongPeer { peer: PeerId, found: PeerId, address: Multiaddr },
     /// This network was shut down.
     #[error("the network was shut down")]
     ShutDown,
-    #[error("no address of peer `{0}` is known")]
+    #[error("no address is known for peer `{0}`")]
     NoAddress(PeerId),
     /// No address of the peer answered.
     #[error("peer `{peer}` cannot be reached: {reason}")]
     Unreachable { peer: PeerId, reason: String },
     /// The peer does not (yet) accept this protocol.
-    #[error("the peer does not serve this protocol now")]
+    #[error("the peer is not serving this protocol at the moment")]
     NotServed,
     /// The peer has too many open streams, or too many requests are queued locally.
-    #[error("too many streams at once")]
+    #[error("too many streams are open at once")]
     Busy,
     /// The connection broke, or the peer closed it because we are not on its allow-list.
     #[error("the connection was lost")]

@@ -152,7 +152,7 @@ impl Network {
                 Ok(Ok(Ok(()))) => continue,
                 Ok(Ok(Err(reason))) => reason,
                 Ok(Err(_)) => "the network's task ended".to_owned(),
-                Err(_) => "no address within 5 s".to_owned(),
+                Err(_) => "listening did not start within 5 s".to_owned(),
             };
             network.stop.cancel();
             return Err(Error::Listen { address, reason });

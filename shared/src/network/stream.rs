@@ -47,7 +47,7 @@ pub enum PeerStreamError {
     Io(#[from] io::Error),
     /// The other side stopped without an end mark: it died, reset the stream, or the connection
     /// broke.
-    #[error("the stream ended without an end mark, {buffered} bytes into a frame")]
+    #[error("the stream ended unexpectedly, {buffered} bytes into a frame")]
     Cut { buffered: usize },
     /// A frame that is too large or that does not decode.
     #[error("bad frame: {0}")]

@@ -59,7 +59,10 @@ pub fn extract(
     if Some(EntryContent::copy(tree.take(entry.length()), output)?) == entry.content {
         Ok(())
     } else {
-        Err(invalid(format!("the stored {} differs from its hash", as_path(&entry.path).display())))
+        Err(invalid(format!(
+            "the stored {} does not match its hash",
+            as_path(&entry.path).display()
+        )))
     }
 }
 

@@ -191,11 +191,13 @@ impl SharedClusterState {
             return Ok((result, Some(batch)));
         }
 
-        let result =
-            self.result(index).cloned().ok_or_else(|| format!("nobody knows entry {index}"))?;
+        let result = self
+            .result(index)
+            .cloned()
+            .ok_or_else(|| format!("no coordinator has log entry {index}"))?;
         if result.position != entry.place {
             return Err(format!(
-                "entry {index} is of term {term}, and of term {} elsewhere",
+                "entry {index} has term {term} here, but term {} on another coordinator",
                 result.position.term
             ));
         }
@@ -209,7 +211,7 @@ impl SharedClusterState {
                 let reapplied = AppliedEntry::apply(entry, Arc::make_mut(state), bug, &mut batch);
                 if reapplied.replies != result.replies {
                     return Err(format!(
-                        "entry {index} came to something else when it was applied again"
+                        "entry {index} gave a different result when it was applied again"
                     ));
                 }
             }

@@ -83,7 +83,8 @@ impl BorrowerChecker {
                     previous.get(&(job, borrower)).map_or(now, |since| reconnected.max(*since));
                 if now.since_ms(since) > RUN_BEFORE_PREEMPTION_MS + SLACK_MS {
                     return Err(format!(
-                        "job {job} has waited since {since} for the borrower {borrower}"
+                        "job {job} has waited since {since} for {borrower} to give back borrowed \
+                         resources"
                     ));
                 }
                 self.0.insert((job, borrower), since);

@@ -34,7 +34,7 @@ impl IdleChecker {
             && !processes.is_some_and(|periods| periods.iter().all(allows))
         {
             return Err(format!(
-                "task {} was ended as idle at {ended:?}, outside of {processes:?}",
+                "task {} was stopped for being idle at {ended:?}, which is outside {processes:?}",
                 task.key
             ));
         }

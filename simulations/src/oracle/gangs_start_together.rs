@@ -69,7 +69,8 @@ impl GangStartChecker {
                 let returned = self.returned.get(&attempt).map_or(0, BTreeSet::len);
                 if returned != usize::from(*needed) {
                     return Err(format!(
-                        "{attempt} started when {returned} of {needed} nodes were coordinated"
+                        "{attempt} started when only {returned} of {needed} nodes had finished the \
+                         coordination command"
                     ));
                 }
                 attempt
@@ -83,9 +84,10 @@ impl GangStartChecker {
         let is_earlier =
             |other: &AttemptRef| other.task == gang.task && other.attempt < gang.attempt;
         match self.parts.iter().find(|(part, primary)| is_earlier(primary) && is_running(**part)) {
-            Some((part, _)) => {
-                Err(format!("{attempt} started while {part} runs, which is of an earlier attempt"))
-            }
+            Some((part, _)) => Err(format!(
+                "{attempt} started while {part}, which belongs to an earlier attempt, was still \
+                 running"
+            )),
             None => Ok(()),
         }
     }

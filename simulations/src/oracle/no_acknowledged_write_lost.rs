@@ -38,7 +38,8 @@ impl AcknowledgedWrites {
                 .is_some_and(|task| is_live(task.place) && !cluster.is_exit_unconfirmed(task.key))
             {
                 return Err(format!(
-                    "the end of {attempt} was acknowledged and the state does not have it"
+                    "the result of {attempt} was acknowledged, but is missing from the cluster's \
+                     state"
                 ));
             }
         }
@@ -56,7 +57,7 @@ impl AcknowledgedWrites {
             existing.peek() != Some(&id.as_str())
         };
         match self.tasks.iter().find(is_gone) {
-            Some(id) => Err(format!("task `{id}` was acknowledged and is gone")),
+            Some(id) => Err(format!("task `{id}` was acknowledged, but no longer exists")),
             None => Ok(()),
         }
     }

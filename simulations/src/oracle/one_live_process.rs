@@ -39,7 +39,9 @@ impl LiveProcesses {
             self.check_exclusive(attempt, host)?;
         }
         if self.find(attempt).is_some() {
-            return Err(format!("{attempt} was started again on host {host} while it runs"));
+            return Err(format!(
+                "{attempt} was started again on host {host} while it was still running"
+            ));
         }
 
         let process =
@@ -51,7 +53,7 @@ impl LiveProcesses {
         *used += u32::from(slots);
         if *used > host_slots {
             return Err(format!(
-                "host {host} runs {used} slots' worth of tasks and has {host_slots}"
+                "the tasks on host {host} use {used} slots, but the host has only {host_slots}"
             ));
         }
         Ok(())

@@ -67,8 +67,8 @@ impl OverdueJobChecker {
 
         match self.0 {
             Some(StartGuarantee { since, deadline, .. }) if now > deadline => Err(format!(
-                "job `{}` has been the oldest overdue job since {since}, \
-                 and was to start by {deadline}",
+                "job `{}` has been the oldest overdue job since {since}, and should have started \
+                 by {deadline}",
                 job.id
             )),
             _ => Ok(()),
@@ -103,7 +103,10 @@ pub fn check_claims(cluster: &Cluster) -> Result<(), String> {
             gpus: sum_of_largest(running, claims.iter().map(|claim| claim.gpus)),
         };
         if !claimed.fit_in(&capacity) {
-            return Err(format!("tasks claim {claimed} on `{}`, which has {capacity}", host.name));
+            return Err(format!(
+                "tasks have reserved {claimed} on `{}`, which has only {capacity}",
+                host.name
+            ));
         }
     }
     Ok(())

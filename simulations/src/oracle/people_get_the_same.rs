@@ -44,7 +44,7 @@ impl FairShareChecker {
 
         let since_ms = *self.empty_since_ms.get_or_insert(at_ms);
         if at_ms - since_ms > EMPTY_MAX_MS {
-            Err(format!("a slot is empty since {since_ms} ms while tasks wait"))
+            Err(format!("a slot has been empty since {since_ms} ms although tasks are waiting"))
         } else {
             Ok(())
         }
@@ -53,7 +53,8 @@ impl FairShareChecker {
     pub fn check(&self) -> Result<(), String> {
         let smallest = self.used_ms.values().min();
         let largest = self.used_ms.values().max();
-        let (smallest, largest) = smallest.zip(largest).ok_or("no owner of a job got a slot")?;
+        let (smallest, largest) =
+            smallest.zip(largest).ok_or("none of the jobs' owners got a slot")?;
         if (largest - smallest) * 100 > largest * DIFFERENCE_PER_CENT_MAX {
             Err(format!(
                 "the shares differ by more than {DIFFERENCE_PER_CENT_MAX} %: {:?}",

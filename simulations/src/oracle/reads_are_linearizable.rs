@@ -28,7 +28,9 @@ impl ReadChecker {
     /// Checks the counts that a read returned against the counts known `before` the read began.
     pub fn check_read(&mut self, before: TaskTally, seen: TaskTally) -> Result<(), String> {
         if seen.tasks < before.tasks || seen.completed < before.completed {
-            return Err(format!("a read saw {seen:?} after {before:?} had been answered"));
+            return Err(format!(
+                "a read returned {seen:?} after an earlier request had returned {before:?}"
+            ));
         }
 
         self.known.tasks = self.known.tasks.max(seen.tasks);

@@ -37,8 +37,8 @@ impl ReplicaChecker {
 
         match self.entries.get(&index) {
             Some((first_hash, first_coordinator)) if *first_hash != hash => Err(format!(
-                "entry {index} came to something else on coordinator {coordinator} \
-                 than on {first_coordinator}"
+                "entry {index} gave a different result on coordinator {coordinator} than on \
+                 {first_coordinator}"
             )),
             _ => Ok(false),
         }

@@ -75,14 +75,15 @@ impl RestartChecker {
         let was_silent =
             at_ms - leases.renewed_ms >= silence_ms || leases.returned_ms > previous.started_ms;
         match (runs_once, previous.has_ended || was_silent) {
-            (true, _) => {
-                Err(("runs_once", format!("{attempt} starts after {} has run", previous.attempt)))
-            }
+            (true, _) => Err((
+                "runs_once",
+                format!("{attempt} started although {} had already run", previous.attempt),
+            )),
             (false, true) => Ok(()),
             (false, false) => Err((
                 "outlives_lease",
                 format!(
-                    "{attempt} starts although host {} of {} answers",
+                    "{attempt} started although host {}, which ran {}, is still answering",
                     previous.host, previous.attempt
                 ),
             )),

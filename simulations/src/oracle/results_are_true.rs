@@ -23,7 +23,7 @@ impl ResultChecker {
     /// Checks a task's changed record. `task` is `None` if the record was removed.
     pub fn check_task(&mut self, key: TaskKey, task: Option<&TaskRecord>) -> Result<(), String> {
         let Some(task) = task else {
-            return Err(format!("task {key} was removed and nobody asked for it"));
+            return Err(format!("task {key} was removed although no client requested that"));
         };
 
         let completed = get_or_grow(&mut self.completed, key.0 as usize);
@@ -43,7 +43,8 @@ impl ResultChecker {
             (_, None) => return Ok(()),
             (state, Some(earlier_attempt)) => {
                 return Err(format!(
-                    "task {key} was completed by attempt {earlier_attempt} and is {state:?}"
+                    "task {key} was completed by attempt {earlier_attempt}, but its state is \
+                     {state:?}"
                 ));
             }
         };

@@ -12,7 +12,7 @@ pub fn check(cluster: &Cluster) -> Result<(), String> {
         let target = u64::from(pool.spec.target_dedicated);
         if nodes != target && pool.resize_errors.is_empty() {
             return Err(format!(
-                "pool `{}` has {nodes} nodes of {target} and no resize error",
+                "pool `{}` has {nodes} nodes instead of {target}, but reports no resize error",
                 pool.id
             ));
         }

@@ -190,7 +190,7 @@ impl RaftClients {
 
                         if found != value {
                             let message = format!(
-                                "writer {writer} wrote {} and then {value}, and finds {found}",
+                                "writer {writer} wrote {} and then {value}, but found {found}",
                                 value - 1
                             );
                             return world.report_violation("no_acknowledged_write_lost", message);
@@ -200,7 +200,7 @@ impl RaftClients {
                     }
                     Some(reply) => {
                         let message = format!(
-                            "writer {writer} wrote {value} for the first time and is told \
+                            "writer {writer} wrote {value} for the first time, but got the reply \
                              {reply:?}"
                         );
                         return world.report_violation("applied_once", message);
@@ -251,7 +251,8 @@ impl RaftClients {
         });
         if value < minimum || value > maximum {
             let message = format!(
-                "member {member} reads {value} of writer {writer}, which was {minimum} to {maximum}"
+                "member {member} read {value} for writer {writer}, but the value was between \
+                 {minimum} and {maximum}"
             );
             world.report_violation("reads_are_linearizable", message);
         }
@@ -278,8 +279,9 @@ impl RaftClients {
                 cluster.job_by_id(ACCOUNT, &job_id(*writer)).map_or(0, |job| job.spec.priority)
             });
             if found < register.least || found > register.most {
-                let message =
-                    format!("member {member} ends with {found} of writer {writer}: {register:?}");
+                let message = format!(
+                    "member {member} ended with the value {found} for writer {writer}: {register:?}"
+                );
                 self.site.world.report_violation("no_acknowledged_write_lost", message);
             }
         }

@@ -276,7 +276,7 @@ impl RaftCluster {
         }
         self.site
             .world
-            .report_violation("everything_finishes", format!("member {old} is not let go"));
+            .report_violation("everything_finishes", format!("member {old} could not be removed"));
     }
 
     /// Whether every member has applied the newest entry that any member has applied.
@@ -315,7 +315,8 @@ impl RaftCluster {
 
             let (other, expected) = *first.get_or_insert((*number, digest));
             if digest != expected {
-                let message = format!("members {other} and {number} have other rows at the end");
+                let message =
+                    format!("members {other} and {number} have different rows at the end");
                 self.site.world.report_violation("replicas_identical_at_same_index", message);
             }
         }

@@ -150,7 +150,8 @@ impl LeaseHolder {
         if let Some(attempt) = inner.keeper.attempts().next() {
             let until_ms = inner.clock.deadline_ms().unwrap_or(0);
             let message = format!(
-                "the host is lost, and {attempt} runs there with a lease until {until_ms} ms"
+                "the host was declared lost, but {attempt} is running there with a lease until \
+                 {until_ms} ms"
             );
             self.world.report_violation("one_live_attempt_per_task", message);
         }

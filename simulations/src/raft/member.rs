@@ -236,7 +236,7 @@ async fn run(
     let report_failure = |error: &replication::Error| {
         environment
             .world
-            .report_violation("members_go_on", format!("member {number} does not start: {error}"));
+            .report_violation("members_go_on", format!("member {number} failed to start: {error}"));
     };
     let opened = opening::open(&args.config, &args.start, &args.disks, observed.clone());
     let (opening::OpenedDataDir { member, log, clock, folder: data_dir }, applier) = match opened {
@@ -294,7 +294,7 @@ async fn run(
                     // panics.
                     replica.status().stopped.unwrap_or_else(|| "its Raft panicked".to_owned())
                 }
-                Ok(Err(error)) => format!("it does not start: {error}"),
+                Ok(Err(error)) => format!("it failed to start: {error}"),
                 Err(_) => return,
             };
             environment

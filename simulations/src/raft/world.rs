@@ -118,7 +118,7 @@ impl RaftWorld {
             previous_time.filter(|previous_time| *previous_time > check_applied.now)
         {
             let message = format!(
-                "entry {index} is of {}, the one before of {previous_time}",
+                "entry {index} has the time {}, but the previous entry has {previous_time}",
                 check_applied.now
             );
             self.report_violation("time_never_runs_backwards", message);
@@ -136,7 +136,7 @@ impl RaftWorld {
         if other != member {
             self.report_violation(
                 "one_leader_per_term",
-                format!("members {other} and {member} led in term {term}"),
+                format!("members {other} and {member} were both leader in term {term}"),
             );
         }
     }

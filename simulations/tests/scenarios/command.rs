@@ -78,10 +78,10 @@ fn a_clean_sweep_a_page_and_a_part_of_a_run() {
 #[test]
 fn what_cannot_be_run_is_said() {
     for (arguments, expected) in [
-        (&["run", "no-such"][..], "is neither a file nor one of `lote sim list`"),
+        (&["run", "no-such"][..], "is neither a file nor a scenario that `lote sim list` shows"),
         (&["run", "quiet", "--set", "job.tusks=3"], "unknown field `tusks`"),
         (&["run", "quiet", "--set", "tasks"], "write it as PATH=VALUE"),
-        (&["sweep", "quiet", "--plant", "Nothing"], "there is none; there are"),
+        (&["sweep", "quiet", "--plant", "Nothing"], "there is no such bug"),
     ] {
         let output = sim(arguments);
         let error = String::from_utf8_lossy(&output.stderr).into_owned();

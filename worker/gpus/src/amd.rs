@@ -53,8 +53,9 @@ pub fn device_files(root: &Path, numbers: impl IntoIterator<Item = u32>) -> Vec<
 fn check_access(root: &Path) -> Result<(), MachineFault> {
     access(root.join(COMPUTE_FILE), Access::READ_OK | Access::WRITE_OK).map_err(|error| {
         let message = format!(
-            "no GPU is handed out, because /{COMPUTE_FILE} cannot be opened: {error}; add the \
-             worker's user to the file's group, or the file to the worker's container"
+            "no GPUs are offered, because /{COMPUTE_FILE} cannot be opened: {error}; add the \
+             worker's user to the file's group or, if the worker runs in a container, pass the \
+             device to the container"
         );
         MachineFault::fatal(FaultSubject::Gpus, &message)
     })

@@ -52,17 +52,21 @@ fn classify_error(error: &NvmlError, has_module: bool) -> Option<MachineFault> {
         // Machines without a GPU have the library if they share a disk image with the others.
         NvmlError::DriverNotLoaded if !has_module && !has_card_on_bus() => return None,
         NvmlError::DriverNotLoaded => {
-            "is not loaded; `modprobe nvidia` loads it or gives the reason".to_owned()
+            "is not loaded; run `modprobe nvidia` to load it or to see why it fails".to_owned()
         }
-        NvmlError::LibRmVersionMismatch => "reports a driver/library version mismatch, as after \
-                                            an upgrade; reboot the machine"
-            .to_owned(),
-        error => format!("fails ({error}); see `nvidia-smi` and `dmesg` there"),
+        NvmlError::LibRmVersionMismatch => {
+            "reports a driver/library version mismatch, which is common after an upgrade; reboot \
+             the machine"
+                .to_owned()
+        }
+        error => {
+            format!("returned an error ({error}); check `nvidia-smi` and `dmesg` on that machine")
+        }
     };
 
     Some(MachineFault::fatal(
         FaultSubject::Gpus,
-        &format!("no GPU is handed out, because NVIDIA's driver {cause}"),
+        &format!("no GPUs are offered, because NVIDIA's driver {cause}"),
     ))
 }
 
@@ -156,8 +160,8 @@ pub fn load_cuda_module() -> Result<(), MachineFault> {
             Err(error) => error.to_string(),
         };
     let message = format!(
-        "CUDA may not start, because `nvidia-modprobe -u -c=0` fails ({reason}); \
-         install it, or load nvidia_uvm and create {UVM_FILE} at boot"
+        "CUDA may not start, because `nvidia-modprobe -u -c=0` failed ({reason}); install \
+         nvidia-modprobe, or load nvidia_uvm and create {UVM_FILE} at boot"
     );
     Err(MachineFault::warning(FaultSubject::Gpus, &message))
 }

@@ -80,7 +80,8 @@ pub fn watch(configured_count: u32, mut on_probe: impl FnMut(GpuProbe) -> bool) 
 /// The result that stands for a child's missing answer.
 pub fn failed_probe(error: &io::Error) -> GpuProbe {
     let message = format!(
-        "no GPU is handed out, because the driver cannot be read ({error}); see `dmesg` there"
+        "no GPUs are offered, because the driver cannot be queried ({error}); check `dmesg` on \
+         that machine"
     );
     GpuProbe {
         fault: Some(MachineFault::fatal(FaultSubject::Gpus, &message)),

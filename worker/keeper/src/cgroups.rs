@@ -171,7 +171,8 @@ impl Cgroups {
                 WARNED.call_once(|| {
                     tracing::warn!(
                         %error,
-                        "could not forbid swap; tasks above their memory may swap"
+                        "could not disable swap for tasks; tasks that exceed their memory limit \
+                         may swap"
                     )
                 });
             }

@@ -39,15 +39,15 @@ const EVENT_BATCHES_QUEUED_MAX: usize = 64;
 
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
-    #[error("the keeper cannot be started by `{command}`: {source}")]
+    #[error("could not start the task supervisor (keeper) with `{command}`: {source}")]
     Start { command: String, source: io::Error },
-    #[error("the keeper in `{0}` does not answer")]
+    #[error("the task supervisor (keeper) in `{0}` does not answer")]
     NoAnswer(PathBuf),
     #[error("the keeper's connection failed: {0}")]
     Io(#[from] io::Error),
-    #[error("the keeper's answer cannot be understood: {0}")]
+    #[error("could not parse the answer of the task supervisor (keeper): {0}")]
     Wire(#[from] wire::Error),
-    #[error("the keeper is gone or far behind")]
+    #[error("the task supervisor (keeper) has exited or is overloaded")]
     Gone,
 }
 
@@ -152,8 +152,8 @@ pub async fn connect_with_boot(
             starts += 1;
             if config.wants_scope && starts == SCOPE_TRIES + 1 {
                 tracing::warn!(
-                    "the keeper did not start; retrying without a systemd scope, and therefore \
-                     without kernel limits (see keeper.log)"
+                    "the task supervisor (keeper) did not start; retrying without a systemd scope, \
+                     and therefore without kernel limits (see keeper.log)"
                 );
             }
             child = Some(start_keeper(config, config.wants_scope && starts <= SCOPE_TRIES, boot)?);
@@ -310,7 +310,12 @@ async fn read_events(mut stream: BufReader<OwnedReadHalf>, events: mpsc::Sender<
                 }
             }
             Ok(None) => return,
-            Err(error) => return tracing::warn!(%error, "lost the connection to the keeper"),
+            Err(error) => {
+                return tracing::warn!(
+                    %error,
+                    "lost the connection to the task supervisor (keeper)"
+                );
+            }
         }
     }
 }
@@ -331,7 +336,12 @@ async fn write_requests(
             // The keeper has exited. The host learns of that from the events, and decides whether
             // it is a fault.
             Err(Error::Io(error)) if error.kind() == io::ErrorKind::BrokenPipe => return,
-            Err(error) => return tracing::warn!(%error, "lost the connection to the keeper"),
+            Err(error) => {
+                return tracing::warn!(
+                    %error,
+                    "lost the connection to the task supervisor (keeper)"
+                );
+            }
         }
     }
 }

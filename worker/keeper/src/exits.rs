@@ -139,7 +139,10 @@ impl Keeper {
         let pending = state.unrecorded.iter().filter_map(|key| state.table.exited.get(key));
         let exits: Vec<AttemptExit> = pending.map(|(exit, _)| exit.clone()).collect();
         if state.exit_journal.append(&exits).is_ok() {
-            log_line(&format!("{} exits are recorded late", exits.len()));
+            log_line(&format!(
+                "recorded {} task exits that could not be recorded earlier",
+                exits.len()
+            ));
             state.unrecorded.clear();
         }
     }

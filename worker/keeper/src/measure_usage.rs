@@ -55,7 +55,10 @@ pub fn request_usage_and_io(
     };
 
     let response = exchange().map_err(|error| {
-        format!("its keeper is from an earlier release, or does not answer: {error}")
+        format!(
+            "the task supervisor (keeper) on its machine is from an earlier release, or does not \
+             answer: {error}"
+        )
     })?;
     response.ok_or_else(|| "none of its processes is running".to_owned())
 }

@@ -32,7 +32,7 @@ pub use crate::released_paths::mounts::*;
 const MOUNT_TIMEOUT: Duration = Duration::from_secs(30);
 /// A thread that hangs cannot be ended, so their number is limited.
 static MOUNT_THREAD_PERMITS: Semaphore = Semaphore::const_new(1_024);
-const TIMEOUT_MESSAGE: &str = "a file system on the folder's path does not answer";
+const TIMEOUT_MESSAGE: &str = "a file system on the folder's path is not responding";
 const NOSUID_NODEV: MountFlags = MountFlags::NOSUID.union(MountFlags::NODEV);
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -127,9 +127,9 @@ impl NamespacePlan {
         parent: Option<&Namespaces>,
         user: Option<(UnixCredentials, &[u32])>,
     ) -> io::Result<Namespaces> {
-        let permit = MOUNT_THREAD_PERMITS
-            .try_acquire()
-            .map_err(|_| io::Error::other("too many earlier mounts hang on this machine"))?;
+        let permit = MOUNT_THREAD_PERMITS.try_acquire().map_err(|_| {
+            io::Error::other("too many earlier mount operations are hanging on this machine")
+        })?;
 
         let plan = self.clone();
         let parent = parent.map(|parent| parent.mount.try_clone()).transpose()?;

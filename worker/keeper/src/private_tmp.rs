@@ -33,7 +33,9 @@ pub fn create_namespace(keeper_dir: &Path, key: &str, needed: &[PathBuf]) -> io:
     // Create the namespace on a temporary thread, because a thread cannot leave it again.
     thread::scope(|scope| {
         let mounter = thread::Builder::new().spawn_scoped(scope, || mount_all(&tmp_dir, needed))?;
-        mounter.join().unwrap_or_else(|_| Err(io::Error::other("its thread has panicked")))
+        mounter
+            .join()
+            .unwrap_or_else(|_| Err(io::Error::other("the thread that mounts it panicked")))
     })
 }
 
@@ -45,7 +47,8 @@ fn mount_all(tmp_dir: &Path, needed: &[PathBuf]) -> io::Result<File> {
     for relative in needed.iter().filter_map(|path| path.strip_prefix(TMP).ok()) {
         let Some(Component::Normal(name)) = relative.components().next() else {
             return Err(io::Error::other(
-                "the task is to run in /tmp itself; submit it from another folder",
+                "the task cannot run in /tmp itself, because it gets a private /tmp; submit it \
+                 from another folder",
             ));
         };
         bind_mount(&Path::new(TMP).join(name), &tmp_dir.join(name))?;

@@ -23,8 +23,12 @@ const RENAME_TRIES_MAX: u32 = 1_000;
 /// Removes a directory tree; links in it are removed, not followed. Directories that a task made
 /// unreadable are made accessible first. A missing tree is not an error.
 pub fn remove_tree(path: &Path) -> io::Result<()> {
-    let invalid =
-        || io::Error::new(io::ErrorKind::InvalidInput, "the path names no directory in another");
+    let invalid = || {
+        io::Error::new(
+            io::ErrorKind::InvalidInput,
+            "the path has no parent directory or no final component",
+        )
+    };
     let parent = path.parent().ok_or_else(invalid)?;
     let name = path.file_name().ok_or_else(invalid)?;
 

@@ -85,7 +85,8 @@ impl Keeper {
         }
 
         let terminal = spec.terminal.map(|size| PseudoTerminal::open(size.rows, size.columns));
-        let terminal = terminal.transpose().map_err(launch_failure("no terminal can be made"))?;
+        let terminal =
+            terminal.transpose().map_err(launch_failure("could not create a terminal"))?;
 
         let is_within_limits =
             state.spawn_queue.len() < SPAWNS_QUEUED_MAX && spec.key.len() <= wire::KEY_LENGTH_MAX;
@@ -93,7 +94,10 @@ impl Keeper {
         if !is_within_limits
             || !state.table.reserve(&spec.key, context, spec.leave_children, now_ms)
         {
-            return Err((SpawnError::Refused, "refused by the keeper".to_owned()));
+            return Err((
+                SpawnError::Refused,
+                "the task supervisor (keeper) refused to start the process".to_owned(),
+            ));
         }
         self.watch_limits(state, spec);
 

@@ -53,7 +53,7 @@ pub fn spawn(
         // Give the terminal to the task's user, or programs like `tmux` could not open it by its
         // path.
         fchown(terminal, Some(owner.user), None)
-            .map_err(launch_failure("the terminal cannot be given to its user"))?;
+            .map_err(launch_failure("could not make the task's user the owner of the terminal"))?;
     }
 
     // Look up the program after that, so that the output files exist even if it is missing.
@@ -106,7 +106,7 @@ fn as_process_user<T>(spec: &ProcessSpec, action: impl FnOnce() -> T) -> io::Res
 fn program_path(spec: &ProcessSpec) -> Result<PathBuf, SpawnFailure> {
     let find = |name| {
         as_process_user(spec, || find_program(spec, name))
-            .map_err(launch_failure("the program cannot be looked up as its user"))?
+            .map_err(launch_failure("could not look up the program as the task's user"))?
     };
 
     if let Some(name) = &spec.wrapped_program {
@@ -122,7 +122,7 @@ fn marked_environment(spec: &ProcessSpec, marker: &str) -> Result<Vec<CString>, 
     let mut environment = Vec::with_capacity(spec.environment.len() + 1);
     for (name, value) in &spec.environment {
         if name.is_empty() || name.contains('=') {
-            let message = format!("`{name}` cannot be the name of an environment variable");
+            let message = format!("`{name}` is not a valid name for an environment variable");
             return Err((SpawnError::Launch, message));
         }
         if name != MARKER {
@@ -141,7 +141,7 @@ fn exec_failure(spec: &ProcessSpec, program: &Path, error: &io::Error) -> SpawnF
             "it is neither a program for this machine nor a script with a `#!` line"
         }
         Some(libc::ENOENT) if has_crlf() => {
-            "its `#!` line has a Windows line end; `dos2unix` converts the script"
+            "its `#!` line has a Windows line ending; convert the script with `dos2unix`"
         }
         Some(libc::ENOENT) => "its interpreter does not exist",
         Some(libc::E2BIG) => "the command line and environment are too long",
@@ -189,7 +189,7 @@ fn create_output(spec: &ProcessSpec, path: &str) -> io::Result<File> {
 /// directory, else along `PATH`.
 fn find_program(spec: &ProcessSpec, name: Option<&String>) -> Result<PathBuf, SpawnFailure> {
     let Some(name) = name.filter(|name| !name.is_empty()) else {
-        return Err((SpawnError::NotFound, "the command line names no program".to_owned()));
+        return Err((SpawnError::NotFound, "the command line names no program to run".to_owned()));
     };
 
     if name.contains('/') {

@@ -97,7 +97,8 @@ impl Keeper {
             && let Err(error) = self.add_spawners(state, count)
         {
             log_line(&format!(
-                "could not add a thread, so new tasks wait behind tasks whose start hangs: {error}"
+                "could not add a thread, so new tasks must wait for tasks that are stuck while \
+                 starting: {error}"
             ));
         }
     }

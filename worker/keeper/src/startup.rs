@@ -30,7 +30,7 @@ const EARLIER_EXITS_MAX: usize = 4_096;
 
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
-    #[error("a keeper already runs in `{0}`")]
+    #[error("a task supervisor (keeper) is already running in `{0}`")]
     AlreadyRunning(PathBuf),
     #[error("the keeper must run on the main thread of its process")]
     NotMainThread,

@@ -223,7 +223,8 @@ impl PreparedSetup {
         let folder = setup.folder.as_deref().map(|path| prepare_path("enter", path)).transpose()?;
         let folder_inode = setup.folder_inode.zip(setup.folder.as_ref()).map(|(inode, folder)| {
             let failure = format!(
-                "{}: this machine has another folder there; `--bring always` sends yours",
+                "{}: this machine has another folder there, not the one that you submitted from; \
+                 use `--bring always` to send a copy of yours",
                 failure_message(setup, "enter", folder)
             );
             (inode, failure)

@@ -72,7 +72,8 @@ impl Drop for RootGuard {
             // Abort, or this thread would run later work with the wrong permissions.
             tracing::error!(
                 %error,
-                "a thread could not become root again; the worker stops, and its tasks keep running"
+                "a thread could not switch back to root; the worker is stopping, but its tasks \
+                 keep running"
             );
             std::process::abort();
         }

@@ -207,7 +207,7 @@ impl PartListener {
             match messages.next() {
                 None => {
                     break send(StepInput::Fault(format!(
-                        "{}: the connection to its tasks is lost",
+                        "{}: lost the connection to the tasks on this node",
                         self.host
                     )));
                 }

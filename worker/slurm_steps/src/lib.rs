@@ -59,7 +59,7 @@ pub fn run(
     folder.extend(&request.folder);
     let commands = programs::rank_commands(request, multi_prog, shape.parts.len(), &folder)?;
 
-    let ledger_context = || format!("keeping the job's steps in {}", job.directory.display());
+    let ledger_context = || format!("recording the job's steps in {}", job.directory.display());
     let entry = LedgerEntry::acquire(
         &job.directory,
         (&shape, &job.nodes),
@@ -68,7 +68,7 @@ pub fn run(
     );
     let entry = entry
         .with_context(ledger_context)?
-        .ok_or_else(|| refused("Requested nodes are busy; --overlap shares them"))?;
+        .ok_or_else(|| refused("Requested nodes are busy; use --overlap to share them"))?;
 
     let signals = BlockedSignals::hold();
     let plan = StepPlan {

@@ -239,7 +239,7 @@ impl<'a> RankStarter<'a> {
                 if world.parts.len() > 1 && load_pmix::has_open_mpi(variable, &programs) =>
             {
                 return Err(PmixUnavailable::Broken(
-                    "it is not found, although Open MPI is installed".to_owned(),
+                    "it was not found, although Open MPI is installed".to_owned(),
                 ));
             }
             found => found?,

@@ -135,7 +135,8 @@ impl StepDemand {
         let counts = ranks_per_part(&parts);
         if let Some(count) = counts.iter().find(|count| **count > TASKS_PER_NODE_MAX) {
             return Err(format!(
-                "{count} tasks on one node; a step has at most {TASKS_PER_NODE_MAX}"
+                "the step would have {count} tasks on one node, but at most {TASKS_PER_NODE_MAX} \
+                 are allowed"
             ));
         }
 
@@ -231,7 +232,9 @@ impl StepDemand {
         let from_gpus = self.tasks_per_gpu.zip(gpus).map(|(each, gpus)| each.saturating_mul(gpus));
         let tasks = self.tasks.or(from_nodes).or(from_gpus).or(self.job_tasks).unwrap_or(width);
         if tasks > TASKS_MAX {
-            return Err(format!("{tasks} tasks; a step has at most {TASKS_MAX}"));
+            return Err(format!(
+                "the step would have {tasks} tasks, but at most {TASKS_MAX} are allowed"
+            ));
         }
 
         let mut remaining = self.tasks_per_part(nodes, candidates, tasks, width.min(tasks));

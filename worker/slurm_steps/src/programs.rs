@@ -54,7 +54,10 @@ fn parse_multi_prog(text: &str, tasks: usize) -> anyhow::Result<Vec<Vec<String>>
             };
             let slot = commands.get_mut(rank).filter(|command| command.is_none());
             *slot.with_context(|| {
-                format!("task {rank} is named twice, or is not among the step's {tasks} (--ntasks)")
+                format!(
+                    "task {rank} is listed twice, or is not among the step's {tasks} tasks \
+                     (--ntasks)"
+                )
             })? = Some(command.iter().map(fill).collect());
         }
     }

@@ -205,7 +205,9 @@ impl StepStateMachine {
             && self.tasks.iter().any(|task| task.is_in_mpi && task.exit.is_none())
         {
             let (exit, reason) = match self.tasks[rank].exit.filter(|exit| exit.shell_code() > 0) {
-                Some(exit) => (exit, "has failed, and the other ranks of MPI would wait for it"),
+                Some(exit) => {
+                    (exit, "has failed, and the other MPI ranks would wait for it forever")
+                }
                 None => (
                     StepExit::of_code(1),
                     "exited without calling MPI_Init, which other tasks have called; use \

@@ -396,11 +396,11 @@ impl AttemptActor {
         tracing::error!(
             attempt = self.key(),
             fault,
-            "an attempt's actor failed; ending the attempt as lost"
+            "an internal error occurred while running a task; the attempt is reported as lost"
         );
         self.host.send_to_keeper(KeeperRequest::End { key: self.key(), grace_ms: 0 });
         let outcome =
-            AttemptOutcome::Lost { reason: format!("fault of the node software: {fault}") };
+            AttemptOutcome::Lost { reason: format!("internal error in the worker: {fault}") };
         self.finish(outcome, 0, ctx);
     }
 
@@ -698,7 +698,7 @@ impl Actor for AttemptActor {
                 job = %work.job.job_id,
                 task = %work.launch.spec.id,
                 restarts,
-                "a task starts again because {cause}"
+                "a task will be restarted because {cause}"
             );
         }
 

@@ -51,7 +51,7 @@ const RUNTIME_VARIABLES: [&str; 9] = [
     "DOCKER_TLS_VERIFY",
     "DOCKER_CERT_PATH",
 ];
-const NO_RUNTIME_MESSAGE: &str = "the node's host has neither podman nor docker";
+const NO_RUNTIME_MESSAGE: &str = "neither podman nor docker is installed on the node's machine";
 /// The environment variable that names the directory shared by a task's nodes.
 const SHARED_VARIABLE: &str = "AZ_BATCH_TASK_SHARED_DIR";
 /// The path, inside every container of a task, of the directory shared by the task's nodes.
@@ -292,7 +292,8 @@ fn exec_command(
     variables: Vec<String>,
     arguments: Vec<String>,
 ) -> Result<Vec<String>, String> {
-    let id = id(id_path).ok_or("the container of the coordination command is gone")?;
+    let id =
+        id(id_path).ok_or("the container that ran the coordination command no longer exists")?;
 
     let mut command = vec![path_to_string(runtime), "exec".to_owned()];
     command.extend(variables);
@@ -334,8 +335,9 @@ impl NewContainer<'_> {
         command.push(format!("--label={}={}", orphans::BOOT_LABEL, paths.boot));
 
         // Remove any old id file, because runtimes refuse to overwrite it.
-        prepare_private_path(paths.id)
-            .map_err(|error| format!("the container's id cannot be kept: {error}"))?;
+        prepare_private_path(paths.id).map_err(|error| {
+            format!("could not prepare the file for the container's id: {error}")
+        })?;
         command.extend(["--cidfile".to_owned(), path_to_string(paths.id)]);
         if !access.login.is_empty() {
             command.push(access.login.clone());
@@ -351,7 +353,7 @@ impl NewContainer<'_> {
         command.extend(self.variables);
 
         let mut options = shell::split(&settings.run_options)
-            .ok_or("containerRunOptions has a quote that is not closed")?;
+            .ok_or("containerRunOptions has an unclosed quote")?;
         command.extend(self.limits.options(host, &mut options)?);
         command.extend(confine(options.clone(), self.trust, host)?);
 
@@ -359,8 +361,9 @@ impl NewContainer<'_> {
         command.extend(arguments);
 
         let Some(authorities) = paths.authorities else { return Ok(command) };
-        prepare_private_path(&paths.private.join(ca_bundle::BUNDLE_FILE))
-            .map_err(|error| format!("the container's authorities cannot be kept: {error}"))?;
+        prepare_private_path(&paths.private.join(ca_bundle::BUNDLE_FILE)).map_err(|error| {
+            format!("could not prepare the container's CA certificates: {error}")
+        })?;
         let attempt = (paths.private, label.as_str(), settings.image.as_str());
         Ok(ca_bundle::wrap_command(command, authorities, attempt, access, &options))
     }
@@ -374,7 +377,7 @@ fn registry_access(
     host: HostTraits,
 ) -> Result<RegistryAccess, String> {
     let login = write_auth_file(&container.registries, private_dir, docker_config_dir().as_deref())
-        .map_err(|error| format!("the login for the registry cannot be kept: {error}"))?;
+        .map_err(|error| format!("could not save the registry login: {error}"))?;
 
     let mut access = RegistryAccess::default();
     match login {
@@ -421,8 +424,8 @@ fn pass_variables(
             environment.insert(name, value);
         } else if value.contains('\n') {
             return Err(format!(
-                "variable `{name}` has several lines, which containers here cannot be told; use a \
-                 file"
+                "variable `{name}` has several lines, so it cannot be passed to a container on \
+                 this machine; put the value in a file instead"
             ));
         } else {
             env_file.push_str(&format!("{name}={value}\n"));
@@ -431,8 +434,9 @@ fn pass_variables(
 
     if !env_file.is_empty() {
         let path = private_dir.join("variables");
-        write_private(&path, &env_file)
-            .map_err(|error| format!("the variables cannot be handed in: {error}"))?;
+        write_private(&path, &env_file).map_err(|error| {
+            format!("could not pass the environment variables to the container: {error}")
+        })?;
         options.extend(["--env-file".to_owned(), path_to_string(&path)]);
     }
 
@@ -523,12 +527,12 @@ pub fn failure(exit_code: i32, stderr_tail: &str, id_path: &Path) -> Option<Fail
         return None;
     }
 
-    let mut message = format!("the container could not be made: {}", stderr_tail.trim());
+    let mut message = format!("the container could not be created: {}", stderr_tail.trim());
     let mentions_any = |phrases: &[&str]| phrases.iter().any(|phrase| stderr_tail.contains(phrase));
     let lacks_gpus = mentions_any(&["nvidia.com/gpu"]);
     if lacks_gpus {
-        message += ". Podman knows its host's GPUs after `nvidia-ctk cdi generate \
-                    --output=/etc/cdi/nvidia.yaml` there, from version 4.1 on";
+        message += ". To let Podman (4.1 or later) use GPUs, run `nvidia-ctk cdi generate \
+                    --output=/etc/cdi/nvidia.yaml` on that machine";
     }
 
     Some(

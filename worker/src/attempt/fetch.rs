@@ -63,8 +63,8 @@ pub async fn fetch_all(
             }
             ResourceSource::AutoStorage { container, .. } => {
                 let message = format!(
-                    "the owner of the job may not read the container `{container}`, or there is \
-                     none; `lote_share: true` in its metadata shares it"
+                    "the storage container `{container}` does not exist, or the job's owner may \
+                     not read it; to share it, set `lote_share: true` in its metadata"
                 );
                 return Err(FailureInfo::user("ResourceContainerAccessDenied", message));
             }
@@ -204,15 +204,16 @@ pub fn local_failure(error: &io::Error, code: &str, message: String) -> FailureI
         }
         io::ErrorKind::NotADirectory
         | io::ErrorKind::IsADirectory
-        | io::ErrorKind::AlreadyExists => {
-            FailureInfo::user(code, format!("{message}; one name is to be a file and a directory"))
-        }
+        | io::ErrorKind::AlreadyExists => FailureInfo::user(
+            code,
+            format!("{message}; the same name is used for both a file and a directory"),
+        ),
         _ => FailureInfo::server(code, message),
     }
 }
 
 fn outside_path_failure(path: &str) -> FailureInfo {
-    let message = format!("`{path}` is no path inside the task's working directory");
+    let message = format!("`{path}` is not a path inside the task's working directory");
     FailureInfo::server("ResourceFileCreateFailed", message).with("FilePath", path)
 }
 

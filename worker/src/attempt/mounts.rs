@@ -25,8 +25,8 @@ pub fn link_share(root: &Path, share: &str, path: &Path) -> Result<(), FailureIn
 
     if let Some(container) = share.strip_prefix("blobfuse:") {
         return Err(failed(format!(
-            "the container `{container}` cannot be mounted; name it in resource files and output \
-             files, or let tasks use it (`lote pool create --containers`)"
+            "the storage container `{container}` cannot be mounted; use it in resource files and \
+             output files instead, or give tasks access to it with `lote pool create --containers`"
         )));
     }
 

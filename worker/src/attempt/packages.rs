@@ -44,7 +44,7 @@ pub async fn install(
 
     let _lock = INSTALL_LOCKS.of(target.clone()).lock_owned().await;
     let failed =
-        |error: String| failure(&reference, format!("the package could not be laid down: {error}"));
+        |error: String| failure(&reference, format!("the package could not be installed: {error}"));
     if tokio::fs::try_exists(&target).await.map_err(|error| failed(error.to_string()))? {
         return Ok(());
     }

@@ -24,8 +24,8 @@ pub fn check_user(user: Option<&TaskUser>) -> Result<(), FailureInfo> {
     if user.is_some_and(TaskUser::is_of_pool) {
         return Err(FailureInfo::user(
             "CommandLaunchFailed",
-            "the output of a task goes to files of a user only if the task runs as that user: \
-             with --here, or on workers that run as them",
+            "a task can write its output to a user's files only if it runs as that user; use \
+             --here, or workers that run tasks as that user",
         ));
     }
     Ok(())
@@ -39,7 +39,9 @@ pub async fn prepare(output_to: OutputTo, user: Option<TaskUser>) -> Result<(), 
     let opened = tokio::task::spawn_blocking(move || {
         paths.iter().find_map(|path| {
             let error = as_user(user.as_ref(), || open(path, output_to.append)).err()?;
-            Some(format!("the output cannot go to `{path}`, whose folder has to be there: {error}"))
+            Some(format!(
+                "the output cannot go to `{path}` (its folder must already exist): {error}"
+            ))
         })
     });
 
@@ -47,7 +49,7 @@ pub async fn prepare(output_to: OutputTo, user: Option<TaskUser>) -> Result<(), 
         Ok(Ok(None)) => return Ok(()),
         Ok(Ok(Some(reason))) => reason,
         Ok(Err(join_error)) => join_error.to_string(),
-        Err(_) => "the files that the output is to go to cannot be reached".to_owned(),
+        Err(_) => "cannot access the files to which the output is redirected".to_owned(),
     };
     Err(FailureInfo::user("CommandLaunchFailed", reason))
 }

@@ -38,7 +38,7 @@ pub fn verify(working_dir: &Path, sums: &FileSums, cancel: &CancellationToken) -
         let Some((hash, name)) = line.strip_suffix('\n').and_then(|line| line.split_once("  "))
         else {
             return Err(io::Error::other(format!(
-                "{SUMS_FILE} is no list of {} hashes",
+                "{SUMS_FILE} is not a list of {} hashes",
                 sums.count
             )));
         };
@@ -66,7 +66,7 @@ fn open_verified(
     let flags = OFlags::RDONLY | OFlags::NONBLOCK | OFlags::NOCTTY;
     let mut file = File::from(open_beneath(folder.as_fd(), name.as_ref(), flags)?);
     if !file.metadata()?.is_file() {
-        return Err(io::Error::other("it is no regular file"));
+        return Err(io::Error::other("it is not a regular file"));
     }
 
     let mut hasher = Sha256::new();

@@ -501,7 +501,9 @@ impl AttemptMachine {
                 return self.finish(lost(message), 0);
             }
             ProcessEnd::NoContainer(failure) => return self.finish_early(failure),
-            ProcessEnd::KeeperLost => return self.finish(lost("the keeper of the host died"), 0),
+            ProcessEnd::KeeperLost => {
+                return self.finish(lost("the task supervisor (keeper) on the host died"), 0);
+            }
         };
 
         let end_reason = match (cause, self.end_reason) {
@@ -539,7 +541,10 @@ impl AttemptMachine {
             }
             // The keeper of a release was stopped; it announces no shutdown.
             (ExitCause::Asked, None) => {
-                return self.finish(lost("the keeper of the host was stopped"), survivors);
+                return self.finish(
+                    lost("the task supervisor (keeper) on the host was stopped"),
+                    survivors,
+                );
             }
             (ExitCause::Memory { used_mib, limit_mib }, _) => {
                 ProcessResult::OverMemory { used_mib, limit_mib }

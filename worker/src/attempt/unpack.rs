@@ -15,7 +15,7 @@ pub fn unpack_archive(working_dir: &Path) -> Result<(), FailureInfo> {
         local_failure(
             &error,
             "ResourceFileWriteFailed",
-            format!("the files of --folder cannot be unpacked: {error}"),
+            format!("the files sent with --folder cannot be unpacked: {error}"),
         )
     })
 }
@@ -39,7 +39,7 @@ fn extract(working_dir: &Path) -> io::Result<()> {
                 archive::extract(&mut archive_file, item, &mut file)?;
                 entry.stamp(&file)?;
             }
-            _ => return Err(invalid("the tree may have only files and folders")),
+            _ => return Err(invalid("the folder may contain only regular files and folders")),
         }
     }
     Ok(())

@@ -108,7 +108,7 @@ pub async fn upload_all(
         let OutputMatches { items, obstacles } = match found.map_err(io::Error::other).flatten() {
             Ok(output_file) => output_file,
             Err(error) => {
-                let why = format!("nobody could look for it: {error}");
+                let why = format!("the search for matching files failed: {error}");
                 let obstacle = SearchProblem { path: PathBuf::from(&pattern), why };
                 OutputMatches { items: Vec::new(), obstacles: vec![obstacle] }
             }
@@ -166,7 +166,8 @@ pub async fn upload_all(
 
     for PlannedUpload { file, blob } in uploaded.lost() {
         let message = format!(
-            "another file has replaced `{}` as the blob `{blob}`; give each a `path` of its own",
+            "another file has replaced `{}` as the blob `{blob}`, because both were uploaded under \
+             that name; give each output file a different `path`",
             shortened(&file)
         );
         logs.log_error(&message);
@@ -205,7 +206,7 @@ async fn open(path: &Path, context: &UploadContext) -> io::Result<File> {
             if file.metadata()?.is_file() {
                 Ok(file)
             } else {
-                Err(io::Error::other("it is no file any more"))
+                Err(io::Error::other("it is no longer a regular file"))
             }
         }
     };
@@ -292,9 +293,10 @@ fn find_matches(file: &OutputFile, context: &UploadContext) -> OutputMatches {
             let blob = blob_name(&file.destination.path, pattern.has_wildcard(), &found);
             matches.items.push(PlannedUpload { file: found.path, blob });
         } else {
-            let why = "it is a link that leads out of the directories that the container shares \
-                       with its node"
-                .to_owned();
+            let why =
+                "it is a link that points outside the directories that the container shares with \
+                 its node"
+                    .to_owned();
             matches.obstacles.push(SearchProblem { path: found.path, why });
         }
     }

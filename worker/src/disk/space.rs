@@ -33,7 +33,7 @@ pub fn ensure_free(file: impl AsFd, bytes: u64) -> io::Result<()> {
     }
 
     let message = format!(
-        "{} MiB more do not fit on the disk: {} MiB are free, of which {} MiB are kept",
+        "another {} MiB do not fit on the disk: {} MiB are free, of which {} MiB are reserved",
         bytes.div_ceil(MIB),
         free / MIB,
         reserve / MIB
@@ -197,6 +197,6 @@ mod tests {
         assert!(ensure_free(&folder, 20 * MIB).is_ok());
         let refused = ensure_free(&folder, 30 * MIB).unwrap_err();
         assert_eq!(refused.kind(), io::ErrorKind::StorageFull);
-        assert!(refused.to_string().starts_with("30 MiB more do not fit"), "{refused}");
+        assert!(refused.to_string().starts_with("another 30 MiB do not fit"), "{refused}");
     }
 }

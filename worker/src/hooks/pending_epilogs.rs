@@ -49,7 +49,8 @@ impl PendingEpilogs {
             tracing::warn!(
                 job = job.number,
                 %error,
-                "could not record a task's epilog; a restart may skip it"
+                "could not record that a task's epilog is pending; it may be skipped if the worker \
+                 restarts"
             );
         }
     }

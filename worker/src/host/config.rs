@@ -90,7 +90,9 @@ impl WorkerConfig {
             return Err(Error::Config("no coordinator was specified"));
         }
         if self.keeper_command.is_empty() {
-            return Err(Error::Config("no command for starting the keeper was specified"));
+            return Err(Error::Config(
+                "no command for starting the task supervisor (keeper) was specified",
+            ));
         }
         Ok(())
     }

@@ -55,8 +55,8 @@ impl Supervisor {
             };
         if self.task_users() != TaskUsers::Worker && !keeper.features.credentials {
             return GenerationEnd::Failed(
-                "the keeper is from a build older than the first release, and would run tasks as \
-                 root; stop the keeper's process"
+                "the task supervisor (keeper) is from a build older than the first release, and \
+                 would run tasks as root; stop the keeper's process"
                     .to_owned(),
             );
         }

@@ -46,7 +46,9 @@ impl KeeperUpgrade {
             return Ok((keeper, Some(old)));
         }
 
-        tracing::info!("replacing the idle keeper of an earlier release");
+        tracing::info!(
+            "replacing the idle task supervisor (keeper), which is from an earlier release"
+        );
         self.has_tried = true;
         stop_keeper(&keeper.link, &mut keeper.events, Duration::ZERO).await;
         Ok((client::connect_with_boot(config, Some(keeper.boot)).await?, None))

@@ -69,14 +69,14 @@ impl Rebooter {
     async fn run_command(&self, order: RebootOrder) -> Result<(), String> {
         let command = self.command.as_ref().ok_or("its worker no longer has a reboot command")?;
         let is_new = record_order(&self.host.data_dir.join(LAST_ORDER_FILE), order)
-            .map_err(|error| format!("its worker could not record the order to reboot: {error}"))?;
+            .map_err(|error| format!("its worker could not record the reboot request: {error}"))?;
         if !is_new {
             return Ok(());
         }
 
         inhibitors::check().await?;
 
-        tracing::warn!("rebooting this machine, as an operator has asked");
+        tracing::warn!("rebooting this machine at an operator's request");
         let limit = Duration::from_millis(REBOOT_TIMEOUT_MS);
         let Err(failure) = hook::run(command, &[], limit).await else { return Ok(()) };
 

@@ -60,7 +60,7 @@ impl HostLoop {
             self.notify_nodes(|| ToNode::KeeperLost);
             self.wind_down(REPORT_TIMEOUT).await;
         }
-        GenerationEnd::Failed("the connection to the keeper was lost".to_owned())
+        GenerationEnd::Failed("the connection to the task supervisor (keeper) was lost".to_owned())
     }
 
     pub(super) fn notify_nodes(&self, message: impl Fn() -> ToNode) {
@@ -85,7 +85,7 @@ impl HostLoop {
                     if let Err(fault) = self.on_input(input).await {
                         return tracing::error!(
                             fault,
-                            "the worker failed while its tasks were ending"
+                            "the worker failed while it was stopping its tasks"
                         );
                     }
                 }

@@ -166,8 +166,8 @@ impl GpuAllocator {
                 .iter()
                 .find(|gpu| gpu.card.as_ref().is_some_and(|card| card.is_partitioned))?;
             let message = format!(
-                "GPU {} is divided with MIG, and a task that holds it uses only one part; list \
-                 the parts' UUIDs in the worker's {VISIBLE_GPUS}",
+                "GPU {} is divided with MIG, so a task that gets it can use only one MIG instance; \
+                 list the instances' UUIDs in the worker's {VISIBLE_GPUS}",
                 divided.name
             );
             Some(MachineFault::warning(FaultSubject::Gpus, &message))
@@ -180,7 +180,8 @@ impl GpuAllocator {
         let listed = self.offered.len();
         match self.choice.count {
             Some(count) if count as usize > listed => Err(format!(
-                "--gpus {count}: {variable} names only {listed}; unset it, or offer fewer"
+                "--gpus {count}: {variable} names only {listed} of the GPUs; unset the variable, \
+                 or offer fewer GPUs"
             )),
             _ => Ok(()),
         }

@@ -32,8 +32,9 @@ pub fn find() -> Option<PathBuf> {
 pub async fn send(mail: Mail, user: Option<TaskUser>, subject: String, body: String) {
     static MISSING_WARNING: Once = Once::new();
     let Some(program) = find() else {
-        return MISSING_WARNING
-            .call_once(|| tracing::warn!("a job asks for mail, and this machine has no sendmail"));
+        return MISSING_WARNING.call_once(|| {
+            tracing::warn!("a job requested an email, but this machine has no sendmail")
+        });
     };
 
     let sent = async {
@@ -73,6 +74,6 @@ async fn run(mut command: Command, message: &str) -> io::Result<()> {
     if status.success() {
         Ok(())
     } else {
-        Err(io::Error::other(format!("sendmail has failed: {status}")))
+        Err(io::Error::other(format!("sendmail failed: {status}")))
     }
 }

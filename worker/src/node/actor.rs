@@ -346,7 +346,7 @@ impl NodeActor {
 
             let result = result.map_err(|error| NodeError {
                 code: "NodeDirectoriesFailed".into(),
-                message: format!("the node's directories cannot be made: {error}"),
+                message: format!("the node's directories cannot be created: {error}"),
                 details: vec![("Path".into(), actor.context.layout.root.display().to_string())],
             });
             // The node serves its files from now on, but starts nothing before the first health

@@ -94,7 +94,7 @@ impl NodeJournal {
                 tracing::warn!(
                     path = %path.display(),
                     %error,
-                    "could not rewrite the journal of the node; it keeps the old file"
+                    "could not rewrite the journal of the node; the old file is still used"
                 );
                 let compacted_bytes = journal.length();
                 let directory = directory.to_owned();

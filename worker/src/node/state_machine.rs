@@ -428,7 +428,7 @@ impl NodeMachine {
             }
 
             let refusal = match job {
-                None => Some("the task chunk is malformed"),
+                None => Some("the batch of tasks that the coordinator sent is malformed"),
                 Some(_) if self.phase == NodePhase::Unusable && !self.is_full() => {
                     Some("the node is unusable")
                 }
@@ -436,7 +436,7 @@ impl NodeMachine {
                     Some("the task needs more slots than the node has")
                 }
                 Some(_) if self.queue.len() >= QUEUE_MAX => {
-                    Some("the node was given more than it asked for")
+                    Some("the node was sent more tasks than it asked for")
                 }
                 Some(_) => None,
             };
@@ -545,7 +545,9 @@ impl NodeMachine {
             self.phase = NodePhase::Unusable;
             self.errors.push(NodeError {
                 code: "UnkillableProcess".into(),
-                message: format!("{survivors} processes of a task did not end when killed"),
+                message: format!(
+                    "{survivors} processes of a task did not exit when they were killed"
+                ),
                 details: vec![("Attempt".into(), attempt.to_string())],
             });
             effects.push(self.phase_report());

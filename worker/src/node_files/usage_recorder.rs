@@ -76,7 +76,9 @@ impl UsageRecorder {
             let recorder = self.clone();
             match std::thread::Builder::new().name("usage".into()).spawn(move || recorder.run()) {
                 Ok(_) => *added = Some(vec![recording]),
-                Err(error) => tracing::warn!(%error, "could not start to record a task's usage"),
+                Err(error) => {
+                    tracing::warn!(%error, "could not start recording a task's resource usage")
+                }
             }
         }
         RecordingGuard { _alive: alive }

@@ -210,7 +210,7 @@ async fn request_pass(
     coordinators: &KnownCoordinators,
     request: &LocalSignInRequest,
 ) -> Result<LocalSignInResponse, String> {
-    let mut failure = "no coordinator answers this machine now".to_owned();
+    let mut failure = "this machine cannot reach any coordinator at the moment".to_owned();
     for peer in coordinators.peers() {
         let exchange = async {
             let mut stream = match network.open(peer, Protocol::People).await {

@@ -171,8 +171,8 @@ impl Logins {
             let exists = |name: &&&str| groups.iter().any(|group| group.name == **name);
             let admin_group = ADMIN_GROUPS.iter().find(exists).ok_or_else(|| {
                 io::Error::other(
-                    "the node's machine has no group `sudo` or `wheel`, whose members are \
-                     administrators",
+                    "cannot make the user an administrator, because the node's machine has no \
+                     group `sudo` or `wheel`",
                 )
             })?;
             options.extend(["--groups", admin_group]);

@@ -79,7 +79,8 @@ impl KnownCoordinators {
         let stored = read_file(&directory.join(FILE_NAME)).unwrap_or_else(|error| {
             tracing::warn!(
                 %error,
-                "could not read the list of coordinators; using those given at the start"
+                "could not read the saved list of coordinators; using the coordinators that were \
+                 given at startup"
             );
             Vec::new()
         });
@@ -130,7 +131,8 @@ impl KnownCoordinators {
                 Err(error) => {
                     tracing::warn!(
                         %error,
-                        "could not save the list of coordinators; a restart uses the older one"
+                        "could not save the list of coordinators; the previous list will be used \
+                         after a restart"
                     )
                 }
             }

@@ -272,7 +272,7 @@ impl StageChanges {
             LayerEntry::Vanished => {
                 return Err(io::Error::new(
                     io::ErrorKind::NotFound,
-                    "a process still changes the files",
+                    "a process is still changing the files",
                 ));
             }
             LayerEntry::Deleted | LayerEntry::Moved(_) => return Ok(None),

@@ -205,8 +205,8 @@ fn stand_in_entries(
     if entries.len() > ENTRIES_MAX {
         let folder = folder.display();
         return Err(io::Error::other(format!(
-            "{folder} has over {ENTRIES_MAX} entries here; create the task's folder on this \
-             machine"
+            "{folder} has more than {ENTRIES_MAX} entries on this machine, which is too many for \
+             mounting the snapshot below it; create the task's folder on this machine"
         )));
     }
     Ok(entries)
@@ -283,7 +283,7 @@ impl NeededMounts {
             let (nearest, path) = resolve(machine, tree_path);
             if !is_sendable_folder(&path) {
                 return Err(io::Error::other(format!(
-                    "{} leads to a system folder on this machine",
+                    "{} resolves to a system folder on this machine",
                     tree_path.display()
                 )));
             }
@@ -383,7 +383,7 @@ mod tests {
         );
         assert_eq!(
             steps(&["/etc"], &["/link/p"]),
-            "/link/p leads to a system folder on this machine"
+            "/link/p resolves to a system folder on this machine"
         );
     }
 }

@@ -106,7 +106,8 @@ pub fn try_mount(stage: &Stage) -> io::Result<()> {
     result.map_err(|error| match error.kind() {
         io::ErrorKind::StorageFull => io::Error::new(
             io::ErrorKind::Unsupported,
-            "namespaces are switched off or used up; see `sysctl user.max_user_namespaces`",
+            "user namespaces are disabled, or their limit has been reached; see `sysctl \
+             user.max_user_namespaces`",
         ),
         _ => error,
     })

@@ -258,13 +258,13 @@ fn delay_reason(delay: &RoundDelay, waited: Duration) -> Option<String> {
     let minutes_max = SAVE_TIME_MAX.as_secs() / 60;
     match delay {
         RoundDelay::Rewriting(path) if waited > REWRITE_REPORT_DELAY => Some(format!(
-            "the task is rewriting {}; the next round waits up to {minutes_max} minutes for the \
+            "the task is rewriting {}; the next sync waits up to {minutes_max} minutes for the \
              file to be closed",
             as_path(path).display()
         )),
         RoundDelay::Saving(path) if waited > ROUND_INTERVAL => Some(format!(
-            "the task is saving {}; the next round waits up to {minutes_max} minutes for the save \
-             to end",
+            "the task is saving {}; the next sync waits up to {minutes_max} minutes for the save \
+             to finish",
             as_path(path).display()
         )),
         _ => None,

@@ -88,7 +88,9 @@ impl FolderRequests {
                 Ok(Some(user(local_user.user, local_user.group, local_user.groups)))
             }
             _ => {
-                Err("the worker of the submitting machine cannot act as the job's user".to_owned())
+                Err("the worker on the machine from which the job was submitted cannot act as the \
+                     job's user"
+                    .to_owned())
             }
         }
     }

@@ -49,7 +49,8 @@ impl SnapshotStore {
         if let Err(error) = setting_aside.await {
             tracing::warn!(
                 %error,
-                "could not show a task's unsent files in its directory; the worker still keeps them"
+                "could not make the files that were not uploaded visible in the task's directory; \
+                 the worker still has them"
             );
         }
         Err(message)
@@ -148,8 +149,8 @@ impl SnapshotStore {
             tracing::warn!(
                 %error,
                 attempt = %record.producer.attempt,
-                "could not fetch the snapshot of an interrupted task; \
-                 its changed files come back as conflicts"
+                "could not fetch the snapshot of an interrupted task; its changed files will be \
+                 saved as conflict copies"
             );
         }
         unpacked.is_ok()

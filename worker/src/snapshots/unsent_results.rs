@@ -66,8 +66,8 @@ impl SnapshotStore {
             tracing::warn!(
                 %error,
                 path = %stage.display(),
-                "could not move a task's unsent files; \
-                 they are stored after the worker's next start"
+                "could not move a task's files that are waiting for upload; they will be uploaded \
+                 after the worker's next start"
             );
         }
     }
@@ -122,7 +122,7 @@ impl SnapshotStore {
                 tracing::warn!(
                     %error,
                     path = %path.display(),
-                    "could not store the files of an ended task; they stay in this folder"
+                    "could not upload the files of a finished task; they remain in this folder"
                 );
             }
             let pause = earlier.map_or(POLL_INTERVAL / 2, |(_, pause)| PAUSE_MAX.min(pause * 2));
@@ -134,8 +134,11 @@ impl SnapshotStore {
         let unsent_stage = stage.clone();
         let (record, ending) =
             blocking(move || Ok((unsent_stage.record(), unsent_stage.ending()))).await?;
-        let record = record
-            .map_err(|error| io::Error::other(format!("no record says whose they are: {error}")))?;
+        let record = record.map_err(|error| {
+            io::Error::other(format!(
+                "could not read the record of which task the files belong to: {error}"
+            ))
+        })?;
 
         if let StageEnding::Unsent(kind) = ending {
             if self
@@ -152,7 +155,7 @@ impl SnapshotStore {
             }
             blocking(move || stage.write_ending(StageEnding::StoredInPart)).await?;
         }
-        Err(io::Error::other("some of them cannot be read; the others are stored"))
+        Err(io::Error::other("some of the files cannot be read; the others were uploaded"))
     }
 }
 

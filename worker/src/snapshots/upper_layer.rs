@@ -72,7 +72,8 @@ impl UpperLayer {
     pub fn file(&self, path: &[u8]) -> io::Result<File> {
         let file = self.open(path, OFlags::NONBLOCK | OFlags::NOCTTY)?;
         if !self.is_users_file(&file.metadata()?) {
-            let message = format!("{} is no file of the task's user", as_path(path).display());
+            let message =
+                format!("{} is not a file that the task's user owns", as_path(path).display());
             return Err(io::Error::new(io::ErrorKind::PermissionDenied, message));
         }
         Ok(file)

@@ -87,7 +87,7 @@ impl ChunkFolder {
                 tracing::info!(
                     %error,
                     path = %path.display(),
-                    "could not read a file of the chunk folder; fetching it from the cluster"
+                    "could not read a cached file in the chunk folder; fetching it from the cluster"
                 );
                 return None;
             }
@@ -96,7 +96,7 @@ impl ChunkFolder {
         let Some(seal) = Seal::of_intact_file(id, &bytes) else {
             tracing::warn!(
                 path = %path.display(),
-                "a file of the chunk folder is damaged; fetching it from the cluster"
+                "a cached file in the chunk folder is damaged; fetching it from the cluster"
             );
             // Remove it, because only chunks that the folder lacks are added.
             let _ = fs::remove_file(&path);

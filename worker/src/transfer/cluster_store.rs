@@ -226,7 +226,8 @@ impl ClusterStore {
                 Ok(false) => {}
                 Err(error) => tracing::info!(
                     %error,
-                    "other hosts did not deliver a tree; fetching the rest from a coordinator"
+                    "could not download all of a folder from other hosts; fetching the rest from a \
+                     coordinator"
                 ),
             }
         }
@@ -273,8 +274,11 @@ impl ClusterStore {
         peers: &[PeerId],
         exchange: impl AsyncFnOnce(&mut StorageClient) -> Result<T, Error>,
     ) -> Result<T, Error> {
-        let _permit =
-            self.permits.acquire().await.map_err(|_| Error::Broken("the worker stops".into()))?;
+        let _permit = self
+            .permits
+            .acquire()
+            .await
+            .map_err(|_| Error::Broken("the worker is stopping".into()))?;
         self.with_client_on(self.open(peers, Protocol::Data).await, exchange).await
     }
 
@@ -287,8 +291,10 @@ impl ClusterStore {
             OpenError::Timeout
             | OpenError::Unreachable { .. }
             | OpenError::NotServed
-            | OpenError::Busy => Error::Away(format!("no coordinator takes files: {error}")),
-            error => Error::Broken(format!("no stream to a coordinator: {error}")),
+            | OpenError::Busy => {
+                Error::Away(format!("no coordinator is available for file transfers: {error}"))
+            }
+            error => Error::Broken(format!("could not open a stream to a coordinator: {error}")),
         })?;
 
         let mut client = DataClient::new(IdleTimeoutStream::new(stream, self.idle_timeout));
@@ -358,7 +364,8 @@ impl ClusterStore {
             if let Err(error) = fetched {
                 tracing::info!(
                     %error,
-                    "other hosts did not deliver all files; fetching the rest from a coordinator"
+                    "could not download all files from other hosts; fetching the rest from a \
+                     coordinator"
                 );
             }
         }
@@ -471,7 +478,8 @@ impl ClusterStore {
         if let Err(error) = &fetched {
             tracing::info!(
                 %error,
-                "other hosts did not deliver a file; fetching the rest from a coordinator"
+                "could not download all of a file from other hosts; fetching the rest from a \
+                 coordinator"
             );
         }
         if matches!(fetched, Ok(true)) {
@@ -548,8 +556,11 @@ impl ClusterStore {
         .await?;
         headers.content_md5.get_or_insert_with(|| digest.0.finalize().into());
 
-        let _permit =
-            self.permits.acquire().await.map_err(|_| Error::Broken("the worker stops".into()))?;
+        let _permit = self
+            .permits
+            .acquire()
+            .await
+            .map_err(|_| Error::Broken("the worker is stopping".into()))?;
         let (stream, producer) = match producer {
             None => (self.open(peers, Protocol::Data).await, None),
             Some(producer) => match self.open(peers, Protocol::Output).await {
@@ -626,7 +637,7 @@ impl UploadSink for ClusterStore {
             // session, and over HTTP the cluster could not refuse an outdated attempt's upload.
             if producer.is_some() && !self.endpoints.wait_until_announced(WELCOME_TIMEOUT).await {
                 return Err(Error::Broken(
-                    "no coordinator has said yet which storage is its own".into(),
+                    "no coordinator has announced its storage address yet".into(),
                 ));
             }
 
@@ -658,7 +669,7 @@ struct CancellableFile {
 impl io::Read for CancellableFile {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
         match self.caller_alive.strong_count() {
-            0 => Err(io::Error::other("the upload was given up")),
+            0 => Err(io::Error::other("the upload was abandoned")),
             _ => self.file.read(buffer),
         }
     }

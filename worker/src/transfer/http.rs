@@ -79,7 +79,7 @@ impl HttpStore {
             let is_downgrade = attempt.previous().last().is_some_and(|url| url.scheme() == "https")
                 && attempt.url().scheme() != "https";
             if is_downgrade {
-                attempt.error("a redirect from https to http is refused")
+                attempt.error("refused to follow a redirect from https to http")
             } else if attempt.previous().len() > REDIRECTS_MAX {
                 attempt.error("more than 5 redirects")
             } else {
@@ -134,7 +134,7 @@ impl HttpStore {
 
         if expected_length.is_some_and(|expected_length| expected_length != length) {
             return Err(Error::Broken(format!(
-                "{length} bytes came instead of {}",
+                "received {length} bytes instead of {}",
                 expected_length.unwrap_or(0)
             )));
         }
@@ -142,7 +142,7 @@ impl HttpStore {
             && hash.finalize().as_slice() != expected_md5
         {
             return Err(Error::Broken(
-                "the content does not have the MD5 that was announced".into(),
+                "the content does not match the MD5 checksum that the server announced".into(),
             ));
         }
         Ok(length)
@@ -171,7 +171,9 @@ impl HttpStore {
         let mut body = Vec::new();
         while let Some(chunk) = response.chunk().await.map_err(convert_error)? {
             if body.len() + chunk.len() > LIST_LIMIT_BYTES {
-                return Err(Error::Refused("the container's list is too long".into()));
+                return Err(Error::Refused(
+                    "the storage container's list of blobs is too long".into(),
+                ));
             }
             body.extend_from_slice(&chunk);
         }
@@ -393,8 +395,9 @@ fn convert_error(error: reqwest::Error) -> Error {
 
 /// Parses a List Blobs response.
 fn parse_list(xml: &[u8]) -> Result<ContainerListPage, Error> {
-    let broken =
-        |reason: String| Error::Broken(format!("the container's list cannot be read: {reason}"));
+    let broken = |reason: String| {
+        Error::Broken(format!("the storage container's list of blobs cannot be read: {reason}"))
+    };
     let text = std::str::from_utf8(xml).map_err(|error| broken(error.to_string()))?;
     let page = blob_list::read(text).map_err(|error| broken(error.to_string()))?;
     let to_listed_blob = |blob: blob_list::ListingEntry| ListedBlob {

@@ -205,7 +205,7 @@ impl HostSwarm {
         permits: &'a Semaphore,
         content: ChunkId,
     ) -> Result<DownloadPermit<'a>, Error> {
-        let stopped = |_| Error::Broken("the worker stops".into());
+        let stopped = |_| Error::Broken("the worker is stopping".into());
         let exclusive = self.downloads.of(content).lock_owned().await;
         let permits = permits.acquire().await.map_err(stopped)?;
         Ok(DownloadPermit { swarm: self, _exclusive: exclusive, _slot: permits })
@@ -313,7 +313,11 @@ impl DownloadPermit<'_> {
         let stream = match opened.unwrap_or(Err(OpenError::Timeout)) {
             Ok(stream) => stream,
             Err(OpenError::NotServed) => return Ok(false),
-            Err(error) => return Err(Error::Broken(format!("no plan of a coordinator: {error}"))),
+            Err(error) => {
+                return Err(Error::Broken(format!(
+                    "could not get a download plan from a coordinator: {error}"
+                )));
+            }
         };
 
         let stream = IdleTimeoutStream::new(stream, RESPONSE_TIMEOUT.max(swarm.idle_timeout));
@@ -387,7 +391,10 @@ impl Planner {
             Ok::<_, DataStreamError>(stream.flush().await?)
         };
         if let Err(error) = sending.await {
-            tracing::info!(%error, "lost the stream to the distribution planner");
+            tracing::info!(
+                %error,
+                "lost the connection to the coordinator that plans this download"
+            );
             self.stream = None;
         }
     }
@@ -396,7 +403,9 @@ impl Planner {
 impl SwarmDownload<'_> {
     /// Asks the coordinator which peers to download from.
     async fn request_sources(&mut self, request: &SwarmRequest) -> Result<(), Error> {
-        let lost = || Error::Broken("lost the stream to the distribution planner".into());
+        let lost = || {
+            Error::Broken("lost the connection to the coordinator that plans this download".into())
+        };
         let planner = self.planner.stream.as_mut().ok_or_else(lost)?;
         let exchange = async {
             data::send(planner, request).await?;
@@ -409,8 +418,12 @@ impl SwarmDownload<'_> {
                 self.sources = sources.into_iter().take(SOURCES_MAX).collect();
                 return Ok(());
             }
-            Ok(_) => Error::Broken("the coordinator does not say from whom to pull".into()),
-            Err(error) => Error::Broken(format!("no plan of a coordinator: {error}")),
+            Ok(_) => {
+                Error::Broken("the coordinator did not list any sources for the download".into())
+            }
+            Err(error) => {
+                Error::Broken(format!("could not get a download plan from a coordinator: {error}"))
+            }
         };
         self.planner.stream = None;
         Err(error)
@@ -462,7 +475,11 @@ impl SwarmDownload<'_> {
                 Err(why) => why,
             };
 
-            tracing::info!(?source, %why, "a source of a file failed; trying the next one");
+            tracing::info!(
+                ?source,
+                %why,
+                "could not download a file from one source; trying the next one"
+            );
             let source = source.clone();
             let fault = classify_failure(&why);
             self.current = None;
@@ -525,7 +542,11 @@ impl SwarmDownload<'_> {
                     return Ok(true);
                 }
                 Err(error) => {
-                    tracing::info!(?source, %error, "could not reach a source of a file");
+                    tracing::info!(
+                        ?source,
+                        %error,
+                        "could not reach one of the machines from which a file is downloaded"
+                    );
                     self.report_failure(source, SourceFault::Dead).await?;
                 }
             }

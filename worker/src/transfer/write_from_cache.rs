@@ -96,7 +96,8 @@ pub fn write_file(
     pending: &ChunksPendingReader,
 ) -> Result<(), Error> {
     // Report cache errors as transient: the next try fetches any missing or damaged chunks.
-    let broken = |error: chunks::Error| Error::Broken(format!("the cache of chunks: {error}"));
+    let broken =
+        |error: chunks::Error| Error::Broken(format!("the download cache failed: {error}"));
     space::ensure_free(&file, manifest.length).map_err(Error::Write)?;
 
     let mut writer =

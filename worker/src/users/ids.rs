@@ -109,8 +109,8 @@ impl IdClaims {
         if !self.ids.contains_key(&usual) {
             self.fault = self.claim(usual).err().map(|error| {
                 let message = format!(
-                    "tasks of new pools and people fail, because they get no user id: {error}; \
-                     see `lote docs requirements`"
+                    "tasks of new pools and new users will fail, because no user id can be \
+                     assigned to them: {error}; see `lote docs requirements`"
                 );
                 MachineFault::fatal(FaultSubject::Users, &message)
             });
@@ -130,7 +130,7 @@ impl IdClaims {
             self.ids.insert(usual, small);
             return File::open(&self.folder)?.sync_all();
         }
-        Err(io::Error::other("all are taken"))
+        Err(io::Error::other("all user ids are in use"))
     }
 }
 

@@ -89,15 +89,15 @@ fn local_identity(
     let Person { user, name, .. } = person;
     if let Some(local) = by_id.filter(|local| local.name != *name) {
         return Err(format!(
-            "the task is to run as `{name}` with user id {user}, who is `{}` on the node's \
-             machine; users need the same ids on all machines",
+            "the task must run as `{name}` with user id {user}, but that id belongs to `{}` on the \
+             node's machine; users need the same ids on all machines",
             local.name
         ));
     }
 
     if let Some(local) = by_name.filter(|local| local.uid != *user) {
         return Err(format!(
-            "the task is to run as `{name}` with user id {user}, and `{name}` has {} on the \
+            "the task must run as `{name}` with user id {user}, but `{name}` has id {} on the \
              node's machine; users need the same ids on all machines",
             local.uid
         ));
@@ -134,9 +134,9 @@ mod tests {
         let other = known("bob", 1_001);
         assert_eq!(local_identity(&person, Some(&own), Some(&own), &[]), Ok(person.clone()));
         let refused = local_identity(&person, Some(&other), None, &[]).unwrap_err();
-        assert!(refused.contains("who is `bob`"), "{refused}");
+        assert!(refused.contains("belongs to `bob`"), "{refused}");
         let refused = local_identity(&person, None, Some(&known("ann", 1_007)), &[]).unwrap_err();
-        assert!(refused.contains("`ann` has 1007"), "{refused}");
+        assert!(refused.contains("`ann` has id 1007"), "{refused}");
         assert_eq!(
             local_identity(&person, None, None, &[]),
             Ok(person),

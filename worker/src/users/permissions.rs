@@ -68,7 +68,9 @@ pub fn find_obstacle(data_dir: &Path, probe_id: u32) -> Option<String> {
     let chowned = File::create(&probe).and_then(|_| chown(&probe, Some(probe_id), Some(probe_id)));
     let _ = fs::remove_file(&probe);
     if let Err(error) = chowned {
-        return Some(format!("files cannot be given to other users here: {error}"));
+        return Some(format!(
+            "the worker cannot change the owner of files in its data folder: {error}"
+        ));
     }
 
     let is_closed = |path: &&Path| {
@@ -77,7 +79,7 @@ pub fn find_obstacle(data_dir: &Path, probe_id: u32) -> Option<String> {
     // Skip the data directory, whose permissions the worker sets itself.
     let closed = data_dir.ancestors().skip(1).find(is_closed)?;
     Some(format!(
-        "`{0}` is closed to other users; `chmod o+x {0}` lets them through",
+        "`{0}` is closed to other users; run `chmod o+x {0}` to let them enter it",
         closed.display()
     ))
 }

@@ -48,7 +48,9 @@ pub enum Error {
          `lote token create`"
     )]
     NotAToken,
-    #[error("the token is of a newer kind (`{0}`); this lote is too old for that cluster")]
+    #[error(
+        "the token has a newer format (`{0}`); this lote is too old for that cluster, so upgrade it"
+    )]
     Newer(String),
     #[error("the token was not copied whole: {0}; copy the entire line again")]
     Damaged(&'static str),

@@ -56,7 +56,11 @@ pub(super) fn start_multicast(
 }
 
 fn log_failure(error: io::Error) {
-    tracing::warn!(%error, "cannot use multicast to find members; --no-discover turns it off");
+    tracing::warn!(
+        %error,
+        "cannot use multicast to find other machines of the cluster; use --no-discover to turn \
+         discovery off"
+    );
 }
 
 /// Returns once the library has stored [`HEARD_MAX`] addresses.

@@ -34,7 +34,7 @@ impl fmt::Debug for ChunkId {
 
 /// The text is not 64 hexadecimal digits.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-#[error("a chunk id has 64 lower-case hexadecimal digits")]
+#[error("a chunk id must have 64 lower-case hexadecimal digits")]
 pub struct InvalidChunkId;
 
 impl FromStr for ChunkId {

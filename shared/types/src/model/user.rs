@@ -77,7 +77,9 @@ impl Person {
             ));
         }
         if name.is_empty() || name == id.to_string() {
-            return Err(format!("the machine has no name for user id {id} (`getent passwd {id}`)"));
+            return Err(format!(
+                "user id {id} has no name on this machine; check with `getent passwd {id}`"
+            ));
         }
 
         Ok(())

@@ -132,8 +132,8 @@ impl FromStr for TaskNumbers {
     fn from_str(text: &str) -> Result<TaskNumbers, String> {
         if let Some((range, max_parallel)) = text.split_once('%') {
             return Err(format!(
-                "write `--array {range} --max-parallel {max_parallel}` \
-                 for at most {max_parallel} at once"
+                "write `--array {range} --max-parallel {max_parallel}` to run at most \
+                 {max_parallel} at once"
             ));
         }
 
@@ -199,7 +199,7 @@ mod tests {
             ("1,,2", "`` is not a number"),
             ("1-9:0", "the step must be at least 1"),
             ("1-5,5", "5 is in two of the ranges"),
-            ("1-10%2", "write `--array 1-10 --max-parallel 2` for at most 2 at once"),
+            ("1-10%2", "write `--array 1-10 --max-parallel 2` to run at most 2 at once"),
             ("0-20000000", "that would be 20000001 tasks; at most 10000000 are allowed"),
             ("1-3000000000:100000000", "3000000000 is above 2147483647"),
         ] {

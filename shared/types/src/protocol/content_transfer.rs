@@ -136,7 +136,7 @@ pub enum Error {
     BlobNotFound,
     #[error("access denied: {0}")]
     Denied(String),
-    #[error("chunk {0} is not here")]
+    #[error("chunk {0} is not stored on this machine")]
     Missing(ChunkId),
     #[error("invalid request: {0}")]
     Invalid(String),

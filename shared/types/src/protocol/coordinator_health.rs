@@ -36,8 +36,8 @@ impl FullDisk {
             format!("; the largest file that does not belong to the cluster is {file}")
         });
         format!(
-            "{} MiB are free below {}{}. `lote disk show` on that machine shows what uses the \
-             space, and `lote disk remove` frees some",
+            "{} MiB are free in {}{}. Run `lote disk show` on that machine to see what uses the \
+             space, and `lote disk remove` to free some",
             self.free_mib,
             self.folder,
             largest.unwrap_or_default()
@@ -50,8 +50,8 @@ impl fmt::Display for FullDisk {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(
             f,
-            "the disk of this coordinator is full, {} MiB are free. `lote disk show` on its \
-             machine shows what uses the space, and `lote disk remove` frees some",
+            "the disk of this coordinator is full ({} MiB are free). Run `lote disk show` on its \
+             machine to see what uses the space, and `lote disk remove` to free some",
             self.free_mib
         )
     }

@@ -189,13 +189,13 @@ pub enum Error {
     NotEmpty,
     #[error("the range starts at or past the end of the file, which has {length} bytes")]
     InvalidRange { length: u64 },
-    #[error("the path leaves the node's root")]
+    #[error("the path leads outside the node's root directory")]
     OutsideRoot,
     #[error("reading failed: {0}")]
     Io(String),
-    #[error("the node has a user of this name")]
+    #[error("the node already has a user with this name")]
     LoginExists,
-    #[error("the node has no user of this name")]
+    #[error("the node has no user with this name")]
     LoginNotFound,
     /// The request cannot be carried out; the text is a human-readable reason.
     #[error("{0}")]

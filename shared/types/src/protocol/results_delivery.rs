@@ -138,8 +138,8 @@ impl ResultsReport {
 
         if let Some(files) = self.outdated_in_rounds.files() {
             sentences.push(format!(
-                "--sync has an older version of {files}, or none, because the task changed the \
-                 data while it was being copied; save less often"
+                "--sync has saved only an older version of {files}, or none, because the task \
+                 changed the data while it was being copied; make the task save less often"
             ));
         }
         if let Some(files) = self.outdated_at_resume.files() {
@@ -171,29 +171,39 @@ impl ResultDelay {
         let pull = format!("`lote job pull {job}` fetches them");
         match self {
             ResultDelay::Unsent { host, reason } => {
-                format!("results wait on {host}, which keeps trying to store them: {reason}")
+                format!(
+                    "the results are still on {host}, which keeps trying to upload them: {reason}"
+                )
             }
             ResultDelay::RoundsPaused { host, reason } => {
-                format!("--sync pauses on {host}: {reason}")
+                format!("--sync is paused on {host}: {reason}")
             }
             ResultDelay::Failed { reason } => {
                 format!(
-                    "results wait, because they cannot be written: {reason}; fix that, or run \
-                     `lote job pull {job} --to FOLDER`"
+                    "the results have not been copied back, because they cannot be written: \
+                     {reason}; fix that, or run `lote job pull {job} --to FOLDER`"
                 )
             }
             ResultDelay::CourierAway { host } => {
-                format!("results wait for the worker on {host}; {pull}")
+                format!(
+                    "the results will be copied back when the worker on {host} is available; {pull}"
+                )
             }
             ResultDelay::NoCourier => {
-                format!("results wait, because no worker can write to the job's folder; {pull}")
+                format!(
+                    "the results have not been copied back, because no worker can write to the \
+                     job's folder; {pull}"
+                )
             }
             ResultDelay::Held => {
-                format!("results wait, because the cluster was restored from a backup; {pull}")
+                format!(
+                    "the results have not been copied back, because the cluster was restored from \
+                     a backup; {pull}"
+                )
             }
             ResultDelay::Underway => {
                 format!(
-                    "results are on their way to the job's folder; `lote job pull {job}` waits \
+                    "the results are being copied to the job's folder; `lote job pull {job}` waits \
                      for them"
                 )
             }
@@ -236,7 +246,8 @@ impl Delivery {
     /// Says which files were written and removed.
     pub fn summary(&self) -> Vec<String> {
         let written = self.written.files().map(|files| format!("brought back {files}"));
-        let removed = self.removed.files().map(|files| format!("removed {files}, as the job did"));
+        let removed =
+            self.removed.files().map(|files| format!("removed {files}, which the job deleted"));
         written.into_iter().chain(removed).collect()
     }
 
@@ -246,27 +257,29 @@ impl Delivery {
         let mut sentences = Vec::new();
         if let Some(files) = self.names.list(DifferenceKind::Conflicts, &self.conflicts) {
             sentences.push(format!(
-                "conflict: your folder has other versions than the job found, and those stay; for \
-                 the job's versions see {files}"
+                "conflict: some files were changed both by the job and in your folder, and your \
+                 versions were kept; for the job's versions see {files}"
             ));
         }
 
         if let Some(files) = self.names.list(DifferenceKind::Kept, &self.kept) {
             sentences.push(format!(
-                "conflict: kept {files}, changed or in use here and deleted by the job"
+                "conflict: kept {files}, which the job deleted, because your copy has changed or \
+                 is in use"
             ));
         }
 
         if let Some(files) = self.names.list(DifferenceKind::FromHome, &self.from_home) {
             sentences.push(format!(
-                "conflict: the job wrote to your home folder, which stays as it is; see {files}"
+                "conflict: the job wrote to your home folder, but those changes were not applied \
+                 to it; see {files}"
             ));
         }
 
         if let FileTally(1.., path) = &self.dropped {
             sentences.push(format!(
-                "the job changed an environment, or deleted files of a --with folder, at {path}; \
-                 such changes do not come back"
+                "the job changed a software environment, or deleted files in a --with folder, at \
+                 {path}; such changes are not copied back"
             ));
         }
 
@@ -298,41 +311,53 @@ impl Remark {
     fn sentence(self, files: &str) -> String {
         match self {
             Remark::Superseded => format!(
-                "the job replaced an earlier job's files, which it never saw; for the older \
-                 versions see {files}"
+                "the job replaced an earlier job's files, which were not in its snapshot; for the \
+                 older versions see {files}"
             ),
             Remark::BeforeCrash => format!(
-                "an interrupted run may have left half-written files; for the versions before \
-                 them see {files}"
+                "an interrupted run may have left half-written files; for the previous versions \
+                 see {files}"
             ),
             Remark::Blocked => format!(
-                "files that are open for writing here, or that you may not write, stay; for the \
-                 job's versions see {files}"
+                "some files were not replaced, because they are open for writing here or you may \
+                 not write to them; for the job's versions see {files}"
             ),
             Remark::Late => format!(
-                "a task started again without some files of its earlier run; for those see {files}"
+                "a task was restarted without some files from its earlier run; for those files see \
+                 {files}"
             ),
             Remark::FromWith => {
-                format!("the job wrote to a folder of --with, which stays as it is; see {files}")
+                format!(
+                    "the job wrote to a --with folder, but those changes were not applied to it; \
+                     see {files}"
+                )
             }
             Remark::ChangedMeanwhile => {
-                format!("{files} changed after the submission, and the job used the older content")
+                format!(
+                    "{files} changed after the job was submitted, and the job used the older \
+                     content"
+                )
             }
             Remark::Duplicate => format!(
-                "several tasks wrote the same content to {files}; if they appended, the lines are \
-                 there only once"
+                "several tasks wrote the same content to {files}; if they were appending, the \
+                 lines appear only once"
             ),
-            Remark::HardLink => format!("the hard links of {files} are separate files now"),
+            Remark::HardLink => {
+                format!("the hard links of {files} were copied back as separate files")
+            }
             Remark::Access => format!(
-                "the group, ACL or special mode bits that the job gave {files} did not come back"
+                "the group, ACL or special mode bits that the job set on {files} were not copied \
+                 back"
             ),
-            Remark::Special => format!("pipes, sockets and devices do not come back: {files}"),
+            Remark::Special => format!("pipes, sockets and devices are not copied back: {files}"),
             Remark::Unreadable => format!(
                 "the worker could not read {files}, so the job's deletions were not applied either"
             ),
-            Remark::NoRecord => "Lote could not use ~/.local/state/lote, and so took earlier \
-                                 jobs' files for your own; make that folder writable"
-                .to_owned(),
+            Remark::NoRecord => {
+                "Lote could not use ~/.local/state/lote, so it treated files from earlier jobs as \
+                 your own changes; make that folder writable"
+                    .to_owned()
+            }
         }
     }
 }

@@ -97,13 +97,16 @@ impl Default for SessionLimits {
 pub enum Error {
     #[error("message {number} arrived where {expected} was expected")]
     Gap { number: u64, expected: u64 },
-    #[error("message {number} arrived while {held} are not durable; at most {held_max} may be")]
+    #[error(
+        "message {number} arrived while {held} messages are not yet saved to disk; the limit is \
+         {held_max}"
+    )]
     Overrun { number: u64, held: u64, held_max: u64 },
-    #[error("message {up_to} was acknowledged, but only {pushed} were pushed")]
+    #[error("message {up_to} was acknowledged, but only {pushed} were sent")]
     AckOfUnsent { up_to: u64, pushed: u64 },
-    #[error("message {number} became durable, but only {received} were received")]
+    #[error("message {number} was reported as saved, but only {received} were received")]
     DurableBeforeReceived { number: u64, received: u64 },
-    #[error("the answer to a new stream names no session")]
+    #[error("the answer to a new stream does not identify a session")]
     NoSession,
 }
 

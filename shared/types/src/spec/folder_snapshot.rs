@@ -196,7 +196,7 @@ impl HostCapacity {
     pub fn mount_obstacle(&self) -> Option<&str> {
         match self.labels.iter().find(|(name, _)| name == MOUNTS_LABEL) {
             Some((_, reason)) => Some(reason.as_str()).filter(|reason| !reason.is_empty()),
-            None => Some("its worker is of an earlier release; upgrade the worker"),
+            None => Some("its worker is from an earlier release; upgrade the worker"),
         }
     }
 }

@@ -201,13 +201,14 @@ impl ProcessSettings {
         let is_file = |path: &str| is_path(path) && path.starts_with('/') && !path.ends_with('/');
         ensure(
             self.output_of("0").is_none_or(|output| output.paths().all(is_file)),
-            "the output must go to the path of a file, with at most 4095 bytes",
+            "the output path must name a file, and must be at most 4095 bytes long",
         )?;
 
         let is_text = |text: &str| text.len() <= ProcessSettings::TEXT_MAX && !text.contains('\0');
         ensure(
             self.text.as_deref().is_none_or(|text| is_text(text) && self.start.file().is_some()),
-            "the text must be a script or an input of at most 100000 bytes, without NUL",
+            "the script or the standard input must be at most 100000 bytes long, and must not \
+             contain NUL characters",
         )?;
 
         let is_hash =
@@ -238,7 +239,7 @@ impl ProcessSettings {
 
         ensure(
             self.slurm.is_none() || self.start == ProgramKind::Script,
-            "a job from Slurm's commands needs a script",
+            "a job submitted with Slurm's commands needs a script",
         )
     }
 }
@@ -302,7 +303,7 @@ mod tests {
             (writing_to("x"), "the output"),
             (writing_to("/x/"), "the output"),
             (ProcessSettings { folder: Some("x".to_owned()), ..plain() }, "the folder"),
-            (ProcessSettings { text: Some("x".to_owned()), ..plain() }, "the text"),
+            (ProcessSettings { text: Some("x".to_owned()), ..plain() }, "the script"),
             (ProcessSettings { umask: Some(0o1000), ..plain() }, "the umask"),
             (
                 ProcessSettings {

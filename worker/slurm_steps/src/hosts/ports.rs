@@ -28,7 +28,7 @@ pub fn listen() -> anyhow::Result<TcpListener> {
         }
     }
     bail!(
-        "no port of {range} is free on {}; widen the worker's --step-ports",
+        "no port in the range {range} is free on {}; widen the worker's --step-ports",
         super::local_host_name()
     )
 }

@@ -78,7 +78,8 @@ pub fn members() -> anyhow::Result<Vec<JobHost>> {
                 hosts[1..].iter().all(|host| host.agent.ip().to_string() != *address)
             });
             bail!(
-                "{} cannot reach {} at {}, where the machines of this job meet; {}",
+                "{} cannot reach {} at {}, the address through which this job's machines connect \
+                 to each other; {}",
                 missing.join(", "),
                 local_host_name(),
                 required_variable(ADDRESS_VARIABLE)?,
@@ -110,8 +111,9 @@ pub fn open(agent_port: u16) -> anyhow::Result<TcpListener> {
                 std::thread::sleep(POLL_INTERVAL)
             }
             bound => {
-                return bound
-                    .with_context(|| format!("port {port}, where the hosts of this job meet"));
+                return bound.with_context(|| {
+                    format!("listening on port {port} for the other hosts of this job")
+                });
             }
         }
     }

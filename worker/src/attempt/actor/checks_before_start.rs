@@ -159,7 +159,7 @@ async fn check_folder(
         }
         Ok(Ok(Err(error))) => error.to_string(),
         Ok(Err(fault)) => fault.to_string(),
-        Err(_) => "its file system does not answer".to_owned(),
+        Err(_) => "its file system is not responding".to_owned(),
     };
 
     let reason =

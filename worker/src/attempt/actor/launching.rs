@@ -165,7 +165,7 @@ impl AttemptActor {
     fn split_command(&self, command_line: &str) -> Result<Vec<String>, String> {
         shell::split(command_line).ok_or_else(|| {
             self.create_empty_streams();
-            "the command line has a quote that is not closed".to_owned()
+            "the command line has an unclosed quote".to_owned()
         })
     }
 
@@ -269,8 +269,10 @@ impl AttemptActor {
     fn terminal_size(&self) -> Result<Option<TerminalSize>, &'static str> {
         let terminal = self.terminal();
         if terminal.is_some() && !self.host.keeper_features.terminals {
-            return Err("the tasks of this machine are kept by an older build, which has no \
-                        terminals; it is replaced when none runs");
+            return Err(
+                "the task supervisor (keeper) on this machine is from an older build, which does \
+                 not support terminals; it will be replaced once no task is running there",
+            );
         }
         Ok(terminal.map(|terminal| terminal.size))
     }
@@ -285,8 +287,8 @@ impl AttemptActor {
         let refuse = |reason: &str| Err(FailureInfo::user("ContainerInvalidSettings", reason));
         match self.subject.assignment() {
             Some(Assignment { forbids_containers: true, .. }) => refuse(
-                "People run containers only in pools that have a containerConfiguration; ask an \
-                 operator for one.",
+                "Signed-in users can run containers only in pools that have a \
+                 containerConfiguration; ask an operator to create such a pool.",
             ),
             // Require a `nosuid` mount: root in a container could leave a set-user-ID program in
             // the node's folders.
@@ -294,8 +296,9 @@ impl AttemptActor {
                 if rustix::process::geteuid().is_root() && !is_nosuid(&self.host.data_dir) =>
             {
                 refuse(
-                    "People run containers on a root worker only if its data folder is mounted \
-                     with nosuid; ask an operator.",
+                    "On a worker that runs as root, signed-in users can run containers only if the \
+                     worker's data folder is mounted with nosuid; ask an operator to mount it that \
+                     way.",
                 )
             }
             _ => crate::attempt::container::check(),

@@ -40,7 +40,7 @@ impl AttemptActor {
                 tracing::warn!(
                     attempt = %producer.attempt,
                     %error,
-                    "could not store the logs of a task; they are lost when this worker ends"
+                    "could not store the logs of a task; they will be lost when this worker exits"
                 );
             }
         })

@@ -89,8 +89,8 @@ impl AttemptActor {
         }
 
         self.failure_line = format!(
-            "{} shares its GPUs (--tasks-per-gpu), so a task can have one share with --gpus 1, or \
-             all cards with --exclusive",
+            "{} shares its GPUs between tasks (--tasks-per-gpu), so a task can request either one \
+             share with --gpus 1, or all GPUs with --exclusive",
             self.host.name
         );
         // As with a missing path, the leader then tries the other machines, even busy ones.
@@ -221,8 +221,9 @@ impl AttemptActor {
                 || !rustix::process::geteuid().is_root())
         {
             return Err(format!(
-                "the pool gives each task its own /tmp, and the keeper on {} is too old for that \
-                 or not root; `lote pool set {} --private-tmp=false` removes the rule",
+                "the pool gives each task its own /tmp, but the task supervisor (keeper) on {} is \
+                 too old for that or does not run as root; to turn the setting off, run `lote pool \
+                 set {} --private-tmp=false`",
                 self.host.name, self.node.grant.pool_id
             ));
         }

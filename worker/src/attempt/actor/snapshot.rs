@@ -38,8 +38,8 @@ fn unmet_requirement(snapshot: &Snapshot) -> Option<String> {
     let (needed, installed) =
         snapshot.libc.zip(libc_version()).filter(|(needed, installed)| installed < needed)?;
     Some(format!(
-        "has glibc {}.{}, and a program or library of the snapshot needs {}.{}; build the \
-         environment on the oldest system, or use conda",
+        "has glibc {}.{}, but a program or library in the snapshot needs {}.{}; build the \
+         environment on the machine with the oldest system, or use conda",
         installed.0, installed.1, needed.0, needed.1
     ))
 }
@@ -193,7 +193,7 @@ impl AttemptActor {
 
         // Commands that show a task's output expect the reason for an exit code there.
         if let Err(error) = write_error_log(&self.directories.stderr(), &self.failure_line) {
-            tracing::warn!(%error, "could not write the reason for a refusal to the task's log");
+            tracing::warn!(%error, "could not write to a task's log why the task could not start");
         }
 
         let failure = SetupFailure {
@@ -247,7 +247,7 @@ impl AttemptActor {
 
         Some(async move {
             let message = format!(
-                "the task's files cannot be brought back, and {remedy}: {}",
+                "the task's files could not be copied back ({remedy}): {}",
                 saving.await.err()?
             );
             tracing::warn!(%attempt, "{message}");

@@ -75,7 +75,8 @@ impl AttemptActor {
         if !was_warned && let Some(span) = idle {
             let remaining = duration(span.until.since_ms(now.time));
             let warning = format!(
-                "this task leaves its GPUs idle; in {remaining} it may be ended for a waiting job"
+                "this task leaves its GPUs idle; in {remaining} it may be stopped to make room for \
+                 a waiting job"
             );
             self.host.terminals.notify(&key, &warning);
         }

@@ -35,9 +35,11 @@ impl GpuAccess {
             option.contains(CDI_GPU_PREFIX) || option.contains(NVIDIA_DEVICES_VARIABLE)
         });
         if mentions_gpus || (requests_gpus && self.names.is_empty()) {
-            return Err("containerRunOptions name GPUs that the task does not hold; let its job \
-                        ask for GPUs"
-                .to_owned());
+            return Err(
+                "containerRunOptions refers to GPUs that are not allocated to the task; request \
+                 GPUs for the job instead"
+                    .to_owned(),
+            );
         }
 
         let names = self.names.join(",");

@@ -164,7 +164,7 @@ fn podman_gpu_options(request: &str) -> Result<Vec<String>, String> {
     let names = parse_gpu_request(&request.replace('"', ""))
         .filter(|names| names.iter().all(|name| is_gpu_name(name)));
     let names = names
-        .ok_or_else(|| format!("`--gpus {request}` in containerRunOptions is not understood"))?;
+        .ok_or_else(|| format!("could not parse `--gpus {request}` in containerRunOptions"))?;
     Ok(names.iter().map(|name| format!("--device={CDI_GPU_PREFIX}{name}")).collect())
 }
 
@@ -249,8 +249,8 @@ pub fn confine(
             harmful.or_else(|| forbidden_network.map(|network| format!("--network {network}")))
         {
             return Err(format!(
-                "`{name}` in containerRunOptions is not allowed on this host (`--task-users \
-                 machine` on its worker would)"
+                "`{name}` in containerRunOptions is not allowed on this host; to allow it, start \
+                 the worker with `--task-users machine`"
             ));
         }
     }
@@ -388,7 +388,7 @@ mod tests {
         }
         let docker = HostTraits { is_podman: false, ..PODMAN };
         assert_eq!(options("--gpus all", docker).as_deref(), Ok("--gpus all"));
-        assert!(options("--gpus device=../sda", PODMAN).unwrap_err().contains("not understood"));
+        assert!(options("--gpus device=../sda", PODMAN).unwrap_err().contains("could not parse"));
         for harmful in ["--device nvidia.com/gpu=../../dev/sda", "--device=/dev/sda"] {
             assert!(options(harmful, PODMAN).unwrap_err().contains("`--device`"), "{harmful}");
         }

@@ -33,7 +33,10 @@ pub async fn remove(data_dir: PathBuf, current: BootId) {
     });
 
     if let Err(error) = work.await.unwrap_or_else(|join_error| Err(io::Error::other(join_error))) {
-        tracing::warn!(%error, "could not remove the containers of an earlier keeper");
+        tracing::warn!(
+            %error,
+            "could not remove the containers that an earlier task supervisor (keeper) left behind"
+        );
     }
 }
 

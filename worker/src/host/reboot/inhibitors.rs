@@ -38,7 +38,9 @@ pub(super) async fn check() -> Result<(), String> {
     let unknown = |error| format!("its worker could not ask systemd about inhibitors: {error}");
     let answer = list().await.map_err(unknown)?;
     match describe_blocker(&answer).map_err(|error| unknown(error.to_string()))? {
-        Some(blocker) => Err(format!("{blocker} inhibits a shutdown; ask again when it has ended")),
+        Some(blocker) => {
+            Err(format!("{blocker} inhibits a shutdown; try again when it has finished"))
+        }
         None => Ok(()),
     }
 }

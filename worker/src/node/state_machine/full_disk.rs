@@ -18,9 +18,10 @@ impl NodeMachine {
                 self.phase = NodePhase::Unusable;
                 self.errors.push(NodeError {
                     code: NodeError::DISK_FULL.into(),
-                    message: "the node's disk has less room, or room for fewer files, than is \
-                              kept for the node itself"
-                        .into(),
+                    message:
+                        "the node's disk has less free space, or fewer free inodes, than the node \
+                         reserves for itself"
+                            .into(),
                     details: Vec::new(),
                 });
 

@@ -135,7 +135,9 @@ impl RemoteChunks {
 
         let fetched = futures::executor::block_on(fetching).ok()?;
         let (bytes, seal) = fetched
-            .inspect_err(|error| tracing::info!(%error, "could not fetch a part of a stored tree"))
+            .inspect_err(
+                |error| tracing::info!(%error, "could not fetch a part of a stored folder"),
+            )
             .ok()?;
         Some(SealedChunk { id, bytes, seal })
     }

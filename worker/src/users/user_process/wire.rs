@@ -44,9 +44,9 @@ pub fn receive<T: DeserializeOwned>(mut stream: &UnixStream) -> io::Result<T> {
     let batch = read_frame(&mut stream).map_err(io::Error::other)?;
     batch
         .and_then(|mut batch| batch.pop())
-        .ok_or_else(|| io::Error::other("the process that writes the user's files has ended"))
+        .ok_or_else(|| io::Error::other("the process that writes the user's files has exited"))
 }
 
 pub fn unexpected_message() -> io::Error {
-    io::Error::other("the process that writes the user's files answered out of turn")
+    io::Error::other("the process that writes the user's files sent an unexpected answer")
 }

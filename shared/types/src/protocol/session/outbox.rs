@@ -21,7 +21,7 @@ struct UnackedMessage<M> {
 
 /// The outbox is full because the peer does not keep up. Holds the rejected message.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
-#[error("{messages} messages of {bytes} bytes wait for their acknowledgement")]
+#[error("{messages} messages ({bytes} bytes) are waiting to be acknowledged")]
 pub struct OutboxFull<M> {
     pub message: M,
     /// The number of messages already in the outbox.
