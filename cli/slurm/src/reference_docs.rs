@@ -41,9 +41,9 @@ const TESTED_PROGRAMS: [(&str, &str); 5] = [
 ];
 /// Programs that no test runs.
 const HAND_TESTED_PROGRAMS: &str = "\
-    These have run a few jobs each, but have no automatic test: Cromwell 89, executorlib 1.11.0, \
+    These have run a few jobs each, but have no automated test: Cromwell 89, executorlib 1.11.0, \
     ipyparallel 9.2.0, psij-python 0.9.11, pysqa 1.1.1, qtoolkit 0.1.7, reframe-hpc 4.10.4 and \
-    toil 9.6.0. The monitors slurm-viewer 1.0.4 and slurmtui 0.6.3 were tried by hand too.";
+    toil 9.6.0. The monitors slurm-viewer 1.0.4 and slurmtui 0.6.3 have been tried too.";
 
 fn escape_cell(text: &str) -> String {
     text.replace('|', "\\|")
@@ -97,8 +97,11 @@ fn write_command(page: &mut String, command: &SlurmCommand) {
 #[test]
 fn the_manual_has_all_options_of_slurm() {
     let mut page = INTRODUCTION.to_owned();
-    writeln!(page, "\n`--version` prints `slurm {VERSION}`, because programs use it to choose their options.")
-        .expect("text grows");
+    writeln!(
+        page,
+        "\n`--version` prints `slurm {VERSION}`, because programs use it to choose their options."
+    )
+    .expect("text grows");
     page.push_str("\n| program | tested with |\n| --- | --- |\n");
     for (name, what) in TESTED_PROGRAMS {
         let version = PINNED_REQUIREMENTS
