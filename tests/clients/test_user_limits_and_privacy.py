@@ -53,7 +53,7 @@ def test_a_person_at_a_limit_stops_no_other(shared):
     cluster.stop()
     cluster.ports |= {"batch": anna.raw.address.port, "blob": anna.storage.address.port}
     cluster.start()
-    assert "the limit `open-jobs` allows each person 2" in anna("slurm", "sbatch", "--wrap", "true")[2]
+    assert "the limit `open-jobs` allows each user 2" in anna("slurm", "sbatch", "--wrap", "true")[2]
     assert "`open-jobs`" in anna("schedule", "create", "nightly", "--", "true")[2]
     assert "`waiting-tasks`" in anna.send("POST", "/jobs/many/tasks", {"id": "t", "commandLine": "true"}).message
     assert held(ben, "--array", "1-300")[0] == 0

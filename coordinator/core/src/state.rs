@@ -46,6 +46,7 @@ pub mod records;
 pub mod remotes;
 pub mod reply;
 mod spec_rows;
+mod stored_message;
 mod tasks;
 #[cfg(any(test, feature = "testing"))]
 pub mod testing;

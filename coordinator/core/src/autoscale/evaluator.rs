@@ -121,7 +121,7 @@ impl FormulaEvaluator<'_> {
                     self.evaluate(expression)?;
                     return Err(evaluation_error(
                         expression.position,
-                        "this assigns nothing to a variable",
+                        "this statement does not assign a value to a variable",
                     ));
                 }
                 Statement::Assign { target, value } => {
@@ -151,13 +151,16 @@ impl FormulaEvaluator<'_> {
         let FormulaValue::Double(number) = value.clone().unwrap_single() else {
             return Err(evaluation_error(
                 *position,
-                format!("a number of nodes is a number, not {}", value.type_name()),
+                format!("the target number of nodes must be a number, not {}", value.type_name()),
             ));
         };
 
         // The target is rounded toward zero, and negative values become 0.
         if !number.is_finite() || number > f64::from(i32::MAX) {
-            return Err(evaluation_error(*position, format!("{number} is no number of nodes")));
+            return Err(evaluation_error(
+                *position,
+                format!("{number} is not a valid number of nodes"),
+            ));
         }
         Ok(number.max(0.0) as u32)
     }
@@ -182,7 +185,7 @@ impl FormulaEvaluator<'_> {
                 other => {
                     return Err(evaluation_error(
                         target.position,
-                        format!("{} is no deallocation option", other.type_name()),
+                        format!("{} is not a deallocation option", other.type_name()),
                     ));
                 }
             },
@@ -249,7 +252,10 @@ impl FormulaEvaluator<'_> {
     fn count_work(&mut self, position: SourcePosition, numbers: usize) -> Result<(), RunError> {
         self.work = self.work.saturating_add(numbers);
         if self.work > WORK_MAX || numbers > VECTOR_MAX {
-            return Err(evaluation_error(position, "this is more than a formula may compute"));
+            return Err(evaluation_error(
+                position,
+                "this expression exceeds the limit on what a formula may compute",
+            ));
         }
         Ok(())
     }
@@ -297,7 +303,7 @@ impl FormulaEvaluator<'_> {
                     }
                     (operator, value) => Err(evaluation_error(
                         position,
-                        format!("`{operator}` does not go before {}", value.type_name()),
+                        format!("`{operator}` cannot be applied to {}", value.type_name()),
                     )),
                 }
             }
@@ -424,7 +430,7 @@ impl FormulaEvaluator<'_> {
                     }
                     FormulaValue::Double(number) => functions::percentile(numbers, number),
                     other => Err(format!(
-                        "`{name}` takes a number in the second place, not {}",
+                        "the second argument of `{name}` must be a number, not {}",
                         other.type_name()
                     )),
                 }
@@ -547,7 +553,7 @@ fn apply_operator(
         (FormulaValue::Vector(left), _, FormulaValue::Vector(right)) => {
             if left.len() != right.len() {
                 return Err(format!(
-                    "vectors of {} and {} numbers do not go together",
+                    "vectors of different lengths ({} and {}) cannot be combined",
                     left.len(),
                     right.len()
                 ));
@@ -597,5 +603,5 @@ fn comparison(operator: &str) -> Option<fn(std::cmp::Ordering) -> bool> {
 }
 
 fn type_mismatch(operator: &str, left: &FormulaValue, right: &FormulaValue) -> String {
-    format!("`{operator}` does not go between {} and {}", left.type_name(), right.type_name())
+    format!("`{operator}` cannot be applied to {} and {}", left.type_name(), right.type_name())
 }

@@ -132,7 +132,9 @@ pub(super) fn element_wise(name: &str) -> Option<fn(f64) -> f64> {
 /// two nearest numbers.
 pub(super) fn percentile(mut numbers: Vec<f64>, percent: f64) -> Result<FormulaValue, String> {
     if !(0.0..=100.0).contains(&percent) || numbers.is_empty() {
-        return Err("`percentile` takes some numbers and a share from 0 to 100".to_owned());
+        return Err(
+            "`percentile` needs at least one number, and a percentage from 0 to 100".to_owned()
+        );
     }
 
     numbers.sort_by(f64::total_cmp);
@@ -145,6 +147,7 @@ pub(super) fn percentile(mut numbers: Vec<f64>, percent: f64) -> Result<FormulaV
 /// Returns the number at the zero-based index `index`.
 pub(super) fn val(numbers: &[f64], index: f64) -> Result<FormulaValue, String> {
     let number = if index > -1.0 { numbers.get(index.trunc() as usize) } else { None };
-    let out_of_range = || format!("there is no number {index} among {}", numbers.len());
+    let out_of_range =
+        || format!("the index {index} is out of range for a vector of length {}", numbers.len());
     number.map(|number| FormulaValue::Double(*number)).ok_or_else(out_of_range)
 }

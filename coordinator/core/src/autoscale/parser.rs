@@ -81,9 +81,10 @@ impl Statement {
     pub(super) fn check(&self) -> Result<(), SyntaxError> {
         match self {
             Statement::Assign { value, .. } => value.check(),
-            Statement::Bare(expression) => {
-                Err(syntax_error(expression.position, "this assigns nothing to a variable"))
-            }
+            Statement::Bare(expression) => Err(syntax_error(
+                expression.position,
+                "this statement does not assign a value to a variable",
+            )),
             Statement::Stop => Ok(()),
         }
     }

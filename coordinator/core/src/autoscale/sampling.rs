@@ -88,7 +88,7 @@ pub(super) fn call_method(
         }
         ("getsample", [from, to @ .., FormulaValue::Double(percent)]) if to.len() < 2 => {
             if !(0.0..=100.0).contains(percent) {
-                return Err("a share of samples goes from 0 to 100".into());
+                return Err("the percentage of samples must be from 0 to 100".into());
             }
             SampleWindow::new(inputs, from, to.first())?.take(&samples, *percent)
         }
@@ -131,7 +131,9 @@ impl SampleWindow {
         let bound = |value: &FormulaValue| match value {
             FormulaValue::Time(at) => Ok(*at),
             FormulaValue::Interval(ago) => Ok(now.saturating_sub(*ago)),
-            _ => Err(SampleError::from("samples are asked for by timestamps or time intervals")),
+            _ => Err(SampleError::from(
+                "the period of samples must be given as timestamps or time intervals",
+            )),
         };
 
         let first = bound(from)?;

@@ -15,6 +15,7 @@ use super::index::IndexedAccount;
 use super::keys;
 use super::records::AccountRecord;
 use super::reply::{CommandOutcome, Refusal, RefusalCode, Reply};
+use super::stored_message::StoredMessage;
 use lote_types::model::AccountId;
 
 pub const KEYS_MAX: usize = 2;
@@ -49,9 +50,7 @@ impl Cluster {
                 .because(format!("There is no account `{name}`.")));
         };
         if Some(id) == self.operator() {
-            return refuse(format!(
-                "`{name}` is the operator's account, by which the cluster is run."
-            ));
+            return refuse(StoredMessage::OperatorAccount { name }.text(context.version));
         }
         let remaining = match self.accounts.get(&id) {
             Some(account) if !account.pools.is_empty() => "pools",
@@ -65,11 +64,7 @@ impl Cluster {
                     .next()
                     .is_some() =>
             {
-                return refuse(format!(
-                    "`{name}` still has results of deleted jobs, which go within ten minutes, or \
-                     after seven days if they never came back (`lote job pull --discard`); try \
-                     again then."
-                ));
+                return refuse(StoredMessage::AccountHasResults { name }.text(context.version));
             }
             _ if self.blobs.has_containers(id) => "containers",
             _ => "",
@@ -120,7 +115,7 @@ impl Cluster {
 
     pub(super) fn change_keys(&mut self, context: &mut ApplyContext, change: &KeyChange) -> Reply {
         let id = context.account;
-        let refuse = |reason: &str| {
+        let refuse = |reason: String| {
             Err(Refusal::new(RefusalCode::OperationInvalidForCurrentState).because(reason))
         };
 
@@ -128,16 +123,14 @@ impl Cluster {
         match change {
             KeyChange::Add(key) if record.keys.contains(key) => return Ok(CommandOutcome::Done),
             KeyChange::Add(_) if record.keys.len() >= KEYS_MAX => {
-                return refuse(
-                    "The account has two keys already; remove the one that nobody uses any more.",
-                );
+                return refuse(StoredMessage::TooManyKeys.text(context.version));
             }
             KeyChange::Add(key) => record.keys.insert(0, key.clone()),
             KeyChange::Remove(key) if !record.keys.contains(key) => {
                 return Ok(CommandOutcome::Done);
             }
             KeyChange::Remove(_) if record.keys.len() < KEYS_MAX => {
-                return refuse("It is the only key of the account; add another one first.");
+                return refuse(StoredMessage::OnlyKey.text(context.version));
             }
             KeyChange::Remove(key) => record.keys.retain(|known| known != key),
         }

@@ -17,6 +17,7 @@ use super::apply_context::{ApplyContext, ROW_VERSION};
 use super::cluster::Cluster;
 use super::command::{Action, NodeChange, PackageChange, ScheduleOperation, TaskAdd};
 use super::reply::{CommandOutcome, MembershipCode as Code, Refusal, RefusalCode, Reply};
+use super::stored_message::StoredMessage;
 use super::{keys, versions};
 use lote_types::build_name;
 use lote_types::model::{FaultRules, Timestamp};
@@ -58,6 +59,7 @@ impl ClusterVersion {
     /// Adds: a limit on the failed tasks of a job; the table rows of tasks; dependencies on tasks
     /// that `--resume` has added; backup schedules; remotes and temporary workers.
     /// Tasks beyond a limit give way to other users' borrowers, and are chosen by priority and age.
+    /// Failed attempts are kept when a task is restarted, and stored messages are reworded.
     pub const V13: ClusterVersion = ClusterVersion(13);
     /// The version of the simulated [next build](play_next_build). Tests recognise it by its
     /// behaviour: ETags go up by two, and it has one extra command.
@@ -150,14 +152,14 @@ impl fmt::Display for SupportedVersions {
 pub enum Unsupported {
     #[error(
         "the cluster is at version {cluster}, and lote {software} supports {supported}: start a \
-         newer build here, one that supports version {cluster}; a cluster never goes back (next \
-         time, `lote upgrade hold` before the upgrade keeps the way back open)"
+         newer build here, one that supports version {cluster}. A cluster's version cannot be \
+         lowered; to keep a rollback possible, run `lote upgrade hold` before the next upgrade"
     )]
     TooOld { cluster: ClusterVersion, software: String, supported: SupportedVersions },
     #[error(
-        "the cluster is at version {cluster}, and lote {software} supports {supported}: \
-         upgrade by way of a build that supports version {cluster} and version {} as well, \
-         and see `lote upgrade status` before the next step",
+        "the cluster is at version {cluster}, and lote {software} supports {supported}: first \
+         upgrade to a build that supports both version {cluster} and version {}, and check `lote \
+         upgrade status` before you upgrade further",
         supported.oldest
     )]
     TooNew { cluster: ClusterVersion, software: String, supported: SupportedVersions },
@@ -605,10 +607,8 @@ impl Cluster {
         }
 
         if let Some(since) = self.upgrade.held_since {
-            let detail = format!(
-                "version {} is held since {since}; see `lote upgrade release`",
-                self.version()
-            );
+            let detail =
+                StoredMessage::UpgradeHeld { current: self.version(), since }.text(context.version);
             return Err(refuse(Code::VersionHeld, detail));
         }
 

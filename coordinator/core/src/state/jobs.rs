@@ -40,6 +40,7 @@ use super::people::quotas::QueuedCounts;
 use super::records::JobRecord;
 use super::reply::{CommandOutcome, RecordVersion, Refusal, RefusalCode, Reply};
 use super::spec_rows::JobRowChange;
+use super::stored_message::StoredMessage;
 use super::tasks::directory_cleanup;
 use super::{keys, people};
 use hosts_and_begin::JobHostsAndStart;
@@ -195,8 +196,9 @@ impl Cluster {
         new_jobs: &[(JobId, JobKey)],
     ) -> Result<JobSpec, Refusal> {
         if spec.id.schedule().is_some() {
-            return Err(Refusal::new(RefusalCode::InvalidPropertyValue)
-                .because(format!("`{}` is a name that only a job schedule gives", spec.id)));
+            return Err(Refusal::new(RefusalCode::InvalidPropertyValue).because(
+                StoredMessage::ReservedJobId { id: spec.id.as_str() }.text(context.version),
+            ));
         }
 
         let account = self.account_mut(context.account)?;

@@ -26,6 +26,7 @@ use super::long_operations::AttemptEndCause;
 use super::records::{ClusterSettings, HostState, MemberRecord, TokenRecord};
 use super::reply::{CommandOutcome, MembershipCode as Code, Refusal, RefusalCode, Reply};
 use super::spec_rows::PoolRowChange;
+use super::stored_message::StoredMessage;
 use lote_types::model::{
     AllocationState, HostKey, MemberName, MemberRole, PoolState, Timestamp, TokenId,
 };
@@ -211,7 +212,7 @@ impl Cluster {
             .map(|expired| expired.id)
             .collect();
         if tokens.len() - expired.len() >= TOKENS_MAX {
-            let detail = format!("there are {TOKENS_MAX} tokens; they go a day after they expire");
+            let detail = StoredMessage::TooManyJoinTokens { max: TOKENS_MAX }.text(context.version);
             return Err(refuse(Code::TokenQuotaReached, detail));
         }
 
@@ -254,15 +255,18 @@ impl Cluster {
         let known = self.membership.tokens.get(&claim.token);
         let token = known.filter(|token| token.secret_hash == claim.secret_hash);
         let id = claim.token;
-        let unknown = || refuse(Code::TokenNotFound, format!("token {id} is not known here"));
-        let token = token.ok_or_else(unknown)?;
+        let Some(token) = token else {
+            let detail = StoredMessage::UnknownJoinToken { id }.text(context.version);
+            return Err(refuse(Code::TokenNotFound, detail));
+        };
 
         if token.revoked {
             return Err(refuse(Code::TokenRevoked, format!("token {id} was revoked")));
         }
         if context.now >= token.expires {
             let detail =
-                format!("token {id} expired at {}; it is {} now", token.expires, context.now);
+                StoredMessage::JoinTokenExpired { id, expires: token.expires, now: context.now }
+                    .text(context.version);
             return Err(refuse(Code::TokenExpired, detail));
         }
         if token.role != admission.role {
@@ -279,10 +283,8 @@ impl Cluster {
                 && member.machine == admission.machine
         });
         if !is_repeated && token.uses_left == 0 {
-            return Err(refuse(
-                Code::TokenUsedUp,
-                format!("token {id} has been used as often as it may be"),
-            ));
+            let detail = StoredMessage::JoinTokenUsedUp { id }.text(context.version);
+            return Err(refuse(Code::TokenUsedUp, detail));
         }
 
         Ok(!is_repeated)
@@ -332,10 +334,9 @@ impl Cluster {
         if let Some(existing) = &existing
             && existing.role != admission.role
         {
-            let detail = format!(
-                "{} is a member as {}; remove it there first",
-                admission.peer, existing.role
-            );
+            let detail =
+                StoredMessage::MemberHasOtherRole { peer: &admission.peer, role: existing.role }
+                    .text(context.version);
             return Err(refuse(Code::MemberRoleMismatch, detail));
         }
 
@@ -434,7 +435,8 @@ impl Cluster {
         if admission.role != MemberRole::Coordinator || admission.replaces.is_some() {
             return Err(refuse(
                 Code::MemberRoleMismatch,
-                "only a coordinator founds, and it replaces nobody",
+                "only a coordinator can create a cluster, and it cannot replace another one while \
+                 doing so",
             ));
         }
 
@@ -442,7 +444,10 @@ impl Cluster {
         if let Some(existing) =
             existing.as_ref().filter(|existing| existing.role != MemberRole::Coordinator)
         {
-            let detail = format!("{peer} is a member as {}; remove it there first", existing.role);
+            let detail = format!(
+                "{peer} is already a {} of this cluster; remove it from the cluster first",
+                existing.role
+            );
             return Err(refuse(Code::MemberRoleMismatch, detail));
         }
 
@@ -451,7 +456,8 @@ impl Cluster {
         let last_number = self.membership.last_member;
         if !keeps_number && number <= last_number {
             let detail = format!(
-                "number {number} cannot be {peer}'s: numbers up to {last_number} have been given"
+                "{peer} cannot get the member number {number}, because the numbers up to \
+                 {last_number} are already taken"
             );
             return Err(refuse(Code::MemberNumberGiven, detail));
         }
@@ -537,10 +543,8 @@ impl Cluster {
             || refuse(Code::MemberNotFound, format!("no member has the peer id `{peer}`"));
         let member = self.membership.members.get(peer).ok_or_else(unknown)?;
         if member.role == MemberRole::Coordinator && self.membership.coordinators().count() == 1 {
-            let detail = format!(
-                "`{}` is the last coordinator; the state would be gone with it",
-                member.name
-            );
+            let detail =
+                StoredMessage::LastCoordinator { name: &member.name }.text(context.version);
             return Err(refuse(Code::LastCoordinator, detail));
         }
 
@@ -627,16 +631,13 @@ impl Cluster {
         let member = self.membership.members.get(peer);
         let worker = member.filter(|member| member.role == MemberRole::Worker);
         let Some(worker) = worker else {
-            let detail = format!("{peer} is no worker of this cluster; it joins with a token");
+            let detail = StoredMessage::NotAWorker { peer }.text(self.version());
             return Err(refuse(Code::HostNotAdmitted, detail));
         };
 
         if !worker.machine.is_empty() && worker.machine != machine {
-            let detail = format!(
-                "the identity of `{}` ({peer}) was admitted on another machine; give this one a \
-                 data folder of its own and join it with a token",
-                worker.name
-            );
+            let detail =
+                StoredMessage::IdentityCopied { name: &worker.name, peer }.text(self.version());
             return Err(refuse(Code::HostIdentityCopied, detail));
         }
 

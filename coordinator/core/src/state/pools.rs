@@ -23,6 +23,7 @@ use super::long_operations::CursorOperation;
 use super::records::PoolRecord;
 use super::reply::{CommandOutcome, RecordVersion, Refusal, RefusalCode, Reply};
 use super::spec_rows::PoolRowChange;
+use super::stored_message::StoredMessage;
 use crate::autoscale::Targets;
 use lote_types::model::{
     AccountId, AllocationState, DeallocationOption, ExtraProperties, IfCutOff, NodeKey, PoolId,
@@ -152,7 +153,7 @@ impl Cluster {
         let is_empty = pool.nodes.is_empty() && pool.record.allocation == AllocationState::Steady;
         if !is_empty && !is_allowed_with_nodes(&pool.record.spec, patch) {
             return Err(Refusal::new(RefusalCode::OperationNotValidOnPool)
-                .because("only a pool without nodes can be changed that way"));
+                .because(StoredMessage::PoolHasNodes.text(context.version)));
         }
 
         let mut spec = pool.record.spec.patched(patch);
@@ -179,7 +180,7 @@ impl Cluster {
     ) -> Reply {
         if self.pool_to_change(context, id, condition)?.scaling.is_enabled() {
             return Err(Refusal::new(RefusalCode::OperationInvalidForCurrentState)
-                .because("the pool is scaled by its formula; disable that first"));
+                .because(StoredMessage::PoolAutoscales.text(context.version)));
         }
 
         self.begin_resize(context, id, condition, (dedicated, low_priority), timeout, option)
@@ -197,10 +198,8 @@ impl Cluster {
         let version = self.peek_version(context);
         let pool = self.pool_to_change(context, id, condition)?;
         if pool.record.spec.follows_machines {
-            return Err(Refusal::new(RefusalCode::OperationInvalidForCurrentState).because(
-                "the pool has a node on each machine; `lote host drain` takes tasks from one of \
-                 them",
-            ));
+            return Err(Refusal::new(RefusalCode::OperationInvalidForCurrentState)
+                .because(StoredMessage::PoolFollowsMachines.text(context.version)));
         }
 
         let record = &mut pool.record;

@@ -206,7 +206,9 @@ impl Cluster {
             return Ok(());
         }
         if earlier_token.is_none() && self.remotes.records.len() >= REMOTES_MAX {
-            let detail = format!("there are {REMOTES_MAX} remotes; remove one first");
+            let detail = format!(
+                "the cluster already has the maximum of {REMOTES_MAX} remotes; remove one first"
+            );
             return Err(Refusal::new(RefusalCode::InvalidPropertyValue).because(detail));
         }
 

@@ -5,10 +5,13 @@
 //! formats, with the same bytes and order as 430dd06: some coordinators may still run that release,
 //! and all coordinators compare a running hash of their writes. The old formats of the specs are in
 //! [`lote_types::versions`].
+//!
+//! `messages` holds the wording that stored messages have below cluster version 13.
 
 mod action;
 pub(super) mod command;
 pub(super) mod load;
+pub(super) mod messages;
 mod records;
 pub(super) mod rows;
 

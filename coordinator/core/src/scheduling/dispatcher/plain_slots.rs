@@ -349,7 +349,7 @@ mod tests {
             // 8 nodes × (1 core + 1 GPU that counts as 16 cores) × 1 hour = 136 core hours.
             assert_eq!(
                 told,
-                "anna used 136 core hours lately, you 0: this job is first in the queue"
+                "anna recently used 136 core hours and you used 0; this job is first in the queue"
             );
             let first = task(&rig, "a0");
             rig.finish(first);
@@ -402,7 +402,10 @@ mod tests {
         let told =
             explain_queue_position(&rig.w.cluster, rig.w.job_record("b").key, rig.w.now, None)
                 .unwrap();
-        assert_eq!(told, "anna used 1 core hour lately, ben 0: anna is first in the queue");
+        assert_eq!(
+            told,
+            "anna recently used 1 core hour and ben used 0; anna is first in the queue"
+        );
         let first = task(&rig, "a");
         rig.finish(first);
         rig.step();

@@ -84,7 +84,7 @@ pub fn explain_queue_position(
     let usage = CoreHours(view.recent_usage(other, now)).to_string();
     let unit = if usage == "1" { "core hour" } else { "core hours" };
     Some(format!(
-        "{} used {usage} {unit} recently, {you} {own_usage}: {first} in the queue",
+        "{} recently used {usage} {unit} and {you} used {own_usage}; {first} in the queue",
         display_name(other)
     ))
 }

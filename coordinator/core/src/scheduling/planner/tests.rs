@@ -41,7 +41,7 @@ fn a_large_job_starts_when_the_tasks_before_it_reach_their_limits() {
     lab.submit("large", Ask::of("ben", size(1, 4)).limit(1));
     assert_eq!(
         lab.why("large"),
-        "needs 1 core, 4 GPUs; the machine with the most room has 0 GPUs free. m0 is reserved for \
+        "needs 1 core, 4 GPUs; the least busy suitable machine has 0 GPUs free. m0 is reserved for \
          it and will be free by 2023-11-14 22:23 UTC, when anna's job `d` has to end, unless \
          another job overtakes it"
     );
@@ -249,7 +249,7 @@ fn a_job_on_several_machines_shares_them_and_reserves_those_that_are_free_last()
     assert_eq!((lab.hosts("pair"), lab.hosts("beside")), (vec!["m0", "m1"], vec!["m0", "m1"]));
     lab.submit("whole", Ask::of("ben", size(4, 2)).machines(2).limit(5));
     assert!(lab.why("whole").starts_with(
-        "needs 2 machines at the same time; machines with room for it: 1. m0, m1 are reserved"
+        "needs 2 machines at the same time, but there is room on only 1. m0, m1 are reserved"
     ));
     lab.submit("long", Ask::of("carl", size(4, 0)).limit(600).runs(600));
     lab.submit("many", Ask::of("carl", size(1, 0)).machines(4));

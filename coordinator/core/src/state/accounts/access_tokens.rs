@@ -8,6 +8,7 @@ use crate::state::apply_context::ApplyContext;
 use crate::state::cluster::Cluster;
 use crate::state::keys;
 use crate::state::reply::{CommandOutcome, Refusal, RefusalCode, Reply};
+use crate::state::stored_message::StoredMessage;
 use lote_types::model::{AccountId, JobKey, MetadataItem, PoolKey, Timestamp};
 use serde::{Deserialize, Serialize};
 
@@ -110,11 +111,10 @@ impl Cluster {
                     || token.name.len() > TOKEN_NAME_MAX
                     || !token.name.bytes().all(is_name_byte)
                 {
-                    return refuse(format!(
-                        "`{}` cannot name a token: \
-                         1 to {TOKEN_NAME_MAX} letters, digits, - _ and . do.",
-                        token.name
-                    ));
+                    return refuse(
+                        StoredMessage::InvalidTokenName { name: &token.name, max: TOKEN_NAME_MAX }
+                            .text(context.version),
+                    );
                 }
 
                 let expired: Vec<u64> = tokens
@@ -130,10 +130,9 @@ impl Cluster {
                 if tokens.values().any(|account_state| account_state.name == token.name)
                     || tokens.contains_key(&token.number)
                 {
-                    return refuse(format!(
-                        "There is a token `{}` already; revoke it first.",
-                        token.name
-                    ));
+                    return refuse(
+                        StoredMessage::TokenNameTaken { name: &token.name }.text(context.version),
+                    );
                 }
                 if tokens.len() >= TOKENS_MAX {
                     return refuse(format!(
@@ -168,7 +167,7 @@ impl Cluster {
                 context.delete(keys::account_user(account, name));
             }
             AccessChange::Disallow(name) => {
-                return refuse(format!("The account does not list `{name}`."));
+                return refuse(StoredMessage::UserNotAllowed { name }.text(context.version));
             }
         }
 

@@ -30,6 +30,7 @@ use crate::state::records::{
     TaskRecord,
 };
 use crate::state::reply::{CommandOutcome, Reply};
+use crate::state::stored_message::StoredMessage;
 use lote_types::model::{
     AccountId, AttemptOutcome, AttemptRef, FailureInfo, JobKey, JobState, NodeKey, TaskKey,
     Timestamp,
@@ -603,9 +604,9 @@ impl Cluster {
         // Exit code 0 is unexpected here: a subtask whose command returns 0 is reported as
         // coordinated and stays open.
         let outcome = match &end.outcome {
-            AttemptOutcome::Exited { exit_code: 0, .. } => {
-                AttemptOutcome::Lost { reason: "its coordination ended without a word".to_owned() }
-            }
+            AttemptOutcome::Exited { exit_code: 0, .. } => AttemptOutcome::Lost {
+                reason: StoredMessage::CoordinationEnded.text(context.version),
+            },
             other => other.clone(),
         };
         if self.tasks.get(task).is_some_and(has_nodes) {

@@ -6,17 +6,22 @@ use crate::state::cluster_version::ClusterVersion;
 use crate::state::index::IndexedJob;
 use crate::state::reply::{Refusal, RefusalCode};
 use crate::state::spec_rows::ScheduleRowChange;
+use crate::state::stored_message::StoredMessage;
 use lote_types::model::{AccountId, FailureInfo, JobKey, JobState, PoolId, PoolState, ScheduleKey};
 use lote_types::spec::{AutoPool, JobSpec, PoolLifetime, PoolSpec};
 
 /// Refuses a patch that changes the job's auto pool, except a change of `keepAlive` on a pool whose
 /// lifetime is the job (§3.4).
-pub(super) fn check_auto_pool_patch(job: &JobSpec, requested: &AutoPool) -> Result<(), Refusal> {
-    let refuse = |reason: &str| {
+pub(super) fn check_auto_pool_patch(
+    job: &JobSpec,
+    requested: &AutoPool,
+    version: ClusterVersion,
+) -> Result<(), Refusal> {
+    let refuse = |reason: String| {
         Err(Refusal::new(RefusalCode::OperationInvalidForCurrentState).because(reason))
     };
     let Some(auto_pool) = &job.auto_pool else {
-        return refuse("the job has a pool that was not made for it, and cannot get one");
+        return refuse(StoredMessage::NoAutoPool.text(version));
     };
 
     // Ignore passwords in the comparison: clients send back the spec that they read, which omits
@@ -29,10 +34,7 @@ pub(super) fn check_auto_pool_patch(job: &JobSpec, requested: &AutoPool) -> Resu
     if comparable(requested) != comparable(auto_pool)
         || (changes_keep_alive && auto_pool.lifetime != PoolLifetime::Job)
     {
-        return refuse(
-            "of the pool that is made for a job only keepAlive can change, while it is the job's \
-             own",
-        );
+        return refuse(StoredMessage::AutoPoolChanged.text(version));
     }
 
     Ok(())
@@ -102,8 +104,10 @@ impl Cluster {
         };
 
         let Some(id) = auto_pool_id(&auto_pool.prefix, parts) else {
-            let error =
-                FailureInfo::user("InvalidAutoPoolSettings", "The prefix makes no name of a pool");
+            let error = FailureInfo::user(
+                "InvalidAutoPoolSettings",
+                StoredMessage::InvalidAutoPoolPrefix.text(context.version),
+            );
             return (None, Some(error));
         };
 
@@ -113,7 +117,7 @@ impl Cluster {
             Err(refusal) if refusal.code == RefusalCode::PoolQuotaReached => {
                 Some(FailureInfo::user(
                     "AutoPoolCreationFailedWithQuotaReached",
-                    "The account has as many pools as it may have",
+                    StoredMessage::TooManyPools.text(context.version),
                 ))
             }
             Err(refusal) if refusal.code == RefusalCode::InvalidApplicationPackageReferences => {

@@ -10,6 +10,7 @@ use crate::state::command::{FirstTasks, JobWithTasks};
 use crate::state::index::IndexedJob;
 use crate::state::people::owner_of;
 use crate::state::reply::{CommandOutcome, RecordVersion, Refusal, RefusalCode, Reply};
+use crate::state::stored_message::StoredMessage;
 use crate::state::tasks::check_task_count;
 use lote_types::model::{AwaitedJob, DisableTasks, JobId, JobKey, TaskKey};
 use lote_types::spec::{IfNever, JobSpec, StartConditions};
@@ -63,9 +64,9 @@ impl Cluster {
 
             // Name the job in the refusal.
             let with_job_name = |refusal: Refusal| match refusal.code {
-                RefusalCode::JobExists => {
-                    refusal.because(format!("There is a job `{}` already.", job.spec.id))
-                }
+                RefusalCode::JobExists => refusal.because(
+                    StoredMessage::JobExists { id: job.spec.id.as_str() }.text(context.version),
+                ),
                 _ => refusal,
             };
             checked

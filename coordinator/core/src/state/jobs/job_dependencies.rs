@@ -16,6 +16,7 @@ use crate::state::command::{CursorKey, Precondition};
 use crate::state::records::{JobRecord, TaskPlace};
 use crate::state::reply::{CommandOutcome, Refusal, RefusalCode, Reply};
 use crate::state::spec_rows::JobRowChange;
+use crate::state::stored_message::StoredMessage;
 use crate::state::{JobFilter, NOT_ENDED};
 use lote_types::model::{
     AFTER_VARIABLE, AwaitedJob, DisableTasks, EnvironmentSetting, JobEnd, JobId, JobKey, JobState,
@@ -107,11 +108,15 @@ pub(super) fn to_awaited_jobs(
     awaited_ends.iter().zip(resolved).filter_map(to_awaited).collect()
 }
 
-fn check_awaited_count(count: usize, minimum: usize) -> Result<(), Refusal> {
+fn check_awaited_count(
+    count: usize,
+    minimum: usize,
+    version: ClusterVersion,
+) -> Result<(), Refusal> {
     if (minimum..=AWAITED_MAX).contains(&count) {
         return Ok(());
     }
-    Err(invalid(format!("A job can wait for 1 to {AWAITED_MAX} others, not for {count}.")))
+    Err(invalid(StoredMessage::InvalidDependencyCount { max: AWAITED_MAX, count }.text(version)))
 }
 
 impl Cluster {
@@ -129,7 +134,7 @@ impl Cluster {
         let is_active = record.state == JobState::Active;
         let is_legacy_form = record.spec.start.is_none();
 
-        check_awaited_count(awaited_ends.len(), 1)?;
+        check_awaited_count(awaited_ends.len(), 1, context.version)?;
         let after =
             self.resolve_dependencies(context, &dependencies_from_ends(awaited_ends), false, &[])?;
         self.check_cycle((key, id), &after)?;
@@ -164,7 +169,7 @@ impl Cluster {
         start: StartConditions,
         new_jobs: &[(JobId, JobKey)],
     ) -> Result<StartConditions, Refusal> {
-        check_hold(&start.hold)?;
+        check_hold(&start.hold, context.version)?;
         let start = StartConditions {
             after: self.resolve_dependencies(context, &start.after, start.after_any, new_jobs)?,
             cluster_hold: None,
@@ -186,16 +191,14 @@ impl Cluster {
         after_any: bool,
         new_jobs: &[(JobId, JobKey)],
     ) -> Result<Vec<JobDependency>, Refusal> {
-        check_awaited_count(requested.len(), 0)?;
+        check_awaited_count(requested.len(), 0, context.version)?;
 
         let mut resolved = Vec::new();
         for JobDependency { on, task, until, .. } in requested {
             if *until == DependencyEvent::Each
                 && (task.is_some() || (after_any && requested.len() > 1))
             {
-                return Err(invalid(
-                    "A dependency task by task names a whole job, and has no alternatives.",
-                ));
+                return Err(invalid(StoredMessage::InvalidTaskByTask.text(context.version)));
             }
 
             let missing = |name: String| {
@@ -206,7 +209,7 @@ impl Cluster {
                 DependencyTarget::Singleton
                     if task.is_some() || *until != DependencyEvent::Ended =>
                 {
-                    return Err(invalid("A singleton waits for the end of whole jobs."));
+                    return Err(invalid(StoredMessage::InvalidSingleton.text(context.version)));
                 }
                 DependencyTarget::Singleton => {
                     resolved.push(JobDependency::new(

@@ -9,6 +9,7 @@ use crate::state::command::Precondition;
 use crate::state::records::{JobRecord, TaskPlace};
 use crate::state::reply::{CommandOutcome, Refusal, RefusalCode, Reply};
 use crate::state::spec_rows::JobRowChange;
+use crate::state::stored_message::StoredMessage;
 use crate::state::{keys, people};
 use lote_types::model::{AllTasksAction, JobId, JobKey, JobState, TaskKey, TaskResources};
 use lote_types::spec::JobPatch;
@@ -28,7 +29,12 @@ fn applies_to_completed_job(patch: &JobPatch) -> bool {
 }
 
 /// Refuses the changes that the job's state or its spec forbids.
-fn check_patch(record: &JobRecord, patch: &JobPatch, changes_pool: bool) -> Result<(), Refusal> {
+fn check_patch(
+    record: &JobRecord,
+    patch: &JobPatch,
+    changes_pool: bool,
+    version: ClusterVersion,
+) -> Result<(), Refusal> {
     if changes_pool && record.state != JobState::Disabled {
         return Err(Refusal::new(RefusalCode::OperationInvalidForCurrentState)
             .because("only a disabled job can move to another pool"));
@@ -41,9 +47,8 @@ fn check_patch(record: &JobRecord, patch: &JobPatch, changes_pool: bool) -> Resu
     }
 
     if changes_pool && record.spec.auto_pool.is_some() {
-        return Err(Refusal::new(RefusalCode::OperationInvalidForCurrentState).because(
-            "a job cannot leave the pool that was made for it; of that only keepAlive can change",
-        ));
+        return Err(Refusal::new(RefusalCode::OperationInvalidForCurrentState)
+            .because(StoredMessage::AutoPoolFixed.text(version)));
     }
 
     Ok(())
@@ -63,12 +68,13 @@ impl Cluster {
         patch: &JobPatch,
     ) -> Reply {
         if let Some(requested) = &patch.auto_pool {
-            check_auto_pool_patch(&self.find_job(context, id)?.record.spec, requested)?;
+            let spec = &self.find_job(context, id)?.record.spec;
+            check_auto_pool_patch(spec, requested, context.version)?;
         }
 
         let record = self.job_to_patch(context, id, condition, patch)?;
         let changes_pool = patch.pool.as_ref().is_some_and(|pool| *pool != record.spec.pool);
-        check_patch(record, patch, changes_pool)?;
+        check_patch(record, patch, changes_pool, context.version)?;
 
         let key = record.key;
         let was_automatic = record.spec.on_all_tasks_complete == AllTasksAction::TerminateJob;
@@ -159,7 +165,7 @@ impl Cluster {
             .is_some_and(|job| job.used_slots > 0 || job.record.counts.completed() > 0)
         {
             return Err(Refusal::new(RefusalCode::OperationInvalidForCurrentState)
-                .because("only a job that has not started can ask for other resources"));
+                .because(StoredMessage::RequestAfterStart.text(self.version())));
         }
         let accepted = self.read_request(request)?;
 

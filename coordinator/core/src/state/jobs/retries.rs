@@ -12,6 +12,7 @@ use crate::state::cluster::Cluster;
 use crate::state::index::{ConstEmpty, IndexedJob, TaskIndexEntry};
 use crate::state::records::{JobRecord, JobTaskCounts, TaskRecord};
 use crate::state::reply::{Refusal, RefusalCode};
+use crate::state::stored_message::StoredMessage;
 use crate::state::tasks::task_set::TaskBitSet;
 use lote_types::model::{AccountId, JobKey, JobState, TaskId, TaskKey};
 use lote_types::spec::DependencyEvent;
@@ -77,10 +78,8 @@ impl Cluster {
             .filter(|job| job.account == account)
             .ok_or(RefusalCode::JobNotFound)?;
         if self.retries.get(&job.first_run()).is_some_and(|retries| retries.len() >= RETRIES_MAX) {
-            let reason = format!(
-                "The job `{}` has {RETRIES_MAX} retries; --id makes a job of its own.",
-                job.id
-            );
+            let reason = StoredMessage::TooManyRetries { id: job.id.as_str(), max: RETRIES_MAX }
+                .text(self.version());
             return Err(Refusal::new(RefusalCode::InvalidPropertyValue).because(reason));
         }
 

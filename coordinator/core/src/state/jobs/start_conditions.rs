@@ -11,9 +11,11 @@
 use super::job_dependencies::REASON_SKIPPED;
 use crate::state::apply_context::ApplyContext;
 use crate::state::cluster::Cluster;
+use crate::state::cluster_version::ClusterVersion;
 use crate::state::command::{CursorKey, Precondition};
 use crate::state::records::JobRecord;
 use crate::state::reply::{CommandOutcome, Refusal, RefusalCode, Reply};
+use crate::state::stored_message::StoredMessage;
 use crate::state::tasks::wait_reason::WaitReason;
 use lote_types::model::{DisableTasks, JobId, JobKey, JobState, TaskId, Timestamp};
 use lote_types::spec::{
@@ -90,13 +92,12 @@ impl JobRecord {
     }
 }
 
-pub(super) fn check_hold(hold: &UserHold) -> Result<(), Refusal> {
+pub(super) fn check_hold(hold: &UserHold, version: ClusterVersion) -> Result<(), Refusal> {
     let invalid = |reason: String| Refusal::new(RefusalCode::InvalidPropertyValue).because(reason);
     if hold.except.len() > HOLD_EXCEPTIONS_MAX {
-        return Err(invalid(format!(
-            "At most {HOLD_EXCEPTIONS_MAX} tasks can be held or released apart from their job; \
-             hold or release the whole job."
-        )));
+        return Err(invalid(
+            StoredMessage::TooManyHeldTasks { max: HOLD_EXCEPTIONS_MAX }.text(version),
+        ));
     }
 
     let invalid_id = hold.except.iter().find_map(|task| TaskId::new(task.as_str()).err());
@@ -188,7 +189,7 @@ impl Cluster {
                     start.hold = UserHold::of_job(true);
                 }
                 start.hold.set(tasks, matches!(change, StartChange::Hold(_)));
-                check_hold(&start.hold)?;
+                check_hold(&start.hold, context.version)?;
             }
             StartChange::Proceed if !start.has_hold() => start = StartConditions::default(),
             StartChange::Proceed => {

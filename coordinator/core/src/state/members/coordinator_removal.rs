@@ -15,6 +15,7 @@ use crate::state::cluster::{Cluster, StateEvent};
 use crate::state::keys;
 use crate::state::records::MemberRecord;
 use crate::state::reply::{CommandOutcome, MembershipCode as Code, Refusal, Reply};
+use crate::state::stored_message::StoredMessage;
 use lote_types::model::MemberRole;
 use std::collections::BTreeSet;
 
@@ -98,29 +99,24 @@ impl Cluster {
         let staying: Vec<&MemberRecord> =
             self.staying().filter(|member| member.peer != peer).collect();
         if staying.is_empty() && !is_replaced {
-            let detail = format!(
-                "`{}` is the last coordinator; the state would be gone with it",
-                member.name
-            );
+            let detail = StoredMessage::LastCoordinator { name: &member.name }.text(self.version());
             return Err(refuse(Code::LastCoordinator, detail));
         }
 
         if self.is_voter(member)
             && let Some(other) = self.leaving().find(|other| self.is_voter(other))
         {
-            let detail =
-                format!("`{}` is leaving; `{}` can go when it has left", other.name, member.name);
+            let detail = StoredMessage::AnotherCoordinatorLeaves {
+                leaving: &other.name,
+                name: &member.name,
+            }
+            .text(self.version());
             return Err(refuse(Code::CoordinatorLeaving, detail));
         }
 
         let stays = |id: &&u64| staying.iter().any(|member| member.member == Some(**id));
         if !self.voters.iter().all(|set| 2 * set.iter().filter(stays).count() > set.len()) {
-            let detail = format!(
-                "without `{}` those who stay are no majority of the coordinators that vote now; \
-                 try again when `lote status` shows more of them as voters, or let another \
-                 coordinator join first",
-                member.name
-            );
+            let detail = StoredMessage::NoMajority { name: &member.name }.text(self.version());
             return Err(refuse(Code::NoMajority, detail));
         }
 

@@ -8,6 +8,7 @@ use crate::state::cluster_version::ClusterVersion;
 use crate::state::index::Deadline;
 use crate::state::keys;
 use crate::state::reply::{CommandOutcome, Refusal, RefusalCode, Reply};
+use crate::state::stored_message::StoredMessage;
 use lote_types::format::printable;
 use lote_types::model::{HostKey, Timestamp};
 use serde::{Deserialize, Serialize};
@@ -53,7 +54,7 @@ impl Cluster {
     ) -> Reply {
         if reason.chars().count() > REASON_MAX || reason.contains(char::is_control) {
             let message =
-                format!("The reason of a drain is one line of at most {REASON_MAX} characters.");
+                StoredMessage::InvalidDrainReason { max: REASON_MAX }.text(context.version);
             return Err(Refusal::new(RefusalCode::InvalidPropertyValue).because(message));
         }
 

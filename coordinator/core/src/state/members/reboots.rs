@@ -17,6 +17,7 @@ use crate::state::cluster::Cluster;
 use crate::state::keys;
 use crate::state::records::{HostRecord, HostState};
 use crate::state::reply::{CommandOutcome, MembershipCode, Refusal, RefusalCode, Reply};
+use crate::state::stored_message::StoredMessage;
 use lote_types::model::{
     BootReport, HostKey, MachineBoot, REBOOT_PROTOCOL, REBOOT_TIMEOUT_MS, RebootOrder, Timestamp,
 };
@@ -114,7 +115,7 @@ impl Cluster {
         let obstacle = match self.boot_of(host.key) {
             _ if host.state == HostState::Lost => "its worker does not answer",
             _ if !self.host_speaks(host.key, REBOOT_PROTOCOL) => {
-                "its worker is of an earlier release; upgrade it"
+                return Some(StoredMessage::WorkerTooOldToReboot.text(self.version()));
             }
             None => {
                 "its worker has not reported the machine's boot; try again in a minute, or read \

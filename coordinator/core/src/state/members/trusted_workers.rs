@@ -8,6 +8,7 @@ use crate::state::cluster::Cluster;
 use crate::state::keys;
 use crate::state::records::TokenRecord;
 use crate::state::reply::{CommandOutcome, MembershipCode as Code, Reply};
+use crate::state::stored_message::StoredMessage;
 use lote_types::model::{MemberRole, Timestamp, TokenId};
 
 /// Sentinel in the trusted set: records that an operator has trusted or distrusted a worker at
@@ -79,10 +80,8 @@ impl Cluster {
             || refuse(Code::MemberNotFound, format!("no member has the peer id `{peer}`"));
         let member = self.member(peer).ok_or_else(unknown)?;
         if member.role != MemberRole::Worker {
-            let detail = format!(
-                "`{}` is a coordinator; the worker of a machine vouches for its users",
-                member.name
-            );
+            let detail =
+                StoredMessage::CoordinatorNotTrustable { name: &member.name }.text(context.version);
             return Err(refuse(Code::MemberRoleMismatch, detail));
         }
 

@@ -46,7 +46,7 @@ impl fmt::Display for HostEvent {
         match self {
             HostEvent::Joined => f.write_str("joined the cluster"),
             HostEvent::Lost => f.write_str("lost: the worker stopped answering"),
-            HostEvent::Returned => f.write_str("answers again"),
+            HostEvent::Returned => f.write_str("the worker is answering again"),
             HostEvent::StartedAfresh => {
                 f.write_str("the worker started again, without its earlier tasks")
             }
@@ -60,12 +60,12 @@ impl fmt::Display for HostEvent {
                 write!(f, "drain planned for {}: {}", drain.at, drain.reason)
             }
             HostEvent::Resumed => f.write_str("resumed"),
-            HostEvent::RebootIssued => f.write_str("idle, and told to reboot"),
+            HostEvent::RebootIssued => f.write_str("told to reboot, after its tasks had finished"),
             HostEvent::Rebooted { kernel, was_requested: true } => {
                 write!(f, "rebooted into Linux {kernel}")
             }
             HostEvent::Rebooted { kernel, was_requested: false } => {
-                write!(f, "rebooted into Linux {kernel}, not by Lote")
+                write!(f, "rebooted into Linux {kernel}; Lote did not request this reboot")
             }
         }
     }

@@ -18,6 +18,7 @@ use crate::state::cluster::{Cluster, StateEvent};
 use crate::state::keys;
 use crate::state::records::MemberRecord;
 use crate::state::reply::{CommandOutcome, MembershipCode as Code, Refusal, Reply};
+use crate::state::stored_message::StoredMessage;
 use lote_types::model::{DeallocationOption, HostKey, MemberRole, Timestamp};
 use serde::{Deserialize, Serialize};
 
@@ -54,10 +55,8 @@ impl Cluster {
             || refuse(Code::MemberNotFound, format!("no member has the peer id `{peer}`"));
         let member = self.member(peer).ok_or_else(unknown)?;
         if member.role != MemberRole::Worker {
-            let detail = format!(
-                "`{}` is a coordinator; it carries no nodes that could be drained",
-                member.name
-            );
+            let detail =
+                StoredMessage::CoordinatorNotDrainable { name: &member.name }.text(self.version());
             return Err(refuse(Code::MemberRoleMismatch, detail));
         }
         Ok(member)

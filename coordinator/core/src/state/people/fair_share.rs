@@ -9,6 +9,7 @@ use crate::state::keys;
 use crate::state::query::{ReadyJob, ReadyPool};
 use crate::state::queue::PoolQueue;
 use crate::state::reply::{CommandOutcome, Refusal, RefusalCode, Reply};
+use crate::state::stored_message::StoredMessage;
 use lote_types::model::{AccountId, JobKey, TaskResources, Timestamp};
 
 /// One user's recent usage and currently held resources, which decide the fair-share order.
@@ -36,10 +37,11 @@ impl Cluster {
         if !(1..=maximum.half_life_hours).contains(&rules.half_life_hours)
             || rules.gpu_cores > maximum.gpu_cores
         {
-            let reason = format!(
-                "The half-life of use is 1 to {} hours, and a GPU counts as 0 to {} cores.",
-                maximum.half_life_hours, maximum.gpu_cores
-            );
+            let reason = StoredMessage::InvalidFairShare {
+                hours_max: maximum.half_life_hours,
+                cores_max: maximum.gpu_cores,
+            }
+            .text(context.version);
             return Err(Refusal::new(RefusalCode::InvalidPropertyValue).because(reason));
         }
 

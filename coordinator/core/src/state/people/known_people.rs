@@ -7,6 +7,7 @@ use crate::state::cluster::Cluster;
 use crate::state::cluster_version::ClusterVersion;
 use crate::state::keys;
 use crate::state::reply::{CommandOutcome, Refusal, RefusalCode, Reply};
+use crate::state::stored_message::StoredMessage;
 use lote_types::model::Owner;
 use serde::{Deserialize, Serialize};
 
@@ -43,7 +44,7 @@ impl Cluster {
         check_user_name(name)?;
         let existing = self.person_records.get(name).copied();
         if existing.is_none() && self.person_records.len() >= PEOPLE_MAX {
-            return refuse(format!("The cluster knows {PEOPLE_MAX} people already."));
+            return refuse(StoredMessage::TooManyUsers { max: PEOPLE_MAX }.text(context.version));
         }
 
         let mut record = existing.unwrap_or_default();
@@ -51,9 +52,7 @@ impl Cluster {
             PersonChange::SignIn { id } => record.first_id = record.first_id.or(Some(id)),
             PersonChange::Remove => record.is_removed = true,
             PersonChange::Allow if existing.is_none() => {
-                return refuse(format!(
-                    "The cluster does not know `{name}`; `lote person list` shows the people."
-                ));
+                return refuse(StoredMessage::UnknownUser { name }.text(context.version));
             }
             PersonChange::Allow => record.is_removed = false,
         }
@@ -89,10 +88,7 @@ impl Cluster {
 
 /// Returns the error message for a request from a removed user.
 pub fn removed_user_message(name: &str) -> String {
-    format!(
-        "an operator has removed `{name}` from the cluster; `lote person allow {name}` takes that \
-         back"
-    )
+    StoredMessage::UserRemoved { name }.to_string()
 }
 
 #[cfg(test)]

@@ -4,7 +4,6 @@
 //! Operators set them like the limits of [`super::user_limits`]. A task beyond such a limit waits;
 //! a request beyond a quota is refused.
 
-use super::known_people::removed_user_message;
 use crate::state::apply_context::ApplyContext;
 use crate::state::blobs::BlobAction;
 use crate::state::cluster::{Cluster, LogStamp};
@@ -12,6 +11,7 @@ use crate::state::cluster_version::ClusterVersion;
 use crate::state::command::CursorKey;
 use crate::state::index::{IndexedAccount, IndexedJob};
 use crate::state::reply::{Refusal, RefusalCode, Reply};
+use crate::state::stored_message::StoredMessage;
 use crate::state::{ARRAY_MAX, JOBS_ACTIVE_MAX};
 use lote_types::model::task_resources::STORAGE_QUOTA;
 use lote_types::model::{AccountId, JobState, Mib};
@@ -34,6 +34,28 @@ pub enum Quota {
 impl Quota {
     pub const ALL: [Quota; 5] =
         [Quota::OpenJobs, Quota::WaitingTasks, Quota::Storage, Quota::Shells, Quota::Connections];
+
+    /// What the quota counts, as it follows an amount in a message.
+    pub(in crate::state) fn subject(self) -> &'static str {
+        match self {
+            Quota::OpenJobs => "open jobs and schedules",
+            Quota::WaitingTasks => "waiting tasks",
+            Quota::Storage => "of stored files",
+            Quota::Shells => "open shells",
+            Quota::Connections => "forwarded connections",
+        }
+    }
+
+    /// What a user who has reached the quota can do.
+    pub(in crate::state) fn remedy(self) -> &'static str {
+        match self {
+            Quota::OpenJobs => "Wait for some jobs to end, cancel some",
+            Quota::WaitingTasks => "Submit fewer tasks at a time",
+            Quota::Storage => "Delete files or old jobs",
+            Quota::Shells => "Close a shell",
+            Quota::Connections => "Close some connections",
+        }
+    }
 
     pub fn name(self) -> &'static str {
         match self {
@@ -129,25 +151,18 @@ impl Cluster {
         let format_amount = |amount| {
             if quota == Quota::Storage { Mib(amount).to_string() } else { amount.to_string() }
         };
-        let (subject, remedy) = match quota {
-            Quota::OpenJobs => ("open jobs and schedules", "Let some end or cancel them"),
-            Quota::WaitingTasks => ("waiting tasks", "Submit fewer at a time"),
-            Quota::Storage => ("of stored files", "Delete files or old jobs"),
-            Quota::Shells => ("open shells", "Close one"),
-            Quota::Connections => ("forwarded connections", "Close some"),
-        };
         let code = match quota {
             Quota::OpenJobs => RefusalCode::ActiveJobAndScheduleQuotaReached,
             _ => RefusalCode::PersonalLimitReached,
         };
 
-        Err(Refusal::new(code).because(format!(
-            "`{person}` would have {} {subject}, and the limit `{}` allows each person {}. \
-             {remedy}, or ask an operator.",
-            format_amount(total),
-            quota.name(),
-            format_amount(limit)
-        )))
+        let message = StoredMessage::QuotaExceeded {
+            user: person,
+            quota,
+            total: &format_amount(total),
+            limit: &format_amount(limit),
+        };
+        Err(Refusal::new(code).because(message.text(self.version())))
     }
 
     pub fn queued(&self, account: AccountId, person: &str) -> QueuedCounts {
@@ -267,7 +282,7 @@ impl Cluster {
     fn check_not_removed(&self, person: &str) -> Result<(), Refusal> {
         if self.is_removed(person) {
             Err(Refusal::new(RefusalCode::PersonalLimitReached)
-                .because(removed_user_message(person)))
+                .because(StoredMessage::UserRemoved { name: person }.text(self.version())))
         } else {
             Ok(())
         }

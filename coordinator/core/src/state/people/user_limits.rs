@@ -13,6 +13,7 @@ use crate::state::index::{IndexedJob, IndexedNode};
 use crate::state::keys;
 use crate::state::pools::resources::check_limit_name;
 use crate::state::reply::{CommandOutcome, Refusal, RefusalCode, Reply};
+use crate::state::stored_message::StoredMessage;
 
 pub use lote_types::model::task_resources::MEMORY_LIMIT as MEMORY;
 
@@ -46,7 +47,7 @@ impl Cluster {
     ) -> Reply {
         let refuse =
             |reason: String| Err(Refusal::new(RefusalCode::InvalidPropertyValue).because(reason));
-        check_limit_name(name)?;
+        check_limit_name(name, context.version)?;
 
         let is_known = [CORES, GPUS].contains(&name)
             || (name == MEMORY && self.version() >= ClusterVersion::V11)
@@ -55,11 +56,12 @@ impl Cluster {
 
         match per_user {
             Some(_) if !is_known => {
-                return refuse(format!(
-                    "There is no limit `{name}`; `lote limit set {name} N` makes it. These are \
-                     built in: {CORES}, {MEMORY}, {GPUS}, {}.",
-                    Quota::ALL.map(Quota::name).join(", ")
-                ));
+                let quotas = Quota::ALL.map(Quota::name).join(", ");
+                let built_in = format!("{CORES}, {MEMORY}, {GPUS}, {quotas}");
+                return refuse(
+                    StoredMessage::UnknownUserLimit { name, built_in: &built_in }
+                        .text(context.version),
+                );
             }
             Some(per_user)
                 if let Some(maximum) = self
@@ -67,17 +69,18 @@ impl Cluster {
                     .and_then(Quota::by_default)
                     .filter(|maximum| per_user > *maximum) =>
             {
-                return refuse(format!(
-                    "`{name}` can be at most {maximum} for each person, not {per_user}."
-                ));
+                return refuse(
+                    StoredMessage::UserLimitTooHigh { name, max: maximum, requested: per_user }
+                        .text(context.version),
+                );
             }
             Some(_)
                 if self.user_limits.len() >= USER_LIMITS_MAX
                     && !self.user_limits.contains_key(name) =>
             {
-                return refuse(format!(
-                    "There are {USER_LIMITS_MAX} limits for each person already."
-                ));
+                return refuse(
+                    StoredMessage::TooManyUserLimits { max: USER_LIMITS_MAX }.text(context.version),
+                );
             }
             Some(per_user) => {
                 self.user_limits.insert(name.to_owned(), per_user);

@@ -16,6 +16,7 @@ use crate::state::long_operations::CursorOperation;
 use crate::state::records::PoolRecord;
 use crate::state::reply::{CommandOutcome, RecordVersion, Refusal, RefusalCode, Reply};
 use crate::state::spec_rows::PoolRowChange;
+use crate::state::stored_message::StoredMessage;
 use lote_types::model::{
     AccountId, AllocationState, DeallocationOption, JobKey, JobState, NodeState, PoolId, PoolKey,
     PoolState, Span, Timestamp,
@@ -304,7 +305,7 @@ impl Cluster {
             }
             (None, None, _) => {
                 return Err(Refusal::new(RefusalCode::InvalidAutoScalingSettings)
-                    .because("a pool that is not scaled by a formula yet needs autoScaleFormula"));
+                    .because(StoredMessage::FormulaMissing.text(context.version)));
             }
             (Some(_), None, None) => {
                 return Err(Refusal::new(RefusalCode::InvalidAutoScalingSettings)

@@ -15,6 +15,7 @@ use crate::state::long_operations::CursorOperation;
 use crate::state::records::{HostRecord, HostState, NodeRecord};
 use crate::state::reply::{CommandOutcome, Refusal, RefusalCode, Reply};
 use crate::state::spec_rows::PoolRowChange;
+use crate::state::stored_message::StoredMessage;
 use lote_types::model::{
     AllocationState, DeallocationOption, HostKey, IfCutOff, Machine, NodeKey, PoolId, PoolKey,
     PoolState,
@@ -123,7 +124,7 @@ impl Cluster {
         let has_one_node = (spec.target_dedicated, spec.target_low_priority) == (1, 0);
         if !has_one_node || pool.scaling.is_enabled() || spec.inter_node_communication {
             return Err(Refusal::new(RefusalCode::OperationInvalidForCurrentState)
-                .because("only a plain pool of one node can become a pool of machines"));
+                .because(StoredMessage::PoolNotConvertible.text(context.version)));
         }
 
         let nodes: Vec<_> = pool.nodes.iter().copied().collect();
@@ -277,7 +278,7 @@ mod tests {
         watch.check(&w.cluster).unwrap();
         assert_eq!(
             w.cluster.explain_task(second[1]).unwrap().to_string(),
-            "needs 1 core; the machine with the most room has 0 cores free"
+            "needs 1 core; the least busy suitable machine has 0 cores free"
         );
         assert_eq!(
             w.cluster.grant_of(first[0], None),

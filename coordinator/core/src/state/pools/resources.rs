@@ -7,10 +7,12 @@
 
 use crate::state::apply_context::ApplyContext;
 use crate::state::cluster::Cluster;
+use crate::state::cluster_version::ClusterVersion;
 use crate::state::index::{IndexedJob, IndexedNode};
 use crate::state::records::TaskRecord;
 use crate::state::reply::{CommandOutcome, Refusal, RefusalCode, Reply};
 use crate::state::spec_rows::JobRowChange;
+use crate::state::stored_message::StoredMessage;
 use crate::state::tasks::wait_reason::WaitReason;
 use crate::state::{INSTANCES_MAX, keys};
 use lote_types::model::{
@@ -28,15 +30,16 @@ const NAME_BYTES_MAX: usize = 64;
 /// Maximum number of limits that one job may name.
 const LIMITS_PER_JOB_MAX: usize = 16;
 
-pub(in crate::state) fn check_limit_name(name: &str) -> Result<(), Refusal> {
+pub(in crate::state) fn check_limit_name(
+    name: &str,
+    version: ClusterVersion,
+) -> Result<(), Refusal> {
     let is_name_byte = |byte: u8| byte.is_ascii_alphanumeric() || b"-_.".contains(&byte);
     if !name.is_empty() && name.len() <= NAME_BYTES_MAX && name.bytes().all(is_name_byte) {
         return Ok(());
     }
 
-    let reason = format!(
-        "`{name}` cannot name a limit: 1 to {NAME_BYTES_MAX} letters, digits, - _ and . do."
-    );
+    let reason = StoredMessage::InvalidLimitName { name, max: NAME_BYTES_MAX }.text(version);
     Err(Refusal::new(RefusalCode::InvalidPropertyValue).because(reason))
 }
 
@@ -232,9 +235,7 @@ impl Cluster {
         let key = self.find_job_accepting_tasks(context, id)?;
         let Some(job) = self.jobs.get(&key) else { return Err(RefusalCode::JobNotFound.into()) };
         if !job.tasks.is_empty() || !job.arrays.is_empty() {
-            return refuse(
-                "What tasks ask for is said before the first of them is added.".to_owned(),
-            );
+            return refuse(StoredMessage::RequestAfterTasks.text(context.version));
         }
 
         let request = self.read_request(request)?;
@@ -255,16 +256,17 @@ impl Cluster {
         if let Some(missing) =
             request.limits.iter().find(|name| !self.resource_accounting.limits.contains_key(*name))
         {
-            return refuse(format!(
-                "There is no limit `{missing}`; `lote limit set {missing} N` makes it."
-            ));
+            return refuse(StoredMessage::UnknownLimit { name: missing }.text(self.version()));
         }
 
         if request.limits.len() > LIMITS_PER_JOB_MAX {
-            return refuse(format!(
-                "A job can name {LIMITS_PER_JOB_MAX} limits, not {}.",
-                request.limits.len()
-            ));
+            return refuse(
+                StoredMessage::TooManyLimitsOfJob {
+                    max: LIMITS_PER_JOB_MAX,
+                    count: request.limits.len(),
+                }
+                .text(self.version()),
+            );
         }
 
         let is_valid_type = |name: &String| {
@@ -277,26 +279,26 @@ impl Cluster {
             .as_ref()
             .filter(|name| !is_valid_type(name) || request.resources.gpus == 0)
         {
-            return refuse(format!(
-                "{name:?} is no type of GPUs to ask for; write a type and a number, like `a100:2`."
-            ));
+            return refuse(StoredMessage::InvalidGpuType { name }.text(self.version()));
         }
 
         if let Some(ranks) = request.ranks {
             if !ranks.can_divide(&request.resources) {
-                return refuse(format!(
-                    "The job's {} ranks cannot share {} equally.",
-                    ranks.count, request.resources
-                ));
+                return refuse(
+                    StoredMessage::IndivisibleResources {
+                        ranks: ranks.count,
+                        resources: request.resources,
+                    }
+                    .text(self.version()),
+                );
             }
             if request.is_exclusive
                 || request.memory_growth > 0
                 || !(1..=INSTANCES_MAX).contains(&ranks.machines_max)
             {
-                return refuse(format!(
-                    "A job that may be divided has 1 to {INSTANCES_MAX} machines, is not \
-                     exclusive, and its memory does not grow."
-                ));
+                return refuse(
+                    StoredMessage::InvalidDivision { max: INSTANCES_MAX }.text(self.version()),
+                );
             }
         }
 
@@ -316,7 +318,7 @@ impl Cluster {
         let refuse =
             |reason: String| Err(Refusal::new(RefusalCode::InvalidPropertyValue).because(reason));
 
-        check_limit_name(name)?;
+        check_limit_name(name, context.version)?;
         match max {
             Some(_)
                 if self.resource_accounting.limits.len() >= LIMITS_MAX
@@ -597,7 +599,7 @@ mod tests {
         assert_eq!(w.assign(node, &tasks).len(), 2);
         assert_eq!(
             why(&w, tasks[2]),
-            "needs 3 GiB of memory; the machine with the most room has 2.2 GiB of memory free"
+            "needs 3 GiB of memory; the least busy suitable machine has 2.2 GiB of memory free"
         );
         // A job without a request takes only slots.
         w.job("free", "p");

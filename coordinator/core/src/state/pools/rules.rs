@@ -3,12 +3,14 @@
 
 use crate::state::apply_context::ApplyContext;
 use crate::state::cluster::{Cluster, StateEvent};
+use crate::state::cluster_version::ClusterVersion;
 use crate::state::command::{Precondition, TaskAdd};
 use crate::state::index::IndexedJob;
 use crate::state::jobs::auto_pools::is_auto_pool;
 use crate::state::records::PoolRecord;
 use crate::state::reply::{CommandOutcome, Refusal, RefusalCode, Reply};
 use crate::state::spec_rows::PoolRowChange;
+use crate::state::stored_message::StoredMessage;
 use lote_types::format::duration;
 use lote_types::model::{
     AccountId, JobKey, PoolId, PoolKey, PoolRules, PoolState, Span, TaskConstraints,
@@ -25,7 +27,7 @@ fn invalid(reason: String) -> Refusal {
     Refusal::new(RefusalCode::InvalidPropertyValue).because(reason)
 }
 
-fn check_rules(rules: &PoolRules) -> Result<(), Refusal> {
+fn check_rules(rules: &PoolRules, version: ClusterVersion) -> Result<(), Refusal> {
     let numbers = [
         rules.default_time_s,
         rules.max_time_s,
@@ -35,7 +37,7 @@ fn check_rules(rules: &PoolRules) -> Result<(), Refusal> {
         rules.reclaim_idle_s,
     ];
     if numbers.contains(&Some(0)) || rules.memory_per_core_mib == Some(0) {
-        return Err(invalid("A rule of a pool cannot be 0; `none` removes the rule.".to_owned()));
+        return Err(invalid(StoredMessage::ZeroRule.text(version)));
     }
 
     let is_name = |name: &String| {
@@ -49,11 +51,13 @@ fn check_rules(rules: &PoolRules) -> Result<(), Refusal> {
     }
 
     match (rules.default_time_s, rules.max_time_s) {
-        (Some(default), Some(max)) if default > max => Err(invalid(format!(
-            "The default time limit, {}, is above the longest, {}.",
-            duration(u64::from(default) * 1_000),
-            duration(u64::from(max) * 1_000)
-        ))),
+        (Some(default), Some(max)) if default > max => Err(invalid(
+            StoredMessage::DefaultTimeTooLong {
+                default: &duration(u64::from(default) * 1_000),
+                max: &duration(u64::from(max) * 1_000),
+            }
+            .text(version),
+        )),
         _ => Ok(()),
     }
 }
@@ -69,7 +73,7 @@ impl Cluster {
         let record = &self.pool_to_change(context, id, &Precondition::default())?.record;
         let key = record.key;
         let rules = record.spec.rules.patched(patch);
-        check_rules(&rules)?;
+        check_rules(&rules, context.version)?;
 
         let previous_default = self
             .pools(context.account, None)

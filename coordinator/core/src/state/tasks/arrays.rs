@@ -9,6 +9,7 @@
 use super::check_dependencies_and_exits;
 use crate::state::apply_context::{ApplyContext, RECORDS_MAX};
 use crate::state::cluster::{Cluster, LoadError};
+use crate::state::cluster_version::ClusterVersion;
 use crate::state::command::{CursorKey, SteppedRange, TaskArray};
 use crate::state::index::{ConstEmpty, IndexedJob, TaskIndexEntry};
 use crate::state::jobs::task_dependencies::canonical_number;
@@ -16,6 +17,7 @@ use crate::state::keys;
 use crate::state::long_operations::{CursorOperation, CursorRecord};
 use crate::state::records::{TaskPlace, TaskRecord};
 use crate::state::reply::{CommandOutcome, RecordVersion, Refusal, RefusalCode, Reply};
+use crate::state::stored_message::StoredMessage;
 use lote_types::model::{
     AccountId, EnvironmentSetting, JobId, JobKey, NodeKey, OutputTo, ResourceSource,
     TaskConstraints, TaskDependencyRules, TaskId, TaskKey,
@@ -279,25 +281,25 @@ fn refuse(code: RefusalCode, detail: impl Into<String>) -> Result<(), Refusal> {
 
 /// Validates an array's number range (not empty, not too long, numbers not too large) and refuses
 /// unsupported task settings.
-fn check_shape(array: &TaskArray) -> Result<(), Refusal> {
+fn check_shape(array: &TaskArray, version: ClusterVersion) -> Result<(), Refusal> {
     let invalid = |detail: String| refuse(RefusalCode::InvalidPropertyValue, detail);
     let numbers = array.numbers;
     if numbers.count > ARRAY_MAX {
-        return invalid(format!(
-            "these are {} tasks; an array has at most {ARRAY_MAX}",
-            numbers.count
-        ));
+        return invalid(
+            StoredMessage::ArrayTooLarge { count: numbers.count, max: ARRAY_MAX }.text(version),
+        );
     }
 
     let Some(last) = numbers.last().filter(|_| numbers.step > 0) else {
-        return invalid(format!(
-            "{} numbers from {} on in steps of {}: there must be one at least, the step must be \
-             at least 1, and the last at most {}",
-            numbers.count,
-            numbers.first,
-            numbers.step,
-            i32::MAX
-        ));
+        return invalid(
+            StoredMessage::InvalidArrayRange {
+                count: numbers.count,
+                first: numbers.first,
+                step: numbers.step,
+                max: i32::MAX,
+            }
+            .text(version),
+        );
     };
 
     if array.task.spec.multi_instance.is_some() {
@@ -320,10 +322,9 @@ fn check_shape(array: &TaskArray) -> Result<(), Refusal> {
             .filter_map(TaskId::number)
             .any(|number| is_own_number(number.into()))
     {
-        return invalid(format!(
-            "tasks {} to {last} are the array's own; they cannot depend on them",
-            numbers.first
-        ));
+        return invalid(
+            StoredMessage::ArrayDependsOnItself { first: numbers.first, last }.text(version),
+        );
     }
 
     Ok(())
@@ -336,7 +337,7 @@ impl Cluster {
         job: &IndexedJob,
         array: &TaskArray,
     ) -> Result<(), Refusal> {
-        check_shape(array)?;
+        check_shape(array, self.version())?;
         if self.cursors.contains_key(&CursorKey::Array(job.record.key)) {
             let detail = "another array is being added to the job; try again when all of its \
                           tasks are there";
@@ -363,7 +364,10 @@ impl Cluster {
             ids.find(|id| job.tasks.contains(id))
         };
         if let Some(taken) = taken {
-            return refuse(RefusalCode::TaskExists, format!("the job has a task `{taken}`"));
+            return refuse(
+                RefusalCode::TaskExists,
+                StoredMessage::ArrayTaskExists { id: taken.as_str() }.text(self.version()),
+            );
         }
 
         self.check_packages(job.record.account, &array.task.spec.packages)?;

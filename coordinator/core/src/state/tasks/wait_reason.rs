@@ -202,12 +202,17 @@ impl fmt::Display for WaitReason {
                 write!(f, "it depends on {on}, which is {}", state.as_str())
             }
             WaitReason::Submitting => f.write_str("its job is still being submitted"),
-            WaitReason::TooOld => f.write_str("it was added more than 180 days ago"),
+            WaitReason::TooOld => {
+                f.write_str("it was added more than 180 days ago, and is too old to start")
+            }
             WaitReason::PreviousRunEnding { node } => {
                 write!(f, "node {node} has not confirmed that its previous run has ended")
             }
             WaitReason::ParallelLimit { limit } => {
-                write!(f, "its job already runs maxParallelTasks = {limit} at a time")
+                write!(
+                    f,
+                    "its job has reached its limit on running tasks (maxParallelTasks = {limit})"
+                )
             }
             WaitReason::Assigned { node } => {
                 write!(f, "it is assigned to node {node}, which will start it")
@@ -228,7 +233,7 @@ impl fmt::Display for WaitReason {
                 write!(f, "needs {needs} slots, but no node has more than {free} free")
             }
             WaitReason::Manager => {
-                f.write_str("its job's manager task has not started, or waits to start again")
+                f.write_str("its job's manager task has not started yet, or is waiting to restart")
             }
             WaitReason::Preparing { node } => {
                 write!(
@@ -258,8 +263,7 @@ impl fmt::Display for WaitReason {
                  signals; upgrade one (`lote host list`)",
             ),
             WaitReason::NoNodeForManager => f.write_str(
-                "it is a manager task, and no node of a kind that it may use is free of other \
-                 tasks",
+                "it is a manager task that needs a node to itself, and no suitable node is empty",
             ),
             WaitReason::NoInterNodeCommunication => f.write_str(
                 "it is a multi-instance task, and its pool has enableInterNodeCommunication = \
@@ -279,7 +283,11 @@ impl fmt::Display for WaitReason {
                 )
             }
             WaitReason::NoEmptyNodes { needs, empty } => {
-                write!(f, "needs {needs} empty nodes; empty at the moment: {empty}")
+                write!(
+                    f,
+                    "needs {needs} empty nodes at the same time, but its pool has {empty} at the \
+                     moment"
+                )
             }
             WaitReason::Limit { name, most } => {
                 write!(
@@ -293,11 +301,16 @@ impl fmt::Display for WaitReason {
             WaitReason::Ranks { needs, room, is_too_large: true } => {
                 write!(
                     f,
-                    "needs room for {needs} ranks; the machines of its pool hold at most {room}"
+                    "needs room for {needs} ranks, but the machines of its pool can run at most \
+                     {room}"
                 )
             }
             WaitReason::Ranks { needs, room, .. } => {
-                write!(f, "needs room for {needs} ranks; the machines have room for {room} now")
+                write!(
+                    f,
+                    "needs room for {needs} ranks, but the machines have room for only {room} at \
+                     the moment"
+                )
             }
             WaitReason::MachineTooSmall { needs, has } => {
                 write!(
@@ -306,18 +319,14 @@ impl fmt::Display for WaitReason {
                     has.short_of(needs)
                 )
             }
-            WaitReason::MachineBusy { needs, free } => {
-                write!(
-                    f,
-                    "needs {needs}; the machine with the most room has {} free",
-                    free.short_of(needs)
-                )
+            WaitReason::MachineBusy { needs, free } => write_busy_machine(f, needs, free),
+            WaitReason::MachinesBusy { needs, with_room: 0 } => {
+                write!(f, "needs {needs} machines at the same time, but none has room for it")
             }
             WaitReason::MachinesBusy { needs, with_room } => {
                 write!(
                     f,
-                    "needs {needs} machines at the same time; machines with room for it: \
-                     {with_room}"
+                    "needs {needs} machines at the same time, but there is room on only {with_room}"
                 )
             }
             WaitReason::NoGpuType { wanted } => {
@@ -337,8 +346,8 @@ impl fmt::Display for WaitReason {
             WaitReason::BlockedWorker(worker) => worker.fmt(f),
             WaitReason::Remote { remote, obstacle } => obstacle.write(f, remote),
             WaitReason::WorkersEndTooSoon => f.write_str(
-                "the suitable temporary workers end too soon for its time limit (or, if it has \
-                 none, for the longest successful run of its job)",
+                "the suitable temporary workers will end before it could finish, judging by its \
+                 time limit or, if it has none, by the longest successful run of its job",
             ),
             WaitReason::Dispatching => f.write_str("it is about to be assigned to a node"),
         }
@@ -350,6 +359,26 @@ fn exceeds_limit_alone(share: &UserLimit) -> bool {
     share.needs > share.each.into()
 }
 
+/// Names the free amount if only one resource is short. A list of several would be hard to read.
+fn write_busy_machine(
+    f: &mut fmt::Formatter<'_>,
+    needs: &Resources,
+    free: &Resources,
+) -> fmt::Result {
+    let missing = needs.minus(free);
+    let shortages = [missing.cores > 0, missing.memory_mib > 0, missing.gpus > 0];
+
+    if shortages.into_iter().filter(|is_short| *is_short).count() == 1 {
+        write!(
+            f,
+            "needs {needs}; the least busy suitable machine has {} free",
+            free.short_of(needs)
+        )
+    } else {
+        write!(f, "needs {needs}; no machine has that much free at the moment")
+    }
+}
+
 fn write_no_ready_node(
     f: &mut fmt::Formatter<'_>,
     nodes: u32,
@@ -357,7 +386,12 @@ fn write_no_ready_node(
     failed: u32,
     resizing_to: Option<u32>,
 ) -> fmt::Result {
-    write!(f, "none of the {nodes} nodes of its pool takes tasks")?;
+    match nodes {
+        0 => f.write_str("its pool has no nodes yet")?,
+        1 => f.write_str("the only node of its pool does not accept tasks")?,
+        _ => write!(f, "none of the {nodes} nodes of its pool accepts tasks")?,
+    }
+
     if disabled > 0 {
         write!(f, "; {disabled} drained or disabled (`lote node enable`, `lote host resume`)")?;
     }
@@ -367,7 +401,7 @@ fn write_no_ready_node(
             "; {failed} unusable or with a failed start task (`lote pool list`, `lote node list`)"
         )?;
     }
-    resizing_to.map_or(Ok(()), |target| write!(f, "; it is being resized to {target}"))
+    resizing_to.map_or(Ok(()), |target| write!(f, "; the pool is being resized to {target}"))
 }
 
 fn write_user_limit(

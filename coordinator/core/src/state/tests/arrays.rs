@@ -231,12 +231,12 @@ fn arrays_that_cannot_be_are_refused() {
         refusal.code
     };
     let invalid = RefusalCode::InvalidPropertyValue;
-    assert_eq!(refused(&mut w, &array(1, 1, 0), "one at least"), invalid);
+    assert_eq!(refused(&mut w, &array(1, 1, 0), "at least one number"), invalid);
     assert_eq!(refused(&mut w, &array(1, 0, 2), "the step must be at least 1"), invalid);
     assert_eq!(refused(&mut w, &array(u32::MAX, 1, 1), "at most 2147483647"), invalid);
     assert_eq!(refused(&mut w, &array(1, 1, 10_000_001), "at most 10000000"), invalid);
     assert_eq!(
-        refused(&mut w, &array(1, 2, 10), "the job has a task `7`"),
+        refused(&mut w, &array(1, 2, 10), "the job already has a task `7`"),
         RefusalCode::TaskExists
     );
     let ranges = vec![TaskIdRange { start: 20, end: 30 }];
@@ -244,7 +244,7 @@ fn arrays_that_cannot_be_are_refused() {
         depends_on: DependsOn { ids: Vec::new(), ranges },
         exit_conditions: None,
     };
-    assert_eq!(refused(&mut w, &tied(array(30, 1, 2), ties), "the array's own"), invalid);
+    assert_eq!(refused(&mut w, &tied(array(30, 1, 2), ties), "its own tasks"), invalid);
     let gang = MultiInstance {
         instances: 2,
         coordination_command: "true".to_owned(),
@@ -255,7 +255,7 @@ fn arrays_that_cannot_be_are_refused() {
     assert_eq!(refused(&mut w, &gangs, "one node each"), invalid);
     w.ok(add("j", &array(2, 2, 1_000)));
     assert_eq!(
-        refused(&mut w, &array(1_999, 1, 100), "the job has a task `2000`"),
+        refused(&mut w, &array(1_999, 1, 100), "the job already has a task `2000`"),
         RefusalCode::TaskExists
     );
     w.ok(add("j", &array(10_001, 1, 1_000)));

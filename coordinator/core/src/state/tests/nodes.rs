@@ -50,7 +50,7 @@ fn spec_e_f5_a_node_out_of_scheduling_finishes_its_task_and_gets_no_other() {
     assert_eq!(w.node(node).state, NodeState::Offline);
     assert!(w.assign(node, &[b]).is_empty());
     let why = w.cluster.explain_task(b).unwrap().to_string();
-    assert!(why.contains("none of the 1 nodes") && why.contains("1 drained or disabled"), "{why}");
+    assert!(why.contains("the only node") && why.contains("1 drained or disabled"), "{why}");
     reloads(&w);
     w.change_node(node, NodeChange::EnableScheduling).unwrap();
     assert_eq!(w.node(node).state, NodeState::Idle);

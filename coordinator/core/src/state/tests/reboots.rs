@@ -132,5 +132,8 @@ fn the_history_keeps_the_latest_events() {
     boot(&mut w, 2);
 
     let texts: Vec<_> = w.cluster.host_history(HOST).map(|(_, event)| event.to_string()).collect();
-    assert_eq!(texts[HISTORY_MAX - 2..], ["resumed", "rebooted into Linux 6.1, not by Lote"]);
+    assert_eq!(
+        texts[HISTORY_MAX - 2..],
+        ["resumed", "rebooted into Linux 6.1; Lote did not request this reboot"]
+    );
 }

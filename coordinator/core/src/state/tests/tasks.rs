@@ -286,7 +286,7 @@ fn spec_j_s3_max_parallel_tasks_counts_what_was_given_out() {
     let given = w.assign(node, &tasks);
     assert_eq!(given.len(), 2);
     let limit = w.cluster.explain_task(tasks[4]).unwrap().to_string();
-    assert_eq!(limit, "its job already runs maxParallelTasks = 2 at a time");
+    assert_eq!(limit, "its job has reached its limit on running tasks (maxParallelTasks = 2)");
     w.report(node, given[0], true, Some(exited(0)));
     assert_eq!(w.assign(node, &tasks).len(), 1);
 }
@@ -316,7 +316,7 @@ fn every_reason_to_wait_is_told() {
     attempt(&mut w, node, b, 1);
     assert_eq!(why(&w, b), format!("its retry is due at {}", w.now.plus_ms(1_000)));
     w.phase(node, lote_types::protocol::host::NodePhase::Unusable);
-    let unusable = "none of the 1 nodes of its pool takes tasks; 1 unusable or with a failed \
+    let unusable = "the only node of its pool does not accept tasks; 1 unusable or with a failed \
                     start task (`lote pool list`, `lote node list`)";
     assert_eq!(why(&w, a), unusable);
 }
@@ -331,7 +331,7 @@ fn a_task_older_than_half_a_year_leaves_the_queue() {
     assert!(w.assign(node, &[a]).is_empty());
     assert_eq!(
         w.cluster.explain_task(a).unwrap().to_string(),
-        "it was added more than 180 days ago"
+        "it was added more than 180 days ago, and is too old to start"
     );
     assert!(w.cluster.pool_ready(w.pool_key("p")).unwrap().is_empty());
     assert_eq!(w.record(a).state(), TaskState::Active);

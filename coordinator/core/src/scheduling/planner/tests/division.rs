@@ -62,10 +62,9 @@ fn a_waiting_job_reserves_its_parts() {
     lab.submit("running", Ask::of("ben", size(3, 0)).limit(20).runs(20));
     lab.submit("mpi", mpi(6));
     assert_eq!(lab.reserved(), ["mpi on m0, m1"]);
-    assert!(
-        lab.why("mpi")
-            .starts_with("needs room for 6 ranks; the machines have room for 3 now. m0, m1 are")
-    );
+    assert!(lab.why("mpi").starts_with(
+        "needs room for 6 ranks, but the machines have room for only 3 at the moment. m0, m1 are"
+    ));
 
     lab.submit("long", Ask::of("ben", size(1, 0)).limit(30).runs(30));
     lab.submit("short", Ask::of("ben", size(3, 0)).limit(5).divisible());
@@ -96,6 +95,9 @@ fn a_worker_of_a_release_gets_no_part() {
     let mut lab = Lab::new(&[size(2, 0), size(4, 0)]).upgraded(1);
     lab.submit("wide", mpi(5));
     lab.submit("whole", mpi(4));
-    assert_eq!(lab.why("wide"), "needs room for 5 ranks; the machines of its pool hold at most 2");
+    assert_eq!(
+        lab.why("wide"),
+        "needs room for 5 ranks, but the machines of its pool can run at most 2"
+    );
     assert_eq!(parts(&lab, "whole"), [0, 4]);
 }

@@ -108,7 +108,7 @@ fn explanations_follow_the_order_of_the_planner() {
 
     let new = lab.w.job_record("new").key;
     let told = explain_queue_position(&lab.w.cluster, new, lab.w.now, Some("ben")).unwrap();
-    assert!(told.ends_with("you 0: anna is first in the queue"), "{told}");
+    assert!(told.ends_with("you used 0; anna is first in the queue"), "{told}");
     assert_eq!(queue_positions(&lab.w.cluster, lab.w.pool_key("main"), lab.w.now, 9)[&new], 2);
 }
 
