@@ -91,7 +91,7 @@ def test_an_exclusive_job_has_all_cores_and_gpus_of_its_machine(lote, slurm, gat
     job = slurm.submit("--exclusive", "-o", "whole.out", "--wrap", script)
     wait_for("the job", gate.waiting)
     submit(lote, "after-whole", "")
-    assert "0 cores free" in why(lote, "after-whole")
+    assert "no suitable machine has any free cores" in why(lote, "after-whole")
     gate.open()
     assert slurm.ended(job) == {str(job): "COMPLETED"}
     assert slurm.read("whole.out") == f"0,1 2 {slurm.run('sinfo', '-h', '-p', 'main', '-o', '%c')}"

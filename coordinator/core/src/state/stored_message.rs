@@ -8,7 +8,7 @@
 use super::cluster_version::ClusterVersion;
 use super::people::quotas::Quota;
 use super::versions;
-use lote_types::model::{MemberRole, Resources, Timestamp, TokenId};
+use lote_types::model::{FailureInfo, MemberRole, Resources, Timestamp, TokenId};
 
 /// A message with its values. `Display` gives the wording from cluster version 13 on, so `apply`
 /// must use [`StoredMessage::text`] instead.
@@ -236,6 +236,8 @@ pub(super) enum StoredMessage<'a> {
     ArrayTaskExists { id: &'a str },
     #[error("its coordination command ended without reporting a result")]
     CoordinationEnded,
+    #[error("{}", FailureInfo::over_memory(*used_mib, *limit_mib).message)]
+    OverMemory { used_mib: u64, limit_mib: u64 },
 }
 
 impl StoredMessage<'_> {

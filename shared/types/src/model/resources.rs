@@ -148,7 +148,7 @@ impl Mib {
     /// because the kernel stops a task at the limit.
     pub fn exceeded_by(self, used_mib: u64) -> String {
         if used_mib > self.0 {
-            format!("over its {self} of memory: {}", Mib(used_mib))
+            format!("over its {self} of memory: it used {}", Mib(used_mib))
         } else {
             format!("over its {self} of memory")
         }

@@ -226,7 +226,8 @@ impl FailureInfo {
 
     /// The task used more memory than it had requested.
     pub fn over_memory(used_mib: u64, limit_mib: u64) -> FailureInfo {
-        let message = format!("It was ended as it was {}", Mib(limit_mib).exceeded_by(used_mib));
+        let excess = Mib(limit_mib).exceeded_by(used_mib);
+        let message = format!("The task was killed because it went {excess}");
         FailureInfo::user("TaskOverMemory", message)
     }
 

@@ -41,9 +41,9 @@ fn a_large_job_starts_when_the_tasks_before_it_reach_their_limits() {
     lab.submit("large", Ask::of("ben", size(1, 4)).limit(1));
     assert_eq!(
         lab.why("large"),
-        "needs 1 core, 4 GPUs; the least busy suitable machine has 0 GPUs free. m0 is reserved for \
-         it and will be free by 2023-11-14 22:23 UTC, when anna's job `d` has to end, unless \
-         another job overtakes it"
+        "needs 1 core, 4 GPUs; no suitable machine has any free GPUs. m0 is reserved for it and \
+         will be free by 2023-11-14 22:23 UTC, when anna's job `d` has to end, unless another \
+         job overtakes it"
     );
     lab.pass(6);
     assert!(

@@ -7,6 +7,7 @@ use crate::state::cluster::{Cluster, StateEvent};
 use crate::state::cluster_version::ClusterVersion;
 use crate::state::records::{AwaitedEnd, PastOutcome, TaskPlace, TaskRecord};
 use crate::state::reply::{CommandOutcome, Reply};
+use crate::state::stored_message::StoredMessage;
 use crate::state::tasks::task_events::TaskEventKind;
 use lote_types::model::{
     AttemptOutcome, DependencyAction, ExitJobAction, FailureInfo, NodeKey, RestartCause, TaskKey,
@@ -60,7 +61,12 @@ pub(super) struct Completion {
 
 /// Decides whether a task is retried after an attempt ends. A task that is not retried is completed
 /// or requeued.
-fn judge(task: &TaskRecord, end: &AttemptEnd, started: bool) -> AttemptVerdict {
+fn judge(
+    task: &TaskRecord,
+    end: &AttemptEnd,
+    started: bool,
+    version: ClusterVersion,
+) -> AttemptVerdict {
     let was_seen = started || matches!(task.place, TaskPlace::Preparing { .. });
     let requeued = matches!(task.ending, Some(AwaitedEnd::Requeue | AwaitedEnd::Again)) && was_seen;
     if task.ending == Some(AwaitedEnd::Again) {
@@ -85,10 +91,13 @@ fn judge(task: &TaskRecord, end: &AttemptEnd, started: bool) -> AttemptVerdict {
         }
         AttemptOutcome::OverMemory { exit_code, used_mib, limit_mib } => {
             if task.constraints.is_last_try(task.retry_count) {
-                AttemptVerdict::Complete {
-                    exit_code: Some(*exit_code),
-                    failure: Some(FailureInfo::over_memory(*used_mib, *limit_mib)),
-                }
+                let message =
+                    StoredMessage::OverMemory { used_mib: *used_mib, limit_mib: *limit_mib };
+                let failure = FailureInfo {
+                    message: message.text(version),
+                    ..FailureInfo::over_memory(*used_mib, *limit_mib)
+                };
+                AttemptVerdict::Complete { exit_code: Some(*exit_code), failure: Some(failure) }
             } else {
                 AttemptVerdict::Retry
             }
@@ -100,7 +109,9 @@ fn judge(task: &TaskRecord, end: &AttemptEnd, started: bool) -> AttemptVerdict {
             exit_code: *exit_code,
             failure: Some(FailureInfo::wall_clock()),
         },
-        AttemptOutcome::SetupFailed(_) => judge(task, &end.clone().without_causes(), started),
+        AttemptOutcome::SetupFailed(_) => {
+            judge(task, &end.clone().without_causes(), started, version)
+        }
         AttemptOutcome::Killed { .. } | AttemptOutcome::Interrupted { .. } => {
             AttemptVerdict::Again { requeued, fault: false }
         }
@@ -159,7 +170,7 @@ impl Cluster {
             None if raised_memory_mib.is_some() => {
                 AttemptVerdict::Again { requeued: false, fault: false }
             }
-            None => judge(task, end, started),
+            None => judge(task, end, started, context.version),
         };
 
         if is_new_start {
@@ -217,7 +228,7 @@ impl Cluster {
         let Some(task) = self.tasks.get(key) else { return };
         let Some(primary) = task.last_node else { return };
 
-        let mut verdict = judge(task, end, true);
+        let mut verdict = judge(task, end, true, context.version);
         if let AttemptVerdict::Complete { exit_code, failure } = &mut verdict {
             *exit_code = exit_code.filter(|_| number == 0);
             let original = failure.take();

@@ -278,7 +278,7 @@ mod tests {
         watch.check(&w.cluster).unwrap();
         assert_eq!(
             w.cluster.explain_task(second[1]).unwrap().to_string(),
-            "needs 1 core; the least busy suitable machine has 0 cores free"
+            "needs 1 core; no suitable machine has any free cores"
         );
         assert_eq!(
             w.cluster.grant_of(first[0], None),

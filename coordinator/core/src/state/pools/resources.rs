@@ -599,7 +599,8 @@ mod tests {
         assert_eq!(w.assign(node, &tasks).len(), 2);
         assert_eq!(
             why(&w, tasks[2]),
-            "needs 3 GiB of memory; the least busy suitable machine has 2.2 GiB of memory free"
+            "needs 3 GiB of memory; the least busy suitable machine has only 2.2 GiB of memory \
+             free"
         );
         // A job without a request takes only slots.
         w.job("free", "p");
@@ -647,7 +648,10 @@ mod tests {
         let record = w.record(task);
         assert_eq!((record.exit_code, record.retry_count), (Some(137), 0));
         let failure = record.failure.as_ref().unwrap();
-        assert_eq!(failure.message, "It was ended as it was over its 8 GiB of memory: 9 GiB");
+        assert_eq!(
+            failure.message,
+            "The task was killed because it went over its 8 GiB of memory: it used 9 GiB"
+        );
         assert_eq!(w.cluster.machine_of(w.node(node).host), Some((MACHINE, MACHINE)));
         w.delete("j").unwrap();
         w.obey();

@@ -359,23 +359,32 @@ fn exceeds_limit_alone(share: &UserLimit) -> bool {
     share.needs > share.each.into()
 }
 
-/// Names the free amount if only one resource is short. A list of several would be hard to read.
+/// Names the resources that are short. If only one is, and some of it is free, names that amount
+/// instead, because the user could ask for less.
 fn write_busy_machine(
     f: &mut fmt::Formatter<'_>,
     needs: &Resources,
     free: &Resources,
 ) -> fmt::Result {
-    let missing = needs.minus(free);
-    let shortages = [missing.cores > 0, missing.memory_mib > 0, missing.gpus > 0];
+    let shortages: Vec<(&str, bool)> = [
+        (needs.cores > free.cores).then_some(("cores", free.cores > 0)),
+        (needs.memory_mib > free.memory_mib).then_some(("memory", free.memory_mib > 0)),
+        (needs.gpus > free.gpus).then_some(("GPUs", free.gpus > 0)),
+    ]
+    .into_iter()
+    .flatten()
+    .collect();
 
-    if shortages.into_iter().filter(|is_short| *is_short).count() == 1 {
-        write!(
-            f,
-            "needs {needs}; the least busy suitable machine has {} free",
-            free.short_of(needs)
-        )
-    } else {
-        write!(f, "needs {needs}; no machine has that much free at the moment")
+    write!(f, "needs {needs}; ")?;
+    match shortages[..] {
+        [(_, true)] => {
+            write!(f, "the least busy suitable machine has only {} free", free.short_of(needs))
+        }
+        [(only, false)] => write!(f, "no suitable machine has any free {only}"),
+        [(first, _), (second, _)] => {
+            write!(f, "no suitable machine has enough free {first} and {second}")
+        }
+        _ => write!(f, "no suitable machine has that much free"),
     }
 }
 

@@ -3,6 +3,7 @@
 
 use crate::state::people::quotas::Quota;
 use crate::state::stored_message::StoredMessage;
+use lote_types::model::Mib;
 
 pub(in crate::state) fn before_version_13(message: StoredMessage<'_>) -> String {
     match message {
@@ -198,5 +199,10 @@ pub(in crate::state) fn before_version_13(message: StoredMessage<'_>) -> String 
         }
         StoredMessage::ArrayTaskExists { id } => format!("the job has a task `{id}`"),
         StoredMessage::CoordinationEnded => String::from("its coordination ended without a word"),
+        StoredMessage::OverMemory { used_mib, limit_mib } => {
+            let usage =
+                if used_mib > limit_mib { format!(": {}", Mib(used_mib)) } else { String::new() };
+            format!("It was ended as it was over its {} of memory{usage}", Mib(limit_mib))
+        }
     }
 }
