@@ -89,7 +89,7 @@ pub fn should_withhold(entry: &walkdir::DirEntry) -> bool {
     let is_denied = |error: std::io::Error| error.kind() == std::io::ErrorKind::PermissionDenied;
     if entry.file_type().is_dir() && entry.path().join(".").metadata().is_err_and(is_denied) {
         eprintln!(
-            "lote: {} stays here: you have no permission to enter it",
+            "lote: {} is not sent, because you have no permission to enter it",
             entry.path().display()
         );
         return true;
@@ -101,7 +101,10 @@ pub fn should_withhold(entry: &walkdir::DirEntry) -> bool {
         entry.file_name() == ENV_FILE
     };
     if has_keys {
-        eprintln!("lote: {} stays here: it contains the keys of a cluster", entry.path().display());
+        eprintln!(
+            "lote: {} stays here and is not sent, because it contains the keys of a cluster",
+            entry.path().display()
+        );
     }
     has_keys
 }

@@ -11,7 +11,7 @@ use lote_api::submitter_folder::{
     FolderResults, FolderTaskResult, deleted_results_path, results_path,
 };
 use lote_client::api_error::UNKNOWN_ROUTE_CODES;
-use lote_client::common_options::{ClientOptions, client};
+use lote_client::common_options::{ClientOptions, choose_wording, client};
 use lote_client::error_report::{CodedMessage, command_error};
 use lote_client::jobs::{labels, reference};
 use lote_client::{Client, encode_segment, error_code, error_status};
@@ -67,9 +67,10 @@ pub async fn main(
 
     if run.listing.runs.is_empty() {
         // The Python module of release 5a9d32bd looks for "did not come along".
+        let problem = choose_wording("was not copied to other machines", "did not come along");
         let message = format!(
-            "the folder of job `{job}` did not come along; `lote job collect` fetches files from \
-             tasks' own folders"
+            "the folder of job `{job}` {problem}; `lote job collect` fetches files from the tasks' \
+             own folders"
         );
         return Err(command_error(CommandCode::NoSnapshot, message));
     }
