@@ -107,7 +107,7 @@ INPUT_SOURCES = [
         "ls *.txt | parallel --shell 'sort {} > {.}.out' :::: -",
     ),
     warned("parallel echo x :::: gaps", "lines are skipped (1 in all)", "parallel echo x ::: red '' blue"),
-    warned('parallel echo x ::: "$(seq 2)"', "makes a single task", "parallel echo x :::: <(seq 2)"),
+    warned('parallel echo x ::: "$(seq 2)"', "creates only one task", "parallel echo x :::: <(seq 2)"),
     warned(
         "parallel -a colours echo",
         "the command has no `{}`",
@@ -135,7 +135,7 @@ INPUTS_AS_COMMANDS = [
     same(FUNCTION + "parallel ::: 'greet you'", FUNCTION + "parallel --export-all ::: 'greet you'"),
     refused("cat runs | parallel ::: 'echo a'", "--stdin", "cat runs | parallel -n ::: 'echo a'"),
     refused("parallel ::: '' '# nothing'", "there is nothing to run"),
-    warned("parallel {} :::: runs", "give no command", "parallel :::: runs"),
+    warned("parallel {} :::: runs", "omit the command", "parallel :::: runs"),
     warned("parallel --shell '{} x' ::: 'echo a'", "`eval`", "parallel --shell 'eval {} x' ::: 'echo a'"),
     documented("parallel < crash", "one script", "parallel :::: - < crash"),
 ]
@@ -159,7 +159,7 @@ PLACEHOLDERS = [
     ),
     warned(
         "parallel --shell 'echo $PARALLEL_SEQ {}' ::: a b",
-        "`{#}` is the task's number",
+        "use `{#}` for the task's number",
         "parallel --shell 'echo {#} {}' ::: a b",
     ),
     warned(
@@ -170,7 +170,7 @@ PLACEHOLDERS = [
     *(
         warned(
             f"parallel --plus echo {form} ::: in/s_1.fastq.gz",
-            f"`{form}` is not replaced; compute it with --shell",
+            f"`{form}` is not replaced; compute the value with --shell",
             f"parallel --shell 'f={value}; echo \"{expansion}\"' ::: in/s_1.fastq.gz",
             f"parallel echo {form} ::: in/s_1.fastq.gz",
         )
@@ -246,7 +246,7 @@ COLUMNS = [
     ),
     warned(
         SHEET.format("{Sample.Name}"),
-        "leave it out",
+        "remove it",
         TABLE.format("{Sample.Name}"),
         "parallel --table sheet.csv --header : echo {Sample.Name}",
     ),

@@ -53,7 +53,7 @@ def test_a_range_of_numbers(own):
     )  # fmt: skip
     assert code == 0, said
     # If the tasks stand still for two seconds, stderr says why.
-    told = json.loads(re.sub(r"(?m)^lote: nothing runs: .*\n", "", said))
+    told = json.loads(re.sub(r"(?m)^lote: no task is running: .*\n", "", said))
     assert (told["job"], told["taskCounts"]["succeeded"], told["failed"]) == ("numbers", 301, [])
     batch = RawBatch(own.endpoints)
     task = batch.send("GET", "/jobs/numbers/tasks/42").json()
@@ -76,7 +76,7 @@ def test_a_job_that_cannot_run_says_why(own):
     assert code == 0, said
     folder = ["--data-dir", str(own.data_dir)]
     waiting = subprocess.Popen([str(binary()), "job", "wait", "waits", *folder], stderr=subprocess.PIPE, text=True)
-    assert waiting.stderr.readline() == "lote: nothing runs: there is no pool `later`\n"
+    assert waiting.stderr.readline() == "lote: no task is running: there is no pool `later`\n"
     batch.send("POST", "/jobs/waits/terminate").expect(202)
     assert waiting.wait(30) != 0
 
@@ -252,7 +252,7 @@ def test_several_jobs_at_a_time(own, gate):
     assert said("cancel", "--all") == (0, "no job is left to end\n")
     code, text = said("wait", "align", "sort")
     assert code != 0 and "job align: 0 succeeded, 1 failed" in text, text
-    assert "lote: job sort: the job `sort` was cancelled, 0 of its 1 tasks are completed" in text, text
+    assert "lote: job sort: the job `sort` was cancelled, with 0 of its 1 tasks completed" in text, text
     assert said("delete", "align", "sort")[1] == "job align is being removed\njob sort is being removed\n"
 
 

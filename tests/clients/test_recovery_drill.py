@@ -79,7 +79,7 @@ def test_the_first_machine_is_lost_restored_on_a_worker_and_repaired(systemd_lab
     print(restored)
     assert "lote-000002-" in restored and "(waiting) of anna" in restored
     node3.root(join_line(restored))
-    assert "signs in only ordinary users" in node3.root("sbatch --wrap true", 1)
+    assert "only ordinary users" in node3.root("sbatch --wrap true", 1)
     for machine, job in ((node3, "running"), (node2, "once")):
         ((_, process),) = runs(machine, job)
         machine.root(f"test ! -e /proc/{process}")
@@ -117,7 +117,7 @@ def test_the_first_machine_is_lost_restored_on_a_worker_and_repaired(systemd_lab
     node1.power_off()
     node1.boot()
     node1.root("systemctl is-active lote-coordinator.service lote-backup.timer", 3)
-    assert "was replaced or removed" in node1.root("lote status", 1)
+    assert "has been replaced or removed from" in node1.root("lote status", 1)
     assert node2.anna("lote run --host node1 hostname").endswith("node1")
     wait_until_healthy(node2)
 
@@ -163,7 +163,7 @@ def test_a_lab_of_three_coordinators_is_restored_on_a_new_first_machine(systemd_
     node4.root(f"{INSTALL} --join {new.root('lote token create --role coordinator')}")
     new.root("lote host remove coordinator/node3; lote host remove --force worker/node3; lote status --wait")
     assert not [member for member in members(new) if member.endswith("node3")]
-    assert "no worker to sign users in" in node4.anna("sbatch --wrap true", 1)
+    assert "signing in also requires a worker" in node4.anna("sbatch --wrap true", 1)
 
 
 def test_a_personal_queue_returns_after_a_crash_and_not_after_lote_down(systemd_lab, home_gate):  # noqa: F811

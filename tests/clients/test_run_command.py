@@ -59,7 +59,7 @@ def test_the_first_command_works(own_cluster, shell):
     options = {"stdin": subprocess.DEVNULL, "capture_output": True, "text": True}
     done = subprocess.run(command, cwd=deep, check=False, **options)
     assert (done.returncode, done.stdout) == (0, "4\n"), done.stderr
-    assert "made the pool `machine`" in done.stderr
+    assert "created the pool `machine`" in done.stderr
     assert shell("lote run -- pwd", deep, LOTE_DATA_DIR=str(fresh.data_dir)) == f"{deep}\n", "and says nothing more"
 
 

@@ -53,7 +53,7 @@ SAME = {
     "errors-apart": ("--error=/dev/null", "echo good; echo bad >&2", ["good"]),
 }
 REFUSED_BY_BOTH = {
-    "--time=10m": "no time that sbatch knows",
+    "--time=10m": "is not a valid time limit",
     "--array=1-x": "`x` is not a number",
     "--mem=much": "write it like 4G",
     "--dependency=after:1+5": "the delay in `1+5`",
@@ -63,7 +63,7 @@ ONLY_FOR_SBATCH = {
     "--nodes=1-2": "lote slurm sbatch",
     "--input=/dev/null": "lote slurm sbatch",
     "--dependency=singleton": "lote slurm sbatch",
-    "--begin=now": "lote job submit --begin",
+    "--begin=now": "lote submit --begin",
 }
 POOLS = {"slots": ["--nodes", "1", "--slots", "4"], "machines": ["--machines"]}
 

@@ -228,7 +228,7 @@ def test_a_terminal_is_needed_and_other_jobs_have_none(home, tmp_path, gate):
     # As the manual has it; this machine has no GPU.
     line, *_ = lines_of("docs/shell.md", "lote shell --cores 4")
     with Terminal(home, *shlex.split(line, comments=True)[1:], "--id", "waits") as terminal:
-        terminal.sees("it waits: needs ")
+        terminal.sees("the job is waiting: needs ")
         terminal.type("\x03")
         assert terminal.ends() == 130
     lote = typed(home.data_dir, tmp_path)

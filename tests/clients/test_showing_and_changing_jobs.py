@@ -96,7 +96,7 @@ def test_every_command_takes_a_number(lab, people, gate):
     assert f"write `{job}`" in anna.refused(f"cancel {job[1:]}")
     assert "write `@last`" in anna.refused("logs last")
     assert "there is no job @99999" in anna.refused("cancel @99999")
-    assert "names no job" in anna.refused("logs @first")
+    assert "is not a valid job reference" in anna.refused("logs @first")
 
     namesake = anna.submit(f"--id {job[1:]} --after @last:any --hold")
     assert anna.show(job[1:])["awaits"] == ["numbered"], "an id comes before a number"

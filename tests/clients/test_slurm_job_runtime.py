@@ -87,8 +87,8 @@ def test_a_file_that_cannot_be_opened_fails_the_task(lote, tmp_path):
     if os.getuid() == 0:
         # Tasks run as a user of their pool then, who has no files here.
         code, _, complained = lote("job", "submit", "--cwd", ".", "--stdout", "x", "--", "true")
-        assert code == 1 and "--here has them run as you" in complained
-    assert "--time-limit, which is not given" in lote("job", "submit", "--here", "--signal", "USR1", "--", "true")[2]
+        assert code == 1 and "Use --here to run the tasks" in complained
+    assert "needs --time-limit or --preemptible" in lote("job", "submit", "--here", "--signal", "USR1", "--", "true")[2]
 
 
 def test_lines_of_a_script_name_its_output(lote, tmp_path):

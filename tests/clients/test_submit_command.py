@@ -101,7 +101,7 @@ def test_a_script_for_slurm_runs_as_its_lines_say(lote, tmp_path):
         assert [lote("job", "cat", job["job"], number)[1] for number in wanted] == [f"sample {n}\n" for n in wanted]
     before = lote("job", "list")[1]
     code, _, complained = lote("job", "submit", input=text.replace("--mem=100M", "--nodes=2"))
-    assert code == 1 and "line 3 of the script, `#SBATCH --nodes=2` is not supported" in complained
+    assert code == 1 and "`#SBATCH --nodes=2` on line 3 of the script is not supported" in complained
     code, _, complained = lote("job", "submit", "--id", "huge", input="#SBATCH --cpus-per-task=9000\ntrue\n")
     assert code == 0 and "needs 9000 cores; the largest machine" in complained
     assert lote("job", "delete", "huge")[0] == 0
@@ -171,7 +171,7 @@ def test_mended_files_run_again(lote, tmp_path):
     assert lote("job", "submit", "--id", "lost", *sent, "--", "./fit.sh")[0] == 1
     (tmp_path / "fit.sh").unlink()
     code, said, complained = lote("job", "retry", "lost", "--wait")
-    assert code == 1 and "uses the copies that were sent first: `fit.sh`" in complained, said + complained
+    assert code == 1 and "uses the copies that were originally sent: `fit.sh`" in complained, said + complained
     (tmp_path / "elsewhere").mkdir()
     elsewhere = {"XDG_STATE_HOME": str(tmp_path / "elsewhere")}
     assert "does not know where the files" in lote("job", "retry", "lost", env=elsewhere)[2]

@@ -60,7 +60,7 @@ def test_an_operator_lets_the_users_of_a_machine_in(machine, members):
     login = machine.folder / "bob/.config/lote/login.json"
     assert login.stat().st_mode & 0o777 == 0o600
     assert whoami(machine.run("bob", *asks)) == ("ann", "login"), "a login comes before the machine"
-    assert "not whole" in machine.run("bob", "login", input=printed.stdout[:-9]).stderr
+    assert "is incomplete" in machine.run("bob", "login", input=printed.stdout[:-9]).stderr
     assert whoami(machine.run("bob", *asks)) == ("ann", "login")
 
     members.ok("host", "distrust", "w1", "--data-dir", str(members.data("c1")))

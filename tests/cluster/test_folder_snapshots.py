@@ -134,7 +134,7 @@ def test_commands_give_the_same_files_as_on_a_shared_folder(anna):
     with promise(RIGHTS_ARE_KEPT):
         assert anna("run -- sh -c 'ls -A s; test ! -e lote.env' 2>/dev/null") == "sent\n"
         assert "change to a project's folder" in anna("cd; run --bring always -- true", 1)
-    assert "cannot submit a job in its folder" in anna("LOTE_SNAPSHOT=1 run -- true", 1)
+    assert "cannot submit another job from that folder" in anna("LOTE_SNAPSHOT=1 run -- true", 1)
     assert not [name for name in os.listdir(anna.far_home) if not name.startswith(".")]
 
 
@@ -191,7 +191,7 @@ def test_results_wait_for_their_machine_and_belong_to_their_owner(lab, person):
     assert "could not be copied back" in person("run --id full -- sh -c 'seq 900000 >big'", 1)
     assert person("lote job cat full --file unsaved/big | tail -1") == "900000\n"
     assert "runs only on n2" in person("truncate -s 3G large; lote run --here -- true")
-    assert "most in large (3.22 GB)" in person("run -- true", 1)
+    assert "mostly in large (3.22 GB)" in person("run -- true", 1)
 
 
 def test_a_result_that_a_second_machine_cannot_store_is_reported(lab, person):

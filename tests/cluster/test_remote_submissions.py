@@ -106,7 +106,7 @@ def test_run_says_why_it_waits_for_a_remote(project, gate):
     wait_for("the task that fills the remote", gate.waiting, 60)
 
     project.run("touch waited; (lote run --remote gpu1 hostname >waited 2>&1 &)")
-    wait_for("the reason", lambda: "remote gpu1" in project.read("waited").partition("it waits: ")[2], 60)
+    wait_for("the reason", lambda: "remote gpu1" in project.read("waited").partition("the job is waiting: ")[2], 60)
     gate.open()
     wait_for("the task's output", lambda: REMOTE in project.read("waited").splitlines(), 60)
 

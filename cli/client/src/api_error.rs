@@ -156,8 +156,8 @@ impl ApiError {
         Some(match code {
             // A coordinator refuses a request with a member that its build does not know.
             "InvalidUri" | "InvalidRequestBody" if self.path.starts_with("/lote/") => {
-                "the cluster may be older than this command; `lote upgrade status` shows which \
-                 builds it runs"
+                "the cluster may run an older version of Lote than this command; check with `lote \
+                 upgrade status`"
                     .to_owned()
             }
             "JobNotFound" => "`lote job list` shows the jobs".to_owned(),
@@ -173,27 +173,33 @@ impl ApiError {
                                wd/result.txt"
                 .to_owned(),
             "JobExists" => format!(
-                "choose another --id, or remove the job with `lote job delete {}` if it is yours; \
-                 --name need not be unique; `lote submit --resume` continues the job, and runs \
-                 only the commands that are new or have failed",
+                "choose another --id, or remove the job with `lote job delete {}` if it is yours. \
+                 To reuse a name, use --name, which need not be unique. To continue the job, use \
+                 `lote submit --resume`, which runs only the commands that are new or have failed",
                 name("jobs", "JOB")
             ),
             "JobBeingDeleted" => "try again in a moment, or choose another --id".to_owned(),
             "PoolExists" => format!(
-                "choose another name, or change its size with `lote pool resize {} --nodes N`",
+                "choose another name, or resize the existing pool with `lote pool resize {} \
+                 --nodes N`",
                 name("pools", "POOL")
             ),
-            "PoolBeingDeleted" => "try again when `lote pool list` no longer shows it".to_owned(),
-            "ActiveJobAndScheduleQuotaReached" => "one job can have many tasks: `--each FILE` \
-                                                   makes one for each line, `--array 1-1000` for \
-                                                   each number"
-                .to_owned(),
-            "TaskFilesUnavailable" => "the task's node is gone or does not answer (`lote node \
-                                       list POOL`); files on a node are deleted with it, so \
-                                       upload the ones that you need"
-                .to_owned(),
+            "PoolBeingDeleted" => {
+                "try again when `lote pool list` no longer shows the pool".to_owned()
+            }
+            "ActiveJobAndScheduleQuotaReached" => {
+                "submit one job with many tasks instead: `--each FILE` creates a task for each \
+                 line, and `--array 1-1000` creates a task for each number"
+                    .to_owned()
+            }
+            "TaskFilesUnavailable" => {
+                "the task's node has been removed or is not responding (see `lote node list \
+                 POOL`). Removing a node deletes its files, so have your tasks upload the files \
+                 that you need"
+                    .to_owned()
+            }
             "AuthenticationFailed" => {
-                "`lote.env` in the cluster's data folder has the current key".to_owned()
+                "the current key is in `lote.env` in the cluster's data folder".to_owned()
             }
             _ => return None,
         })

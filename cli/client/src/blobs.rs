@@ -52,7 +52,8 @@ impl UploadBody<'_> {
             UploadBody::Bytes(bytes) => Ok((bytes.clone().into(), bytes.len() as u64)),
             UploadBody::File { file, length, bar } => {
                 let reader = tokio::fs::File::open(file).await;
-                let reader = reader.with_context(|| format!("reading {}", file.display()))?;
+                let reader =
+                    reader.with_context(|| format!("could not read {}", file.display()))?;
                 Ok((
                     reqwest::Body::wrap_stream(ReaderStream::new(bar.wrap_async_read(reader))),
                     *length,
@@ -336,7 +337,8 @@ impl Client {
 
             let response = self.blob_request(Method::GET, path, &query, None).await?;
             let response = String::from_utf8(self.read_body(response).await?)?;
-            let page = blob_list::read(&response).context("reading a storage listing")?;
+            let page =
+                blob_list::read(&response).context("could not parse the list of stored files")?;
             entries.extend(page.entries);
 
             match page.next {

@@ -31,8 +31,8 @@ pub const SERVICE_DATA_DIR: &str = "/var/lib/lote/coordinator";
 pub const SERVICE_WORKER_DIR: &str = "/var/lib/lote/worker";
 
 /// Explains [`is_skipped`].
-const SKIPPED_REASON: &str =
-    "the .lote folder here belongs to another user, and is used only with `--data-dir .lote`";
+const SKIPPED_REASON: &str = "ignoring the .lote folder in the current folder, because it belongs \
+                              to another user; pass `--data-dir .lote` to use it";
 
 /// The parser of a client's `--data-dir`. Only the default value may lead to the personal queue.
 pub fn parser() -> impl TypedValueParser<Value = PathBuf> {
@@ -197,7 +197,7 @@ impl EmbeddedAccount {
     pub fn key_bytes(&self) -> anyhow::Result<Vec<u8>> {
         base64::engine::general_purpose::STANDARD
             .decode(&self.key)
-            .context("the account key is not base64")
+            .context("the account key is not valid base64")
     }
 }
 
@@ -207,7 +207,7 @@ pub fn write_gitignore(folder: &Path) -> anyhow::Result<()> {
     if file.exists() {
         Ok(())
     } else {
-        fs::write(&file, "*\n").with_context(|| format!("writing {}", file.display()))
+        fs::write(&file, "*\n").with_context(|| format!("could not write {}", file.display()))
     }
 }
 

@@ -40,7 +40,7 @@ pub struct ClientEndpoints {
 }
 
 pub fn required_variable(env: &BTreeMap<String, String>, name: &str) -> anyhow::Result<String> {
-    env.get(name).cloned().with_context(|| format!("{name} is missing in lote.env"))
+    env.get(name).cloned().with_context(|| format!("{name} is missing from lote.env"))
 }
 
 /// The coordinators that a `lote.env` lists, starting with the one that wrote the file. Their Blob
@@ -125,11 +125,11 @@ pub fn client_variables(
 
     if let Some(path) = &endpoints.ca_file {
         variables.push(("LOTE_CA_FILE", path.display().to_string()));
-        let authority =
-            std::fs::read_to_string(path).with_context(|| format!("reading {}", path.display()))?;
+        let authority = std::fs::read_to_string(path)
+            .with_context(|| format!("could not read {}", path.display()))?;
         let trust_file = folder.join("trust.pem");
         ca_bundle::write(&trust_file, &authority)
-            .with_context(|| format!("writing {}", trust_file.display()))?;
+            .with_context(|| format!("could not write {}", trust_file.display()))?;
         variables.extend(ca_bundle::variables(&trust_file));
 
         // `DefaultAzureCredential` signs in with these two variables. It requires HTTPS.
@@ -180,7 +180,8 @@ fn read_error_message(path: &Path, error: &std::io::Error) -> String {
 
     if path.with_file_name(data_dir::SUPERSEDED_FILE).exists() {
         return format!(
-            "the coordinator of {folder} was replaced or removed; {OPERATOR_ELSEWHERE_ADVICE}"
+            "the coordinator of {folder} has been replaced or removed from its cluster; \
+             {OPERATOR_ELSEWHERE_ADVICE}"
         );
     }
 
@@ -188,16 +189,17 @@ fn read_error_message(path: &Path, error: &std::io::Error) -> String {
         && path.with_file_name(ACCOUNT_FILE).exists()
     {
         return format!(
-            "no coordinator answers for {folder}; `systemctl status lote-coordinator` shows why"
+            "no coordinator answers for the cluster in {folder}; `systemctl status \
+             lote-coordinator` shows why"
         );
     }
 
     // `lote init` creates the account file; the first start creates the other files.
     if path.with_file_name("coordinator").is_dir() || path.with_file_name(ACCOUNT_FILE).exists() {
         return format!(
-            "no coordinator answers for {folder}: it is not running (start it with `lote up` or \
-             `lote coordinator`), or it is waiting for a majority of the coordinators; its log \
-             shows the cause"
+            "no coordinator answers for the cluster in {folder}. Either the coordinator is not \
+             running (start it with `lote up` or `lote coordinator`), or it is waiting for a \
+             majority of the coordinators to come online; its log shows the cause"
         );
     }
 
@@ -224,8 +226,9 @@ fn read_error_message(path: &Path, error: &std::io::Error) -> String {
     };
 
     format!(
-        "no cluster seems to run here: there is no {file}; start one with `lote up` or `lote up \
-         --detach`, or specify its data folder with --data-dir or LOTE_DATA_DIR{worker_hint}"
+        "no cluster seems to run here: there is no {file}. Start a cluster with `lote up` or `lote \
+         up --detach`, or specify the data folder of an existing cluster with --data-dir or \
+         LOTE_DATA_DIR{worker_hint}"
     )
 }
 
@@ -238,16 +241,17 @@ fn lab_machine_message() -> Option<String> {
 
     let message = if rustix::process::geteuid().as_raw() < Person::FIRST_USER {
         format!(
-            "the shared cluster on this machine signs in only ordinary users; \
-             {OPERATOR_ELSEWHERE_ADVICE}"
+            "only ordinary users, not root or system users, can sign in to the shared cluster on \
+             this machine; {OPERATOR_ELSEWHERE_ADVICE}"
         )
     } else if has_worker {
-        "cannot sign you in, because this machine's worker does not answer; `systemctl status \
+        "cannot sign you in, because this machine's worker is not responding; `systemctl status \
          lote-worker` shows why"
             .to_owned()
     } else {
-        "this machine runs the coordinator of a shared cluster, but no worker to sign users in; an \
-         operator can add one with the command that `lote service invite --trust` prints"
+        "this machine runs the coordinator of a shared cluster, but signing in also requires a \
+         worker on this machine; an operator can add one by running the command that `lote service \
+         invite --trust` prints"
             .to_owned()
     };
     Some(message)

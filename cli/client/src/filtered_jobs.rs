@@ -48,8 +48,8 @@ impl Client {
                 .await
                 .map_err(explain_older_coordinator)?;
 
-            query.after =
-                list.add(serde_json::from_slice(&page).context("reading a page of jobs")?);
+            query.after = list
+                .add(serde_json::from_slice(&page).context("could not parse the list of jobs")?);
             if query.after.is_none() {
                 return Ok(list);
             }

@@ -25,7 +25,7 @@ const JOIN_POLLS_MAX: u32 = 30;
 pub async fn members(client: &Client) -> anyhow::Result<Vec<MemberDetails>> {
     let response = client.get("/lote/members").await?;
     Ok(MemberListing::deserialize(&response)
-        .context("reading the coordinator's list of members")?
+        .context("could not parse the coordinator's list of members")?
         .members)
 }
 
@@ -64,7 +64,8 @@ pub async fn reboot(
     match client.post(&reboot_path(&peer), &json!(RebootRequest { reason })).await {
         Err(error) if UNKNOWN_ROUTE_CODES.contains(&error_code(&error)) => {
             bail!(
-                "the coordinator is older than this `lote` and cannot reboot machines; upgrade it"
+                "the coordinator is older than this `lote` and cannot reboot machines; upgrade the \
+                 coordinator"
             )
         }
         response => Ok((peer, serde_json::from_slice(&response?)?)),

@@ -12,7 +12,7 @@ pub struct Interrupts(Vec<(Signal, u8)>);
 impl Interrupts {
     pub fn listen() -> anyhow::Result<Interrupts> {
         let status = std::fs::read_to_string("/proc/self/status")
-            .context("checking which signals are ignored")?;
+            .context("could not check which signals are ignored")?;
         let ignored = status.lines().find_map(|line| line.strip_prefix("SigIgn:"));
         let ignored =
             ignored.and_then(|bits| u64::from_str_radix(bits.trim(), 16).ok()).unwrap_or(0);

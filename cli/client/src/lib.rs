@@ -119,7 +119,8 @@ impl Client {
             ensure!(
                 adjacent_ca_file.exists(),
                 "{} is missing: the cluster is served over HTTPS, and clients need that \
-                 certificate to verify it. Copy it from the folder that {} came from",
+                 certificate to verify it. Copy the certificate from the folder from which you \
+                 copied {}",
                 adjacent_ca_file.display(),
                 path.display()
             );
@@ -137,7 +138,8 @@ impl Client {
         let coordinators = env_file::parse_coordinators(env)?;
         let account = env_file::required_variable(env, "AZURE_BATCH_ACCOUNT")?;
         let key = STANDARD.decode(env_file::required_variable(env, "AZURE_BATCH_ACCESS_KEY")?);
-        let credentials = ClientCredentials::Key(key.context("the access key is not base64")?);
+        let credentials =
+            ClientCredentials::Key(key.context("the access key is not valid base64")?);
         let http = tls::http_client(env.get("LOTE_CA_FILE").map(Path::new))?;
         Client::new(http, coordinators, (account, credentials), env_path)
     }
@@ -280,7 +282,7 @@ impl Client {
     /// Fetches the typed answer of one of Lote's own routes.
     pub async fn fetch<T: DeserializeOwned>(&self, path: &str) -> anyhow::Result<T> {
         T::deserialize(&self.get(path).await?)
-            .with_context(|| format!("reading the answer of {path}"))
+            .with_context(|| format!("could not read the response from {path}"))
     }
 
     /// Like [`Client::get`], for commands that follow a job: waits for a cluster that restarts or
@@ -384,7 +386,7 @@ impl Client {
     /// Saves the response in a file that only its owner can read, and syncs the file to disk.
     pub async fn get_to_file(&self, path: &str, file: &Path) -> anyhow::Result<()> {
         let mut response = self.open_download(path, None).await?;
-        let context = || format!("writing {}", file.display());
+        let context = || format!("could not write {}", file.display());
         let mut out = std::fs::OpenOptions::new();
         let mut out =
             out.write(true).create_new(true).mode(0o600).open(file).with_context(context)?;
@@ -463,7 +465,8 @@ impl Client {
     ) -> anyhow::Result<T> {
         let body = serde_json::to_vec(body)?;
         let answer = self.batch_request(Method::PUT, path, Some(body), ResendPolicy::Safe).await?;
-        serde_json::from_slice(&answer).with_context(|| format!("reading the answer of {path}"))
+        serde_json::from_slice(&answer)
+            .with_context(|| format!("could not read the response from {path}"))
     }
 
     pub async fn delete(&self, path: &str) -> anyhow::Result<Vec<u8>> {

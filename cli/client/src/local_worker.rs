@@ -29,15 +29,17 @@ pub fn connect(socket: &Path) -> anyhow::Result<UnixStream> {
             Err(error)
                 if matches!(error.kind(), ErrorKind::ConnectionRefused | ErrorKind::NotFound) => {}
             connected => {
-                return connected
-                    .with_context(|| format!("asking the worker at {}", socket.display()));
+                return connected.with_context(|| {
+                    format!("could not query the worker at {}", socket.display())
+                });
             }
         }
 
         ensure!(
             FIRST_REFUSAL.elapsed() < RESTART_TIMEOUT,
-            "the worker of this machine, which tells the cluster who you are, is not running; try \
-             again later or on another machine, or ask an operator to start it"
+            "the worker of this machine is not running, so the cluster cannot verify your \
+             identity; try again later or on another machine, or ask an operator to start the \
+             worker"
         );
         std::thread::sleep(POLL_INTERVAL);
     }

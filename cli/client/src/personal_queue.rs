@@ -100,8 +100,8 @@ pub(crate) fn down_message(data_dir: &Path) -> Option<String> {
     let is_queue = is_personal(data_dir) && !data_dir::is_member(data_dir);
     is_queue.then(|| {
         format!(
-            "your queue is not running; `lote up --detach` starts it again, with the jobs that are \
-             stored in {}",
+            "your queue is not running; start it again with `lote up --detach`. Your jobs are \
+             still stored in {}",
             data_dir.display()
         )
     })

@@ -33,7 +33,7 @@ pub fn write_with_mode(path: &Path, content: &[u8], mode: u32) -> anyhow::Result
         path.parent().map_or(Ok(()), sync_directory)
     };
 
-    write().with_context(|| format!("writing {}", path.display()))
+    write().with_context(|| format!("could not write {}", path.display()))
 }
 
 pub fn sync_directory(folder: &Path) -> std::io::Result<()> {

@@ -76,7 +76,8 @@ impl VouchedSubmitter {
     /// Whether at least one host runs all its tasks as the current user.
     pub async fn any_host_runs_as_caller(client: &Client) -> anyhow::Result<bool> {
         let own_uid = rustix::process::geteuid().as_raw();
-        let hosts = find_members::local_hosts(client).await.context("listing the workers")?;
+        let hosts =
+            find_members::local_hosts(client).await.context("could not list the workers")?;
         Ok(hosts.iter().any(|host| check_task_user(host, own_uid).is_ok()))
     }
 
@@ -104,9 +105,9 @@ impl VouchedSubmitter {
                 .map(|peer| socket_dir.join(peer))
                 .find(|socket| socket.exists());
             let socket = socket.context(
-                "--here runs tasks as you, but no worker of this cluster is on this machine to \
-                 confirm who you are; submit from a machine that has a worker, or send the files \
-                 with `lote submit --folder .`",
+                "--here runs tasks as you, but this machine has no worker that could verify your \
+                 identity; submit from a machine that has a worker, or send the files with `lote \
+                 submit --folder .`",
             )?;
             return Ok(Some(VouchedSubmitter { socket }));
         }
@@ -134,12 +135,12 @@ impl VouchedSubmitter {
     pub async fn vouched(&self, request: String) -> anyhow::Result<Value> {
         let voucher =
             tokio::time::timeout(RESPONSE_TIMEOUT, self.request_voucher(request.as_bytes())).await;
-        let voucher = voucher.context("the worker of this machine does not answer")??;
+        let voucher = voucher.context("the worker of this machine is not responding")??;
         Ok(json!({ "request": request, "voucher": voucher }))
     }
 
     async fn request_voucher(&self, request: &[u8]) -> anyhow::Result<Voucher> {
-        let context = || format!("asking the worker at {}", self.socket.display());
+        let context = || format!("could not query the worker at {}", self.socket.display());
         let socket = self.socket.clone();
         let stream = tokio::task::spawn_blocking(move || local_worker::connect(&socket)).await??;
         stream.set_nonblocking(true).with_context(context)?;
@@ -151,12 +152,13 @@ impl VouchedSubmitter {
 
         ensure!(
             !response.is_empty(),
-            "the worker of this machine did not get your name from the directory service in time"
+            "the worker of this machine timed out while looking up your user name in the directory \
+             service"
         );
         if let Ok(local_worker::WorkerRefusal { refused: reason }) =
             serde_json::from_slice(&response)
         {
-            bail!("the worker of this machine refused to confirm who you are: {reason}");
+            bail!("the worker of this machine refused to confirm your identity: {reason}");
         }
         serde_json::from_slice(&response).with_context(context)
     }
@@ -168,7 +170,7 @@ fn check_task_user(host: &HostStatusReport, own_uid: u32) -> Result<(), String> 
     match host.user() {
         Some((uid, _)) if uid == own_uid => Ok(()),
         Some((_, name)) => Err(name.to_owned()),
-        None => Err("users of their pools".to_owned()),
+        None => Err("a separate user for each pool".to_owned()),
     }
 }
 

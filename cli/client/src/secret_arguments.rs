@@ -20,13 +20,15 @@ pub fn hide_argument(option: &str, variable: &str, command_length: usize) -> any
         arguments.split_at(arguments.len().saturating_sub(command_length));
     let Some((value, remaining)) = take_argument(own_arguments, option) else { return Ok(()) };
 
-    let program = std::env::current_exe().context("locating the `lote` executable")?;
+    let program = std::env::current_exe().context("could not locate the `lote` executable")?;
     let error = Command::new(program)
         .args(remaining.iter().skip(1))
         .args(command)
         .env(variable, value)
         .exec();
-    Err(error).with_context(|| format!("restarting to remove {option} from the command line"))
+    Err(error).with_context(|| {
+        format!("could not restart `lote` to hide the value of {option} from the process list")
+    })
 }
 
 /// Prefix of the pipe descriptor that replaces a token.
@@ -44,9 +46,11 @@ pub fn take_token(argument: Option<String>) -> anyhow::Result<Option<String>> {
         return read_token_line().map(Some);
     }
     if let Some(pipe) = argument.strip_prefix(PIPE_PREFIX) {
-        let descriptor: u32 = pipe.parse().context("--join has an invalid pipe descriptor")?;
+        let descriptor: u32 = pipe.parse().context(
+            "internal error: the file descriptor that carries the --join token is invalid",
+        )?;
         let token = fs::read_to_string(format!("/proc/self/fd/{descriptor}"))
-            .context("reading the token")?;
+            .context("could not read the token")?;
         return Ok(Some(token));
     }
 
@@ -61,7 +65,7 @@ pub fn restart(token: Option<&str>) -> anyhow::Result<Infallible> {
         take_argument(&arguments, "--join").map_or(arguments, |(_, remaining)| remaining);
 
     // The path of a program that an upgrade has replaced does not exist.
-    let program = std::env::current_exe().context("locating the `lote` executable")?;
+    let program = std::env::current_exe().context("could not locate the `lote` executable")?;
     let program = if program.exists() { program } else { "/proc/self/exe".into() };
     let mut command = Command::new(program);
     command.args(remaining.iter().skip(1));
@@ -70,7 +74,7 @@ pub fn restart(token: Option<&str>) -> anyhow::Result<Infallible> {
     if let Some(pipe) = &pipe {
         command.env("LOTE_JOIN", format!("{PIPE_PREFIX}{}", pipe.as_raw_fd()));
     }
-    Err(command.exec()).context("restarting this program")
+    Err(command.exec()).context("could not restart `lote`")
 }
 
 /// A pipe that holds the token, and stays open in the next program.
@@ -79,9 +83,12 @@ fn pipe_with_token(token: &str) -> anyhow::Result<PipeReader> {
     JoinToken::parse(token)?;
 
     let (reader, mut writer) =
-        std::io::pipe().context("passing the token to the restarted process")?;
-    writer.write_all(token.as_bytes()).context("passing the token to the restarted process")?;
-    fcntl_setfd(&reader, FdFlags::empty()).context("passing the token to the restarted process")?;
+        std::io::pipe().context("could not pass the token to the restarted process")?;
+    writer
+        .write_all(token.as_bytes())
+        .context("could not pass the token to the restarted process")?;
+    fcntl_setfd(&reader, FdFlags::empty())
+        .context("could not pass the token to the restarted process")?;
     Ok(reader)
 }
 
@@ -92,8 +99,8 @@ fn read_token_line() -> anyhow::Result<String> {
     }
 
     let mut line = String::new();
-    input.take(TOKEN_BYTES_MAX).read_line(&mut line).context("reading the token")?;
-    anyhow::ensure!(!line.trim().is_empty(), "--join -: standard input has no token");
+    input.take(TOKEN_BYTES_MAX).read_line(&mut line).context("could not read the token")?;
+    anyhow::ensure!(!line.trim().is_empty(), "--join -: no token was found on standard input");
     Ok(line.trim().to_owned())
 }
 

@@ -33,8 +33,8 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 /// A pass that expires within this time is renewed, so that it cannot expire during a request.
 const RENEWAL_MARGIN_MS: u64 = 30 * 60 * 1_000;
 
-const NEW_LOGIN_HINT: &str = "create a new login with `lote login --token` on a machine of the \
-                              cluster, and run `lote login` here";
+const NEW_LOGIN_HINT: &str = "create a new login token with `lote login --token` on a machine of \
+                              the cluster, and then run `lote login` here";
 
 /// Where a pass came from.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -93,8 +93,8 @@ impl RenewingPass {
     fn renew(&self, pass: &mut Pass) -> anyhow::Result<()> {
         let PassSource::Machine(socket) = &self.source else {
             bail!(LoginEnded(format!(
-                "the cluster does not accept the login of {} any more: it has ended, or the \
-                 machine that issued it is no longer trusted; {NEW_LOGIN_HINT}",
+                "the cluster does not accept the login of {} any more: either the login has ended, \
+                 or the machine that issued it is no longer trusted; {NEW_LOGIN_HINT}",
                 pass.person
             )));
         };
@@ -112,14 +112,14 @@ pub fn find() -> anyhow::Result<Option<(RenewingPass, CoordinatorUrls)>> {
             let requested_account = chosen_account().unwrap_or_else(|| pass.account.clone());
             ensure!(
                 requested_account == pass.account,
-                "LOTE_ACCOUNT names `{requested_account}`, but this login is for account `{}`; \
+                "LOTE_ACCOUNT is set to `{requested_account}`, but your login is for account `{}`; \
                  {NEW_LOGIN_HINT}",
                 pass.account
             );
             return use_login(pass).map(Some);
         }
         login_expired = Some(anyhow!(
-            "the login of {} ended at {}; {NEW_LOGIN_HINT}",
+            "the login of {} expired at {}; {NEW_LOGIN_HINT}",
             pass.person,
             pass.expires
         ));
@@ -198,7 +198,7 @@ pub fn request_from_worker<T: DeserializeOwned>(
     socket: &Path,
     request: &PassRequest,
 ) -> anyhow::Result<T> {
-    let context = || format!("asking the worker at {}", socket.display());
+    let context = || format!("could not query the worker at {}", socket.display());
     let mut stream = local_worker::connect(socket)?;
     stream.set_read_timeout(Some(RESPONSE_TIMEOUT)).with_context(context)?;
     stream.write_all(&serde_json::to_vec(request)?).with_context(context)?;
@@ -284,8 +284,8 @@ pub fn has_pass_file(folder: &Path) -> bool {
 }
 
 pub fn from_text(text: &str) -> anyhow::Result<Pass> {
-    const WHAT: &str = "this is not a login token; `lote login --token` on a machine of the \
-                        cluster prints one";
+    const WHAT: &str = "this is not a login token; to get one, run `lote login --token` on a \
+                        machine of the cluster";
     // Remove whitespace, because terminals and mail programs wrap long lines.
     let text: String = text.split_whitespace().collect();
     ensure!(text.len() <= RESPONSE_BYTES_MAX * 2, WHAT);
@@ -294,9 +294,9 @@ pub fn from_text(text: &str) -> anyhow::Result<Pass> {
     let bytes = URL_SAFE_NO_PAD
         .decode(encoded)
         .ok()
-        .context("the login token is not whole; copy the entire line")?;
+        .context("the login token is incomplete; copy the entire line")?;
     serde_json::from_slice(&bytes)
-        .context("the login token is not whole, or was created by a newer build")
+        .context("the login token is incomplete, or was created by a newer version of Lote")
 }
 
 /// Reads the pass that `lote login` saved.
@@ -309,7 +309,7 @@ pub fn read_login() -> anyhow::Result<Option<Pass>> {
 
 pub fn save_login(pass: &Pass) -> anyhow::Result<PathBuf> {
     let folder = config_folder().context(
-        "there is no folder to keep the login in: HOME is not set, or belongs to another user",
+        "cannot save the login: HOME is not set, or the home folder belongs to another user",
     )?;
     let file = folder.join(LOGIN_FILE);
     write(&file, pass)?;
@@ -324,7 +324,7 @@ pub fn delete_login() -> anyhow::Result<bool> {
     match fs::remove_file(&file) {
         Ok(()) => Ok(true),
         Err(error) if error.kind() == std::io::ErrorKind::NotFound => Ok(false),
-        Err(error) => Err(error).with_context(|| format!("removing {}", file.display())),
+        Err(error) => Err(error).with_context(|| format!("could not remove {}", file.display())),
     }
 }
 
@@ -378,18 +378,19 @@ fn cache_pass(socket: &Path, pass: &Pass) {
 
 fn write(file: &Path, pass: &Pass) -> anyhow::Result<()> {
     if let Some(folder) = file.parent() {
-        fs::create_dir_all(folder).with_context(|| format!("creating {}", folder.display()))?;
+        fs::create_dir_all(folder)
+            .with_context(|| format!("could not create {}", folder.display()))?;
     }
     write_private(file, &serde_json::to_vec_pretty(pass)?)
 }
 
 fn read<T: DeserializeOwned>(file: &Path) -> anyhow::Result<Option<T>> {
     match fs::read(file) {
-        Ok(bytes) => serde_json::from_slice(&bytes)
-            .map(Some)
-            .with_context(|| format!("{} is damaged; `lote logout` removes it", file.display())),
+        Ok(bytes) => serde_json::from_slice(&bytes).map(Some).with_context(|| {
+            format!("{} is damaged; run `lote logout` to remove it", file.display())
+        }),
         Err(error) if error.kind() == std::io::ErrorKind::NotFound => Ok(None),
-        Err(error) => Err(error).with_context(|| format!("reading {}", file.display())),
+        Err(error) => Err(error).with_context(|| format!("could not read {}", file.display())),
     }
 }
 

@@ -14,7 +14,8 @@ pub fn read(file: &Path) -> anyhow::Result<String> {
 
 /// Like [`read`], with another limit. The limit also stops endless input, such as `/dev/zero`.
 pub fn read_up_to(file: &Path, bytes_max: u64) -> anyhow::Result<String> {
-    decode(&read_bytes(file, bytes_max)?).with_context(|| format!("reading {}", file.display()))
+    decode(&read_bytes(file, bytes_max)?)
+        .with_context(|| format!("could not read {}", file.display()))
 }
 
 pub fn read_bytes(file: &Path, bytes_max: u64) -> anyhow::Result<Vec<u8>> {
@@ -24,8 +25,8 @@ pub fn read_bytes(file: &Path, bytes_max: u64) -> anyhow::Result<Vec<u8>> {
         // One more byte in `bytes` would double its memory.
         Ok(bytes.len() as u64 == bytes_max && opened.read(&mut [0])? > 0)
     });
-    let has_more = has_more.with_context(|| format!("reading {}", file.display()))?;
-    ensure!(!has_more, "{} has more than {} MiB; split it", file.display(), bytes_max >> 20);
+    let has_more = has_more.with_context(|| format!("could not read {}", file.display()))?;
+    ensure!(!has_more, "{} is larger than {} MiB; split it", file.display(), bytes_max >> 20);
     Ok(bytes)
 }
 
@@ -38,7 +39,7 @@ pub fn decode(bytes: &[u8]) -> anyhow::Result<String> {
 fn decode_unicode(bytes: &[u8]) -> anyhow::Result<String> {
     let decode_utf16 = |rest: &[u8], unit: fn([u8; 2]) -> u16| {
         let units: Vec<u16> = rest.as_chunks().0.iter().map(|pair| unit(*pair)).collect();
-        String::from_utf16(&units).context("its text is neither UTF-8 nor UTF-16; save it as UTF-8")
+        String::from_utf16(&units).context("the text is neither UTF-8 nor UTF-16; save it as UTF-8")
     };
 
     let text = match bytes {
@@ -47,14 +48,14 @@ fn decode_unicode(bytes: &[u8]) -> anyhow::Result<String> {
         _ => {
             let without_bom = bytes.strip_prefix(b"\xef\xbb\xbf").unwrap_or(bytes);
             std::str::from_utf8(without_bom)
-                .context("its text is not in UTF-8; save it as UTF-8")?
+                .context("the text is not valid UTF-8; save the file as UTF-8")?
                 .to_owned()
         }
     };
 
     ensure!(
         !text.contains('\0'),
-        "it is a binary file, or UTF-16 without a byte order mark; save it as UTF-8"
+        "the file is binary, or is UTF-16 without a byte order mark; save it as UTF-8"
     );
     Ok(text)
 }
@@ -102,7 +103,7 @@ mod tests {
     #[test]
     fn an_endless_file_is_refused() {
         let error = read(Path::new("/dev/zero")).unwrap_err();
-        assert_eq!(error.to_string(), "/dev/zero has more than 16 MiB; split it");
+        assert_eq!(error.to_string(), "/dev/zero is larger than 16 MiB; split it");
     }
 
     #[test]
@@ -137,7 +138,7 @@ mod tests {
             assert_eq!(decode(&saved).unwrap(), "é\nb", "{saved:?}");
         }
         assert!(
-            decode(b"\xe9").unwrap_err().to_string().contains("not in UTF-8; save it as UTF-8")
+            decode(b"\xe9").unwrap_err().to_string().contains("not valid UTF-8; save the file")
         );
         assert!(decode(b"a\0\n\0").unwrap_err().to_string().contains("save it as UTF-8"));
     }

@@ -12,7 +12,7 @@ pub use crate::released_paths::tls::*;
 /// An HTTP client that trusts only the certificate authority in `ca_file`.
 pub fn http_client(ca_file: Option<&Path>) -> anyhow::Result<reqwest::ClientBuilder> {
     let Some(path) = ca_file else { return pinned_client(None) };
-    let pem = std::fs::read(path).with_context(|| format!("reading {}", path.display()))?;
+    let pem = std::fs::read(path).with_context(|| format!("could not read {}", path.display()))?;
     pinned_client(Some(pem_fingerprint(&pem).with_context(|| path.display().to_string())?))
 }
 
@@ -36,6 +36,7 @@ fn pinned_client(fingerprint: Option<[u8; 32]>) -> anyhow::Result<reqwest::Clien
 
 /// The fingerprint of a PEM certificate.
 pub fn pem_fingerprint(pem: &[u8]) -> anyhow::Result<[u8; 32]> {
-    let certificate = CertificateDer::from_pem_slice(pem).context("not a certificate")?;
+    let certificate =
+        CertificateDer::from_pem_slice(pem).context("the data is not a valid PEM certificate")?;
     Ok(fingerprint(&certificate))
 }

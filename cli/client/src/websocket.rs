@@ -77,7 +77,8 @@ impl Client {
             endpoints.batch
         );
 
-        let connection = response.upgrade().await.context("opening a WebSocket")?;
+        let connection =
+            response.upgrade().await.context("could not open a WebSocket connection")?;
         let (sender, frames) = Framed::new(connection, ws::Codec::new().client_mode()).split();
         Ok((
             sender,

@@ -76,8 +76,8 @@ fn find_key_file(folder: &Path) -> Option<&'static str> {
 pub fn refuse_key_folder(folder: &Path, remedy: &str) -> anyhow::Result<()> {
     ensure!(
         find_key_file(folder).is_none_or(|file| file == ENV_FILE),
-        "{} is the data folder of a cluster, a backup or a folder of logins, and contains secret \
-         keys; {remedy}",
+        "{} contains secret keys (it is a cluster's data folder, a backup, or a folder of saved \
+         logins); {remedy}",
         folder.display()
     );
     Ok(())
@@ -89,7 +89,7 @@ pub fn should_withhold(entry: &walkdir::DirEntry) -> bool {
     let is_denied = |error: std::io::Error| error.kind() == std::io::ErrorKind::PermissionDenied;
     if entry.file_type().is_dir() && entry.path().join(".").metadata().is_err_and(is_denied) {
         eprintln!(
-            "lote: {} is not sent, because you have no permission to enter it",
+            "lote: {} is not sent, because you do not have permission to access it",
             entry.path().display()
         );
         return true;
@@ -102,7 +102,8 @@ pub fn should_withhold(entry: &walkdir::DirEntry) -> bool {
     };
     if has_keys {
         eprintln!(
-            "lote: {} stays here and is not sent, because it contains the keys of a cluster",
+            "lote: {} stays here and is not sent with the job, because it contains the keys of a \
+             cluster",
             entry.path().display()
         );
     }

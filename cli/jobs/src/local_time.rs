@@ -13,8 +13,9 @@ pub use crate::released_paths::local_time::*;
 pub fn parse_future(text: &str) -> Result<Timestamp, String> {
     let now = clock::wall();
     timestamp::parse_future_time(text, now).or_else(|reason| {
-        next_time_of_day(text, now)
-            .ok_or_else(|| format!("{reason}; a time of day like 22:00 is local"))
+        next_time_of_day(text, now).ok_or_else(|| {
+            format!("{reason}; you can also give a local time of day, such as 22:00")
+        })
     })
 }
 

@@ -149,7 +149,7 @@ impl FileSet {
         }
         if name.ends_with(ENV_FILE) {
             eprintln!(
-                "lote: {} is sent with the job, and it contains the account's key",
+                "lote: {} contains the account's key, and will be sent with the job",
                 path.display()
             );
         }
@@ -227,8 +227,8 @@ impl FileSet {
             match content {
                 FileSource::Text(text) => hasher.update(text),
                 FileSource::File(path) => {
-                    let file =
-                        File::open(path).with_context(|| format!("reading {}", path.display()))?;
+                    let file = File::open(path)
+                        .with_context(|| format!("could not read {}", path.display()))?;
                     std::io::copy(&mut std::io::BufReader::new(file), &mut hasher)?;
                 }
                 FileSource::Sent(..) => bail!("{name} no longer exists on this machine"),
@@ -366,7 +366,8 @@ async fn open_container(
 }
 
 fn utf8_name<'a>(name: &'a Path, path: &Path) -> anyhow::Result<&'a str> {
-    name.to_str().with_context(|| format!("the name of {} is not UTF-8; rename it", path.display()))
+    name.to_str()
+        .with_context(|| format!("the name of {} is not valid UTF-8; rename it", path.display()))
 }
 
 pub(super) type FingerprintedFiles = BTreeMap<String, (FileSource, BlobFingerprint)>;
@@ -389,7 +390,7 @@ pub(super) fn fingerprint_files(
 }
 
 pub fn fingerprint_file(path: &Path) -> anyhow::Result<BlobFingerprint> {
-    let context = || format!("reading {}", path.display());
+    let context = || format!("could not read {}", path.display());
     let mut hasher = Md5::new();
     let mut file = File::open(path).with_context(context)?;
     let length = std::io::copy(&mut file, &mut hasher).with_context(context)?;
@@ -419,7 +420,7 @@ impl SentFile {
                 *content
                     == File::open(path)
                         .and_then(index::EntryContent::of_file)
-                        .with_context(|| format!("reading {}", path.display()))?
+                        .with_context(|| format!("could not read {}", path.display()))?
             }
         })
     }

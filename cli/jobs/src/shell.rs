@@ -113,7 +113,9 @@ pub async fn attach_terminal(
             Ok(ExitCode::SUCCESS)
         }
         ConnectionEnd::Lost => {
-            bail!("the connection could not be restored; `lote shell --attach {job}` tries again")
+            bail!(
+                "the connection could not be restored; run `lote shell --attach {job}` to try again"
+            )
         }
     }
 }
@@ -127,8 +129,9 @@ async fn detach(client: &Client, job: &str, on_hangup: OnHangup) -> anyhow::Resu
 }
 
 fn print_reattach_hint(job: &str) {
-    let hint =
-        format!("`lote shell --attach {job}` reconnects to it, `lote job cancel {job}` stops it");
+    let hint = format!(
+        "`lote shell --attach {job}` reconnects to it, and `lote job cancel {job}` stops it"
+    );
     eprintln!(
         "lote: the shell keeps running for {} minutes; {}",
         RECONNECT_TIMEOUT.as_secs() / 60,

@@ -64,8 +64,9 @@ impl SnapshotArguments {
 
     fn policy(&self) -> anyhow::Result<SnapshotPolicy> {
         match (self.bring, std::env::var("LOTE_BRING").ok().filter(|value| !value.is_empty())) {
-            (None, Some(value)) => SnapshotPolicy::from_str(&value, true)
-                .map_err(|_| anyhow!("LOTE_BRING={value}: write auto, always or never")),
+            (None, Some(value)) => SnapshotPolicy::from_str(&value, true).map_err(|_| {
+                anyhow!("LOTE_BRING={value}: the value must be auto, always or never")
+            }),
             (given, _) => Ok(given.unwrap_or_default()),
         }
     }
@@ -182,8 +183,9 @@ pub async fn choose_placement(
 ) -> anyhow::Result<()> {
     ensure!(
         std::env::var_os(SNAPSHOT_VARIABLE).is_none(),
-        "a task that runs in a snapshot cannot submit a job in its folder; submit both jobs from \
-         your own machine, the second with --after or --dependency"
+        "a task that runs in a snapshot (a copy of your folder) cannot submit another job from \
+         that folder; submit both jobs from your own machine, and give the second job --after or \
+         --dependency"
     );
 
     let policy = options.policy()?;
@@ -212,7 +214,7 @@ pub async fn choose_placement(
         );
         if needs.depends_on_silent_hosts(&probe) {
             eprintln!(
-                "lote: warning: {message}, so it does not count as shared; if the folder is \
+                "lote: warning: {message}, so Lote assumes that the folder is not shared; if it is \
                  shared, use `--bring never` or LOTE_BRING=never"
             );
         } else {
@@ -238,7 +240,7 @@ pub async fn choose_placement(
                     .await;
             }
             Err(error) if has_alternative => {
-                obstacle = Some(format!("it cannot be copied: {error:#}"))
+                obstacle = Some(format!("the folder cannot be copied: {error:#}"))
             }
             Err(error) => {
                 return Err(error.context(format!("{} cannot be copied", display_path(&folder))));
@@ -250,7 +252,8 @@ pub async fn choose_placement(
         (FolderPlacement::InPlace, obstacle) => {
             if let Some(obstacle) = obstacle {
                 eprintln!(
-                    "lote: warning: tasks fail on a machine that lacks {}, and {obstacle}",
+                    "lote: warning: tasks will fail on any machine that does not have {}, because \
+                     {obstacle}",
                     display_path(&folder)
                 );
             }
@@ -265,10 +268,15 @@ pub async fn choose_placement(
         _ if policy == SnapshotPolicy::Never => restrict_to_sharing_hosts(
             &folder,
             hosts,
-            "`--bring never` prevents copying it",
+            "`--bring never` prevents Lote from copying the folder",
             submission,
         )?,
-        _ => restrict_to_sharing_hosts(&folder, hosts, "a mount may be missing there", submission)?,
+        _ => restrict_to_sharing_hosts(
+            &folder,
+            hosts,
+            "a shared file system may not be mounted there",
+            submission,
+        )?,
     }
 
     Ok(())
@@ -305,7 +313,8 @@ pub async fn keep_schedule_in_place(
     person: Option<&VouchedSubmitter>,
     job: &mut Submission,
 ) -> anyhow::Result<()> {
-    const REASON: &str = "a schedule cannot use a snapshot; use `--folder .` to send the files";
+    const REASON: &str =
+        "a schedule cannot copy the folder automatically; use `--folder .` to send the files";
 
     let Some(folder) = job.process.folder.clone() else { return Ok(()) };
     let needs = JobRequirements::new(job, SnapshotPolicy::Never);
@@ -321,7 +330,7 @@ pub async fn keep_schedule_in_place(
     if needs.can_run_on(sharing_hosts()) && sharing_hosts().all(|host| host.is_own) {
         if !hosts.iter().all(has_folder) {
             eprintln!(
-                "lote: the jobs run only on {}, which has {}",
+                "lote: the schedule's jobs will run only on {}, where {} exists",
                 host_names(hosts, has_folder),
                 display_path(&folder)
             );
@@ -334,8 +343,8 @@ pub async fn keep_schedule_in_place(
     match choose_without_snapshot(hosts) {
         FolderPlacement::WhereShared => restrict_to_sharing_hosts(&folder, hosts, REASON, job)?,
         FolderPlacement::InCopies => eprintln!(
-            "lote: the path {} is another folder on {}, not the one that you see here, and jobs \
-             there run in that copy",
+            "lote: {} is not shared: there is another folder on {} with the same path, so jobs \
+             that run there will not see your local files",
             display_path(&folder),
             host_names(hosts, lacks_folder)
         ),
@@ -349,12 +358,12 @@ pub async fn keep_schedule_in_place(
 
 fn warn_of_copies(folder: &str, probe: &FolderProbeResults) {
     let advice = match check_snapshot(folder, probe) {
-        Ok(()) => "`--bring always` or LOTE_BRING=always sends your version".to_owned(),
-        Err(error) => format!("your version cannot be copied: {error:#}"),
+        Ok(()) => "`--bring always` or LOTE_BRING=always sends a copy of your folder".to_owned(),
+        Err(error) => format!("your folder cannot be copied: {error:#}"),
     };
     eprintln!(
-        "lote: the path {} is another folder on {}, not the one that you see here, and tasks there \
-         run in that copy; {advice}",
+        "lote: {} is not shared: there is another folder on {} with the same path, so tasks that \
+         run there will not see your local files; {advice}",
         display_path(folder),
         host_names(&probe.hosts, lacks_folder)
     );
@@ -409,20 +418,25 @@ fn identify_shared_folder(folder: &str, hosts: &[HostProbeResult]) -> Option<Sam
 
 /// Fails with the reason why no snapshot of this folder can run, whatever its files are.
 fn check_snapshot(folder: &str, probe: &FolderProbeResults) -> anyhow::Result<()> {
-    const ALTERNATIVE: &str = "`lote submit` with `--folder .` in place of `--here` sends the \
-                               files to a scratch folder";
+    const ALTERNATIVE: &str = "to send the files to a scratch folder instead, run `lote submit` \
+                               with `--folder .` in place of `--here`";
 
     scan::check_sendable(&fs::canonicalize(folder).with_context(|| display_path(folder))?)?;
 
     ensure!(
         probe.container.is_some(),
-        "the cluster is not upgraded yet (`lote upgrade status`); {ALTERNATIVE}"
+        "the cluster is not upgraded yet and does not support snapshots (see `lote upgrade \
+         status`); {ALTERNATIVE}"
     );
 
     let obstacles: Option<Vec<_>> =
         probe.hosts.iter().map(|host| Some((&host.name, host.mount_obstacle.as_ref()?))).collect();
     if let Some([(host, reason), ..]) = obstacles.as_deref() {
-        bail!("no machine can mount a snapshot. {}: {}. {ALTERNATIVE}", plain(host), plain(reason));
+        bail!(
+            "no machine can mount a snapshot of the folder ({}: {}); {ALTERNATIVE}",
+            plain(host),
+            plain(reason)
+        );
     }
 
     Ok(())
@@ -483,8 +497,8 @@ pub async fn retake_for_retry(client: &Client, job: &str) -> anyhow::Result<Opti
     let Some(previous) = pull::fetch_snapshot(client, job).await? else { return Ok(None) };
     if !is_callers_folder(&previous, &previous.folder.path) {
         eprintln!(
-            "lote: you have not sent {} from this machine, so the tasks run in the earlier \
-             snapshot",
+            "lote: the retry uses the job's original snapshot, because {} was not sent by you from \
+             this machine",
             display_path(&previous.folder.path)
         );
         return Ok(None);

@@ -232,7 +232,7 @@ pub struct SubmitArguments {
 pub async fn submit(mut arguments: SubmitArguments) -> anyhow::Result<ExitCode> {
     ensure!(
         arguments.wait || arguments.collect.is_empty(),
-        "--collect needs --wait; later, `lote job collect JOB PATTERN` downloads the files"
+        "--collect needs --wait; to download the files later, use `lote job collect JOB PATTERN`"
     );
 
     arguments.check_unread_input()?;
@@ -373,7 +373,7 @@ pub async fn create_job(
     let mut destination = SubmitDestination::find(client, arguments, remotes).await?;
     ensure!(
         destination.place.is_here() || !arguments.snapshot.is_any_given(),
-        "--bring, --with and --sync are for a job that runs in your folder; add --here"
+        "--bring, --with and --sync apply only to a job that runs in your folder; add --here"
     );
     if arguments.files.has_folder() && arguments.image.is_none() {
         destination.tree_container =
@@ -412,8 +412,8 @@ pub async fn create_job(
     {
         Err(error) if run_id != id && error_code(&error) == "JobExists" => {
             bail!(
-                "another command has just resumed the job `{id}`, so this one added nothing; run \
-                 it again"
+                "another command has just resumed the job `{id}`, so no tasks were added; run your \
+                 command again"
             )
         }
         receipt => receipt?,
@@ -435,10 +435,13 @@ pub async fn create_job(
         eprintln!("lote: the job is held; {hint}");
     }
     if let Some(begin) = arguments.when.begin {
-        eprintln!("lote: the job starts no earlier than {}", local_time::format_local(begin));
+        eprintln!("lote: the job will start no earlier than {}", local_time::format_local(begin));
     }
     if destination.pool_lookup.is_err_and(|error| error_code(&error) == "PoolNotFound") {
-        eprintln!("lote: there is no pool `{}` yet; the job waits for it", destination.pool);
+        eprintln!(
+            "lote: there is no pool `{}` yet; the job will wait until the pool is created",
+            destination.pool
+        );
     }
 
     Ok((id, count))

@@ -400,8 +400,7 @@ fn run_command(command: LoteCommand, slurm: ExternalSubcommands) -> anyhow::Resu
         }
         LoteCommand::Slurm { words: argv } => slurm(&argv).with_context(|| {
             format!(
-                "Slurm's `{}` is not supported; docs/reference/slurm.md lists the supported \
-                 commands",
+                "Slurm's `{}` is not supported; `lote docs slurm` lists the supported commands",
                 argv[0].display()
             )
         }),

@@ -11,7 +11,7 @@ pub const RETRY_ADVICE: &str = "to repeat a call of lote.Executor, submit it aga
 
 /// Whether `lote.Executor` has submitted the job.
 pub async fn is_executor_job(client: &Client, job: &str) -> anyhow::Result<bool> {
-    let task = first_task(client, job).await.context("reading the job's first task")?;
+    let task = first_task(client, job).await.context("could not read the job's first task")?;
     Ok(task["commandLine"].as_str().is_some_and(runs_a_call))
 }
 

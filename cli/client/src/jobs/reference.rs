@@ -78,7 +78,8 @@ pub async fn resolve_exact(client: &Client, argument: &str) -> anyhow::Result<St
         labels::look_up(client, &id).await;
         let job = labels::label(&id);
         eprintln!(
-            "lote: `{argument}` is treated as a job id; write `@{argument}` for the job {job}"
+            "lote: `{argument}` is treated as a job id; write `@{argument}` if you mean the job \
+             {job}"
         );
     } else if stdout_is_terminal() || JobLabel::generated_stem(argument).is_none() {
         suggest_numbers(client, argument).await;
@@ -98,7 +99,7 @@ async fn find_by_name(client: &Client, word: &str) -> anyhow::Result<Option<Stri
         [job] => Ok(Some(job.job.clone())),
         _ => {
             let message = format!(
-                "several of your jobs are named `{}`; write the number of one: {}",
+                "several of your jobs are named `{}`; specify one of them by its number: {}",
                 one_line(word),
                 list_namesakes(&matches)
             );
@@ -117,7 +118,7 @@ async fn suggest_numbers(client: &Client, word: &str) {
         [] => return,
         [job] => format!("write `@{}` to refer to your job with that name", job.number),
         _ => format!(
-            "write the number of one of the jobs with that name: {}",
+            "to refer to a job with that name, use its number: {}",
             list_namesakes(&matches)
         ),
     };
@@ -150,7 +151,10 @@ pub async fn find(client: &Client, reference: &str) -> anyhow::Result<Option<Str
         return find_own_latest(client).await;
     }
     let Ok(number) = reference.parse() else {
-        bail!("`@{reference}` names no job; after `@`, write a number as in `@17`, or `@last`");
+        bail!(
+            "`@{reference}` is not a valid job reference; write a job number such as `@17`, or \
+             `@last`"
+        );
     };
 
     let query =

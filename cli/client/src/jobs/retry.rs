@@ -56,7 +56,7 @@ async fn post(
     let response = response.map_err(|error| match error_code(&error) {
         "InvalidUri" | "UnsupportedHttpVerb" => anyhow!(
             "the coordinator is older than this `lote` and cannot retry the job; upgrade the \
-             coordinator, or use the `lote` of the coordinator's build"
+             coordinator, or use a `lote` of the same version as the coordinator"
         ),
         code if CODES_WITH_FULL_DETAIL.contains(&code)
             && !api_error::error_detail(&error).is_empty() =>
@@ -66,5 +66,5 @@ async fn post(
         _ => error,
     })?;
 
-    serde_json::from_slice(&response).context("reading the cluster's answer")
+    serde_json::from_slice(&response).context("could not parse the cluster's response")
 }

@@ -1,6 +1,7 @@
 //! Changes the start conditions of a job: its hold, its begin time and its dependencies.
 
 use super::labels;
+use crate::common_options::choose_wording;
 use crate::{Client, encode_segment, error_code};
 use anyhow::{Context, bail};
 use lote_types::spec::{DependencyTarget, StartChange, StartConditions};
@@ -18,12 +19,12 @@ pub async fn change(
     match client.post(&format!("/lote/jobs/{}/start", encode_segment(job)), &json!(change)).await {
         Err(error) if ["InvalidUri", "UnsupportedHttpVerb"].contains(&error_code(&error)) => {
             bail!(
-                "the coordinator is older than this `lote`; upgrade it, or use the `lote` of the \
-                 coordinator's build for the job {job}"
+                "the coordinator is older than this `lote`; to manage the job {job}, upgrade the \
+                 coordinator, or use a `lote` of the same version as the coordinator"
             )
         }
         response => {
-            serde_json::from_slice(&response?).context("reading the job's start conditions")
+            serde_json::from_slice(&response?).context("could not read the job's start conditions")
         }
     }
 }
@@ -39,8 +40,12 @@ pub fn describe_release(before: &StartConditions) -> String {
     match awaited_job.or(before.not_before.map(|at| format!("its begin time, {at}"))) {
         None => "continues".to_owned(),
         Some(condition) if !before.has_hold() => format!("starts without waiting for {condition}"),
-        Some(condition) => {
-            format!("is released and still waits for {condition}; a second release starts it now")
-        }
+        Some(condition) => choose_wording(
+            format!(
+                "has been released, but is still waiting for {condition}; release it again to \
+                 start it now"
+            ),
+            format!("is released and still waits for {condition}; a second release starts it now"),
+        ),
     }
 }

@@ -101,7 +101,8 @@ async fn wait_and_report(
         _ = tokio::signal::ctrl_c() => {
             bar.finish_and_clear();
             let hint =
-                format!("`lote job wait {job}` waits for it, `lote job cancel {job}` cancels it");
+                format!("`lote job wait {job}` waits for it, and `lote job cancel {job}` cancels \
+                         it");
             eprintln!("lote: the job keeps running; {}", labels::reword(&hint));
             return Ok(WaitOutcome::Interrupted);
         }
@@ -167,8 +168,8 @@ async fn failure_hint(
 
     Ok(choose_wording(
         format!(
-            "`lote logs {job} --failed` shows the output of the failed tasks, `lote retry {job}` \
-             runs them again"
+            "`lote logs {job} --failed` shows the output of the failed tasks, and `lote retry \
+             {job}` runs them again"
         ),
         format!(
             "`lote job cat {job} TASK --stderr` shows what one wrote, `lote inspect task {job} \
@@ -238,7 +239,7 @@ async fn poll_until_complete(
     let mut countdown = Countdown::default();
     loop {
         let JobProgressReport { run, state, terminate_reason, counts } =
-            fetch_progress(client, job).await.context("reading the job's progress")?;
+            fetch_progress(client, job).await.context("could not read the job's progress")?;
         let completed = counts.succeeded + counts.failed;
         let total = counts.active + counts.running + completed;
         ensure!(total > 0, "the job `{job}` has no tasks");
@@ -267,8 +268,8 @@ async fn poll_until_complete(
         if state == JobState::Disabled && is_held(client, &run).await? {
             bar.finish_and_clear();
             let message = format!(
-                "the job `{job}` is held, {completed} of its {total} tasks are completed; \
-                 `lote job release {job}` lets it continue"
+                "the job `{job}` is held, with {completed} of its {total} tasks completed; run \
+                 `lote job release {job}` to let it continue"
             );
             return Err(command_error(CommandCode::JobHeld, message));
         }
@@ -291,7 +292,7 @@ async fn poll_until_complete(
                 None => (CommandCode::JobEnded, format!("is {state}")),
             };
             let mut message = format!(
-                "the job `{job}` {outcome}, {completed} of its {total} tasks are completed"
+                "the job `{job}` {outcome}, with {completed} of its {total} tasks completed"
             );
             if matches!(code, CommandCode::JobSkipped)
                 && let Some(origin) = failure_origin::find(client, &run).await
@@ -314,7 +315,7 @@ async fn poll_until_complete(
             && let Some(reason) =
                 waiting_reason(client, &run).await.filter(|reason| *reason != last_reason)
         {
-            bar.suspend(|| eprintln!("lote: nothing runs: {reason}"));
+            bar.suspend(|| eprintln!("lote: no task is running: {reason}"));
             last_reason = reason;
         }
 

@@ -242,7 +242,7 @@ impl WaitReporter {
             if let Some(reason) =
                 waiting_reason(client, job).await.filter(|reason| *reason != self.last_reason)
             {
-                eprintln!("lote: it waits: {reason}");
+                eprintln!("lote: the job is waiting: {reason}");
                 self.last_reason = reason;
             }
         }
@@ -291,7 +291,8 @@ pub async fn cancel_job(client: &Client, job: &str) -> anyhow::Result<()> {
         Err(error)
             if !["JobNotFound", "JobCompleted", "JobTerminating"].contains(&error_code(&error)) =>
         {
-            Err(error.context(format!("cancelling the job `{job}`, which may still be running")))
+            Err(error
+                .context(format!("could not cancel the job `{job}`, which may still be running")))
         }
         _ => Ok(()),
     }
@@ -315,7 +316,7 @@ pub fn task_exit_code(task: &Value) -> anyhow::Result<ExitCode> {
     }
 
     if info["result"] == "failure" {
-        bail!("{}", reason.unwrap_or("it did not start"));
+        bail!("{}", reason.unwrap_or("the task did not start"));
     }
     Ok(ExitCode::SUCCESS)
 }

@@ -78,8 +78,9 @@ pub async fn collect_files(
     }
 
     let created = || details["creationTime"].as_str().and_then(Timestamp::parse);
-    let since =
-        since.or_else(created).context("the cluster's answer lacks the job's creation time")?;
+    let since = since
+        .or_else(created)
+        .context("the cluster's response does not include the job's creation time")?;
     let collector_for_run =
         |(job, sent)| (job, FileCollector { client, job, patterns, sent, since });
     let runs: &BTreeMap<&str, FileCollector> = &sent.into_iter().map(collector_for_run).collect();
@@ -95,7 +96,7 @@ pub async fn collect_files(
         runs[latest.run(task)]
             .collect_task(task, &destination)
             .await
-            .with_context(|| format!("downloading the files of task {task}"))
+            .with_context(|| format!("could not download the files of task {task}"))
     });
     let downloads: Vec<TaskDownloads> =
         downloads.buffer_unordered(CONCURRENT_DOWNLOADS_MAX).try_collect().await?;
@@ -108,7 +109,10 @@ pub async fn collect_files(
         .filter(|pattern| !downloads.iter().any(|task| task.matched.contains(*pattern)))
     {
         let command = labels::reword(&format!("`lote job files {job} TASK`"));
-        eprintln!("lote: no file matches `{pattern}`; {command} lists what is in wd/");
+        eprintln!(
+            "lote: no file matches `{pattern}`; {command} lists a task's files, with the prefix \
+             wd/ for its working folder"
+        );
     }
 
     let kept: Vec<String> = downloads
@@ -120,7 +124,7 @@ pub async fn collect_files(
         let more = if kept.len() > NAMES_SHOWN_MAX { ", …" } else { "" };
         let command = labels::reword(&format!("`lote job collect {job} PATTERN --to FOLDER`"));
         eprintln!(
-            "lote: files that were changed here after the job was submitted are not overwritten \
+            "lote: local files that have changed since the job was submitted were not overwritten \
              ({} in all): {}{more}; {command} downloads the task's versions",
             kept.len(),
             kept[..kept.len().min(NAMES_SHOWN_MAX)].join(", ")
@@ -183,7 +187,7 @@ impl FileCollector<'_> {
         name: &str,
         target: &Path,
     ) -> anyhow::Result<DownloadOutcome> {
-        let context = || format!("writing {}", target.display());
+        let context = || format!("could not write {}", target.display());
         // If the target is a symbolic link, the file that it points to is replaced.
         let target = &fs::canonicalize(target).unwrap_or_else(|_| target.to_owned());
         let folder = target.parent().with_context(context)?;

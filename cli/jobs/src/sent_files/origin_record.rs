@@ -171,8 +171,9 @@ pub struct FileChanges {
 
 impl FileChanges {
     pub async fn find(client: &Client, job: &str, container: &str) -> anyhow::Result<FileChanges> {
-        let uploaded =
-            list_sent_files(client, container).await.context("listing the files of the job")?;
+        let uploaded = list_sent_files(client, container)
+            .await
+            .context("could not list the files of the job")?;
         let origin = records_folder()
             .and_then(|folder| read_record(&folder, &record_name(client, job, container)));
         let container = container.to_owned();
@@ -230,19 +231,20 @@ impl FileChanges {
         let mut notes = Vec::new();
         if !self.changed.is_empty() {
             notes.push(format!(
-                "the retry sends again the files that have changed since the first run: {}",
+                "these are the files that the retry sends again, because they have changed since \
+                 the first run: {}",
                 format_names(self.changed.keys())
             ));
         }
         if self.origin.is_none() {
             let note = "this machine does not know where the files of the job came from, so the \
-                        retry uses the copies that were sent first; submit the job again to use \
-                        changed files";
+                        retry uses the copies that were originally sent; submit the job again to \
+                        use changed files";
             notes.push(note.to_owned());
         } else if !self.missing.is_empty() {
             notes.push(format!(
-                "these files no longer exist here, so the retry uses the copies that were sent \
-                 first: {}",
+                "these files no longer exist on this machine, so the retry uses the copies that \
+                 were originally sent: {}",
                 format_names(self.missing.iter())
             ));
         }
@@ -283,14 +285,17 @@ impl FileChanges {
         let mut files = FileSet::from(files);
         let sums = is_checked.then(|| files.add_sums()).transpose();
         let sums = sums.context(
-            "the tasks verify the checksums of their files, so all of the files must still exist \
-             on this machine; submit the job again",
+            "cannot send the changed files, because some of the job's other files no longer exist \
+             on this machine and their checksums are needed; submit the job again",
         )?;
 
         in_tree.iter().for_each(|name| _ = files.by_name.remove(*name));
         let tree = (!in_tree.is_empty()).then(|| (self.container.clone(), TREE_FILE.to_owned()));
         Ok(NewFiles {
-            container: files.send(client, tree).await.context("sending the changed files")?,
+            container: files
+                .send(client, tree)
+                .await
+                .context("could not send the changed files")?,
             sums,
         })
     }

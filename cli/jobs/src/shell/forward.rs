@@ -88,8 +88,8 @@ pub async fn main(arguments: &ForwardArguments) -> anyhow::Result<()> {
 
     let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, *local)).await.with_context(|| {
         format!(
-            "listening on port {local} of this machine; `lote forward {job} OTHER:{remote}` uses \
-             another local port"
+            "could not listen on local port {local} (to use another port, run `lote forward {job} \
+             OTHER:{remote}`)"
         )
     })?;
 

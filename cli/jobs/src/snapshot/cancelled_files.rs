@@ -45,7 +45,8 @@ pub async fn wait_for(client: &Client, jobs: &[String]) {
 
     if let Some((_, first)) = busy.first() {
         eprintln!(
-            "lote: the files of {} have not come back yet; `lote job pull {}` waits for them",
+            "lote: the files of {} have not been copied back yet; `lote job pull {}` waits for \
+             them",
             labels(&busy),
             first.argument()
         );
@@ -60,7 +61,7 @@ async fn find_busy(client: &Client, jobs: Vec<String>) -> Vec<(String, JobLabel)
             Err(error) if super::pull::is_hidden_or_missing(&error) => None,
             Err(error) => {
                 eprintln!(
-                    "lote: warning: the files of job {job} may not have come back yet: {}",
+                    "lote: warning: the files of job {job} may not have been copied back yet: {}",
                     api_error::format_error(&error)
                 );
                 None

@@ -30,7 +30,7 @@ pub async fn probe_folder(
         client,
         person,
         job,
-        folder.to_str().context("the folder's name is not UTF-8")?,
+        folder.to_str().context("the folder's name is not valid UTF-8")?,
     )
     .await
 }
@@ -48,7 +48,7 @@ impl TrialFolder {
 
         let folder = create_in(".".into())
             .or_else(|_| create_in(std::env::temp_dir()))
-            .context("creating a test folder")?;
+            .context("could not create a test folder")?;
         Ok(TrialFolder { folder, container: None, blobs: Vec::new() })
     }
 

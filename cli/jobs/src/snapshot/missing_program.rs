@@ -44,9 +44,14 @@ fn describe_problem(program: &str, search_path: &str, folder: &Path) -> Option<S
     }
 
     let problem = if in_folder.is_file() && !is_executable(&in_folder) {
-        format!("`{program}` is not executable; put its interpreter before it, or use `chmod +x`")
+        format!(
+            "`{program}` is not executable; run it through its interpreter, or make it executable \
+             with `chmod +x`"
+        )
     } else if in_folder.is_file() {
-        format!("`{program}` is not in PATH; for the file in this folder, write `./{program}`")
+        format!(
+            "`{program}` is not in PATH; to run the file in the current folder, write `./{program}`"
+        )
     } else if program.contains('=') {
         format!("`{program}` is not a program; to set a variable, write `--env {program}`")
     } else if is_path {

@@ -168,6 +168,8 @@ async fn send_probe(
         Err(error) if UNKNOWN_ROUTE_CODES.contains(&error_code(&error)) => {
             Ok(FolderProbeResults::default())
         }
-        response => serde_json::from_slice(&response?).context("reading the cluster's answer"),
+        response => {
+            serde_json::from_slice(&response?).context("could not parse the cluster's response")
+        }
     }
 }

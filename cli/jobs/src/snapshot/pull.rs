@@ -130,8 +130,8 @@ pub async fn pull_and_report(client: &Client, job: &str, is_quiet: bool) -> anyh
 /// The note for a submitter whose folder no worker writes to.
 pub fn note_pull_needed(job: &str) -> CodedMessage<'static> {
     let message = format!(
-        "no worker on this machine can write files as you; `lote job wait {job}` or `lote job \
-         pull {job}` brings the results back"
+        "no worker on this machine can write files as you; `lote job wait {job}` or `lote job pull \
+         {job}` copies the results back"
     );
     CodedMessage::new(CommandCode::ResultsNeedPull, message)
 }
@@ -285,12 +285,13 @@ impl RunResults {
 
         let remedy = format!("`lote job pull {job} --to FOLDER` fetches them");
         let snapshot = self.listing.snapshot.as_ref().with_context(|| {
-            format!("job `{job}` is deleted, but its results are still stored; {remedy}")
+            format!("job `{job}` has been deleted, but its results are still stored; {remedy}")
         })?;
         let folder = &snapshot.folder.path;
         ensure!(
             self.listing.is_callers && is_callers_folder(snapshot, folder),
-            "the results belong in {}, which is not your folder on this machine; {remedy}",
+            "the results belong in {}, but you did not submit the job from that folder on this \
+             machine; {remedy}",
             display_path(folder)
         );
 
@@ -325,7 +326,8 @@ impl RunResults {
         let written = self.write(client, &pending, folder, &target).await;
         totals.add(&written.with_context(|| {
             format!(
-                "the results are still stored, and `lote job pull {} --to FOLDER` fetches them",
+                "could not copy the results back (they are still stored, and `lote job pull {} \
+                 --to FOLDER` fetches them)",
                 self.id
             )
         })?);

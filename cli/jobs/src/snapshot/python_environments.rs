@@ -144,7 +144,7 @@ impl RequiredFolders {
             if home_dir().is_some_and(|home| step.starts_with(home))
                 && let Some(folder) = installation_of(&step)
             {
-                self.add(folder, &format!("has {name}"));
+                self.add(folder, &format!("contains {name}"));
             }
 
             // A virtualenv that is sent brings as much of its Python as it needs.

@@ -35,7 +35,7 @@ impl ScanPurpose {
     /// How the user keeps a file from being sent.
     fn remedy(self) -> &'static str {
         match self {
-            ScanPurpose::Snapshot => "list the files that tasks do not need in .loteignore",
+            ScanPurpose::Snapshot => "add the files that tasks do not need to .loteignore",
             ScanPurpose::Copy => "use --file to send only the files that tasks need",
         }
     }
@@ -76,7 +76,7 @@ pub fn check_sendable(folder: &Path) -> anyhow::Result<()> {
         !PRIVATE_NAMES.iter().any(|private| canonical.ends_with(private)),
         "{name} may contain secret keys; change to a project's folder"
     );
-    ensure!(folder.to_str().is_some(), "the name of {name} is not UTF-8; rename it");
+    ensure!(folder.to_str().is_some(), "the name of {name} is not valid UTF-8; rename it");
 
     withhold_credentials::refuse_key_folder(folder, "change to a project's folder")
 }
@@ -124,7 +124,7 @@ impl FolderScan {
             let (metadata, entry) = match entry.and_then(|entry| Ok((entry.metadata()?, entry))) {
                 Err(error) if leads_nowhere(&error) => continue,
                 result => result
-                    .with_context(|| format!("a file cannot be read; {}", purpose.remedy()))?,
+                    .with_context(|| format!("a file cannot be read ({})", purpose.remedy()))?,
             };
 
             if !scan.admit(&entry, &rules) {
@@ -201,8 +201,12 @@ impl FolderScan {
     pub fn warnings(&self) -> Vec<String> {
         let mut warnings = Vec::new();
         for (kind, text) in [
-            (Exclusion::Private, "these files may hold keys, but are sent too"),
-            (Exclusion::Ignored, ".loteignore applies only to snapshots, so these are sent too"),
+            (Exclusion::Private, "these files may contain secret keys, but will be sent anyway"),
+            (
+                Exclusion::Ignored,
+                ".loteignore does not apply to files given with --folder or --file, so these are \
+                 sent too",
+            ),
         ] {
             let mut paths: Vec<_> = self
                 .excludable
@@ -257,8 +261,9 @@ impl FolderScan {
             format!("{} ({})", display_path(as_path(name)), DecimalBytes(*size))
         }));
         bail!(
-            "it has {count} files totalling {}, most in {largest}; list the data to leave out in \
-             {IGNORE_FILE}, or send everything with `--bring always` or LOTE_BRING=always",
+            "the folder is too large to copy automatically: it has {count} files totalling {}, \
+             mostly in {largest}. Exclude files by listing them in {IGNORE_FILE}, or send \
+             everything with `--bring always` or LOTE_BRING=always",
             DecimalBytes(bytes)
         )
     }

@@ -90,7 +90,7 @@ pub async fn restore(
             relative.components().filter(|component| *component != Component::CurDir).collect();
         ensure!(
             snapshot_index.entries.iter().any(|entry| as_path(&entry.path).starts_with(&relative)),
-            "--restore {}: the snapshot has no such file; write its path below {}",
+            "--restore {}: the snapshot has no such file; give a path inside {}",
             display_path(path),
             display_path(&snapshot.folder.path)
         );

@@ -31,7 +31,7 @@ pub fn snapshot_note(
     if needs.fits_only_own_machine(probe) {
         note.push_str(
             "\nlote: only this machine can run the job; `--bring never` or LOTE_BRING=never runs \
-             it directly in the folder",
+             the job directly in your folder instead of a copy",
         );
     }
     note
@@ -46,8 +46,8 @@ pub fn dependency_warning(unseen: &[UnseenJob]) -> Option<String> {
 
     Some(format!(
         "the job will not see the results of {dependencies}, because results are passed on only \
-         between snapshots of the same folder; submit both from one folder with `--bring always` \
-         or LOTE_BRING=always"
+         between snapshots of the same folder; submit both jobs from the same folder with `--bring \
+         always` or LOTE_BRING=always"
     ))
 }
 

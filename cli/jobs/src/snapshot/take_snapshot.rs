@@ -79,7 +79,7 @@ impl SnapshotListing {
                 let scan = FolderScan::new_excluding(path, ScanPurpose::Snapshot, unused)?;
                 if is_limited && !is_python_environment(path) && !extra_folders.contains(path) {
                     scan.check_size()
-                        .with_context(|| format!("it needs {}", display_path(path)))?;
+                        .with_context(|| format!("the job also needs {}", display_path(path)))?;
                 }
                 scans.push(scan);
             }
@@ -136,8 +136,8 @@ impl SnapshotListing {
             needed.map(|path| python_environments::normalize(&path)).find(is_left_out)
         {
             warnings.push(format!(
-                "{IGNORE_FILE} leaves out {}, so tasks cannot use it; remove its pattern to send \
-                 it",
+                "{IGNORE_FILE} excludes {}, so tasks cannot use it; remove the matching pattern to \
+                 send it",
                 display_path(path)
             ));
         }
@@ -147,8 +147,8 @@ impl SnapshotListing {
         let dangling = abbreviated_list(dangling.map(|(link, _)| display_path(link)));
         if !dangling.is_empty() {
             warnings.push(format!(
-                "these links lead to files that are left out: {dangling}; a line such as `!.git` \
-                 in {IGNORE_FILE} sends a folder"
+                "these symbolic links point to files that are left out: {dangling}; to include an \
+                 excluded folder, add a line such as `!.git` to {IGNORE_FILE}"
             ));
         }
         warnings
@@ -191,8 +191,8 @@ impl SnapshotListing {
         let lists = [
             ("also copied", others.collect::<Vec<_>>().join(", ")),
             (
-                "these links lead outside the folder, so results that are written through them are \
-                 not copied back to their targets",
+                "results that are written through these symbolic links will not be copied back, \
+                 because the links point outside the folder",
                 outward_links,
             ),
         ];
@@ -208,7 +208,7 @@ impl SnapshotListing {
             let path = scan.root.display().to_string();
             let uploaded = upload::upload_tree(client, container, scan, None)
                 .await
-                .with_context(|| format!("sending {}", display_path(&path)))?;
+                .with_context(|| format!("could not send {}", display_path(&path)))?;
             (bytes, new_bytes) = (bytes + uploaded.bytes, new_bytes + uploaded.new_bytes);
             trees.push(SentTree { path, id: uploaded.id });
         }

@@ -200,7 +200,7 @@ fn build_index(
         if !content.as_ref().is_err_and(|error| error.kind() == ErrorKind::NotFound) {
             let entry = TreeEntry::new(
                 name.clone(),
-                content.with_context(|| format!("reading {}", display_path(&path)))?,
+                content.with_context(|| format!("could not read {}", display_path(&path)))?,
                 metadata,
             );
             let has_time =
@@ -334,8 +334,9 @@ pub async fn fetch_index(
             )
             .await?;
 
-        let size =
-            u64::from_le_bytes(*bytes.last_chunk().context("the blob is not a stored folder")?);
+        let size = u64::from_le_bytes(
+            *bytes.last_chunk().context("the stored snapshot is truncated or corrupt")?,
+        );
         bytes.truncate(bytes.len() - 8);
         anyhow::Ok((bytes, size.min(BYTES_MAX)))
     };

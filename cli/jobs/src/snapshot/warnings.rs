@@ -45,7 +45,7 @@ pub fn advice_for_outside_paths<'a>(
                 display_path(folder)
             )
         }
-        None => format!("move inputs into {}", display_path(project)),
+        None => format!("move the input files into {}", display_path(project)),
     }
 }
 
@@ -88,8 +88,9 @@ fn outside_paths_warning(submission: &Submission, listing: &SnapshotListing) -> 
     }
 
     Some(format!(
-        "the job names {} outside its snapshot. Another machine may not have such files, and \
-         results that are written there are not copied back. Write results inside the folder; {}",
+        "the job refers to {} outside the folder that is copied. Other machines may not have these \
+         files, and results that are written outside the folder are not copied back. Write results \
+         inside the folder; {}",
         abbreviated_list(paths.iter().map(display_path)),
         advice_for_outside_paths(folder, &paths)
     ))
@@ -148,8 +149,8 @@ fn outside_output_warning(submission: &Submission, listing: &SnapshotListing) ->
     let path = output.paths().chain(entry_paths).find(is_outside)?;
 
     Some(format!(
-        "{} is outside the folder, so the output does not come back there; choose a path inside \
-         the folder",
+        "{} is outside the folder that is copied, so the output will not be copied back; choose a \
+         path inside the folder",
         display_path(path)
     ))
 }
@@ -162,13 +163,13 @@ fn git_warning(submission: &Submission, listing: &SnapshotListing) -> Option<Str
     }
 
     let remedy = if listing.lacks_repository() {
-        format!("a line `!.git` in {IGNORE_FILE} sends it")
+        format!("to include it, add a line `!.git` to {IGNORE_FILE}")
     } else {
         let top = folder.ancestors().find(|ancestor| ancestor.join(".git").exists());
         let top = top.filter(|top| *top != folder)?;
-        format!("submit from {}, with a line `!.git` in {IGNORE_FILE}", display_path(top))
+        format!("submit from {}, and add a line `!.git` to {IGNORE_FILE}", display_path(top))
     };
-    Some(format!("the job uses git, and its snapshot lacks `.git`; {remedy}"))
+    Some(format!("the job uses git, but the copy of your folder does not include `.git`; {remedy}"))
 }
 
 /// Whether a command or script calls git for more than a repository that it creates itself.
@@ -188,8 +189,9 @@ fn serial_tasks_warning(submission: &Submission) -> Option<String> {
     let option =
         if submission.process.slurm.is_some() { "--dependency=singleton" } else { "--after" };
     Some(format!(
-        "in a snapshot, the tasks do not see each other's files, even if they run one after the \
-         other; to pass on a checkpoint, submit separate jobs with {option}"
+        "each task runs in its own copy of your folder, so the tasks do not see each other's \
+         files, even if they run one after the other; to pass on a checkpoint, submit separate \
+         jobs with {option}"
     ))
 }
 

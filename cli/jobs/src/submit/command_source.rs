@@ -58,9 +58,9 @@ impl SubmitArguments {
         // The input may be a script, whose arguments must not run as commands.
         ensure!(
             self.command_source() != CommandSource::InputLines || !stdin::has_waiting_data(),
-            "there is no command before the list, but there is data on standard input; add \
-             --stdin to run that input as a script with each value as its argument, or -n to \
-             ignore it and run each value as a shell command"
+            "there is no command before the list of values, but there is data on standard input. \
+             Add --stdin to run standard input as a script, with each value as its argument. Or \
+             add -n to ignore standard input and run each value as a shell command"
         );
 
         if let Some(program) = self.program()
@@ -86,7 +86,8 @@ impl SubmitArguments {
         if self.command_source() == CommandSource::Script {
             ensure!(
                 !(self.command.is_empty() && std::io::stdin().is_terminal()),
-                "there is nothing to run: end with a command, or pass a script on standard input"
+                "there is nothing to run: give a command after the options, or pass a script on \
+                 standard input"
             );
             let script = stdin::read()?;
             ensure!(
@@ -114,7 +115,7 @@ impl SubmitArguments {
         let has_values = self.is_sweep() && self.array.is_none();
         ensure!(
             !is_empty_command(line) || (has_values && line.trim().is_empty()),
-            "there is nothing to run: the line of --shell has no command"
+            "there is nothing to run: the --shell argument contains no command"
         );
 
         let shell_command = self.shell_command(line);

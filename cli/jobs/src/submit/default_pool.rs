@@ -18,7 +18,7 @@ const POLLS_MAX: u32 = 40;
 /// Fetches the default pool. If a cluster started by `lote up` has no pools, creates a pool with
 /// all cores.
 pub async fn find_or_create(client: &Client, data_dir: &Path) -> anyhow::Result<Value> {
-    let pools = client.list("/pools", usize::MAX).await.context("looking for a pool")?;
+    let pools = client.list("/pools", usize::MAX).await.context("could not list the pools")?;
     let mut existing: Vec<Value> =
         pools.into_iter().filter(|pool| pool["state"] != "deleting").collect();
 
@@ -34,12 +34,13 @@ pub async fn find_or_create(client: &Client, data_dir: &Path) -> anyhow::Result<
         ),
         _ => {
             let views: Vec<PoolRulesView> = serde_json::from_value(
-                client.get(PATH).await.context("looking for the default pool")?,
+                client.get(PATH).await.context("could not look up the default pool")?,
             )?;
             let default = views.iter().find(|view| view.is_default);
             let default_pool = default
                 .and_then(|default| existing.into_iter().find(|pool| pool["id"] == *default.pool));
-            default_pool.context("the pools have just changed; try again, or name one with --pool")
+            default_pool
+                .context("the pools have just changed; try again, or specify a pool with --pool")
         }
     }
 }
@@ -62,15 +63,15 @@ async fn create_first_pool(client: &Client, may_grow: bool) -> anyhow::Result<Va
         local_pool::mark_as_here(&mut body);
         "commands run in the folder from which you submit them"
     } else {
-        "files that a command names are sent with it"
+        "files that are named on the command line are sent with the job"
     };
 
     match client.post("/pools", &body).await {
         // A concurrent command has created the pool.
         Err(error) if error_code(&error) == "PoolExists" => {}
         result => {
-            result.context("creating a pool")?;
-            eprintln!("lote: made the pool `{FIRST}` {size}; {folder_note}");
+            result.context("could not create a pool")?;
+            eprintln!("lote: created the pool `{FIRST}` {size}; {folder_note}");
         }
     }
     Ok(body)
@@ -81,7 +82,8 @@ async fn create_first_pool(client: &Client, may_grow: bool) -> anyhow::Result<Va
 async fn tasks_run_as_caller(client: &Client) -> anyhow::Result<bool> {
     let own_uid = rustix::process::geteuid().as_raw();
     for _ in 0..POLLS_MAX {
-        let hosts = find_members::local_hosts(client).await.context("listing the workers")?;
+        let hosts =
+            find_members::local_hosts(client).await.context("could not list the workers")?;
         if !hosts.is_empty() {
             // The same person may have another user id on a machine that has joined.
             let mut task_users = hosts.iter().filter_map(HostStatusReport::user);

@@ -38,7 +38,7 @@ pub fn parse(
             let resolve = |name: &str| variables.get(name).cloned().or_else(|| lookup(name));
             let value = expand(&value, resolve, bytes_left).ok_or_else(|| {
                 line_error(format!(
-                    "with {name}, the total size of the variables exceeds {} MiB",
+                    "adding {name} would make the variables larger than {} MiB in total",
                     BYTES_MAX >> 20
                 ))
             })?;
@@ -225,7 +225,7 @@ mod tests {
             // Each variable is twice as long as the previous one.
             (
                 &format!("A=12345678\n{}", "A=${A}${A}\n".repeat(60)),
-                "line 19: with A, the total size of the variables exceeds 2 MiB",
+                "line 19: adding A would make the variables larger than 2 MiB in total",
             ),
         ] {
             assert_eq!(parse(text, |_| None).unwrap_err().to_string(), why);

@@ -148,7 +148,10 @@ pub fn lookalike_hint(word: &str) -> String {
     });
 
     lookalike.map_or_else(String::new, |(letter, name, replacement)| {
-        format!("; it has {name} (U+{:04X}), so type {replacement} there", u32::from(letter))
+        format!(
+            "; the argument contains {name} (U+{:04X}), so retype it with {replacement}",
+            u32::from(letter)
+        )
     })
 }
 

@@ -33,7 +33,8 @@ pub(super) fn display_name(file: &Path) -> String {
 pub(super) fn read_text(file: &Path, header_lines: usize) -> anyhow::Result<String> {
     let bytes = read_bytes(file, ListFormat::Lines { header_lines })?;
     let hint = if bytes.ends_with(&[0]) { " (the output of `find -print0` needs -0)" } else { "" };
-    text_encoding::decode(&bytes).with_context(|| format!("reading {}{hint}", display_name(file)))
+    text_encoding::decode(&bytes)
+        .with_context(|| format!("could not read {}{hint}", display_name(file)))
 }
 
 pub(super) fn read_bytes(file: &Path, format: ListFormat) -> anyhow::Result<Vec<u8>> {
@@ -41,7 +42,7 @@ pub(super) fn read_bytes(file: &Path, format: ListFormat) -> anyhow::Result<Vec<
     let is_stdin = file == Path::new(STDIN);
     let bytes_max = if is_stdin { INPUT_BYTES_MAX } else { LIST_FILE_BYTES_MAX };
     let scan = ListScan { name: &name, format, bytes_max, rows_max: LIST_ROWS_MAX };
-    let open = || File::open(file).with_context(|| format!("reading {name}"));
+    let open = || File::open(file).with_context(|| format!("could not read {name}"));
 
     let mut chunks = Vec::new();
     if is_stdin {
@@ -82,7 +83,7 @@ impl ListScan<'_> {
         loop {
             let mut chunk = Vec::with_capacity(CHUNK_BYTES);
             let read = input.by_ref().take(CHUNK_BYTES as u64).read_to_end(&mut chunk);
-            total_bytes += read.with_context(|| format!("reading {name}"))? as u64;
+            total_bytes += read.with_context(|| format!("could not read {name}"))? as u64;
             let is_last = chunk.len() < CHUNK_BYTES;
 
             let counter = counter.get_or_insert_with(|| RowCounter::new(format, &chunk));
@@ -90,13 +91,13 @@ impl ListScan<'_> {
             check_row_count(name, counter.rows(), rows_max)?;
             ensure!(
                 total_bytes <= bytes_max,
-                "{name} has more than {} MiB; split it",
+                "{name} is larger than {} MiB; split it",
                 bytes_max >> 20
             );
             // A device such as `/dev/zero` has no rows, and would fill the memory up to the limit.
             ensure!(
                 is_last || chunk.iter().any(|byte| *byte != 0),
-                "{name} is not a list: it has a long run of NUL bytes"
+                "{name} is not a list of inputs: it contains a long run of NUL bytes"
             );
 
             keep(chunk);

@@ -53,7 +53,7 @@ pub(super) fn read_table_file(
     };
     ensure!(
         !file.extension().is_some_and(is_workbook),
-        "{option}: this is a workbook; save its sheet as CSV"
+        "{option}: the file is a spreadsheet workbook; save the sheet as CSV"
     );
 
     let header_lines = header.unwrap_or(Header::Present).known_lines();
@@ -95,14 +95,15 @@ pub(super) fn read_null_terminated(file: &Path) -> anyhow::Result<Vec<String>> {
     let bytes = read_bytes(file, ListFormat::NullTerminated)?;
     ensure!(
         bytes.contains(&0) || !bytes.ends_with(b"\n"),
-        "-0: {} has lines and no NUL; use `find -print0`, or --each without -0",
+        "-0: {} has lines and no NUL separators; create the file with `find -print0`, or use \
+         --each without -0",
         display_name(file)
     );
 
     let mut values = Vec::new();
     for value in bytes.split(|byte| *byte == 0).filter(|value| !value.is_empty()) {
         let text = str::from_utf8(value)
-            .with_context(|| format!("-0: `{}` is not UTF-8", value.escape_ascii()))?;
+            .with_context(|| format!("-0: `{}` is not valid UTF-8", value.escape_ascii()))?;
         values.push(text.to_owned());
     }
 
@@ -188,7 +189,8 @@ fn cartesian_product(groups: &[Vec<Vec<String>>]) -> anyhow::Result<Vec<Vec<Stri
     let count = groups.iter().map(Vec::len).fold(1, usize::saturating_mul);
     ensure!(
         count <= LIST_TASKS_MAX,
-        "the lists make {count} tasks, but a job may have at most {LIST_TASKS_MAX}; split the lists"
+        "the lists would create {count} tasks, but a job may have at most {LIST_TASKS_MAX}; split \
+         the lists"
     );
 
     let values = count * groups.iter().map(|rows| rows[0].len()).sum::<usize>();

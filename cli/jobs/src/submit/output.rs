@@ -138,8 +138,8 @@ impl OutputArguments {
     pub fn warning(&self, has_time_limit: bool) -> anyhow::Result<Option<&WarnBefore>> {
         ensure!(
             has_time_limit || self.signal.is_none(),
-            "--signal warns a task before it is stopped, so it needs --time-limit, which is not \
-             given; add --time-limit or --preemptible"
+            "--signal warns a task before it is stopped, so it needs --time-limit or \
+             --preemptible; add one of these options"
         );
         Ok(self.signal.as_ref().map(|WarningSignal(warning)| warning))
     }
@@ -154,7 +154,10 @@ impl OutputArguments {
         pattern_values: &PatternValues<'_>,
     ) -> anyhow::Result<Option<OutputTo>> {
         if !self.is_typed() {
-            ensure!(!self.append, "--append needs --stdout or --stderr, whose files it appends to");
+            ensure!(
+                !self.append,
+                "--append needs --stdout or --stderr to specify the file to append to"
+            );
             return Ok(None);
         }
 
@@ -178,14 +181,14 @@ impl OutputArguments {
                 Some(directive) => {
                     eprintln!(
                         "lote: `{directive}` is ignored, because tasks run as {task_users}; `lote \
-                         logs` shows their output. Use --here to run them as you"
+                         logs` shows their output. Use --here to run the tasks as your own user"
                     );
                     return Ok(None);
                 }
                 None => bail!(
-                    "--stdout and --stderr write to your own files, but tasks run as {task_users}; \
-                     --here has them run as you if the workers allow it. Otherwise, read their \
-                     output with `lote logs`"
+                    "--stdout and --stderr write to your own files, but tasks run as {task_users}. \
+                     Use --here to run the tasks as your own user, if the workers allow it. \
+                     Otherwise, read the output with `lote logs`"
                 ),
             }
         }
@@ -228,7 +231,7 @@ pub(super) fn resolve_entries(
 fn working_directory(place: &PlaceArguments) -> anyhow::Result<PathBuf> {
     match place.folder()? {
         Some(folder) => Ok(folder.into()),
-        None => std::env::current_dir().context("looking for the current folder"),
+        None => std::env::current_dir().context("could not determine the current folder"),
     }
 }
 
@@ -238,7 +241,7 @@ fn make_absolute(mut files: OutputTo, folder: &Path) -> anyhow::Result<OutputTo>
         *path = absolute
             .into_string()
             .ok()
-            .context("the path of --stdout and --stderr has to be UTF-8")?;
+            .context("the paths for --stdout and --stderr must be valid UTF-8")?;
     }
     Ok(files)
 }

@@ -110,12 +110,13 @@ impl SubmitDestination {
     /// Uploads a job's files, and returns the name of their container.
     async fn upload(&self, client: &Client, mut files: FileSet) -> anyhow::Result<String> {
         let tree = match &self.tree_container {
-            Some(container) => {
-                files.send_tree(client, container).await.context("sending --folder")?
-            }
+            Some(container) => files
+                .send_tree(client, container)
+                .await
+                .context("could not send the folder given with --folder")?,
             None => None,
         };
-        files.send(client, tree).await.context("sending the files")
+        files.send(client, tree).await.context("could not send the files")
     }
 }
 

@@ -64,9 +64,9 @@ pub(super) async fn check_before_snapshot(
 pub(super) fn check_collect(arguments: &SubmitArguments) -> anyhow::Result<()> {
     ensure!(
         arguments.collect.is_empty(),
-        "--remote cannot be used with --collect: a remote's worker may end, and delete its files, \
-         before the job does; results in a snapshot come back by themselves, and --store keeps \
-         others"
+        "--remote cannot be used with --collect, because a remote worker may exit and delete its \
+         files before the job ends. Results in the copy of your folder are copied back \
+         automatically; use --store to keep other files"
     );
     Ok(())
 }

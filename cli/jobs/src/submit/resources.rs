@@ -38,8 +38,7 @@ impl FromStr for GpuSpec {
         let GpuRequest { count, of_type } = text.parse()?;
         if count == 0 {
             return Err(format!(
-                "`{text}` is not a valid number of GPUs; leave the option out for a job without \
-                 them"
+                "`{text}` is not a valid number of GPUs; omit the option if the job needs no GPUs"
             ));
         }
         Ok(GpuSpec { count, of_type })

@@ -43,9 +43,8 @@ impl ResumedJob {
         // misses causes an id conflict.
         let run = match client.get(&format!("/lote/jobs/{}/resume", encode_segment(job))).await {
             Err(error) if error_code(&error) == "JobNotFound" => return Ok(None),
-            response => {
-                serde_json::from_value(response?).context("reading the cluster's answer")?
-            }
+            response => serde_json::from_value(response?)
+                .context("could not parse the cluster's response")?,
         };
 
         let rows = latest_runs::fetch_task_rows(client, job).await?;
@@ -57,7 +56,7 @@ impl ResumedJob {
         let mut matcher = TaskMatcher::new(&rows, &stages);
         let ids = matcher
             .retain_pending(task_set)
-            .with_context(|| format!("resuming the job `{job}`"))?;
+            .with_context(|| format!("could not resume the job `{job}`"))?;
 
         let done = matcher.done;
         let remaining = task_set.tasks.count();
@@ -158,8 +157,8 @@ impl<'a> TaskMatcher<'a> {
 
         if let Some(first) = self.kept.first() {
             notes.push(format!(
-                "changed rows run as new tasks ({} in all), because only a failed task is \
-                 replaced; task {} (`{}`) is {}",
+                "changed rows run as new tasks ({} in all), because only failed tasks are \
+                 replaced; for example, task {} (`{}`) is {}",
                 self.kept.len(),
                 first.id,
                 first.input_or_id(),
@@ -170,16 +169,18 @@ impl<'a> TaskMatcher<'a> {
         let unmatched_count = self.unmatched.values().filter(|row| must_run(row)).count();
         if unmatched_count > 0 {
             notes.push(format!(
-                "the job still has tasks that did not succeed and are not among these commands \
-                 ({unmatched_count} in all)"
+                "the job still has unsuccessful tasks that match none of the commands in this \
+                 submission ({unmatched_count} in all)"
             ));
         }
         if unmatched_count > 0 && has_table {
-            let mut rule = "a changed row replaces a failed one only if the table has the same \
-                            path, and the row's first cell is unchanged and unique in both versions"
-                .to_owned();
+            let mut rule =
+                "a changed row replaces a failed row only if the table has the same path, and the \
+                 row's first cell is unchanged and unique in both versions of the table"
+                    .to_owned();
             if self.by_row_key.is_empty() {
-                rule += "; jobs from before cluster version 13 have no record of either";
+                rule += "; jobs that were submitted before cluster version 13 do not record this \
+                         information";
             }
             notes.push(rule);
         }
@@ -227,11 +228,12 @@ impl<'a> TaskMatcher<'a> {
 
         ensure!(
             row.input.is_none(),
-            "task {id} comes from a list; resume with --each or `:::`, or choose another --id"
+            "task {id} was created from a list of inputs; resume with --each or `:::`, or choose \
+             another --id"
         );
         ensure!(
             !row.status.is_open(),
-            "task {id} is {} with another command; cancel it, or wait for it to finish",
+            "task {id} is {} with another command; cancel the task, or wait for it to finish",
             row.status.word()
         );
         Ok(true)

@@ -116,7 +116,7 @@ pub async fn submit_and_await_start(
     client: &Client,
     arguments: &mut SubmitArguments,
 ) -> anyhow::Result<ControlFlow<ExitCode, (String, Interrupts)>> {
-    ensure!(!arguments.resume, "--resume is an option of `lote submit`");
+    ensure!(!arguments.resume, "--resume works only with `lote submit`");
     let job = arguments
         .id
         .get_or_insert_with(|| arguments.name.as_deref().map_or_else(new_job_id, job_id_from_name))

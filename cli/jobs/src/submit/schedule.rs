@@ -47,16 +47,20 @@ pub async fn send(
     let body = vouched_body(prepared.person.as_ref(), &request).await?;
     let response = match with_retries(|| client.create_repeatable(PATH, &body, &request.id)).await {
         Err(error) if UNKNOWN_ROUTE_CODES.contains(&error_code(&error)) => bail!(
-            "the coordinator is older than this `lote` and cannot accept its schedules; upgrade \
-             the coordinator, or use the `lote` of the coordinator's build"
+            "the coordinator is older than this `lote` and cannot accept this schedule; upgrade \
+             the coordinator, or use a `lote` of the same version as the coordinator"
         ),
         response => response?,
     };
 
     if destination.pool_lookup.is_err() {
-        eprintln!("lote: there is no pool `{}` yet; jobs wait for it", destination.pool);
+        eprintln!(
+            "lote: there is no pool `{}` yet; the schedule's jobs will wait until the pool is \
+             created",
+            destination.pool
+        );
     }
-    serde_json::from_slice(&response).context("reading the cluster's answer")
+    serde_json::from_slice(&response).context("could not parse the cluster's response")
 }
 
 /// Finds an option that a schedule cannot take, before any file is read or sent.

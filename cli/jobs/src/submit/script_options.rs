@@ -56,9 +56,9 @@ const FOLLOWED: &[&str] = &[
 ];
 /// Directives that cannot be ignored without changing the script's behaviour, with their remedies.
 const REFUSED: [(&str, &str); 6] = [
-    ("begin", "remove the line, and use `lote job submit --begin`"),
-    ("container-image", "remove the line, and use `lote job submit --image`"),
-    ("hetjob", "submit a job for each part"),
+    ("begin", "remove the line, and use `lote submit --begin`"),
+    ("container-image", "remove the line, and use `lote submit --image`"),
+    ("hetjob", "submit a job for each part of the heterogeneous job"),
     ("input", "have the script read the file, or use `lote slurm sbatch`"),
     (
         "nodes",
@@ -112,8 +112,8 @@ impl SubmittedScript {
 
         if let Some((line, text)) = find_foreign_directive(&text) {
             eprintln!(
-                "lote: line {line} of the script, `{text}`, and others like it are ignored; `lote \
-                 submit --help` lists the options to use instead"
+                "lote: `{text}` on line {line} of the script is ignored, as are any similar lines; \
+                 `lote submit --help` lists the options to use instead"
             );
         }
 
@@ -318,13 +318,13 @@ mod tests {
         for (line, why) in [
             (
                 "--nodes=2",
-                "line 2 of the script, `#SBATCH --nodes=2` is not supported: a task runs on one \
+                "`#SBATCH --nodes=2` on line 2 of the script is not supported: a task runs on one \
                  machine",
             ),
             ("hetjob", "submit a job for each part"),
             ("--begin=now+60", "remove the line"),
             ("--dependency=singleton", "--after JOB"),
-            ("--time=10m", "no time that sbatch knows"),
+            ("--time=10m", "is not a valid time limit"),
             ("--array=1-x", "`x` is not a number"),
             ("--mem=much", "write it like 4G"),
         ] {

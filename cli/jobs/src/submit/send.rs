@@ -90,8 +90,8 @@ pub async fn send_submission(
         let job = if is_slurm_job { receipt.number.to_string() } else { id.clone() };
         bar.suspend(|| {
             eprintln!(
-                "lote: the job {job} is submitted; the cluster adds its other tasks even if this \
-                 command ends"
+                "lote: the job {job} has been submitted; the cluster will keep adding the \
+                 remaining tasks even if you stop this command"
             )
         });
 
@@ -126,7 +126,7 @@ async fn explain_partial_failure(
         Some(UnconfirmedSubmission { why: reason, .. }) if request.has_more => {
             anyhow!(
                 "the job `{id}` was not submitted completely: {reason}; if `lote queue` still \
-                 shows it, `lote job delete {id}` removes it"
+                 shows the job, remove it with `lote job delete {id}`"
             )
         }
         None if request.continues => {
@@ -148,10 +148,12 @@ pub async fn send_request(
     // The request's idempotency key keeps the cluster from creating the job twice.
     let post = || client.create_repeatable(PATH, &body, &request.id);
     match if request.dry_run { post().await } else { with_retries(post).await } {
-        Ok(response) => serde_json::from_slice(&response).context("reading the cluster's answer"),
+        Ok(response) => {
+            serde_json::from_slice(&response).context("could not parse the cluster's response")
+        }
         Err(error) if UNKNOWN_ROUTE_CODES.contains(&error_code(&error)) => Err(anyhow!(
-            "the coordinator is older than this `lote` and cannot accept its jobs; upgrade the \
-             coordinator, or submit with the `lote` of the coordinator's build"
+            "the coordinator is older than this `lote` and cannot accept this job; upgrade the \
+             coordinator, or submit with a `lote` of the same version as the coordinator"
         )),
         Err(error) if !is_transient(&error) || request.dry_run => Err(error),
         Err(error) => Err(UnconfirmedSubmission {

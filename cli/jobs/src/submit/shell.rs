@@ -38,7 +38,8 @@ pub async fn main(arguments: ShellArguments) -> anyhow::Result<ExitCode> {
     let ShellArguments { attach, mut submit } = arguments;
     ensure!(
         submit.image.is_none(),
-        "a container has no terminal; `lote run --image` runs a command in one"
+        "`lote shell` cannot open a terminal in a container; use `lote run --image` to run a \
+         command in a container"
     );
     LocalTerminal::look()?;
 
@@ -60,7 +61,7 @@ pub async fn main(arguments: ShellArguments) -> anyhow::Result<ExitCode> {
         !submit.is_sweep(),
         "`lote shell` is for one task; use `lote submit` for several tasks"
     );
-    ensure!(!submit.dry_run, "--dry-run is an option of `lote submit` and `lote run`");
+    ensure!(!submit.dry_run, "--dry-run works only with `lote submit` and `lote run`");
     if submit.program().is_none() {
         let folder = if submit.place.is_shared() {
             ".".to_owned()

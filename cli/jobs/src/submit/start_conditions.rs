@@ -118,7 +118,7 @@ fn refusal_message(dependencies: &[AfterSpec], detail: &str) -> String {
         dependency.task.as_ref().map_or_else(|| id.to_owned(), |task| format!("{id}/{task}"));
     let (verdict, hint) = match dependency.until {
         _ if outcome == "deleted" => {
-            ("was deleted".to_owned(), format!("leave out `--after {name}` to start without it"))
+            ("was deleted".to_owned(), format!("omit `--after {name}` to run the new job anyway"))
         }
         DependencyEvent::Failed => (
             format!("has not failed ({outcome})"),
@@ -136,7 +136,7 @@ fn refusal_message(dependencies: &[AfterSpec], detail: &str) -> String {
         ),
     };
 
-    format!("the job `{}` {verdict}, so this one does not run; {hint}", cell(&id.into()))
+    format!("the job `{}` {verdict}, so the new job will not run; {hint}", cell(&id.into()))
 }
 
 #[cfg(test)]
@@ -168,7 +168,7 @@ mod tests {
                 "the job `a` has failed (task 7 failed)",
                 "--after a/7:any",
             ),
-            ("a", "a: deleted", "the job `a` was deleted", "leave out"),
+            ("a", "a: deleted", "the job `a` was deleted", "omit `--after"),
             ("a", "", "a job in --after has already ended", "lote queue"),
         ] {
             let said = refusal_message(&after(dependencies), told);

@@ -75,7 +75,7 @@ pub fn pipefail_hint(arguments: &SubmitArguments, sweep: Option<&Sweep>) -> Opti
         if arguments.image.is_some() { ", if the image's `sh` supports that" } else { "" };
     is_needed.then(|| {
         format!(
-            "a task succeeds even if a command before `|` fails; to notice such a failure, begin \
+            "a task succeeds even if a command before `|` fails; to detect such a failure, begin \
              the line with `set -o pipefail;`{condition}"
         )
     })
@@ -87,14 +87,14 @@ fn check_parallel_habits(arguments: &SubmitArguments, sweep: &Sweep) -> Option<S
         let program = arguments.command.first()?;
         if arguments.no_stdin && program.parse::<u32>().is_ok() {
             return Some(format!(
-                "`{program}` is taken for the name of a program; -n takes no number in Lote, and \
-                 each task gets one value from each list"
+                "`{program}` is treated as the name of a program, because -n takes no number in \
+                 Lote; each task gets one value from each list"
             ));
         }
         if arguments.header.is_some() && program == ":" {
             return Some(
-                "`:` is taken for the name of a program; leave it out, and use --table FILE for \
-                 columns with names"
+                "`:` is treated as the name of a program; remove it, and use --table FILE for \
+                 named columns"
                     .to_owned(),
             );
         }
@@ -104,8 +104,8 @@ fn check_parallel_habits(arguments: &SubmitArguments, sweep: &Sweep) -> Option<S
     let is_from_arguments = !arguments.null && arguments.list_file().is_none();
     let is_one_text = matches!(&sweep.list.entries[..], [only] if only.concat().contains('\n'));
     (is_from_arguments && is_one_text).then(|| {
-        "the value after `:::` has several lines, and makes a single task; `:::: FILE` makes a \
-         task of each line"
+        "the value after `:::` has several lines, but creates only one task; use `:::: FILE` to \
+         create a task for each line"
             .to_owned()
     })
 }
@@ -135,8 +135,8 @@ fn check_directives(arguments: &SubmitArguments) -> Option<String> {
 
     let script = String::from_utf8_lossy(arguments.input.as_ref()?);
     (!parse_directives(&script).is_empty()).then(|| {
-        "the #SBATCH lines of a script from --stdin are ignored; name the script's file as the \
-         command"
+        "the #SBATCH lines are ignored in a script that is read with --stdin; give the script's \
+         file name as the command instead"
             .to_owned()
     })
 }
@@ -173,8 +173,8 @@ fn check_columns(arguments: &SubmitArguments, sweep: &Sweep) -> anyhow::Result<O
             used_columns(template, &[], width)?.into_iter().find(|(_, column)| column.is_none())
         {
             let reason = format!(
-                "the last value of a task is `{{{width}}}`; in a regular expression, write \
-                 `{{3,3}}` for `{{3}}`"
+                "the highest numbered placeholder is `{{{width}}}`. If you meant a repeat count in \
+                 a regular expression, write `{{3,3}}` instead of `{{3}}`"
             );
             ensure!(arguments.shell.is_none(), "there is no value for `{text}`: {reason}");
             return Ok(Some(format!("`{text}` becomes empty: {reason}")));

@@ -133,7 +133,9 @@ fn split_with_sentinel(text: &str, separator: &str) -> anyhow::Result<Vec<InputR
     let mut rows = Vec::new();
     for record in reader.records() {
         let record = record?;
-        let start = record.position().context("a row has no position")?;
+        let start = record
+            .position()
+            .context("internal error: the CSV parser reported no position for a row")?;
         let rest = &text[start.byte() as usize..];
         let empty_lines = rest.bytes().take_while(|byte| *byte == b'\n').count();
 
@@ -259,10 +261,14 @@ fn check_columns(
 ) -> anyhow::Result<Vec<String>> {
     let width = rows.iter().map(|row| row.cells.len()).max().unwrap_or(0);
     for (placeholder, column) in command.iter().flat_map(|word| placeholders(word)) {
-        ensure!(column != Some(0), "there is no column `{placeholder}`; the first is `{{1}}`");
+        ensure!(
+            column != Some(0),
+            "there is no column `{placeholder}`; columns are numbered from `{{1}}`"
+        );
         ensure!(
             column.is_none_or(|column| column.unsigned_abs() <= width),
-            "no line has the column `{placeholder}`: the longest has {width}{suggestion}"
+            "no line has the column `{placeholder}`: the highest column number is \
+             {width}{suggestion}"
         );
     }
 
@@ -294,11 +300,11 @@ fn check_values(rows: &[InputRow]) -> impl Iterator<Item = String> {
         (find_row(|cell| cell.contains('\n')), "has a quoted cell that continues on the next line"),
         (
             find_row(|cell| cell.trim() != cell),
-            "has spaces around a value, and the task gets them too",
+            "has spaces around a value, which are passed on to the task",
         ),
         (
             rows.iter().find(|row| !row.half_quoted.is_empty()),
-            "has quotes that the task does not get; --table keeps them",
+            "has quotes that are removed before the task runs; use --table to keep them",
         ),
         (rows.last().filter(is_total), "looks like a row of totals, but runs as a task"),
     ];
@@ -314,14 +320,14 @@ fn check_plain(command: &[String]) -> Vec<String> {
     let literal =
         found_placeholders.find(|(placeholder, _)| *placeholder != "{}").map(|(placeholder, _)| {
             format!(
-                "`{placeholder}` is not replaced, only `{{}}` is; for the placeholders of GNU \
-             parallel, use --shell or write `COMMAND :::: FILE`"
+                "`{placeholder}` is not replaced, because only `{{}}` is supported here; for GNU \
+                 parallel's placeholders, use --shell or write `COMMAND :::: FILE`"
             )
         });
 
     let is_used = command.is_empty()
         || command.iter().any(|word| word.contains("{}") || word.contains("LOTE_ENTRY"));
-    let unused = "the command has no `{}`, so each task runs the same command, with its line only \
-                  in LOTE_ENTRY";
+    let unused = "the command has no `{}`, so every task runs the same command; a task's input \
+                  line is available only in the variable LOTE_ENTRY";
     literal.into_iter().chain((!is_used).then(|| unused.to_owned())).collect()
 }

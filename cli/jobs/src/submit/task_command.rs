@@ -44,7 +44,7 @@ impl CommandWithFiles {
             && !Path::new(program).exists()
         {
             eprintln!(
-                "lote: `{program}` is taken for the name of a program; to run a shell command, \
+                "lote: `{program}` is treated as the name of a program; to run a shell command, \
                  write: --shell {}",
                 shell::quote_for_shell(command)
             );
@@ -54,7 +54,7 @@ impl CommandWithFiles {
             && std::env::var_os(format!("{FUNCTION_PREFIX}{program}%%")).is_some()
         {
             eprintln!(
-                "lote: `{program}` is taken for the name of a program; to call your shell's \
+                "lote: `{program}` is treated as the name of a program; to call your shell's \
                  function, write: --export-all --shell {}",
                 shell::quote_for_shell(&[command.join(" ")])
             );
@@ -170,7 +170,7 @@ fn named_files<'a>(
             bytes_left -= length;
         } else {
             eprintln!(
-                "lote: {0} is too large to be sent automatically; --file {0} sends it",
+                "lote: {0} is too large to be sent automatically; use --file {0} to send it",
                 file.display()
             );
         }

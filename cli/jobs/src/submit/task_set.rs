@@ -89,8 +89,8 @@ fn read_input_lines(arguments: &SubmitArguments) -> anyhow::Result<Option<SweepL
     list.entries.retain(|values| !is_empty_command(&values.join(" ")));
     ensure!(
         !list.entries.is_empty(),
-        "there is nothing to run: the list has no command before it, and each of its inputs is \
-         empty or a comment"
+        "there is nothing to run: no command was given, and every input in the list is empty or a \
+         comment"
     );
 
     let skipped_count = input_count - list.entries.len();
@@ -262,8 +262,8 @@ impl Sweep {
             for pattern in ["{}", "%N"] {
                 ensure!(
                     path.matches(pattern).count() <= template.matches(pattern).count(),
-                    "--stdout and --stderr cannot name the file `{path}`, because of the \
-                     `{pattern}` in its value; redirect with --shell"
+                    "a task cannot write to `{path}` with --stdout or --stderr, because of the \
+                     `{pattern}` in its value; redirect the output with --shell instead"
                 );
             }
         }

@@ -213,7 +213,8 @@ impl PlaceArguments {
             None if self.here => std::env::current_dir().context("--here")?,
             None => return Ok(None),
         };
-        let name = folder.to_str().with_context(|| format!("{} is not UTF-8", folder.display()))?;
+        let name =
+            folder.to_str().with_context(|| format!("{} is not valid UTF-8", folder.display()))?;
         Ok(Some(name.to_owned()))
     }
 }
@@ -239,7 +240,7 @@ fn is_variable_name(name: &str) -> bool {
 }
 
 fn checked_name(name: &str) -> anyhow::Result<String> {
-    ensure!(is_variable_name(name), "`{name}` cannot be the name of a variable");
+    ensure!(is_variable_name(name), "`{name}` is not a valid variable name");
     Ok(name.to_owned())
 }
 
@@ -272,7 +273,7 @@ mod tests {
             PlaceArguments { variables: vec![variable.to_owned()], ..PlaceArguments::default() }
                 .environment("")
         };
-        assert!(wrong("a-b=1").unwrap_err().to_string().contains("`a-b` cannot be the name"));
+        assert!(wrong("a-b=1").unwrap_err().to_string().contains("`a-b` is not a valid"));
         assert!(
             wrong("LOTE_SURELY_NOT_SET")
                 .unwrap_err()

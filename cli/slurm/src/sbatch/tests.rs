@@ -103,7 +103,7 @@ fn what_would_change_results_is_refused() {
         ("--deadline=now+1minute -t5", "", "cannot end before"),
         ("--begin=soon", "", "Invalid --begin"),
         ("--signal=@3", "", "write it like USR1@120"),
-        ("--time=soon", "", "no time that sbatch knows"),
+        ("--time=soon", "", "is not a valid time limit"),
     ] {
         let said = ordered(words, script, &[]).map(|(order, _)| order).unwrap_err();
         assert!(said.contains(why), "{said}");

@@ -40,11 +40,11 @@ impl EarlierStage {
                 Err(error) if error_status(&error) == Some(404) => {}
                 // A user may follow a job without the right to read it.
                 Err(error) if error_status(&error) == Some(403) => eprintln!(
-                    "lote: warning: you may not read the tasks of job `{job}`, so your rows are \
-                     paired with its tasks by task number only"
+                    "lote: warning: you do not have permission to read the tasks of job `{job}`, \
+                     so your rows are paired with that job's tasks by task number only"
                 ),
                 Err(error) => {
-                    return Err(error.context(format!("reading the tasks of job `{job}`")));
+                    return Err(error.context(format!("could not read the tasks of job `{job}`")));
                 }
             }
         }

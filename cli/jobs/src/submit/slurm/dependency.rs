@@ -131,7 +131,9 @@ pub fn parse_task_ids(index: &str) -> Result<Vec<TaskId>, String> {
     let numbers: TaskNumbers =
         index.split('%').next().unwrap_or_default().parse().map_err(invalid)?;
     if numbers.count() > TASKS_MAX {
-        return Err(format!("`{index}` names more than {TASKS_MAX} tasks; name the whole job"));
+        return Err(format!(
+            "`{index}` covers more than {TASKS_MAX} tasks; depend on the whole job instead"
+        ));
     }
 
     numbers

@@ -69,7 +69,7 @@ impl Directive {
     pub fn location(&self) -> String {
         match self.line {
             0 => format!("`{self}`"),
-            line => format!("line {line} of the script, `#SBATCH {self}`"),
+            line => format!("`#SBATCH {self}` on line {line} of the script"),
         }
     }
 

@@ -10,7 +10,7 @@ pub use crate::released_paths::submit_slurm_hosts::*;
 fn parse_constraint(text: &str) -> Result<Vec<String>, String> {
     if let Some(letter) = text.chars().find(|letter| "*!".contains(*letter)) {
         return Err(format!(
-            "Invalid feature specification: `{letter}` is not supported; write labels of hosts as \
+            "Invalid feature specification: `{letter}` is not supported; combine host labels as \
              `a&b`, `a|b` or `(a|b)&c`"
         ));
     }

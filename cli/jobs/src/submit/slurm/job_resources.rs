@@ -128,7 +128,10 @@ impl SizeRequest {
         };
 
         let minimum = minimum.min(tasks.unwrap_or(minimum));
-        ensure!(minimum <= NODES_MAX, "--nodes {minimum}: a job has at most {NODES_MAX} nodes");
+        ensure!(
+            minimum <= NODES_MAX,
+            "--nodes {minimum}: a job can have at most {NODES_MAX} nodes"
+        );
 
         // More machines help only if the tasks may spread over them.
         match (tasks, per_node) {

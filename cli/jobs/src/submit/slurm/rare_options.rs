@@ -114,8 +114,8 @@ pub(super) fn deadline_s(directives: &Directives, now: u64) -> Result<Option<u64
 
     match deadline.saturating_sub(now) / 1_000 {
         left_s if left_s < needed_s.max(1) => Err(format!(
-            "the job cannot end before its --deadline={text}; give a later deadline or a shorter \
-             --time"
+            "the job cannot end before its --deadline={text}; specify a later deadline or a \
+             shorter --time"
         )),
         left_s => Ok(Some(left_s)),
     }

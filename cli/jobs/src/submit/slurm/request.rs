@@ -170,7 +170,7 @@ impl Directives {
         let Some(directive) = self.last("time") else { return Ok(None) };
         let seconds = slurm_seconds(&directive.value).with_context(|| {
             format!(
-                "{} has no time that sbatch knows; write minutes, HH:MM:SS or D-HH:MM:SS",
+                "{} is not a valid time limit; write minutes, HH:MM:SS or D-HH:MM:SS",
                 directive.location()
             )
         })?;
@@ -223,8 +223,8 @@ fn propagated_limits(list: &str) -> anyhow::Result<Vec<(ProcessLimit, Option<u64
         found.map(|(limit, _)| current(*limit)).with_context(|| {
             let known = ProcessLimit::ALL.map(|(_, name)| name).join(", ");
             format!(
-                "--propagate: `{name}` is not a known resource limit; write ALL, NONE, or some of \
-                 {known}"
+                "--propagate: `{name}` is not a known resource limit; write ALL, NONE, or a \
+                 comma-separated list of these names: {known}"
             )
         })
     };

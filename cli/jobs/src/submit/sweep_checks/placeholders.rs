@@ -83,8 +83,8 @@ fn check_parallel_forms<'a>(templates: impl Iterator<Item = &'a str>) -> Option<
     let text = Vec::from_iter(templates).join(" ");
     let remedy = |placeholder: &str| match placeholder {
         "{%}" => "--gpus 1 gives each task a GPU, and LOTE_SLOT contains its slot number",
-        "{#}" => "`{#}` is the task's number",
-        _ => "compute it with --shell, as in --shell 'f={}; COMMAND \"${f%.fastq.gz}\"'",
+        "{#}" => "use `{#}` for the task's number",
+        _ => "compute the value with --shell, as in --shell 'f={}; COMMAND \"${f%.fastq.gz}\"'",
     };
 
     // An expression in Perl may have braces of its own, and may span several words.
@@ -114,7 +114,7 @@ fn check_column_names(arguments: &SubmitArguments, sweep: &Sweep) -> anyhow::Res
 
     if arguments.table.is_none() {
         return Ok(Vec::from_iter(unknown.map(|text| {
-            format!("`{text}` is not replaced; --table FILE fills in columns by their names")
+            format!("`{text}` is not replaced; use --table FILE to refer to columns by name")
         })));
     }
 
@@ -125,7 +125,7 @@ fn check_column_names(arguments: &SubmitArguments, sweep: &Sweep) -> anyhow::Res
     };
     let similar_name = |text: &str| column_names::find_similar(text, &sweep.names);
     let explain = |text: &str| match similar_name(text) {
-        Some(name) => format!("the table has {columns}, and the closest is `{{{name}}}`"),
+        Some(name) => format!("the table has {columns}. Did you mean `{{{name}}}`?"),
         None => format!("the table has {columns}"),
     };
 
@@ -155,7 +155,7 @@ fn check_column_variables(command: &[String], names: &[String]) -> Option<String
             text.contains(&format!("{name}=")) || text.contains(&format!("{name} in"));
         text.contains(&format!("${{{name}}}")) && !is_assigned
     })?;
-    Some(format!("`${{{name}}}` is a variable of the shell; write `{{{name}}}` for the column"))
+    Some(format!("`${{{name}}}` is a shell variable; write `{{{name}}}` to use the table's column"))
 }
 
 /// Finds a placeholder in shell code or in a command that has no values for it. Braces are common
@@ -200,9 +200,9 @@ fn check_single_task(command: &[String], is_input_piped: bool) -> Option<String>
     let text = command.join(" ");
     let placeholder = find_likely_placeholder(&text)?;
     let remedy = if is_input_piped {
-        "`lote submit COMMAND :::: -` makes a task of each line of standard input"
+        "`lote submit COMMAND :::: -` creates a task for each line of standard input"
     } else {
-        "`lote submit COMMAND ::: VALUE...` makes a task of each value"
+        "`lote submit COMMAND ::: VALUE...` creates a task for each value"
     };
     Some(format!(
         "`{placeholder}` is not replaced, because the job has no list of inputs; {remedy}"
@@ -227,7 +227,7 @@ fn check_script(arguments: &SubmitArguments, variable: &str) -> Option<String> {
     let commands: String =
         script.split_inclusive('\n').filter(|line| !is_empty_command(line)).collect();
     let placeholder = find_likely_placeholder(&commands)?;
-    Some(format!("`{placeholder}` is not replaced in a script; write \"${variable}\" there"))
+    Some(format!("`{placeholder}` is not replaced in a script; use \"${variable}\" instead"))
 }
 
 /// Checks every option that takes a value. `names` are the columns of `--table`.
@@ -257,8 +257,8 @@ fn check_options(arguments: &SubmitArguments, names: &[String]) -> Vec<String> {
                 format!("set the variable in the command, as in --shell '{name}={text} COMMAND'")
             }
             ("cwd", _) => format!("change the folder with --shell 'cd {text} && COMMAND'"),
-            ("input", _) => "its only placeholder is `{}`".to_owned(),
-            _ => "placeholders work in the command, --shell, --stdout and --stderr".to_owned(),
+            ("input", _) => "this option supports only the placeholder `{}`".to_owned(),
+            _ => "placeholders work only in the command, --shell, --stdout and --stderr".to_owned(),
         };
         warnings.push(format!("`{text}` is not replaced in --{option}; {remedy}"));
     }

@@ -51,8 +51,8 @@ pub fn check_list(arguments: &SubmitArguments, list: &SweepList) -> Vec<String> 
         (CommandSource::Words, Some(script)) => {
             warnings.extend(find_unsafe_value(script, list).map(|value| {
                 format!(
-                    "the shell will split or interpret the value `{value}`; use --shell 'LINE' in \
-                     place of `sh -c`, which quotes each value"
+                    "the shell will split or interpret the value `{value}`; replace `sh -c` with \
+                     --shell 'LINE', which quotes each value"
                 )
             }));
         }
@@ -114,8 +114,8 @@ fn check_program_placeholder(words: &[String], list: &SweepList) -> Option<Strin
     let mut values = list.entries.iter().flat_map(|values| fill(program, values, 1));
     let value = values.find(|value| value.contains(char::is_whitespace))?;
     Some(format!(
-        "`{value}` is taken for the name of a program; to run each input as a shell command, give \
-         no command, or begin the line of --shell with `eval`"
+        "`{value}` is treated as the name of a program; to run each input as a shell command, omit \
+         the command, or begin the --shell argument with `eval`"
     ))
 }
 

@@ -46,8 +46,8 @@ pub(super) fn skip_comments(
     let spans_lines = |row: &&InputRow| row.cells.iter().any(|cell| cell.contains('\n'));
     if let Some(row) = comments.iter().find(spans_lines) {
         messages.push(format!(
-            "the comment in line {} has a quote that continues on later lines, which are skipped \
-             too",
+            "the comment in line {} has a quotation mark that is not closed on that line, so the \
+             following lines are skipped too",
             row.line
         ));
     }
@@ -83,7 +83,7 @@ mod tests {
             ("id,file\n#controls\n#\na,1\n", "{id}", "a", "with `#` (2 in all)"),
             ("id,file\n# one, two, three\na,1\n", "{id}", "a", "with `#` (1 in all)"),
             ("id,file\n\"# one, two\",\na,1\n", "{id}", "a", "with `#` (1 in all)"),
-            ("id,file\n# b,\"2\nc,3\"\na,1\n", "{id}", "a", "which are skipped too"),
+            ("id,file\n# b,\"2\nc,3\"\na,1\n", "{id}", "a", "lines are skipped too"),
             ("id,file\n#b,2\na,1\n", "{id}", "#b a", "but run as tasks (1 in all)"),
             ("id,file,,\n#b,2\n", "{id}", "#b", "but run as tasks"),
             ("colour\n#ff0000\n# blue\n", "{colour}", "#ff0000", "but run as tasks"),

@@ -87,7 +87,8 @@ impl InputTable {
             for (placeholder, column) in column_names::used_columns(template, &names, width)? {
                 let Some(column) = column else {
                     bail!(
-                        "there is no column `{placeholder}`: the table has {width}{}",
+                        "there is no column `{placeholder}`: the table's highest column number is \
+                         {width}{}",
                         suggest_separator(text, separator)
                     )
                 };
