@@ -54,7 +54,7 @@ def test_jobs(farm, page, gate):
     settled(page, "/jobs/long")
     assert "no more tasks" in press(page, "Pause")
     wait_for("the pause", lambda: sdk.get_job("long").state in ("disabling", "disabled"))
-    assert press(page, "Resume") == "Its tasks start again."
+    assert press(page, "Resume") == "The job has been resumed, and its tasks can start again."
     page.get_by_text("Priority", exact=True).click()
     page.get_by_label("Priority, −1000 to 1000").fill("7")
     press(page, "Set")
@@ -131,7 +131,7 @@ def test_pools(farm, page):
     # A slip is mended by the right number, at once.
     for nodes in ("500", "2"):
         page.get_by_label("Nodes").fill(nodes)
-        assert press(page, "Resize") == "It is being resized."
+        assert press(page, "Resize") == "The pool is being resized."
     ready_nodes(sdk, "small", 2)
     page.get_by_text("Scale by a formula").click()
     page.get_by_label("Formula").fill("$TargetDedicatedNodes = 0;")
@@ -159,7 +159,7 @@ def test_files(farm, page, tmp_path):
     odd.write_text("hello")
     (tmp_path / "empty").touch()
     page.get_by_label("Upload files").set_input_files([odd, tmp_path / "empty"])
-    playwright.expect(page.locator(".upload [role=status]")).to_have_text("2 files are stored.")
+    playwright.expect(page.locator(".upload [role=status]")).to_have_text("2 files were uploaded.")
     with page.expect_download() as download:
         page.get_by_role("link", name=f"Download {odd.name}").click()
     assert download.value.path().read_text() == "hello"

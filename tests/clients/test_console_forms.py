@@ -80,7 +80,7 @@ def test_a_job_and_the_same_with_changes(farm, visit):
     page.get_by_label("Lines").fill('a b\n"; echo $0')
     page.get_by_label("Command").fill("wc -l *.csv")
     create(page)
-    playwright.expect(page.locator(".wrong")).to_have_text("write {} where the line belongs")
+    playwright.expect(page.locator(".wrong")).to_have_text("write {} in the command where each line should be inserted")
     page.get_by_label("Command").fill('echo "it\'s {}" | cat')
     create(page)
     of_lines = job_of(page)
@@ -113,7 +113,7 @@ def test_without_javascript(farm, browser):
     page.get_by_text("More", exact=True).click()
     page.get_by_label("Time limit of a task").fill("soon")
     create(page)
-    for wrong in ("a quote is not closed", "`soon` is not a duration"):
+    for wrong in ("the command has an unclosed quote", "`soon` is not a duration"):
         playwright.expect(page.locator("main")).to_contain_text(wrong, use_inner_text=True)
     page.get_by_label("Command").fill("echo 'closed'")
     page.get_by_label("Time limit of a task").fill("5m")
@@ -140,9 +140,9 @@ def test_files_from_their_upload_to_their_end(farm, visit, tmp_path):
     settled(page, "/storage?container=scenes")
     told = page.locator(".upload [role=status]")
     page.get_by_label("Upload a folder").set_input_files(shots)
-    playwright.expect(told).to_have_text("2 files are stored.")
+    playwright.expect(told).to_have_text("2 files were uploaded.")
     page.get_by_label("Upload files").set_input_files(tmp_path / "large.bin")
-    playwright.expect(told).to_have_text("1 files are stored.")
+    playwright.expect(told).to_have_text("1 files were uploaded.")
     assert page.request.get(f"{page.base}/blob/scenes/large.bin?whole=yes").body() == large
     # A task for each file, which it finds under its name.
     settled(page, "/new/job")
@@ -232,7 +232,7 @@ def test_a_copy_keeps_the_folder_and_the_script(farm, visit):
 
     page = visit(link(farm))
     settled(page, "/new/job?like=piped")
-    assert page.get_by_label("Start like the job").input_value() == "piped"
+    assert page.get_by_label("Based on job").input_value() == "piped"
     page.get_by_text("More", exact=True).click()
     page.get_by_label("Variables").fill("TEAM=blue")
     create(page)

@@ -53,12 +53,12 @@ def test_a_training_is_found_watched_and_given_more_time(people, gate, visit):
     assert not page.locator("#chosen").count() and not faults(page)
 
     page.locator("summary", has_text="Time limit").click()
-    for time, answer in (("6h", "Only an operator"), ("2h", "The job is changed")):
+    for time, answer in (("6h", "Only an operator"), ("2h", "The job has been updated")):
         body = {"what": "needs", "job": anna.show(job)["job"], "time": time}
         origin = {"Origin": page.base.removesuffix("/lote/ui"), "Accept": "application/json"}
         assert answer in page.request.post(f"{page.base}/do", form=body, headers=origin).text()
     page.get_by_label("Time for each task").fill("3h")
-    assert press(page, "Change") == "The job is changed."
+    assert press(page, "Change") == "The job has been updated."
     page.reload()
     expect(fact(page, "time limit")).to_have_text("3 h 0 min")
     page.set_viewport_size({"width": 390, "height": 844})

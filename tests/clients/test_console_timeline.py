@@ -59,14 +59,14 @@ def test_a_waiting_job_starts_when_the_task_before_it_has_to_end(lab, gate, visi
     page = settled(visit(json.loads(ben("console", "--print", "--output", "json")[1])["link"]), "/jobs/his")
     expect(page.locator("#progress")).to_contain_text(re.compile(r"when anna's job @\d+ hers has to end"))
     assert times(page.locator(".start")) == [free]
-    page.get_by_role("link", name="Timeline of its pool").click()
+    page.get_by_role("link", name="Show the pool's timeline").click()
     machine = page.locator(".machine")
     expect(machine).to_have_count(1)
     expect(machine).to_contain_text("1 of 2 GPUs")
     expect(machine).to_contain_text(re.compile(r"Reserved for @\d+ his \(ben\)"))
     assert times(machine) == [free, free + timedelta(hours=1)]
     assert times(page.locator("#waiting")) == [free, free], "as the next start, and in the reason"
-    expect(page.locator("#waiting tr", has_text="huge")).to_contain_text("not before the job or the cluster changes")
+    expect(page.locator("#waiting tr", has_text="huge")).to_contain_text("blocked until you fix a problem")
 
     # The GPU band spans five hours, and the present is at a fifth of its width.
     assert page.locator(".ticks > *").all_inner_texts() == ["−1 h", "now", "+1 h", "+2 h", "+3 h"]

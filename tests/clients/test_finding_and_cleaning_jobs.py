@@ -172,7 +172,7 @@ def test_cleaning_deletes_only_what_is_confirmed_and_not_needed(new_user):
         assert "no terminal" in anna.refused("job clean")
         for wrong in (["--yes"], ["--yes", "--name", ""], ["--yes", "--state", "running"]):
             assert anna("job", "clean", *wrong)[0] == 2
-        assert anna.ok("job clean --older-than 1h --yes") == "no job to delete\n"
+        assert anna.ok("job clean --older-than 1h --yes") == "there are no jobs to delete\n"
         with start(anna, "job clean") as terminal:
             os.write(terminal.ours, b"\n")
             assert "nothing was deleted" in terminal.finish(1)

@@ -53,7 +53,7 @@ def test_a_task_resumes_with_the_rows_and_commits_of_its_open_files(network, fol
     job = lab.anna(f"LOTE_SYNC=rows:position:study.db {submit}").split()[-1]
 
     wait_for("a round with three rows", lambda: lab.read("position") == "3", PATIENCE)
-    assert "the last round of --sync was stored" in lab.anna(f"lote job show @{job}")
+    assert "--sync last saved the changed files" in lab.anna(f"lote job show @{job}")
     lose_n2_for_good(lab)
     assert lab.anna(f"await ended {job}; sacct -nXP -j {job} -o state") == "COMPLETED\n"
 

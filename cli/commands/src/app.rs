@@ -2,7 +2,7 @@
 
 use anyhow::{Context, ensure};
 use lote_api::applications::ApplicationList;
-use lote_client::common_options::{ClientOptions, client, print_json_value};
+use lote_client::common_options::{ClientOptions, choose_wording, client, print_json_value};
 use lote_client::{Client, error_code};
 use lote_terminal::output::{OutputFormat, one_line, print_result, table};
 use lote_types::model::application::{APPLICATIONS_CONTAINER, blob_name};
@@ -95,7 +95,10 @@ pub fn main(command: AppCommand) -> anyhow::Result<ExitCode> {
                 client.post(&path, &json!({ "isDefault": default })).await?;
 
                 let package = PackageReference { application: name, version: Some(version) };
-                let text = format!("{package} can be used");
+                let text = choose_wording(
+                    format!("{package} has been added and is ready to use"),
+                    format!("{package} can be used"),
+                );
                 print_result(common.output, &json!({ "added": package.to_string() }), &text)?;
             }
             AppCommand::Package(PackageCommand::Delete { name, version, common }) => {
@@ -107,7 +110,10 @@ pub fn main(command: AppCommand) -> anyhow::Result<ExitCode> {
                 client.delete_blob(&container, &blob_name(&name, &version)).await?;
 
                 let package = PackageReference { application: name, version: Some(version) };
-                let text = format!("{package} is deleted");
+                let text = choose_wording(
+                    format!("{package} has been deleted"),
+                    format!("{package} is deleted"),
+                );
                 print_result(common.output, &json!({ "deleted": package.to_string() }), &text)?;
             }
             AppCommand::List { common } => {
@@ -132,7 +138,10 @@ pub fn main(command: AppCommand) -> anyhow::Result<ExitCode> {
                 print_result(
                     common.output,
                     &json!({ "changed": name.to_string() }),
-                    &format!("{name} is changed"),
+                    &choose_wording(
+                        format!("{name} has been updated"),
+                        format!("{name} is changed"),
+                    ),
                 )?;
             }
             AppCommand::Delete { name, common } => {
@@ -140,7 +149,10 @@ pub fn main(command: AppCommand) -> anyhow::Result<ExitCode> {
                 print_result(
                     common.output,
                     &json!({ "deleted": name.to_string() }),
-                    &format!("{name} is deleted"),
+                    &choose_wording(
+                        format!("{name} has been deleted"),
+                        format!("{name} is deleted"),
+                    ),
                 )?;
             }
         }
@@ -179,7 +191,7 @@ async fn upload(
     let length = std::fs::metadata(zip).with_context(context)?.len();
     ensure!(
         length <= ZIP_BYTES_MAX,
-        "{} has {length} bytes, but a package may have at most {ZIP_BYTES_MAX}",
+        "{} is {length} bytes long, but the maximum size of a package is {ZIP_BYTES_MAX} bytes",
         zip.display()
     );
 
@@ -194,7 +206,10 @@ async fn upload(
         zip.display()
     );
     lote_shared::package_zip::check(zip).with_context(|| {
-        format!("no node could unpack {}; create it with `zip -r`", zip.display())
+        format!(
+            "{} was rejected, because no node could unpack it (create the archive with `zip -r`)",
+            zip.display()
+        )
     })?;
 
     let list: ApplicationList = client.fetch("/lote/applications").await?;

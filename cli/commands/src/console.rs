@@ -65,7 +65,7 @@ fn write_redirect_file(link: &str, folder: &Path) -> anyhow::Result<PathBuf> {
     writeln!(
         file,
         "<!DOCTYPE html><meta charset=\"utf-8\"><title>Lote</title><meta http-equiv=\"refresh\" \
-         content=\"0;url={link}\"><a href=\"{link}\">To the console</a>"
+         content=\"0;url={link}\"><a href=\"{link}\">Go to the console</a>"
     )?;
 
     let path = folder.join(format!("lote-console-{}.html", rustix::process::getuid().as_raw()));

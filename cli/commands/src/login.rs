@@ -84,8 +84,8 @@ pub fn login(arguments: LoginArguments) -> anyhow::Result<ExitCode> {
         json!({ "person": pass.person, "login": text, "expires": pass.expires.to_string() });
     output::print_result(common.output, &report, &text)?;
     eprintln!(
-        "lote: run `lote login` on the other machine and paste this line. Anyone who has it can \
-         use the cluster as {} until {}",
+        "lote: run `lote login` on the other machine and paste this line. Anyone who has the line \
+         can use the cluster as {} until {}",
         pass.person, pass.expires
     );
     Ok(ExitCode::SUCCESS)
@@ -160,11 +160,13 @@ fn request_from_local_workers<T: DeserializeOwned>(request: &PassRequest) -> any
 
     match first_error {
         Some(error) => Err(error),
-        None => bail!(
-            "cannot verify who you are, because no worker runs as root on this machine; run this \
-             command on a machine of the cluster, or ask an operator to run `lote login --token \
-             --person YOU`"
-        ),
+        None => {
+            bail!(
+                "cannot verify who you are, because no worker runs as root on this machine; run \
+                 this command on a machine of the cluster, or ask an operator to run `lote login \
+                 --token --person YOUR_NAME`"
+            )
+        }
     }
 }
 
@@ -250,11 +252,10 @@ pub fn whoami(arguments: &WhoamiArguments) -> anyhow::Result<ExitCode> {
         (None, true) => format!("an operator (account {account})"),
         (None, false) => format!("account {account}"),
     };
-    let prefix = choose_wording("signed in as ", "");
-    output::print_result(
-        common.output,
-        &report,
-        &format!("{prefix}{identity}, by {method_text}, at {endpoint}"),
-    )?;
+    let text = choose_wording(
+        format!("signed in to {endpoint} as {identity}, using {method_text}"),
+        format!("{identity}, by {method_text}, at {endpoint}"),
+    );
+    output::print_result(common.output, &report, &text)?;
     Ok(ExitCode::SUCCESS)
 }

@@ -222,8 +222,8 @@ fn check_cores(size: &str, nodes: u64, local_cores: u64) -> anyhow::Result<()> {
     ensure!(
         cores * nodes <= local_cores,
         "the requested nodes ({nodes} with --cores {cores} each) need {} cores, and this machine \
-         has {local_cores}: try {suggestion}, or a cloud size such as --size {DEFAULT_NODE_SIZE}, \
-         which is not limited by the machine's real cores",
+         has {local_cores}: try {suggestion}, or use a cloud VM size such as --size \
+         {DEFAULT_NODE_SIZE}, which is not limited by the number of physical cores",
         cores * nodes
     );
     Ok(())
@@ -272,7 +272,7 @@ async fn create(arguments: &PoolCreateArguments) -> anyhow::Result<()> {
     let slots = pool["taskSlotsPerNode"].as_u64().unwrap_or(1);
     ensure!(
         slots <= u64::from(sizes.slots_max(&size)),
-        "a node of size {size} has at most {} slots, four for each core; got {slots}",
+        "a node of size {size} has at most {} slots, four for each core, but you asked for {slots}",
         sizes.slots_max(&size),
     );
 
@@ -338,15 +338,21 @@ async fn report_or_wait(
 
         if !should_wait {
             let text = if details["vmSize"] == WHOLE_MACHINE {
-                format!(
-                    "pool {pool} gets a node on each machine; `lote pool list` shows how many it \
-                     has"
+                choose_wording(
+                    format!(
+                        "pool {pool} will have one node on each machine; `lote pool list` shows \
+                         the current number of nodes"
+                    ),
+                    format!(
+                        "pool {pool} gets a node on each machine; `lote pool list` shows how many \
+                         it has"
+                    ),
                 )
             } else {
                 choose_wording(
                     format!(
                         "pool {pool} is being resized (target nodes: {target}); `lote pool list` \
-                         shows how many it has"
+                         shows the current number of nodes"
                     ),
                     format!(
                         "pool {pool} gets {target} node(s); `lote pool list` shows how many it has"
@@ -382,8 +388,8 @@ async fn report_or_wait(
         if polls_without_progress == EXPLAIN_AFTER_POLLS && current < target {
             bar.suspend(|| {
                 eprintln!(
-                    "lote: {current} of {target} nodes; no worker has room for another one yet \
-                     (`lote status` shows the workers)"
+                    "lote: the pool has {current} of {target} nodes; no worker has room for \
+                     another one yet (`lote status` shows the workers)"
                 );
             });
         }
@@ -418,7 +424,7 @@ async fn wait_until_ready(client: &Client, pool: &str) -> anyhow::Result<()> {
                 format!("`lote node cat {pool} {id}` shows what its start task wrote to stderr");
             let hint = hints::next_step(hint, &format!("nodes/{id}"));
             bail!(
-                "node {id} is {}: {}, exit code {}; {hint}",
+                "node {id} could not be set up: its state is {} (error {}, exit code {}); {hint}",
                 cell(&node["state"]),
                 cell(reason),
                 cell(&info["exitCode"])
@@ -483,8 +489,8 @@ fn shortfall_reasons(pool: &Value) -> Vec<String> {
         missing if missing > 0 && errors.is_empty() && pool["allocationState"] == "resizing" => {
             let noun = if missing == 1 { "node" } else { "nodes" };
             vec![format!(
-                "{id}: gets {missing} more {noun} as soon as workers have room; `lote host list` \
-                 shows their capacity"
+                "pool {id} will get {missing} more {noun} as soon as workers have room; `lote host \
+                 list` shows their capacity"
             )]
         }
         _ => errors,

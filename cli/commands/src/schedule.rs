@@ -149,11 +149,23 @@ pub fn main(command: ScheduleCommand) -> anyhow::Result<ExitCode> {
                 report_next_job(&client, &schedule, common.output).await?;
             }
             ScheduleCommand::Disable(arguments) => {
-                let text = "creates no more jobs; `lote schedule enable` lets it continue";
+                let text = choose_wording(
+                    "is disabled and will not create jobs until you run `lote schedule enable`",
+                    "creates no more jobs; `lote schedule enable` lets it continue",
+                );
                 arguments.send_action("disable", "disabled", text).await?;
             }
             ScheduleCommand::Enable(arguments) => {
-                arguments.send_action("enable", "enabled", "creates jobs again").await?
+                arguments
+                    .send_action(
+                        "enable",
+                        "enabled",
+                        choose_wording(
+                            "is enabled and will create jobs again",
+                            "creates jobs again",
+                        ),
+                    )
+                    .await?
             }
             ScheduleCommand::End(arguments) => {
                 arguments
@@ -161,7 +173,7 @@ pub fn main(command: ScheduleCommand) -> anyhow::Result<ExitCode> {
                         "terminate",
                         "ended",
                         choose_wording(
-                            "is ending, together with its running job",
+                            "is being ended, and its running job is being cancelled",
                             "ends, and its running job with it",
                         ),
                     )
@@ -222,7 +234,7 @@ async fn create(arguments: ScheduleCreateArguments) -> anyhow::Result<()> {
     if let Some(container) = &receipt.replaced_files {
         sent_files::delete_container_if_unused(&client, container)
             .await
-            .context("removing the files of the old command")?;
+            .context("removing the files that were sent with the schedule's previous command")?;
     }
 
     report_next_job(&client, &schedule, submit.common.output).await
@@ -244,8 +256,13 @@ async fn report_next_job(
         ),
     };
     let next = match &info["nextRunTime"] {
-        Value::Null => "creates no more jobs".to_owned(),
-        next => format!("creates its next job {}", times::when(next)),
+        Value::Null => {
+            choose_wording("will not create any more jobs", "creates no more jobs").to_owned()
+        }
+        next => choose_wording(
+            format!("will create its next job {}", times::when(next)),
+            format!("creates its next job {}", times::when(next)),
+        ),
     };
 
     output::print_result(output, &details, &format!("schedule {schedule} {next}{latest}"))
@@ -275,7 +292,9 @@ async fn fetch_job_statuses(client: &Client, jobs: &[&Value]) -> BTreeMap<String
             QueueFilter { ids: ids.to_vec(), ..QueueFilter::default() }.with(TaskDetail::Counts);
         match client.jobs(query).await {
             Ok(list) => statuses.extend(list.into_jobs().map(|job| (job.id, job.standing))),
-            Err(error) => eprintln!("lote: cannot tell whether jobs have failed: {error:#}"),
+            Err(error) => {
+                eprintln!("lote: could not check whether any scheduled jobs have failed: {error:#}")
+            }
         }
     }
     statuses
@@ -284,7 +303,7 @@ async fn fetch_job_statuses(client: &Client, jobs: &[&Value]) -> BTreeMap<String
 fn report_failures(statuses: &BTreeMap<String, JobStatus>) {
     for (job, status) in statuses {
         if matches!(status, JobStatus::Failed | JobStatus::TimedOut) {
-            eprintln!("lote: {job} has failed; `lote show {job}` says why");
+            eprintln!("lote: {job} has failed; `lote show {job}` shows the reason");
         }
     }
 }

@@ -90,13 +90,13 @@ pub async fn perform(request: &PageRequest, form: &SubmittedForm) -> Result<Acti
             let token: TokenId =
                 token.parse().map_err(|_| Error::property("token", token, "no such token"))?;
             propose(request, keys::CLUSTER, Action::TokenRevoke { token }).await?;
-            ActionOutcome::message("The token is revoked.")
+            ActionOutcome::message("The token has been revoked.")
         }
         "upgrade-hold" => {
             propose(request, keys::CLUSTER, Action::VersionHold).await?;
             ActionOutcome::message(
-                "The cluster version is held: until you release it, you can switch to the new \
-                 build and back.",
+                "The cluster version is now held. Until you release the hold, you can upgrade to a \
+                 new build and still roll back.",
             )
         }
         "upgrade-release" => {
@@ -111,12 +111,12 @@ pub async fn perform(request: &PageRequest, form: &SubmittedForm) -> Result<Acti
         }
         "storage-repair" => {
             start_on_all_coordinators(&stores, MaintenanceKind::Repair).await;
-            ActionOutcome::message("Missing copies are being made.")
+            ActionOutcome::message("Missing copies of stored files are being created.")
         }
         "storage-free" => {
             start_on_all_coordinators(&stores, MaintenanceKind::Free).await;
             ActionOutcome::message(
-                "The space of deleted files will be freed in about half a minute.",
+                "The space used by deleted files will be freed in about half a minute.",
             )
         }
         "storage-copies" => {
@@ -124,7 +124,7 @@ pub async fn perform(request: &PageRequest, form: &SubmittedForm) -> Result<Acti
             let action = Action::Blob(Box::new(BlobAction::Copies { copies }));
             propose(request, request.visitor.caller.account, action).await?;
             start_on_all_coordinators(&stores, MaintenanceKind::Repair).await;
-            ActionOutcome::message("Missing copies are being made.")
+            ActionOutcome::message("Missing copies of stored files are being created.")
         }
         other => Err(Error::property("what", other, "there is no such action")),
     }

@@ -46,7 +46,7 @@ impl SubmittedForm {
 
     pub fn number(&self, name: &str) -> Result<i64, Error> {
         let text = self.get(name).trim();
-        text.parse().map_err(|_| Error::property(name, text, "it is not a whole number"))
+        text.parse().map_err(|_| Error::property(name, text, "the value must be a whole number"))
     }
 }
 
@@ -235,7 +235,9 @@ async fn restart_task(
     };
 
     if !members::wait_until(&request.console.api.engine, TASK_END_TIMEOUT, has_ended).await {
-        return ActionOutcome::message("The task is still ending. Retry it when it has ended.");
+        return ActionOutcome::message(
+            "The task is still being stopped. Retry it once it has stopped.",
+        );
     }
     retry(request, job, RetrySelection::Tasks(vec![task.to_owned()])).await
 }
@@ -253,7 +255,7 @@ async fn pause_job(request: &PageRequest, job: &str) -> Result<ActionOutcome, Er
 
 async fn resume_job(request: &PageRequest, job: &str) -> Result<ActionOutcome, Error> {
     request.perform(Operation::JobEnable, &[job], &Value::Null).await?;
-    ActionOutcome::message("Its tasks start again.")
+    ActionOutcome::message("The job has been resumed, and its tasks can start again.")
 }
 
 async fn cancel_job(request: &PageRequest, job: &str) -> Result<ActionOutcome, Error> {
@@ -274,7 +276,7 @@ async fn set_job_priority(
 ) -> Result<ActionOutcome, Error> {
     let body = json!({ "priority": form.number("priority")? });
     request.perform(Operation::JobPatch, &[job], &body).await?;
-    ActionOutcome::message("The priority is set.")
+    ActionOutcome::message("The priority has been changed.")
 }
 
 async fn disable_node(
@@ -327,7 +329,7 @@ async fn reimage_node(
     let pool = PoolId::new(pool).map_err(|_| Code::PoolNotFound)?;
     let action = Action::NodeChange { pool, node: node.to_owned(), change };
     request.console.api.engine.propose(request.visitor.caller.account, action).await??;
-    ActionOutcome::message("The node's files are being deleted, and it will restart.")
+    ActionOutcome::message("The node's files are being deleted, and the node will restart.")
 }
 
 async fn start_node(request: &PageRequest, pool: &str, node: &str) -> Result<ActionOutcome, Error> {
@@ -344,7 +346,7 @@ async fn set_pool_size(
     let low = form.number("low")?;
     let body = json!({ "targetDedicatedNodes": dedicated, "targetLowPriorityNodes": low });
     resize(request, pool, &body).await?;
-    ActionOutcome::message("It is being resized.")
+    ActionOutcome::message("The pool is being resized.")
 }
 
 async fn enable_autoscaling(
@@ -359,7 +361,7 @@ async fn enable_autoscaling(
 
 async fn disable_autoscaling(request: &PageRequest, pool: &str) -> Result<ActionOutcome, Error> {
     request.perform(Operation::PoolDisableAutoScale, &[pool], &Value::Null).await?;
-    ActionOutcome::message("The pool keeps its current size.")
+    ActionOutcome::message("Autoscaling is off. The pool will keep its current size.")
 }
 
 async fn set_start_task(
@@ -446,7 +448,7 @@ async fn retry(
             .then(|| format!("These jobs are waiting again: {}.", waiting_again.join(", "))),
     );
     sentences.extend(still_skipped.iter().map(|(job, reason)| {
-        format!("{} stays skipped. {reason}", job_labels::label(request, job))
+        format!("{} is still skipped. {reason}", job_labels::label(request, job))
     }));
     sentences.extend(warnings.iter().map(|warning| format!("Note: {warning}")));
 

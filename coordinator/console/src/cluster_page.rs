@@ -32,7 +32,7 @@ pub async fn page(request: &PageRequest) -> HtmlPage {
         @if coordinators.is_empty() {
             p {
                 "This is the only coordinator. "
-                code { "lote init" } " creates a cluster that can have several."
+                code { "lote init" } " creates a cluster that can have several coordinators."
             }
         } @else {
             table {
@@ -46,7 +46,7 @@ pub async fn page(request: &PageRequest) -> HtmlPage {
                             td {
                                 @match &raft.software {
                                     Some(build) => { (build) }
-                                    None => { (state("failed", "does not answer")) }
+                                    None => { (state("failed", "not responding")) }
                                 }
                             }
                             td {
@@ -255,7 +255,7 @@ fn render_tokens(request: &PageRequest) -> Markup {
                     td { (token.admits()) }
                     td.number { (token.uses_left_text()) }
                     td {
-                        @if token.remote.is_some() { "its remote is removed" }
+                        @if token.remote.is_some() { "until its remote is removed" }
                         @else { (optional_timestamp(Timestamp::parse(token.expires.as_str()))) }
                     }
                     td { (token.note) }
@@ -274,7 +274,7 @@ fn render_tokens(request: &PageRequest) -> Markup {
             &FormAction { kind: "token-make", targets: &[], confirmation: None },
             &html! {
                 label {
-                    "A token for "
+                    "Role of the new machine "
                     select name="role" { option { "worker" } option { "coordinator" } }
                 }
                 label {

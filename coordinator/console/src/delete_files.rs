@@ -119,7 +119,7 @@ pub async fn delete_files(
             condition: Default::default(),
         };
         propose(delete).await??;
-        return ActionOutcome::redirect("The container is deleted.", storage_url);
+        return ActionOutcome::redirect("The container has been deleted.", storage_url);
     }
 
     let mut deleted = 0;

@@ -84,7 +84,7 @@ impl OnlyTask {
         let account = request.visitor.caller.account;
         let usage = match resource_usage::job_usage(engine, account, &self.run) {
             Ok(usage) if usage.measured > 0 => {
-                html! { h2 { "Resource usage" } p { "It " (usage) "." } }
+                html! { h2 { "Resource usage" } p { "The job " (usage) "." } }
             }
             _ => task::render_usage(request, (&self.run, &self.id)).await,
         };

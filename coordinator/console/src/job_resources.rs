@@ -58,7 +58,7 @@ pub async fn change_resources(
     }
 
     let change = NeedsChange { needs, ..NeedsChange::default() };
-    let mut lines = vec!["The job is changed.".to_owned()];
+    let mut lines = vec!["The job has been updated.".to_owned()];
     lines.extend(
         change_resources::change(&request.console.api, &request.visitor.caller, job, &change)
             .await?

@@ -41,7 +41,7 @@ pub fn events(request: &PageRequest, job: &JobId) -> Markup {
         TaskEventKind::Start | TaskEventKind::SpecialStart => ("running", "started"),
         TaskEventKind::Complete | TaskEventKind::SpecialComplete => ("done", "ended"),
         TaskEventKind::Fail => ("failed", "failed"),
-        TaskEventKind::ScheduleFail => ("failed", "could not run there"),
+        TaskEventKind::ScheduleFail => ("failed", "could not start on the node"),
         TaskEventKind::Requeue => ("waiting", "requeued"),
     };
 
@@ -49,14 +49,14 @@ pub fn events(request: &PageRequest, job: &JobId) -> Markup {
         h2 { "Latest events" }
         @if events.is_empty() {
             p {
-                "No events. A coordinator keeps only the latest events of all jobs, and none \
-                 from before it was last started."
+                "No events. The coordinator keeps only a limited number of recent events, and \
+                 discards them when it restarts."
             }
         }
         @else {
             table {
                 thead { tr {
-                    th { "At" }
+                    th { "Time" }
                     th { "Task" }
                     th { "Event" }
                     th { "Node" }

@@ -369,7 +369,7 @@ pub async fn render(
                     th.number { "Retries" }
                     (heading("took", "Duration"))
                     th { "Machine" }
-                    th { "At" }
+                    th { "Time" }
                     @if has_lines { (line_heading) }
                 } }
                 tbody { @for row in &rows { (row) } }

@@ -178,7 +178,7 @@ fn outdated_warning(request: &PageRequest) -> Markup {
     html! {
         p.warning #outdated role="alert" hidden {
             "Not connected. This page shows the state as of " time {}
-            ", and updates itself once the coordinator answers."
+            ", and will update when the coordinator responds again."
             @if !peers.is_empty() {
                 span #others {
                     " Other coordinators: "
@@ -203,7 +203,10 @@ fn peer_urls(request: &PageRequest) -> Vec<String> {
 pub fn not_found_page() -> HtmlPage {
     let text = html! {
         h1 { "Not found" }
-        p { "Nothing has this name. It may have been deleted. " a href=(ROOT) { "All jobs" } }
+        p {
+            "This page does not exist. The item may have been deleted. "
+            a href=(ROOT) { "All jobs" }
+        }
     };
     HtmlPage::new("Not found", vec![("missing", text)])
 }
@@ -231,9 +234,9 @@ pub fn sign_in_page(return_cookie: Option<Cookie<'static>>) -> HttpResponse {
         pre { "lote console" }
         p {
             "and open the link that it prints. The link works once, expires after a minute, and \
-             returns to this page."
+             brings you back to this page."
         }
-        p { a href=(link(&["help"])) { "The manual" } " needs no sign-in." }
+        p { a href=(link(&["help"])) { "The manual" } " is available without signing in." }
     };
 
     let mut response = with_security_headers(HttpResponse::Unauthorized());

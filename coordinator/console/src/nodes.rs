@@ -323,14 +323,14 @@ fn detail_head(request: &PageRequest, details: &NodeDetails, pool: &str, name: &
                     (button(
                         request,
                         "Reboot now …",
-                        &action("node-reboot", Some("Stop its tasks, and restart the node?"))
+                        &action("node-reboot", Some("Stop the node's tasks and restart the node?"))
                     ))
                     (button(
                         request,
                         "Reimage …",
                         &action(
                             "node-reimage",
-                            Some("Stop its tasks, and delete all files of the node?")
+                            Some("Stop the node's tasks and delete all of its files?")
                         )
                     ))
                 }
@@ -368,7 +368,7 @@ fn running_tasks_section(request: &PageRequest, details: &NodeDetails) -> Markup
                             }
                             td.number { (held.attempt) } td.number { (held.slots) }
                             td {
-                                @if held.started { "runs" } @else { "will start" }
+                                @if held.started { "running" } @else { "starting" }
                                 @if let Some(ending) = &held.ending { ", " (ending) }
                             }
                         }

@@ -148,7 +148,7 @@ fn render_size(request: &PageRequest, id: &str, details: &PoolDetails, pool: &Va
             p {
                 "This pool has a node on each machine. "
                 code { "lote host drain MACHINE" }
-                " takes one out of service."
+                " takes a machine out of service."
             }
         } @else if formula.is_empty() {
             (form(

@@ -171,7 +171,7 @@ pub async fn detail_page(request: &PageRequest, id: &str) -> Option<HtmlPage> {
             }
         }
         @if !command.is_empty() {
-            h2 { "Each job runs" }
+            h2 { "Command of each job" }
             pre tabindex="0" { (SpecRedaction::for_visitor(request).redact(command)) }
         }
     };
@@ -217,9 +217,12 @@ pub async fn perform_action(
     let (operation, message) = match form.get("what") {
         "schedule-pause" => (
             Operation::ScheduleDisable,
-            "The schedule is paused and creates no jobs. A running job continues.",
+            "The schedule is paused and will not create jobs. Any job that is already running will \
+             continue.",
         ),
-        "schedule-resume" => (Operation::ScheduleEnable, "The schedule creates jobs again."),
+        "schedule-resume" => {
+            (Operation::ScheduleEnable, "The schedule has been resumed and will create jobs again.")
+        }
         "schedule-end" => (
             Operation::ScheduleTerminate,
             "The schedule is ending, and its running job is being cancelled.",

@@ -174,12 +174,12 @@ pub async fn page(request: &PageRequest, address: &PageUrl) -> HtmlPage {
             p.warning { "The jobs could not be searched: " (failure) }
         }
         @if hits.is_empty() {
-            p { "Nothing has this name. To find a task of a specific job, type JOB/TASK." }
+            p { "No matches were found. To find a task of a specific job, type JOB/TASK." }
         } @else { ul { @for (text, url) in &hits { li { a href=(url) { (text) } } } } }
         @if has_more {
             p.note {
                 "Only the first " (HITS_MAX)
-                " of each kind are listed. Type more of the name to find others."
+                " matches of each kind are listed. Type more of the name to find others."
             }
         }
     };

@@ -42,8 +42,8 @@ pub(super) struct SignInRequest {
 fn link_rights(caller: &BatchCaller, read_only: bool) -> Result<Rights, Error> {
     match (&caller.rights, read_only) {
         (Rights::Person(_), true) => {
-            let reason = "only an operator can create a read-only link, because it shows the jobs \
-                of all users";
+            let reason = "only an operator can create a read-only link, because such a link shows \
+                 the jobs of all users";
             Err(Error::property("readOnly", "true", reason))
         }
         (Rights::Person(user), false) => Ok(Rights::Person(user.clone())),

@@ -263,7 +263,7 @@ fn render_rows(
 /// Renders the report of `lote storage status`.
 fn render_copies(request: &PageRequest, status: &StorageStatus) -> Markup {
     let problems: Vec<String> = [
-        (status.under_replicated, "on too few coordinators"),
+        (status.under_replicated, "with too few copies"),
         (status.lost, "lost"),
         (status.damaged, "damaged"),
     ]
@@ -295,7 +295,7 @@ fn render_copies(request: &PageRequest, status: &StorageStatus) -> Markup {
                 th scope="row" { (coordinator.name.as_deref().unwrap_or("this one")) }
                 td.number {
                     @if let Some(storage) = &coordinator.storage { (size(storage.bytes)) }
-                    @else { (state("failed", "does not answer")) }
+                    @else { (state("failed", "not responding")) }
                 }
                 td { @if let Some(at) = last_verified(coordinator) { (timestamp(at)) } }
             } } }
@@ -303,7 +303,7 @@ fn render_copies(request: &PageRequest, status: &StorageStatus) -> Markup {
         div.head {
             (button(request, "Check everything", &action("storage-verify")))
             (button(request, "Create missing copies", &action("storage-repair")))
-            (button(request, "Free the space of deleted files", &action("storage-free")))
+            (button(request, "Free the space used by deleted files", &action("storage-free")))
             (form(request, &action("storage-copies"), &html! {
                 label {
                     "Copies of each file "

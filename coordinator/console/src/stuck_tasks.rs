@@ -19,7 +19,8 @@ const ROWS_MAX: usize = 100;
 const MINUTE_MS: u64 = 60_000;
 /// The choices of how long a task must be silent to be listed: minutes and label. The first choice
 /// is the default.
-const SILENCE_THRESHOLDS: [(u64, &str); 3] = [(10, "10 minutes"), (60, "an hour"), (0, "any time")];
+const SILENCE_THRESHOLDS: [(u64, &str); 3] =
+    [(10, "10 minutes"), (60, "an hour"), (0, "any length of time")];
 
 struct StuckCandidate {
     job: String,
@@ -133,9 +134,9 @@ pub async fn page(request: &PageRequest, address: &PageUrl) -> HtmlPage {
             }
         }
         @if total == 0 { p { "No tasks are running." } }
-        @else if answered == 0 { p { "No machine answered." } }
+        @else if answered == 0 { p { "None of the machines responded." } }
         @else if stuck.is_empty() {
-            p { (format::state("done", "None: every running task wrote output in that time.")) }
+            p { (format::state("done", "No tasks are stuck: all wrote output in that period.")) }
         } @else {
             table {
                 thead {

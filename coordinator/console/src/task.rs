@@ -181,10 +181,10 @@ fn render_head(
         @if let Some(reason) = &details.waits_because {
             @let reason = &job_labels::reword(request, reason);
             @if is_job_over { p.warning { "It never ran: " (format::sentence(reason)) "." } }
-            @else { p.warning { "It is waiting: " (format::sentence(reason)) } }
+            @else { p.warning { "The task is waiting: " (format::sentence(reason)) } }
         }
         @if let Some(reason) = &details.waits_for_ever {
-            p.warning { "It will never start: " (format::sentence(reason)) }
+            p.warning { "The task will never start: " (format::sentence(reason)) }
         }
     }
 }
@@ -243,7 +243,7 @@ fn render_files(
                 }
                 @if *has_more {
                     p.note {
-                        "There are more: "
+                        "The task has more files: "
                         code { "lote job files " (job) " " (task) }
                         " lists them."
                     }

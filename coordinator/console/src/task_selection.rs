@@ -42,7 +42,7 @@ impl TaskSelectionEntry {
         Err(Error::property(
             "tasks",
             text,
-            "the job has no such task. To select several, write them like 100-150, 200",
+            "the job has no such task. To select several tasks, enter a list such as 100-150, 200",
         ))
     }
 
@@ -97,7 +97,7 @@ pub async fn selected_tasks(
         Err(Error::property(
             "tasks",
             form.get("tasks"),
-            "no task is chosen. Tick some, or enter a range such as 100-150",
+            "no tasks are selected. Tick the tasks in the list, or enter a range such as 100-150",
         ))
     } else {
         Ok(selected)

@@ -62,8 +62,8 @@ pub async fn receive(
 
     match stored {
         Ok(()) => with_security_headers(HttpResponse::Ok())
-            .json(json!({ "said": format!("{name} is stored.") })),
+            .json(json!({ "said": format!("{name} has been uploaded.") })),
         Err(error) => with_security_headers(HttpResponse::Conflict())
-            .json(json!({ "said": format!("{name} was not stored: {error}") })),
+            .json(json!({ "said": format!("{name} could not be uploaded: {error}") })),
     }
 }

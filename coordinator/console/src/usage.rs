@@ -137,11 +137,11 @@ fn render_chart(chart: &Chart, period: UsagePeriod, resource: ChartResource) -> 
         p.note {
             @if is_by_day {
                 "Like " code { "lote usage" }
-                ", the chart counts the resources that tasks asked for, on the day (UTC) on \
-                 which they ended."
+                ", the chart counts the resources that tasks asked for. Each task is counted on \
+                 the day (UTC) on which it ended."
             } @else {
-                "The chart counts the resources that running tasks asked for; \
-                    a slot counts as its share of the node."
+                "The chart counts the resources that running tasks asked for. A task that asked \
+                 for slots counts as the corresponding fraction of its node."
                 @if let Some(since) = chart.since {
                     " No data was recorded before " (timestamp(since)) "."
                 }

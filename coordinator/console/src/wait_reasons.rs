@@ -71,7 +71,7 @@ impl<'a> PageForecast<'a> {
     ) -> Markup {
         let reason = self.reason(cluster, run);
         if reason.as_ref().is_some_and(|reason| reason.needs_a_change()) {
-            return html! { "not before the job or the cluster changes" };
+            return html! { "blocked until you fix a problem with the job or the cluster" };
         }
 
         let reservation =
@@ -114,7 +114,7 @@ impl<'a> PageForecast<'a> {
                 }
                 " · "
                 a href=(PageUrl::from_segments(&["timeline"]).with(&[("job", id.as_str())])) {
-                    "Timeline of its pool"
+                    "Show the pool's timeline"
                 }
             }
         }

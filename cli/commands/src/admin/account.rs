@@ -108,7 +108,11 @@ pub fn main(command: AccountCommand) -> anyhow::Result<ExitCode> {
             AccountCommand::List { common } => {
                 let AccountList { accounts } = client(&common)?.fetch("/lote/accounts").await?;
                 let row = |account: &AccountSummary| {
-                    let operator = if account.is_operator { "runs the cluster" } else { "" };
+                    let operator = if account.is_operator {
+                        choose_wording("administers the cluster", "runs the cluster")
+                    } else {
+                        ""
+                    };
                     vec![
                         one_line(&account.name),
                         account.pools.to_string(),
@@ -127,13 +131,19 @@ pub fn main(command: AccountCommand) -> anyhow::Result<ExitCode> {
             }
             AccountCommand::Allow { name, user, common } => {
                 let response = client(&common)?.post(&users_path(&name, &user), &json!({})).await?;
-                let text = format!("{user} can use account {name}, with LOTE_ACCOUNT={name}");
+                let text = choose_wording(
+                    format!("{user} can now use account {name} by setting LOTE_ACCOUNT={name}"),
+                    format!("{user} can use account {name}, with LOTE_ACCOUNT={name}"),
+                );
                 print_result(common.output, &serde_json::from_slice::<Value>(&response)?, &text)?;
                 return Ok(ExitCode::SUCCESS);
             }
             AccountCommand::Disallow { name, user, common } => {
                 let response = client(&common)?.delete(&users_path(&name, &user)).await?;
-                let text = format!("{user} can no longer use account {name} without its key");
+                let text = choose_wording(
+                    format!("{user} can no longer use account {name} without the account's key"),
+                    format!("{user} can no longer use account {name} without its key"),
+                );
                 print_result(common.output, &serde_json::from_slice::<Value>(&response)?, &text)?;
                 return Ok(ExitCode::SUCCESS);
             }
@@ -144,7 +154,10 @@ pub fn main(command: AccountCommand) -> anyhow::Result<ExitCode> {
                 print_result(
                     common.output,
                     &json!({ "removed": name }),
-                    &format!("account {name} is removed"),
+                    &choose_wording(
+                        format!("account {name} has been removed"),
+                        format!("account {name} is removed"),
+                    ),
                 )?;
                 return Ok(ExitCode::SUCCESS);
             }
@@ -183,7 +196,10 @@ pub fn main(command: AccountCommand) -> anyhow::Result<ExitCode> {
                 print_result(
                     common.output,
                     &json!({ "removed": id }),
-                    &format!("key {id} is removed"),
+                    &choose_wording(
+                        format!("key {id} has been removed"),
+                        format!("key {id} is removed"),
+                    ),
                 )?;
             }
         }
@@ -221,10 +237,9 @@ async fn add(name: &str, folder: &Path, common: &ClientOptions) -> anyhow::Resul
         let created = client.post(&path, &json!({})).await?;
         let written = write_settings(&client, &folder, name, &created, authority.as_deref());
         if written.is_err() {
-            client
-                .delete(&path)
-                .await
-                .context("removing the new account, because its key could not be saved")?;
+            client.delete(&path).await.context(
+                "could not save the new account's key, and could not remove the account either",
+            )?;
         }
         written
     };
@@ -239,7 +254,10 @@ async fn add(name: &str, folder: &Path, common: &ClientOptions) -> anyhow::Resul
 
     let report = json!({ "name": name, "settings": file });
     let text = choose_wording(
-        format!("created account {name}; give its users the folder {}", folder.display()),
+        format!(
+            "created account {name}; give the folder {} to the users of the account",
+            folder.display()
+        ),
         format!("account {name} is there; its users need {}", folder.display()),
     );
     print_result(common.output, &report, &text)

@@ -163,7 +163,10 @@ async fn fetch_page(
 
     let page: EventPage<Value> = client.fetch(&path).await?;
     if page.missed {
-        eprintln!("lote: some events were missed");
+        eprintln!(
+            "lote: some events are missing from this output, because the coordinator no longer has \
+             them"
+        );
     }
     *after = page.next.or(after.take());
     Ok(page.events)

@@ -46,7 +46,7 @@ pub fn main(command: FairshareCommand) -> anyhow::Result<ExitCode> {
                 let FairShare { people, .. } = serde_json::from_value(response)?;
 
                 let columns = [
-                    TableColumn::Name("PERSON"),
+                    TableColumn::Name(choose_wording("USER", "PERSON")),
                     TableColumn::Number(choose_wording("RECENT CORE HOURS", "CORE HOURS LATELY")),
                     TableColumn::Number("CORES NOW"),
                     TableColumn::Number("GPUS NOW"),
@@ -73,8 +73,8 @@ pub fn main(command: FairshareCommand) -> anyhow::Result<ExitCode> {
 
                 let text = choose_wording(
                     format!(
-                        "past usage counts half as much after {half_life_hours} hours, and a GPU \
-                         counts as {gpu_cores} cores"
+                        "the weight of past usage is halved every {half_life_hours} hours, and one \
+                         GPU counts as {gpu_cores} cores"
                     ),
                     format!(
                         "half of what people used is forgotten after {half_life_hours} hours, and \

@@ -39,7 +39,10 @@ pub async fn show(common: &ClientOptions, host: &str) -> anyhow::Result<()> {
 async fn fetch_details(client: &Client, host: &str) -> anyhow::Result<Value> {
     match client.get(&path(&encode_segment(host))).await {
         Err(error) if UNKNOWN_ROUTE_CODES.contains(&error_code(&error)) => {
-            bail!("the coordinator is older than this `lote`; upgrade it, or use `lote host list`")
+            bail!(
+                "the coordinator is older than this `lote`; upgrade the coordinator, or use `lote \
+                 host list`"
+            )
         }
         response => response,
     }
@@ -72,7 +75,15 @@ fn render_properties(details: &HostDetails) -> String {
         ("labels", summary.labels.as_ref().map(|labels| labels.join(", "))),
         ("pools", Some(details.pools.join(", "))),
         ("tasks", Some(details.tasks.to_string())),
-        ("folders", summary.no_snapshots.as_ref().map(|reason| format!("no snapshots: {reason}"))),
+        (
+            "folders",
+            summary.no_snapshots.as_ref().map(|reason| {
+                choose_wording(
+                    format!("cannot run tasks in folder snapshots: {reason}"),
+                    format!("no snapshots: {reason}"),
+                )
+            }),
+        ),
         ("booted", details.booted.as_deref().map(ago)),
         ("kernel", details.kernel.clone()),
         ("software", Some(details.software.clone())),
@@ -87,13 +98,16 @@ fn render_properties(details: &HostDetails) -> String {
 }
 
 pub(super) fn describe_gpu_shares(tasks_per_gpu: u32) -> String {
-    format!("each card is shared, and counts as {tasks_per_gpu} GPUs")
+    format!("each physical GPU is shared and counts as {tasks_per_gpu} GPUs")
 }
 
 fn describe_reboot_phase(phase: RebootPhase) -> String {
     match phase {
-        RebootPhase::Requested => "waits until the machine is idle".to_owned(),
-        RebootPhase::Issued => "under way".to_owned(),
+        RebootPhase::Requested => {
+            choose_wording("waiting until the machine is idle", "waits until the machine is idle")
+                .to_owned()
+        }
+        RebootPhase::Issued => choose_wording("in progress", "under way").to_owned(),
         RebootPhase::Overdue => format!("not finished within {}", format::age(REBOOT_TIMEOUT_MS)),
     }
 }
@@ -119,8 +133,8 @@ fn jobs(render_jobs: &[JobOnHost]) -> String {
 fn render_history(details: &HostDetails) -> String {
     let entries = match details.history.as_deref() {
         None => {
-            return "the history is recorded only from cluster version 12 on (see `lote upgrade \
-                    status`)"
+            return "a host's history is only recorded in cluster version 12 and later (see `lote \
+                    upgrade status`)"
                 .to_owned();
         }
         Some([]) => return "no events yet".to_owned(),
@@ -147,8 +161,8 @@ pub async fn reboot(
         ),
         tasks => choose_wording(
             format!(
-                "{host} accepts no new tasks, and will reboot when its running tasks ({tasks}) \
-                 have finished; `{}` cancels the reboot",
+                "{host} accepts no new tasks, and will reboot when its running tasks ({tasks} at \
+                 present) have finished; `{}` cancels the reboot",
                 common.host_command("resume", host)
             ),
             format!(
@@ -175,12 +189,15 @@ pub async fn reboot(
     if after.reboots == before.reboots {
         bail!(
             "{host} has not rebooted: {}",
-            drain.as_deref().unwrap_or("an operator has resumed or removed it")
+            drain.as_deref().unwrap_or("an operator has resumed or removed the host")
         );
     }
 
     let text = match drain {
-        None => format!("{host} has rebooted, and gets tasks again"),
+        None => choose_wording(
+            format!("{host} has rebooted and is accepting tasks again"),
+            format!("{host} has rebooted, and gets tasks again"),
+        ),
         Some(reason) => choose_wording(
             format!("{host} has rebooted, but is drained for another reason: {reason}"),
             format!("{host} has rebooted, and has another drain: {reason}"),
@@ -207,8 +224,8 @@ async fn wait_for_reboot(client: &Client, peer: &str) -> anyhow::Result<HostDeta
             None => return Ok(details),
             Some(RebootPhase::Overdue) => {
                 bail!(
-                    "the reboot of the machine has {}; if it comes back later, its worker is \
-                     resumed automatically",
+                    "the reboot has {}; if the machine comes back later, its worker is resumed \
+                     automatically",
                     describe_reboot_phase(RebootPhase::Overdue)
                 )
             }

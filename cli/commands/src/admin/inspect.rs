@@ -25,8 +25,8 @@ use std::process::ExitCode;
 
 /// Maximum number of nodes whose failures are shown.
 const FAILURES_SHOWN_MAX: usize = 3;
-const NOT_THE_LEADER: &str = "another coordinator is the leader and assigns the tasks; ask it for \
-                              details (`lote status` shows the leader)";
+const NOT_THE_LEADER: &str = "scheduling details are only available from the leading coordinator, \
+     and this coordinator is not the leader; `lote status` shows which one is";
 
 #[derive(Debug, clap::Args)]
 pub struct InspectArguments {
@@ -115,7 +115,7 @@ async fn show(arguments: InspectArguments) -> anyhow::Result<()> {
 
 /// Returns the raw answer, so that `--output json` keeps the fields of other builds.
 async fn inspect(client: &Client, subject: &str) -> anyhow::Result<Value> {
-    client.get(&format!("/lote/inspect/{subject}")).await.context("asking the coordinator")
+    client.get(&format!("/lote/inspect/{subject}")).await.context("querying the coordinator")
 }
 
 /// Usage is optional: the caller may not be allowed to read it, and older coordinators lack it.
@@ -335,9 +335,10 @@ fn remotes_pair(job: &JobDetails) -> Option<(&'static str, String)> {
 }
 
 fn render_waiting_tasks(job: &JobDetails, active_in_run: u64) -> Vec<String> {
+    let none_waiting = choose_wording("no tasks are waiting", "no task waits");
     let mut lines = vec![String::new()];
     if is_over(job) {
-        lines.push("no task waits".to_owned());
+        lines.push(none_waiting.to_owned());
         return lines;
     }
 
@@ -346,8 +347,16 @@ fn render_waiting_tasks(job: &JobDetails, active_in_run: u64) -> Vec<String> {
     let rows = job.waiting.iter().map(|group| {
         vec![group.tasks.to_string(), one_line(&group.example), plain_sentence(&group.because)]
     });
-    let if_empty = if assigned > 0 { "no other task waits" } else { "no task waits" };
-    lines.push(table_or(if_empty, &["TASKS", "FIRST", "WAITS BECAUSE"], rows));
+    let if_empty = if assigned > 0 {
+        choose_wording("no other tasks are waiting", "no other task waits")
+    } else {
+        none_waiting
+    };
+    lines.push(table_or(
+        if_empty,
+        &["TASKS", "FIRST", choose_wording("REASON FOR WAITING", "WAITS BECAUSE")],
+        rows,
+    ));
     if assigned > 0 {
         lines.push(choose_wording(
             format!("tasks that are assigned to a node and about to start: {assigned}"),
@@ -372,7 +381,7 @@ fn render_job_notes(job: &JobDetails, usage: Option<JobUse>) -> Vec<String> {
     lines.extend(job.turn.as_deref().map(labels::reword));
     if let Some(stored) = job.results.as_ref().and_then(|report| report.last_round) {
         let age = lote_types::format::age(lote_shared::clock::wall().since_ms(stored));
-        lines.push(format!("the last round of --sync was stored {age} ago"));
+        lines.push(format!("--sync last saved the changed files {age} ago"));
     }
     lines.extend(
         job.results
@@ -415,7 +424,11 @@ fn render_task(
         ("name", command.display_name.as_deref()),
         ("command", command.command_line.as_deref()),
         (
-            if is_waiting { "waits because" } else { "did not run because" },
+            if is_waiting {
+                choose_wording("reason for waiting", "waits because")
+            } else {
+                "reason for not running"
+            },
             waits_because.as_deref(),
         ),
         (choose_wording("can never start", "waits for ever"), task.waits_for_ever.as_deref()),
@@ -426,9 +439,12 @@ fn render_task(
             .into_iter()
             .filter_map(|(name, text)| Some(format!("{name}: {}", one_line(text?)))),
     );
-    lines.extend(
-        machines.iter().flat_map(MachineUse::lines).map(|line| format!("uses on {}", plain(&line))),
-    );
+    lines.extend(machines.iter().flat_map(MachineUse::lines).map(|line| {
+        choose_wording(
+            format!("current usage on {}", plain(&line)),
+            format!("uses on {}", plain(&line)),
+        )
+    }));
 
     if let Some(input) = &task.input {
         lines.push(choose_wording(
@@ -466,8 +482,7 @@ fn render_task(
     lines.push(table_or("no attempt has started", &headings, attempts));
     if more > 0 {
         lines.push(format!(
-            "{more} more attempts are not shown: they were returned before they started, or are \
-             too old"
+            "{more} more attempts are not shown, because they never started or are too old"
         ));
     }
 
@@ -506,10 +521,13 @@ fn render_pool(pool: &PoolDetails) -> String {
     );
     if let Some(run) = &pool.scaled_by_formula {
         lines.extend(align_pairs(&[
-            ("formula ran", or_dash(run.last_run.as_ref())),
+            (
+                choose_wording("formula last evaluated", "formula ran"),
+                or_dash(run.last_run.as_ref()),
+            ),
             (choose_wording("result", "came to"), or_dash(run.results.as_ref())),
-            ("failed", or_dash(run.error.as_ref())),
-            ("runs next", or_dash(run.next_run.as_ref())),
+            (choose_wording("error", "failed"), or_dash(run.error.as_ref())),
+            (choose_wording("next evaluation", "runs next"), or_dash(run.next_run.as_ref())),
         ]));
     }
 
@@ -523,7 +541,7 @@ fn render_pool(pool: &PoolDetails) -> String {
         "STATE",
         "HOST",
         "SCHEDULING",
-        "TAKES TASKS",
+        choose_wording("ACCEPTS TASKS", "TAKES TASKS"),
         "SLOTS",
         "RUNNING",
         "NOT STARTED",
@@ -550,13 +568,34 @@ fn render_pool(pool: &PoolDetails) -> String {
 
 fn render_pool_actors(group: &ActorGroup) -> Vec<String> {
     align_pairs(&[
-        ("group generation", group.generation.to_string()),
-        ("restarts in the last minute", group.restarts_last_minute.to_string()),
-        ("waits for its back-off", group.waits_for_back_off.to_string()),
-        ("last failure", or_dash(group.last_failure.as_ref())),
+        (
+            choose_wording("scheduler instance number", "group generation"),
+            group.generation.to_string(),
+        ),
+        (
+            choose_wording("scheduler restarts in the last minute", "restarts in the last minute"),
+            group.restarts_last_minute.to_string(),
+        ),
+        (
+            choose_wording("scheduler is waiting to restart", "waits for its back-off"),
+            group.waits_for_back_off.to_string(),
+        ),
+        (
+            choose_wording("last scheduler failure", "last failure"),
+            or_dash(group.last_failure.as_ref()),
+        ),
         ("nodes asking for work", or_dash(group.nodes_asking)),
-        ("proposals in flight", or_dash(group.proposals_in_flight)),
-        ("tasks assigned by this generation", or_dash(group.assigned_by_this_generation)),
+        (
+            choose_wording("state changes not yet committed", "proposals in flight"),
+            or_dash(group.proposals_in_flight),
+        ),
+        (
+            choose_wording(
+                "tasks assigned since the scheduler started",
+                "tasks assigned by this generation",
+            ),
+            or_dash(group.assigned_by_this_generation),
+        ),
     ])
 }
 
@@ -569,7 +608,7 @@ fn render_node(node: &NodeDetails) -> String {
         ("state", one_line(node.state.as_str())),
         ("since", one_line(&node.state_changed)),
         ("scheduling", one_line(node.scheduling.as_str())),
-        ("takes tasks", node.takes_tasks.to_string()),
+        (choose_wording("accepts tasks", "takes tasks"), node.takes_tasks.to_string()),
         ("slots", node.slots.to_string()),
         ("tasks run", node.tasks_run.to_string()),
     ]);
@@ -636,7 +675,7 @@ mod tests {
 
             ATTEMPT  NODE   STARTED  ENDED  EXIT CODE  MEMORY   OUTCOME
             2        tvm-1  s        e      3          199 MiB  ended by itself, retried
-            2 more: given back unstarted, or too long ago to be kept"]]
+            2 more attempts are not shown, because they never started or are too old"]]
         .assert_eq(&render_task(
             TaskDetails::deserialize(&found).unwrap(),
             &BatchTaskProperties::default(),

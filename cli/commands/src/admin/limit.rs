@@ -90,15 +90,25 @@ fn parse_quota(text: &str) -> Result<PerUserQuota, String> {
 
 /// Describes the new value of a limit.
 fn describe_limit(name: &str, total: Option<u32>, per_user: Option<PerUserQuota>) -> String {
-    let total = total.map(|total| format!("{total} tasks may have `{name}` at a time"));
+    let total = total.map(|total| {
+        choose_wording(
+            format!("at most {total} tasks may use `{name}` at a time"),
+            format!("{total} tasks may have `{name}` at a time"),
+        )
+    });
     let per_user = per_user.map(|per_user| match per_user {
-        PerUserQuota::Number(per_user) => {
-            format!("each person may have {per_user} of `{name}` at a time")
-        }
-        PerUserQuota::Memory(mib) => {
-            format!("each person may have {} of `{name}` at a time", Mib(mib.into()))
-        }
-        PerUserQuota::All => format!("each person may have all of `{name}`"),
+        PerUserQuota::Number(per_user) => choose_wording(
+            format!("the limit `{name}` is now {per_user} for each user"),
+            format!("each person may have {per_user} of `{name}` at a time"),
+        ),
+        PerUserQuota::Memory(mib) => choose_wording(
+            format!("the limit `{name}` is now {} for each user", Mib(mib.into())),
+            format!("each person may have {} of `{name}` at a time", Mib(mib.into())),
+        ),
+        PerUserQuota::All => choose_wording(
+            format!("`{name}` is no longer limited per user"),
+            format!("each person may have all of `{name}`"),
+        ),
     });
     total.into_iter().chain(per_user).collect::<Vec<_>>().join("; ")
 }
@@ -143,7 +153,7 @@ pub fn main(command: LimitCommand) -> anyhow::Result<ExitCode> {
                 };
                 let columns = [
                     TableColumn::Name("LIMIT"),
-                    TableColumn::Number("MOST"),
+                    TableColumn::Number(choose_wording("MAXIMUM", "MOST")),
                     TableColumn::Number("IN USE"),
                     TableColumn::Number(choose_wording("PER USER", "EACH PERSON")),
                 ];
@@ -154,7 +164,10 @@ pub fn main(command: LimitCommand) -> anyhow::Result<ExitCode> {
                 output::print_result(
                     common.output,
                     &json!({ "removed": name }),
-                    &format!("limit {name} is removed"),
+                    &choose_wording(
+                        format!("limit {name} has been removed"),
+                        format!("limit {name} is removed"),
+                    ),
                 )?;
             }
         }

@@ -215,7 +215,9 @@ pub fn token(command: JoinTokenCommand) -> anyhow::Result<ExitCode> {
                 client(&common)?.delete(&format!("/lote/tokens/{id}")).await?;
                 match common.output {
                     OutputFormat::Json => print_json_value(&json!({ "revoked": id.to_string() }))?,
-                    OutputFormat::Text => println!("token {id} is revoked"),
+                    OutputFormat::Text => {
+                        println!("token {id} {}", choose_wording("has been revoked", "is revoked"))
+                    }
                 }
             }
         }
@@ -303,14 +305,24 @@ async fn drain(
             ),
         )
     } else {
-        format!("{host} is drained; `{resume_command}` gives it tasks again")
+        choose_wording(
+            format!("{host} is drained; `{resume_command}` lets it accept tasks again"),
+            format!("{host} is drained; `{resume_command}` gives it tasks again"),
+        )
     };
     output::print_result(common.output, &response, &text)
 }
 
 async fn resume(common: &ClientOptions, host: &str) -> anyhow::Result<()> {
     let (.., response) = request_maintenance(common, host, &MaintenanceRequest::default()).await?;
-    output::print_result(common.output, &response, &format!("{host} gets tasks again"))
+    output::print_result(
+        common.output,
+        &response,
+        &choose_wording(
+            format!("{host} is accepting tasks again"),
+            format!("{host} gets tasks again"),
+        ),
+    )
 }
 
 async fn remove(common: &ClientOptions, host: &str, force: bool) -> anyhow::Result<()> {
@@ -325,8 +337,8 @@ async fn remove(common: &ClientOptions, host: &str, force: bool) -> anyhow::Resu
 
     if let (Some(token), OutputFormat::Text) = (&removal.revoked_token, common.output) {
         eprintln!(
-            "lote: token {token} is revoked, because the machine could have used it to join again. \
-             Other machines that have yet to join need a new token"
+            "lote: token {token} has been revoked, so that the removed machine cannot use it to \
+             join again. Create a new token for any machines that still need to join"
         );
     }
 
@@ -348,20 +360,20 @@ fn describe_removal(host: &str, peer: &str, removal: &MemberRemoval) -> String {
     if removal.leaving.is_some() {
         let chunks = match removal.needed_for_chunks.flatten() {
             Some(count) => choose_wording(
-                format!("{count} chunks that have too few other copies"),
+                format!("{count} chunks of stored files"),
                 format!("{count} chunks that lie on too few others"),
             ),
-            None => choose_wording(
-                "chunks that have too few other copies",
-                "chunks that lie on too few others",
-            )
-            .to_owned(),
+            None => {
+                choose_wording("its chunks of stored files", "chunks that lie on too few others")
+                    .to_owned()
+            }
         };
         choose_wording(
             format!(
-                "{host} ({peer}) is leaving; keep it running until `lote host list` on another \
-                 coordinator no longer shows it. First, {chunks} are copied to other coordinators, \
-                 and any coordinator that takes over its vote has to catch up"
+                "{host} ({peer}) is leaving the cluster. Before it can leave, {chunks} must be \
+                 copied to other coordinators, and any coordinator that replaces it as a voter \
+                 must catch up. Keep {host} running until `lote host list` on another coordinator \
+                 no longer shows it"
             ),
             format!(
                 "{host} ({peer}) is leaving, and has to run until it is out, which `lote host \
@@ -372,15 +384,18 @@ fn describe_removal(host: &str, peer: &str, removal: &MemberRemoval) -> String {
     } else if removal.nodes_until_lease_ends.unwrap_or(0) > 0 {
         choose_wording(
             format!(
-                "{host} ({peer}) is removed; its tasks restart on other machines when its lease \
-                 expires"
+                "{host} ({peer}) has been removed; its tasks will restart on other machines when \
+                 the worker's lease expires"
             ),
             format!(
                 "{host} ({peer}) is removed; what it ran starts elsewhere when its lease is over"
             ),
         )
     } else {
-        format!("{host} ({peer}) is removed")
+        choose_wording(
+            format!("{host} ({peer}) has been removed"),
+            format!("{host} ({peer}) is removed"),
+        )
     }
 }
 
@@ -460,8 +475,8 @@ async fn set_trust(common: &ClientOptions, host: &str, is_trusted: bool) -> anyh
     let root_hosts: Vec<String> = root_hosts.map(|host| one_line(&host.name)).collect();
     if is_trusted && !root_hosts.is_empty() {
         eprintln!(
-            "lote: tasks on {} run as root, so every user of the cluster has full control there; \
-             start the workers with `lote worker --task-users people` to prevent this",
+            "lote: tasks on {} run as root, so every user of the cluster has full control of those \
+             machines; start the workers with `lote worker --task-users people` to prevent this",
             root_hosts.join(", ")
         );
     }
@@ -481,7 +496,9 @@ async fn wait_until_gone(
     let mut report = |nodes: Option<usize>| {
         let nodes = nodes.unwrap_or(0);
         if output == OutputFormat::Text && last_reported != Some(nodes) {
-            eprintln!("{host} is draining, and still has {nodes} nodes to give up");
+            eprintln!(
+                "{host} is draining, and has {nodes} nodes to give up before it can be removed"
+            );
             last_reported = Some(nodes);
         }
     };
@@ -514,7 +531,9 @@ async fn wait_until(
                 continue;
             }
             Err(error) => {
-                return Err(error.context(format!("{host} continues to drain")));
+                return Err(error.context(format!(
+                    "stopped waiting for {host}, which will continue to drain in the background"
+                )));
             }
         };
 
@@ -536,8 +555,8 @@ fn render_member_list(members: &[MemberDetails]) -> String {
 
     let mut capacities = members.iter().filter_map(|member| member.public.room_for_nodes.as_ref());
     if capacities.any(|capacity| capacity.starts_with(ANY_SIZE)) {
-        text += "\n\n`lote up` offers more cores than the machine has, so that pools with a \
-                 cloud's VM sizes fit.";
+        text += "\n\n`lote up` offers more cores than the machine has, so that pools that ask for \
+                 cloud VM sizes can be created.";
     }
     text
 }
@@ -574,7 +593,12 @@ fn member_table(
             .drain
             .as_ref()
             .map(|drain| one_line(&format!("drain at {} {}", drain.at, drain.reason)));
-        let mounts = member.no_snapshots.as_ref().map(|reason| format!("no snapshots: {reason}"));
+        let mounts = member.no_snapshots.as_ref().map(|reason| {
+            choose_wording(
+                format!("cannot run tasks in folder snapshots: {reason}"),
+                format!("no snapshots: {reason}"),
+            )
+        });
         let remote = member.remote.as_ref().map(|name| format!("remote {}", one_line(name)));
         remote
             .into_iter()

@@ -124,7 +124,12 @@ pub fn main(command: NodeCommand) -> anyhow::Result<ExitCode> {
                 .await?
             }
             NodeCommand::Enable(target) => {
-                change_node(&target, &json!({ "change": "enable" }), "gets tasks again").await?
+                change_node(
+                    &target,
+                    &json!({ "change": "enable" }),
+                    choose_wording("is accepting tasks again", "gets tasks again"),
+                )
+                .await?
             }
             NodeCommand::Reboot(arguments) => {
                 change_with_task_policy(
@@ -143,10 +148,20 @@ pub fn main(command: NodeCommand) -> anyhow::Result<ExitCode> {
                 .await?
             }
             NodeCommand::Deallocate(arguments) => {
-                change_with_task_policy(&arguments, "deallocate", "is deallocated").await?
+                change_with_task_policy(
+                    &arguments,
+                    "deallocate",
+                    choose_wording("is being deallocated", "is deallocated"),
+                )
+                .await?
             }
             NodeCommand::Start(target) => {
-                change_node(&target, &json!({ "change": "start" }), "starts again").await?
+                change_node(
+                    &target,
+                    &json!({ "change": "start" }),
+                    choose_wording("is starting", "starts again"),
+                )
+                .await?
             }
             NodeCommand::AllowReimage { allow, common } => {
                 let body = json!({ "isAllowed": allow });

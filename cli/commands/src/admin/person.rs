@@ -61,9 +61,9 @@ pub fn main(command: PersonCommand) -> anyhow::Result<ExitCode> {
 
                 let text = choose_wording(
                     format!(
-                        "{user} can no longer sign in. Logins revoked: {logins}, schedules ended: \
-                         {schedules}, jobs cancelled: {jobs}, storage containers whose links were \
-                         revoked: {containers}"
+                        "{user} can no longer sign in. Logins revoked: {logins}. Schedules ended: \
+                         {schedules}. Jobs cancelled: {jobs}. Storage containers whose download \
+                         links were revoked: {containers}"
                     ),
                     format!(
                         "{user} is shut out. Ended: logins {logins}, schedules {schedules}, jobs \
@@ -99,6 +99,12 @@ fn render_table(people: &[PersonView]) -> String {
         ]
     };
 
-    let headings = ["PERSON", "STATE", "OPEN JOBS", "WAITING TASKS", "STORAGE"];
+    let headings = [
+        choose_wording("USER", "PERSON"),
+        "STATE",
+        choose_wording("UNFINISHED JOBS", "OPEN JOBS"),
+        "WAITING TASKS",
+        "STORAGE",
+    ];
     output::table(&headings, &people.iter().map(row).collect::<Vec<_>>())
 }

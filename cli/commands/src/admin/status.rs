@@ -8,6 +8,7 @@ use lote_api::status::{
     ClusterStatus, CoordinatorReport, HostStatusReport, MemberReport, PATH, PoolReport,
 };
 use lote_client::Client;
+use lote_client::common_options::choose_wording;
 use lote_client::jobs::labels;
 use lote_terminal::output::{OutputFormat, TableColumn, one_line, or_dash, table};
 use lote_types::format;
@@ -142,7 +143,7 @@ struct FetchedStatus {
 
 async fn fetch_status(data_dir: &Path) -> anyhow::Result<FetchedStatus> {
     let client = Client::for_own_coordinator(data_dir)?;
-    let json = client.get(PATH).await.context("asking the coordinator")?;
+    let json = client.get(PATH).await.context("querying the coordinator")?;
     let status = ClusterStatus::deserialize(&json).context("reading the coordinator's answer")?;
 
     for message in status.health.problems.iter().chain(&status.held_up).chain(&status.notes) {
@@ -170,12 +171,12 @@ fn print_status(client: &Client, status: &ClusterStatus) {
 
     if let Some(error) = &replica.snapshot_trouble {
         println!(
-            "         cannot save a snapshot of the state, and keeps trying: {}",
+            "         this coordinator cannot save a snapshot of its state, and will retry: {}",
             one_line(error)
         );
     }
     if let Some(error) = &replica.disk_trouble {
-        println!("         cannot write to its disk: {error}");
+        println!("         this coordinator cannot write to its disk: {error}");
     }
 
     println!("\n{}", render_coordinators(status));
@@ -217,7 +218,9 @@ fn render_coordinators(status: &ClusterStatus) -> String {
             (false, false) => "learner",
         };
         let role = match (raft.leaving, raft.software.is_none()) {
-            (_, true) => format!("{role}, silent"),
+            (_, true) => {
+                choose_wording(format!("{role}, not responding"), format!("{role}, silent"))
+            }
             (true, false) => format!("{role}, leaving"),
             (false, false) => role.to_owned(),
         };
@@ -248,12 +251,18 @@ fn render_coordinators(status: &ClusterStatus) -> String {
 fn render_workers(status: &ClusterStatus) -> String {
     let row = |host: &HostStatusReport| {
         let state = match [host.silent_ms, host.lost_in_ms] {
-            [Some(silent), Some(0)] if host.state == MemberState::Unknown => {
-                format!("silent for {}", format::age(silent))
-            }
-            [Some(silent), Some(left)] if host.state == MemberState::Unknown => {
-                format!("silent for {}, lost in {}", format::age(silent), format::age(left))
-            }
+            [Some(silent), Some(0)] if host.state == MemberState::Unknown => choose_wording(
+                format!("no response for {}", format::age(silent)),
+                format!("silent for {}", format::age(silent)),
+            ),
+            [Some(silent), Some(left)] if host.state == MemberState::Unknown => choose_wording(
+                format!(
+                    "no response for {}, will be marked lost in {}",
+                    format::age(silent),
+                    format::age(left)
+                ),
+                format!("silent for {}, lost in {}", format::age(silent), format::age(left)),
+            ),
             _ => one_line(host.state.as_str()),
         };
 
@@ -323,8 +332,9 @@ fn clock_warning(member: &str, off_ms: i64) -> Option<String> {
     let side = if off_ms > 0 { "ahead of" } else { "behind" };
     (off_ms.unsigned_abs() > CLOCK_OFF_MS).then(|| {
         format!(
-            "The clock of member {member} is {seconds} s {side} the median of the members, so it \
-             will not be the leader while another coordinator can be. Correct its clock."
+            "The clock of member {member} is {seconds} s {side} the median of the members' clocks. \
+             Member {member} will only become the leader if no other coordinator can. Correct its \
+             clock."
         )
     })
 }

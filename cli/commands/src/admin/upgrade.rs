@@ -3,7 +3,7 @@
 
 use lote_api::status::{ClusterStatus, PATH};
 use lote_api::upgrade::{BlockingCoordinator, UpgradeStatus};
-use lote_client::common_options::{ClientOptions, client, print_json_value};
+use lote_client::common_options::{ClientOptions, choose_wording, client, print_json_value};
 use lote_terminal::output::OutputFormat;
 use serde_json::json;
 use std::process::ExitCode;
@@ -55,6 +55,43 @@ pub fn main(command: UpgradeCommand) -> anyhow::Result<ExitCode> {
 /// Describes the cluster version in `status`: its number, whether it is held, and what the next
 /// version waits for.
 pub fn describe_version(status: &ClusterStatus) -> String {
+    choose_wording(describe_for_terminal(status), describe_for_pipe(status))
+}
+
+fn describe_for_terminal(status: &ClusterStatus) -> String {
+    let Some(UpgradeStatus { current, next, waits_for }) = &status.version else {
+        return "1 (assumed, because the coordinator that answered is too old to report the cluster \
+                version)"
+            .to_owned();
+    };
+
+    let mut text = current.cluster.to_string();
+    if let Some(since) = &current.held_since {
+        text.push_str(&format!(" (held since {since})"));
+    }
+
+    let Some(next) = next else { return text };
+    let progress = if !waits_for.is_empty() {
+        let blockers: Vec<String> = waits_for.iter().map(describe_blocker_for_terminal).collect();
+        format!("is waiting for {}", blockers.join(", "))
+    } else if current.held_since.is_some() {
+        "will start when you run `lote upgrade release`".to_owned()
+    } else {
+        "will start shortly".to_owned()
+    };
+    format!("{text}; the upgrade to version {next} {progress}")
+}
+
+fn describe_blocker_for_terminal(coordinator: &BlockingCoordinator) -> String {
+    let name = coordinator.name_or_peer();
+    match &coordinator.supports {
+        None => format!("{name} (not responding)"),
+        Some(supports) => format!("{name} (supports only {supports})"),
+    }
+}
+
+/// The wording of earlier releases, which scripts may match.
+fn describe_for_pipe(status: &ClusterStatus) -> String {
     let Some(UpgradeStatus { current, next, waits_for }) = &status.version else {
         return "1 or unknown: the coordinator that answered runs a build that has no cluster \
                 versions"
@@ -66,7 +103,7 @@ pub fn describe_version(status: &ClusterStatus) -> String {
         text.push_str(&format!(", held since {since}"));
     }
 
-    let waits: Vec<String> = waits_for.iter().map(describe_blocker).collect();
+    let waits: Vec<String> = waits_for.iter().map(describe_blocker_for_pipe).collect();
     match next {
         None => {}
         Some(next) if !waits.is_empty() => {
@@ -80,7 +117,7 @@ pub fn describe_version(status: &ClusterStatus) -> String {
     text
 }
 
-fn describe_blocker(coordinator: &BlockingCoordinator) -> String {
+fn describe_blocker_for_pipe(coordinator: &BlockingCoordinator) -> String {
     let name = coordinator.name_or_peer();
     match &coordinator.supports {
         None => format!("{name} (silent)"),
@@ -118,11 +155,26 @@ mod tests {
             ),
         ] {
             assert_eq!(
-                describe_version(
+                describe_for_pipe(
                     &ClusterStatus::deserialize(json!({ "version": version })).unwrap()
                 ),
                 expected
             );
+        }
+    }
+
+    #[test]
+    fn a_terminal_shows_what_the_upgrade_waits_for() {
+        let waiting = json!([{ "name": "c2", "peer": "p2", "supports": null }]);
+        for (version, expected) in [
+            (json!({ "cluster": 2 }), "2"),
+            (
+                json!({ "cluster": 2, "next": 3, "waitsFor": waiting }),
+                "2; the upgrade to version 3 is waiting for c2 (not responding)",
+            ),
+        ] {
+            let status = ClusterStatus::deserialize(json!({ "version": version })).unwrap();
+            assert_eq!(describe_for_terminal(&status), expected);
         }
     }
 }

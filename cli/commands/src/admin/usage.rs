@@ -3,7 +3,7 @@
 use crate::times::Since;
 use anyhow::Context;
 use lote_api::usage::{UsageGroup, UsageLine, UsageReport};
-use lote_client::common_options::{ClientOptions, client};
+use lote_client::common_options::{ClientOptions, choose_wording, client};
 use lote_terminal::output::{self, OutputFormat, TableColumn, one_line};
 use lote_types::model::Mib;
 use std::process::ExitCode;
@@ -66,13 +66,20 @@ pub fn main(arguments: &UsageArguments) -> anyhow::Result<ExitCode> {
         let mut columns: Vec<TableColumn> = key_fields
             .iter()
             .map(|name| match *name {
-                "person" => TableColumn::Name("PERSON"),
+                "person" => TableColumn::Name(choose_wording("USER", "PERSON")),
                 "pool" => TableColumn::Name("POOL"),
                 "job" => TableColumn::Name("JOB"),
                 _ => TableColumn::Whole("DAY"),
             })
             .collect();
-        let numbers = ["TASKS", "FAILED", "CORE HOURS", "GPU HOURS", "CPU USED", "MOST MEMORY"];
+        let numbers = [
+            "TASKS",
+            "FAILED",
+            "CORE HOURS",
+            "GPU HOURS",
+            "CPU USED",
+            choose_wording("PEAK MEMORY", "MOST MEMORY"),
+        ];
         columns.extend(numbers.map(TableColumn::Number));
         output::print_list(common.output, "usage", &lines, &columns, table_row)?;
     }

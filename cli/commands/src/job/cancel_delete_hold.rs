@@ -122,7 +122,11 @@ impl JobAction {
             }
             JobAction::Hold => {
                 start_conditions::change(client, job, &StartChange::Hold(Vec::new())).await?;
-                Ok("starts no more tasks; `lote job release` lets it continue".to_owned())
+                Ok(choose_wording(
+                    "is on hold and will not start any more tasks until you run `lote job release`",
+                    "starts no more tasks; `lote job release` lets it continue",
+                )
+                .to_owned())
             }
             JobAction::Release => {
                 let before = start_conditions::change(client, job, &StartChange::Proceed).await?;
@@ -160,7 +164,7 @@ async fn report_remaining_retries(client: &Client, job: &str, retries: &[String]
         labels::look_up(client, retry).await;
         let note = format!(
             "job `{job}` has a retry, which stays in the queue as job `{retry}`; `lote job delete \
-             {retry}` deletes it"
+             {retry}` deletes the retry"
         );
         eprintln!("lote: {}", labels::reword(&note));
     }
@@ -214,12 +218,15 @@ pub async fn release(
     let client = client(&common)?;
     let response = client.post(RELEASE_RESTORED_PATH, &json!({})).await?;
     let response: ReleasedJobs =
-        serde_json::from_slice(&response).context("reading the released jobs")?;
+        serde_json::from_slice(&response).context("reading the list of released jobs")?;
 
     let mut lines = Vec::new();
     for job in &response.released {
         labels::look_up(&client, job).await;
-        lines.push(format!("job {} is released", labels::label(job)));
+        lines.push(choose_wording(
+            format!("job {} has been released", labels::label(job)),
+            format!("job {} is released", labels::label(job)),
+        ));
     }
     let text = if lines.is_empty() {
         choose_wording("no jobs are on hold because of a restore", "no job is held since a restore")

@@ -210,7 +210,8 @@ impl TaskOutputSource<'_> {
 
     async fn find_attempt(&self, client: &Client, number: u32) -> anyhow::Result<TaskAttempt> {
         let attempts = history::fetch_attempts(client, self.run, self.task).await?;
-        let attempts = attempts.context("the coordinator is too old for --attempt; upgrade it")?;
+        let attempts = attempts
+            .context("the coordinator is too old to support --attempt; upgrade the coordinator")?;
         if let Some(attempt) = attempts.iter().find(|attempt| attempt.number == Some(number)) {
             return Ok(attempt.clone());
         }
@@ -272,7 +273,8 @@ impl TaskOutputSource<'_> {
 
         match written {
             Err(error) if error_code(&error) == "TaskFilesCleanedup" => Err(error.context(
-                "the task's output has expired; `lote submit --keep-output` keeps it longer",
+                "the task's output has expired (use `lote submit --keep-output` to keep output for \
+                 longer)",
             )),
             written => written.map(drop),
         }

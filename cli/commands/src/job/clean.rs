@@ -58,7 +58,7 @@ fn parse_ended_status(text: &str) -> Result<JobStatus, String> {
     let status = text.parse().ok().filter(|status| ENDED.contains(status));
     status.ok_or_else(|| {
         let names = ENDED.map(JobStatus::word).join(", ");
-        format!("`{text}` is not a state of an ended job; choose from: {names}")
+        format!("`{text}` is not one of the states in which a job can end; choose from: {names}")
     })
 }
 
@@ -108,11 +108,11 @@ pub(super) async fn main(arguments: &CleanArguments) -> anyhow::Result<()> {
     let mut outcome = clean(&client, &Vec::from_iter(chosen), false).await?;
     report_spared(&outcome);
     if more > 0 {
-        eprintln!("lote: {more} older jobs match too; run the command again for them");
+        eprintln!("lote: {more} older jobs match too; run the command again to delete them");
     }
 
     let text = match outcome.deleted.len() {
-        0 => "no job to delete".to_owned(),
+        0 => "there are no jobs to delete".to_owned(),
         count => format!("jobs deleted: {count}"),
     };
     outcome.spared.extend(plan.spared);
@@ -154,10 +154,12 @@ fn confirm(count: usize) -> anyhow::Result<()> {
     ensure!(
         std::io::stdin().is_terminal(),
         "nothing was deleted, because there is no terminal to ask for confirmation; pass --yes and \
-         a filter to delete the matching jobs ({count})"
+         a filter to delete the matching jobs ({count} in total)"
     );
 
-    let question = format!("lote: delete the matching jobs ({count}) with their retries and logs?");
+    let question = format!(
+        "lote: delete the matching jobs ({count} in total), including their retries and logs?"
+    );
     ensure!(confirmation::ask(&question)?, "nothing was deleted");
     Ok(())
 }
@@ -171,8 +173,8 @@ fn report_spared(response: &CleanResponse) {
     for (reason, jobs) in by_reason {
         let named = jobs[..jobs.len().min(NAMED_JOBS_MAX)].join(", ");
         match jobs.len().saturating_sub(NAMED_JOBS_MAX) {
-            0 => eprintln!("lote: keeping {named}: {reason}"),
-            more => eprintln!("lote: keeping {named} and {more} more: {reason}"),
+            0 => eprintln!("lote: not deleting {named}: {reason}"),
+            more => eprintln!("lote: not deleting {named} and {more} more: {reason}"),
         }
     }
 }

@@ -54,7 +54,7 @@ pub fn describe_job_history(history: &JobHistory, job: &str) -> Vec<String> {
     if let Some(usage) = &history.usage {
         if history.tasks > 1 {
             lines.push(format!(
-                "usage per task, from the longest {} of {} tasks:",
+                "resource usage per task, based on the {} longest-running of {} tasks:",
                 usage.tasks, history.tasks
             ));
         }
@@ -65,7 +65,9 @@ pub fn describe_job_history(history: &JobHistory, job: &str) -> Vec<String> {
         }
     }
     if let Some(reason) = &history.usage_failure {
-        lines.push(one_line(&format!("the usage of a task cannot be read, because {reason}")));
+        lines.push(one_line(&format!(
+            "the resource usage of at least one task could not be read, because {reason}"
+        )));
     }
 
     match &history.example_task {

@@ -40,10 +40,10 @@ const COLUMNS: [TableColumn<'_>; 9] = [
 ];
 
 const OWNERS_UNSUPPORTED: &str = "the coordinator runs an older build, which does not record the \
-                                  owners of jobs; upgrade it";
+     owners of jobs; upgrade the coordinator";
 
 const SEARCH_UNSUPPORTED: &str = "the coordinator runs an older build, which cannot search for \
-                                  jobs by their command; upgrade it";
+     jobs by their command; upgrade the coordinator";
 
 /// The options that select jobs.
 #[derive(Debug, Clone, Default, clap::Args)]
@@ -167,7 +167,8 @@ pub async fn main(arguments: &JobListArguments) -> anyhow::Result<()> {
     if arguments.common.output == OutputFormat::Json {
         let is_partial = filter.has_conditions() || arguments.limit.is_some();
         if more > 0 && arguments.limit.is_none_or(|limit| limit > LISTED_JOBS_MAX) {
-            let consequence = if is_partial { "are not shown" } else { "have no task counts" };
+            let consequence =
+                if is_partial { "are not shown" } else { "are listed without task counts" };
             eprintln!(
                 "lote: {more} older jobs {consequence}; use `--state` to list only the jobs in one \
                  state"
@@ -185,7 +186,7 @@ pub async fn main(arguments: &JobListArguments) -> anyhow::Result<()> {
     if more > 0 {
         let total = listed + more;
         let hint = if total <= LISTED_JOBS_MAX as u64 {
-            format!("`--limit {total}` shows all")
+            format!("use `--limit {total}` to list all of them")
         } else {
             "use `--state` to list only the jobs in one state".to_owned()
         };

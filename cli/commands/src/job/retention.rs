@@ -70,9 +70,9 @@ pub async fn main(arguments: &RetentionArguments) -> anyhow::Result<()> {
             .context("the coordinator did not report which jobs would be deleted")?;
         if expired.jobs != 0 {
             bail!(
-                "{} of the jobs ended more than {} ago and would be deleted now, with their tasks \
-                 and files; the oldest: {}. Use `lote job set JOB --keep true` to keep a job, or \
-                 confirm with `lote job retention {} --yes`",
+                "{} of the jobs ended more than {} ago and would be deleted now, together with \
+                 their tasks and files (oldest first: {}). Use `lote job set JOB --keep true` to \
+                 keep a job, or confirm with `lote job retention {} --yes`",
                 expired.jobs,
                 format::duration(ms),
                 one_line(&expired.oldest.join(", ")),
@@ -98,7 +98,7 @@ fn describe_retention(keep_ms: Option<u64>) -> String {
     match keep_ms {
         Some(ms) => choose_wording(
             format!(
-                "jobs are deleted {} after they end, except those with --keep",
+                "jobs are deleted {} after they end, except those that are marked with --keep",
                 format::duration(ms)
             ),
             format!(

@@ -92,8 +92,9 @@ pub async fn main(arguments: &RetryArguments) -> anyhow::Result<ExitCode> {
 
     for table in table_rows::changed_tables(&plan.tables) {
         eprintln!(
-            "lote: the table {} has changed since the submission, but a retry runs the old rows; \
-             to run the changed rows, submit the job again with `--id {name} --resume`",
+            "lote: the table {} has changed since the job was submitted, but a retry uses the \
+             original rows; to run the changed rows, submit the job again with `--id {name} \
+             --resume`",
             output::one_line(table)
         );
     }
@@ -111,8 +112,8 @@ pub async fn main(arguments: &RetryArguments) -> anyhow::Result<ExitCode> {
         let command = collected.command(arguments.id.as_ref().unwrap_or(name));
         let command = labels::reword(&format!("`{command}`"));
         eprintln!(
-            "lote: a retry does not repeat --collect; when it has ended, run {command} to download \
-             its files"
+            "lote: a retry does not repeat --collect; when the retry has finished, run {command} \
+             to download its files"
         );
     }
 
@@ -166,7 +167,7 @@ async fn retry_each_submission(
         combined.waiting_again.extend(retried.waiting_again);
         match plan.parts.len() {
             1 => combined.job = retried.job,
-            _ => eprintln!("lote: the tasks of {part} run again in {}", retried.job),
+            _ => eprintln!("lote: the tasks of {part} will be retried in job {}", retried.job),
         }
     }
     Ok(combined)

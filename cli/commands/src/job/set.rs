@@ -5,7 +5,7 @@ use lote_api::change_resources::{GpuRequest, NeedsChange, TaskNeeds};
 use lote_api::pools::may_idle_path;
 use lote_api::retry::JobRuns;
 use lote_api::submission::Submission;
-use lote_client::common_options::{ClientOptions, client};
+use lote_client::common_options::{ClientOptions, choose_wording, client};
 use lote_client::jobs::{change_resources, first_task, labels, latest_runs, reference};
 use lote_client::{Client, encode_segment, error_code, personal_queue};
 use lote_shared::clock;
@@ -171,7 +171,10 @@ pub async fn main(arguments: &JobSetArguments) -> anyhow::Result<()> {
         patch_runs(&client, &job, &runs, &patch).await?;
     }
 
-    let text = format!("job {} is changed", labels::label(&job));
+    let text = choose_wording(
+        format!("job {} has been updated", labels::label(&job)),
+        format!("job {} is changed", labels::label(&job)),
+    );
     output::print_result(arguments.common.output, &changed, &text)?;
     for note in notes {
         eprintln!("lote: {}", output::one_line(&labels::reword(&note)));
@@ -202,9 +205,9 @@ async fn warning_about_variables(
         return Ok(None);
     }
     Ok(Some(format!(
-        "warning: job {job} stores {} of its submitter's variables, which may include passwords \
-         and tokens. With --share, the other users of the cluster can read them; `lote job set \
-         {job} --share false` hides them again",
+        "warning: job {job} stores {} of its submitter's environment variables, which may include \
+         passwords and tokens. With --share, the other users of the cluster can read them; `lote \
+         job set {job} --share false` hides them again",
         names.len()
     )))
 }
@@ -256,21 +259,21 @@ async fn set_deadline(
 
 /// Refuses a deadline that would end this run at once. Otherwise returns a note on what it means.
 fn check_deadline(run: &Value, limit: Seconds) -> anyhow::Result<String> {
-    const OTHER_OPTION: &str = "--task-time-limit sets the limit of each task";
+    const OTHER_OPTION: &str = "to limit the run time of each task instead, use --task-time-limit";
 
     let created = run["creationTime"].as_str().and_then(Timestamp::parse);
     let age_ms = clock::wall().since_ms(created.context("reading the job's creation time")?);
     let left_ms = limit.0.saturating_mul(1_000).saturating_sub(age_ms);
     ensure!(
         left_ms > 0,
-        "the deadline counts from the job's creation, {} ago, so {limit} has already passed; \
-         {OTHER_OPTION}",
+        "the deadline is measured from the job's creation, which was {} ago, so a deadline of \
+         {limit} has already passed; {OTHER_OPTION}",
         format::duration(age_ms)
     );
 
     Ok(format!(
-        "the whole job ends in {}, {limit} after its creation, even if it is still waiting; \
-         {OTHER_OPTION}",
+        "the whole job will be stopped in {} ({limit} after its creation), even if it is still \
+         waiting; {OTHER_OPTION}",
         format::duration(left_ms)
     ))
 }

@@ -4,7 +4,7 @@ use anyhow::ensure;
 use lote_api::errors::Code;
 use lote_api::job_filter::{QueueFilter, TaskDetail};
 use lote_api::running_tasks;
-use lote_client::common_options::{ClientOptions, client};
+use lote_client::common_options::{ClientOptions, choose_wording, client};
 use lote_client::error_report::cluster_error;
 use lote_client::jobs::signal::{parse, send};
 use lote_client::jobs::{labels, reference};
@@ -65,12 +65,15 @@ pub async fn main(arguments: &JobSignalArguments) -> anyhow::Result<()> {
     .await?;
     ensure!(
         count > 0,
-        "no task of job {label} is running; `lote job tasks {id}` shows their states"
+        "no task of job {label} is running; `lote job tasks {id}` shows the state of each task"
     );
 
     output::print_result(
         common.output,
         &json!({ "tasks": count }),
-        &format!("{count} of the tasks of job {label} got the signal"),
+        &choose_wording(
+            format!("sent the signal to {count} of the tasks of job {label}"),
+            format!("{count} of the tasks of job {label} got the signal"),
+        ),
     )
 }

@@ -95,7 +95,8 @@ pub async fn main(arguments: &JobTasksArguments) -> anyhow::Result<()> {
 
     if tasks.len() == SHOWN_MAX {
         eprintln!(
-            "lote: there may be more tasks; filter them with --state, or print all with --csv"
+            "lote: this list may be incomplete; filter the tasks with --state, or print all of \
+             them with --csv"
         );
     }
     Ok(())

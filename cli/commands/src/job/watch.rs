@@ -116,7 +116,9 @@ async fn fetch_view(
 /// Lays out the view in `height` lines. `failure` is the reason why it is out of date.
 fn render(view: &QueueView, failure: Option<&str>, limit: Option<usize>, height: usize) -> String {
     let mut lines = Vec::new();
-    lines.extend(failure.map(|reason| format!("Out of date, retrying: {}", one_line(reason))));
+    lines.extend(failure.map(|reason| {
+        format!("Out of date, because the last refresh failed (retrying): {}", one_line(reason))
+    }));
     if !view.machines.is_empty() {
         lines.extend(render_machines(&view.machines, height / MACHINES_SHARE));
         lines.push(String::new());
@@ -174,7 +176,7 @@ fn machine_note(machine: &PartitionHost) -> String {
     if machine.state != MemberState::Joined {
         one_line(machine.state.as_str())
     } else if machine.usable == 0 {
-        "takes no tasks".to_owned()
+        "not accepting tasks".to_owned()
     } else {
         String::new()
     }
@@ -202,7 +204,10 @@ mod tests {
         let frame = render(&view, Some("it is down"), None, 12);
         let lines: Vec<&str> = frame.lines().collect();
         assert_eq!(lines.len(), 12, "{frame}");
-        assert_eq!([lines[0], lines[6]], ["Out of date, retrying: it is down", "and 5 more"]);
+        assert_eq!(
+            [lines[0], lines[6]],
+            ["Out of date, because the last refresh failed (retrying): it is down", "and 5 more"]
+        );
         assert!(lines[9].starts_with("j29 ") && lines[10].starts_with("j1 "), "{frame}");
         assert_eq!(lines[11], "and 127 more");
     }

@@ -1,7 +1,7 @@
 //! `lote pool set`: the scheduling rules of a pool.
 
 use lote_api::pools::{PATH, PoolRulesView};
-use lote_client::common_options::{ClientOptions, client};
+use lote_client::common_options::{ClientOptions, choose_wording, client};
 use lote_client::encode_segment;
 use lote_terminal::output::print_result;
 use lote_types::format::duration;
@@ -22,10 +22,10 @@ fn parse_time(text: &str) -> Result<RuleValue<u32>, String> {
         return Ok(RuleValue(None));
     }
     let Seconds(seconds) =
-        text.parse().map_err(|error| format!("{error}; `none` removes the rule"))?;
+        text.parse().map_err(|error| format!("{error}; to remove the rule, use `none`"))?;
     u32::try_from(seconds)
         .map(|seconds| RuleValue(Some(seconds)))
-        .map_err(|_| format!("`{text}` is too long; `none` removes the rule"))
+        .map_err(|_| format!("`{text}` is too long; to remove the rule, use `none`"))
 }
 
 fn parse_memory(text: &str) -> Result<RuleValue<u64>, String> {
@@ -39,9 +39,9 @@ fn parse_cores(text: &str) -> Result<RuleValue<u32>, String> {
     if text == "none" {
         return Ok(RuleValue(None));
     }
-    let cores = text
-        .parse()
-        .map_err(|_| format!("`{text}` is not a number of cores; `none` removes the rule"))?;
+    let cores = text.parse().map_err(|_| {
+        format!("`{text}` is not a number of cores; to remove the rule, use `none`")
+    })?;
     Ok(RuleValue(Some(cores)))
 }
 
@@ -169,7 +169,10 @@ fn render_rules(PoolRulesView { pool, is_default, rules }: &PoolRulesView) -> St
     let cut_off = match rules.if_cut_off {
         Some(IfCutOff::Run) => "run",
         Some(IfCutOff::Stop) => "stop",
-        None => "run for people and Slurm's commands, stop for others",
+        None => choose_wording(
+            "run (jobs from signed-in users and Slurm commands), stop (all other jobs)",
+            "run for people and Slurm's commands, stop for others",
+        ),
     };
     let yes_or_no = |rule: bool| if rule { "yes" } else { "no" }.to_owned();
     let qos = if rules.preemptible_qos.is_empty() {
@@ -180,17 +183,27 @@ fn render_rules(PoolRulesView { pool, is_default, rules }: &PoolRulesView) -> St
 
     let rows = [
         ("default time limit:", time(rules.default_time_s)),
-        ("longest time limit:", time(rules.max_time_s)),
-        ("memory for a core:", memory),
-        ("cores kept per GPU:", kept_cores),
-        ("overdue after:", time(rules.overdue_s.or(Some(PoolRules::OVERDUE_S)))),
-        ("if cut off:", cut_off.to_owned()),
-        ("wait for a machine:", time(rules.wait_s.or(Some(PoolRules::WAIT_S)))),
+        (choose_wording("maximum time limit:", "longest time limit:"), time(rules.max_time_s)),
+        (choose_wording("default memory per core:", "memory for a core:"), memory),
+        (choose_wording("cores reserved per idle GPU:", "cores kept per GPU:"), kept_cores),
+        (
+            choose_wording("a waiting job goes first after:", "overdue after:"),
+            time(rules.overdue_s.or(Some(PoolRules::OVERDUE_S))),
+        ),
+        (choose_wording("tasks of a disconnected worker:", "if cut off:"), cut_off.to_owned()),
+        (
+            choose_wording("wait for a disconnected worker:", "wait for a machine:"),
+            time(rules.wait_s.or(Some(PoolRules::WAIT_S))),
+        ),
         ("private /tmp:", yes_or_no(rules.private_tmp)),
-        ("lends:", yes_or_no(rules.lends)),
+        (choose_wording("preemptible tasks may exceed limits:", "lends:"), yes_or_no(rules.lends)),
         ("preemptible QOS:", qos),
-        ("reclaims idle GPUs:", time(rules.reclaim_idle_s)),
+        (
+            choose_wording("reclaim idle GPUs after:", "reclaims idle GPUs:"),
+            time(rules.reclaim_idle_s),
+        ),
     ];
-    let lines = rows.map(|(name, value)| format!("\n  {name:20}{value}")).concat();
+    let width = rows.iter().map(|(name, _)| name.len()).max().unwrap_or(0);
+    let lines = rows.map(|(name, value)| format!("\n  {name:width$} {value}")).concat();
     format!("pool {pool}{}{lines}", if *is_default { ", the default" } else { "" })
 }

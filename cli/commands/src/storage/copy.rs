@@ -282,7 +282,7 @@ async fn download_file(
     let actual = tokio::task::spawn_blocking(move || fingerprint_file(&partial_path)).await??;
     if expected.is_some_and(|expected| expected != actual) {
         fs::remove_file(&partial)?;
-        anyhow::bail!("the file changed on the cluster while it was being copied; copy it again");
+        anyhow::bail!("the file changed on the cluster during the download; copy it again");
     }
 
     if let Some(existing) = existing {

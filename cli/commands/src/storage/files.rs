@@ -106,7 +106,7 @@ pub async fn remove(client: &Client, location: &str, is_confirmed: bool) -> anyh
     if location.name.is_empty() {
         client.delete_container(&location.container).await?;
         return Ok(choose_wording(
-            format!("deleted container {location} and its files ({count})"),
+            format!("deleted container {location} and its files ({count} in total)"),
             format!("deleted container {location} with {count} file(s)"),
         ));
     }

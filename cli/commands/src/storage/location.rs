@@ -55,8 +55,8 @@ pub async fn decide_direction<F: Future<Output = anyhow::Result<bool>>>(
 ) -> anyhow::Result<CopyDirection> {
     let ambiguous = |text: &str| {
         anyhow::anyhow!(
-            "`{text}` could be here or on the cluster: write ./{text} for the local path, or \
-             {REMOTE_PREFIX}{text} for the path on the cluster"
+            "ambiguous path: `{text}` could be here or on the cluster; write ./{text} for the \
+             local path, or {REMOTE_PREFIX}{text} for the path on the cluster"
         )
     };
 

@@ -67,7 +67,7 @@ pub async fn show_status(options: &ClientOptions) -> anyhow::Result<()> {
 pub async fn run(options: &ClientOptions, operation: StorageOperation) -> anyhow::Result<ExitCode> {
     let client = client(options)?;
     let before = client.post(&format!("{PATH}/{}", operation.route()), &json!({})).await?;
-    let before = serde_json::from_slice(&before).context("reading the answer")?;
+    let before = serde_json::from_slice(&before).context("reading the coordinator's response")?;
     let response = wait_until_finished(&client, operation, &before).await?;
 
     let status = StorageStatus::deserialize(&response)?;
@@ -137,21 +137,45 @@ fn render_status(status: &StorageStatus) -> String {
 
     let mut lines = vec![
         format!("files    {}, {}", status.files, BinaryBytes(status.file_bytes)),
-        format!(
-            "chunks   {}, {}, on {} {noun} each ({} wanted); deduplication {ratio}",
-            status.chunks,
-            BinaryBytes(status.bytes),
-            status.copies,
-            or_dash(status.copies_wanted)
+        choose_wording(
+            format!(
+                "chunks   {}, {}, each stored on {} {noun} (target: {}); deduplication ratio \
+                 {ratio}",
+                status.chunks,
+                BinaryBytes(status.bytes),
+                status.copies,
+                or_dash(status.copies_wanted)
+            ),
+            format!(
+                "chunks   {}, {}, on {} {noun} each ({} wanted); deduplication {ratio}",
+                status.chunks,
+                BinaryBytes(status.bytes),
+                status.copies,
+                or_dash(status.copies_wanted)
+            ),
         ),
-        format!(
-            "unused   {}, {}, removed after the grace period",
-            status.unreferenced_chunks,
-            BinaryBytes(status.unreferenced_bytes)
+        choose_wording(
+            format!(
+                "unused   {} chunks, {}, which will be deleted after a grace period",
+                status.unreferenced_chunks,
+                BinaryBytes(status.unreferenced_bytes)
+            ),
+            format!(
+                "unused   {}, {}, removed after the grace period",
+                status.unreferenced_chunks,
+                BinaryBytes(status.unreferenced_bytes)
+            ),
         ),
-        format!(
-            "trouble  {} with too few copies, {} lost, {} damaged and set aside{caveat}",
-            status.under_replicated, status.lost, status.damaged
+        choose_wording(
+            format!(
+                "problems {} chunks with too few copies, {} lost, {} corrupt and \
+                 quarantined{caveat}",
+                status.under_replicated, status.lost, status.damaged
+            ),
+            format!(
+                "trouble  {} with too few copies, {} lost, {} damaged and set aside{caveat}",
+                status.under_replicated, status.lost, status.damaged
+            ),
         ),
     ];
 
@@ -188,7 +212,10 @@ fn coordinator_name(coordinator: &CoordinatorStorage) -> String {
 
 fn row(coordinator: &CoordinatorStorage) -> Vec<String> {
     let Some(storage) = &coordinator.storage else {
-        return vec![coordinator_name(coordinator), "silent".to_owned()];
+        return vec![
+            coordinator_name(coordinator),
+            choose_wording("not responding", "silent").to_owned(),
+        ];
     };
 
     let mut cells = vec![

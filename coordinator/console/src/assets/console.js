@@ -223,7 +223,7 @@ const view = async (url) => {
   // Another one was asked for since.
   if (turn !== views) return;
   if (answer && text === undefined) location.reload();
-  if (!answer) say("The coordinator does not answer.");
+  if (!answer) say("The coordinator does not answer requests at the moment.");
   const page = new DOMParser().parseFromString(text ?? "", "text/html");
   for (const section of page.querySelectorAll("main > section")) place({ id: section.id, html: section.innerHTML }, true);
   pin();
@@ -286,13 +286,13 @@ document.addEventListener("click", (event) => {
 /** Sends an action, and returns the coordinator's answer. */
 const send = async (url, request) => {
   const answer = await fetch(url, request).catch(() => undefined);
-  if (!answer) return { said: "The coordinator does not answer. Check whether this was done when it is back." };
+  if (!answer) return { said: "The coordinator does not answer requests at the moment. When it is back, check whether the action was carried out." };
   if (answer.status === 401) {
     // The page that says how to sign in says this as well.
     location.hash = "not-done";
     location.reload();
   }
-  const said = await answer.json().catch(() => ({ said: `The action failed: the answer was ${answer.status} ${answer.statusText}.` }));
+  const said = await answer.json().catch(() => ({ said: `The action failed: the server responded with ${answer.status} ${answer.statusText}.` }));
   return { ...said, isDone: answer.ok };
 };
 

@@ -7,12 +7,12 @@ const say = (text) => {
 /** Sends what is typed; gives the answer and its page, or nothing if it was not taken. */
 const send = async (form, submitter) => {
   const answer = await fetch(form.action, { method: "POST", body: new URLSearchParams(new FormData(form, submitter)) }).catch(() => undefined);
-  if (!answer) return say("The coordinator does not answer. What you typed is still here: try again.");
+  if (!answer) return say("The coordinator is not responding. Your input is still in the form, so you can try again.");
   if (answer.status === 401) {
-    return say("You were signed out, so nothing was done. Run `lote console` and open its link in another tab, then try again: what you typed is still here.");
+    return say("You were signed out, so nothing was done. Run `lote console` and open its link in another tab, then try again. Your input is still in the form.");
   }
   const text = await answer.text().catch(() => undefined);
-  if (text === undefined) return say("The answer was lost. Check whether this was done before you try again.");
+  if (text === undefined) return say("The response from the coordinator was lost. Check whether the action was carried out before you try again.");
   return { answer, page: new DOMParser().parseFromString(text, "text/html") };
 };
 

@@ -6,14 +6,14 @@ const TRIES = 3;
 
 /** Sends one request, and repeats it if the connection is lost. Returns the reason if the request was refused. */
 const put = async (url, body, type) => {
-  let why = "the coordinator does not answer";
+  let why = "the coordinator is not responding";
   for (let tried = 0; tried < TRIES; tried += 1) {
     const answer = await fetch(url, { method: "PUT", body, headers: type ? { "content-type": type } : {} }).catch(() => undefined);
     if (answer?.ok) return undefined;
     if (answer?.status === 401) return "you were signed out: run `lote console` and open its link in another tab, then try again";
     if (answer) {
       const said = await answer.json().catch(() => undefined);
-      return said?.said ?? `the answer was ${answer.status} ${answer.statusText}`;
+      return said?.said ?? `the server responded with ${answer.status} ${answer.statusText}`;
     }
     await new Promise((done) => setTimeout(done, 1000 * (tried + 1)));
   }
@@ -81,7 +81,7 @@ const bring = async (part, files) => {
   };
   await Promise.all(Array.from({ length: AT_ONCE }, work));
   bar.hidden = true;
-  said.textContent = lost.length ? `${done} files are stored, ${lost.length} are not:` : `${done} files are stored.`;
+  said.textContent = lost.length ? `${done} files were uploaded, and ${lost.length} failed:` : `${done} files were uploaded.`;
   for (const { name, why } of lost) {
     const item = document.createElement("li");
     item.textContent = `${name}: ${why}`;

@@ -124,7 +124,10 @@ pub fn parse(values: &mut FormValues) -> JobFormData {
                 && !script::contains_placeholder(command)
                 && !command.contains(ENTRY_VARIABLE)
             {
-                values.add_error("command", "write {} where the line belongs in the command");
+                values.add_error(
+                    "command",
+                    "write {} in the command where each line should be inserted",
+                );
             }
 
             let lines = values.get("lines").lines().map(str::trim).filter(|line| !line.is_empty());
@@ -166,7 +169,7 @@ pub fn parse_common_fields(values: &mut FormValues) -> JobFormData {
     let command = values.require("command", "Enter a command").replace("\r\n", "\n");
     let words = shell::split(&shell::command_line(&command));
     if words.is_none() {
-        values.add_error("command", "a quote is not closed");
+        values.add_error("command", "the command has an unclosed quote");
     }
 
     let mut variables = Vec::new();
@@ -303,8 +306,8 @@ pub fn size_fields(values: &FormValues) -> Markup {
         |name, label, hint| TextField { name, label, hint, ..TextField::default() }.render(values);
     html! {
         div.row {
-            (field("cores", "Cores", "For each task; if empty, tasks share the cores"))
-            (field("memory", "Memory", "For each task, e.g. 4G"))
+            (field("cores", "Cores", "Cores per task; if empty, tasks share the machine's cores"))
+            (field("memory", "Memory", "Memory per task, e.g. 4G"))
         }
     }
 }
@@ -314,10 +317,10 @@ pub fn advanced_fields(values: &FormValues) -> Markup {
     let field =
         |name, label, hint| TextField { name, label, hint, ..TextField::default() }.render(values);
     html! {
-        (field("gpus", "GPUs", "For each task"))
+        (field("gpus", "GPUs", "GPUs per task"))
         (field("needs", "Limits", "Named limits that each task counts against, e.g. licences"))
         (field("slots", "Slots", "How many of a node's slots each task uses; 1 if empty"))
-        (field("retries", "Retries", "How often a failed task is retried; -1 means no limit"))
+        (field("retries", "Retries", "How many times a failed task is retried; -1 means no limit"))
         (field("time_limit", "Time limit of a task", "For example 90s, 10m or 1h30m"))
         (field("priority", "Priority", "-1000 to 1000; higher runs first"))
         (TextField {
@@ -355,7 +358,7 @@ pub fn fields(request: &PageRequest, values: &FormValues) -> Markup {
         @if !values.get("starts_like").is_empty() {
             (field(
                 "starts_like",
-                "Start like the job",
+                "Based on job",
                 "Reuses that job's folder, standard input and script; the command's arguments are \
                  passed to the script",
             ))
@@ -388,7 +391,8 @@ pub fn fields(request: &PageRequest, values: &FormValues) -> Markup {
         (TextField {
             name: "inputs",
             label: "Input files",
-            hint: "Storage containers whose files each task gets, e.g. tools, scenes/shot-12/",
+            hint: "Storage containers whose files are copied to each task, e.g. tools, \
+                   scenes/shot-12/",
             choices: &containers,
             ..TextField::default()
         }.render(values))

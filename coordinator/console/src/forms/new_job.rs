@@ -91,7 +91,7 @@ impl JobFormData {
         {
             return format!(
                 "# There is no equivalent command, because no option reuses the script or the \
-                 files of `{job}`; `lote retry --tasks` runs its tasks again."
+                 files of `{job}`; `lote retry --tasks` runs that job's tasks again."
             );
         }
 
@@ -140,8 +140,8 @@ impl JobFormData {
                     && numbers.count() > INDIVIDUAL_TASKS_MAX
                 {
                     return Err(format!(
-                        "that would be more than {INDIVIDUAL_TASKS_MAX} tasks; write them as one \
-                         range, e.g. 1-200000"
+                        "this list would create more than {INDIVIDUAL_TASKS_MAX} tasks; for a job \
+                         of that size, enter a single range, e.g. 1-200000"
                     ));
                 }
                 SubmissionTasks::Numbers {

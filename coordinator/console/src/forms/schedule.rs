@@ -35,7 +35,8 @@ pub fn fields(request: &PageRequest, values: &FormValues) -> Markup {
             (field(
                 "start_after",
                 "First job",
-                "A time such as 2026-12-24T02:00Z, or a delay such as 8h; if empty, it starts now"
+                "A time such as 2026-12-24T02:00Z, or a delay such as 8h; if empty, the first job \
+                 starts now"
             ))
             (field(
                 "end",
@@ -69,7 +70,7 @@ fn parse_times(values: &mut FormValues, now: Timestamp) -> ScheduleTimes {
 fn parse_seconds(values: &mut FormValues, name: &'static str) -> Option<u64> {
     let Seconds(seconds) = values.parse(name)?;
     if seconds < 60 {
-        values.add_error(name, "it must be a minute or more");
+        values.add_error(name, "the duration must be at least one minute");
     }
     Some(seconds)
 }

@@ -125,13 +125,13 @@ pub async fn draw(request: &PageRequest, job: JobKey, now: Timestamp) -> Markup 
                 @for tick in 0..TICKS { span { (duration((until - from) * tick / TICKS)) } }
             }
             p.note {
-                "The drawing covers " (duration(until - from)) "."
+                "The chart covers a period of " (duration(until - from)) "."
                 @if hidden > 0 {
                     " It shows the latest " (count(TASKS_MAX as u64))
                     " of " (counted(total as u64, "task")) "."
                 }
                 @if lanes.len() > LANES_MAX {
-                    " It shows " (LANES_MAX) " of " (lanes.len()) " lanes."
+                    " It shows " (LANES_MAX) " of " (lanes.len()) " rows."
                 }
             }
         }

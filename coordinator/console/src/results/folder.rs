@@ -107,7 +107,7 @@ pub async fn open(
     let path = path.to_owned();
     let opened = web::block(move || open_below(Path::new(&folder), &path)).await;
     let (file, length) = opened.map_err(|_| Code::InternalError)?.map_err(|error| {
-        Error::new(Code::FileNotFound).because(format!("It cannot be opened: {error}"))
+        Error::new(Code::FileNotFound).because(format!("The file cannot be opened: {error}"))
     })?;
 
     let length = limit.map_or(length, |limit| limit.min(length));
@@ -127,7 +127,7 @@ fn open_below(folder: &Path, path: &str) -> io::Result<(File, u64)> {
     let folder = folder.canonicalize()?;
     let path = folder.join(path).canonicalize()?;
     if !path.starts_with(&folder) || !path.is_file() {
-        return Err(io::Error::other("it is not a file in the job's folder"));
+        return Err(io::Error::other("the path does not refer to a file in the job's folder"));
     }
 
     let file = File::open(path)?;

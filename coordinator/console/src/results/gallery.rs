@@ -304,7 +304,7 @@ async fn render_folder(request: &PageRequest, job: &JobRecord, path: &str) -> Ma
     let outcome = fetch_folder_results(request, job, path).await;
     html! {
         @match outcome.as_deref() {
-            None => p { "This job runs in " code { (path) } ". It has not started." },
+            None => p { "This job runs in " code { (path) } ". The job has not started yet." },
             Some(Err(reason)) => p.warning { code { (path) } " cannot be listed: " (reason) },
             Some(Ok(gallery)) => {
                 @if gallery.files.is_empty() {
@@ -417,7 +417,7 @@ pub async fn render(request: &PageRequest, address: &PageUrl, job: JobKey) -> Ma
         }
         @if !later_runs.is_empty() && folder_results.is_none() {
             p {
-                "These files are from the first run. Later runs have their own:"
+                "These files are from the first run. The files of later runs are on separate pages:"
                 @for run in &later_runs {
                     " "
                     a href=(
@@ -480,14 +480,18 @@ pub async fn render(request: &PageRequest, address: &PageUrl, job: JobKey) -> Ma
         @if listed().any(|(_, gallery)| gallery.has_more) {
             p.note {
                 "This page shows " (FILES_PER_TASK_MAX)
-                " files of each task. A task's page lists more, and the zip contains all."
+                " files of each task. The task's own page lists more, and the zip file contains \
+                 all of them."
             }
         }
         @for (container, gallery) in &shared_galleries {
-            h2 { "Stored by several tasks in " (container) }
+            h2 { "Files stored by several tasks in " (container) }
             (render_files(gallery, container))
             @if gallery.has_more {
-                p.note { "Only the first " (SHARED_FILES_MAX) " are shown; the zip contains all." }
+                p.note {
+                    "Only the first " (SHARED_FILES_MAX)
+                    " are shown; the zip file contains all of them."
+                }
             }
         }
         (pagination_links(address, next.map(GalleryCursor::encode)))

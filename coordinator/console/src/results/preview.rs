@@ -138,7 +138,9 @@ pub async fn render(request: &PageRequest, file: &ResultFile) -> Markup {
                 }
             }
             FileKind::Text => text(file, &String::from_utf8_lossy(&prefix)),
-            FileKind::Other => html! { p { "It is neither a picture nor text." } },
+            FileKind::Other => html! {
+                p { "No preview is available, because the file is neither an image nor text." }
+            },
         },
     };
 

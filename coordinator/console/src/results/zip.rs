@@ -177,7 +177,7 @@ pub async fn serve(
             tracing::warn!(
                 job = %job.id,
                 %error,
-                "could not finish the zip of a job's files; the download fails"
+                "could not finish writing the zip archive of a job's files, so the download failed"
             );
             // Abort the response, so that the browser reports a failed download.
             let _ = sender.send(Err(error::ErrorInternalServerError(error))).await;
@@ -203,7 +203,7 @@ fn confirmation_page(job: &JobRecord, plan: &ZipPlan) -> HttpResponse {
         h1 { "Files of " a href=(format!("{}?view=results", link(&["jobs", id]))) { (id) } }
         @if plan.is_too_large {
             p {
-                "There are too many for one zip. "
+                "The job has too many files for one zip archive. "
                 code { "lote job collect " (id) " '*' --to FOLDER" }
                 " downloads them."
             }

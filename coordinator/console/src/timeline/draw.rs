@@ -219,10 +219,12 @@ impl Painter {
                         @if let Some(bar) = bar {
                             " from " (planned_time(bar.from)) " until " (planned_time(bar.until))
                             @if bar.is_estimate { " (estimated)" }
-                        } @else { ", behind a task without a time limit" }
+                        } @else { ", which is waiting behind a task without a time limit" }
                     }
                 }
-                @if let Some(at) = row.drains_at { p.note { "Drains at " (timestamp(at)) } }
+                @if let Some(at) = row.drains_at {
+                    p.note { "Will be drained at " (timestamp(at)) }
+                }
             }
         }
     }

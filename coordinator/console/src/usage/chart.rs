@@ -184,10 +184,10 @@ impl Chart {
         }
 
         html! {
-            @if max == 0 { p { "No usage was recorded in this time." } }
+            @if max == 0 { p { "No usage was recorded in this period." } }
             @else {
                 figure.over-time {
-                    figcaption { (caption) ", at most " b { (format_amount(max)) } }
+                    figcaption { (caption) ", with a peak of " b { (format_amount(max)) } }
                     div.levels {
                         @for tick in (1..=ticks).rev() { span { (format_amount(step * tick)) } }
                     }

@@ -32,7 +32,9 @@ pub(super) async fn print(client: &Client, arguments: &CatArguments) -> anyhow::
         // A task that was cancelled while it waited has no output.
         rows.retain(|row| row.status == TaskStatus::Failed && row.run_ms.is_some());
         if rows.is_empty() {
-            eprintln!("lote: no task of this job has run and failed");
+            eprintln!(
+                "lote: no task of this job failed while running, so there is no output to show"
+            );
         }
     }
 
