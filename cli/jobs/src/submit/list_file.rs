@@ -191,7 +191,7 @@ mod tests {
 
     #[test]
     fn endless_input_is_refused() {
-        assert!(refusal(std::io::repeat(b'\n'), LINES).contains("more than 2 MiB"));
+        assert!(refusal(std::io::repeat(b'\n'), LINES).contains("larger than 2 MiB"));
         assert!(refusal(std::io::repeat(0), LINES).contains("NUL bytes"));
         assert!(refusal(std::io::repeat(0), ListFormat::NullTerminated).contains("NUL bytes"));
     }
