@@ -46,7 +46,7 @@ def test_ranks_take_the_cores_that_are_free_when_the_job_starts(lab, gate):
         assert (output(lab, job), lab.ended(job, "AllocTRES")[0]) == (layout, resources), options
 
     assert sorted(lab.anna("srun -n6 hostname").split()) == ["n1"] + ["n2"] * 5
-    assert "together hold fewer" in lab.person("anna", "sbatch -n17 --wrap true")[2]
+    assert "can run together" in lab.person("anna", "sbatch -n17 --wrap true")[2]
 
     fewest = lab.submit("-n8 --use-min-nodes", LAYOUT)
     snapshot = lab.anna("mkdir p; cd p; LOTE_BRING=always sbatch --parsable -n8 --wrap true").strip()

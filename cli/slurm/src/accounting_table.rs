@@ -123,7 +123,7 @@ impl MemoryUnits {
 
         let unit = UNIT_LETTERS.iter().position(|known| letter.to_uppercase().starts_with(known));
         unit.map(MemoryUnits::Fixed)
-            .with_context(|| format!("Invalid unit type {letter}; write K, M, G, T or P"))
+            .with_context(|| format!("Invalid unit type {letter}; use K, M, G, T or P"))
     }
 
     pub fn format_requested(self, kib: u64) -> String {

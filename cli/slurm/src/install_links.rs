@@ -27,7 +27,7 @@ fn run(arguments: &[String]) -> anyhow::Result<String> {
     let folder = match arguments {
         [word] if word == "--help" || word == "-h" => {
             return Ok(format!(
-                "Creates links to `lote` with the names of Slurm's commands: {}\n\nUsage: lote \
+                "Creates links to `lote` that are named after Slurm's commands: {}\n\nUsage: lote \
                  slurm install FOLDER",
                 NAMES.join(", ")
             ));
@@ -36,19 +36,21 @@ fn run(arguments: &[String]) -> anyhow::Result<String> {
         _ => bail!("specify a folder for the links, as in `lote slurm install ~/slurm`"),
     };
 
-    let program = std::env::current_exe().context("finding the path of the `lote` program")?;
+    let program =
+        std::env::current_exe().context("could not find the path of the `lote` program")?;
     create_links(Path::new(folder), &program)?;
     Ok(format!("{} now has links for {}; add that folder to your PATH", folder, NAMES.join(", ")))
 }
 
 pub fn create_links(folder: &Path, program: &Path) -> anyhow::Result<()> {
-    fs::create_dir_all(folder).with_context(|| format!("creating {}", folder.display()))?;
+    fs::create_dir_all(folder).with_context(|| format!("could not create {}", folder.display()))?;
 
     let is_taken =
         |path: &Path| fs::symlink_metadata(path).is_ok_and(|metadata| !metadata.is_symlink());
     if let Some(name) = NAMES.into_iter().find(|name| is_taken(&folder.join(name))) {
         bail!(
-            "{} already has a program `{name}` that is not a link; choose another folder",
+            "{} already contains a program named `{name}` that is not a link; choose another \
+             folder",
             folder.display()
         );
     }
@@ -60,15 +62,16 @@ pub fn create_links(folder: &Path, program: &Path) -> anyhow::Result<()> {
             Ok(target) => {
                 ensure!(
                     target.file_name() == program.file_name(),
-                    "{} is a link to {}; choose another folder",
+                    "{} already exists as a link to {}; choose another folder",
                     path.display(),
                     target.display()
                 );
-                fs::remove_file(&path).with_context(|| format!("replacing {}", path.display()))?;
+                fs::remove_file(&path)
+                    .with_context(|| format!("could not replace {}", path.display()))?;
             }
             Err(_) => {}
         }
-        symlink(program, &path).with_context(|| format!("creating {}", path.display()))?;
+        symlink(program, &path).with_context(|| format!("could not create {}", path.display()))?;
     }
     Ok(())
 }

@@ -34,8 +34,8 @@ pub const OWN_OPTIONS: [OptionSpec; 4] = [
         "no-shell",
         ' ',
         Nothing,
-        "returns when the job has started; use the job with `srun --jobid`, and end it with \
-         `scancel`",
+        "exits as soon as the job has started; run commands in the job with `srun --jobid`, and \
+         release it with `scancel`",
     ),
 ];
 const ALL_OPTIONS: [OptionSpec; OPTIONS.len() + OWN_OPTIONS.len()] = {
@@ -108,7 +108,11 @@ fn build_allocation(mut invocation: SlurmInvocation) -> Result<InteractiveAlloca
     let mode = if terminal_size().is_some() && (is_shell || std::io::stdout().is_terminal()) {
         AttachMode::Terminal
     } else {
-        AttachMode::Command(take_input(is_shell, "salloc", "use `cat | salloc …` to send it")?)
+        AttachMode::Command(take_input(
+            is_shell,
+            "salloc",
+            "to pass standard input to the program, use `cat | salloc …`",
+        )?)
     };
 
     Ok(InteractiveAllocation {

@@ -170,8 +170,8 @@ impl SlurmCommand {
         for spec in self.options.iter().filter(|spec| spec.does == OptionSupport::Works) {
             text += &format!("  {:30} {}\n", option_syntax(spec), spec.note);
         }
-        text + "\nOther options of Slurm have no effect or are refused; docs/reference/slurm.md \
-                lists them.\n"
+        text + "\nSlurm's other options are ignored or refused; see docs/reference/slurm.md for a \
+                list.\n"
     }
 }
 

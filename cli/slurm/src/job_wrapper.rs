@@ -28,8 +28,9 @@ fn exec_job(command_line: &[OsString]) -> anyhow::Result<std::convert::Infallibl
 
     let text = std::env::var(slurm::OPTIONS_VARIABLE)
         .context("`lote slurm inside` works only inside a job that was submitted with sbatch")?;
-    let slurm_options: SlurmJobOptions = serde_json::from_str(&text)
-        .with_context(|| format!("reading the variable {}", slurm::OPTIONS_VARIABLE))?;
+    let slurm_options: SlurmJobOptions = serde_json::from_str(&text).with_context(|| {
+        format!("internal error: the environment variable {} is invalid", slurm::OPTIONS_VARIABLE)
+    })?;
 
     // The script ignores a signal that is meant for steps; `srun` restores the signal for its
     // tasks.
@@ -37,7 +38,7 @@ fn exec_job(command_line: &[OsString]) -> anyhow::Result<std::convert::Infallibl
         .steps_signal
         .iter()
         .try_for_each(|signal| sys::ignore(signal))
-        .context("--signal")?;
+        .context("could not set up the signal given with --signal")?;
 
     let mut command = Command::new(program);
     command.args(arguments);
@@ -80,7 +81,10 @@ fn exec_job(command_line: &[OsString]) -> anyhow::Result<std::convert::Infallibl
             slurm_options.index(&machine_facts.task),
         )
         .replace("%N", &machine_facts.host);
-        command.stdin(std::fs::File::open(&path).with_context(|| format!("--input {path}"))?);
+        command.stdin(
+            std::fs::File::open(&path)
+                .with_context(|| format!("could not open the --input file {path}"))?,
+        );
     }
 
     let error = command.exec();

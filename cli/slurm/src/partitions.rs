@@ -33,7 +33,7 @@ pub fn find_exceeded_limit(
         let requested = per_node.saturating_mul(nodes.into());
         limit.filter(|limit| requested > *limit).map(|limit| {
             format!(
-                "the job needs {requested} {unit}; each user may have at most {limit} (`lote \
+                "the job needs {requested} {unit}; each user may have at most {limit} (see `lote \
                  limit list`)"
             )
         })
@@ -67,8 +67,8 @@ pub fn find_shortfall(
     let partition = partitions.partitions.iter().find(|partition| partition.pool == pool)?;
     if nodes > 1 && !partition.takes_wide {
         return Some(format!(
-            "several nodes requested, but `{pool}` only takes single-node jobs; create a partition \
-             for multi-node jobs with `lote pool create NAME --machines`"
+            "several nodes requested, but partition `{pool}` only accepts single-node jobs; create \
+             a partition for multi-node jobs with `lote pool create NAME --machines`"
         ));
     }
 
@@ -77,8 +77,8 @@ pub fn find_shortfall(
         all_hosts.iter().filter(|host| choice.is_none_or(|choice| host.is_among(choice))).collect();
     if hosts.is_empty() {
         let reason = format!(
-            "no machine of `{pool}` has the requested names and labels; `sinfo -N -o '%N %f'` \
-             shows them"
+            "no machine of `{pool}` matches the requested node names and features; list the nodes \
+             and their features with `sinfo -N -o '%N %f'`"
         );
         return (!all_hosts.is_empty()).then_some(reason);
     }
@@ -91,7 +91,7 @@ pub fn find_shortfall(
         if hosts.is_empty() {
             return Some(format!(
                 "no machine of `{pool}` has GPUs of type `{requested}`; `lote host list` shows the \
-                 types"
+                 available types"
             ));
         }
     }
@@ -105,8 +105,8 @@ pub fn find_shortfall(
         let per_task = ranks.part(&demand.resources, 1);
         return ranks.machines_needed(&demand.resources, sizes).is_none().then(|| {
             format!(
-                "{count} tasks of {per_task} requested, but all machines of `{pool}` together \
-                 hold fewer than that"
+                "{count} tasks with {per_task} each were requested, but that is more than all \
+                 machines of `{pool}` can run together"
             )
         });
     }
@@ -120,7 +120,7 @@ pub fn find_shortfall(
     let fitting: u32 = hosts.iter().filter(fits).map(|host| host.nodes).sum();
     if fitting > 0 {
         return (fitting < nodes).then(|| {
-            format!("{nodes} nodes requested, but `{pool}` has {fitting} that are large enough")
+            format!("{nodes} nodes requested, but `{pool}` has only {fitting} of the required size")
         });
     }
 
@@ -134,7 +134,7 @@ pub fn find_shortfall(
     let shortfall = amounts.iter().find(|(requested, available, _)| requested > available);
     Some(shortfall.map_or_else(
         || {
-            "no machine of the partition has the requested cores, memory and GPUs together"
+            "no single machine in the partition has all of the requested cores, memory and GPUs"
                 .to_owned()
         },
         |(requested, available, unit)| {

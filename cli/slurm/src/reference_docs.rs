@@ -29,21 +29,29 @@ const INTRODUCTION: &str = include_str!("manual.txt");
 const PINNED_REQUIREMENTS: &str = include_str!("../../../tests/clients/requirements/slurm.txt");
 /// Programs that the tests in `tests/clients` run unmodified, and how they call the commands.
 const TESTED_PROGRAMS: [(&str, &str); 5] = [
-    ("submitit", "single functions and arrays; a failure and a cancellation"),
+    ("submitit", "single functions and job arrays, including a failed job and a cancelled one"),
     (
         "snakemake-executor-plugin-slurm",
-        "workflows of single jobs and of arrays, with an account; a failure, a cancellation, and \
-         jobs over their memory and time",
+        "workflows of single jobs and job arrays that use an account, including jobs that fail, \
+         are cancelled, or exceed their memory or time limit",
     ),
-    ("dask-jobqueue", "a map on two workers"),
-    ("hydra-submitit-launcher", "a sweep with the defaults; jobs over their memory and time"),
-    ("parsl", "functions in a block of `srun`; a failure, and the end of the block"),
+    ("dask-jobqueue", "a `map` call on two workers"),
+    (
+        "hydra-submitit-launcher",
+        "a sweep with the default settings, and jobs that exceed their memory or time limit",
+    ),
+    (
+        "parsl",
+        "functions in a Parsl block that is launched with `srun`, including a failed function and \
+         the shutdown of the block",
+    ),
 ];
 /// Programs that no test runs.
-const HAND_TESTED_PROGRAMS: &str = "\
-    These have run a few jobs each, but have no automated test: Cromwell 89, executorlib 1.11.0, \
-    ipyparallel 9.2.0, psij-python 0.9.11, pysqa 1.1.1, qtoolkit 0.1.7, reframe-hpc 4.10.4 and \
-    toil 9.6.0. The monitors slurm-viewer 1.0.4 and slurmtui 0.6.3 have been tried too.";
+const HAND_TESTED_PROGRAMS: &str = "The following programs have been tried with a few jobs each, \
+                                    but have no automated test: Cromwell 89, executorlib 1.11.0, \
+                                    ipyparallel 9.2.0, psij-python 0.9.11, pysqa 1.1.1, qtoolkit \
+                                    0.1.7, reframe-hpc 4.10.4 and toil 9.6.0. The monitoring tools \
+                                    slurm-viewer 1.0.4 and slurmtui 0.6.3 have also been tried.";
 
 fn escape_cell(text: &str) -> String {
     text.replace('|', "\\|")
@@ -63,17 +71,18 @@ fn write_command(page: &mut String, command: &SlurmCommand) {
         options = &interactive::OWN_OPTIONS;
         writeln!(
             page,
-            "\nIt has the options of `sbatch`, except `--{}`. It also has these.",
+            "\n`salloc` accepts the options of `sbatch`, except `--{}`. It also accepts the \
+             following options.",
             interactive::SBATCH_ONLY_OPTIONS.join("`, `--")
         )
         .expect("text grows");
     }
 
     let kinds = [
-        (OptionSupport::Works, "works", "what it does here"),
+        (OptionSupport::Works, "works", "what it does in Lote"),
         (OptionSupport::Nothing, "has no effect", "because"),
         (OptionSupport::Warns, "has no effect, with a warning", "because"),
-        (OptionSupport::Refused, "refused", "instead"),
+        (OptionSupport::Refused, "refused", "reason or alternative"),
     ];
     for (support, title, note) in kinds {
         let known: Vec<_> = options.iter().filter(|known| known.does == support).collect();
@@ -99,7 +108,8 @@ fn the_manual_has_all_options_of_slurm() {
     let mut page = INTRODUCTION.to_owned();
     writeln!(
         page,
-        "\n`--version` prints `slurm {VERSION}`, because programs use it to choose their options."
+        "\n`--version` prints `slurm {VERSION}`, because some programs choose their options based \
+         on the Slurm version."
     )
     .expect("text grows");
     page.push_str("\n| program | tested with |\n| --- | --- |\n");

@@ -13,7 +13,7 @@ use lote_jobs::submit::getopt::{OptionSpec, works};
 
 const FORMAT: OptionSpec = works("format", 'o', Value, "the columns to print");
 const HELP: OptionSpec = works("help", ' ', Nothing, "lists the supported options");
-const NO_HEADER: OptionSpec = works("noheader", 'n', Nothing, "no header");
+const NO_HEADER: OptionSpec = works("noheader", 'n', Nothing, "omits the header");
 const PARSABLE: OptionSpec = works("parsable", 'p', Nothing, "ends each column with `|`");
 const PARSABLE_2: OptionSpec = works("parsable2", 'P', Nothing, "separates columns with `|`");
 const VERSION: OptionSpec =

@@ -76,8 +76,8 @@ async fn run(invocation: SlurmInvocation) -> Result<u8, EarlyExit> {
         && let Some((line, text)) = find_foreign_directive(&text)
     {
         eprintln!(
-            "sbatch: warning: line {line} of the script, `{text}`, and others like it are ignored; \
-             write #SBATCH lines instead"
+            "sbatch: warning: line {line} of the script (`{text}`) and similar lines are ignored; \
+             use #SBATCH lines instead"
         );
     }
 

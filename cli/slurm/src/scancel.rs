@@ -22,30 +22,35 @@ pub const COMMAND: SlurmCommand =
     SlurmCommand { name: "scancel", options: OPTIONS, operands: "[JOB[.STEP]…]" };
 
 const OPTIONS: &[OptionSpec] = &[
-    works("account", 'A', Value, "jobs of this account"),
-    works("batch", 'b', Nothing, "the signal goes only to the script's shell"),
-    ignored("clusters", 'M', Value, "there is one cluster"),
-    ignored("ctld", ' ', Nothing, "requests always go to a coordinator"),
-    works("full", 'f', Nothing, "the signal goes to all processes of the job"),
+    works("account", 'A', Value, "selects only the jobs of this account"),
+    works("batch", 'b', Nothing, "sends the signal only to the batch script's shell"),
+    ignored("clusters", 'M', Value, "there is only one cluster"),
+    ignored(
+        "ctld",
+        ' ',
+        Nothing,
+        "requests are always sent to a coordinator, Lote's equivalent of slurmctld",
+    ),
+    works("full", 'f', Nothing, "sends the signal to all processes of the job"),
     works("help", ' ', Nothing, "lists the supported options"),
-    ignored("hurry", 'H', Nothing, "files are kept in any case"),
+    ignored("hurry", 'H', Nothing, "there are no burst buffers, and a job's files are always kept"),
     refused("interactive", 'i', Nothing, "list the jobs with squeue, and cancel them by number"),
-    works("jobname", 'n', Value, "jobs with this name"),
-    works("me", ' ', Nothing, "your jobs"),
+    works("jobname", 'n', Value, "selects only jobs with this name"),
+    works("me", ' ', Nothing, "selects only your own jobs"),
     lote_jobs::submit::getopt::alias("name", "jobname", Value),
-    works("nodelist", 'w', Value, "jobs on these hosts"),
-    works("partition", 'p', Value, "jobs of this partition"),
-    works("qos", 'q', Value, "jobs with this QOS"),
+    works("nodelist", 'w', Value, "selects only jobs on these hosts"),
+    works("partition", 'p', Value, "selects only jobs in this partition"),
+    works("qos", 'q', Value, "selects only jobs with this QOS"),
     works("quiet", 'Q', Nothing, "does not report jobs that have already ended"),
     refused("reservation", 'R', Value, "there are no named reservations"),
-    ignored("sibling", ' ', Value, "there is one cluster"),
+    ignored("sibling", ' ', Value, "there is only one cluster"),
     works("signal", 's', Value, "sends this signal to the job's steps; `KILL` cancels the job"),
-    works("state", 't', Value, "jobs in this state"),
+    works("state", 't', Value, "selects only jobs in this state"),
     works("usage", ' ', Nothing, "lists the supported options"),
-    works("user", 'u', Value, "jobs of this user"),
-    works("verbose", 'v', Nothing, "prints the jobs that it cancels"),
+    works("user", 'u', Value, "selects only the jobs of this user"),
+    works("verbose", 'v', Nothing, "prints each job that is cancelled"),
     works("version", 'V', Nothing, "prints the Slurm version that Lote is compatible with"),
-    works("wckey", ' ', Value, "jobs with this WCKey"),
+    works("wckey", ' ', Value, "selects only jobs with this WCKey"),
 ];
 
 const KILL: u8 = 9;
@@ -82,7 +87,7 @@ async fn run(invocation: &SlurmInvocation) -> anyhow::Result<()> {
         let target = match id.step {
             Some(StepId::Number(step)) => SignalTarget::Step(step),
             Some(StepId::Batch) => SignalTarget::Main,
-            _ => bail!("invalid step of job {}; specify `batch` or a step number", id.job),
+            _ => bail!("invalid step id for job {}; specify `batch` or a step number", id.job),
         };
         let mut step_selection = selection.clone();
         step_selection.ids = vec![id.clone()];

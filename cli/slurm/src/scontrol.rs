@@ -29,10 +29,10 @@ pub const COMMAND: SlurmCommand =
 
 const OPTIONS: &[OptionSpec] = &[
     ignored("all", 'a', Nothing, "no partition is hidden"),
-    ignored("clusters", 'M', Value, "there is one cluster"),
+    ignored("clusters", 'M', Value, "there is only one cluster"),
     ignored("details", 'd', Nothing, "details are always shown"),
-    ignored("federation", ' ', Nothing, "there is one cluster"),
-    ignored("future", 'F', Nothing, "there are no future nodes"),
+    ignored("federation", ' ', Nothing, "there is only one cluster"),
+    ignored("future", 'F', Nothing, "no node is ever in the FUTURE state"),
     works("help", 'h', Nothing, "lists the supported options"),
     ignored("hide", ' ', Nothing, "no partition is hidden"),
     works(
@@ -41,40 +41,51 @@ const OPTIONS: &[OptionSpec] = &[
         Maybe,
         "prints JSON for `show job`, `step`, `node`, `partition` and `reservation`",
     ),
-    ignored("local", ' ', Nothing, "there is one cluster"),
-    works("oneliner", 'o', Nothing, "one line for each record"),
-    ignored("quiet", 'Q', Nothing, "only errors are printed"),
-    ignored("sibling", ' ', Nothing, "there is one cluster"),
-    refused("uid", 'u', Value, "commands run as you"),
+    ignored("local", ' ', Nothing, "there is only one cluster"),
+    works("oneliner", 'o', Nothing, "prints each record on one line"),
+    ignored("quiet", 'Q', Nothing, "`scontrol` prints no informational messages"),
+    ignored("sibling", ' ', Nothing, "there is only one cluster"),
+    refused("uid", 'u', Value, "commands always run as your own user"),
     works("usage", ' ', Nothing, "lists the supported options"),
-    ignored("verbose", 'v', Nothing, "errors always state their cause"),
+    ignored(
+        "verbose",
+        'v',
+        Nothing,
+        "there is no verbose mode; error messages always include the cause",
+    ),
     works("version", 'V', Nothing, "prints the Slurm version that Lote is compatible with"),
     works("yaml", ' ', Maybe, "the same as --json, because JSON is valid YAML"),
 ];
 
 /// The subcommands of `scontrol`, and how Lote treats each.
 pub const SUBCOMMANDS: &[(&str, &str)] = &[
-    ("show job [N]", "jobs that have not been deleted"),
-    ("show step [N[.STEP]]", "running steps"),
-    ("show partition [NAME]", "pools"),
-    ("show node [NAME]", "machines"),
-    ("show config", "the settings that programs commonly read"),
-    ("show hostnames [LIST]", "one name per line; the default list is `SLURM_JOB_NODELIST`"),
-    ("show hostlist NAMES", "the names as a compact host list"),
-    ("show reservation", "there are none"),
-    ("hold N", "keeps a job, or tasks of an array, from starting"),
+    ("show job [N]", "shows jobs, including finished ones, until they are deleted"),
+    ("show step [N[.STEP]]", "shows running steps"),
+    ("show partition [NAME]", "shows pools as partitions"),
+    ("show node [NAME]", "shows machines as nodes"),
+    ("show config", "shows the settings that programs commonly read"),
+    (
+        "show hostnames [LIST]",
+        "expands a host list to one name per line; the default list is `SLURM_JOB_NODELIST`",
+    ),
+    ("show hostlist NAMES", "combines the names into a compact host list"),
+    ("show reservation", "reports that there are no reservations"),
+    ("hold N", "prevents a job or array tasks from starting"),
     ("release N", "releases the hold; a begin time and dependencies still apply"),
-    ("requeue N", "restarts a job, or a task of an array, even after it has ended"),
-    ("requeuehold N", "the same, but the job then waits for `release`"),
+    ("requeue N", "restarts a job or an array task, even after it has ended"),
+    ("requeuehold N", "requeues a job and holds it until `release`"),
     ("update JobId=N NAME=VALUE…", scontrol_update::UPDATABLE_FIELDS),
     ("update NodeName=LIST State=DRAIN Reason=TEXT", "drains hosts; `State=RESUME` undoes this"),
     (
         "reboot ASAP [Reason=TEXT] LIST",
-        "the same as `lote host reboot`: drains hosts, reboots each when it is idle, and resumes \
-         it",
+        "drains each host, reboots it once it is idle, and then resumes it, like `lote host \
+         reboot`",
     ),
-    ("write batch_script N [FILE]", "the job's script; `-` prints it"),
-    ("ping", "whether the cluster answers"),
+    (
+        "write batch_script N [FILE]",
+        "writes the job's script to a file, or to standard output if FILE is `-`",
+    ),
+    ("ping", "checks whether the cluster is responding"),
     ("version", "prints the Slurm version that Lote is compatible with"),
 ];
 

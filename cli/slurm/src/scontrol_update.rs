@@ -168,7 +168,7 @@ fn parse_arguments(arguments: &[&str], now: u64) -> Result<(String, Vec<JobUpdat
         }
     }
 
-    let job = job.ok_or("No job is named; usage: scontrol update JobId=N NAME=VALUE")?;
+    let job = job.ok_or("No job specified; usage: scontrol update JobId=N NAME=VALUE")?;
     if changes.is_empty() { Err("No changes specified".to_owned()) } else { Ok((job, changes)) }
 }
 
@@ -189,7 +189,7 @@ async fn update_nodes(arguments: &[&str]) -> Result<(), EarlyExit> {
             "reason" => reason = Some(value),
             _ => {
                 return Err(failure(format!(
-                    "{name} of a node cannot be changed; only State and Reason can"
+                    "a node's {name} cannot be changed; only State and Reason can be updated"
                 )));
             }
         }
@@ -200,7 +200,7 @@ async fn update_nodes(arguments: &[&str]) -> Result<(), EarlyExit> {
             Some(reason.ok_or_else(|| failure("You must specify a reason when draining a node"))?)
         }
         "RESUME" | "UNDRAIN" | "IDLE" => None,
-        _ => return Err(failure(format!("State={state} is not supported; write DRAIN or RESUME"))),
+        _ => return Err(failure(format!("State={state} is not supported; use DRAIN or RESUME"))),
     };
 
     let hosts = crate::hostlist::expand(list).filter(|hosts| !hosts.is_empty());
@@ -269,8 +269,8 @@ pub async fn update(client: &Client, arguments: &[&str]) -> Result<(), EarlyExit
                 .filter(|limit| *limit > 0)
             {
                 None => Err(failure(
-                    "the job has no time limit to adjust, or no time would be left; specify an \
-                     absolute TimeLimit",
+                    "the job has no time limit to adjust, or the new limit would be zero or less; \
+                     specify an absolute TimeLimit",
                 )),
                 limit => apply_time_limit(limit).await,
             },
@@ -492,7 +492,7 @@ mod tests {
         assert_eq!(parse_arguments(&arguments, now), Ok(("12".to_owned(), expected)));
         for (arguments, reason) in [
             (&["JobId=1"][..], "No changes"),
-            (&["TimeLimit=5"], "No job is named"),
+            (&["TimeLimit=5"], "No job specified"),
             (&["JobId=1", "NumNodes=2"], "NumNodes cannot be changed"),
             (&["JobId=1", "Priority=9999"], "1 to 2000"),
             (&["JobId=1", "TimeLimit=soon"], "Invalid TimeLimit"),

@@ -136,8 +136,8 @@ impl JobSelection {
             },
             states: states.map_err(|name| {
                 anyhow!(
-                    "Invalid job state specified: {name}; states are PENDING, RUNNING, COMPLETED, \
-                     FAILED and so on"
+                    "Invalid job state specified: {name}; valid states include PENDING, RUNNING, \
+                     COMPLETED and FAILED"
                 )
             })?,
             accounts: either("account", "accounts"),

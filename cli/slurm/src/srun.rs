@@ -35,8 +35,8 @@ fn run(invocation: SlurmInvocation) -> Result<ExitCode, EarlyExit> {
 
     if let Some(remote) = variable(REMOTE_VARIABLE) {
         return Err(failure(format!(
-            "this task runs on the remote {remote}, where it has no token for its job and cannot \
-             start steps; run the command without srun"
+            "this task runs on the remote {remote}, and tasks on a remote cannot start steps; run \
+             the command without srun"
         )));
     }
 

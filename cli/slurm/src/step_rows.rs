@@ -190,7 +190,7 @@ pub async fn fetch_for_rows(client: &Client, rows: &[JobRow]) -> Vec<Vec<JobStep
         timed_out_hosts.take().into_iter().chain(failed_hosts.take()).collect();
     if !hosts.is_empty() {
         eprintln!(
-            "warning: steps are missing, because their records cannot be read from {}",
+            "warning: some steps are not listed, because their records could not be read from {}",
             crate::hostlist::join(hosts)
         );
     }

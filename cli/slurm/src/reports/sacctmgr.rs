@@ -18,13 +18,13 @@ use std::process::ExitCode;
 pub const COMMAND: SlurmCommand = SlurmCommand {
     name: "sacctmgr",
     options: &[
-        works("associations", 's', Nothing, "a line for each account of a user"),
+        works("associations", 's', Nothing, "prints one line for each of a user's accounts"),
         HELP,
         ignored("immediate", 'i', Nothing, "`sacctmgr` makes no changes in Lote"),
         NO_HEADER,
         PARSABLE,
         PARSABLE_2,
-        ignored("quiet", 'Q', Nothing, "only the table is ever printed"),
+        ignored("quiet", 'Q', Nothing, "`sacctmgr` prints no informational messages"),
         ignored("readonly", 'r', Nothing, "`sacctmgr` makes no changes in Lote"),
         VERSION,
     ],
@@ -84,8 +84,8 @@ async fn report(invocation: SlurmInvocation) -> anyhow::Result<String> {
             (entity, rest)
         }
         _ => bail!(
-            "only `sacctmgr show` is supported, because Lote has no trees of accounts or QOS; use \
-             `lote person` and `lote limit` to make changes"
+            "only `sacctmgr show` is supported, because Lote has no account or QOS hierarchies; \
+             use `lote person` and `lote limit` to manage users and limits"
         ),
     };
 

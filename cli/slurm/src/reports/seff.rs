@@ -59,9 +59,9 @@ fn report_lines(row: &JobRow, steps: &[JobStep]) -> Vec<String> {
 
     let (Some(started), Some(ended), Some(_)) = (task.started, task.ended, task.cpu_ms) else {
         lines.push(
-            "Efficiency not available: the job's usage is not reported. sstat measures a running \
-             job."
-                .to_owned(),
+            "Efficiency not available: no usage has been reported for this job. For a running job, \
+             use sstat."
+            .to_owned(),
         );
         return lines;
     };

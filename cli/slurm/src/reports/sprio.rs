@@ -17,20 +17,26 @@ use std::process::ExitCode;
 pub const COMMAND: SlurmCommand = SlurmCommand {
     name: "sprio",
     options: &[
-        works("format", 'o', Value, "the fields to print, by letter: `%i %r %u %o %Y %F %N`"),
+        works(
+            "format",
+            'o',
+            Value,
+            "the fields to print, given as `%` codes: `%i %r %u %o %Y %F %N`",
+        ),
         HELP,
-        works("jobs", 'j', Value, "jobs with these numbers"),
+        works("jobs", 'j', Value, "shows only jobs with these numbers"),
         works("long", 'l', Nothing, "also shows the user"),
-        works("noheader", 'h', Nothing, "no header"),
-        works("partition", 'p', Value, "jobs of these partitions"),
+        works("noheader", 'h', Nothing, "omits the header"),
+        works("partition", 'p', Value, "shows only jobs in these partitions"),
         works("sort", 'S', Value, "sorts by these fields, as in `-Y,-F`"),
-        works("user", 'u', Value, "jobs of these users"),
+        works("user", 'u', Value, "shows only the jobs of these users"),
         VERSION,
         refused(
             "weights",
             'w',
             Nothing,
-            "priority decides first, then fair share; `lote job list` shows each job's place",
+            "Lote orders jobs by priority and then by fair share, without weights; `lote queue` \
+             shows each job's position",
         ),
     ],
     operands: "",

@@ -21,14 +21,14 @@ pub const COMMAND: SlurmCommand = SlurmCommand {
             "allsteps",
             'a',
             Nothing,
-            "the default: the line `N.batch` covers all steps on all nodes",
+            "the same as the default: the line `N.batch` covers all steps on all nodes",
         ),
         alias("fields", "format", Value),
         FORMAT,
         HELP,
         works("helpformat", 'e', Nothing, "lists the available columns"),
-        works("jobs", 'j', Value, "jobs with these numbers"),
-        works("noconvert", ' ', Nothing, "memory in bytes"),
+        works("jobs", 'j', Value, "shows only jobs with these numbers"),
+        works("noconvert", ' ', Nothing, "prints memory in bytes"),
         NO_HEADER,
         PARSABLE,
         PARSABLE_2,
@@ -88,7 +88,8 @@ async fn report(invocation: SlurmInvocation) -> anyhow::Result<String> {
     let rows = selection.fetch_rows_once_started(&client, TaskDetail::Open).await?;
     for id in selection.ids.iter().filter(|id| !rows.iter().any(|row| id.matches(row))) {
         eprintln!(
-            "sstat: error: no steps running for job {}; sacct and seff show ended jobs",
+            "sstat: error: no steps running for job {}; for a job that has ended, use sacct or \
+             seff",
             id.job
         );
     }

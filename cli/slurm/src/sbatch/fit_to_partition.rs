@@ -67,8 +67,8 @@ pub async fn prepare(
     let mails_summary = job.check_mail(partition, remotes.is_some());
     if job.request.priority > 0 && client.person().is_some() {
         job.warn(
-            "the job gets the usual priority, because only operators can raise it (with `scontrol \
-             update`)",
+            "the job gets the default priority, because only operators can raise a job's priority \
+             (with `scontrol update`)",
         );
         job.request.priority = 0;
     }
@@ -132,8 +132,8 @@ impl JobDraft {
             let advice =
                 if is_part_of_gpu { format!("; {HOW_TO_SHARE_GPUS}") } else { String::new() };
             return Err(failure(format!(
-                "{} is not supported: the only generic resources are whole GPUs of one \
-                 type{advice}",
+                "{} is not supported: the only generic resources that a job can request are whole \
+                 GPUs of one type{advice}",
                 directive.location()
             )));
         }
@@ -194,8 +194,8 @@ impl JobDraft {
             ClusterChoice::Local => Ok(None),
             ClusterChoice::Unknown(names) => {
                 self.warn(format!(
-                    "`{names}` is not a remote (`lote remote list`), so the job runs on your own \
-                     machines"
+                    "`{names}` is not a remote (see `lote remote list`), so the job will run on \
+                     your own machines"
                 ));
                 Ok(None)
             }
@@ -311,8 +311,8 @@ impl JobDraft {
             && !self.request.is_exclusive
         {
             self.warn(format!(
-                "`{pool}` runs one job on each node; to let small jobs share nodes, create a \
-                 partition with `lote pool create NAME --machines`"
+                "partition `{pool}` runs one job on each node; to let small jobs share nodes, \
+                 create a partition with `lote pool create NAME --machines`"
             ));
         }
     }
@@ -326,12 +326,16 @@ impl JobDraft {
             && mail.is_for_any(&[MailEvent::End, MailEvent::Fail]);
 
         if has_remotes {
-            self.warn("mail about a task on a remote is sent only if its machine has `sendmail`");
+            self.warn(
+                "if the job runs on a remote, mail is sent only if the remote machine has \
+                 `sendmail`",
+            );
         } else if let Some(Partition { pool, hosts, .. }) = partition
             && !hosts.iter().any(|host| host.sends_mail)
         {
             self.warn(format!(
-                "no mail is sent, because no worker of `{pool}` has found a sendmail program"
+                "no mail is sent for this job, because no machine in partition `{pool}` has a \
+                 sendmail program"
             ));
             return false;
         }

@@ -80,8 +80,8 @@ impl JobScript {
 
         if bytes.len() as u64 > SCRIPT_BYTES_MAX {
             return Err(failure(
-                "Batch job submission failed: Pathname of a file, directory or other parameter \
-                 too long: the script has more than 4 MiB",
+                "Batch job submission failed: Pathname of a file, directory or other parameter too \
+                 long: the script is larger than 4 MiB",
             ));
         }
 

@@ -176,7 +176,7 @@ pub async fn reboot(arguments: &[&str]) -> Result<String, EarlyExit> {
             Some(_) if word.eq_ignore_ascii_case("nextstate=resume") => {}
             Some(_) => {
                 return Err(failure(format!(
-                    "{word} is not supported; a node is resumed after its reboot"
+                    "{word} is not supported; a node is always resumed after it has rebooted"
                 )));
             }
         }
@@ -184,7 +184,8 @@ pub async fn reboot(arguments: &[&str]) -> Result<String, EarlyExit> {
 
     if !drains || hosts.is_empty() {
         return Err(failure(
-            "a reboot always drains its nodes first, so write `scontrol reboot ASAP NODES`",
+            "specify ASAP and the nodes, as in `scontrol reboot ASAP NODES`; Lote always drains a \
+             node before rebooting it",
         ));
     }
 

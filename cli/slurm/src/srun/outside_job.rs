@@ -59,7 +59,8 @@ pub fn run(mut invocation: SlurmInvocation, request: &StepRequest) -> Result<Exi
             take_input(
                 invocation.has("input"),
                 "srun",
-                "use --input=all to send it, or --input=none to silence this warning",
+                "use --input=all to pass standard input to the program, or --input=none to silence \
+                 this warning",
             )
             .map_err(failure)?,
         ),
@@ -91,7 +92,7 @@ pub fn take_input(
         {
             return Ok(None);
         }
-        _ => "standard input belongs to the calling script",
+        _ => "standard input is shared with the calling script",
     };
 
     eprintln!("{command}: warning: the program gets no input, because {reason}; {remedy}");

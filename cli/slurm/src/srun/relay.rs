@@ -24,7 +24,8 @@ use std::os::unix::net::UnixStream;
 /// first machine.
 pub fn to_first_machine(invocation: &SlurmInvocation, agent: &str) -> anyhow::Result<u8> {
     let launch = build_part_spec(invocation, std::env::vars_os().collect())?;
-    let socket = hosts::connect(agent, &launch).context("connecting to the job's first machine")?;
+    let socket =
+        hosts::connect(agent, &launch).context("could not connect to the job's first machine")?;
     run_launcher(BlockedSignals::hold(), agent.to_owned(), socket, launch)
 }
 
@@ -75,7 +76,7 @@ async fn find_socket_path(client: &Client, id: &str) -> anyhow::Result<String> {
         ([row], _) => row.path_ids(),
         ([first, ..], _) => {
             bail!(confirm_error(&format!(
-                "several of its tasks are running; specify one, such as {}",
+                "several tasks of this job are running; specify one of them, such as {}",
                 first.id()
             )))
         }

@@ -109,7 +109,7 @@ pub fn parse_step_request(
             Some(kind) if kind == "pmi2" || kind.starts_with("pmix") => true,
             Some(kind) => {
                 return Err(format!(
-                    "--mpi={kind} is not supported; leave it out, or write pmi2, pmix or none"
+                    "--mpi={kind} is not supported; omit the option, or write pmi2, pmix or none"
                 ));
             }
         },
