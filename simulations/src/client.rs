@@ -258,7 +258,10 @@ impl SimulatedClients {
             oracle.violated(
                 now_ms,
                 "everything_finishes",
-                format!("the client is at step {}", self.step_index),
+                format!(
+                    "the client did not finish its workload; it stopped at step {}",
+                    self.step_index
+                ),
             );
         }
     }

@@ -16,6 +16,7 @@ use lote_terminal::sim_arguments::{ScenarioArguments, SimCommand};
 use lote_types::parse::duration::Seconds;
 use serde_json::{Value, json};
 use std::fmt::Debug;
+use std::io::IsTerminal;
 use std::path::Path;
 use std::process::ExitCode;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -44,7 +45,8 @@ impl Invocation {
         };
 
         let scenario = Scenario::parse_with(&text, &arguments.changes);
-        let scenario = scenario.with_context(|| format!("`{}`", arguments.scenario))?;
+        let scenario = scenario
+            .with_context(|| format!("could not load the scenario `{}`", arguments.scenario))?;
         let plant =
             arguments.plant.as_deref().map(|name| find_bug(name, Sabotage::ALL)).transpose()?;
         Ok(Invocation { arguments, scenario, plant })
@@ -170,8 +172,17 @@ fn run_once(
     Ok(exit_code(report.is_clean()))
 }
 
+/// Prints the counts and violations of a run. A pipe gets the stable names of the counts.
+fn print_summary(report: &SimulationReport) {
+    if std::io::stdout().is_terminal() {
+        println!("{report:#}");
+    } else {
+        println!("{report}");
+    }
+}
+
 fn print_report(invocation: &Invocation, report: &SimulationReport) {
-    println!("{report}");
+    print_summary(report);
     let latency =
         [("added → started", report.series.waited), ("added → ended", report.series.took)];
     let rows = latency.map(|(name, percentiles)| {
@@ -185,7 +196,7 @@ fn print_report(invocation: &Invocation, report: &SimulationReport) {
         println!("bottleneck: {bottleneck}");
     }
     if !report.is_clean() {
-        println!("to see it again: {} --trace", invocation.replay_command(report.seed));
+        println!("to reproduce this run: {} --trace", invocation.replay_command(report.seed));
     }
 }
 
@@ -360,8 +371,8 @@ fn sweep_json(invocation: &Invocation, totals: &SweepTotals, cpu: f64) -> Value 
 
 fn print_sweep(invocation: &Invocation, first: u64, totals: &SweepTotals, cpu: f64) {
     println!(
-        "{}: {} runs from seed {first} on, {} simulated seconds in {cpu:.1} s of CPU ({:.0} each), \
-         {} events",
+        "{}: {} runs starting at seed {first}, {} simulated seconds in {cpu:.1} s of CPU time \
+         ({:.0} per CPU second), {} events",
         invocation.scenario.name,
         totals.runs,
         totals.virtual_ms / 1_000,
@@ -369,15 +380,21 @@ fn print_sweep(invocation: &Invocation, first: u64, totals: &SweepTotals, cpu: f
         totals.events
     );
 
-    let rows: Vec<_> =
-        totals.counts.iter().map(|(name, sum)| vec![(*name).to_owned(), sum.to_string()]).collect();
+    let counts = Counts::default();
+    let names = if std::io::stdout().is_terminal() { counts.labelled() } else { counts.named() };
+    let rows: Vec<_> = names
+        .iter()
+        .zip(&totals.counts)
+        .map(|((name, _), (_, sum))| vec![(*name).to_owned(), sum.to_string()])
+        .collect();
     println!("{}", table(&["WHAT HAPPENED", "TIMES"], &rows));
 
     match &totals.first_failure {
         None => println!("no violation"),
         Some(report) => {
             let command = invocation.replay_command(report.seed);
-            println!("{report}\nto see it again: {command} --trace");
+            print_summary(report);
+            println!("to reproduce this run: {command} --trace");
         }
     }
 }

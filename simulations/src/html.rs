@@ -98,7 +98,7 @@ fn write_summary(out: &mut String, report: &SimulationReport) {
         Some(at_ms) => write!(out, "<p>{} tasks finished after {}", report.tasks, seconds(at_ms)),
         None => write!(
             out,
-            "<p class=\"bad\">{} tasks, not finished after {}",
+            "<p class=\"bad\">The {} tasks had not all finished after {}",
             report.tasks,
             seconds(report.virtual_ms)
         ),
@@ -108,7 +108,11 @@ fn write_summary(out: &mut String, report: &SimulationReport) {
         let _ = write!(out, ". Bottleneck: {}", escape(&bottleneck.to_string()));
     }
 
-    let _ = write!(out, ".<br>Trace {} of {} events.</p>", report.hash, report.events);
+    let _ = write!(
+        out,
+        ".<br>The trace has the hash {} and contains {} events.</p>",
+        report.hash, report.events
+    );
     for violation in &report.violations {
         let _ = write!(out, "<p class=\"bad\">Violation {}</p>", escape(&violation.to_string()));
     }
@@ -253,7 +257,7 @@ fn write_statistics(out: &mut String, report: &SimulationReport) {
     }
 
     out.push_str("</table><h2>What happened</h2><table>");
-    for (name, count) in report.counts.named() {
+    for (name, count) in report.counts.labelled() {
         let _ = write!(out, "<tr><td>{name}</td><td class=\"n\">{count}</td></tr>");
     }
     out.push_str("</table>");
@@ -265,8 +269,8 @@ fn write_links(out: &mut String, report: &SimulationReport) {
 
     let _ = write!(
         out,
-        "<h2>Bytes by link</h2><p>The busiest of {}.</p><table><tr><th>host</th><th>to \
-         it</th><th>from it</th></tr>",
+        "<h2>Bytes by link</h2><p>The table shows the busiest of the {} \
+         links.</p><table><tr><th>host</th><th>received</th><th>sent</th></tr>",
         links.len()
     );
 

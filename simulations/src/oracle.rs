@@ -303,7 +303,8 @@ impl Oracle {
                 .filter(|task| !matches!(task.place, TaskPlace::Completed { .. }))
                 .count();
             let message = format!(
-                "{count} tasks are not completed; task {} is {:?}: {reason}",
+                "{count} tasks did not complete; for example, task {} is in the state {:?}: \
+                 {reason}",
                 task.key, task.place
             );
             self.violated(at_ms, "everything_finishes", message);
@@ -311,7 +312,7 @@ impl Oracle {
             self.violated(
                 at_ms,
                 "everything_finishes",
-                format!("{attempt} is still running although its task is completed"),
+                format!("{attempt} is still running although its task has completed"),
             );
         }
     }

@@ -41,64 +41,66 @@ macro_rules! bugs {
 pub(crate) use bugs;
 
 bugs! { Sabotage:
-    /// The leader never says that a host is lost, so what ran there is not queued again.
+    /// The leader never declares a host lost, so the host's tasks are not requeued.
     ForgetHostLoss in "storm",
-    /// Whatever a host reports is taken for the latest attempt of the task.
+    /// Every report from a host is treated as belonging to the task's latest attempt.
     SkipFence in "storm",
     /// A report is acknowledged when it arrives, not when it is durable.
     AcknowledgeBeforeDurable in "storm",
-    /// Tasks that a returning host gets between the comparison of its inventory and its new session
-    /// are never sent to it.
+    /// If tasks are assigned to a reconnecting host after the leader has checked what the host is
+    /// running, but before the new session begins, they are never sent.
     ReconcileTooEarly in "slow-log",
-    /// A host that says hello counts as silent until it is welcomed, so it may be taken for lost
-    /// while it joins.
+    /// A connecting host counts as unresponsive until its handshake is complete, so it may be
+    /// declared lost while it joins.
     LoseWhoJoins in "slow-log",
-    /// The keeper lets processes run after the deadline.
+    /// Task processes are not killed when their host's lease expires.
     IgnoreDeadline in "storm",
-    /// After a crash the log behind the last flush is not replayed.
+    /// After a crash, the log entries written since the last flush are not replayed.
     ForgetLog in "storm",
-    /// The host does not say unacknowledged reports again.
+    /// A host does not resend unacknowledged reports.
     ForgetReports in "storm",
-    /// A coordinator answers reads when it only believes that it leads.
+    /// A coordinator answers reads without confirming that it is still the leader.
     ReadWithoutQuorum in "quorum",
-    /// Reads do not wait until this coordinator has applied what they must see.
+    /// A coordinator answers reads before it has applied all earlier writes.
     ReadTooEarly in "quorum",
-    /// A new leader does not wait for the leases that the last one may have granted.
+    /// A new leader does not wait for the previous leader's leases to expire.
     TrustNoLease in "storm",
-    /// A coordinator whose disk was lost votes as if it had forgotten nothing.
+    /// A coordinator that has lost its disk votes as if it still had all its data.
     VoteAfterLoss in "quorum",
-    /// Entries count as stored when they arrive, before they are synced.
+    /// Log entries count as stored when they arrive, before they are synced to disk.
     StoredBeforeSynced in "quorum",
-    /// A follower now and then leaves out an entry.
+    /// A follower occasionally skips a log entry.
     SkipEntry in "mixed-faults",
-    /// A state that is sent to a coordinator lacks a row.
+    /// One record is missing from a state snapshot that is sent to a coordinator.
     CutState in "quorum",
-    /// Chunks that were lost are not sent again when a host returns.
+    /// Batches of tasks that were lost in transit are not resent when a host reconnects.
     ForgetChunks in "storm",
-    /// Nodes are told that they have a slot more than they have.
+    /// Each node is told that it has one more slot than it really has.
     CountSlotsWrong in "storm",
-    /// The state forgets one of the retries that are due together.
+    /// When several retries are due at the same time, one of them is dropped.
     ForgetRetry in "storm",
-    /// The state takes tasks for ready although one of those they depend on has not ended.
+    /// A task is treated as ready although one of its dependencies has not finished.
     SatisfyTooEarly in "dependencies",
-    /// Every host pulls a large file from the leader.
+    /// Every host downloads a large file from the leader instead of from other hosts.
     PullFromLeader in "big-file",
-    /// Only the first leader evaluates formulas.
+    /// Only the first leader evaluates autoscale formulas.
     ForgetFormulas in "sawtooth",
-    /// A host says that its coordination command has returned when it begins.
+    /// A host reports that a multi-node task's coordination command has finished as soon as the
+    /// command starts.
     CoordinatedTooEarly in "gangs",
-    /// The state forgets tasks that were killed to be queued again, say for others of higher
-    /// priority.
+    /// Tasks that were killed in order to be requeued, for example by preemption, are never
+    /// requeued.
     ForgetPreempted in "priorities",
-    /// The leader gives free room to any task that fits, as if nothing were reserved.
+    /// The leader ignores reservations, and gives free resources to any task that fits.
     TakeWhateverFits in "machines",
-    /// The leader does not wait for a host whose tasks outlive the lease.
+    /// The leader does not wait for an unreachable host whose tasks are allowed to keep running
+    /// after its lease expires.
     WaitForNoHost in "outages",
-    /// The state forgets that a job must not run twice.
+    /// The setting that forbids a job to run twice is ignored.
     RunTwice in "outages",
-    /// The state takes the exit of a task on several nodes without asking the other nodes.
+    /// The exit code of a multi-node task is accepted without checking the task's other nodes.
     SkipConfirmation in "shutdowns",
-    /// The leader preempts nothing for tasks that need cores, memory or GPUs.
+    /// The leader never preempts running tasks to free cores, memory or GPUs for waiting tasks.
     MakeNoRoom in "lending",
     /// A worker does not notice that an idle task has become busy again.
     StayIdle in "lending",

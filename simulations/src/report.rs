@@ -9,9 +9,19 @@ use std::fmt;
 #[doc(hidden)]
 pub use crate::released_paths::report::*;
 
-/// Defines `Counts` from a list of counters and their display labels.
+/// Expands to a counter's label, which defaults to its name.
+macro_rules! label {
+    ($name:literal) => {
+        $name
+    };
+    ($name:literal, $label:literal) => {
+        $label
+    };
+}
+
+/// Defines `Counts` from a list of counters, each with a name and an optional label.
 macro_rules! counts {
-    ($($(#[$about:meta])* $field:ident: $name:literal,)*) => {
+    ($($(#[$about:meta])* $field:ident: $name:literal $(=> $label:literal)?,)*) => {
         /// Event counts of a run. If all are zero, the scenario tests nothing.
         #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize)]
         pub struct Counts {
@@ -19,8 +29,14 @@ macro_rules! counts {
         }
 
         impl Counts {
+            /// The counts with their stable names, for JSON and pipes.
             pub fn named(&self) -> Vec<(&'static str, u64)> {
                 vec![$(($name, self.$field),)*]
+            }
+
+            /// The counts with their labels, for terminals and the HTML report.
+            pub fn labelled(&self) -> Vec<(&'static str, u64)> {
+                vec![$((label!($name $(, $label)?), self.$field),)*]
             }
         }
     };
@@ -32,50 +48,50 @@ counts! {
     entries: "log entries",
     commands: "commands",
     /// Coordinators that began to lead.
-    leaderships: "leaderships",
+    leaderships: "leaderships" => "leaders elected",
     /// Leaders that were replaced while they ran.
-    depositions: "leaders deposed",
-    letters: "letters between coordinators",
+    depositions: "leaders deposed" => "running leaders replaced",
+    letters: "letters between coordinators" => "messages between coordinators",
     /// Commands that a coordinator sent to the leader.
     forwarded: "commands forwarded",
     /// Forwarded commands that were sent more than once.
-    sent_again: "commands sent again",
+    sent_again: "commands sent again" => "commands resent",
     reads: "reads answered",
-    states_installed: "states installed",
+    states_installed: "states installed" => "state snapshots installed",
     host_crashes: "host crashes",
     coordinator_crashes: "coordinator crashes",
     coordinator_pauses: "coordinator pauses",
     /// Partitions with the leader and hosts on one side and a majority on the other.
-    islands: "leader cut off with hosts",
+    islands: "leader cut off with hosts" => "network partitions that isolated the leader",
     disk_faults: "disk faults",
     clock_jumps: "clock jumps",
     /// Sessions on which a host sent `Hello`, including each host's first session.
-    sessions: "sessions",
+    sessions: "sessions" => "worker sessions",
     hosts_lost: "hosts lost",
-    deadline_kills: "killed at the deadline",
+    deadline_kills: "killed at the deadline" => "processes killed at lease expiry",
     /// Attempts found again by a restarted worker.
-    adopted: "attempts adopted",
+    adopted: "attempts adopted" => "attempts recovered after a worker restart",
     /// Unsynced entries that survived a crash of their coordinator.
-    unheard_entries: "entries unheard of",
+    unheard_entries: "entries unheard of" => "unsynced log entries that survived a crash",
     /// Entries that were applied again, by another coordinator or after a restart.
-    entries_replayed: "entries replayed",
+    entries_replayed: "entries replayed" => "log entries replayed",
     /// Reports that were refused because their attempt was outdated.
-    fenced: "reports fenced",
+    fenced: "reports fenced" => "outdated reports rejected",
     retries: "retries",
     /// Ended tasks that take only a few dozen bytes of memory when the run is over.
-    tasks_packed: "tasks packed",
-    chunks_sent_again: "chunks sent again",
+    tasks_packed: "tasks packed" => "finished tasks compacted in memory",
+    chunks_sent_again: "chunks sent again" => "task batches resent",
     /// Attempts that a node was asked to give back unstarted.
-    asked_back: "attempts asked back",
+    asked_back: "attempts asked back" => "assigned tasks recalled",
     /// MiB of large files sent by coordinators.
-    mib_from_coordinators: "MiB from coordinators",
+    mib_from_coordinators: "MiB from coordinators" => "MiB downloaded from coordinators",
     /// MiB of large files sent by hosts.
-    mib_from_hosts: "MiB from hosts",
+    mib_from_hosts: "MiB from hosts" => "MiB downloaded from hosts",
     /// Download sources that hosts abandoned.
-    sources_left: "sources left",
+    sources_left: "sources left" => "download sources abandoned",
     /// Running tasks that were preempted for tasks of higher priority.
-    put_back: "tasks put back",
-    nodes_rebooted: "nodes started anew",
+    put_back: "tasks put back" => "tasks preempted",
+    nodes_rebooted: "nodes started anew" => "nodes rebooted",
 }
 
 impl Counts {
@@ -157,28 +173,30 @@ impl fmt::Display for Bottleneck {
             Bottleneck::Slots { per_mille } => {
                 write!(
                     f,
-                    "slots: they were in use {} of the time; more slots would help",
+                    "the number of slots; they were in use {} of the time, so more slots would \
+                     help",
                     per_cent(per_mille)
                 )
             }
             Bottleneck::LastTasks { tail_ms } => {
                 write!(
                     f,
-                    "the last tasks: no task was waiting during the final {} s; more slots would \
-                     not help",
+                    "the run time of the last tasks; no task was waiting during the final {} s, so \
+                     more slots would not help",
                     tail_ms / 1_000
                 )
             }
             Bottleneck::Supply { per_mille } => write!(
                 f,
-                "not the slots, which were in use {} of the time, but task submission, the \
-                 replicated log, or faults",
+                "task submission, the replicated log, or faults; the slots were in use only {} of \
+                 the time",
                 per_cent(per_mille)
             ),
         }
     }
 }
 
+/// The alternate form (`{:#}`) shows the counts with their labels instead of their names.
 impl fmt::Display for SimulationReport {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let seconds = |ms: u64| format!("{}.{:03} s", ms / 1_000, ms % 1_000);
@@ -188,7 +206,8 @@ impl fmt::Display for SimulationReport {
             None => write!(f, " not finished after {}", seconds(self.virtual_ms))?,
         }
 
-        for (name, count) in self.counts.named().into_iter().filter(|(_, count)| *count > 0) {
+        let counts = if f.alternate() { self.counts.labelled() } else { self.counts.named() };
+        for (name, count) in counts.into_iter().filter(|(_, count)| *count > 0) {
             write!(f, ", {count} {name}")?;
         }
         write!(f, "; {} events, trace {}", self.events, self.hash)?;

@@ -21,9 +21,9 @@ pub use crate::released_paths::scenario::*;
 
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
-    #[error("the scenario cannot be read")]
+    #[error("the scenario is invalid")]
     Toml(#[from] toml::de::Error),
-    #[error("the scenario cannot be written")]
+    #[error("could not convert the scenario to TOML")]
     Written(#[from] toml::ser::Error),
     #[error("the scenario has no setting `{0}`")]
     NoSuch(String),
@@ -433,14 +433,18 @@ impl Scenario {
         }
 
         if let Some(Err(_)) = self.pool.formula.as_deref().map(Formula::parse) {
-            return Err(Error::Value { name: "pool.formula", why: "must be a formula" });
+            return Err(Error::Value {
+                name: "pool.formula",
+                why: "must be a valid autoscale formula",
+            });
         }
         if self.pool.machines
             && (self.pool.nodes != self.hosts.count || self.pool.formula.is_some())
         {
             return Err(Error::Value {
                 name: "pool.machines",
-                why: "needs as many nodes as hosts, and no formula",
+                why: "requires that `pool.nodes` equals `hosts.count` and that `pool.formula` is \
+                      not set",
             });
         }
         if self.jobs().filter(|job| job.file_mib > 0).count() > 1 {
@@ -457,7 +461,7 @@ impl Scenario {
             if !(1..=self.pool.slots_per_node).contains(&job.slots) {
                 return Err(Error::Value {
                     name: "job.slots",
-                    why: "must be at least 1, and must fit on a node",
+                    why: "must be between 1 and `pool.slots_per_node`",
                 });
             }
             if job.instances > 0
@@ -465,8 +469,8 @@ impl Scenario {
             {
                 return Err(Error::Value {
                     name: "job.instances",
-                    why: "needs a pool of machines or nodes with one slot, and tasks without \
-                          dependencies",
+                    why: "requires either `pool.machines` or one slot per node, and cannot be used \
+                          with `job.depends_on`",
                 });
             }
             if job.hanging > 0 && job.wall_clock_ms == 0 {
@@ -499,7 +503,10 @@ impl Scenario {
             ("faults.coordinator_outage_ms", self.faults.coordinator_outage_ms),
         ] {
             if range.min > range.max {
-                return Err(Error::Value { name, why: "has a minimum above its maximum" });
+                return Err(Error::Value {
+                    name,
+                    why: "has a minimum that is greater than its maximum",
+                });
             }
         }
         Ok(())

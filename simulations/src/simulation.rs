@@ -254,7 +254,7 @@ impl Simulation {
                 self.world.oracle.violated(
                     self.world.now_ms(),
                     "runs_end",
-                    "too many events".to_owned(),
+                    "the run exceeded the maximum number of events".to_owned(),
                 );
             }
         }
@@ -489,7 +489,7 @@ impl Simulation {
             return self.world.oracle.violated(
                 now_ms,
                 "everything_finishes",
-                "nobody leads".to_owned(),
+                "the cluster has no leader at the end of the run".to_owned(),
             );
         }
 
@@ -509,7 +509,8 @@ impl Simulation {
         let limit_mib = self.world.scenario.checks.sent_mib_max;
         if limit_mib.is_some_and(|limit_mib| sent_mib > limit_mib) {
             let message = format!(
-                "coordinators sent {sent_mib} MiB of a file of {} MiB",
+                "the coordinators sent {sent_mib} MiB to distribute a file of {} MiB; the hosts \
+                 should have shared more of it with each other",
                 self.world.scenario.file_mib()
             );
             self.world.oracle.violated(now_ms, "hosts_pass_files_on", message);

@@ -32,7 +32,7 @@ pub fn main(arguments: &RaftArguments) -> Result<ExitCode> {
     };
 
     let Some(report) = failure else { return Ok(ExitCode::SUCCESS) };
-    println!("to see it again: {} --trace", replay_command(bug, report.seed));
+    println!("to reproduce this run: {} --trace", replay_command(bug, report.seed));
     Ok(ExitCode::FAILURE)
 }
 
@@ -95,7 +95,7 @@ fn sweep(arguments: &RaftArguments, bug: Option<Bug>) -> Result<Option<RaftRepor
 
     bar.finish_and_clear();
     println!(
-        "{runs} runs from seed {} on, {} simulated seconds",
+        "{runs} runs starting at seed {}, {} simulated seconds",
         arguments.first,
         virtual_ms / 1_000
     );

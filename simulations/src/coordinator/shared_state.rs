@@ -197,7 +197,7 @@ impl SharedClusterState {
             .ok_or_else(|| format!("no coordinator has log entry {index}"))?;
         if result.position != entry.place {
             return Err(format!(
-                "entry {index} has term {term} here, but term {} on another coordinator",
+                "log entry {index} has term {term} on one coordinator, but term {} on another",
                 result.position.term
             ));
         }
@@ -211,7 +211,7 @@ impl SharedClusterState {
                 let reapplied = AppliedEntry::apply(entry, Arc::make_mut(state), bug, &mut batch);
                 if reapplied.replies != result.replies {
                     return Err(format!(
-                        "entry {index} gave a different result when it was applied again"
+                        "log entry {index} gave a different result when it was applied again"
                     ));
                 }
             }

@@ -34,7 +34,8 @@ impl IdleChecker {
             && !processes.is_some_and(|periods| periods.iter().all(allows))
         {
             return Err(format!(
-                "task {} was stopped for being idle at {ended:?}, which is outside {processes:?}",
+                "task {} was stopped as idle at {ended:?}, but that was allowed only during these \
+                 periods: {processes:?}",
                 task.key
             ));
         }

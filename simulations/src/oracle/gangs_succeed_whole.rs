@@ -36,7 +36,8 @@ impl GangChecker {
     pub fn check_task(&self, task: &TaskRecord) -> Result<(), String> {
         match (task.place, self.dead_subtask.get(&task.attempt_ref())) {
             (TaskPlace::Completed { result: TaskResult::Success }, Some(dead)) => Err(format!(
-                "task {} succeeded, but its subtask {dead} died before its command ended",
+                "task {} was reported as successful, but subtask {dead} died before the task's \
+                 command ended",
                 task.key
             )),
             _ => Ok(()),

@@ -57,7 +57,8 @@ impl FairShareChecker {
             smallest.zip(largest).ok_or("none of the jobs' owners got a slot")?;
         if (largest - smallest) * 100 > largest * DIFFERENCE_PER_CENT_MAX {
             Err(format!(
-                "the shares differ by more than {DIFFERENCE_PER_CENT_MAX} %: {:?}",
+                "the users' shares differ by more than {DIFFERENCE_PER_CENT_MAX} %; usage in ms \
+                 per user: {:?}",
                 self.used_ms
             ))
         } else {

@@ -37,7 +37,7 @@ impl ReplicaChecker {
 
         match self.entries.get(&index) {
             Some((first_hash, first_coordinator)) if *first_hash != hash => Err(format!(
-                "entry {index} gave a different result on coordinator {coordinator} than on \
+                "log entry {index} gave different results on coordinators {coordinator} and \
                  {first_coordinator}"
             )),
             _ => Ok(false),
@@ -68,7 +68,9 @@ pub fn check<'a>(replicas: impl Iterator<Item = (u64, &'a Cluster)>) -> Result<(
         let mut digests = clusters.into_iter().map(Cluster::digest);
         let first = digests.next();
         if digests.any(|digest| Some(digest) != first) {
-            return Err(format!("two coordinators have different states after entry {index}"));
+            return Err(format!(
+                "two coordinators have different states after applying log entry {index}"
+            ));
         }
     }
     Ok(())

@@ -83,7 +83,7 @@ impl RestartChecker {
             (false, false) => Err((
                 "outlives_lease",
                 format!(
-                    "{attempt} started although host {}, which ran {}, is still answering",
+                    "{attempt} started although host {}, which ran {}, is still responding",
                     previous.host, previous.attempt
                 ),
             )),

@@ -121,7 +121,10 @@ impl RaftClients {
                 Some(Ok(_)) => return,
                 Some(Err(refusal)) if is_already_exists(refusal.code) => return,
                 Some(Err(refusal)) => {
-                    self.site.world.report_violation("setup", format!("refused: {refusal}"));
+                    self.site.world.report_violation(
+                        "setup",
+                        format!("a set-up command was refused: {refusal}"),
+                    );
                     return;
                 }
                 None => tokio::time::sleep(Duration::from_millis(rng.between(50, 500))).await,
@@ -190,7 +193,7 @@ impl RaftClients {
 
                         if found != value {
                             let message = format!(
-                                "writer {writer} wrote {} and then {value}, but found {found}",
+                                "writer {writer} wrote {} and then {value}, but read back {found}",
                                 value - 1
                             );
                             return world.report_violation("no_acknowledged_write_lost", message);
@@ -251,8 +254,8 @@ impl RaftClients {
         });
         if value < minimum || value > maximum {
             let message = format!(
-                "member {member} read {value} for writer {writer}, but the value was between \
-                 {minimum} and {maximum}"
+                "member {member} read {value} for writer {writer}, but the value should have been \
+                 between {minimum} and {maximum}"
             );
             world.report_violation("reads_are_linearizable", message);
         }
@@ -280,7 +283,8 @@ impl RaftClients {
             });
             if found < register.least || found > register.most {
                 let message = format!(
-                    "member {member} ended with the value {found} for writer {writer}: {register:?}"
+                    "member {member} ended with the wrong value {found} for writer {writer}, whose \
+                     writes were {register:?}"
                 );
                 self.site.world.report_violation("no_acknowledged_write_lost", message);
             }

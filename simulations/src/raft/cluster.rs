@@ -291,7 +291,8 @@ impl RaftCluster {
     pub fn describe_status(&self) -> String {
         let describe = |number: &MemberId| match self.status(*number) {
             Some(status) => format!(
-                "member {number}: {:?} in term {} of {:?}, log to {:?}, applied to {:?}",
+                "member {number} is {:?} in term {} (leader: {:?}, last log entry: {:?}, last \
+                 applied entry: {:?})",
                 status.role, status.term, status.leader, status.last_log, status.applied
             ),
             None => format!("member {number} has not started"),
@@ -315,8 +316,9 @@ impl RaftCluster {
 
             let (other, expected) = *first.get_or_insert((*number, digest));
             if digest != expected {
-                let message =
-                    format!("members {other} and {number} have different rows at the end");
+                let message = format!(
+                    "members {other} and {number} have different stored data at the end of the run"
+                );
                 self.site.world.report_violation("replicas_identical_at_same_index", message);
             }
         }

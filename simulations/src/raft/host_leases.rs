@@ -105,7 +105,7 @@ impl LeaseHolder {
             return;
         };
         self.world.trace(TraceSource::Host(1), "lease", &at_ms.to_le_bytes(), || {
-            format!("until {at_ms} by member {member}")
+            format!("granted by member {member} until {at_ms} ms")
         });
 
         let mut effects = inner.keeper.set_deadline(at_ms);

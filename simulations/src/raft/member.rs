@@ -210,14 +210,14 @@ impl MemberMachine {
 
     pub fn freeze(&self) {
         let Some(running) = &self.running else { return };
-        self.trace("stands still");
+        self.trace("is paused");
         self.environment.conditions.freeze(self.number);
         running.process.freeze();
     }
 
     pub fn thaw(&self) {
         let Some(running) = &self.running else { return };
-        self.trace("goes on");
+        self.trace("resumes");
         self.environment.conditions.thaw(self.number);
         running.process.thaw();
     }
@@ -292,9 +292,12 @@ async fn run(
                     }
                     // Treat a stop without a reason as a panic: openraft reports no reason when it
                     // panics.
-                    replica.status().stopped.unwrap_or_else(|| "its Raft panicked".to_owned())
+                    replica
+                        .status()
+                        .stopped
+                        .unwrap_or_else(|| "the Raft library panicked".to_owned())
                 }
-                Ok(Err(error)) => format!("it failed to start: {error}"),
+                Ok(Err(error)) => format!("start-up failed: {error}"),
                 Err(_) => return,
             };
             environment

@@ -19,27 +19,28 @@ use std::sync::Arc;
 pub use crate::released_paths::raft_bug::*;
 
 bugs! { Bug:
-    /// Entries count as durable before they are.
+    /// Log entries count as durable before they are synced to disk.
     AcknowledgeBeforeSync in "raft",
-    /// A vote is given before it is durable.
+    /// A member sends its vote before saving it to disk.
     VoteBeforeSync in "raft",
-    /// After a restart a member knows nothing of the votes it gave.
+    /// After a restart, a member forgets the votes that it has cast.
     ForgetVote in "raft",
     /// Truncating the log keeps the first of the entries that it should remove.
     TruncateTooLittle in "raft",
-    /// The last entry of the log is lost whenever it is opened.
+    /// The last entry is lost whenever the log is opened.
     LoseTail in "raft",
     /// A leader answers reads without confirming its leadership with a quorum.
     ReadWithoutQuorum in "raft",
-    /// Commands that are sent again are not recognised.
+    /// Resent commands are not recognised as duplicates, and are applied twice.
     ApplyTwice in "raft",
-    /// The applied position is stored apart from the rows, and a crash may come in between.
+    /// The index of the last applied entry is saved separately from the data, so a crash can leave
+    /// the two inconsistent.
     PositionApart in "raft",
     /// A leader renews leases without confirming its leadership with a quorum.
     LeaseWithoutQuorum in "raft",
-    /// A new leader does not wait for the leases that the last one may have granted.
+    /// A new leader does not wait for the previous leader's leases to expire.
     TrustNoLease in "raft",
-    /// The keeper lets processes run after the deadline.
+    /// Task processes are not killed when their host's lease expires.
     IgnoreDeadline in "raft",
 }
 

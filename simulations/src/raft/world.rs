@@ -110,7 +110,8 @@ impl RaftWorld {
 
         if other != *check_applied {
             let message = format!(
-                "entry {index} of member {member} is {check_applied:?}, and was {other:?} elsewhere"
+                "log entry {index} is {check_applied:?} on member {member}, but {other:?} on \
+                 another member"
             );
             self.report_violation("replicas_identical_at_same_index", message);
         }
@@ -118,7 +119,8 @@ impl RaftWorld {
             previous_time.filter(|previous_time| *previous_time > check_applied.now)
         {
             let message = format!(
-                "entry {index} has the time {}, but the previous entry has {previous_time}",
+                "log entry {index} has the timestamp {}, which is earlier than the previous \
+                 entry's timestamp {previous_time}",
                 check_applied.now
             );
             self.report_violation("time_never_runs_backwards", message);
