@@ -67,7 +67,7 @@ pub enum PackageCommand {
         version: PackageVersion,
         /// Zip archive to upload
         zip: PathBuf,
-        /// Make it the default version.
+        /// Make this the application's default version.
         #[arg(long)]
         default: bool,
         #[command(flatten)]

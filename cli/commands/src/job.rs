@@ -48,7 +48,7 @@ pub enum JobCommand {
     /// Show the state of a job, and why its tasks are waiting.
     #[command(hide = true, aliases = ["status", "info"])]
     Show {
-        /// The job: @NUMBER, @last, its id or its name. It can be omitted only in a terminal
+        /// The job: @NUMBER, @last, its id or its name. In a terminal, you can omit this argument
         #[arg(default_value = "@last")]
         job: String,
         #[command(flatten)]
@@ -66,7 +66,7 @@ pub enum JobCommand {
         #[command(flatten)]
         common: ClientOptions,
     },
-    /// List the tasks of a job: state, exit code, machine, input.
+    /// List the tasks of a job, with the state, exit code, machine and input of each.
     Tasks(tasks::JobTasksArguments),
     /// Show why tasks failed, grouped by reason.
     Failures {
@@ -114,7 +114,8 @@ pub enum JobCommand {
         #[command(flatten)]
         common: ClientOptions,
     },
-    /// Copy the results of a job that ran in a snapshot back into your folder.
+    /// Copy a job's results back into your folder, if the job ran in a copy (snapshot) of that
+    /// folder.
     Pull(pull::PullArguments),
     /// Print the id of the newest job of any user. For your own newest job, use `@last`.
     Last {
@@ -126,7 +127,8 @@ pub enum JobCommand {
     Delete(cancel_delete_hold::JobIdsArguments),
     /// Delete your finished jobs that match the filters, along with their retries.
     Clean(clean::CleanArguments),
-    /// Keep these jobs from starting new tasks until `lote job release`; running tasks continue.
+    /// Prevent jobs from starting new tasks until you run `lote job release`. Running tasks
+    /// continue.
     Hold(cancel_delete_hold::JobIdsArguments),
     /// Release held jobs. Releasing a job that is not held lets it start without waiting for its
     /// --after jobs or --begin time.

@@ -29,7 +29,7 @@ pub struct LoginArguments {
     /// the cluster (`lote host trust`)
     #[arg(long)]
     token: bool,
-    /// Print a login token for this user instead; for operators
+    /// Print a login token for this user instead; only operators can do this
     #[arg(long, value_name = "USER", requires = "token")]
     person: Option<String>,
     /// How long the login token is valid, e.g. 12h or 30d

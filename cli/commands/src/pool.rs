@@ -33,15 +33,15 @@ pub enum PoolCommand {
     /// Create a pool of nodes. A node is the part of a machine that belongs to the pool. With
     /// `lote up`, the default is one node with a slot for each core.
     Create(PoolCreateArguments),
-    /// List the pools with their numbers of nodes.
+    /// List the pools and how many nodes each has.
     List {
         #[command(flatten)]
         common: ClientOptions,
     },
     /// Change a pool's settings, such as its time limits and default memory. Without options, show
-    /// them.
+    /// the current settings.
     Set(rules::PoolSetArguments),
-    /// Change the number of nodes of a pool; replaces a resize that is under way.
+    /// Change the number of nodes in a pool. This replaces any resize that is still in progress.
     Resize {
         /// Id of the pool
         pool: String,
@@ -56,8 +56,8 @@ pub enum PoolCommand {
         #[command(flatten)]
         common: ClientOptions,
     },
-    /// Delete a pool, its nodes and their task files. Its jobs stay and wait for a new pool with
-    /// the same name.
+    /// Delete a pool, its nodes and their task files. The pool's jobs are kept, and wait until a
+    /// new pool with the same name is created.
     Delete {
         /// Id of the pool
         pool: String,
@@ -106,15 +106,16 @@ pub struct PoolCreateArguments {
     #[command(flatten)]
     nodes: NodeCountOptions,
     /// Create a pool of whole machines: every current and future machine gets one node with all its
-    /// cores, memory and GPUs. This reserves no capacity, so other pools still fit
+    /// cores, memory and GPUs. Such a pool reserves no capacity, so you can still create other
+    /// pools on the same machines
     #[arg(long, conflicts_with_all = ["nodes", "low_priority", "size", "cores", "slots"])]
     machines: bool,
     /// Size of each node, as an Azure VM size: standard_a1_v2 has 1 core and 2 GiB, standard_d4s_v3
     /// has 4 cores and 16 GiB [default: standard_a1_v2]
     #[arg(long)]
     size: Option<String>,
-    /// Cores of each node. With `lote up`, the machine must really have this many cores, which
-    /// --size does not require
+    /// Cores of each node. With `lote up`, the machine must physically have this many cores; --size
+    /// has no such requirement
     #[arg(
         long,
         value_name = "N",
@@ -126,11 +127,12 @@ pub struct PoolCreateArguments {
     /// without --nodes, one per core of the machine]
     #[arg(long, value_parser = clap::value_parser!(u16).range(1..=256))]
     slots: Option<u16>,
-    /// Create a pool of equal nodes for multi-node jobs, which a pool with --machines also accepts.
-    /// Each node has one slot, and several nodes share a machine if they fit
+    /// Create a pool of equally sized nodes for multi-node jobs. Each node has one slot, and
+    /// several nodes share a machine if they fit. A pool created with --machines can also run
+    /// multi-node jobs
     #[arg(long, alias = "wide", conflicts_with_all = ["machines", "slots"])]
     multi_node: bool,
-    /// Let the users of a shared cluster run container images here (`lote run --image`)
+    /// Let the users of a shared cluster run container images in this pool (`lote run --image`)
     #[arg(long)]
     allow_images: bool,
     /// Start task: a shell command that each node runs before it accepts tasks
@@ -140,7 +142,8 @@ pub struct PoolCreateArguments {
     /// `lote submit --here`
     #[arg(long)]
     here: bool,
-    /// Storage containers that tasks may use without a key or signed URL: NAME, or NAME:read
+    /// Storage containers that tasks may use without a key or signed URL. Give NAME, or NAME:read
+    /// for read-only access
     #[arg(long, value_name = "NAME", value_delimiter = ',')]
     containers: Vec<String>,
     /// Wait until the nodes are ready.

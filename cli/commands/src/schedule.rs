@@ -55,7 +55,8 @@ pub enum ScheduleCommand {
     Disable(ScheduleIdArguments),
     /// Resume a paused schedule at its next scheduled time.
     Enable(ScheduleIdArguments),
-    /// End a schedule permanently and stop its running job; its jobs are kept.
+    /// End a schedule permanently and stop its running job. The records of the schedule's jobs are
+    /// kept.
     End(ScheduleIdArguments),
     /// Delete a schedule with all of its jobs, their tasks and files.
     Delete(ScheduleIdArguments),
@@ -74,11 +75,11 @@ pub struct ScheduleTimeOptions {
     /// Interval between jobs, at least a minute, e.g. 10m, 1h, 1d [default: only one job]
     #[arg(long, value_name = "TIME")]
     every: Option<Seconds>,
-    /// When the first job is created: 02:00 (local time), 2026-12-24T02:00Z, or 8h from now
+    /// When to create the first job, e.g. 02:00 (local time), 2026-12-24T02:00Z, or 8h from now
     /// [default: now]
     #[arg(long, value_name = "TIME")]
     start_after: Option<FutureTime>,
-    /// Create no more jobs after this time: 2026-12-31, or 30d from now
+    /// Create no more jobs after this time, e.g. 2026-12-31, or 30d from now
     #[arg(long, value_name = "TIME")]
     end: Option<FutureTime>,
     /// Skip a job if it cannot be created within this time of being due, e.g. because the previous

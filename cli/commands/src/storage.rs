@@ -18,7 +18,7 @@ pub use crate::released_paths::storage::*;
 
 #[derive(Debug, clap::Subcommand)]
 pub enum StorageCommand {
-    /// List containers, or the files and folders in one.
+    /// List the storage containers, or the files and folders in a container.
     Ls {
         #[command(flatten)]
         common: ClientOptions,
@@ -37,8 +37,8 @@ pub enum StorageCommand {
         /// Source. Write `./NAME` to force a local path, or `lote:NAME` to force a path on the
         /// cluster
         from: String,
-        /// Destination, written in the same way. If the source is a folder, its contents are copied
-        /// into the destination
+        /// Destination, in the same form as the source. If the source is a folder, its contents are
+        /// copied into the destination
         to: String,
     },
     /// Delete a file, a folder or a container.
@@ -67,34 +67,35 @@ pub enum StorageCommand {
         #[arg(long)]
         revoke: bool,
     },
-    /// Show stored content, its number of copies, content awaiting deletion, and running
-    /// maintenance.
+    /// Show how much data is stored, how many copies exist, how much is waiting to be deleted, and
+    /// which maintenance is in progress.
     Status {
         #[command(flatten)]
         common: ClientOptions,
     },
-    /// Read all content on every coordinator and replace damaged parts from another copy.
+    /// Check all stored data on every coordinator, and repair corrupt data from another
+    /// coordinator's copy.
     Verify {
         #[command(flatten)]
         common: ClientOptions,
     },
-    /// Set how many coordinators store each file. A write completes when that many have it, and
-    /// missing copies are created immediately.
+    /// Set how many coordinators store each file. A write completes once that many coordinators
+    /// have stored the data. Missing copies of existing files are created immediately.
     Copies {
         #[command(flatten)]
         common: ClientOptions,
-        /// Number of copies, 1 to 9. If the cluster has fewer coordinators, each stores every file.
-        /// A cluster has at most 5 coordinators
+        /// Number of copies, from 1 to 9. If the cluster has fewer coordinators than that (it can
+        /// have at most 5), every coordinator stores every file
         #[arg(value_parser = clap::value_parser!(u8).range(1..=i64::from(COPIES_MAX)))]
         copies: u8,
     },
-    /// Find content with too few copies and make the missing ones.
+    /// Find stored data that has too few copies, and create the missing copies.
     Repair {
         #[command(flatten)]
         common: ClientOptions,
     },
-    /// Free the space of deleted files now, which takes about half a minute. Otherwise, it is freed
-    /// automatically after one to three hours.
+    /// Free the space of deleted files now, which takes about half a minute. Without this command,
+    /// the space is freed automatically after one to three hours.
     Free {
         #[command(flatten)]
         common: ClientOptions,

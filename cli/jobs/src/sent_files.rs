@@ -45,8 +45,9 @@ pub struct FileOptions {
     /// `.lote`
     #[arg(long, value_name = "FOLDER")]
     folder: Option<PathBuf>,
-    /// Download the files of this storage container, or those with a prefix, into each task's
-    /// working directory: `scenes`, `scenes/shot-12/`. `{}` stands for the task's number or line
+    /// Download the files in this storage container into each task's working directory, e.g.
+    /// `scenes`. Add a prefix to download only some of them, e.g. `scenes/shot-12/`. `{}` stands
+    /// for the task's number or input line
     #[arg(long = "input", value_name = "CONTAINER[/PREFIX]")]
     pub inputs: Vec<String>,
 }

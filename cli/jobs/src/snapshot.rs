@@ -43,16 +43,17 @@ const LISTED_NAMES_MAX: usize = 3;
 
 #[derive(Debug, Clone, Default, clap::Args)]
 pub struct SnapshotArguments {
-    /// When to send a snapshot of the current folder; can also be set with LOTE_BRING [default:
-    /// auto, which sends one if the machines do not have the folder]
+    /// When to send a copy (snapshot) of the current folder; can also be set with LOTE_BRING
+    /// [default: auto, which sends one if the machines do not have the folder]
     #[arg(long, value_name = "WHEN")]
     bring: Option<SnapshotPolicy>,
-    /// Include another folder in the snapshot. Files that the job writes there are saved in
-    /// lote-conflicts. Can also be set with LOTE_WITH, with `:` between folders
+    /// Also include this folder in the copy (snapshot) that is sent with the job. Files that the
+    /// job writes there are saved in the folder lote-conflicts. Can also be set with LOTE_WITH,
+    /// with `:` between folders
     #[arg(long, value_name = "FOLDER")]
     with: Vec<PathBuf>,
-    /// While a task runs in a snapshot, copy matching files back every minute, e.g. `runs/` or
-    /// '*.ckpt'. Can also be set with LOTE_SYNC, with `:` between patterns
+    /// While a task runs in a copy (snapshot) of your folder, copy the matching files back every
+    /// minute, e.g. `runs/` or '*.ckpt'. Can also be set with LOTE_SYNC, with `:` between patterns
     #[arg(long, value_name = "PATTERN")]
     sync: Vec<String>,
 }

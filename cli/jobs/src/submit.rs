@@ -94,8 +94,9 @@ pub struct SubmitArguments {
     /// Unique id of the job [default: generated]
     #[arg(long)]
     id: Option<String>,
-    /// If you already have a job with this --id, run only the commands that are not yet done,
-    /// waiting or running in it. Lote compares commands, and does not detect changed files
+    /// If you already have a job with this --id, skip the commands that have succeeded, are waiting
+    /// or are running in that job. Lote only compares the commands, and does not detect changed
+    /// files
     #[arg(long, requires = "id")]
     resume: bool,
     /// Run one task for each number: `1-100`, `0-1000:10`, `20-25,3,7`, `0001-0100`. The number
@@ -110,7 +111,7 @@ pub struct SubmitArguments {
     /// column named sample, and `{2}` for the second column
     #[arg(long, value_name = "FILE", group = "rows", conflicts_with = "array")]
     table: Option<PathBuf>,
-    /// Run one task for each NUL-terminated value, as `find -print0` writes them. The values are
+    /// Run one task for each NUL-terminated value, as printed by `find -print0`. The values are
     /// read from standard input, or from the files of --each and `::::`
     #[arg(short = '0', long, conflicts_with_all = ["array", "table", "colsep", "header"])]
     null: bool,
@@ -118,8 +119,8 @@ pub struct SubmitArguments {
     /// on. Cells may be quoted as in CSV, and '\t' means a tab
     #[arg(long, value_name = "TEXT", requires = "rows")]
     colsep: Option<String>,
-    /// Skip the header line of --each or --table, and any title above it. With N, skip exactly N
-    /// non-empty lines
+    /// Skip the header line of the --each or --table file, and any title lines above it. With
+    /// --header=N, skip exactly N non-empty lines
     #[arg(long, value_name = "N", requires = "rows", require_equals = true)]
     header: Option<Option<usize>>,
     /// Run each task in a container from this image, using the worker's podman or docker. Files
@@ -134,8 +135,8 @@ pub struct SubmitArguments {
     #[arg(long, default_value_t = 0, allow_negative_numbers = true)]
     #[arg(value_parser = clap::value_parser!(i32).range(-1..))]
     retries: i32,
-    /// Cancel the remaining tasks once this many tasks have failed and used up their --retries.
-    /// `lote retry` can run them later
+    /// Cancel the remaining tasks once this many tasks have failed and used up their --retries. You
+    /// can run the cancelled tasks later with `lote retry`
     #[arg(long, value_name = "N")]
     #[arg(value_parser = clap::value_parser!(u32).range(1..).try_map(NonZeroU32::try_from))]
     max_failures: Option<NonZeroU32>,
@@ -152,13 +153,13 @@ pub struct SubmitArguments {
     #[command(flatten)]
     pub when: start_conditions::StartArguments,
     /// When the job ends, run this shell command on a node, or send a POST request to this URL. The
-    /// command gets the job's result in LOTE_AFTER
+    /// command receives the job's result in the variable LOTE_AFTER
     #[arg(long, value_name = "COMMAND|URL", env = notify::VARIABLE, hide_env_values = true)]
     notify: Option<String>,
     /// Maximum number of tasks that run at once [default: no limit]
     #[arg(long, value_parser = clap::value_parser!(u32).range(1..=i32::MAX as i64))]
     pub max_parallel: Option<u32>,
-    /// Priority, -1000 to 1000; higher runs first
+    /// Priority, from -1000 to 1000; jobs with a higher priority run first
     #[arg(long, default_value_t = 0, allow_negative_numbers = true)]
     #[arg(value_parser = clap::value_parser!(i16).range(-1000..=1000))]
     priority: i16,
@@ -166,14 +167,14 @@ pub struct SubmitArguments {
     /// loses contact with the coordinators [default: the pool's setting]
     #[arg(long, value_name = "run|stop")]
     if_cut_off: Option<lote_types::model::IfCutOff>,
-    /// Never start a task twice: if its machine is lost or it is preempted, the task fails
+    /// Never start a task twice. If a task is preempted or its machine is lost, the task fails
     #[arg(long, conflicts_with_all = ["retries", "retry_memory"])]
     no_requeue: bool,
     /// Let other users see the job's command, output and files
     #[arg(long)]
     share: bool,
-    /// Keep the job forever, regardless of `lote job retention`. Its output is kept as long as its
-    /// machines have disk space
+    /// Keep the job forever, regardless of `lote job retention`. The job's output is kept for as
+    /// long as the machines have disk space
     #[arg(long)]
     keep: bool,
     /// How long to keep a finished task's output and files on its machine, e.g. 30d [default: 7d;

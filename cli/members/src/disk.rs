@@ -28,7 +28,8 @@ pub enum DiskCommand {
         #[arg(long, value_enum, default_value_t)]
         output: OutputFormat,
     },
-    /// Delete files or folders of tasks, or application packages, and free their space at once.
+    /// Delete task files, task folders or application packages, and free their disk space
+    /// immediately.
     Remove {
         /// Paths as shown by `lote disk show`
         #[arg(required = true)]

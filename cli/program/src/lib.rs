@@ -53,21 +53,24 @@ struct LoteArguments {
 
 #[derive(Debug, Subcommand)]
 enum LoteCommand {
-    /// Start a cluster on this machine. It runs until Ctrl-C, or with --detach until `lote down`.
+    /// Start a cluster on this machine. It runs until you press Ctrl-C, or in the background with
+    /// --detach.
     Up(up_settings::UpArguments),
-    /// Stop the cluster that `lote up` started, unless tasks are running. Its jobs are kept.
+    /// Stop the cluster that `lote up` started, unless tasks are running. All jobs are kept.
     Down(down::DownArguments),
     /// Run your personal queue's jobs on ssh hosts and Slurm clusters.
     #[command(subcommand)]
     Remote(remote::RemoteCommand),
-    /// Run an example workflow on a temporary cluster, kill its leader, and check the results.
+    /// Run an example workflow on a temporary cluster, kill the leading coordinator, and check the
+    /// results.
     Demo(demo::DemoArguments),
     /// Install Lote as a systemd service, for a lab (a shared cluster) or your personal queue.
     #[command(subcommand)]
     Service(service::ServiceCommand),
-    /// Create the data folder of a cluster's first coordinator, or convert one from `lote up`.
+    /// Create the data folder for a cluster's first coordinator, or convert a data folder of `lote
+    /// up`.
     Init(init::InitArguments),
-    /// Run a coordinator of a cluster until SIGTERM or Ctrl-C.
+    /// Run a coordinator until it is stopped with SIGTERM or Ctrl-C.
     Coordinator(member_settings::CoordinatorArguments),
     /// Run a worker. SIGTERM stops only the worker; Ctrl-C also stops its tasks.
     Worker(member_settings::WorkerArguments),
@@ -85,7 +88,7 @@ enum LoteCommand {
     Logs(job::cat::CatArguments),
     /// Show the state of a job, and why its tasks are waiting.
     Show {
-        /// The job: @NUMBER, @last, its id or its name. It can be omitted only in a terminal
+        /// The job: @NUMBER, @last, its id or its name. In a terminal, you can omit this argument
         #[arg(default_value = "@last")]
         job: String,
         #[command(flatten)]
@@ -121,7 +124,7 @@ enum LoteCommand {
     /// Manage application packages for pools and tasks.
     #[command(subcommand)]
     App(app::AppCommand),
-    /// Limit how many tasks of all jobs run at once, e.g. for software licences.
+    /// Limit how many tasks run at once across jobs, e.g. for software licences.
     #[command(subcommand)]
     Limit(limit::LimitCommand),
     /// List the users of a shared cluster, or revoke a user's access.
@@ -139,7 +142,7 @@ enum LoteCommand {
     /// List, drain and remove the machines of the cluster.
     #[command(subcommand)]
     Host(members::HostCommand),
-    /// Manage single nodes: disable, reboot, reimage, deallocate.
+    /// Disable, reboot, reimage or deallocate individual nodes.
     #[command(subcommand)]
     Node(node::NodeCommand),
     /// Open the web console in a browser.
@@ -152,7 +155,8 @@ enum LoteCommand {
     Whoami(login::WhoamiArguments),
     /// Show the state of a running cluster.
     Status(status::StatusArguments),
-    /// Check each machine with real tasks: GPUs, network, MPI, folders, users, limits and services.
+    /// Run test tasks to check each machine's GPUs, network, MPI, folders, users, limits and
+    /// services.
     Doctor(lote_doctor::DoctorArguments),
     /// Copy files to and from the cluster's storage; list, share, verify and repair them.
     #[command(subcommand)]
@@ -160,7 +164,7 @@ enum LoteCommand {
     /// Show the disk usage of a data folder on this machine, or free up space.
     #[command(subcommand)]
     Disk(disk::DiskCommand),
-    /// Hold the cluster version during an upgrade, so that you can still roll back.
+    /// Keep the cluster's data format unchanged during an upgrade, so that you can still roll back.
     #[command(subcommand)]
     Upgrade(upgrade::UpgradeCommand),
     /// Show each user's usage: tasks, core hours and GPU hours.
@@ -173,7 +177,8 @@ enum LoteCommand {
     Backup(backup::BackupArguments),
     /// Create a data folder from a backup.
     Restore(backup::RestoreArguments),
-    /// Rebuild a cluster from a single coordinator that is damaged, or is the only one left.
+    /// Rebuild a cluster from one coordinator, if its data is damaged or the other coordinators are
+    /// lost.
     Recover(recover::RecoverArguments),
     /// Simulate clusters of any size, with faults, in virtual time.
     #[command(subcommand)]
@@ -182,11 +187,11 @@ enum LoteCommand {
     Docs(docs_command::DocsArguments),
     /// Print a completion script for a shell.
     Completion {
-        /// The shell to print the script for. Load it with `source <(lote completion bash)`
+        /// The shell to print the script for. Load the script with `source <(lote completion bash)`
         shell: clap_complete::Shell,
     },
-    /// Run a Slurm command on Lote, as in `lote slurm squeue`. `install FOLDER` creates links named
-    /// sbatch, squeue and so on.
+    /// Run a Slurm command on Lote, as in `lote slurm squeue`. `lote slurm install FOLDER` creates
+    /// links named sbatch, squeue and so on.
     Slurm {
         /// A Slurm command, with its options
         #[arg(

@@ -15,7 +15,7 @@ pub enum SimCommand {
     Run {
         #[command(flatten)]
         what: ScenarioArguments,
-        /// Seed of the run; the same seed gives the same run
+        /// Random seed; the same seed always produces the same run
         #[arg(long, default_value_t = 1)]
         seed: u64,
         /// Write a report with charts to this file
@@ -41,7 +41,7 @@ pub enum SimCommand {
         output: OutputFormat,
     },
     /// Run Lote's scheduler on a job log, and show waiting times and utilisation. With --seed,
-    /// repeat a run of a scenario instead.
+    /// reproduce a run of a simulated scenario instead.
     ///
     /// The log is in the Standard Workload Format, or comes from
     /// `sacct -aXP -S 2026-01-01 -o JobID,User,Submit,Eligible,Elapsed,Timelimit,AllocTRES`.
@@ -58,7 +58,7 @@ pub enum SimCommand {
         what: ScenarioArguments,
         #[command(flatten)]
         log: LogReplayArguments,
-        /// Seed of the run; the same seed gives the same run
+        /// Random seed; the same seed always produces the same run
         #[arg(long, conflicts_with_all = ["machines", "html", "output", "WhatIf"])]
         seed: Option<u64>,
         /// Stop at this virtual time, e.g. `90s`
@@ -129,17 +129,18 @@ pub struct WhatIf {
     /// Cores to keep free for each unused GPU; jobs without GPUs cannot take them
     #[arg(long, value_name = "N")]
     pub keep_cores_per_gpu: Option<u32>,
-    /// Once a job has waited this long, it goes first regardless of fair share [default: 1d]
+    /// Once a job has waited this long, it moves to the front of the queue regardless of fair share
+    /// [default: 1d]
     #[arg(long, value_name = "TIME")]
     pub overdue: Option<Seconds>,
-    /// Comma-separated limits for each user, e.g. gpus=8,cores=64,memory=256G
+    /// Comma-separated per-user limits, e.g. gpus=8,cores=64,memory=256G
     #[arg(long, value_name = "LIMIT=N", value_delimiter = ',', value_parser = parse_limit)]
     pub each: Vec<(String, u32)>,
-    /// Let preemptible jobs exceed the limits for each user
+    /// Let preemptible jobs exceed the per-user limits
     #[arg(long)]
     pub lend: bool,
     /// Stop jobs whose GPUs have been idle for this long while another job is waiting. The log's
-    /// column `GpuBusy` gives the time after which a job is idle
+    /// `GpuBusy` column gives how long each job uses its GPUs before leaving them idle
     #[arg(long, value_name = "TIME")]
     pub reclaim_idle: Option<Seconds>,
     /// Make the matching jobs preemptible, e.g. QOS=scavenger or JobName=sweep,User=ann; may be

@@ -18,9 +18,9 @@ use std::process::ExitCode;
 pub enum AccountCommand {
     /// Create an account, which has its own pools, jobs and files but shares the machines.
     Add {
-        /// 3 to 24 lowercase letters and digits
+        /// Name of the account: 3 to 24 lowercase letters and digits
         name: String,
-        /// Folder to create for the account's `lote.env`. Pass it to commands as
+        /// Folder to create for the account's `lote.env`. To use the account, run commands with
         /// `--data-dir FOLDER` [default: ./NAME]
         #[arg(long, value_name = "FOLDER")]
         to: Option<PathBuf>,
@@ -58,7 +58,7 @@ pub enum AccountCommand {
         #[command(flatten)]
         common: ClientOptions,
     },
-    /// Manage the account's keys; it has one or two.
+    /// Manage the account's keys. An account has one or two keys.
     #[command(subcommand)]
     Key(AccountKeyCommand),
     /// Manage access tokens, which give programs fewer rights than the account key.
@@ -68,7 +68,8 @@ pub enum AccountCommand {
 
 #[derive(Debug, clap::Subcommand)]
 pub enum AccountKeyCommand {
-    /// Create a second key and print it. Coordinators write it into their `lote.env`.
+    /// Create a second key and print it. Each coordinator writes the new key into its `lote.env`
+    /// file.
     Add {
         #[command(flatten)]
         common: ClientOptions,

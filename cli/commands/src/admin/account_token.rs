@@ -14,19 +14,19 @@ const SECONDS_PER_DAY: u64 = 24 * 60 * 60;
 
 #[derive(Debug, clap::Subcommand)]
 pub enum AccountTokenCommand {
-    /// Create a token and print it; it cannot be shown again. Use it as a bearer token, or as
-    /// IDENTITY_HEADER or AZURE_CLIENT_SECRET with `DefaultAzureCredential`.
+    /// Create an access token and print it. The token cannot be shown again. Use it as a bearer
+    /// token, or as IDENTITY_HEADER or AZURE_CLIENT_SECRET with `DefaultAzureCredential`.
     Issue {
         /// Name of the token: letters, digits, `-`, `_` and `.`
         name: String,
         /// Allow reading only
         #[arg(long, conflicts_with = "job")]
         read_only: bool,
-        /// Allow access to this job, its tasks and their files only
+        /// Restrict access to this job, its tasks and their files
         #[arg(long, value_name = "JOB")]
         job: Option<String>,
-        /// How long the token is valid, e.g. 12h or 30d. Removing the key that signed it also
-        /// invalidates it
+        /// How long the token is valid, e.g. 12h or 30d. The token also becomes invalid if the
+        /// account key that signed it is removed
         #[arg(long, default_value = "30d")]
         expires: Seconds,
         #[command(flatten)]

@@ -13,7 +13,8 @@ const SECONDS_PER_HOUR: u64 = 3_600;
 
 #[derive(Debug, clap::Subcommand)]
 pub enum FairshareCommand {
-    /// List each user's recent usage and current cores and GPUs, in fair-share order.
+    /// List each user's recent usage and the cores and GPUs that they are using now, in fair-share
+    /// order.
     List {
         #[command(flatten)]
         common: ClientOptions,

@@ -19,7 +19,7 @@ pub enum LimitCommand {
     /// `lote limit set gpus --each 4`. `open-jobs`, `waiting-tasks`, `storage`, `shells` and
     /// `connections` limit what one user may submit, store and keep open.
     Set {
-        /// Letters, digits, `-`, `_` and `.`
+        /// Name of the limit, made of letters, digits, `-`, `_` and `.`
         name: String,
         /// Maximum number of tasks that run at once under this limit
         #[arg(required_unless_present = "each")]
@@ -36,7 +36,7 @@ pub enum LimitCommand {
         #[command(flatten)]
         common: ClientOptions,
     },
-    /// Remove a limit; jobs that request it no longer wait for it.
+    /// Remove a limit. Jobs that request the limit are no longer held back by it.
     Remove {
         /// Name of the limit
         name: String,

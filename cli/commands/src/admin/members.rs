@@ -30,7 +30,7 @@ pub enum JoinTokenCommand {
         /// Role of the machines that join: worker or coordinator.
         #[arg(long, default_value = "worker")]
         role: MemberRole,
-        /// Number of machines that may join with it.
+        /// Number of machines that may join with the token.
         #[arg(long, default_value_t = 1)]
         uses: u32,
         /// How long the token is valid, e.g. 90s, 10m, 1h, 2d.
@@ -73,7 +73,8 @@ pub enum HostCommand {
         #[command(flatten)]
         common: ClientOptions,
     },
-    /// Stop starting tasks on a worker, e.g. before maintenance; running tasks finish.
+    /// Stop assigning new tasks to a worker, e.g. before maintenance. Running tasks are allowed to
+    /// finish.
     Drain {
         /// Name or peer id of the host.
         host: String,
@@ -84,13 +85,14 @@ pub enum HostCommand {
         /// Reason to show in `lote status`, `lote host list` and `sinfo -R`
         #[arg(long, value_name = "TEXT")]
         reason: Option<String>,
-        /// Wait until no task runs there.
+        /// Wait until no tasks are running on the host.
         #[arg(long)]
         wait: bool,
         #[command(flatten)]
         common: ClientOptions,
     },
-    /// Drain a worker, reboot its machine once it is idle, and resume it.
+    /// Drain a worker, reboot its machine once the running tasks have finished, and then resume the
+    /// worker.
     Reboot {
         /// Name or peer id of the host.
         host: String,
@@ -112,8 +114,8 @@ pub enum HostCommand {
     },
     /// Compare the cluster's time with the coordinator's clock.
     Clock {
-        /// Set the cluster's time back to the coordinator's clock, if the cluster was started with
-        /// a clock that was ahead
+        /// Set the cluster's time back to the coordinator's clock, if the cluster was once started
+        /// on a machine whose clock was ahead
         #[arg(long)]
         set: bool,
         #[command(flatten)]
@@ -122,7 +124,7 @@ pub enum HostCommand {
     /// Show or change the lease: how long a worker may be out of contact with the coordinators
     /// before it stops the tasks that have `--if-cut-off stop`.
     Lease {
-        /// The new lease, 2s to 1h
+        /// New duration of the lease, from 2s to 1h
         time: Option<lote_types::parse::duration::Seconds>,
         #[command(flatten)]
         common: ClientOptions,
@@ -146,9 +148,11 @@ pub enum HostCommand {
     },
     /// Remove a host from the cluster; its tasks are requeued on other workers first.
     Remove {
-        /// Name or peer id of the host; `worker/NAME` or `coordinator/NAME` if a machine has both.
+        /// Name or peer id of the host; use `worker/NAME` or `coordinator/NAME` if the machine runs
+        /// both a worker and a coordinator.
         host: String,
-        /// Disconnect a worker at once; its tasks start elsewhere when its lease ends.
+        /// Disconnect a worker immediately. Its tasks are restarted on other workers once its lease
+        /// has expired.
         #[arg(long)]
         force: bool,
         #[command(flatten)]

@@ -72,15 +72,17 @@ pub enum NodeCommand {
         #[arg(default_value = "startup/stderr.txt")]
         file: String,
     },
-    /// Stop starting tasks on a node until `lote node enable`.
+    /// Stop assigning new tasks to a node until you run `lote node enable`.
     Disable(NodeActionArguments),
     /// Assign tasks to a node again.
     Enable(NodeArguments),
-    /// Restart a node: it keeps its files and runs the pool's current start task.
+    /// Restart a node. The node keeps its files, and runs the pool's current start task (its set-up
+    /// command).
     Reboot(NodeActionArguments),
-    /// Delete a node's files and restart it, under the same name.
+    /// Delete a node's files, and restart the node under the same name.
     Reimage(NodeActionArguments),
-    /// Stop a node and release its cores and memory; it stays in the pool and loses its files.
+    /// Stop a node and release its cores and memory. The node stays in the pool, but its files are
+    /// deleted.
     Deallocate(NodeActionArguments),
     /// Start a deallocated node, on any machine with room for it.
     Start(NodeArguments),

@@ -16,8 +16,8 @@ pub enum PersonCommand {
         #[command(flatten)]
         common: ClientOptions,
     },
-    /// Revoke a user's access: revoke their logins and links, and end their schedules and jobs.
-    /// Their files are kept.
+    /// Revoke a user's access. This invalidates their logins and links, ends their schedules, and
+    /// cancels their jobs. Their files are kept.
     Remove {
         /// Name of the user
         user: String,

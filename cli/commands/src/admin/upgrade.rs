@@ -10,18 +10,20 @@ use std::process::ExitCode;
 
 #[derive(Debug, clap::Subcommand)]
 pub enum UpgradeCommand {
-    /// Show the cluster version, whether it is held, and what is needed to raise it.
+    /// Show the version of the cluster's data format, whether it is on hold, and what is needed to
+    /// upgrade it.
     Status {
         #[command(flatten)]
         common: ClientOptions,
     },
-    /// Hold the cluster version, so that you can roll back to the current build after an upgrade.
+    /// Keep the cluster's data format at its current version, so that you can roll back to the
+    /// current build after an upgrade.
     Hold {
         #[command(flatten)]
         common: ClientOptions,
     },
-    /// Raise the cluster version as soon as every coordinator supports the next. This cannot be
-    /// undone.
+    /// Upgrade the cluster's data format as soon as every coordinator supports the next version.
+    /// This cannot be undone.
     Release {
         #[command(flatten)]
         common: ClientOptions,

@@ -27,7 +27,7 @@ pub struct JobCancelArguments {
     /// Id of the job, @NUMBER or @last
     #[arg(required_unless_present_any = ["all", "mine"])]
     job: Option<String>,
-    /// The tasks of the job to cancel, by number or id, or further jobs to cancel
+    /// Numbers or ids of the tasks to cancel in that job, or more jobs to cancel
     tasks: Vec<String>,
     /// Cancel all unfinished jobs
     #[arg(long, conflicts_with = "job")]
@@ -53,7 +53,7 @@ pub struct JobReleaseArguments {
     /// Ids of the jobs, @NUMBER or @last
     #[arg(required_unless_present = "restored")]
     job: Vec<String>,
-    /// Release all jobs and results that `lote restore` put on hold; for operators
+    /// Release all jobs and results that `lote restore` put on hold; only operators can do this
     #[arg(long, conflicts_with = "job")]
     restored: bool,
     #[command(flatten)]

@@ -25,7 +25,7 @@ const NO_FILES_CODES: [&str; 2] = ["TaskFilesUnavailable", "FileNotFound"];
 
 #[derive(Debug, Clone, clap::Args)]
 pub struct CatArguments {
-    /// The job: @NUMBER, @last, its id or its name. It can be omitted only in a terminal
+    /// The job: @NUMBER, @last, its id or its name. In a terminal, you can omit this argument
     #[arg(default_value = "@last")]
     job: String,
     /// Id of the task; in an array, this is its number [default: 1]
@@ -38,7 +38,8 @@ pub struct CatArguments {
     #[arg(long, conflicts_with_all = ["task", "all", "follow"])]
     failed: bool,
     /// Print the output of an earlier attempt. Attempts are numbered from 1, across all retries of
-    /// the job. Lote keeps the last 1 MiB of output for the first attempt and the last three
+    /// the job. For the first attempt and the three most recent ones, Lote keeps the last 1 MiB of
+    /// output
     #[arg(long, value_name = "N", conflicts_with_all = ["file", "follow"])]
     attempt: Option<NonZeroU32>,
     /// Print only the last N lines of each stream or file

@@ -44,10 +44,10 @@ pub struct CleanArguments {
     #[arg(long, value_name = "TEXT", group = "filters")]
     #[arg(value_parser = NonEmptyStringValueParser::new())]
     search: Option<String>,
-    /// Only jobs that ended longer ago than this, e.g. 12h or 30d
+    /// Only jobs that ended more than this long ago, e.g. 12h or 30d
     #[arg(long, value_name = "TIME", group = "filters")]
     older_than: Option<Seconds>,
-    /// Delete without asking; needs at least one of the filters
+    /// Delete without asking for confirmation; requires at least one filter
     #[arg(long, short, requires = "filters")]
     yes: bool,
     #[command(flatten)]

@@ -48,8 +48,8 @@ const SEARCH_UNSUPPORTED: &str = "the coordinator runs an older build, which can
 /// The options that select jobs.
 #[derive(Debug, Clone, Default, clap::Args)]
 pub struct JobListFilter {
-    /// Only your own jobs. If you use an account key, these are the jobs that belong to no
-    /// signed-in user
+    /// Only your own jobs. If you authenticate with an account key, this shows the jobs that are
+    /// not owned by a signed-in user
     #[arg(long)]
     pub mine: bool,
     /// Only jobs of this user

@@ -36,10 +36,11 @@ fn parse_period(text: &str) -> Result<RetentionPeriod, String> {
 
 #[derive(Debug, clap::Args)]
 pub struct RetentionArguments {
-    /// How long, e.g. 30d, or `always` [default: show the current setting]
+    /// How long to keep jobs, e.g. 30d, or `always` to keep them forever [default: show the current
+    /// setting]
     #[arg(value_name = "TIME", value_parser = parse_period)]
     keep: Option<RetentionPeriod>,
-    /// Confirm that jobs older than this are to be deleted now
+    /// Confirm that jobs that are already older than TIME will be deleted immediately
     #[arg(long, requires = "keep")]
     yes: bool,
     #[command(flatten)]

@@ -28,8 +28,8 @@ const SELECTED_TASKS_MAX: u64 = 10_000;
 pub struct RetryArguments {
     /// The job: @NUMBER, @last, its id or its name
     job: String,
-    /// Run the retry as a separate job with this id [default: the retry is part of the original
-    /// job, and can also be referred to as JOB-retry-1]
+    /// Run the retry as a separate job with this id. By default, the retry is part of the original
+    /// job, and you can also refer to it as JOB-retry-1
     #[arg(long)]
     id: Option<String>,
     /// Retry only the tasks of this failure group, as numbered by `lote job failures`
@@ -43,7 +43,7 @@ pub struct RetryArguments {
     time_limit: Option<Seconds>,
     #[command(flatten)]
     resources: NewResourceOptions,
-    /// Run the tasks as yourself, even though another user submitted them with --here
+    /// Run the tasks as your own user, even if another user submitted them with --here
     #[arg(long)]
     as_me: bool,
     /// Wait for the job to finish, and show its progress.

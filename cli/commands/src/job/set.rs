@@ -30,7 +30,7 @@ pub struct JobSetArguments {
     task_time_limit: Option<Seconds>,
     #[command(flatten)]
     resources: NewResourceOptions,
-    /// Priority, -1000 to 1000; higher runs first
+    /// Priority, from -1000 to 1000; jobs with a higher priority run first
     #[arg(long, allow_negative_numbers = true)]
     #[arg(value_parser = clap::value_parser!(i16).range(-1000..=1000))]
     priority: Option<i16>,
@@ -47,7 +47,8 @@ pub struct JobSetArguments {
     /// Keep the job forever, regardless of `lote job retention`
     #[arg(long)]
     keep: Option<bool>,
-    /// Exempt the job from its pool's --reclaim-idle; for operators
+    /// Do not stop the job for leaving its GPUs idle (see `lote pool set --reclaim-idle`); only
+    /// operators can set this
     #[arg(long)]
     may_idle: Option<bool>,
     #[command(flatten)]
@@ -89,7 +90,7 @@ pub(super) struct NewResourceOptions {
     /// New number of cores for each task
     #[arg(long, value_parser = clap::value_parser!(u32).range(1..))]
     cores: Option<u32>,
-    /// New memory for each task, e.g. 4G or 500M
+    /// New amount of memory for each task, e.g. 4G or 500M
     #[arg(long, value_name = "SIZE")]
     memory: Option<MemorySize>,
     /// New number of GPUs for each task, e.g. 0, 2, or a100:2 for a specific type

@@ -22,7 +22,7 @@ pub struct JobSignalArguments {
     /// Name or number of the signal, e.g. USR1
     #[arg(value_parser = parse)]
     signal: u8,
-    /// Only these tasks
+    /// Signal only these tasks
     #[arg(long, value_delimiter = ',')]
     task: Vec<String>,
     /// Signal only the task's main process, not its children

@@ -75,7 +75,7 @@ pub struct PoolSetArguments {
     /// `none` turns this off
     #[arg(long, value_name = "N", value_parser = parse_cores)]
     keep_cores_per_gpu: Option<RuleValue<u32>>,
-    /// Let preemptible tasks exceed their owner's limits on cores, memory and GPUs; `--lend=false`
+    /// Let preemptible tasks exceed the per-user limits on cores, memory and GPUs; `--lend=false`
     /// undoes this
     #[arg(
         long,
@@ -88,12 +88,12 @@ pub struct PoolSetArguments {
     /// Comma-separated values of Slurm's --qos that make a job preemptible, or `none`
     #[arg(long, value_name = "NAMES", value_delimiter = ',')]
     preemptible_qos: Option<Vec<String>>,
-    /// Stop a task whose GPUs have been idle for this long, e.g. 2h, if another job can then start.
-    /// `none` turns this off
+    /// Stop a task whose GPUs have been idle for this long, e.g. 2h, if stopping it lets another
+    /// job start. `none` turns this off
     #[arg(long, value_name = "TIME", value_parser = parse_time)]
     reclaim_idle: Option<RuleValue<u32>>,
-    /// Once a job has waited this long, it goes first regardless of fair share; `none` means one
-    /// day
+    /// Once a job has waited this long, it moves to the front of the queue regardless of fair
+    /// share; `none` means one day
     #[arg(long, value_name = "TIME", value_parser = parse_time)]
     overdue: Option<RuleValue<u32>>,
     /// Whether the tasks of new jobs keep running (`run`) or are stopped (`stop`) when their worker
@@ -105,8 +105,8 @@ pub struct PoolSetArguments {
     /// elsewhere; `none` means five minutes
     #[arg(long, value_name = "TIME", value_parser = parse_time)]
     wait_for_machine: Option<RuleValue<u32>>,
-    /// Give each task its own /tmp and /dev/shm, removed when it ends; needs workers that run as
-    /// root
+    /// Give each task its own /tmp and /dev/shm, which are removed when the task ends. This
+    /// requires workers that run as root
     #[arg(
         long,
         value_name = "BOOL",

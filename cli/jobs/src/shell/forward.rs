@@ -59,7 +59,8 @@ pub struct ForwardArguments {
     /// Id of the task
     #[arg(long, default_value = "1")]
     task: String,
-    /// Connect standard input and output, for `ssh -o ProxyCommand`
+    /// Connect standard input and output to the port instead of listening locally, for use with
+    /// `ssh -o ProxyCommand`
     #[arg(long)]
     stdio: bool,
     /// Data folder of a running coordinator

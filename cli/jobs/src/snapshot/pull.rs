@@ -39,8 +39,8 @@ pub struct PullArguments {
     /// back
     #[arg(long, value_name = "FOLDER")]
     to: Option<PathBuf>,
-    /// Instead of copying the results, restore this file or folder as it was when the job received
-    /// it. Existing files are not overwritten
+    /// Instead of copying the results, restore this file or folder from the job's snapshot, as it
+    /// was before the job ran. Existing files are not overwritten
     #[arg(long, value_name = "PATH")]
     restore: Vec<PathBuf>,
     /// Delete the stored results that have not been copied back

@@ -18,7 +18,7 @@ const DEFAULT_LEAD_TIME_S: u32 = 60;
 
 #[derive(Debug, Clone, Default, clap::Args)]
 pub struct OutputArguments {
-    /// Write standard output to this file, which requires that the tasks run as your user. In the
+    /// Write standard output to this file. This works only if the tasks run as your user. In the
     /// path, `{}` is the task's number and `%N` is its machine; `{1}`, `{/.}` and `{sample}` work
     /// as in the command
     #[arg(long, value_name = "PATH")]
@@ -30,7 +30,7 @@ pub struct OutputArguments {
     #[arg(long)]
     append: bool,
     /// Signal a task before it is stopped by --time-limit or preemption: `USR1@120` sends USR1 120
-    /// seconds ahead [default: 60 seconds]. With `B:`, only the main process gets the signal
+    /// seconds in advance [default: 60 seconds]. With `B:`, only the main process gets the signal
     #[arg(long, value_name = "[B:]SIGNAL[@SECONDS]")]
     signal: Option<WarningSignal>,
     /// The `#SBATCH` line that names the files, unless the command line named them.

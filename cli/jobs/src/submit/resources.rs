@@ -47,8 +47,8 @@ impl FromStr for GpuSpec {
 
 #[derive(Debug, Clone, Default, clap::Args)]
 pub struct ResourceArguments {
-    /// Cores reserved for each task [default: 1 in a pool of machines; in a pool of slots, tasks
-    /// share the cores]
+    /// Cores reserved for each task [default: 1 in a pool of machines; in other pools, tasks share
+    /// their node's cores]
     #[arg(long, value_parser = clap::value_parser!(u32).range(1..))]
     pub cores: Option<u32>,
     /// Memory reserved for each task, e.g. 4G or 500M. A task that uses more is killed [default:
@@ -59,8 +59,8 @@ pub struct ResourceArguments {
     /// CUDA_VISIBLE_DEVICES
     #[arg(long, value_name = "[TYPE:]N")]
     pub gpus: Option<GpuSpec>,
-    /// Give each task a whole machine, with all its cores and GPUs. In a pool of slots, each task
-    /// gets a whole node
+    /// Give each task a whole machine, with all its cores and GPUs. If the pool divides machines
+    /// into nodes with slots, each task gets a whole node instead
     #[arg(long)]
     pub exclusive: bool,
     /// Use only idle resources. Tasks are stopped and requeued when other jobs need the resources
@@ -76,8 +76,8 @@ pub struct ResourceArguments {
     /// either label
     #[arg(long, value_name = "LABEL", value_delimiter = ',')]
     label: Vec<String>,
-    /// Restart a task that ran out of memory with this many times as much memory, e.g. x2, up to
-    /// the memory of the largest machine
+    /// If a task runs out of memory, multiply its memory by this factor, e.g. x2, and restart it.
+    /// The memory never exceeds that of the largest machine
     #[arg(long, value_name = "xN", requires = "memory")]
     retry_memory: Option<MemoryGrowth>,
     /// Count each running task against these limits, e.g. for a software licence

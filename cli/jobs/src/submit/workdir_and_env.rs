@@ -20,8 +20,8 @@ pub struct PlaceArguments {
     /// Run in this folder, which must exist on the task's machine
     #[arg(long, value_name = "FOLDER", conflicts_with = "here")]
     cwd: Option<PathBuf>,
-    /// Set an environment variable for the tasks. Without a value, it is copied from your
-    /// environment
+    /// Set an environment variable for the tasks. If you give only the name, the value is copied
+    /// from your environment
     #[arg(long = "env", value_name = "NAME[=VALUE]")]
     variables: Vec<String>,
     /// Set environment variables from a file of NAME=VALUE lines, such as a `.env` file
@@ -30,7 +30,8 @@ pub struct PlaceArguments {
     /// Copy all your environment variables, except those that give access to the cluster
     #[arg(long)]
     export_all: bool,
-    /// Do not copy all your environment variables, which a personal queue does by default
+    /// Do not copy all your environment variables to the job. A personal queue copies them by
+    /// default
     #[arg(long, conflicts_with = "export_all")]
     no_export_all: bool,
     /// Make --export-all the default on any cluster, unless a personal queue has turned it off;

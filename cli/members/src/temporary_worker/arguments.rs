@@ -7,8 +7,8 @@ use std::path::PathBuf;
 #[derive(Debug, Clone, Default, clap::Args)]
 pub struct TemporaryArguments {
     /// Run a temporary worker, as in a pod or a batch job, optionally with a time limit such as 90m
-    /// or 8h. When it stops, its tasks are requeued, it leaves the cluster, and it deletes its data
-    /// folder. That folder is created in --data-dir, or else in $TMPDIR, /var/tmp or /tmp
+    /// or 8h. When the worker stops, it requeues its tasks, leaves the cluster and deletes its data
+    /// folder. The data folder is created in --data-dir, or else in $TMPDIR, /var/tmp or /tmp
     #[arg(
         long,
         value_name = "TIME",
