@@ -82,7 +82,7 @@ def test_the_workflow_survives_the_leader(scratch):
     assert killed != successor
     assert RIGHT in printed
 
-    package = int(re.search(r"has (\d+) bytes", printed)[1])
+    package = int(re.search(r"is (\d+) bytes", printed)[1])
     from_workers, from_coordinator = map(int, re.search(r"got (\d+) bytes from each other and (\d+)", printed).groups())
     assert from_workers > 0
     # Each worker gets the package once, with the checksums of its chunks.

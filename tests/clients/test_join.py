@@ -266,7 +266,7 @@ def test_init_says_the_next_command_and_is_not_repeated(members):
     said = members.ok("init", "--data-dir", str(members.data("c1")))
     assert f"lote coordinator --data-dir {members.data('c1')}" in said
     code, said = members.run("init", "--data-dir", str(members.data("c1")))
-    assert code != 0 and "holds a cluster already" in said
+    assert code != 0 and "already contains a cluster" in said
     for name in ("cluster.json", "account.json"):
         assert (members.data("c1") / name).stat().st_mode & 0o077 == 0, f"{name} is readable by others"
     code, said = members.run("up", "--data-dir", str(members.data("c1")))

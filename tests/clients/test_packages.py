@@ -114,7 +114,7 @@ except lote.LoteError as error:
     )
     python = tmp_path / "venv/bin/python"
     *said, folder, refused = run(python, program, cwd=tmp_path).splitlines()
-    assert said[-1] == "hello" and "--workers 0 must be 1 to 64" in refused
+    assert said[-1] == "hello" and "--workers 0: the value must be between 1 and 64" in refused
     assert not Path(folder).exists() and not processes_naming(folder)
     # A test that is killed cleans up nothing; the cluster does it by itself.
     killed = subprocess.run(

@@ -107,7 +107,7 @@ def test_the_first_machine_is_lost_restored_on_a_worker_and_repaired(systemd_lab
         assert [len(runs(node2, job)) for job in ("running", "once", "waiting")] == [2, 1, 1]
 
     line = join_line(node2.root("lote service invite"))
-    assert "a coordinator runs on this machine" in node1.root(line, 1)
+    assert "running on this machine is no longer a member" in node1.root(line, 1)
     node1.root(UNINSTALL)
     wait_for("the end of the report", lambda: problem not in problems(node2), NOTICE_TIMEOUT_S, 1)
 
@@ -154,7 +154,7 @@ def test_a_lab_of_three_coordinators_is_restored_on_a_new_first_machine(systemd_
 
     token = new.root("lote token create --role coordinator --uses 2")
     for machine in (node2, node3):
-        assert "move /var/lib/lote/coordinator away" in machine.root(f"{INSTALL} --join {token}", 1)
+        assert "move /var/lib/lote/coordinator elsewhere" in machine.root(f"{INSTALL} --join {token}", 1)
         machine.root(f"mv /var/lib/lote/coordinator /var/lib/old-coordinator; {INSTALL} --join {token}")
     new.root("lote status --wait")
 

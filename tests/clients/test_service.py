@@ -260,12 +260,12 @@ def test_a_lost_data_folder_is_restored_with_one_command(machines):
     first, _ = machines
     restore = "lote service restore /var/backups/lote"
     first.root(INSTALL)
-    assert "already holds" in first.root(restore, 1)
+    assert "already contains" in first.root(restore, 1)
     assert "sudo" in first.anna(restore, 1)
 
     # The service keeps starting on the empty folder, and leaves some files there.
     first.root("systemctl stop lote-coordinator.service; rm -r /var/lib/lote/coordinator/*")
-    assert "belongs to no cluster" in first.root("lote coordinator --data-dir /var/lib/lote/coordinator", 1)
+    assert "does not belong to a cluster" in first.root("lote coordinator --data-dir /var/lib/lote/coordinator", 1)
 
     before = first.root(FILES.replace(" /var ", " /var/lib/lote/coordinator "))
     assert "would restore /var/backups/lote/lote-000001-" in first.root(f"{restore} --dry-run")

@@ -67,7 +67,7 @@ FAULTS = {
         "network.connections", f"ip rule add {FIREWALL}", f"ip rule del {FIREWALL}", "open the TCP ports 11100-11999"
     ),
     "name_is_loopback": replaced("network.name", "/etc/hosts", "sed 's/.* n2/127.0.1.1 n2/'", "to 127.0.1.1"),
-    "name_is_unknown": replaced("network.name", "/etc/hosts", "sed '/ n3/d'", "n2 cannot connect to the name n3", "n3"),
+    "name_is_unknown": replaced("network.name", "/etc/hosts", "sed '/ n3/d'", "n2 cannot connect to n3 by its", "n3"),
     "name_is_stale": replaced("network.name", "/etc/hosts", "sed 's/.* n3/127.0.0.9 n3/'", "give n3 the address", "n3"),
     "users_miss_the_coordinator": Fault(
         "network.coordinator", f"ip rule add {NO_COMMANDS}", f"ip rule del {NO_COMMANDS}", "at https://n1:11000"
@@ -127,8 +127,9 @@ def assert_sound(lab: DoctorLab, report: Report) -> None:
 def test_a_sound_lab_passes_for_a_person_and_for_the_operator(lab):
     report = lab.doctor()
     assert_sound(lab, report)
+    detail = report.having("passed")["n2", "gpu.use"]
     for who in ("you", "the default user"):
-        assert f"as {who}: CUDA allocated memory on 2 GPUs; UUIDs as" in report.having("passed")["n2", "gpu.use"]
+        assert f"as {who}: CUDA allocated memory on 2 GPUs; the UUIDs match" in detail
 
     said = lab.operate(lines_of("docs/doctor.md", "lote doctor")[0])
     assert "n1,n2,n3: a new file, a rename and a deletion were copied back" in said
@@ -222,7 +223,7 @@ def test_a_wrong_clock(lab):
 def test_the_commands_of_the_manual_with_a_mail(lab):
     _, of_two_machines, with_mail = lines_of("docs/doctor.md", "lote doctor")
     assert lab.type("anna", of_two_machines.replace("gpu1,gpu2", "n2,n3"))[0] == 0
-    assert "n1,n3: the worker has found no `sendmail`" in lab.type("anna", with_mail)[1]
+    assert "n1,n3: the worker could not find `sendmail`" in lab.type("anna", with_mail)[1]
 
     (mail,) = wait_for("the mail", lambda: list(lab.project.parent.glob("*.mail")))
     assert mail.read_text().startswith("anna\n-i -- anna@example.org\n")

@@ -268,7 +268,7 @@ def test_a_copied_folder_and_a_switched_off_coordinator_send_nothing(network, fo
 
         packets, said = run_coordinator(spare, "")
         assert packets == 0
-        assert "start this one once with --discover" in said
+        assert "start this coordinator once with --discover" in said
         assert run_coordinator(spare, "--discover")[0] > 0
         assert run_coordinator(spare, "--log=warn")[0] > 0
 

@@ -73,7 +73,7 @@ def test_an_allocation_is_requested_for_a_task_and_given_back(queue):
     wait_for("an empty list", lambda: queue.status()["report"]["slurm"]["allocations"] == [], PATIENCE)
     assert queue.status()["summary"] == "connected, no workers"
     log = (queue.remote_folder() / f"logs/{allocation.id}.log").read_text()
-    assert not Path(re.search("its data folder is (/tmp/.*)", log)[1]).exists()
+    assert not Path(re.search("data folder is (/tmp/.*)", log)[1]).exists()
 
 
 def test_the_commands_of_the_manual(queue):
@@ -93,7 +93,7 @@ def test_options_that_cannot_work_are_refused_and_nothing_stays(queue):
 
     refused = queue.add_remote("-- -p nowhere", check=False)
     assert refused.exit_code != 0
-    assert "sbatch refuses the options" in refused.output and "invalid partition specified: nowhere" in refused.output
+    assert "sbatch rejected the options" in refused.output and "invalid partition specified: nowhere" in refused.output
 
     assert queue.workstation.json("lote remote list")["remotes"] == []
     assert not [folder for folder in queue.site.ssh.remote_folders() if folder.name.endswith(queue.name)]

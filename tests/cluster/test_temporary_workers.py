@@ -236,7 +236,7 @@ def test_a_result_that_cannot_be_sent_stays_on_the_machine(queue: Queue):
     assert worker.stop(KILL_WAIT) == UNSENT_RESULTS, worker.log_tail()
     wait_for("the last process", lambda: not queue.machine.processes())
 
-    place = re.search(r"they stay on login in /var/tmp/(\S+)", worker.log.read_text())
+    place = re.search(r"files remain on login in /var/tmp/(\S+)", worker.log.read_text())
     assert place, worker.log_tail()
     with promise(NOTHING_IS_LOST):
         assert (queue.machine.var_tmp / place[1] / "snapshot.checkpoint").read_text() == "saved\n"

@@ -107,7 +107,7 @@ pub async fn run_all(
 
 /// A worker's message ends with the remedy, after a semicolon.
 fn judge_fault(message: &str, is_fatal: bool) -> CheckOutcome {
-    let (cause, remedy) = message.rsplit_once("; ").unwrap_or((message, "read the worker's log"));
+    let (cause, remedy) = message.rsplit_once("; ").unwrap_or((message, "check the worker's log"));
     if is_fatal {
         CheckOutcome::failed(cause, remedy)
     } else {

@@ -59,7 +59,7 @@ pub async fn find(
         pools.partitions.retain(|pool| pool.pool.eq_ignore_ascii_case(name));
         ensure!(
             !pools.partitions.is_empty(),
-            "there is no pool `{name}`; `lote pool list` shows them"
+            "there is no pool `{name}`; `lote pool list` shows the pools"
         );
     }
 
@@ -67,7 +67,7 @@ pub async fn find(
     for name in &arguments.host {
         ensure!(
             hosts.iter().any(|host| host.name == *name),
-            "no worker is called `{name}`; `lote host list` shows them"
+            "no worker is called `{name}`; `lote host list` shows the workers"
         );
         ensure!(
             hosts.iter().any(|host| host.name == *name && host.remote.is_none()),
@@ -171,7 +171,7 @@ fn find_placement(
     let best = pool_hosts
         .filter(|(_, pool_host)| pool_host.host == host.name)
         .min_by_key(|(_, pool_host)| pool_host.usable == 0);
-    let (pool, pool_host) = best.ok_or("the worker has no node in the pool")?;
+    let (pool, pool_host) = best.ok_or("the machine is not part of the pool")?;
     if let Some(outage) = &pool_host.outage {
         return Err(format!("the machine does not accept tasks: {}", outage.reason));
     }

@@ -17,7 +17,7 @@ mod report;
 
 use anyhow::anyhow;
 use lote_client::async_runtime::block_on_current_thread;
-use lote_client::common_options::{ClientOptions, client};
+use lote_client::common_options::{ClientOptions, choose_wording, client};
 use lote_client::interrupts::Interrupts;
 use lote_terminal::output;
 use lote_types::spec::slurm::mail::{Mail, MailEvent};
@@ -86,7 +86,7 @@ async fn run(arguments: &DoctorArguments) -> anyhow::Result<ExitCode> {
     output::print_result(
         arguments.common.output,
         &serde_json::to_value(&report)?,
-        &report.render(),
+        &report.render(choose_wording("skipped", "not made")),
     )?;
     let lacks_answers =
         runner.has_given_up() || cluster.machines.iter().any(|machine| machine.is_down);

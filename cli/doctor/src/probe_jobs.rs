@@ -81,7 +81,7 @@ impl From<ProbeError> for CheckOutcome {
         match error {
             ProbeError::NotRun(reason) => CheckOutcome::skipped(reason),
             ProbeError::OverMemory => {
-                CheckOutcome::skipped("the pool's default memory is too small for the check")
+                CheckOutcome::skipped("the pool's default memory limit is too low for this check")
             }
             ProbeError::NotStarted(reason) => CheckOutcome::failed(
                 format!("a task cannot start: {reason}"),
@@ -94,8 +94,8 @@ impl From<ProbeError> for CheckOutcome {
             ),
             ProbeError::NoProgram(reason) => CheckOutcome::failed(
                 format!("a task cannot run the worker's `lote`, which `sbatch` needs: {reason}"),
-                "install `lote` where every user can run it, such as /usr/local/bin, and restart \
-                 the worker",
+                "install `lote` in a folder that every user can access, such as /usr/local/bin, \
+                 and restart the worker",
             ),
             ProbeError::Failed(reason) => CheckOutcome::failed(
                 format!("the check's task failed: {reason}"),
@@ -278,7 +278,7 @@ impl ProbeRunner {
             match probe_programs::parse_answers(&output).nth(index).map(serde_json::from_str) {
                 Some(answer) => answer.map(Some).map_err(|_| unsupported_by_worker()),
                 None if has_ended => {
-                    Err(ProbeError::Failed("it exited without a result".to_owned()))
+                    Err(ProbeError::Failed("the task exited without reporting a result".to_owned()))
                 }
                 None => Ok(None),
             }
@@ -373,15 +373,20 @@ pub fn unsupported_by_worker() -> ProbeError {
 fn explain_failure(execution: &Value, errors: &str) -> ProbeError {
     let failure = &execution["failureInfo"];
     let message = failure["message"].as_str().unwrap_or_default().to_owned();
-    let last_error: String =
-        errors.lines().last().unwrap_or("no message").chars().take(QUOTED_CHARS_MAX).collect();
+    let last_error: String = errors
+        .lines()
+        .last()
+        .unwrap_or("no error message")
+        .chars()
+        .take(QUOTED_CHARS_MAX)
+        .collect();
 
     match (failure["code"].as_str(), execution["exitCode"].as_i64()) {
         (Some("TaskOverMemory"), _) => ProbeError::OverMemory,
         (Some("TaskEnded"), _)
             if EndCause::from_failure("TaskEnded", &message) == Some(EndCause::TimeLimit) =>
         {
-            ProbeError::Failed("it did not finish within its time limit".to_owned())
+            ProbeError::Failed("the task did not finish within its time limit".to_owned())
         }
         (Some("TaskEnded"), _) => ProbeError::NotRun(message),
         (Some("FailureExitCode"), Some(code))
@@ -391,7 +396,7 @@ fn explain_failure(execution: &Value, errors: &str) -> ProbeError {
         }
         (Some("FailureExitCode"), Some(126 | 127)) => ProbeError::NoProgram(last_error),
         (Some("FailureExitCode"), Some(code)) => {
-            ProbeError::Failed(format!("exit code {code}, {last_error}"))
+            ProbeError::Failed(format!("{last_error} (exit code {code})"))
         }
         (_, Some(_)) => ProbeError::Failed(message),
         (_, None) => ProbeError::NotStarted(message),

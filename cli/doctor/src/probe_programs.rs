@@ -75,7 +75,10 @@ impl Probe {
 
 pub fn main(request: &str) -> anyhow::Result<ExitCode> {
     let Ok(probe) = serde_json::from_str::<Probe>(request) else {
-        eprintln!("lote: this build does not know the probe; use `lote doctor` of the same build");
+        eprintln!(
+            "lote: this build of Lote does not support the requested check; run `lote doctor` with \
+             the same build as the worker"
+        );
         return Ok(ExitCode::from(UNKNOWN_PROBE_EXIT_CODE));
     };
     block_on_current_thread(probe.run())??;
@@ -99,6 +102,6 @@ async fn run_tool(program: &str, arguments: &[&str]) -> anyhow::Result<Output> {
     command.args(arguments).kill_on_drop(true);
     let output = tokio::time::timeout(TOOL_TIMEOUT, command.output()).await;
     output
-        .map_err(|_| anyhow!("`{program}` gave no answer in {} s", TOOL_TIMEOUT.as_secs()))?
+        .map_err(|_| anyhow!("`{program}` did not finish within {} s", TOOL_TIMEOUT.as_secs()))?
         .with_context(|| format!("running `{program}`"))
 }

@@ -70,7 +70,7 @@ impl JoinEndpoints {
         let p2p_port = match (settings.p2p_port, &earlier) {
             (0, Some(earlier)) => earlier.p2p_port,
             (0, None) => std::net::TcpListener::bind((unspecified, 0))
-                .context("finding a free port")?
+                .context("could not find a free port")?
                 .local_addr()?
                 .port(),
             (port, _) => port,
@@ -130,7 +130,7 @@ pub fn root_notice(users: TaskUsers) -> &'static str {
     match users {
         TaskUsers::Worker => "tasks on this machine run as root, because of --task-users worker",
         TaskUsers::Machine => {
-            "tasks that ask for an administrator run as root on this machine, because of \
+            "tasks that request administrator rights run as root on this machine, because of \
              --task-users machine"
         }
         TaskUsers::Own | TaskUsers::People => {

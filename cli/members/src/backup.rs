@@ -19,6 +19,7 @@ use crate::saved_membership::{self, SavedCoordinator};
 use anyhow::{Context, bail, ensure};
 use futures::{StreamExt, TryStreamExt};
 use lote_client::api_error::UNKNOWN_ROUTE_CODES;
+use lote_client::common_options::stdout_is_terminal;
 use lote_client::{Client, error_code, is_transient};
 use lote_coordinator::hold_after_restore;
 use lote_coordinator::replication::recover::{read_snapshot, restore as restore_state};
@@ -159,8 +160,8 @@ pub(crate) fn print_held_jobs(cluster: &Cluster) {
     }
 
     println!(
-        "these jobs may have run since the backup, so they are on hold, and their remaining \
-         results are not delivered yet:"
+        "the following jobs may have run since the backup was made, so they are on hold, and their \
+         remaining results will not be delivered until you release the jobs:"
     );
     for job in jobs {
         let owner = cluster.owner(job.key).map(|owner| format!(" of {owner}")).unwrap_or_default();
@@ -182,7 +183,15 @@ fn print_summary(
         OutputFormat::Json => println!("{}", serde_json::to_string_pretty(info)?),
         OutputFormat::Text => {
             let index = info.index.map_or("nothing".to_owned(), |index| index.to_string());
-            println!("{action} the state as of entry {index} and {} chunks", info.chunks);
+            if stdout_is_terminal() {
+                println!(
+                    "{action} the cluster's state (last log entry: {index}) and its stored files \
+                     (data chunks: {})",
+                    info.chunks
+                );
+            } else {
+                println!("{action} the state as of entry {index} and {} chunks", info.chunks);
+            }
             println!("state hash {}", info.state_hash);
         }
     }
@@ -250,7 +259,10 @@ async fn create_backup(
 
     let client = Client::from_env_file(&arguments.data_dir.join("lote.env"))?;
     let snapshot = folder.join(SNAPSHOT_FILE);
-    client.get_to_file("/lote/backup/snapshot", &snapshot).await.context("fetching the state")?;
+    client
+        .get_to_file("/lote/backup/snapshot", &snapshot)
+        .await
+        .context("could not download the cluster's state")?;
     let (index, state_hash, cluster) = read_snapshot(&snapshot)?;
 
     create_private_dir(&folder.join(CONTENT_DIR))?;
@@ -299,7 +311,10 @@ async fn record_in_cluster(client: &Client) {
         client.post(lote_api::status::BACKUP_TAKEN_PATH, &serde_json::json!({})).await
         && !UNKNOWN_ROUTE_CODES.contains(&error_code(&error))
     {
-        eprintln!("lote: the backup is complete, but `lote status` will not show it: {error:#}");
+        eprintln!(
+            "lote: the backup is complete, but `lote status` will not show it, because it could \
+             not be recorded in the cluster: {error:#}"
+        );
     }
 }
 
@@ -373,14 +388,15 @@ async fn fetch_chunk(client: &Client, store: &ChunkStore, id: ChunkId) -> anyhow
     };
 
     let tail = &bytes[bytes.len().saturating_sub(file_trailer::MAX)..];
-    let damaged = |reason: &str| anyhow::anyhow!("chunk {id} arrived damaged: {reason}");
+    let damaged =
+        |reason: &str| anyhow::anyhow!("the downloaded data chunk {id} is corrupt: {reason}");
     let seal = Seal::decode(id, tail, bytes.len() as u64).map_err(damaged)?;
     let is_intact = |index: usize| {
         bytes.get(seal.unit_range(index)).is_some_and(|unit| seal.check_unit(index, unit))
     };
-    ensure!((0..seal.units.len()).all(is_intact), damaged("a part of it does not match its hash"));
+    ensure!((0..seal.units.len()).all(is_intact), damaged("checksum mismatch"));
 
-    let data = bytes.get(..seal.length).ok_or_else(|| damaged("it is too short"))?;
+    let data = bytes.get(..seal.length).ok_or_else(|| damaged("the data is truncated"))?;
     let mut group = store.group();
     group.add_sealed(id, &seal, data)?;
     Ok(group.commit()?)
@@ -454,7 +470,8 @@ fn read_verified_info(source: &Path) -> anyhow::Result<BackupInfo> {
 
     if info.format > FORMAT_VERSION {
         bail!(
-            "{} was made by a newer lote (format {}); use that version",
+            "{} was made by a newer lote (backup format {}); use that version of Lote to restore \
+             it",
             source.display(),
             info.format
         );
@@ -462,7 +479,7 @@ fn read_verified_info(source: &Path) -> anyhow::Result<BackupInfo> {
 
     ensure!(
         info.files.contains_key(SNAPSHOT_FILE),
-        "{} is damaged: it does not list the file with the cluster's state",
+        "{} is damaged: it does not list the backup's state file",
         path.display()
     );
     let names = CLUSTER_FILES.into_iter().chain([SNAPSHOT_FILE]);
@@ -504,11 +521,12 @@ fn fill_data_dir(
     let restored = restore_state(&source.join(SNAPSHOT_FILE), &coordinator_dir)?;
     ensure!(
         restored.state_hash == info.state_hash && restored.index == info.index,
-        "the restored state has hash {} at {:?}, but the backup records hash {} at {:?}",
+        "the restored state does not match the backup: it has the hash {} at log entry {}, but the \
+         hash {} at log entry {} was expected",
         restored.state_hash,
-        restored.index,
+        restored.index.unwrap_or(0),
         info.state_hash,
-        info.index
+        info.index.unwrap_or(0)
     );
 
     hold_after_restore::mark(&coordinator_dir)
@@ -525,12 +543,13 @@ fn copy_content(from: &Path, to: &Path, manifests: &[Manifest]) -> anyhow::Resul
         references(&from, manifest, &mut |id| {
             needed.insert(id);
         })
-        .context("the backup's content")?;
+        .context("could not read the stored files in the backup")?;
     }
 
     let mut group = to.group();
     for id in needed {
-        let (bytes, seal) = from.read(id).context("the backup's content")?;
+        let (bytes, seal) =
+            from.read(id).context("could not read the stored files in the backup")?;
         group.add_sealed(id, &seal, &bytes)?;
     }
     Ok(group.commit()?)

@@ -240,8 +240,8 @@ fn check_not_superseded(data_dir: &LockedDataDir) -> anyhow::Result<()> {
     let mark = data_dir.path().join(lote_client::data_dir::SUPERSEDED_FILE);
     ensure!(
         !mark.try_exists()?,
-        "this coordinator was replaced or removed, and starting it would run its old jobs again; \
-         to start it anyway, delete {}",
+        "this coordinator has been replaced or removed from its cluster, and starting it would run \
+         its old jobs again; to start it anyway, delete {}",
         mark.display()
     );
     Ok(())
@@ -270,8 +270,8 @@ async fn read_membership_or_join(
 
     let Some(token) = token else {
         bail!(
-            "{} belongs to no cluster; create one with `lote init --data-dir {0}`, or join one \
-             with --join TOKEN",
+            "{} does not belong to a cluster; create one with `lote init --data-dir {0}`, or join \
+             one with --join TOKEN",
             data_dir.path().display()
         );
     };

@@ -53,7 +53,7 @@ pub fn main(arguments: DemoArguments) -> anyhow::Result<ExitCode> {
             _ = hangups.recv() => return Ok(ExitCode::from(INTERRUPTED_EXIT_CODE)),
         };
         outcome
-            .unwrap_or_else(|_| Err(anyhow!("it did not finish in {} s", TIME_LIMIT.as_secs())))
+            .unwrap_or_else(|_| Err(anyhow!("timed out after {} s", TIME_LIMIT.as_secs())))
             .map_err(|error| anyhow!("the demo failed: {error:#}{}", processes.log_tails()))?;
         processes.stop_all()?;
 

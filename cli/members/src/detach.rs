@@ -8,6 +8,7 @@ use crate::up_process::UpProcess;
 use crate::up_settings::{ALL, UpArguments, UpSettings};
 use crate::{allow_join, other_instances};
 use anyhow::{Context, ensure};
+use lote_client::common_options::choose_wording;
 use lote_client::data_dir::{self, ACCOUNT_FILE};
 use lote_client::env_file::{ENV_FILE, read_env};
 use lote_client::personal_queue::{self, PersonalQueue};
@@ -57,12 +58,14 @@ pub fn main(arguments: &UpArguments) -> anyhow::Result<ExitCode> {
     if UpProcess::find(data_dir).is_some() {
         ensure!(
             !arguments.has_start_options(),
-            "lote is already up on {}, so these options have no effect; run `lote down` first",
+            "lote is already up with the data folder {}, so these options would have no effect; \
+             run `lote down` first",
             data_dir.display()
         );
         save_export_choice(data_dir, arguments.export_choice())?;
 
-        println!("lote is already up on {}", data_dir.display());
+        let preposition = choose_wording("with the data folder", "on");
+        println!("lote is already up {preposition} {}", data_dir.display());
         print_export_choice(arguments.export_choice());
         return Ok(ExitCode::SUCCESS);
     }
@@ -97,8 +100,9 @@ fn save_export_choice(data_dir: &Path, choice: Option<bool>) -> anyhow::Result<(
     let Some(exports_all) = choice else { return Ok(()) };
     let queue = PersonalQueue::read(data_dir)?.with_context(|| {
         format!(
-            "the cluster in {} was not created with --detach, so only jobs submitted with \
-             --export-all get your environment variables",
+            "the cluster in {} was not created with --detach, so this option cannot be set for the \
+             whole cluster; to pass your environment variables to a job, submit the job with \
+             --export-all",
             data_dir.display()
         )
     })?;
@@ -141,7 +145,9 @@ fn start_background(log: File) -> anyhow::Result<bool> {
         .arg("--background");
     let mut child = command.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(log).spawn()?;
 
-    let mut output = BufReader::new(child.stdout.take().context("it has no output")?);
+    let mut output = BufReader::new(
+        child.stdout.take().context("internal error: the process has no standard output")?,
+    );
     let is_ready = output.skip_until(b'\n')? > 0;
     if !is_ready {
         child.wait()?;
@@ -200,8 +206,9 @@ pub fn enter_background(arguments: UpArguments) -> anyhow::Result<UpSettings> {
 
     if has_other_instance {
         eprintln!(
-            "lote: another Lote runs on this machine, and the two do not know about each other's \
-             tasks. This one uses free ports, and offers GPUs only if you start it with --gpus"
+            "lote: another Lote runs on this machine, and the two instances do not know about each \
+             other's tasks. This instance uses free ports, and offers GPUs only if you start it \
+             with --gpus"
         );
         if !wants_all_gpus {
             settings.gpus.get_or_insert(0);

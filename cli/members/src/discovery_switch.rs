@@ -69,8 +69,8 @@ fn claim_for_machine(
 
     anyhow::ensure!(
         saved.is_none() || may_move,
-        "{} comes from another machine. If no coordinator is running on the original folder, start \
-         this one once with --discover",
+        "the data folder {} comes from another machine. If no coordinator is still using the \
+         original folder, start this coordinator once with --discover",
         data_dir.path().display()
     );
     saved_membership::write(data_dir, MACHINE_FILE, &SavedMachine { id: machine.to_owned() })

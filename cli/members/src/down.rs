@@ -6,6 +6,7 @@ use crate::{detach, other_instances, remote, up};
 use anyhow::{Context, ensure};
 use lote_api::job_filter::{QueueFilter, TaskDetail};
 use lote_client::Client;
+use lote_client::common_options::choose_wording;
 use lote_client::data_dir::ACCOUNT_FILE;
 use lote_types::model::TaskState;
 use std::path::{Path, PathBuf};
@@ -35,7 +36,8 @@ pub fn main(arguments: DownArguments) -> anyhow::Result<ExitCode> {
             check_nothing_runs(&data_dir)?;
             remote::stop_remaining(&data_dir);
         }
-        println!("lote is not running on {}", data_dir.display());
+        let preposition = choose_wording("with the data folder", "on");
+        println!("lote is not running {preposition} {}", data_dir.display());
         return Ok(ExitCode::SUCCESS);
     };
 
@@ -43,12 +45,13 @@ pub fn main(arguments: DownArguments) -> anyhow::Result<ExitCode> {
         if !arguments.force {
             let running = count_running_tasks(&data_dir).await;
             let running = running.context(
-                "cannot tell whether tasks are running (use `lote down --force` to stop anyway)",
+                "could not check whether tasks are running (use `lote down --force` to stop \
+                 anyway)",
             )?;
             ensure!(
                 running == 0,
-                "tasks are still running ({running}); `lote queue` lists their jobs. `lote down \
-                 --force` stops them, and they start again with the next `lote up`"
+                "tasks are still running ({running}); `lote queue` lists their jobs. To stop \
+                 anyway, run `lote down --force`; the tasks will restart at the next `lote up`"
             );
         }
 
@@ -74,12 +77,13 @@ pub fn main(arguments: DownArguments) -> anyhow::Result<ExitCode> {
 /// Checks a folder that has no `lote up` for processes that this command cannot stop.
 fn check_nothing_runs(data_dir: &Path) -> anyhow::Result<()> {
     let folder = LockedDataDir::open(data_dir)
-        .context("`lote down` stops only your own `lote up` on this machine")?;
+        .context("`lote down` can stop only a `lote up` that you started on this machine")?;
     let was_killed = folder.env_path().exists();
     ensure!(
         !(was_killed
             && other_instances::keeper_folders().any(|keeper| keeper.starts_with(folder.path()))),
-        "`lote up` was killed, and its tasks may still run; `lote up --detach` reconnects to them"
+        "`lote up` was killed, but its tasks may still run in the background; use `lote up \
+         --detach` to reconnect to them"
     );
     Ok(())
 }

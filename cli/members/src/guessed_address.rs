@@ -27,7 +27,10 @@ impl GuessedAddress {
     /// coordinator must also start on a full disk.
     pub fn choose(data_dir: &LockedDataDir) -> GuessedAddress {
         let saved = saved_membership::read(data_dir.path(), HISTORY_FILE).unwrap_or_else(|error| {
-            eprintln!("lote: warning: choosing a new address for this coordinator: {error:#}");
+            eprintln!(
+                "lote: warning: could not read this coordinator's previous address, so a new one \
+                 will be chosen: {error:#}"
+            );
             None
         });
         let saved: AddressHistory = saved.unwrap_or_default();

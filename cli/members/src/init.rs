@@ -45,7 +45,10 @@ pub fn main(arguments: InitArguments) -> anyhow::Result<ExitCode> {
 
     let data_dir = LockedDataDir::open(&arguments.data_dir)?;
     if data_dir::is_member(data_dir.path()) {
-        bail!("{} holds a cluster already; choose another --data-dir", data_dir.path().display());
+        bail!(
+            "{} already contains a cluster; choose another --data-dir",
+            data_dir.path().display()
+        );
     }
     crate::remote::check_has_none(data_dir.path())?;
 

@@ -27,7 +27,7 @@ pub async fn leave_for(
     if is_another_cluster(&served, joined) {
         // A restored cluster gives the keys of these tasks to other tasks.
         end_tasks(data_dir, grace).await.context("stopping the tasks of the previous cluster")?;
-        saved_ends::forget_all(data_dir).context("deleting the earlier cluster's task reports")?;
+        saved_ends::forget_all(data_dir).context("deleting the previous cluster's task reports")?;
     }
 
     coordinators::forget(data_dir)

@@ -69,8 +69,8 @@ impl LockedDataDir {
         let folder = LockedDataDir::lock(path)?;
         ensure!(
             !is_half_restored(&folder.path),
-            "{0} holds only part of a backup, because `lote restore` has not come to its end; run \
-             it again with --data-dir {0}",
+            "{0} contains only part of a backup, because `lote restore` has not finished; run \
+             `lote restore` again with --data-dir {0}",
             folder.path.display()
         );
         Ok(folder)
@@ -79,7 +79,7 @@ impl LockedDataDir {
     /// Opens or creates an empty folder for a restore. No cluster starts on it until it is
     /// [filled](LockedDataDir::set_filled), and an interrupted restore can be repeated.
     pub fn open_to_fill(path: &Path) -> anyhow::Result<LockedDataDir> {
-        let error_context = || format!("making {}", path.display());
+        let error_context = || format!("creating {}", path.display());
         if !is_half_restored(path) {
             if !path.exists() {
                 create_traversable(path).with_context(error_context)?;
@@ -130,7 +130,8 @@ impl LockedDataDir {
             })?;
 
         if flock(&lock, FlockOperation::NonBlockingLockExclusive).is_err() {
-            let hint = if UpProcess::find(&path).is_some() { ". `lote down` stops it" } else { "" };
+            let hint =
+                if UpProcess::find(&path).is_some() { ". To stop it, run `lote down`" } else { "" };
             bail!(
                 "another `lote` is running on {}; stop it or choose another folder with \
                  --data-dir{hint}",
@@ -157,7 +158,7 @@ impl LockedDataDir {
         match fs::read(&path) {
             Ok(bytes) => serde_json::from_slice(&bytes).with_context(|| {
                 format!(
-                    "{} is damaged; restore it from a copy (it holds the account's key)",
+                    "{} is damaged; it contains the account's key, so restore it from a copy",
                     path.display()
                 )
             }),
@@ -260,8 +261,8 @@ fn check_version(path: &Path) -> anyhow::Result<()> {
                 .with_context(|| format!("{} is damaged: `{}`", file.display(), text.trim()))?;
             if version > FORMAT_VERSION {
                 bail!(
-                    "{} was written by a newer lote (format {version}; this build reads \
-                     {FORMAT_VERSION}); use that version or another --data-dir",
+                    "{} was written by a newer lote (format {version}; this build reads format \
+                     {FORMAT_VERSION}); use the newer version, or choose another --data-dir",
                     path.display()
                 );
             }
@@ -317,7 +318,7 @@ mod tests {
         for _ in 0..2 {
             LockedDataDir::open_to_fill(&path).unwrap();
             let refused = LockedDataDir::open(&path).unwrap_err().to_string();
-            assert!(refused.contains("run it again with --data-dir"), "{refused}");
+            assert!(refused.contains("`lote restore` again with --data-dir"), "{refused}");
         }
         LockedDataDir::open_to_fill(&path).unwrap().set_filled().unwrap();
         LockedDataDir::open(&path).unwrap().account().unwrap();

@@ -334,7 +334,7 @@ pub fn storage_settings(
     let seconds = grace_seconds.unwrap_or(maintenance::DEFAULT_GRACE.as_secs());
     ensure!(
         (1..=31_536_000).contains(&seconds),
-        "--storage-grace-seconds {seconds} must be 1 to 31536000"
+        "invalid --storage-grace-seconds {seconds}: the value must be between 1 and 31536000"
     );
     Ok(maintenance::MaintenanceSettings::from_grace(Duration::from_secs(seconds)))
 }
@@ -373,8 +373,8 @@ fn default_worker_dir(is_joining: bool) -> anyhow::Result<PathBuf> {
         .context("HOME is not set; choose a data folder with --data-dir")?;
     ensure!(
         is_joining || data_dir::is_member(&folder),
-        "{} belongs to no cluster; join one with --join TOKEN, or choose another folder with \
-         --data-dir",
+        "{} does not belong to a cluster; join one with --join TOKEN, or choose another folder \
+         with --data-dir",
         folder.display()
     );
     Ok(folder)
@@ -495,7 +495,10 @@ impl WorkerArguments {
         };
 
         let cores = settings.cores.unwrap_or(1);
-        ensure!((1..=65_536).contains(&cores), "--cores {cores} must be 1 to 65536");
+        ensure!(
+            (1..=65_536).contains(&cores),
+            "invalid --cores {cores}: the value must be between 1 and 65536"
+        );
 
         for (option, mbit) in
             [("upload", settings.upload_mbit), ("download", settings.download_mbit)]
@@ -512,7 +515,7 @@ impl WorkerArguments {
         );
         ensure!(
             settings.grace_ms <= 60_000,
-            "--grace-seconds {} must be 0 to 60",
+            "invalid --grace-seconds {}: the value must be between 0 and 60",
             settings.grace_ms / 1000
         );
         Ok(settings)

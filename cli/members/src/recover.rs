@@ -32,10 +32,10 @@ pub fn main(arguments: RecoverArguments) -> anyhow::Result<ExitCode> {
     if !arguments.force_single {
         bail!(
             "recovering {} turns it into a cluster with a single coordinator, using only the data \
-             in that folder. Changes that only other coordinators have, or that are damaged here, \
-             are lost, and the other coordinators must never run again. If one of them is intact, \
-             recover that one instead, or let this machine join again. To continue, add \
-             --force-single",
+             in that folder. Any changes that are missing or damaged in that folder will be lost, \
+             and the other coordinators must never run again. If another coordinator's data is \
+             intact, recover that coordinator instead, or let this machine join again. To \
+             continue, add --force-single",
             folder.display()
         );
     }

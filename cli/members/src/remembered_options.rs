@@ -111,7 +111,10 @@ impl RememberedOptions {
         }
 
         let note = |(option, reset)| {
-            format!("this queue remembers {option}; to undo that, start it with `{reset}`")
+            format!(
+                "this queue remembers {option}; to reset that option, start the queue with \
+                 `{reset}`"
+            )
         };
         options.into_iter().map(note).collect()
     }

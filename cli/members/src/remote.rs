@@ -104,7 +104,7 @@ fn fetch_list(client: &Client) -> anyhow::Result<RemoteList> {
 pub(crate) fn resume_all(data_dir: &Path) {
     for folder in list_folders(data_dir) {
         if let Err(error) = control::resume(&folder) {
-            eprintln!("lote: warning: remote {} was not reconnected: {error:#}", folder.name());
+            eprintln!("lote: warning: could not reconnect to remote {}: {error:#}", folder.name());
         }
     }
 }
@@ -129,12 +129,12 @@ pub(crate) fn stop_remaining(data_dir: &Path) {
 fn stop(folder: &LocalFolder) {
     let reason = match control::send_to_running(folder, &Order::Stop) {
         Ok(Some(Outcome::Done)) => return,
-        Ok(Some(Outcome::NotConnected) | None) => "it is not connected".to_owned(),
+        Ok(Some(Outcome::NotConnected) | None) => "the remote is not connected".to_owned(),
         Err(error) => format!("{error:#}"),
     };
     eprintln!(
-        "lote: warning: the workers of remote {} were not stopped: {reason}. Without a \
-         connection, they exit automatically within a day of their last task",
+        "lote: warning: the workers of remote {} were not stopped: {reason}. Without a connection, \
+         the workers exit automatically within a day of their last task",
         folder.name()
     );
 }
@@ -145,8 +145,8 @@ pub(crate) fn check_has_none(data_dir: &Path) -> anyhow::Result<()> {
         if folder.read_options()?.is_some() {
             let name = folder.name();
             bail!(
-                "only a personal queue can have remotes, and this one has {name}; start the queue, \
-                 and run `lote remote remove {name}` first"
+                "only a personal queue can have remotes, and this queue still has the remote \
+                 {name}; start the queue, and run `lote remote remove {name}` first"
             );
         }
     }
@@ -155,7 +155,7 @@ pub(crate) fn check_has_none(data_dir: &Path) -> anyhow::Result<()> {
 
 fn list_folders(data_dir: &Path) -> Vec<LocalFolder> {
     LocalFolder::all(data_dir).unwrap_or_else(|error| {
-        eprintln!("lote: warning: the queue's remotes cannot be listed: {error:#}");
+        eprintln!("lote: warning: could not list the queue's remotes: {error:#}");
         Vec::new()
     })
 }

@@ -184,8 +184,8 @@ pub fn check_token(
 ) -> anyhow::Result<()> {
     ensure!(
         token.authority == *authority,
-        "{} belongs to cluster {cluster_id}, but the token is for another one; choose another \
-         --data-dir",
+        "{} belongs to cluster {cluster_id}, but the token is for a different cluster; choose \
+         another --data-dir",
         data_dir.display()
     );
     Ok(())
@@ -213,8 +213,8 @@ pub(super) fn read<T: DeserializeOwned>(data_dir: &Path, name: &str) -> anyhow::
     let bytes = fs::read(&path).with_context(|| format!("reading {}", path.display()))?;
     let value = serde_json::from_slice(&bytes).with_context(|| {
         format!(
-            "{} is damaged, or belongs to a member of the other role; restore it, or choose \
-             another --data-dir",
+            "{} is damaged, or was written for a different role (worker or coordinator); restore \
+             the file, or choose another --data-dir",
             path.display()
         )
     })?;
@@ -295,6 +295,6 @@ mod tests {
             facts.authority.fingerprint().unwrap()
         );
         let other = super::read_membership::<SavedWorker>(data_dir.path()).unwrap_err().to_string();
-        assert!(other.contains("other role"), "{other}");
+        assert!(other.contains("different role"), "{other}");
     }
 }

@@ -100,8 +100,8 @@ pub fn main(command: ServiceCommand) -> anyhow::Result<ExitCode> {
         ServiceCommand::Install(arguments) => personal_queue::install(&arguments),
         ServiceCommand::Restore(arguments) if is_root => restore::main(arguments),
         ServiceCommand::Restore(_) => bail!(
-            "only root can restore a lab; run this command with sudo. `lote restore` restores a \
-             personal queue"
+            "only root can restore a lab; run this command with sudo. To restore a personal queue, \
+             use `lote restore`"
         ),
         ServiceCommand::Uninstall { dry_run } if is_root => uninstall(dry_run),
         ServiceCommand::Uninstall { dry_run } => personal_queue::uninstall(dry_run),
@@ -132,8 +132,8 @@ fn install(arguments: InstallArguments) -> anyhow::Result<()> {
     if options.dry_run {
         if plan.awaits_join {
             println!(
-                "This machine's coordinator would be started only if, after the join, the cluster \
-                 still lists it as a member."
+                "This machine's coordinator would be started only if it is still a member of the \
+                 cluster that this machine is joining."
             );
         }
         return Ok(());

@@ -125,7 +125,7 @@ pub(crate) fn stop_keeper(worker_data_dir: &Path) -> anyhow::Result<()> {
         }
         thread::sleep(POLL_INTERVAL);
     }
-    bail!("its tasks are still running")
+    bail!("that cluster's tasks are still running")
 }
 
 /// Prepares the log folder: replaces the logs of an earlier run, and keeps all other files.

@@ -144,7 +144,7 @@ async fn serve(
     }
 
     let worker = Worker::start(config).await?;
-    say(&format!("its data folder is {}", folder.path().display()));
+    say(&format!("the worker's data folder is {}", folder.path().display()));
     say(&started_line(&saved, &worker));
 
     let reason = work_until_stopped(lifetime, &handle, settings.grace_ms, signals).await;
@@ -203,7 +203,7 @@ fn failure_of(reason: StopReason) -> Option<(ExitCode, String)> {
         StopReason::Signal | StopReason::TimeLimit | StopReason::Idle | StopReason::Removed => {
             return None;
         }
-        StopReason::Refused => (ExitCode::FAILURE, "the leader has refused this worker"),
+        StopReason::Refused => (ExitCode::FAILURE, "the cluster's leader has rejected this worker"),
         StopReason::LeaderTooOld => (
             ExitCode::FAILURE,
             "the cluster's version of Lote does not support temporary workers; upgrade its \
@@ -225,12 +225,12 @@ fn report_ending(Ending { failure, unsent }: Ending) -> ExitCode {
     let machine = machine_name();
     for result in &unsent {
         let place = match result {
-            UnsentResult::Rescued(path) => format!("they were copied to {}", path.display()),
+            UnsentResult::Rescued(path) => format!("the files were copied to {}", path.display()),
             UnsentResult::Left { path, error: None } => {
-                format!("they stay on {machine} in {}", path.display())
+                format!("the files remain on {machine} in {}", path.display())
             }
             UnsentResult::Left { path, error: Some(error) } => format!(
-                "copying them failed too ({error}), so they stay on {machine} in {}",
+                "saving a copy also failed ({error}), so the files remain on {machine} in {}",
                 path.display()
             ),
         };

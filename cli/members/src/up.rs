@@ -72,13 +72,17 @@ pub fn main(arguments: UpArguments) -> anyhow::Result<ExitCode> {
         // would inherit that.
         let _hangups = signal(SignalKind::hangup())?;
         if let Err(error) = UpProcess::record(&cluster.folder) {
-            eprintln!("lote: warning: `lote down` will not find this cluster: {error:#}");
+            eprintln!(
+                "lote: warning: `lote down` will not be able to find this cluster: {error:#}"
+            );
         }
         if let Err(error) = RememberedOptions::update(&cluster.folder, typed_options, &settings) {
-            eprintln!("lote: warning: the queue cannot remember its options: {error:#}");
+            eprintln!(
+                "lote: warning: could not save the queue's options for its next start: {error:#}"
+            );
         }
         if let Err(error) = personal_queue::record_machine(cluster.folder.path()) {
-            eprintln!("lote: warning: the queue cannot record its machine: {error:#}");
+            eprintln!("lote: warning: could not record which machine the queue runs on: {error:#}");
         }
 
         // Announce the cluster even if its workers cannot connect, because the operator needs
@@ -427,7 +431,9 @@ fn remove_ready_file(file: Option<&Path>) -> anyhow::Result<()> {
 
 /// The command that starts the keeper, which is this same binary.
 pub fn keeper_command() -> anyhow::Result<Vec<OsString>> {
-    let program = std::env::current_exe()
-        .context("finding the path of this program, which is needed to start keepers")?;
+    let program = std::env::current_exe().context(
+        "could not find the path of this program, which the worker needs to start its helper \
+         processes",
+    )?;
     Ok(vec![program.into(), "keeper".into()])
 }

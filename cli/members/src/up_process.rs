@@ -25,7 +25,7 @@ pub struct UpProcess {
 impl UpProcess {
     pub fn record(folder: &LockedDataDir) -> anyhow::Result<()> {
         let process = UpProcess::from_pid(getpid().as_raw_nonzero().get())
-            .context("/proc does not list this process")?;
+            .context("could not find this process in /proc")?;
         saved_membership::write(folder, PROCESS_FILE, &process)?;
         write_private(&folder.path().join(PID_FILE), format!("{}\n", process.id).as_bytes())
     }

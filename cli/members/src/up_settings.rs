@@ -276,14 +276,14 @@ impl UpArguments {
         let join_port = self.join_port.or(file.join_port);
         anyhow::ensure!(
             allows_join || (advertise.is_none() && join_port.is_none()),
-            "--advertise and --join-port are for other machines; add --allow-join"
+            "--advertise and --join-port apply only if other machines may join; add --allow-join"
         );
 
         // The variable may be meant for other members, so only the flag is refused.
         let is_flag = self.discover && std::env::var_os(discovery_switch::VARIABLE).is_none();
         anyhow::ensure!(
             allows_join || !is_flag,
-            "--discover is for other machines; add --allow-join"
+            "--discover applies only if other machines may join; add --allow-join"
         );
         let discovery = discovery_switch::resolve(self.discover, self.no_discover, file.discover);
 
@@ -417,28 +417,28 @@ impl UpSettings {
     fn check(&self) -> anyhow::Result<()> {
         anyhow::ensure!(
             (1..=64).contains(&self.workers),
-            "--workers {} must be 1 to 64",
+            "invalid --workers {}: the value must be between 1 and 64",
             self.workers
         );
         anyhow::ensure!(
             self.cores >= self.workers && self.cores <= 65_536,
-            "--cores {} must be at least one per worker ({}) and at most 65536",
+            "invalid --cores {}: the value must be between the number of workers ({}) and 65536",
             self.cores,
             self.workers
         );
         anyhow::ensure!(
             (1..=TASKS_PER_GPU_MAX).contains(&self.tasks_per_gpu),
-            "--tasks-per-gpu {} must be 1 to {TASKS_PER_GPU_MAX}",
+            "invalid --tasks-per-gpu {}: the value must be between 1 and {TASKS_PER_GPU_MAX}",
             self.tasks_per_gpu
         );
         anyhow::ensure!(
             lote_core::state::LEASE_RANGE_MS.contains(&self.lease_ms),
-            "--lease-seconds {} must be 2 to 3600",
+            "invalid --lease-seconds {}: the value must be between 2 and 3600",
             self.lease_ms / 1000
         );
         anyhow::ensure!(
             self.grace_ms <= 60_000,
-            "--grace-seconds {} must be 0 to 60",
+            "invalid --grace-seconds {}: the value must be between 0 and 60",
             self.grace_ms / 1000
         );
 
@@ -487,8 +487,8 @@ pub fn resolve_origins(
         let is_host = |host: &str| !host.is_empty() && !host.contains(['/', '?', '#', ' ']);
         anyhow::ensure!(
             origin == "*" || host.is_some_and(is_host),
-            "--allow-origin `{origin}` must be like https://dashboard.example, without a path; \
-             use * to allow any origin"
+            "--allow-origin `{origin}` is invalid; an origin must be like \
+             https://dashboard.example, without a path; use * to allow any origin"
         );
     }
     Ok(origins)

@@ -106,8 +106,8 @@ pub(super) async fn run(
             joined
         }
         (None, None) => bail!(
-            "{} belongs to no cluster; join one with --join TOKEN (run `lote token create` on a \
-             coordinator to get a token)",
+            "{} does not belong to a cluster; join one with --join TOKEN (run `lote token create` \
+             on a coordinator to get a token)",
             folder.path().display()
         ),
     };
@@ -276,8 +276,9 @@ fn default_p2p_bind(address: &AnnouncedAddress) -> SocketAddr {
 fn host_capacity(settings: &WorkerSettings, data_dir: &Path) -> anyhow::Result<HostCapacity> {
     let cores = std::thread::available_parallelism()
         .map_or(1, |cores| u32::try_from(cores.get()).unwrap_or(1));
-    let disk = rustix::fs::statvfs(data_dir)
-        .with_context(|| format!("looking at {}", data_dir.display()))?;
+    let disk = rustix::fs::statvfs(data_dir).with_context(|| {
+        format!("could not determine the free disk space in {}", data_dir.display())
+    })?;
 
     let mut capacity = HostCapacity {
         cores: settings.cores.unwrap_or(cores),

@@ -40,7 +40,7 @@ fn remote_hosts(addresses: &[Multiaddr]) -> Vec<String> {
 /// This machine's address on the route to one of the coordinators.
 fn find_route_address(coordinators: &[Multiaddr]) -> Result<String, String> {
     let mut own_name = None;
-    let mut reason = "no IPv4 route leads to a coordinator".to_owned();
+    let mut reason = "there is no IPv4 route to a coordinator".to_owned();
 
     for host in remote_hosts(coordinators) {
         let Ok(addresses) = (host.as_str(), 0).to_socket_addrs() else {

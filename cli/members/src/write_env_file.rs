@@ -71,9 +71,9 @@ async fn wait_until_ready(http: &reqwest::Client, url: &str) -> Option<String> {
         // The problem is local, so starting other coordinators would not help.
         (None, Some(fault)) => fault.trim().to_owned(),
         (None, None) => {
-            "it will answer once a majority of the coordinators are running and can reach each \
-             other; if all of them have moved, start each with --peer and the addresses of the \
-             others"
+            "this coordinator will be ready once a majority of the coordinators are running and \
+             can reach each other; if all their addresses have changed, start each coordinator \
+             with --peer and the addresses of the others"
                 .to_owned()
         }
         (Some(error), _) => format!(

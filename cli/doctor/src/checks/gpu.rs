@@ -57,13 +57,16 @@ fn judge_use(
         "install the ROCm version that matches the driver, so that `rocminfo` works for an \
          ordinary user"
     } else {
-        "reboot the machine, which loads the installed driver and its module nvidia_uvm"
+        "reboot the machine to load the installed driver and its nvidia_uvm module"
     };
 
     match trial {
         Ok(GpuTrial::Used(count)) => {
-            let uuids =
-                if has_uuids { "the UUIDs match the reserved GPUs" } else { "UUIDs not compared" };
+            let uuids = if has_uuids {
+                "the UUIDs match the reserved GPUs"
+            } else {
+                "the GPUs' UUIDs were not compared"
+            };
             let mig = if is_partitioned {
                 "; MIG is enabled, so a process uses only one MIG instance"
             } else {
@@ -90,7 +93,7 @@ fn judge_use(
         ),
         Ok(GpuTrial::DeviceClosed(reason)) => CheckOutcome::failed(
             format!("a task cannot open {reason}"),
-            "give that file the group `render` and the mode 660",
+            "set that file's group to `render` and its mode to 660",
         ),
         // Only NVIDIA's driver gives UUIDs, and programs cannot bring its library along.
         Err(RuntimeError::NoLibrary(reason)) if has_uuids => CheckOutcome::failed(
@@ -108,7 +111,8 @@ fn judge_use(
 async fn check_hiding(target: &CheckTarget<'_>) -> CheckOutcome {
     if target.runner.client.person().is_none() {
         return CheckOutcome::skipped(
-            "you are using an account key, whose tasks are allowed to see free GPUs",
+            "you are using an account key, and tasks submitted with an account key are allowed to \
+             see free GPUs",
         );
     }
 
@@ -116,7 +120,8 @@ async fn check_hiding(target: &CheckTarget<'_>) -> CheckOutcome {
         Ok(GpuTrial::Used(_)) => CheckOutcome::passed("a task without --gpus sees no GPUs"),
         Ok(_) => CheckOutcome::failed(
             "a task without --gpus sees GPUs",
-            "run the worker as root on cgroup v2, which turns on the GPU filter",
+            "run the worker as root with cgroup v2, so that it can hide GPUs from tasks that did \
+             not reserve them",
         ),
         Err(
             RuntimeError::NoLibrary(reason)

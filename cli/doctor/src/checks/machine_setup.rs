@@ -59,7 +59,7 @@ fn judge_clock(clock_ms: u64, probe_window_ms: &RangeInclusive<u64>) -> CheckOut
     let (off_ms, side) = if ahead_ms > 0 { (ahead_ms, "ahead of") } else { (behind_ms, "behind") };
 
     if off_ms <= CLOCK_OFF_MS {
-        return CheckOutcome::passed("the clock agrees with yours");
+        return CheckOutcome::passed("the machine's clock agrees with yours");
     }
     CheckOutcome::failed(
         format!("the clock is {} s {side} yours", off_ms / 1_000),
@@ -149,7 +149,7 @@ fn judge_mount(is_nosuid: bool) -> CheckOutcome {
 pub async fn send_mail(target: &CheckTarget<'_>, mail: &Mail) -> CheckOutcome {
     if !target.placement.host.sends_mail {
         return CheckOutcome::failed(
-            "the worker has found no `sendmail`",
+            "the worker could not find `sendmail`",
             "install a mail agent, such as msmtp-mta, and restart the worker",
         );
     }

@@ -10,7 +10,8 @@ use lote_types::model::EnvironmentSetting;
 /// The only variables of the caller that a probe gets. Modules and virtualenvs choose an MPI
 /// through them.
 const FORWARDED_VARIABLES: [&str; 3] = ["PATH", "LD_LIBRARY_PATH", load_pmix::OVERRIDE_VARIABLE];
-const INSTALL_REMEDY: &str = "install the system's PMIx here (Debian: libpmix-dev, RHEL: pmix)";
+const INSTALL_REMEDY: &str =
+    "install the distribution's PMIx package on this machine (Debian: libpmix-dev, RHEL: pmix)";
 
 pub async fn check(targets: &[CheckTarget<'_>]) {
     let job = |target: &CheckTarget| {
@@ -35,7 +36,7 @@ pub async fn check(targets: &[CheckTarget<'_>]) {
 /// `with_pmix` is a machine that has the library.
 fn judge_pmix(result: &MpiProbeResult, with_pmix: Option<&str>) -> CheckOutcome {
     match (&result.pmix, with_pmix) {
-        (Ok(Some(path)), _) => CheckOutcome::passed(format!("loads {path}")),
+        (Ok(Some(path)), _) => CheckOutcome::passed(format!("tasks can load {path}")),
         (Err(reason), _) => CheckOutcome::failed(
             format!("libpmix does not load: {reason}"),
             format!("set {} to a library that loads on all machines", load_pmix::OVERRIDE_VARIABLE),

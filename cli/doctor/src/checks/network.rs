@@ -15,7 +15,7 @@ use std::time::Duration;
 use tokio::time::{Instant, timeout_at};
 
 const NO_SECOND_MACHINE: &str = "this check needs a second machine";
-const NOT_CONNECTED: &str = "network.connections must pass first";
+const NOT_CONNECTED: &str = "the check network.connections must pass first";
 const READY_TIMEOUT: Duration = Duration::from_secs(16);
 
 /// A machine that takes part in the connection test.
@@ -91,7 +91,7 @@ fn judge_coordinator(
     serves_people: bool,
 ) -> CheckOutcome {
     if is_reachable {
-        return CheckOutcome::passed(format!("commands reach the coordinator at {url}"));
+        return CheckOutcome::passed(format!("commands can reach the coordinator at {url}"));
     }
     if is_loopback(&url) {
         return CheckOutcome::skipped("the coordinator accepts commands only from its own machine");
@@ -99,7 +99,7 @@ fn judge_coordinator(
 
     let cause = format!("commands on this machine cannot connect to the coordinator at {url}");
     let remedy = "open that port to this machine, or start the coordinator with --advertise and a \
-                  name or address that all machines reach";
+                  name or address that all machines can reach";
     if serves_people {
         CheckOutcome::failed(cause, remedy)
     } else {
@@ -140,7 +140,7 @@ async fn test_connections(peers: &[Peer<'_>]) -> Vec<PeerConnections> {
         let ready =
             timeout_at(deadline, runner.wait_for_answer::<Result<(), String>>(job, 0)).await;
         ready
-            .map_err(|_| ProbeError::NotRun("the task started too late".to_owned()))??
+            .map_err(|_| ProbeError::NotRun("the check's task did not start in time".to_owned()))??
             .map_err(ProbeError::NotRun)
     }))
     .await;
@@ -191,14 +191,15 @@ fn judge_connections(
         Some(ConnectionResult::Blocked(reason)) if !is_local => CheckOutcome::failed(
             cause(reason),
             format!(
-                "open the TCP ports {ports} of this machine to the others, if {address} is on \
-                 their network"
+                "open the TCP ports {ports} of this machine to the other machines, and check that \
+                 {address} is on their network"
             ),
         ),
         Some(ConnectionResult::Blocked(reason) | ConnectionResult::WrongAddress(reason)) => {
             CheckOutcome::failed(
                 cause(reason),
-                "start this worker with --advertise and an address that the other machines reach",
+                "start this worker with --advertise and an address that the other machines can \
+                 reach",
             )
         }
         Some(ConnectionResult::Stalled) => CheckOutcome::failed(
@@ -206,11 +207,12 @@ fn judge_connections(
                 "small packets from {address} reach {}, but large ones do not",
                 hosts.join(", ")
             ),
-            "give all machines and switches of that network the same MTU; `ip link` shows it",
+            "give all machines and switches of that network the same MTU; `ip link` shows the MTU",
         ),
         _ if incoming.is_empty() => CheckOutcome::skipped(NO_SECOND_MACHINE),
         _ => CheckOutcome::passed(format!(
-            "all other checked machines ({}) can connect to it on a port in the range {ports}",
+            "all other checked machines ({}) can connect to this machine on a port in the range \
+             {ports}",
             incoming.len()
         )),
     }
@@ -244,7 +246,7 @@ fn judge_connections_by_name(
 
     let Some((_, reason)) = failures.first() else {
         return if has_other_witness {
-            CheckOutcome::passed("the other checked machines reach it by its name")
+            CheckOutcome::passed("the other checked machines can reach this machine by its name")
         } else {
             CheckOutcome::skipped(NOT_CONNECTED)
         };
@@ -253,9 +255,10 @@ fn judge_connections_by_name(
     let hosts: Vec<&str> = failures.iter().map(|(host, _)| *host).collect();
     let name = &target.target.machine.name;
     CheckOutcome::warning(
-        format!("{} cannot connect to the name {name}: {reason}", hosts.join(", ")),
+        format!("{} cannot connect to {name} by its name: {reason}", hosts.join(", ")),
         format!(
-            "in DNS or in /etc/hosts of those machines, give {name} the address {}",
+            "give {name} the address {} in DNS, or in /etc/hosts on the machines that cannot \
+             connect",
             target.endpoint.address
         ),
     )
@@ -268,8 +271,8 @@ fn judge_own_name(addresses: Result<Vec<IpAddr>, String>) -> Option<CheckOutcome
         Ok([first, ..]) if !first.is_loopback() => return None,
         Ok([first, ..]) => {
             format!(
-                "the host name resolves to {first}, which breaks PyTorch's gloo on several \
-                 machines"
+                "the host name resolves to {first}, which breaks multi-machine jobs that use \
+                 PyTorch's gloo backend"
             )
         }
         Ok([]) => "the host name does not resolve".to_owned(),

@@ -15,7 +15,7 @@ use tokio::time::Instant;
 
 /// Each submission in the folder may wait for the answer.
 const RESPONSE_TIME_MAX: Duration = Duration::from_secs(3);
-const MOUNT_REMEDY: &str = "if people.directory has also failed, fix that first; \
+const MOUNT_REMEDY: &str = "if the check people.directory has also failed, fix that first; \
                             otherwise, fix the machine's mount of this folder";
 
 pub async fn check_sharing(targets: &[CheckTarget<'_>]) {
@@ -81,33 +81,34 @@ fn judge_visibility(
         }
         FolderVisibility::Closed if identity == ProbeIdentity::Person => {
             return CheckOutcome::failed(
-                "your tasks have no permission to enter your current folder",
-                "give your user access to that path on this machine, without Kerberos",
+                "your tasks do not have permission to enter your current folder",
+                "give your user access to that path on this machine; the access must not require a \
+                 Kerberos ticket",
             );
         }
         FolderVisibility::Closed => {
             return CheckOutcome::skipped(
-                "the default user has no permission to enter your current folder",
+                "the default user does not have permission to enter your current folder",
             );
         }
         FolderVisibility::Missing | FolderVisibility::Other if is_shared => {
             return CheckOutcome::warning(
                 "other machines share your current folder, but this machine does not",
-                "mount the folder at the same path here",
+                "mount the folder at the same path on this machine",
             );
         }
-        FolderVisibility::Same { .. } => "has your current folder",
+        FolderVisibility::Same { .. } => "the machine has your current folder",
         FolderVisibility::Missing => {
-            "does not have your current folder, so jobs run in a snapshot of it"
+            "the machine does not have your current folder, so jobs run in a snapshot of the folder"
         }
         FolderVisibility::Other => {
-            "has a different folder at your current path, and jobs run in that folder"
+            "the machine has a different folder at your current path, and jobs run in that folder"
         }
     };
 
     if delay > RESPONSE_TIME_MAX {
         return CheckOutcome::failed(
-            format!("{verdict}, but took {:.1} s to answer", delay.as_secs_f32()),
+            format!("{verdict}; however, the machine took {:.1} s to answer", delay.as_secs_f32()),
             MOUNT_REMEDY,
         );
     }

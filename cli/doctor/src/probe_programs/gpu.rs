@@ -49,7 +49,7 @@ pub fn probe() -> GpuProbeResult {
 
     // A context of CUDA takes hundreds of MiB, which a process outside Lote may need.
     let trial = if !is_partitioned && cards.iter().any(|(_, reading)| reading.has_processes) {
-        Err(RuntimeError::Busy("the driver lists a process".to_owned()))
+        Err(RuntimeError::Busy("the driver reports a running process".to_owned()))
     } else {
         try_gpus(reserved, &uuids, is_amd, is_partitioned)
     };

@@ -23,7 +23,7 @@ pub fn cgroup_obstacle() -> Option<String> {
     let present = match std::fs::read_to_string(FILE) {
         Ok(present) => present,
         Err(error) if error.kind() == ErrorKind::NotFound => {
-            return Some("/sys/fs/cgroup is not cgroup v2".to_owned());
+            return Some("/sys/fs/cgroup does not use cgroup v2".to_owned());
         }
         Err(error) => return Some(format!("{FILE} cannot be read: {error}")),
     };

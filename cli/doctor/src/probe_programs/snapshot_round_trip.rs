@@ -42,7 +42,10 @@ pub fn verify(folder: &Path) -> anyhow::Result<()> {
         has_content(&Path::new(NEW_FOLDER).join(MOVED_FILE)),
         "a renamed folder was not copied back"
     );
-    ensure!(!folder.join(OLD_FOLDER).try_exists()?, "a renamed folder also kept its old name");
-    ensure!(!folder.join(DELETED_FILE).try_exists()?, "a deleted file is still there");
+    ensure!(
+        !folder.join(OLD_FOLDER).try_exists()?,
+        "a renamed folder still exists under its old name"
+    );
+    ensure!(!folder.join(DELETED_FILE).try_exists()?, "a file that the task deleted still exists");
     Ok(())
 }

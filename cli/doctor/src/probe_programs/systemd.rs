@@ -104,7 +104,7 @@ async fn has_failed(unit: &str) -> anyhow::Result<bool> {
 
     let output = run_tool("systemctl", &["is-failed", unit]).await?;
     let state = output.stdout.trim_ascii();
-    ensure!(!state.is_empty(), "systemd does not answer the task's user");
+    ensure!(!state.is_empty(), "the task's user cannot query systemd");
     Ok(state == b"failed")
 }
 

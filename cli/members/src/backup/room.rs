@@ -33,7 +33,9 @@ impl DiskReservation for BackupRoom {
     fn ask(&self, bytes: u64) -> Result<(), chunks::Error> {
         let spare =
             UploadSpaceCheck::for_folder(&self.data_dir).spare_bytes().map_err(|error| {
-                chunks::Error::Full(format!("cannot measure the coordinator's disk: {error}"))
+                chunks::Error::Full(format!(
+                    "cannot determine the free space on the coordinator's disk: {error}"
+                ))
             })?;
         if bytes <= spare {
             return Ok(());

@@ -34,8 +34,9 @@ pub fn add<T>(
         .append(true)
         .open(series.join(LOCK_FILE))
         .with_context(write_context)?;
-    lock.try_lock()
-        .with_context(|| format!("locking {}; is another backup running?", series.display()))?;
+    lock.try_lock().with_context(|| {
+        format!("could not lock {} (another backup may be running)", series.display())
+    })?;
 
     let earlier = list_backups(series).with_context(|| format!("reading {}", series.display()))?;
     let partial = series.join(PARTIAL_DIR);

@@ -21,8 +21,8 @@ impl Schedule {
         let identity = PeerIdentity::load(&data_dir.join("coordinator/identity"));
         let identity = identity.with_context(|| {
             format!(
-                "a backup schedule belongs to a coordinator, so --data-dir must name its data \
-                 folder, not {}",
+                "a backup schedule belongs to a coordinator, so --data-dir must be a coordinator's \
+                 data folder, which {} is not",
                 data_dir.display()
             )
         })?;
@@ -74,8 +74,7 @@ impl Schedule {
         })??;
         ensure!(
             is_recorded,
-            "the cluster records backup schedules only from cluster version 13; see `lote upgrade \
-             status`"
+            "backup schedules require cluster version 13 or later; see `lote upgrade status`"
         );
         Ok(())
     }

@@ -48,7 +48,7 @@ impl MemberProcesses {
         // Keepers outlive their workers. As a subreaper, this process inherits them and can wait
         // for their end.
         rustix::process::set_child_subreaper(Some(getpid()))
-            .context("could not become the parent of the cluster's processes")?;
+            .context("could not register as the subreaper of the demo's processes")?;
         Ok(MemberProcesses { folder: folder.to_owned(), running: Vec::new() })
     }
 
@@ -97,7 +97,7 @@ impl MemberProcesses {
     pub fn check_running(&mut self) -> anyhow::Result<()> {
         for (member, child) in &mut self.running {
             if let Some(status) = child.try_wait()? {
-                bail!("{member} ended unexpectedly ({status})");
+                bail!("{member} exited unexpectedly ({status})");
             }
         }
         Ok(())

@@ -6,6 +6,7 @@ use super::{application, word_count};
 use anyhow::{Context, bail, ensure};
 use lote_api::azure_pool;
 use lote_client::Client;
+use lote_client::common_options::choose_wording;
 use lote_coordinator::auth::blob::sas::{self, ContainerSas};
 use lote_shared::clock;
 use lote_types::model::application::{APPLICATIONS_CONTAINER, blob_name};
@@ -94,7 +95,7 @@ async fn upload_application(client: &Client) -> anyhow::Result<()> {
     let path = format!("/lote/applications/{APPLICATION}/versions/{APPLICATION_VERSION}");
     client.post(&path, &json!({ "isDefault": true })).await?;
 
-    println!("    The package `{APPLICATION}` has {size_bytes} bytes.");
+    println!("    The size of the package `{APPLICATION}` is {size_bytes} bytes.");
     Ok(())
 }
 
@@ -127,11 +128,16 @@ async fn add_tasks(client: &Client) -> anyhow::Result<()> {
     let path = format!("/jobs/{JOB}/addtaskcollection");
     let response = client.post(&path, &json!({ "value": tasks })).await?;
     let response: Value = serde_json::from_slice(&response)?;
-    for result in response["value"].as_array().context("the reply lists no tasks")? {
-        ensure!(result["status"] == "success", "a task was refused: {result}");
+    for result in
+        response["value"].as_array().context("the coordinator's reply does not list any tasks")?
+    {
+        ensure!(result["status"] == "success", "the coordinator rejected a task: {result}");
     }
 
-    println!("    {TEXT_COUNT} tasks count the words of one text each, and one merges the counts.");
+    println!(
+        "    {TEXT_COUNT} tasks each count the words of one text, and a final task merges the \
+         counts."
+    );
     Ok(())
 }
 
@@ -227,7 +233,9 @@ async fn wait_for_tasks(
 async fn first_failure(client: &Client) -> anyhow::Result<String> {
     let tasks = client.list(&format!("/jobs/{JOB}/tasks"), TASK_COUNT).await?;
     let failed = tasks.iter().find(|task| task["executionInfo"]["result"] == "failure");
-    let failed = failed.context("the job reports a failed task, but its list of tasks has none")?;
+    let failed = failed.context(
+        "internal error: the job reports a failed task, but none of its tasks has failed",
+    )?;
     Ok(format!("{}: {}", failed["id"], failed["executionInfo"]))
 }
 
@@ -239,7 +247,11 @@ async fn check_results(client: &Client, texts: &[String]) -> anyhow::Result<()> 
     check_counts(client, MERGED_BLOB, texts).await?;
 
     let word_count: u64 = word_count::count(texts).values().sum();
-    println!("    The texts have {word_count} words; every count equals the local computation.");
+    let verdict = choose_wording(
+        "all counts match those computed locally",
+        "every count equals the local computation",
+    );
+    println!("    The texts have {word_count} words; {verdict}.");
     Ok(())
 }
 
@@ -248,7 +260,7 @@ async fn check_counts(client: &Client, blob: &str, texts: &[String]) -> anyhow::
     let counts = word_count::parse(&String::from_utf8_lossy(&stored))?;
     ensure!(
         counts == word_count::count(texts),
-        "the counts in `{blob}` differ from the local ones"
+        "the word counts in `{blob}` differ from the counts that were computed locally"
     );
     Ok(())
 }

@@ -109,8 +109,9 @@ fn choose_options(
 
     if let Some(conflict) = typed.conflict_with(saved) {
         bail!(
-            "remote {name} already exists, and {conflict}. `lote remote add {name}` reconnects \
-             it; to change that setting, run `lote remote remove {name}` first"
+            "remote {name} already exists, and {conflict}. To change that setting, run `lote \
+             remote remove {name}` first. To reconnect with the saved settings, run `lote remote \
+             add {name}`"
         );
     }
     Ok(typed)
@@ -121,7 +122,7 @@ fn privacy_note(data_dir: &Path) -> anyhow::Result<String> {
     let variables = if personal_queue::exports_all(data_dir)? {
         "all variables of your shell, including passwords and tokens"
     } else {
-        "their variables"
+        "their environment variables"
     };
     Ok(format!(
         "Only jobs that ask for this remote are sent there, together with their folder and \

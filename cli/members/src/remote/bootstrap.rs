@@ -41,7 +41,7 @@ pub struct ShellEnded;
 
 impl std::fmt::Display for ShellEnded {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.write_str("the connection has ended")
+        f.write_str("the connection was closed")
     }
 }
 
@@ -97,7 +97,7 @@ impl<W: AsyncWrite + Unpin, R: AsyncBufRead + Unpin> RemoteShell<W, R> {
             let as_gzip = encoding == "gzip";
             let program = program.clone();
             let content = spawn_blocking(move || program.encode(as_gzip)).await?;
-            let content = content.context("reading the program")?;
+            let content = content.context("reading the `lote` program to copy it to the remote")?;
 
             if let Some(user) = user {
                 let size = format::size(content.len() as u64);
@@ -147,9 +147,10 @@ fn check_last_line(line: &str, host: &str) -> anyhow::Result<()> {
             "cannot write Lote's files on {host}: {reason}. Choose another folder with --cache"
         ),
         ("cannot-run", reason) => bail!(
-            "this build of Lote does not run on {host} ({reason}). Choose a build that does with \
-             --program FILE; `cargo xtask package` builds for older systems and other processors. \
-             If programs may not run from that folder, choose another with --cache"
+            "this build of Lote does not run on {host} ({reason}). Use --program FILE to provide a \
+             compatible build; `cargo xtask package` builds Lote for older systems and other \
+             processors. If the remote does not allow programs to run from Lote's cache folder, \
+             choose another folder with --cache"
         ),
         _ => bail!("the shell on {host} gave an unexpected answer: {line}"),
     }
@@ -220,7 +221,7 @@ mod tests {
         let program = "#!/bin/sh\necho 'GLIBC_2.34' >&2; echo 'not found' >&2; exit 1\n";
 
         let message = start(home.path(), "", "cache", program).await.unwrap_err().to_string();
-        assert!(message.contains(": GLIBC_2.34 not found). Choose a build"), "{message}");
+        assert!(message.contains(": GLIBC_2.34 not found). Use --program"), "{message}");
         assert!(contents(&home.path().join("cache")).is_empty());
     }
 

@@ -54,7 +54,7 @@ install_program() {
         decode=cat
     fi
 
-    read -r input_size || fail cannot-write "the connection has ended"
+    read -r input_size || fail cannot-write "the connection was closed"
     reason=$(receive "$decode" "$input_size" 2>&1) || fail cannot-write "$reason"
     check_runs "$partial"
     reason=$(mv -f "$partial" "$program" 2>&1) || fail cannot-write "$reason"

@@ -115,7 +115,10 @@ async fn wait_for_lock(folder: &LocalFolder) -> anyhow::Result<File> {
         }
         sleep(LOCK_POLL_INTERVAL).await;
     }
-    bail!("another `lote remote` command is busy with {}; finish that one first", folder.name())
+    bail!(
+        "another `lote remote` command is already working on {}; wait for that command to finish",
+        folder.name()
+    )
 }
 
 /// Waits for the next order that can be read.
@@ -212,7 +215,9 @@ impl Connection {
                 workers.stop(&gateway, requester).await?;
                 if let Some(rescued) = gateway.remove_folder().await? {
                     let host = &self.options.destination;
-                    requester.tell(format!("Rescued results stay in {rescued} on {host}."));
+                    requester.tell(format!(
+                        "Results that could not be sent back are kept in {rescued} on {host}."
+                    ));
                 }
                 return Ok(ControlFlow::Break(()));
             }
@@ -380,7 +385,7 @@ async fn supervise(
 
         if Instant::now() >= next_inspection {
             folder = gateway.inspect_folder().await.unwrap_or_else(|error| FolderState {
-                warnings: vec![format!("its folder cannot be inspected: {error:#}")],
+                warnings: vec![format!("could not inspect Lote's folder on the remote: {error:#}")],
                 ..folder
             });
             next_inspection = Instant::now() + INSPECTION_INTERVAL;

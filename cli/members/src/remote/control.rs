@@ -87,7 +87,8 @@ fn write_line(writer: &mut impl Write, message: &impl Serialize) -> io::Result<(
 pub fn read_order(reader: impl Read) -> anyhow::Result<Order> {
     let mut line = String::new();
     BufReader::new(reader.take(MESSAGE_BYTES_MAX)).read_line(&mut line)?;
-    serde_json::from_str(&line).context("cannot read the request to the connection process")
+    serde_json::from_str(&line)
+        .context("internal error: the remote's connection process received an invalid request")
 }
 
 /// Carries out an order over the existing connection, or else logs in for it.
@@ -107,17 +108,25 @@ pub fn send(folder: &LocalFolder, order: &Order) -> anyhow::Result<()> {
 
 fn send_to_new_process(folder: &LocalFolder, order: &Order) -> anyhow::Result<()> {
     let mut process = start_process(folder, order, Stdio::piped())?;
-    let events = process.stdout.take().context("the connection process has no output")?;
+    let events = process
+        .stdout
+        .take()
+        .context("internal error: the remote's connection process has no standard output")?;
 
     if follow_events(events)? != Some(Outcome::Done) {
-        bail!("the connection process ended unexpectedly; see {}", folder.log_file().display());
+        bail!(
+            "the background process that connects to the remote exited unexpectedly; see {}",
+            folder.log_file().display()
+        );
     }
     Ok(())
 }
 
 /// Returns `None` if no connection process is running.
 pub fn send_to_running(folder: &LocalFolder, order: &Order) -> anyhow::Result<Option<Outcome>> {
-    let socket = folder.connect().context("connecting to the connection process")?;
+    let socket = folder
+        .connect()
+        .context("could not contact the background process that connects to the remote")?;
     let Some(mut socket) = socket else { return Ok(None) };
 
     // A process that is exiting closes the socket without an answer.
@@ -150,19 +159,26 @@ fn start_process(folder: &LocalFolder, order: &Order, events: Stdio) -> anyhow::
     let mut command = Command::new(std::env::current_exe()?);
     command.args(["remote", "connection", folder.name().as_str()]).arg(folder.data_dir());
     command.current_dir("/").stdin(Stdio::piped()).stdout(events).stderr(log);
-    let mut process = command.spawn().context("starting the connection process")?;
+    let mut process = command
+        .spawn()
+        .context("could not start the background process that connects to the remote")?;
 
-    let mut input = process.stdin.take().context("the connection process has no input")?;
-    write_line(&mut input, order).context("starting the connection process")?;
+    let mut input = process
+        .stdin
+        .take()
+        .context("internal error: the remote's connection process has no standard input")?;
+    write_line(&mut input, order)
+        .context("could not start the background process that connects to the remote")?;
     Ok(process)
 }
 
 /// Prints the messages until the order is finished. Returns `None` if the process ends first.
 fn follow_events(events: impl Read) -> anyhow::Result<Option<Outcome>> {
     for line in BufReader::new(events.take(MESSAGE_BYTES_MAX)).lines().map_while(Result::ok) {
-        match serde_json::from_str(&line)
-            .context("the connection process belongs to a different build of Lote")?
-        {
+        match serde_json::from_str(&line).context(
+            "the background process that connects to the remote belongs to a different build of \
+             Lote",
+        )? {
             Event::Message(message) => eprintln!("{}", one_line(&message)),
             Event::Finished(Ok(outcome)) => return Ok(Some(outcome)),
             Event::Finished(Err(message)) => bail!("{}", one_line(&message)),

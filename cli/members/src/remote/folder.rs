@@ -102,7 +102,7 @@ impl RemoteFolder {
 
         let addresses: Vec<GatewayAddress> =
             text.lines().filter_map(GatewayAddress::parse).take(ADDRESSES_MAX).collect();
-        ensure!(!addresses.is_empty(), "{} has no address", file.display());
+        ensure!(!addresses.is_empty(), "{} does not contain an address", file.display());
         Ok(addresses)
     }
 
@@ -212,7 +212,7 @@ mod tests {
     fn addresses_are_read_as_they_were_written() {
         let parent = tempfile::tempdir().unwrap();
         let folder = folder_with(parent.path(), &["address"]);
-        assert!(folder.addresses().unwrap_err().to_string().ends_with("has no address"));
+        assert!(folder.addresses().unwrap_err().to_string().ends_with("not contain an address"));
 
         let addresses =
             ["10.0.0.1", "login1"].map(|host| GatewayAddress { host: host.to_owned(), port: 4000 });

@@ -142,8 +142,8 @@ impl Gateway {
         let chunks = self.folder.chunks();
         let warning = chunk_folder::write_failure(&chunks).map(|error| {
             format!(
-                "the cache {} cannot be written ({error}), so half of it was deleted; free some \
-                 space there, or set a smaller --cache-size",
+                "could not write to the cache {} ({error}), so half of the cached data was \
+                 deleted; free some space there, or set a smaller --cache-size",
                 chunks.display()
             )
         });

@@ -100,7 +100,7 @@ impl HostWorker {
 
         while !has_connected(&allocation, &reporter.next_answer().await.workers) {
             if let WorkerProcess::Gone { last_lines } = gateway.find_worker().await? {
-                let reason = last_lines.last().map_or("it printed nothing", String::as_str);
+                let reason = last_lines.last().map_or("the worker printed nothing", String::as_str);
                 let reason = reason.strip_prefix(ERROR_PREFIX).unwrap_or(reason);
                 bail!("the worker on {} did not start: {reason}", self.remote);
             }

@@ -21,7 +21,7 @@ pub fn last_lines_of_log(path: &Path) -> Vec<String> {
     match read_tail(path) {
         Ok(bytes) => last_lines(&String::from_utf8_lossy(&bytes)),
         Err(error) if error.kind() == ErrorKind::NotFound => Vec::new(),
-        Err(error) => vec![format!("its log {} cannot be read: {error}", path.display())],
+        Err(error) => vec![format!("the worker's log {} cannot be read: {error}", path.display())],
     }
 }
 

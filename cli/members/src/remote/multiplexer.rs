@@ -107,7 +107,8 @@ impl Multiplexer {
         tokio::select! {
             biased;
             result = traffic => result,
-            () = silence => Err(anyhow!("nothing has arrived for {} s", SILENCE_MAX.as_secs())),
+            () = silence => Err(anyhow!("no data has been received for {} \
+                                         s", SILENCE_MAX.as_secs())),
         }
     }
 }

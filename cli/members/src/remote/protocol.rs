@@ -103,7 +103,10 @@ pub async fn read_message<T: DeserializeOwned>(
     let mut line = Vec::new();
     BufReader::new(stream.take(MESSAGE_BYTES_MAX)).read_until(b'\n', &mut line).await?;
 
-    ensure!(line.len() as u64 != MESSAGE_BYTES_MAX, "the message is too long");
+    ensure!(
+        line.len() as u64 != MESSAGE_BYTES_MAX,
+        "a message on the remote's connection exceeds the size limit"
+    );
     ensure!(line.ends_with(b"\n"), "the connection is closed");
     Ok(serde_json::from_slice(&line)?)
 }

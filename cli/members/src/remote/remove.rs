@@ -43,8 +43,9 @@ pub fn main(arguments: &RemoveArguments) -> anyhow::Result<()> {
     if !is_cleaned_up {
         let cache = saved.as_ref().map_or("its cache folder", |options| options.cache_folder());
         eprintln!(
-            "lote: warning: Lote's files stay on the remote, in the subfolder of {cache} whose \
-             name ends in -{name}. Its workers can no longer connect, and will exit automatically"
+            "lote: warning: Lote's files remain on the remote, in the subfolder of {cache} whose \
+             name ends in -{name}. The remote's workers can no longer connect, and will exit \
+             automatically"
         );
     }
 
@@ -66,7 +67,9 @@ fn clean_up(folder: &LocalFolder, is_forced: bool) -> anyhow::Result<bool> {
     if !is_forced {
         let name = folder.name();
         return control::send(folder, &Order::Remove).map(|()| true).map_err(|error| {
-            anyhow!("{error:#}\n`lote remote remove --force {name}` forgets the remote anyway")
+            anyhow!(
+                "{error:#}\nTo remove the remote anyway, run `lote remote remove --force {name}`"
+            )
         });
     }
 

@@ -76,11 +76,11 @@ impl Reporter {
                 Err(error)
                     if last_answer.elapsed() > QUEUE_OUTAGE_MAX || !self.folder.path().exists() =>
                 {
-                    return error.context("the queue is gone");
+                    return error.context("the personal queue is no longer running");
                 }
                 Err(error) => {
                     if self.exchange.send_replace(None).is_some() {
-                        tracing::warn!("the queue does not answer: {error:#}");
+                        tracing::warn!("the personal queue is not responding: {error:#}");
                     }
                 }
             }

@@ -124,8 +124,8 @@ async fn relay_to_coordinator(stream: Stream, reporter: Reporter) -> anyhow::Res
     let first_byte = timeout(FIRST_BYTE_TIMEOUT, stream.fill_buf()).await??.first().copied();
     let port = first_byte.and_then(CoordinatorPort::from_first_byte);
 
-    let ports = reporter.ports().context("the queue does not answer")?;
-    let address = match port.context("the caller is not a worker")? {
+    let ports = reporter.ports().context("the personal queue is not responding")?;
+    let address = match port.context("the incoming connection is not from a Lote worker")? {
         CoordinatorPort::Join => ports.join,
         CoordinatorPort::Member => ports.member,
     };

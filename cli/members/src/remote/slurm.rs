@@ -107,7 +107,7 @@ impl SlurmSettings {
         let workers = self.max_workers;
         let allocations = if workers == 1 { "allocation" } else { "allocations" };
         let limits = format!(
-            "Lote requests at most {workers} {allocations} at a time, during the next {}.",
+            "For the next {}, Lote will request at most {workers} {allocations} at a time.",
             Seconds(self.period_seconds)
         );
 
@@ -117,7 +117,7 @@ impl SlurmSettings {
         let hours = total.0.div_ceil(3_600);
         let amount = if hours > 2 { format!("{hours} hours") } else { total.to_string() };
 
-        let spent = format!("{limits} Together they can run for at most {amount}");
+        let spent = format!("{limits} The total allocated time will be at most {amount}");
         match time_limit {
             Some(_) => format!("{spent}."),
             None => format!(
@@ -166,8 +166,8 @@ mod tests {
 
         assert_eq!(
             limit("--slurm -- -t 8:00:00"),
-            "Lote requests at most 4 allocations at a time, during the next 3d. Together they can \
-             run for at most 320 hours."
+            "For the next 3d, Lote will request at most 4 allocations at a time. The total \
+             allocated time will be at most 320 hours."
         );
         assert!(limit("--slurm --max-workers 1 --for 1h -- -t 4").ends_with("at most 1h4m."));
         assert!(limit("--slurm").contains("288 hours, plus the partition's time limit"));

@@ -83,9 +83,16 @@ impl Ssh {
 
         command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
         let mut child = command.spawn().context("starting ssh")?;
-        let input = child.stdin.take().context("ssh has no input")?;
-        let output = child.stdout.take().context("ssh has no output")?;
-        let error_output = child.stderr.take().context("ssh has no error output")?;
+        let input =
+            child.stdin.take().context("internal error: the ssh process has no standard input")?;
+        let output = child
+            .stdout
+            .take()
+            .context("internal error: the ssh process has no standard output")?;
+        let error_output = child
+            .stderr
+            .take()
+            .context("internal error: the ssh process has no standard error stream")?;
 
         let (sender, errors) = watch::channel(SshErrors::default());
         tokio::spawn(read_errors(error_output, sender, user));

@@ -271,7 +271,7 @@ fn start(role: MemberRole, restarts: bool) -> anyhow::Result<()> {
     let socket = Path::new(SOCKETS_FOLDER).join(people_socket_name(&worker_peer()?));
 
     wait_for(role, || {
-        ensure!(local_worker::is_listening(&socket), "the worker does not answer");
+        ensure!(local_worker::is_listening(&socket), "the worker is not responding");
         Ok(())
     })?;
 

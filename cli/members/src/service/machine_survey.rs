@@ -134,8 +134,9 @@ impl MemberSurvey {
                 runs_installed_program: running_members::runs_program(id, install_paths::program()),
             },
             Some(id) => {
-                let options = running_members::read_options(id, role)
-                    .with_context(|| format!("taking over the {role} in process {id}"))?;
+                let options = running_members::read_options(id, role).with_context(|| {
+                    format!("cannot convert the running {role} (process {id}) into a service")
+                })?;
                 MemberProcess::ByHand { id, options }
             }
         };
@@ -195,8 +196,8 @@ fn check_no_other_set_up() -> anyhow::Result<()> {
     let embedded_workers_dir = install_paths::member_dir(MemberRole::Coordinator).join("workers");
     ensure!(
         !embedded_workers_dir.exists(),
-        "tasks of the built-in workers in {} could read the cluster's keys; replace those workers \
-         (`lote docs cluster`), and move that folder away",
+        "the tasks of the built-in workers in {} would be able to read the cluster's keys; replace \
+         those workers (see `lote docs cluster`), and move that folder elsewhere",
         embedded_workers_dir.display()
     );
     Ok(())

@@ -29,8 +29,8 @@ pub fn install(arguments: &InstallArguments) -> anyhow::Result<()> {
     let command_line = shell_words::join(&queue.up_command);
     ensure!(
         system_tools::has_systemd(),
-        "systemd does not run on this machine; \
-         add this line with `crontab -e`:\n  @reboot {command_line}"
+        "systemd does not run on this machine; to start your queue at boot, add this line with \
+         `crontab -e`:\n  @reboot {command_line}"
     );
 
     let dry_run = arguments.options.dry_run;
@@ -133,8 +133,10 @@ impl QueueService {
             .extend(names.filter_map(|name| Some(format!("{name}={}", std::env::var(name).ok()?))));
         variables.push(format!("LOTE_DATA_DIR={}", folder.display()));
 
-        let program =
-            std::env::current_exe().context("looking for this program")?.display().to_string();
+        let program = std::env::current_exe()
+            .context("finding the path of this program")?
+            .display()
+            .to_string();
         let mut up = [program.as_str(), "up", "--detach"].map(str::to_owned).to_vec();
         up.extend_from_slice(options);
         Ok(QueueService { data_dir: folder, up_command: up, variables })
@@ -225,7 +227,7 @@ fn enable(unit: &str) -> anyhow::Result<()> {
     let deadline = clock::monotonic() + MANAGER_START_TIMEOUT;
     system_tools::retry(|| clock::monotonic() < deadline, || systemctl(&["daemon-reload"]))
         .context(
-            "your systemd user instance does not answer (on Debian it needs the package \
+            "your systemd user instance is not responding (on Debian, it needs the package \
              libpam-systemd)",
         )?;
     systemctl(&["enable", unit])

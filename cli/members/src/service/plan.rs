@@ -9,6 +9,7 @@ use super::machine_survey::{
     CoordinatorFolder, Installation, MemberProcess, MemberSurvey, SlurmLinkState, Survey,
 };
 use anyhow::{bail, ensure};
+use lote_client::common_options::choose_wording;
 use lote_coordinator::join::token::JoinToken;
 use lote_types::model::MemberRole;
 use std::fmt;
@@ -165,21 +166,21 @@ fn check_install(
     match survey.coordinator_folder {
         CoordinatorFolder::HalfCopied | CoordinatorFolder::Copied { .. } => bail!(
             "a restore into {folder} was interrupted; complete it with `lote service restore \
-             BACKUP`, or move that folder away"
+             BACKUP`, or move that folder elsewhere"
         ),
         CoordinatorFolder::Superseded => ensure!(
             token.is_some() || survey.worker.membership.is_some(),
             "the coordinator in {folder} was replaced or removed, and this machine has no worker; \
-             join the cluster with the line that `lote service invite` prints"
+             join the cluster with the command that `lote service invite` prints"
         ),
         CoordinatorFolder::Empty | CoordinatorFolder::InUse => {}
     }
 
     ensure!(
         !(creates_cluster && survey.coordinator.membership.is_none() && survey.has_backups),
-        "{0} has backups, but {folder} has no cluster; mount the disk with the cluster's data, or \
-         run `lote service restore {0}`. To test a backup, use `lote restore`. For a new cluster, \
-         move the backups away",
+        "{0} contains backups, but {folder} has no cluster; mount the disk with the cluster's \
+         data, or run `lote service restore {0}`. To test a backup, use `lote restore`. To create \
+         a new cluster, first move the backups elsewhere",
         install_paths::BACKUP_DIR
     );
     token.map_or(Ok(()), |token| check_token(survey, token))
@@ -191,20 +192,20 @@ fn check_restore(survey: &Survey, request: &RestoreRequest) -> anyhow::Result<()
         CoordinatorFolder::Empty | CoordinatorFolder::HalfCopied => {}
         CoordinatorFolder::Copied { state_hash } => ensure!(
             *state_hash == request.state_hash,
-            "{folder} holds the interrupted restore of another backup; complete the restore with \
-             that backup, or run `lote service uninstall` and move that folder away"
+            "{folder} contains an interrupted restore of another backup; complete the restore with \
+             that backup, or run `lote service uninstall` and move the folder elsewhere"
         ),
         CoordinatorFolder::Superseded | CoordinatorFolder::InUse => bail!(
-            "{folder} already holds a coordinator's data; to replace it with the backup, run \
-             `lote service uninstall`, and move that folder away"
+            "{folder} already contains a coordinator's data; to replace the data with the backup, \
+             first run `lote service uninstall`, and move that folder elsewhere"
         ),
     }
 
     let worker = survey.worker.membership.as_ref();
     ensure!(
         worker.is_none_or(|worker| worker.cluster_id == request.cluster_id),
-        "the worker of this machine belongs to another cluster, not to that of the backup; to \
-         leave its current cluster, run `lote service uninstall`, and move {} away",
+        "this machine's worker belongs to another cluster, not to the cluster in the backup; to \
+         leave the current cluster, run `lote service uninstall`, and move {} elsewhere",
         install_paths::member_dir(MemberRole::Worker).display()
     );
     Ok(())
@@ -222,8 +223,9 @@ fn check_token(survey: &Survey, token: &JoinToken) -> anyhow::Result<()> {
         let authority = member.membership.as_ref().and_then(|saved| saved.authority);
         ensure!(
             authority.is_none_or(|authority| authority == token.authority),
-            "the {} of this machine belongs to another cluster, not to that of the token; to \
-             leave its current cluster, run `lote service uninstall`, and move {} and {} away",
+            "this machine's {} belongs to another cluster, not to the cluster that issued the \
+             token; to leave the current cluster, run `lote service uninstall`, and move {} and {} \
+             elsewhere",
             member.role,
             install_paths::DATA_ROOT,
             install_paths::BACKUP_DIR
@@ -232,8 +234,8 @@ fn check_token(survey: &Survey, token: &JoinToken) -> anyhow::Result<()> {
 
     ensure!(
         survey.coordinator.membership.is_none() || !must_join(&survey.coordinator, token),
-        "this machine has a coordinator already; leave out --join. If the cluster has replaced or \
-         removed that coordinator, stop it and move {} away",
+        "this machine has a coordinator already, so leave out --join. If that coordinator has been \
+         replaced or removed from the cluster, stop it, and move {} elsewhere",
         install_paths::member_dir(MemberRole::Coordinator).display()
     );
     Ok(())
@@ -298,8 +300,8 @@ impl InstallPlan {
         });
         if restarts_coordinator && survey.is_cluster_set_up {
             self.notes.push(
-                "the coordinator restarts with this build; you can go back to an older build only \
-                 if you ran `lote upgrade hold` beforehand"
+                "the coordinator will restart with this build; you can go back to an older build \
+                 only if you ran `lote upgrade hold` beforehand"
                     .to_owned(),
             );
         }
@@ -312,8 +314,8 @@ impl InstallPlan {
         match &survey.slurm {
             SlurmLinkState::Missing => self.steps.push(InstallStep::LinkSlurm),
             SlurmLinkState::Foreign(path) => self.notes.push(format!(
-                "{} belongs to another program, so Slurm's commands are not linked; `lote slurm \
-                 install FOLDER` links them elsewhere",
+                "{} belongs to another program, so Lote's versions of Slurm's commands are not \
+                 linked there; to link them into another folder, run `lote slurm install FOLDER`",
                 path.display()
             )),
             SlurmLinkState::Linked => {}
@@ -322,8 +324,8 @@ impl InstallPlan {
 
     fn retire_coordinator(&mut self) {
         self.notes.push(format!(
-            "the cluster has replaced or removed this machine's coordinator, so it is not \
-             started; its data stays in {}",
+            "this machine's coordinator has been replaced or removed from the cluster, and will \
+             not be started; its data remains in {}",
             install_paths::member_dir(MemberRole::Coordinator).display()
         ));
         let units = [install_paths::BACKUP_TIMER, install_paths::unit(MemberRole::Coordinator)];
@@ -348,8 +350,8 @@ impl InstallPlan {
                  or give its address with --advertise"
             );
             self.notes.push(format!(
-                "the {role} is not running, so it gets the options of a new lab; add any others \
-                 to {}",
+                "the {role} is not running, so its previous options are unknown, and the defaults \
+                 for a new lab will be used; add any other options to {}",
                 install_paths::settings_file(role).display()
             ));
         }
@@ -462,7 +464,8 @@ impl fmt::Display for InstallStep {
                 write!(f, "check the settings in {}", install_paths::settings_file(*role).display())
             }
             Self::StopProcess(role, id) => {
-                write!(f, "stop the {role} in process {id}, and leave the tasks running")
+                let process = choose_wording("with process id", "in process");
+                write!(f, "stop the {role} {process} {id}, and leave the tasks running")
             }
             Self::HandOverFolder => {
                 write!(
@@ -494,13 +497,16 @@ impl fmt::Display for InstallStep {
                 write!(f, "keep {} enabled and running", install_paths::unit(*role))
             }
             Self::CreatePool => {
-                write!(f, "create the pool {} of all machines", install_paths::POOL)
+                let scope = choose_wording("with all machines", "of all machines");
+                write!(f, "create the pool {} {scope}", install_paths::POOL)
             }
             Self::ScheduleBackups => write!(f, "enable the daily {}", install_paths::BACKUP_TIMER),
             Self::LinkSlurm => write!(f, "link Slurm's commands into {}", install_paths::LOCAL_BIN),
             Self::FinishCluster => write!(f, "make the first backup"),
             Self::FinishRestore => write!(f, "mark the restore as complete"),
-            Self::EndTasks => write!(f, "end the tasks on this machine"),
+            Self::EndTasks => {
+                write!(f, "{} the tasks on this machine", choose_wording("stop", "end"))
+            }
             Self::Disable(unit) => write!(f, "stop and disable {unit}"),
             Self::Delete(path) => write!(f, "delete {}", path.display()),
         }

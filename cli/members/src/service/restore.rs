@@ -94,7 +94,7 @@ fn check_old_coordinators(cluster: &Cluster) -> anyhow::Result<()> {
 }
 
 fn print_next_steps(cluster: &Cluster) -> anyhow::Result<()> {
-    println!("The lab is restored. Lote runs on this machine, and starts at boot.");
+    println!("The lab has been restored. Lote runs on this machine, and starts at boot.");
     println!("Backups do not include the options in /etc/default/lote-*, so add yours again.");
     println!(
         "If an old coordinator's machine is repaired, boot it with the kernel option \

@@ -102,7 +102,7 @@ pub fn read_options(pid: i32, role: MemberRole) -> anyhow::Result<Variables> {
         read_strings("environ")?.iter().filter_map(parse_variable).collect();
     ensure!(
         environment.get("SYSTEMD_EXEC_PID") != Some(&pid.to_string()),
-        "it belongs to another service, which `systemctl status {pid}` shows; disable and stop \
+        "the process belongs to another service (see `systemctl status {pid}`); disable and stop \
          that service first"
     );
 
@@ -112,7 +112,7 @@ pub fn read_options(pid: i32, role: MemberRole) -> anyhow::Result<Variables> {
         let is_hidden = ["/home", "/root", "/tmp"].iter().any(|folder| path.starts_with(folder));
         ensure!(
             !is_hidden,
-            "a service cannot rely on --config {}; move that file to /etc",
+            "the service might not be able to read the --config file {}; move that file to /etc",
             path.display()
         );
         *file = path.display().to_string();

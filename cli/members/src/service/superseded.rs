@@ -34,8 +34,8 @@ pub fn mark_unless_listed(listed: &[ListedMember]) -> anyhow::Result<()> {
 
     ensure!(
         running_members::lock_holder(folder)?.is_none(),
-        "a coordinator runs on this machine, and the token's cluster has replaced or removed it; \
-         stop it with `{STOP_COMMAND}`, and join again"
+        "the coordinator that is running on this machine is no longer a member of the cluster that \
+         you are joining; stop the coordinator with `{STOP_COMMAND}`, and run this command again"
     );
 
     // These files would lead root's commands to the other old coordinators.

@@ -24,7 +24,7 @@ pub fn lock() -> anyhow::Result<File> {
     ensure!(
         has_systemd(),
         "systemd does not run on this machine; `lote docs deploy/README` shows how to start a lab \
-         without it"
+         without systemd"
     );
 
     let file =
@@ -48,7 +48,7 @@ pub fn run(command: &mut Command) -> anyhow::Result<String> {
     }
 
     match String::from_utf8_lossy(&output.stderr).trim() {
-        "" => bail!("{name} failed with {}", output.status),
+        "" => bail!("{name} failed ({})", output.status),
         stderr => bail!("{}", stderr.trim_start_matches("lote: ")),
     }
 }
@@ -67,7 +67,7 @@ pub fn main_pid(unit: &str) -> anyhow::Result<Option<i32>> {
     let pid = property(unit, "MainPID")?;
     let pid: i32 = pid
         .parse()
-        .with_context(|| format!("systemd reports `{pid}` as the process id of {unit}"))?;
+        .with_context(|| format!("systemd reported an invalid process id for {unit}: `{pid}`"))?;
     Ok((pid != 0).then_some(pid))
 }
 

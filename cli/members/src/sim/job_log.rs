@@ -56,7 +56,7 @@ impl<'a> JobLineFilter<'a> {
                     .find(|(known, _)| known.eq_ignore_ascii_case(name))
                     .map(|(_, index)| *index),
             };
-            Ok((index.with_context(|| format!("it has no column `{name}`"))?, value))
+            Ok((index.with_context(|| format!("the log has no column `{name}`"))?, value))
         };
 
         lists
@@ -129,7 +129,7 @@ impl JobLog {
             .iter()
             .map(|job| job.submit_ms)
             .min()
-            .context("the log has no job that ran")?;
+            .context("the log contains no job that ran")?;
         log.jobs.iter_mut().for_each(|job| job.submit_ms -= first_submit_ms);
         Ok(log)
     }
@@ -161,8 +161,8 @@ impl JobLog {
             fields[..]
         else {
             bail!(
-                "a job in the Standard Workload Format has 18 fields, and this line has {}; the \
-                 output of `sacct -P` needs its header",
+                "a job in the Standard Workload Format has 18 fields, and this line has {}; if \
+                 this is the output of `sacct -P`, include its header line",
                 fields.len()
             );
         };
@@ -333,7 +333,7 @@ mod tests {
             read(&text.replace('|', ","))
                 .unwrap_err()
                 .to_string()
-                .contains("`sacct -P` prints `|`")
+                .contains("create the log with `sacct -P`")
         );
     }
 }

@@ -49,7 +49,7 @@ fn parse_machines(text: &str) -> anyhow::Result<Vec<Resources>> {
         })?;
         ensure!(
             count <= MACHINES_MAX - machines.len(),
-            "--machines: a replay has at most {MACHINES_MAX} machines"
+            "--machines: a replay can simulate at most {MACHINES_MAX} machines"
         );
         machines.extend(std::iter::repeat_n(machine, count));
     }
@@ -65,10 +65,13 @@ fn parse_machines(text: &str) -> anyhow::Result<Vec<Resources>> {
 fn read_log(path: &Path, selectors: JobSelectors) -> anyhow::Result<JobLog> {
     let mut bytes = Vec::new();
     let file = std::fs::File::open(path)
-        .context("it cannot be opened (to run a scenario instead, add --seed)")?;
+        .context("the file cannot be opened (to run a scenario instead, add --seed)")?;
     file.take(FILE_BYTES_MAX + 1).read_to_end(&mut bytes)?;
-    ensure!(bytes.len() as u64 <= FILE_BYTES_MAX, "it is larger than 1 GiB; replay a part of it");
-    ensure!(!bytes.starts_with(&[0x1f, 0x8b]), "it is compressed; unpack it with `gunzip`");
+    ensure!(
+        bytes.len() as u64 <= FILE_BYTES_MAX,
+        "the file is larger than 1 GiB; split it, and replay one part"
+    );
+    ensure!(!bytes.starts_with(&[0x1f, 0x8b]), "the file is compressed; unpack it with `gunzip`");
 
     // Tolerate invalid UTF-8, because the headers of old logs have names in Latin-1.
     let is_utf16 = bytes.starts_with(&[0xff, 0xfe]) || bytes.starts_with(&[0xfe, 0xff]);
@@ -104,8 +107,8 @@ pub fn main(
 ) -> anyhow::Result<ExitCode> {
     let selectors =
         JobSelectors { preemptible: &what_if.preemptible, interactive: &what_if.interactive };
-    let mut log =
-        read_log(path, selectors).with_context(|| format!("the job log {}", path.display()))?;
+    let mut log = read_log(path, selectors)
+        .with_context(|| format!("cannot replay the job log {}", path.display()))?;
     if !log.ignored.is_empty() {
         eprintln!(
             "lote: the replay ignores these columns: {}",
@@ -136,7 +139,8 @@ pub fn main(
         what_if.memory_per_core.is_some() || what_if.each.iter().any(|(name, _)| name == "memory");
     ensure!(
         has_memory || !needs_memory,
-        "memory rules need the memory size of the machines; give it as in --machines 4x32:256G"
+        "the memory options need the machines' memory size; specify it, for example with \
+         --machines 4x32:256G"
     );
     if !has_memory && log.jobs.iter().any(|job| job.resources.memory_mib > 0) {
         eprintln!(

@@ -252,7 +252,7 @@ impl ReplaySummary {
     pub fn sentences(&self) -> Vec<String> {
         let gpus = self
             .gpu_utilisation
-            .map(|part| format!(", and the {} GPUs {:.0} %", self.gpus, part * 100.0));
+            .map(|part| format!(", and the {} GPUs were {:.0} % busy", self.gpus, part * 100.0));
         let machines = if self.machines == 1 {
             "one machine".to_owned()
         } else {

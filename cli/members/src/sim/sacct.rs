@@ -51,8 +51,8 @@ impl SacctColumns {
     pub fn parse(header: &str) -> anyhow::Result<SacctColumns> {
         let separator = ['|', '\t', ';'].into_iter().find(|separator| header.contains(*separator));
         let separator = separator.context(
-            "the first line has no `|`, tab or `;` between the names of columns; `sacct -P` \
-             prints `|`",
+            "the first line has no `|`, tab or `;` between the column names; create the log with \
+             `sacct -P`",
         )?;
         let columns = SacctColumns {
             names: split_cells(header, separator).map(str::to_owned).collect(),
@@ -63,8 +63,8 @@ impl SacctColumns {
             ensure!(
                 columns.find(names).is_some(),
                 "the first line has no column `{}`; `sacct -aXP -o \
-                 JobID,User,Submit,Eligible,Elapsed,Timelimit,AllocTRES` prints all that a replay \
-                 needs",
+                 JobID,User,Submit,Eligible,Elapsed,Timelimit,AllocTRES` prints all the columns \
+                 that a replay needs",
                 names[0]
             );
         }

@@ -36,8 +36,8 @@ impl Route {
     ) -> anyhow::Result<Route> {
         let Some(remote) = remote else {
             let token = settings.join.as_deref().context(
-                "a temporary worker needs a join token at each start; put a token in LOTE_JOIN, or \
-                 pass it on standard input with `--join -`",
+                "a temporary worker needs a join token every time it starts; put a token in \
+                 LOTE_JOIN, or pass it on standard input with `--join -`",
             )?;
             return Ok(Route::Direct(Box::new(JoinToken::parse(token)?)));
         };
@@ -128,7 +128,10 @@ async fn reach_gateway(
         Ok(Err(error)) => error.to_string(),
         Err(_) => "no answer".to_owned(),
     };
-    Err(JoinError::Unreachable(format!("the gateway at {}: {cause}", names.join(", "))))
+    Err(JoinError::Unreachable(format!(
+        "could not connect to the gateway at {}: {cause}",
+        names.join(", ")
+    )))
 }
 
 /// Reads the gateway's addresses for each dial.

@@ -42,7 +42,8 @@ impl SharedMachine {
         if is_personal_queue {
             ensure!(
                 settings.workers == 1,
-                "--workers: a personal queue has one worker; --cores sets its size"
+                "--workers: a personal queue always has one worker; use --cores to set how many \
+                 cores it offers"
             );
             resources = resources.offering(settings.cores, u64::MAX);
         }
@@ -170,8 +171,9 @@ pub(super) fn choose_task_users(
         // Separate task users must be able to enter their nodes' folders, whatever the umask was
         // when these folders were created.
         for directory in [folder.path(), &workers] {
-            allow_traversal(directory)
-                .with_context(|| format!("opening {}", directory.display()))?;
+            allow_traversal(directory).with_context(|| {
+                format!("making {} accessible to the tasks' users", directory.display())
+            })?;
         }
     }
 

@@ -152,7 +152,7 @@ impl GpuRuntime {
         let text = || {
             format!(
                 "{function} returned {status} ({})",
-                self.error_name(status).unwrap_or("no name")
+                self.error_name(status).unwrap_or("unknown error")
             )
         };
         match status {

@@ -68,7 +68,8 @@ async fn accept_all(listener: TcpListener, streams: StreamOpener) {
 async fn relay_worker(socket: TcpStream, streams: StreamOpener) -> anyhow::Result<()> {
     let mut first_byte = [0];
     tokio::time::timeout(FIRST_BYTE_TIMEOUT, socket.peek(&mut first_byte)).await??;
-    CoordinatorPort::from_first_byte(first_byte[0]).context("the caller is not a worker")?;
+    CoordinatorPort::from_first_byte(first_byte[0])
+        .context("the incoming connection is not from a Lote worker")?;
 
     Ok(relay(socket, streams.open().await?).await?)
 }

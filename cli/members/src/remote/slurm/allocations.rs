@@ -57,7 +57,7 @@ impl Allocations {
         // A site that limits the jobs of a user may refuse another just because these exist.
         if live.is_empty() {
             let test = SlurmAction::Test(self.request.clone());
-            self.carry_out(gateway, test).await.context("sbatch refuses the options")?;
+            self.carry_out(gateway, test).await.context("sbatch rejected the options")?;
         }
         Ok(())
     }
@@ -91,7 +91,7 @@ impl Allocations {
         let jobs = match self.list(gateway, self.scaler.ids()).await {
             Ok(jobs) => jobs,
             Err(error) => {
-                self.slurm_error = Some(format!("the allocations cannot be listed: {error:#}"));
+                self.slurm_error = Some(format!("could not list the Slurm allocations: {error:#}"));
                 return;
             }
         };
@@ -122,7 +122,7 @@ impl Allocations {
         match self.carry_out(gateway, SlurmAction::CancelPending).await {
             Ok(()) => self.scaler.on_cancelled(clock::monotonic()),
             Err(error) => {
-                let error = format!("the pending allocations cannot be cancelled: {error:#}");
+                let error = format!("could not cancel the pending Slurm allocations: {error:#}");
                 self.slurm_error = Some(error);
             }
         }
@@ -206,7 +206,9 @@ impl Allocations {
 fn reply_error(reply: SlurmReply) -> anyhow::Error {
     match reply {
         SlurmReply::Failed { last_lines } => anyhow!(last_lines.join("; ")),
-        other => anyhow!("the gateway's reply does not match the request: {other:?}"),
+        other => {
+            anyhow!("internal error: unexpected reply from Lote's process on the remote: {other:?}")
+        }
     }
 }
 

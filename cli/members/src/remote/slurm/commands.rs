@@ -55,7 +55,7 @@ pub async fn run(
     if !output.status.success() {
         let errors = String::from_utf8_lossy(&output.stderr);
         match errors.trim() {
-            "" => bail!("`{program}` printed nothing and exited with {}", output.status),
+            "" => bail!("`{program}` failed without an error message ({})", output.status),
             errors => bail!("{errors}"),
         }
     }
@@ -86,9 +86,9 @@ async fn login_environment() -> anyhow::Result<Environment> {
     let mut command = Command::new("/bin/sh");
     command.args(["-l", "-c", r"printf '\0'; exec cat /proc/self/environ"]);
 
-    let output = collect_output(&mut command, "")
-        .await
-        .context("`sbatch` is not on the PATH, and a login shell could not be asked for it")?;
+    let output = collect_output(&mut command, "").await.context(
+        "`sbatch` is not on the PATH, and Lote could not run a login shell to look for it",
+    )?;
     Ok(parse_environment(&output.stdout))
 }
 
@@ -127,10 +127,10 @@ async fn collect_output(command: &mut Command, input: &str) -> anyhow::Result<Ou
     let stderr = read_bounded(child.stderr.take());
 
     let finished = async { tokio::try_join!(write_input, stdout, stderr, child.wait()) };
-    let ((), stdout, stderr, status) = tokio::time::timeout(COMMAND_TIMEOUT, finished)
-        .await
-        .ok()
-        .with_context(|| format!("it did not finish within {} s", COMMAND_TIMEOUT.as_secs()))??;
+    let ((), stdout, stderr, status) =
+        tokio::time::timeout(COMMAND_TIMEOUT, finished).await.ok().with_context(|| {
+            format!("the command did not finish within {} s", COMMAND_TIMEOUT.as_secs())
+        })??;
     Ok(Output { status, stdout, stderr })
 }
 
@@ -141,7 +141,10 @@ async fn read_bounded(pipe: Option<impl AsyncRead + Unpin>) -> io::Result<Vec<u8
     }
 
     if bytes.len() as u64 == OUTPUT_BYTES_MAX {
-        return Err(io::Error::other(format!("it printed {} MiB", OUTPUT_BYTES_MAX >> 20)));
+        return Err(io::Error::other(format!(
+            "the command's output reached the limit of {} MiB",
+            OUTPUT_BYTES_MAX >> 20
+        )));
     }
     Ok(bytes)
 }

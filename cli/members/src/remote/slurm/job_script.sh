@@ -20,7 +20,7 @@ tries=0
 while [ -z "$end" ]; do
     tries=$((tries + 1))
     if [ "$tries" -gt 3 ]; then
-        echo "lote: squeue on $(uname -n) did not tell when this allocation ends" >&2
+        echo "lote: squeue on $(uname -n) did not report when this allocation ends" >&2
         exit 1
     fi
     [ "$tries" -eq 1 ] || sleep 5

@@ -93,15 +93,15 @@ pub fn parse(output: &str) -> anyhow::Result<Vec<ListedJob>> {
 fn parse_line(line: &str) -> anyhow::Result<ListedJob> {
     let columns: Vec<&str> = line.split_whitespace().collect();
     let [id, state, time_limit, exit_code, node, reason @ ..] = columns.as_slice() else {
-        anyhow::bail!("it has too few columns");
+        anyhow::bail!("the line has too few columns");
     };
-    ensure!(is_job_id(id), "it does not start with a job id");
+    ensure!(is_job_id(id), "the line does not start with a job id");
 
     let state = if *state == "PENDING" {
         let reason = reason.join(" ");
         JobState::Pending { reason: (reason != "None" && !reason.is_empty()).then_some(reason) }
     } else if FINAL_STATES.contains(state) {
-        let exit_code = parse_exit_code(exit_code).context("it has no exit code")?;
+        let exit_code = parse_exit_code(exit_code).context("the line has no exit code")?;
         JobState::Ended(JobEnd { state: (*state).to_owned(), exit_code })
     } else {
         JobState::Running { node: (*node != "n/a").then(|| (*node).to_owned()) }

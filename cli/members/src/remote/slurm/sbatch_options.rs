@@ -19,7 +19,10 @@ pub fn check(words: &[String]) -> anyhow::Result<()> {
                 }
             }
             ParsedArgument::Operand(word) if word == ":" => {
-                bail!("a remote cannot use heterogeneous jobs; add one remote for each size");
+                bail!(
+                    "a remote cannot use heterogeneous jobs; add a separate remote for each \
+                     allocation size"
+                );
             }
             ParsedArgument::Operand(word) => bail!(
                 "`{word}` is not an option of sbatch. Lote writes the job script itself; if this \
@@ -54,14 +57,18 @@ fn refusal(name: &str, value: &str) -> Option<&'static str> {
         "job-name" => "Lote finds its allocations by the name that it gives them",
         "wrap" => "each allocation runs Lote's worker; submit commands with `lote submit --remote`",
         "output" | "error" | "input" | "chdir" => {
-            "the worker runs and writes its log in the remote's folder, which --cache can move"
+            "the worker runs and writes its log in Lote's folder on the remote; choose that folder \
+             with --cache"
         }
-        "clusters" => "Lote uses the login node's own cluster; add a login node of the other one",
+        "clusters" => {
+            "Lote uses the Slurm cluster of the login node; to use another cluster, add one of its \
+             login nodes as a remote"
+        }
         "requeue" => "Lote requeues the tasks itself, and requests a new allocation for them",
-        "signal" => "the worker knows its end time, and stops its tasks before it",
+        "signal" => "the worker knows when its allocation ends, and stops its tasks in time",
         "wait" => "sbatch would not return until the allocation has ended",
         "quiet" => "Lote needs the job id that sbatch prints",
-        "test-only" | "help" | "usage" | "version" => "sbatch would request no allocation",
+        "test-only" | "help" | "usage" | "version" => "sbatch would not request an allocation",
         _ => return None,
     };
     Some(reason)

@@ -318,7 +318,8 @@ impl Scaler {
         let mut last_lines = job.last_lines.clone();
         if last_lines.is_empty() {
             let state = end.map_or("unknown", |end| end.state.as_str());
-            last_lines.push(format!("it printed nothing, and its state in Slurm is {state}"));
+            last_lines
+                .push(format!("the allocation printed nothing, and its state in Slurm is {state}"));
         }
 
         let failure = RemoteFailure { allocation: Some(job.id.clone()), last_lines };
@@ -333,7 +334,7 @@ impl Scaler {
             self.worker_errors.pop_front();
         }
 
-        let last_line = job.last_lines.last().map_or("it printed nothing", String::as_str);
+        let last_line = job.last_lines.last().map_or("the worker printed nothing", String::as_str);
         self.worker_errors.push_back(format!(
             "the worker of allocation {} ended with exit code {}: {last_line}",
             job.id, end.exit_code

@@ -151,8 +151,8 @@ fn only_a_restore_completes_an_interrupted_one() {
 #[test]
 fn a_restore_overwrites_no_other_cluster() {
     assert_refused(restore_on(&machine(copied("sunday"))), "another backup");
-    assert_refused(restore_on(&machine(CoordinatorFolder::InUse)), "already holds");
-    assert_refused(restore_on(&machine(CoordinatorFolder::Superseded)), "already holds");
+    assert_refused(restore_on(&machine(CoordinatorFolder::InUse)), "already contains");
+    assert_refused(restore_on(&machine(CoordinatorFolder::Superseded)), "already contains");
 
     let worker = stopped(MemberRole::Worker, Some("other"));
     let survey = Survey { worker, ..machine(CoordinatorFolder::Empty) };
