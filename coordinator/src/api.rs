@@ -16,6 +16,15 @@ pub mod versions;
 #[doc(hidden)]
 pub use crate::released_paths::api::*;
 
+/// Gives a reason a capital letter and a full stop, so that it can follow an error code's sentence.
+fn as_sentence(reason: &str) -> String {
+    let mut characters = reason.chars();
+    let Some(first) = characters.next() else { return String::new() };
+
+    let full_stop = if reason.ends_with('.') { "" } else { "." };
+    format!("{}{}{full_stop}", first.to_uppercase(), characters.as_str())
+}
+
 /// Whether the client uses HTTPS, directly or through a reverse proxy. A client that lies harms
 /// only itself: the result affects only the links in its own responses, and HTTPS-only signatures.
 pub fn is_secure(request: &actix_web::HttpRequest) -> bool {

@@ -343,7 +343,7 @@ fn authenticate(
     let claim = auth::parse_authorization(&signed).map_err(to_api_error)?;
     let account = api.engine.read(|cluster| lookup::account(cluster, claim.account));
     let Some((account, keys)) = account else {
-        let detail = "The account in the Authorization header does not exist";
+        let detail = "The account in the Authorization header does not exist.";
         return Err(to_api_error(auth::Error::Failed(detail.into())));
     };
 

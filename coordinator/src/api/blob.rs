@@ -195,7 +195,7 @@ impl BlobApi {
 }
 
 fn error_message(error: Error) -> String {
-    format!("{} {}", error.code.sentence(), error.detail).trim().to_owned()
+    format!("{} {}", error.code.sentence(), super::as_sentence(&error.detail)).trim().to_owned()
 }
 
 /// Registers the Blob interface for every path of the application.

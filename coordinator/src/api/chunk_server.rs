@@ -171,7 +171,9 @@ impl ChunkServer<'_> {
 
     async fn have(&mut self, ids: Vec<ChunkId>) -> Result<DataResponse, Error> {
         if ids.len() > HAVE_MAX {
-            return Err(Error::Invalid(format!("a request can name at most {HAVE_MAX} chunks")));
+            return Err(Error::Invalid(format!(
+                "a request can list at most {HAVE_MAX} file chunks"
+            )));
         }
 
         // Adopt the existing chunks into the group, so that they are not collected before the
@@ -185,7 +187,7 @@ impl ChunkServer<'_> {
     async fn keep(&mut self) -> Result<DataResponse, Error> {
         if !self.caller.is_coordinator {
             return Err(Error::Denied(
-                "only coordinators may store chunks without a commit".into(),
+                "only coordinators may store file chunks without committing them to a blob".into(),
             ));
         }
         self.with_group(ChunkWriteGroup::commit).await.map(|()| DataResponse::Kept)
@@ -281,7 +283,7 @@ impl ChunkServer<'_> {
             (None, _) => None,
             (Some(producer), Some(peer)) => Some((producer, peer.to_string())),
             (Some(_), None) => {
-                return Err(Error::Denied("only a host may upload a task's output".into()));
+                return Err(Error::Denied("only a worker may upload a task's output".into()));
             }
         };
 
@@ -290,10 +292,14 @@ impl ChunkServer<'_> {
             Ok(CommandOutcome::Blob(version)) => {
                 Ok(DataResponse::Committed { etag: version.etag_text() })
             }
-            Ok(_) => Err(Error::Failed("an unexpected outcome".into())),
-            Err(refusal) if refusal.code == RefusalCode::BlobAlreadyExists => {
-                Err(Error::Denied("the signature allows only new blobs".into()))
-            }
+            Ok(_) => Err(Error::Failed(
+                "internal error: saving the blob returned an unexpected result".into(),
+            )),
+            Err(refusal) if refusal.code == RefusalCode::BlobAlreadyExists => Err(Error::Denied(
+                "the blob already exists, and the shared access signature does not allow \
+                 overwriting it"
+                    .into(),
+            )),
             Err(refusal) if refusal.code == RefusalCode::PersonalLimitReached => {
                 Err(Error::Denied(refusal.detail))
             }
@@ -323,7 +329,9 @@ fn validate_headers(headers: BlobHeaders) -> Result<Headers, Error> {
         .flatten()
         .any(|text| text.len() > HEADER_MAX || text.contains(['\r', '\n', '\0']))
     {
-        return Err(Error::Invalid("a header is too long or has a line break".into()));
+        return Err(Error::Invalid(
+            "a header of the blob is too long or contains a line break".into(),
+        ));
     }
 
     Ok(Headers {
@@ -345,7 +353,7 @@ fn check_metadata(metadata: &[(String, String)]) -> Result<(), Error> {
     if size <= METADATA_MAX && metadata.iter().all(|(name, _)| is_name(name)) {
         Ok(())
     } else {
-        Err(Error::Invalid("the metadata is too long or has an invalid name".into()))
+        Err(Error::Invalid("the blob's metadata is too long or contains an invalid name".into()))
     }
 }
 

@@ -230,8 +230,9 @@ async fn dispatch(
             applications::route(&call, method, names, &rest[3..]).await
         }
         (method, _) => Err(Error::new(Code::NotImplemented).because(format!(
-            "`{method} {path}` is not implemented by this service. Create accounts with \
-             `lote account`. Resource groups need not be created, because any name is accepted."
+            "`{method} {path}` is not implemented by this service. To create an account, use `lote \
+             account`. You do not need to create resource groups, because Lote accepts any \
+             resource group name."
         ))),
     }
 }

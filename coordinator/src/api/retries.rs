@@ -308,7 +308,7 @@ impl Retrier<'_> {
                 Ok(())
             } else {
                 refuse(format!(
-                    "The job's tasks run as the user who submitted them, so that user has to run \
+                    "The job's tasks run as the user who submitted them. Ask that user to run \
                      `lote retry {}`.",
                     job.id
                 ))
@@ -323,9 +323,9 @@ impl Retrier<'_> {
         }
 
         refuse(format!(
-            "Another user submitted these commands, and they would run as \
-             you:\n{}\n`lote retry {1} --as-me` runs them; `lote job tasks {1} --output json` \
-             shows them with all variables.",
+            "Another user submitted these commands, and they would run as you:\n{}\nTo run them \
+             anyway, use `lote retry {1} --as-me`. To see them with their environment variables, \
+             use `lote job tasks {1} --output json`.",
             commands.join("\n"),
             job.id
         ))

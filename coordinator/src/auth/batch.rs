@@ -56,13 +56,13 @@ pub fn parse_authorization<'a>(
         .to_str()
         .map_err(|_| Error::Malformed("the Authorization header is not plain text"))?;
     let (scheme, rest) = text.split_once(' ').ok_or(Error::Malformed(
-        "the Authorization header must read `SharedKey <account>:<signature>`",
+        "the Authorization header must have the form `SharedKey <account>:<signature>`",
     ))?;
 
     if scheme.eq_ignore_ascii_case("bearer") {
-        let detail = "The bearer token was not issued by this cluster, has expired or was \
-            revoked. Create one with `lote account token issue`; programs that use \
-            DefaultAzureCredential get theirs from the variables in lote.env";
+        let detail = "The bearer token was not issued by this cluster, has expired or was revoked. \
+                      Create a new token with `lote account token issue`. For a program that uses \
+                      DefaultAzureCredential, set the environment variables from lote.env.";
         return Err(Error::Failed(detail.into()));
     }
     if !scheme.eq_ignore_ascii_case("sharedkey") {
@@ -70,13 +70,13 @@ pub fn parse_authorization<'a>(
     }
 
     let (account, signature) = rest.trim().split_once(':').ok_or(Error::Malformed(
-        "the Authorization header must read `SharedKey <account>:<signature>`",
+        "the Authorization header must have the form `SharedKey <account>:<signature>`",
     ))?;
     if account.is_empty() {
-        return Err(Error::Malformed("the Authorization header names no account"));
+        return Err(Error::Malformed("the Authorization header does not specify an account"));
     }
     let signature = decode_signature(signature).ok_or(Error::Malformed(
-        "the signature in the Authorization header is not the base64 text of 32 bytes",
+        "the signature in the Authorization header must be 32 bytes, encoded in base64",
     ))?;
 
     Ok(SharedKeyClaim { account, signature })

@@ -55,8 +55,9 @@ pub enum Denied {
     Permission,
     /// `AuthorizationPermissionMismatch`: a task may not use this container.
     #[error(
-        "this job's tasks may not use the container `{0}`; the allowed containers are listed in \
-         their pool's metadata `lote-containers`, which `lote pool create --containers` sets"
+        "this job's tasks may not use the container `{0}`; they may use only the containers that \
+         are listed in the pool's `lote-containers` metadata (set with `lote pool create \
+         --containers`)"
     )]
     Container(String),
     /// `AuthorizationPermissionMismatch`: the container belongs to another person, or its name is
@@ -64,7 +65,7 @@ pub enum Denied {
     #[error("{0}")]
     Others(String),
     /// `AuthorizationFailure`.
-    #[error("this operation needs an account signature or the account's key")]
+    #[error("this operation needs the account key or an account-level shared access signature")]
     AccountOnly,
     /// `AuthorizationResourceTypeMismatch`.
     #[error("the signature does not cover this kind of resource")]

@@ -80,17 +80,15 @@ impl ResourceRef<'_> {
         }
     }
 
-    /// Returns a sentence that explains how the owner can share the resource.
+    /// Returns the end of a sentence that begins with "Ask the owner".
     fn sharing_hint(self) -> String {
         match self {
-            ResourceRef::Job(id) => format!("`lote job set {id} --share true` shares it."),
+            ResourceRef::Job(id) => format!("to share it with `lote job set {id} --share true`."),
             ResourceRef::Schedule(_) => {
-                "Setting `jobSpecification.share` on the schedule shares its jobs.".to_owned()
+                "to share its jobs by setting `jobSpecification.share` on the schedule.".to_owned()
             }
             ResourceRef::Container(_) | ResourceRef::Application(_) | ResourceRef::Cluster => {
-                format!(
-                    "Setting the metadata `{SHARE_CONTAINER}: true` on its container shares it."
-                )
+                format!("to share it by setting the container metadata `{SHARE_CONTAINER}: true`.")
             }
         }
     }
@@ -108,16 +106,18 @@ pub fn refusal_message(
     owner: Option<&Owner>,
 ) -> String {
     if right == Right::Operate {
-        return "Changes to pools, nodes, certificates and job retention, and priorities above 0, \
-                are for operators only. Operators have a key of the cluster's first account."
+        return "Changes to pools, nodes, certificates and job retention are for operators only, \
+                and so are priorities above 0. An operator is someone who has a key for the \
+                cluster's first account."
             .to_owned();
     }
 
     let name = resource.name();
     let (owner_description, owner) = match owner {
-        Some(owner) if principal.person().is_some_and(|person| person.name == owner.name) => {
-            (format!("a user `{owner}` with another user id"), "an operator".to_owned())
-        }
+        Some(owner) if principal.person().is_some_and(|person| person.name == owner.name) => (
+            format!("a different user named `{owner}` (with another user id)"),
+            "an operator".to_owned(),
+        ),
         Some(owner) => (format!("`{owner}`"), format!("`{owner}`")),
         None => ("the account itself".to_owned(), "an operator".to_owned()),
     };
@@ -125,7 +125,7 @@ pub fn refusal_message(
     match right {
         Right::Read => {
             format!(
-                "{name} belongs to {owner_description} and is not shared. Ask {owner}: {}",
+                "{name} belongs to {owner_description} and is not shared. Ask {owner} {}",
                 resource.sharing_hint()
             )
         }
@@ -200,8 +200,8 @@ mod tests {
         );
         assert_eq!(
             read,
-            "The job `fit` belongs to `ben` and is not shared. Ask `ben`: `lote job set fit \
-             --share true` shares it."
+            "The job `fit` belongs to `ben` and is not shared. Ask `ben` to share it with \
+             `lote job set fit --share true`."
         );
         let change =
             refusal_message(&Principal::Account, Right::Change, ResourceRef::Job("fit"), None);

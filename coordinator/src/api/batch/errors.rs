@@ -101,7 +101,9 @@ impl Error {
             found.map(|(_, value)| value.as_str()).filter(|value| !value.is_empty())
         };
         match (value(&["PropertyName", "QueryParameterName"]), value(&["Reason"])) {
-            (Some(name), Some(reason)) => format!("{name}: {reason}"),
+            // A reason that is a full sentence needs no introduction.
+            (Some(_), Some(reason)) if is_sentence(reason) => reason.to_owned(),
+            (Some(name), Some(reason)) => format!("Invalid value for {name}: {reason}"),
             (Some(only), None) | (None, Some(only)) => only.to_owned(),
             (None, None) => String::new(),
         }
@@ -143,6 +145,10 @@ impl Error {
     }
 }
 
+fn is_sentence(text: &str) -> bool {
+    text.starts_with(char::is_uppercase) && text.ends_with('.')
+}
+
 /// Truncates a value for an error message: the reader only needs to recognise it, and it could be a
 /// megabyte long.
 fn truncate(value: &str) -> String {
@@ -176,7 +182,8 @@ impl From<Unavailable> for Error {
 impl From<crate::sled_store::Error> for Error {
     fn from(error: crate::sled_store::Error) -> Error {
         // Log the cause here, because the client must learn nothing about our disk.
-        tracing::error!(%error, "could not read a stored row; the request fails");
+        tracing::error!(%error, "a request failed, because a record could not be read from the \
+                                 state database");
         match error {
             crate::sled_store::Error::Full(_) => Error::new(Code::ServerBusy),
             _ => Error::new(Code::InternalError),
@@ -310,7 +317,7 @@ mod tests {
                     "lang": "en-US",
                     "value": "The value provided for one of the properties in the request body is \
                               invalid.\n\
-                              vmSize: it is empty\n\
+                              Invalid value for vmSize: it is empty\n\
                               RequestId:1-2\n\
                               Time:1970-01-01T00:00:01Z"
                 },

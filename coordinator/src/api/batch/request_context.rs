@@ -62,7 +62,7 @@ impl Query {
 
         let known = VERSIONS.iter().find(|version| version.eq_ignore_ascii_case(text));
         known.copied().ok_or_else(|| {
-            let reason = format!("supported versions are {}", VERSIONS.join(", "));
+            let reason = format!("the supported versions are {}", VERSIONS.join(", "));
             Error::query(Code::UnsupportedRequestVersion, "api-version", text, reason)
         })
     }
@@ -109,7 +109,7 @@ impl Query {
                 Code::InvalidQueryParameterValue,
                 name,
                 text,
-                "it is neither true nor false",
+                "it must be `true` or `false`",
             )),
         }
     }
@@ -135,7 +135,7 @@ impl Query {
                 Code::InvalidQueryParameterValue,
                 "$expand",
                 text,
-                "only stats can be expanded",
+                "only `stats` can be expanded",
             )),
         }
     }

@@ -49,9 +49,9 @@ pub fn strip_bom(bytes: &[u8]) -> &[u8] {
 fn parse_json(bytes: &[u8]) -> Result<Value, Error> {
     serde_json::from_slice(strip_bom(bytes)).map_err(|error| {
         let reason = match std::str::from_utf8(bytes) {
-            Ok("") => "the body is empty".to_owned(),
+            Ok("") => "The request body is empty.".to_owned(),
             Ok(_) => error.to_string(),
-            Err(_) => "the body is not UTF-8".to_owned(),
+            Err(_) => "The request body is not valid UTF-8.".to_owned(),
         };
         Error::new(Code::InvalidRequestBody).with("Reason", reason)
     })

@@ -157,7 +157,10 @@ impl FromRequest for BatchCaller {
 }
 
 fn admitted_caller(request: &HttpRequest) -> Result<BatchCaller, Error> {
-    let missing = || Error::new(Code::InternalError).because("The route has no access rule.");
+    let missing = || {
+        Error::new(Code::InternalError)
+            .because("No access rule is defined for this API route, which is a bug in Lote.")
+    };
     request.extensions().get::<BatchCaller>().cloned().ok_or_else(missing)
 }
 

@@ -191,7 +191,7 @@ impl Schema {
                 let number = parse_integer(value)
                     .ok_or_else(|| wrong_type(&path.to_string(), "an integer"))?;
                 if *kind == PropertyType::Int32 && i32::try_from(number).is_err() {
-                    let reason = "it does not fit into 32 bits";
+                    let reason = "it does not fit in a 32-bit integer";
                     return Err(Error::property(&path.to_string(), &number.to_string(), reason));
                 }
                 *value = number.into();
@@ -243,7 +243,10 @@ impl Schema {
                 let properties =
                     value.as_object().ok_or_else(|| wrong_type(&path.to_string(), "an object"))?;
                 if !properties.values().all(Value::is_string) {
-                    return Err(wrong_type(&path.to_string(), "an object of strings"));
+                    return Err(wrong_type(
+                        &path.to_string(),
+                        "an object whose values are strings",
+                    ));
                 }
             }
             PropertyType::List(inner) => {

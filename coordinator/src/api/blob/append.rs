@@ -144,6 +144,6 @@ fn numeric_header(call: &BlobCall, name: &str) -> Result<Option<u64>, Error> {
     let Some(value) = call.header(name) else { return Ok(None) };
     value.parse().map(Some).map_err(|_| {
         Error::new(Code::InvalidHeaderValue)
-            .because(format!("{name} must be a number, not `{value}`."))
+            .because(format!("The header {name} must be a number, not `{value}`."))
     })
 }

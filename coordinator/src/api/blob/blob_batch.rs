@@ -89,14 +89,14 @@ async fn run_subrequest(batch: &BlobCall<'_>, part: &Subrequest) -> Result<HttpR
     let is_other_container = !batch.container.is_empty() && call.container != batch.container;
     if call.account.id != batch.account.id || is_other_container {
         return invalid(
-            "This blob is not in the account or container that the batch is addressed to.",
+            "The blob is not in the account or container to which the batch request was sent.",
         );
     }
 
     match operation {
         BlobOperation::DeleteBlob => blobs::delete(&call).await,
         BlobOperation::SetBlobTier => tier_and_tags::set_tier(&call).await,
-        _ => invalid("A batch can only delete blobs and set their tiers."),
+        _ => invalid("A batch request can only delete blobs and set their access tiers."),
     }
 }
 

@@ -77,7 +77,8 @@ pub async fn put_file(
     content_type: Option<String>,
 ) -> Result<(), Error> {
     if !is_blob_name(name) {
-        return Err(Error::new(Code::InvalidResourceName).because(name));
+        let reason = format!("`{name}` is not a valid blob name.");
+        return Err(Error::new(Code::InvalidResourceName).because(reason));
     }
 
     api.storage.backend.linearize().await?;
@@ -173,7 +174,7 @@ pub async fn get(call: &BlobCall<'_>) -> Result<HttpResponse, Error> {
     // A damaged or missing chunk aborts the connection, because the content length has already been
     // sent.
     let stream = stream.inspect_err(
-        |error| tracing::error!(%error, "could not read a blob; the download is aborted"),
+        |error| tracing::error!(%error, "could not read a blob, so its download was aborted"),
     );
     let stream = stream.map_err(std::io::Error::other);
 
@@ -280,7 +281,7 @@ pub async fn delete(call: &BlobCall<'_>) -> Result<HttpResponse, Error> {
             return Ok(respond::changed_response(StatusCode::ACCEPTED, None));
         }
         Some(_) => {
-            let reason = "x-ms-delete-snapshots must be `include` or `only`.";
+            let reason = "The header x-ms-delete-snapshots must be `include` or `only`.";
             return Err(Error::new(Code::InvalidHeaderValue).because(reason));
         }
     }

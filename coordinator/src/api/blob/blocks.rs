@@ -62,7 +62,7 @@ pub async fn put_from_url(call: &BlobCall<'_>) -> Result<HttpResponse, Error> {
 fn block_id(call: &BlobCall) -> Result<String, Error> {
     let id = call.query("blockid").unwrap_or_default();
     if !STANDARD.decode(id).is_ok_and(|bytes| (1..=ID_MAX).contains(&bytes.len())) {
-        let reason = "blockid must be base64 of 1 to 64 bytes.";
+        let reason = "The parameter blockid must be 1 to 64 bytes, encoded in base64.";
         return Err(Error::new(Code::InvalidQueryParameterValue).because(reason));
     }
     Ok(id.to_owned())
@@ -290,7 +290,8 @@ fn committed_lengths(chunks: &ChunkStore, list: Option<&Manifest>) -> Result<Blo
     let Some(list) = list else { return Ok(BlockLengths::new()) };
     let bytes = read::read_all(chunks, list, STORED_LIST_MAX)?;
     codec::decode(LIST_VERSION, &bytes, STORED_LIST_MAX).map_err(|error| {
-        tracing::error!(%error, "could not read a committed block list; the request fails");
+        tracing::error!(%error, "a request failed, because a blob's list of committed blocks could \
+                                 not be read");
         Code::InternalError.into()
     })
 }
@@ -303,7 +304,7 @@ pub async fn list(call: &BlobCall<'_>) -> Result<HttpResponse, Error> {
         "all" => (true, true),
         _ => {
             return Err(Error::new(Code::InvalidQueryParameterValue)
-                .because("blocklisttype must be committed, uncommitted or all."));
+                .because("The parameter blocklisttype must be committed, uncommitted or all."));
         }
     };
 

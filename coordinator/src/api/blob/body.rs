@@ -85,7 +85,8 @@ impl BodyStream {
     ) -> Result<Option<Bytes>, Error> {
         let too_slow = || {
             Error::new(Code::ServerBusy).because(
-                "The body arrived too slowly while other requests were waiting for memory.",
+                "The upload was aborted, because it was too slow and other requests were waiting \
+                 for the memory that it used.",
             )
         };
 
@@ -192,8 +193,7 @@ impl BodyStream {
         if let Some(announced_length) =
             announced_length.filter(|announced_length| *announced_length != length)
         {
-            let reason =
-                format!("Only {length} of the announced {announced_length} bytes arrived.");
+            let reason = format!("Expected {announced_length} bytes, but received {length}.");
             return Err(Error::new(Code::IncompleteBody).because(reason));
         }
 

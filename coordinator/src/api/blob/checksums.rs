@@ -78,7 +78,7 @@ impl BlobChecksums {
         let checksums =
             BlobChecksums { md5: call.md5(md5_header)?, crc64: call.crc64(crc64_header)? };
         if checksums.md5.is_some() && checksums.crc64.is_some() {
-            let reason = format!("send only one of {md5_header} and {crc64_header}");
+            let reason = format!("Send only one of the headers {md5_header} and {crc64_header}.");
             return Err(Error::new(Code::InvalidHeaderValue).because(reason));
         }
         Ok(checksums)

@@ -157,7 +157,7 @@ pub fn list_query(call: &BlobCall) -> Result<BlobListQuery, Error> {
             Ok(max) => Some(max),
             Err(_) => {
                 return Err(Error::new(Code::InvalidQueryParameterValue)
-                    .because("maxresults is not a number."));
+                    .because("The parameter maxresults is not a number."));
             }
         },
     };
@@ -166,14 +166,14 @@ pub fn list_query(call: &BlobCall) -> Result<BlobListQuery, Error> {
     let include: Vec<String> =
         include.split(',').map(|value| value.trim().to_ascii_lowercase()).collect();
     if include.iter().any(|value| value == "uncommittedblobs") {
-        return Err(Error::not_implemented("a listing of uncommitted blobs"));
+        return Err(Error::not_implemented("listing uncommitted blobs"));
     }
 
     // Refuse this option: clients use it to detect whether the account has a hierarchical
     // namespace.
     if include.iter().any(|value| value == "permissions") {
-        let reason =
-            "include=permissions is supported only for accounts with a hierarchical namespace.";
+        let reason = "The parameter include=permissions is supported only for accounts with a \
+                      hierarchical namespace.";
         return Err(Error::new(Code::InvalidQueryParameterValue).because(reason));
     }
 

@@ -133,12 +133,13 @@ fn copies_tags(call: &BlobCall<'_>) -> bool {
 }
 
 fn source_url<'a>(call: &'a BlobCall<'_>) -> Result<&'a str, Error> {
-    let missing =
-        || Error::new(Code::MissingRequiredHeader).because("x-ms-copy-source is missing.");
+    let missing = || {
+        Error::new(Code::MissingRequiredHeader).because("The header x-ms-copy-source is missing.")
+    };
     let url = call.header("x-ms-copy-source").ok_or_else(missing)?;
     if url.len() > URL_MAX {
         Err(Error::new(Code::InvalidHeaderValue)
-            .because(format!("x-ms-copy-source has more than {URL_MAX} bytes.")))
+            .because(format!("The header x-ms-copy-source is longer than {URL_MAX} bytes.")))
     } else {
         Ok(url)
     }
@@ -154,7 +155,7 @@ pub async fn load_source(
     let parts = blob_address::split(url).filter(|parts| matches!(parts.scheme, "http" | "https"));
     let parts = parts.ok_or_else(|| {
         Error::new(Code::InvalidHeaderValue)
-            .because("x-ms-copy-source must be an http or https URL.")
+            .because("The header x-ms-copy-source must be an http or https URL.")
     })?;
 
     let expected = BlobChecksums::expected_for_source(call)?;
@@ -202,7 +203,7 @@ async fn load_from_cluster(
     let (info, content) = find_source(call, parts).await?;
     let size = content.length;
     let part = range::resolve(range, size).map_err(|_| {
-        Error::new(Code::InvalidRange).because(format!("The source has {size} bytes."))
+        Error::new(Code::InvalidRange).because(format!("The source is only {size} bytes long."))
     })?;
 
     let is_whole = part.is_none();
@@ -226,7 +227,8 @@ async fn load_from_cluster(
     adopted.map_err(|error| match error {
         transfer::Error::Store(error) => Error::from(error),
         error => {
-            tracing::error!(%error, "could not store the source's content; the blob copy fails");
+            tracing::error!(%error, "a blob copy failed, because the content of the source could \
+                                     not be stored");
             Error::from(Code::InternalError)
         }
     })?;
@@ -296,7 +298,8 @@ async fn find_source(
 
     if copies_tags(call) && !sees_tags {
         let api_error = Error::from(auth::Denied::Permission);
-        let denial = "To copy the tags, the signature of the source needs the permission `t`.";
+        let denial = "To copy the tags, the source's shared access signature must include the \
+                      permission `t` (tags).";
         return Err(source_denied(api_error.status, Some(api_error.code.name()), denial));
     }
 
@@ -304,7 +307,7 @@ async fn find_source(
         .iter()
         .any(|(name, _)| name == "snapshot" || name == "versionid")
     {
-        return Err(Error::not_implemented("a snapshot or version of a blob"));
+        return Err(Error::not_implemented("copying from a snapshot or version of a blob"));
     }
 
     let condition = call.source_condition()?;
@@ -389,7 +392,9 @@ impl Resolve for ExternalResolver {
             let external: Vec<SocketAddr> =
                 addresses.filter(|address| is_external(address.ip())).collect();
             if external.is_empty() {
-                Err("it is the coordinator itself".into())
+                Err("its host name resolves to a loopback or link-local address, and copying from \
+                     such an address requires full access to the account"
+                    .into())
             } else {
                 Ok(Box::new(external.into_iter()) as Addrs)
             }
@@ -426,12 +431,16 @@ async fn fetch_external(
         .as_ref()
         .and_then(|url| url.host_str()?.trim_matches(['[', ']']).parse::<IpAddr>().ok());
     if !is_owner && literal_ip.is_some_and(|address| !is_external(address)) {
-        return Err(unverified_source("The source is the coordinator itself."));
+        return Err(unverified_source(
+            "The source has a loopback or link-local address, and copying from such an address \
+             requires full access to the account.",
+        ));
     }
 
     let client = if is_owner { &KEY_HOLDER_CLIENT } else { &RESTRICTED_CLIENT };
     let client = client.as_ref().map_err(|error| {
-        tracing::error!(%error, "could not create the HTTP client; copies from other servers fail");
+        tracing::error!(%error, "could not create the HTTP client, so blobs cannot be copied from \
+                                 other servers");
         Error::from(Code::InternalError)
     })?;
 
@@ -466,7 +475,7 @@ async fn fetch_external(
         304 | 412 => return Err(Code::SourceConditionNotMet.into()),
         416 => return Err(Code::InvalidRange.into()),
         other => {
-            let reason = format!("The source's server answered {other}.");
+            let reason = format!("The source's server responded with the status {other}.");
             let code =
                 response.headers().get("x-ms-error-code").and_then(|code| code.to_str().ok());
             return Err(match other {

@@ -238,7 +238,9 @@ impl From<Unavailable> for Error {
 impl From<TargetError> for Error {
     fn from(error: TargetError) -> Error {
         match error {
-            TargetError::NotText => Error::new(Code::InvalidUri).because("The path is not UTF-8."),
+            TargetError::NotText => {
+                Error::new(Code::InvalidUri).because("The path is not valid UTF-8.")
+            }
             TargetError::NoAccount(_) => {
                 Error::new(Code::AuthenticationFailed).because(error.to_string())
             }
@@ -282,11 +284,12 @@ impl From<storage::Error> for Error {
 impl From<chunks::Error> for Error {
     fn from(error: chunks::Error) -> Error {
         if matches!(error, chunks::Error::Full(_)) {
-            tracing::warn!(%error, "the chunk store refused an upload; the client may try again");
+            tracing::warn!(%error, "refused an upload, because the file storage is full; the \
+                                    client may try again");
             return Error::new(Code::ServerBusy).because(error.to_string());
         }
 
-        tracing::error!(%error, "the chunk store refused a request");
+        tracing::error!(%error, "a request failed because of an error in the file storage");
         Code::InternalError.into()
     }
 }

@@ -18,8 +18,9 @@ const BREAK_PERIOD_SECONDS_MAX: u32 = 60;
 const LEASE_ID_HEADER: &str = "x-ms-lease-id";
 
 pub async fn change(call: &BlobCall<'_>) -> Result<HttpResponse, Error> {
-    let missing =
-        |name: &str| Error::new(Code::MissingRequiredHeader).because(format!("{name} is missing."));
+    let missing = |name: &str| {
+        Error::new(Code::MissingRequiredHeader).because(format!("The header {name} is missing."))
+    };
     let required_id =
         || parse_lease_id(call, LEASE_ID_HEADER)?.ok_or_else(|| missing(LEASE_ID_HEADER));
 
@@ -44,8 +45,8 @@ pub async fn change(call: &BlobCall<'_>) -> Result<HttpResponse, Error> {
             "" => return Err(missing("x-ms-lease-action")),
             other => {
                 return Err(invalid(format!(
-                    "x-ms-lease-action is `{other}`; it must be acquire, renew, change, release or \
-                     break."
+                    "The header x-ms-lease-action is `{other}`; it must be acquire, renew, change, \
+                     release or break."
                 )));
             }
         };
@@ -81,8 +82,8 @@ fn invalid(reason: String) -> Error {
 
 fn parse_lease_id(call: &BlobCall, name: &str) -> Result<Option<u128>, Error> {
     let Some(text) = call.header(name) else { return Ok(None) };
-    let id =
-        Uuid::try_parse(text).map_err(|_| invalid(format!("{name} `{text}` is not a GUID.")))?;
+    let id = Uuid::try_parse(text)
+        .map_err(|_| invalid(format!("The header {name} is `{text}`, which is not a GUID.")))?;
     Ok(Some(id.as_u128()))
 }
 
@@ -93,7 +94,10 @@ fn requested_duration(call: &BlobCall) -> Result<Option<u32>, Error> {
     match text.parse::<i64>() {
         Ok(-1) => Ok(None),
         Ok(seconds) if DURATION_SECONDS.contains(&seconds) => Ok(u32::try_from(seconds).ok()),
-        _ => Err(invalid(format!("{NAME} is `{text}`; it must be 15 to 60 seconds, or -1."))),
+        _ => Err(invalid(format!(
+            "The header {NAME} is `{text}`; it must be 15 to 60 seconds, or -1 for a lease that \
+             never expires."
+        ))),
     }
 }
 
@@ -102,7 +106,9 @@ fn break_period(call: &BlobCall) -> Result<Option<u32>, Error> {
     let Some(text) = call.header(NAME) else { return Ok(None) };
     let seconds = text.parse().ok().filter(|seconds| *seconds <= BREAK_PERIOD_SECONDS_MAX);
     seconds.map(Some).ok_or_else(|| {
-        invalid(format!("{NAME} is `{text}`; it must be 0 to {BREAK_PERIOD_SECONDS_MAX} seconds."))
+        invalid(format!(
+            "The header {NAME} is `{text}`; it must be 0 to {BREAK_PERIOD_SECONDS_MAX} seconds."
+        ))
     })
 }
 

@@ -57,7 +57,8 @@ fn parse_delimiter(line: &str, boundary: &str) -> Option<Delimiter> {
 
 pub fn parse(boundary: &str, body: &[u8]) -> Result<Vec<Subrequest>, Error> {
     let invalid = |reason: &str| Error::new(Code::InvalidInput).because(reason);
-    let text = std::str::from_utf8(body).map_err(|_| invalid("The body is not UTF-8."))?;
+    let text =
+        std::str::from_utf8(body).map_err(|_| invalid("The request body is not valid UTF-8."))?;
     let mut lines = text.lines();
 
     // Ignore the text before the first delimiter.
@@ -77,16 +78,19 @@ pub fn parse(boundary: &str, body: &[u8]) -> Result<Vec<Subrequest>, Error> {
         });
         let section: Vec<&str> = section.collect();
         if bytes > PART_BYTES_MAX {
-            return Err(invalid("A part is longer than 128 KiB."));
+            return Err(invalid("A part of the batch request is longer than 128 KiB."));
         }
 
         parts.push(parse_part(&mut section.into_iter()).ok_or_else(|| {
-            invalid("A part is not an HTTP request, or has more than 96 headers.")
+            invalid(
+                "A part of the batch request is not a valid HTTP request, or has more than 96 \
+                 headers.",
+            )
         })?);
     }
 
     match last_delimiter {
-        None => Err(invalid("The last delimiter is missing.")),
+        None => Err(invalid("The closing boundary of the multipart body is missing.")),
         Some(_) if parts.is_empty() => Err(invalid("The batch has no parts.")),
         Some(_) => Ok(parts),
     }

@@ -83,7 +83,7 @@ impl BlobOperation {
             return Err(Code::HierarchicalNamespaceNotEnabled.into());
         }
         if shape.past {
-            return Err(Error::not_implemented("a snapshot or version of a blob"));
+            return Err(Error::not_implemented("access to a snapshot or version of a blob"));
         }
 
         match shape.level {
@@ -98,9 +98,9 @@ impl BlobOperation {
                 // path for a container.
                 ("POST", "" | "container", "batch") => Ok(BlobOperation::Batch),
                 (_, _, "") => Err(Code::InvalidQueryParameterValue.into()),
-                _ => {
-                    Err(Error::not_implemented(&format!("service operation `{restype}` `{comp}`")))
-                }
+                _ => Err(Error::not_implemented(&format!(
+                    "the service operation `restype={restype}&comp={comp}`"
+                ))),
             },
             Level::Container => match (shape.method, restype, comp) {
                 ("PUT", "container", "") => Ok(BlobOperation::CreateContainer),
@@ -117,7 +117,7 @@ impl BlobOperation {
                 ("POST", "container", "batch") => Ok(BlobOperation::Batch),
                 (_, "account", "properties") => Ok(BlobOperation::AccountInfo),
                 (_, "container", comp) => {
-                    Err(Error::not_implemented(&format!("container operation `{comp}`")))
+                    Err(Error::not_implemented(&format!("the container operation `{comp}`")))
                 }
                 // Without `restype`, a path with a single segment names a blob of the root
                 // container.
@@ -132,25 +132,23 @@ impl BlobOperation {
 
     fn for_blob(shape: RequestShape, comp: &str) -> Result<BlobOperation, Error> {
         match (shape.method, comp) {
-            ("PUT", "") => {
-                match shape.blob_type {
-                    Some("BlockBlob") if shape.copy_source => Ok(BlobOperation::PutBlobFromUrl),
-                    Some("BlockBlob") => Ok(BlobOperation::PutBlob),
-                    Some("AppendBlob") if !shape.copy_source => Ok(BlobOperation::PutAppendBlob),
-                    Some("PageBlob") => Err(Error::not_implemented("blob type PageBlob")),
-                    Some(_) => {
-                        let reason = "x-ms-blob-type must be BlockBlob or AppendBlob, and \
-                                      BlockBlob with a source.";
-                        Err(Error::new(Code::InvalidHeaderValue).because(reason))
-                    }
-                    None if shape.copy_source && shape.is_synchronous => {
-                        Ok(BlobOperation::CopyBlobFromUrl)
-                    }
-                    None if shape.copy_source => Ok(BlobOperation::CopyBlob),
-                    None => Err(Error::new(Code::MissingRequiredHeader)
-                        .because("x-ms-blob-type is missing.")),
+            ("PUT", "") => match shape.blob_type {
+                Some("BlockBlob") if shape.copy_source => Ok(BlobOperation::PutBlobFromUrl),
+                Some("BlockBlob") => Ok(BlobOperation::PutBlob),
+                Some("AppendBlob") if !shape.copy_source => Ok(BlobOperation::PutAppendBlob),
+                Some("PageBlob") => Err(Error::not_implemented("the blob type PageBlob")),
+                Some(_) => {
+                    let reason = "The header x-ms-blob-type must be BlockBlob or AppendBlob. If \
+                                  the request has a copy source, only BlockBlob is allowed.";
+                    Err(Error::new(Code::InvalidHeaderValue).because(reason))
                 }
-            }
+                None if shape.copy_source && shape.is_synchronous => {
+                    Ok(BlobOperation::CopyBlobFromUrl)
+                }
+                None if shape.copy_source => Ok(BlobOperation::CopyBlob),
+                None => Err(Error::new(Code::MissingRequiredHeader)
+                    .because("The header x-ms-blob-type is missing.")),
+            },
             ("PUT", "block") if shape.copy_source => Ok(BlobOperation::PutBlockFromUrl),
             ("PUT", "block") => Ok(BlobOperation::PutBlock),
             ("PUT", "appendblock") if shape.copy_source => Ok(BlobOperation::AppendBlockFromUrl),
@@ -168,7 +166,7 @@ impl BlobOperation {
             ("HEAD", "") | ("GET" | "HEAD", "metadata") => Ok(BlobOperation::BlobProperties),
             ("DELETE", "") => Ok(BlobOperation::DeleteBlob),
             (_, "") => Err(Code::UnsupportedHttpVerb.into()),
-            (_, comp) => Err(Error::not_implemented(&format!("blob operation `{comp}`"))),
+            (_, comp) => Err(Error::not_implemented(&format!("the blob operation `{comp}`"))),
         }
     }
 

@@ -52,15 +52,17 @@ fn check(policies: &[AccessPolicy]) -> Result<(), Error> {
     for policy in policies {
         let id = &policy.id;
         if !(1..=ID_MAX).contains(&id.chars().count()) {
-            return invalid(format!("The Id `{id}` must have 1 to {ID_MAX} characters."));
+            return invalid(format!("The policy id `{id}` must have 1 to {ID_MAX} characters."));
         }
         if !ids.insert(id) {
-            return invalid(format!("The Id `{id}` appears twice."));
+            return invalid(format!("The policy id `{id}` appears twice."));
         }
 
         let permissions = policy.permissions.as_deref().unwrap_or_default();
         if let Some(letter) = permissions.chars().find(|letter| !PERMISSIONS.contains(*letter)) {
-            return invalid(format!("Policy `{id}`: there is no permission `{letter}`."));
+            return invalid(format!(
+                "The policy `{id}` contains the unknown permission `{letter}`."
+            ));
         }
     }
 

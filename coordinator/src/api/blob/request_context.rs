@@ -107,12 +107,13 @@ impl<'a> BlobCall<'a> {
 
         let verdict = access.check(operation.required_permissions(level))?;
         if container.as_deref().is_some_and(|name| !blob_address::is_container_name(name)) {
-            return Err(Error::new(Code::InvalidResourceName)
-                .because("This is not a valid container name."));
+            return Err(Error::new(Code::InvalidResourceName).because(
+                "A container name must have 3 to 63 lowercase letters, digits and single hyphens.",
+            ));
         }
         if blob.as_deref().is_some_and(|name| !blob_address::is_blob_name(name)) {
             return Err(
-                Error::new(Code::InvalidResourceName).because("This is not a valid blob name.")
+                Error::new(Code::InvalidResourceName).because("The blob name is not valid.")
             );
         }
         unsupported_headers::check(headers, operation)?;
@@ -230,7 +231,7 @@ impl<'a> BlobCall<'a> {
     async fn check_tag_condition(&self) -> Result<Option<String>, Error> {
         let Some(text) = self.header("x-ms-if-tags") else { return Ok(None) };
         if !self.may_see_tags() {
-            let reason = "A condition on tags needs the permission `t`.";
+            let reason = "A request with a condition on blob tags needs the permission `t` (tags).";
             return Err(Error::new(Code::AuthorizationPermissionMismatch).because(reason));
         }
 
@@ -265,7 +266,7 @@ impl<'a> BlobCall<'a> {
             None => Ok(None),
             Some(value) => Timestamp::parse(value).map(Some).ok_or_else(|| {
                 Error::new(Code::InvalidHeaderValue)
-                    .because(format!("{prefix}{name} is not a date."))
+                    .because(format!("The header {prefix}{name} is not a valid date."))
             }),
         };
 
@@ -310,7 +311,9 @@ impl<'a> BlobCall<'a> {
 
             let value = String::from_utf8_lossy(value.as_bytes()).trim().to_owned();
             if value.contains(xml::FORBIDDEN_CHARACTERS) {
-                let reason = format!("The value of `{name}` has a character that XML cannot hold.");
+                let reason = format!(
+                    "The value of `{name}` contains a character that is not allowed in XML."
+                );
                 return Err(Error::new(Code::InvalidMetadata).because(reason));
             }
             metadata.push((name.to_owned(), value));
@@ -340,7 +343,7 @@ impl<'a> BlobCall<'a> {
             match value {
                 Some(value) if value.len() > HEADER_MAX => {
                     Err(Error::new(Code::InvalidHeaderValue)
-                        .because(format!("{blob_header} is too long.")))
+                        .because(format!("The header {blob_header} is too long.")))
                 }
                 value => Ok(value.map(str::to_owned)),
             }
@@ -370,7 +373,7 @@ impl<'a> BlobCall<'a> {
         let bytes = STANDARD.decode(value).ok().and_then(|bytes| bytes.try_into().ok());
         bytes.map(Some).ok_or_else(|| {
             Error::new(Code::InvalidHeaderValue)
-                .because(format!("{name} must be base64 of 8 bytes."))
+                .because(format!("The header {name} must be 8 bytes, encoded in base64."))
         })
     }
 
@@ -391,8 +394,11 @@ impl<'a> BlobCall<'a> {
         if value.eq_ignore_ascii_case(structured_body::VALUE) {
             Ok(true)
         } else {
-            let reason =
-                format!("{} must be `{}`.", structured_body::HEADER, structured_body::VALUE);
+            let reason = format!(
+                "The header {} must be `{}`.",
+                structured_body::HEADER,
+                structured_body::VALUE
+            );
             Err(Error::new(Code::InvalidHeaderValue).because(reason))
         }
     }

@@ -26,7 +26,7 @@ pub struct ResolvedTarget {
 /// Why a target could not be resolved.
 #[derive(Debug, thiserror::Error)]
 pub enum TargetError {
-    #[error("the path is not UTF-8")]
+    #[error("the path is not valid UTF-8")]
     NotText,
     #[error("there is no account `{0}`")]
     NoAccount(String),
@@ -75,7 +75,9 @@ impl ResolvedTarget {
 
         let delegation_ended = || {
             Denied::Failed(
-                "the token behind the user delegation key has expired or was revoked".into(),
+                "the token that was used to obtain the user delegation key has expired or was \
+                 revoked"
+                    .into(),
             )
         };
         let delegate =

@@ -3,6 +3,7 @@
 use super::error::Error;
 use super::tier_and_tags::TierAndTags;
 use super::{lease, xml};
+use crate::api::as_sentence;
 use crate::auth::blob::query_pairs_literal;
 use crate::auth::blob::sas::Overrides;
 use actix_web::http::header::{HeaderMap, HeaderName, HeaderValue};
@@ -84,7 +85,7 @@ pub fn error_body(error: &Error, request_id: &str, now: Timestamp) -> Vec<u8> {
     let mut message = error.code.sentence().to_owned();
     if !error.detail.is_empty() {
         message.push(' ');
-        message.push_str(&error.detail);
+        message.push_str(&as_sentence(&error.detail));
     }
     message.push_str(&format!("\nRequestId:{request_id}\nTime:{now}"));
     xml::error(error.code.name(), &message)

@@ -23,7 +23,8 @@ pub struct TaggedBlob {
 
 pub async fn run(call: &BlobCall<'_>) -> Result<HttpResponse, Error> {
     let Some(text) = call.query_text("where") else {
-        return Err(Error::new(Code::InvalidQueryParameterValue).because("`where` is missing."));
+        return Err(Error::new(Code::InvalidQueryParameterValue)
+            .because("The parameter `where` is missing."));
     };
     let expression = TagExpression::parse(&text, Code::InvalidQueryParameterValue)?;
 

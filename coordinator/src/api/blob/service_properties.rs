@@ -116,7 +116,7 @@ impl Properties {
             return Err(Error::not_implemented("soft delete (DeleteRetentionPolicy)"));
         }
         if self.static_website.as_ref().is_some_and(|website| website.enabled) {
-            return Err(Error::not_implemented("a static website (StaticWebsite)"));
+            return Err(Error::not_implemented("static website hosting (StaticWebsite)"));
         }
 
         let metrics = [&self.hour_metrics, &self.minute_metrics].into_iter().flatten();
@@ -126,7 +126,8 @@ impl Properties {
                 && !policy.days.is_some_and(|days| (1..=RETENTION_DAYS_MAX).contains(&days))
             {
                 return Err(invalid_xml(format!(
-                    "A RetentionPolicy that is enabled needs Days from 1 to {RETENTION_DAYS_MAX}."
+                    "If a RetentionPolicy is enabled, its Days element must be from 1 to \
+                     {RETENTION_DAYS_MAX}."
                 )));
             }
         }
@@ -170,7 +171,9 @@ impl Properties {
 fn section(name: &str, value: Option<&impl Serialize>) -> Option<Result<(String, String), Error>> {
     Some(match to_string_with_root(name, value?) {
         Ok(xml) if xml.len() <= SECTION_MAX => Ok((name.to_owned(), xml)),
-        Ok(_) => Err(invalid_xml(format!("{name} is longer than {SECTION_MAX} characters."))),
+        Ok(_) => {
+            Err(invalid_xml(format!("The element {name} is longer than {SECTION_MAX} characters.")))
+        }
         Err(error) => Err(invalid_xml(error.to_string())),
     })
 }
@@ -247,7 +250,7 @@ mod tests {
             ("<StaticWebsite><Enabled>true</Enabled></StaticWebsite>", "static website"),
             (
                 "<Logging><RetentionPolicy><Enabled>true</Enabled></RetentionPolicy></Logging>",
-                "needs Days",
+                "its Days element",
             ),
             (&rules, "6 CorsRules"),
         ] {

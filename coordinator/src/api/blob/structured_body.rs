@@ -93,7 +93,9 @@ impl Decoder {
                 ExpectedElement::SegmentChecksum | ExpectedElement::MessageChecksum => {
                     CHECKSUM_BYTES
                 }
-                ExpectedElement::Nothing => return Err(malformed("There is data after its end.")),
+                ExpectedElement::Nothing => {
+                    return Err(malformed("extra data follows the end of the message"));
+                }
             };
 
             let missing = element_length - self.partial.len();
@@ -115,7 +117,7 @@ impl Decoder {
                 let properties = bytes.get_u16_le();
                 self.segment_count = bytes.get_u16_le();
                 if version != VERSION || properties != CRC64_PROPERTY {
-                    return Err(malformed("Its version or properties are unknown."));
+                    return Err(malformed("its version or properties are not supported"));
                 }
 
                 self.expected = if self.segment_count == 0 {
@@ -127,7 +129,7 @@ impl Decoder {
             ExpectedElement::SegmentHeader => {
                 self.segment_number = self.segment_number.wrapping_add(1);
                 if bytes.get_u16_le() != self.segment_number {
-                    return Err(malformed("Its segments are not in order."));
+                    return Err(malformed("its segments are not in order"));
                 }
                 self.segment_crc = Digest::new();
                 self.expect_content(bytes.get_u64_le());
@@ -163,7 +165,7 @@ impl Decoder {
         if self.expected == ExpectedElement::Nothing && self.length == self.received {
             Ok(())
         } else {
-            Err(malformed("Its length differs from the declared length."))
+            Err(malformed("its length differs from the declared length"))
         }
     }
 }
@@ -173,7 +175,7 @@ fn check_crc(digest: &Digest, expected: u64) -> Result<(), Error> {
 }
 
 fn malformed(reason: &str) -> Error {
-    Error::new(Code::InvalidInput).because(format!("The structured body is not valid: {reason}"))
+    Error::new(Code::InvalidInput).because(format!("The structured body is not valid: {reason}."))
 }
 
 /// Puts content of a known length into a structured body.

@@ -155,7 +155,7 @@ impl<'a> TagExpressionParser<'a> {
         let rest = self.peek();
         let Some((text, operator)) = OPERATORS.into_iter().find(|(text, _)| rest.starts_with(text))
         else {
-            return Err(format!("`=`, `<>`, `<`, `<=`, `>` or `>=` has to follow `{key}`"));
+            return Err(format!("`{key}` must be followed by `=`, `<>`, `<`, `<=`, `>` or `>=`"));
         };
         self.take(text);
 
@@ -197,7 +197,7 @@ impl<'a> TagExpressionParser<'a> {
                 return Ok(text);
             }
         }
-        Err(format!("a {quote} is missing"))
+        Err(format!("the closing {quote} is missing"))
     }
 }
 
@@ -250,7 +250,7 @@ mod tests {
         let deep = format!("{}a = '1'", "(".repeat(20));
         for (text, reason) in [
             ("", "the name of a tag is missing"),
-            ("a", "has to follow `a`"),
+            ("a", "`a` must be followed by"),
             ("a = 1", "single quotes"),
             ("a = '1", "a ' is missing"),
             ("a = '1' b", "`b` is unexpected"),

@@ -151,8 +151,10 @@ pub async fn set_metadata(call: &BlobCall<'_>) -> Result<HttpResponse, Error> {
 pub async fn set_tier(call: &BlobCall<'_>) -> Result<HttpResponse, Error> {
     let requested = call.header("x-ms-access-tier").unwrap_or_default();
     let Some(tier) = parse_tier(requested) else {
-        let reason =
-            format!("x-ms-access-tier must be one of {}, and not `{requested}`.", TIERS.join(", "));
+        let reason = format!(
+            "The header x-ms-access-tier is `{requested}`; it must be one of {}.",
+            TIERS.join(", ")
+        );
         return Err(Error::new(Code::InvalidHeaderValue).because(reason));
     };
 

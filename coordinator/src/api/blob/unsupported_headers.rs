@@ -8,13 +8,13 @@ use actix_web::http::header::HeaderMap;
 
 /// Headers of features that Lote lacks, each with its name in the error.
 const UNSUPPORTED: &[(&str, &str)] = &[
-    ("x-ms-source-if-tags", "a condition on tags"),
-    ("x-ms-encryption-key", "a customer-provided key"),
-    ("x-ms-source-encryption-key", "a customer-provided key"),
-    ("x-ms-immutability-policy-until-date", "an immutability policy"),
-    ("x-ms-legal-hold", "a legal hold"),
-    ("x-ms-access-tier-if-modified-since", "a condition on the tier"),
-    ("x-ms-access-tier-if-unmodified-since", "a condition on the tier"),
+    ("x-ms-source-if-tags", "a condition on the tags of a copy source"),
+    ("x-ms-encryption-key", "encryption with a customer-provided key"),
+    ("x-ms-source-encryption-key", "encryption with a customer-provided key"),
+    ("x-ms-immutability-policy-until-date", "setting an immutability policy"),
+    ("x-ms-legal-hold", "setting a legal hold"),
+    ("x-ms-access-tier-if-modified-since", "a condition on the access tier"),
+    ("x-ms-access-tier-if-unmodified-since", "a condition on the access tier"),
 ];
 
 pub fn check(headers: &HeaderMap, operation: BlobOperation) -> Result<(), Error> {
@@ -37,9 +37,8 @@ fn refuse_unreadable(headers: &HeaderMap) -> Result<(), Error> {
     };
 
     match headers.iter().find(|(name, value)| value.to_str().is_err() && is_guard(name.as_str())) {
-        Some((name, _)) => {
-            Err(Error::new(Code::InvalidHeaderValue).because(format!("{name} has to be ASCII.")))
-        }
+        Some((name, _)) => Err(Error::new(Code::InvalidHeaderValue)
+            .because(format!("The header {name} may contain only ASCII characters."))),
         None => Ok(()),
     }
 }
@@ -51,7 +50,8 @@ fn refuse_contradictory(headers: &HeaderMap) -> Result<(), Error> {
             && header_text(headers, &format!("x-ms-blob-{name}"))
                 .is_some_and(|prefixed| prefixed != plain)
         {
-            let reason = format!("{name} and x-ms-blob-{name} differ; send only one of them.");
+            let reason =
+                format!("The headers {name} and x-ms-blob-{name} differ; send only one of them.");
             return Err(Error::new(Code::InvalidHeaderValue).because(reason));
         }
     }

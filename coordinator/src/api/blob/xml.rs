@@ -271,16 +271,18 @@ pub fn parse_policies(body: &[u8]) -> Result<Vec<AccessPolicy>, Error> {
     // Check the root element: any other document would parse as an empty list and remove all
     // policies.
     if root_element_name(text).is_none_or(|root| root != "SignedIdentifiers") {
-        return Err(invalid("The document is not a SignedIdentifiers element.".to_owned()));
+        return Err(invalid(
+            "The root element of the document must be SignedIdentifiers.".to_owned(),
+        ));
     }
     let identifier: SignedIdentifiers =
         quick_xml::de::from_str(text).map_err(|error| invalid(error.to_string()))?;
 
     let time = |name: &str, text: Option<String>| match text.filter(|text| !text.is_empty()) {
         None => Ok(None),
-        Some(text) => Timestamp::parse(&text)
-            .map(Some)
-            .ok_or_else(|| invalid(format!("{name} `{text}` is not a valid time."))),
+        Some(text) => Timestamp::parse(&text).map(Some).ok_or_else(|| {
+            invalid(format!("The element {name} contains `{text}`, which is not a valid time."))
+        }),
     };
 
     let policy = |identifier: SignedIdentifier| {
@@ -528,16 +530,26 @@ pub fn parse_block_list(body: &[u8]) -> Result<Vec<(BlockSource, String)>, Error
                     (2, "Committed") => Some(BlockSource::Committed),
                     (2, "Uncommitted") => Some(BlockSource::Uncommitted),
                     (2, "Latest") => Some(BlockSource::Latest),
-                    _ => return Err(invalid("This element is not allowed here.")),
+                    _ => {
+                        return Err(invalid(
+                            "The document must be one BlockList element that contains only Latest, \
+                             Committed and Uncommitted elements.",
+                        ));
+                    }
                 };
                 id.clear();
             }
             Event::Text(_) if depth == 1 => {
-                return Err(invalid("A block id belongs in Latest, Committed or Uncommitted."));
+                return Err(invalid(
+                    "Each block id must be inside a Latest, Committed or Uncommitted element.",
+                ));
             }
             Event::Text(text) => id.push_str(&text),
             Event::GeneralRef(_) => {
-                return Err(invalid("A block id must be base64, without XML references."));
+                return Err(invalid(
+                    "A block id must be plain base64 text, without XML entity or character \
+                     references.",
+                ));
             }
             Event::End(_) => {
                 depth -= 1;
@@ -561,7 +573,7 @@ pub fn parse_block_list(body: &[u8]) -> Result<Vec<(BlockSource, String)>, Error
 
     match depth {
         0 if has_root => Ok(blocks),
-        _ => Err(invalid("The document ends too early.")),
+        _ => Err(invalid("The XML document is incomplete.")),
     }
 }
 

@@ -59,7 +59,7 @@ pub async fn authorize(
         || blob.as_deref().is_some_and(|name| !blob_address::is_blob_name(name))
     {
         return Err(Error::Invalid(
-            "the URL does not name a valid target for this operation".into(),
+            "the URL does not refer to a container or blob that is valid for this operation".into(),
         ));
     }
 

@@ -64,7 +64,10 @@ impl ChunkServer<'_> {
         ends: LogEnds,
     ) -> Result<DataResponse, Error> {
         if !ends.describes(manifest.length) {
-            return Err(Error::Invalid("the logs are too long, or their lengths are wrong".into()));
+            return Err(Error::Invalid(
+                "the task's logs are too long, or their declared lengths do not match the uploaded \
+                 data".into(),
+            ));
         }
         self.make_durable(manifest).await?;
 

@@ -51,7 +51,8 @@ pub async fn route(
             if find_application(context, &id).is_err() {
                 // Check the default version before anything is created.
                 if let Some(version) = default_version {
-                    let reason = "the application has no such package yet; add it first";
+                    let reason =
+                        "the application has no package with this version; add the package first";
                     return Err(Error::property("defaultVersion", version.as_str(), reason));
                 }
                 propose(context, &id, PackageChange::Make).await?;

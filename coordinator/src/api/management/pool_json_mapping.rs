@@ -159,7 +159,7 @@ pub fn to_batch(body: &Value) -> Result<Value, Error> {
     let mut properties = match &body["properties"] {
         Value::Object(properties) => properties.clone(),
         Value::Null => Map::new(),
-        _ => return Err(Error::property("properties", "", "it is not an object")),
+        _ => return Err(Error::property("properties", "", "it must be an object")),
     };
 
     let mut batch_body = Map::new();

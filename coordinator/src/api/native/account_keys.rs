@@ -101,7 +101,7 @@ async fn remove_key(
         None => refuse(&Error::property(
             "id",
             &id,
-            "the account has no such key; `lote account key list` shows its keys",
+            "The account has no such key; `lote account key list` shows its keys.",
         )),
     }
 }
@@ -135,7 +135,7 @@ fn check_account_name(name: &str) -> Result<(), Error> {
         Err(Error::property(
             "name",
             name,
-            "an account name must have 3 to 24 lowercase letters and digits",
+            "An account name must consist of 3 to 24 lowercase letters and digits.",
         ))
     }
 }
@@ -162,13 +162,13 @@ async fn add_account(name: web::Path<String>, api: web::Data<BatchApi>) -> HttpR
     if is_new {
         HttpResponse::Ok().json(NewAccount { name: name.clone(), key: STANDARD.encode(&key) })
     } else {
-        refuse(&Error::property("name", &name, "an account with this name already exists"))
+        refuse(&Error::property("name", &name, "An account with this name already exists."))
     }
 }
 
 async fn remove_account(name: web::Path<String>, api: web::Data<BatchApi>) -> HttpResponse {
     if api.engine.read(|cluster| cluster.account_by_name(&name).is_none()) {
-        return refuse(&Error::property("name", &name, "there is no such account"));
+        return refuse(&Error::property("name", &name, "There is no such account."));
     }
 
     match api.engine.propose(keys::CLUSTER, Action::AccountRemove { name: name.clone() }).await {
@@ -197,7 +197,7 @@ async fn change_users(
 ) -> HttpResponse {
     let Some(account) = api.engine.read(|cluster| cluster.account_by_name(name).map(|(id, _)| id))
     else {
-        return refuse(&Error::property("name", name, "there is no such account"));
+        return refuse(&Error::property("name", name, "There is no such account."));
     };
 
     match api.engine.propose(account, Action::AccessChange { change }).await {

@@ -169,8 +169,8 @@ async fn activate(
             .read(|cluster| cluster.blobs().blob(caller.account, &container, &blob).is_ok());
         if !is_uploaded {
             let reason = format!(
-                "The package's zip file must first be uploaded as blob `{blob}` of container \
-                 `{container}`; `lote app package add` does that."
+                "The package's zip file must first be uploaded as the blob `{blob}` in the \
+                 container `{container}`. Use `lote app package add`, which uploads it for you."
             );
             return Err(Error::new(Code::OperationInvalidForCurrentState).because(reason));
         }

@@ -45,7 +45,7 @@ impl AddArrayRequest {
             return invalid("step", 0, "it must be at least 1");
         }
         let Some(steps) = self.last.checked_sub(self.first).map(|range| range / self.step) else {
-            return invalid("last", self.last, "it comes before `first`");
+            return invalid("last", self.last, "it must not be less than `first`");
         };
 
         if self.task.insert("id".to_owned(), self.first.to_string().into()).is_some() {

@@ -141,7 +141,7 @@ fn requested_lifetime_ms(request: &AccessTokenRequest) -> Result<u64, Error> {
     if (1..=limit).contains(&value) {
         Ok(value * unit_ms)
     } else {
-        Err(Error::property(name, &value.to_string(), format!("must be 1 to {limit}")))
+        Err(Error::property(name, &value.to_string(), format!("it must be 1 to {limit}")))
     }
 }
 
@@ -170,7 +170,7 @@ async fn granted_rights(
         _ => Err(Error::property(
             "rights",
             request.rights.as_str(),
-            "it must be all, read, or job together with the job's id",
+            "it must be `all`, `read` or `job`, and a job id must be given only with `job`",
         )),
     }
 }

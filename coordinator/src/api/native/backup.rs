@@ -161,7 +161,7 @@ async fn get_chunk(path: web::Path<String>, sources: web::Data<BackupSources>) -
     let Ok(id) = path.parse::<ChunkId>() else {
         return HttpResponse::BadRequest()
             .content_type("text/plain")
-            .body("not the name of a chunk\n");
+            .body("the path does not contain a valid chunk id\n");
     };
 
     sources.upkeep.defer().await;
@@ -172,7 +172,7 @@ async fn get_chunk(path: web::Path<String>, sources: web::Data<BackupSources>) -
             bytes.extend_from_slice(&seal.encode());
             HttpResponse::Ok().content_type("application/octet-stream").body(bytes)
         }
-        Ok(Err(error)) => failure_response(format!("chunk {id}: {error}")),
+        Ok(Err(error)) => failure_response(format!("could not read the file chunk {id}: {error}")),
         Err(error) => failure_response(error),
     }
 }

@@ -167,9 +167,8 @@ pub(crate) fn size_patch(
     if spec.slurm.is_none() && spec.slurm_options().is_some_and(|options| !options.user.is_empty())
     {
         return Err(invalid_state(
-            "The resources of this job cannot be changed, because an earlier release submitted it; \
-             submit it again."
-                .to_owned(),
+            "The resources of this job cannot be changed, because it was submitted with an earlier \
+             release of Lote; submit it again.".to_owned(),
         ));
     }
 
@@ -199,9 +198,9 @@ pub(super) async fn resize(
             };
             if has_started(&run) {
                 return Err(invalid_state(format!(
-                    "Only a job that has not started can ask for other resources. After \
-                     `lote cancel {job}`, `lote retry {job}` runs its remaining tasks with other \
-                     --cores, --memory or --gpus."
+                    "You can change a job's resources only if the job has not started. To run the \
+                     remaining tasks with other resources, run `lote cancel {job}`, and then `lote \
+                     retry {job}` with --cores, --memory or --gpus."
                 )));
             }
 
@@ -351,8 +350,8 @@ impl NewTimeLimit {
         }
         if tasks.len() > TASKS_MAX {
             return Err(invalid_state(format!(
-                "The time limit can be changed for at most {TASKS_MAX} tasks; cancel `{job}`, \
-                 and run `lote retry {job} --time-limit TIME`."
+                "The time limit can be changed for at most {TASKS_MAX} tasks, and this job has \
+                 more. Cancel `{job}`, and then run `lote retry {job} --time-limit TIME`."
             )));
         }
 
@@ -425,8 +424,8 @@ impl NewTimeLimit {
             if !self.may_end_tasks && self.limit.as_limit_ms().is_some_and(|ms| ms <= run_ms) {
                 let run_time = duration(run_ms);
                 return Err(invalid_state(format!(
-                    "Task `{}` has run for {run_time}, so this limit has already passed; to stop \
-                     the job, use `lote cancel`.",
+                    "Task `{}` has run for {run_time}, so the new time limit has already passed; \
+                     to stop the job, use `lote cancel`.",
                     task.id
                 )));
             }

@@ -181,7 +181,7 @@ async fn list(
     let after = match query.after.as_deref().map(str::parse::<EventId>).transpose() {
         Ok(after) => after,
         Err(_) => {
-            let message = "`after` is not the id of an event";
+            let message = "the parameter `after` is not a valid event id";
             return HttpResponse::BadRequest().json(
                 json!({ "code": "InvalidQueryParameterValue", "message": { "value": message } }),
             );

@@ -84,8 +84,8 @@ pub(crate) async fn accept(
         let checked = if cluster.version() >= ClusterVersion::V11 {
             snapshot.check().and_then(|()| cluster.trees_of(caller.account, &snapshot))
         } else {
-            Err("your folder cannot be copied to other machines until the cluster is upgraded \
-                 (`lote upgrade status`)"
+            Err("your folder cannot be copied to other machines until the cluster is upgraded (see \
+                 `lote upgrade status`)"
                 .to_owned())
         };
 
@@ -108,8 +108,10 @@ fn check_sync(cluster: &Cluster, snapshot: &Snapshot) -> Result<(), String> {
     }
 
     if cluster.version() < ClusterVersion::V12 {
-        return Err("--sync cannot be used until the cluster is upgraded (`lote upgrade status`)"
-            .to_owned());
+        return Err(
+            "--sync cannot be used until the cluster is upgraded (see `lote upgrade status`)"
+                .to_owned(),
+        );
     }
     if snapshot.courier.is_some_and(|host| !cluster.host_speaks(host, RESULTS_PROTOCOL)) {
         return Err("--sync cannot be used until the worker on the submitting machine is upgraded"

@@ -243,7 +243,11 @@ pub fn unready_reason(sources: &StatusSources) -> Option<String> {
     // A coordinator with a full disk answers but cannot write. Raft itself detects a majority that
     // does not answer.
     let is_stuck = coordinators.iter().any(is_full) && spare_voters(&coordinators).is_none();
-    is_stuck.then(|| "too few coordinators have free disk space to form a majority".to_owned())
+    is_stuck.then(|| {
+        "the cluster cannot save changes, because the coordinators that still have free disk space \
+         are not a majority"
+            .to_owned()
+    })
 }
 
 fn gather_inputs(sources: &StatusSources, viewer: StatusViewer) -> HealthInputs {
@@ -369,7 +373,7 @@ fn failed_workers(cluster: &Cluster) -> Vec<(String, String)> {
         let job = cluster
             .prolog_failure(host.key)
             .filter(|failure| !failure.is_on_trial)
-            .map(|failure| format!(", for job {}", failure.job));
+            .map(|failure| format!(" (while starting job {})", failure.job));
         Some((host.name.clone(), format!("{}{}", drain.reason, job.unwrap_or_default())))
     });
     drained.collect()
@@ -458,7 +462,7 @@ impl CoordinatorReports {
 
         // Add the voters that the cluster state does not list yet, or no longer lists.
         coordinators.extend(voters.into_iter().map(|member_id| CoordinatorHealth {
-            name: format!("{member_id}, which is not a member,"),
+            name: format!("{member_id} (not in the member list)"),
             is_voter: true,
             is_staying: false,
             condition: condition(member_id, ""),
@@ -527,7 +531,8 @@ mod tests {
         );
         assert_eq!(
             without("abcde", &[1]),
-            "coordinator b does not answer, and the cluster can survive the loss of 1 more"
+            "coordinator b does not answer, and the cluster can survive the loss of 1 more of its \
+             coordinators"
         );
         assert_eq!(
             without("abc", &[1, 2]),
@@ -543,8 +548,8 @@ mod tests {
         let [problem] = &find_problems(&inputs)[..] else { panic!("{:?}", find_problems(&inputs)) };
         assert_eq!(
             problem.text,
-            "only 1 of 2 coordinators can vote, and one more loss stops the cluster; three \
-             coordinators can survive the loss of one"
+            "only 1 of 2 coordinators can vote, and one more loss stops the cluster; a cluster \
+             needs three coordinators to survive the loss of one"
         );
         assert!(problem.is_risky);
         // A fourth coordinator is a learner, which is normal.
@@ -603,7 +608,7 @@ mod tests {
         let problems = find_problems(&inputs);
         assert_eq!(
             problems[0].text,
-            "the clock of coordinator c is 1200 s ahead, and it refuses clients"
+            "the clock of coordinator c is 1200 s ahead, so it refuses clients"
         );
         assert!(problems[0].is_risky);
 

@@ -230,7 +230,7 @@ pub fn describe_wait(
         }
         WaitReason::PreviousRunEnding { node } => {
             let node = node_name(cluster, *node);
-            format!("node {node} has not confirmed that its previous run has ended")
+            format!("node {node} has not confirmed that the task's previous run has ended")
         }
         WaitReason::JobNotActive { state: JobState::Disabled | JobState::Disabling } => {
             "its job is held".to_owned()
@@ -401,7 +401,7 @@ pub(super) fn latest_attempt(cluster: &Cluster, task: &TaskRecord) -> Option<Att
         (
             TaskPlace::Ready | TaskPlace::Waiting { .. } | TaskPlace::Dependent,
             Some(AwaitedEnd::Closed),
-        ) => "its node has not confirmed that it ended",
+        ) => "the node has not confirmed that the attempt has ended",
         (TaskPlace::Ready | TaskPlace::Waiting { .. } | TaskPlace::Dependent, _) => return None,
         (TaskPlace::Assigned { .. } | TaskPlace::Preparing { launched: true, .. }, _) => {
             "assigned to the node, but not started yet"
@@ -412,7 +412,7 @@ pub(super) fn latest_attempt(cluster: &Cluster, task: &TaskRecord) -> Option<Att
         }
         (TaskPlace::Coordinating { .. } | TaskPlace::Running { .. }, None) => "running",
         (TaskPlace::Coordinating { .. } | TaskPlace::Running { .. }, Some(_)) => {
-            "running, but asked to stop"
+            "running, but being stopped"
         }
         (TaskPlace::Completed { result: TaskResult::Success }, _) => "success",
         (TaskPlace::Completed { result: TaskResult::Failure }, _) => "failure",
@@ -438,17 +438,23 @@ fn past_attempt(past: &PastAttempt, may_read: bool) -> AttemptDetails {
             ("exited and was retried".to_owned(), Some(*exit_code))
         }
         PastOutcome::Killed => ("stopped on request and requeued".to_owned(), None),
-        PastOutcome::Lost { .. } if !may_read => ("lost by its node".to_owned(), None),
-        PastOutcome::CannotStart { .. } if !may_read => ("could not start there".to_owned(), None),
-        PastOutcome::Lost { reason } => (format!("lost by its node: {reason}"), None),
+        PastOutcome::Lost { .. } if !may_read => ("aborted by a node failure".to_owned(), None),
+        PastOutcome::CannotStart { .. } if !may_read => {
+            ("could not start on this node".to_owned(), None)
+        }
+        PastOutcome::Lost { reason } => (format!("aborted by a node failure ({reason})"), None),
         PastOutcome::OverMemory { used_mib, limit_mib } => {
             (Mib(*limit_mib).exceeded_by(*used_mib), None)
         }
         PastOutcome::Interrupted(cause) => (format!("ended because {cause}"), None),
-        PastOutcome::CannotStart { reason } => (format!("could not start there: {reason}"), None),
+        PastOutcome::CannotStart { reason } => {
+            (format!("could not start on this node: {reason}"), None)
+        }
         PastOutcome::Failed(_) if !may_read => ("failure".to_owned(), None),
         PastOutcome::Failed(failure) => (format!("failure: {}", failure.message), None),
-        PastOutcome::HostLost => ("its host was lost or restarted".to_owned(), None),
+        PastOutcome::HostLost => {
+            ("aborted, because the machine became unreachable or restarted".to_owned(), None)
+        }
     };
 
     AttemptDetails {

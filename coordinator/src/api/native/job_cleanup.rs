@@ -52,7 +52,7 @@ async fn clean(
     request: &CleanRequest,
 ) -> Result<CleanResponse, Error> {
     if request.jobs.len() > JOBS_MAX {
-        let reason = format!("One request can name at most {JOBS_MAX} jobs.");
+        let reason = format!("One request can list at most {JOBS_MAX} jobs.");
         return Err(Error::new(Code::InvalidRequestBody).because(reason));
     }
 

@@ -140,8 +140,8 @@ async fn create_token(
 
 pub async fn issue_token(admin: &AdminContext, request: JoinTokenRequest) -> HttpResponse {
     let Some(join_port) = &admin.doors else {
-        let message = "this `lote up` has no join port; start it with --allow-join, or create a \
-                       cluster with `lote init`";
+        let message = "other machines cannot join this `lote up`; restart it with --allow-join, or \
+                       create a cluster with `lote init`";
         return refuse(StatusCode::CONFLICT, "NotJoinable", message);
     };
     if join_port.is_embedded && request.role == MemberRole::Coordinator {
@@ -153,15 +153,16 @@ pub async fn issue_token(admin: &AdminContext, request: JoinTokenRequest) -> Htt
         && request.note.len() <= NOTE_MAX;
     if !is_valid {
         let message = format!(
-            "a token must allow 1 to {USES_MAX} uses, expire in 1 s to a year, and have a note of \
-             at most {NOTE_MAX} bytes; got {request:?}"
+            "a join token must allow 1 to {USES_MAX} uses, must be valid for between one second \
+             and one year, and can have a note of at most {NOTE_MAX} bytes; the request was \
+             {request:?}"
         );
         return refuse(StatusCode::BAD_REQUEST, "InvalidPropertyValue", &message);
     }
 
     if request.grants_trust && (request.role != MemberRole::Worker || request.uses != 1) {
-        let message =
-            "a token that grants trust admits exactly one worker; create one for each machine";
+        let message = "a join token that grants trust must be for exactly one worker; create a \
+                       separate token for each machine";
         return refuse(StatusCode::BAD_REQUEST, "InvalidPropertyValue", message);
     }
 
@@ -377,8 +378,9 @@ async fn remove_member(
 
     let role = admin.engine.read(|cluster| cluster.member(&peer).map(|member| member.role));
     if forced && role == Some(MemberRole::Coordinator) {
-        let message = "the removal of a coordinator cannot be forced: it is not drained, and \
-                       leaves as soon as the other coordinators can work without it";
+        let message = "the removal of a coordinator cannot be forced; a coordinator has no tasks \
+                       to wait for, and leaves as soon as the other coordinators can work without \
+                       it";
         return refuse(StatusCode::BAD_REQUEST, "InvalidQueryParameterValue", message);
     }
 

@@ -69,8 +69,8 @@ async fn readyz(
             HttpResponse::ServiceUnavailable().content_type("text/plain").body(format!("{error}\n"))
         }
         Err(_) => {
-            let reason =
-                "no quorum answered in time, or this coordinator is far behind the leader\n";
+            let reason = "a majority of the coordinators did not answer in time, or this \
+                          coordinator is far behind the leader\n";
             HttpResponse::ServiceUnavailable().content_type("text/plain").body(reason)
         }
     }

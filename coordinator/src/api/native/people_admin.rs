@@ -115,8 +115,8 @@ async fn remove_person(api: &BatchApi, name: &str) -> Result<PersonRemoval, Erro
     }
 
     let reason = format!(
-        "`{name}` can no longer sign in, but some jobs or links could not be cancelled or revoked \
-         yet; repeat the command."
+        "`{name}` can no longer sign in, but Lote could not yet cancel all of their jobs and \
+         revoke all of their links; run the command again."
     );
     Err(Error::new(Code::OperationInvalidForCurrentState).because(reason))
 }

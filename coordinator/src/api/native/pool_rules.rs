@@ -143,8 +143,8 @@ pub fn operator_required_reason(
         cluster.claims_on_machine(*host).any(|(holder, _)| holder.key == task.key)
     })?;
     Some(format!(
-        "its machine `{}` is needed from {needed_from} onwards, for a reservation or a planned \
-         drain",
+        "the task's machine `{}` is needed from {needed_from} onwards for a reservation or a \
+         planned drain",
         cluster.host(host)?.name
     ))
 }

@@ -102,7 +102,7 @@ pub async fn measure_task(
                 Ok(usage) => usage.map_err(|error| error.to_string()),
             }
         } else {
-            Err("its worker runs an earlier release".to_owned())
+            Err("the machine's worker runs an earlier release of Lote".to_owned())
         };
         MachineUse { machine, failure: usage.as_ref().err().cloned(), used: usage.ok() }
     };
@@ -127,7 +127,7 @@ fn idle_warnings(cluster: &Cluster, job: JobKey) -> Vec<String> {
     let idle = cluster.idle_tasks().filter(|(task, _)| belongs_to_job(task)).take(WARNINGS_MAX);
     idle.map(|(task, span)| {
         let when = if span.until > now {
-            format!("in {} ", duration(span.until.since_ms(now)))
+            format!("in {}, ", duration(span.until.since_ms(now)))
         } else {
             String::new()
         };
@@ -235,17 +235,17 @@ pub fn status_notes(cluster: &Cluster, caller: &BatchCaller) -> Vec<String> {
         if condition.has_old_keeper && is_operator {
             let remedy = if cluster.host_speaks(host.key, SHUTDOWN_PROTOCOL) {
                 format!(
-                    "the worker replaces the keeper once no task runs there; \
-                     `lote host drain {name}` makes that happen sooner"
+                    "The worker will replace the keeper when the machine is idle; to speed this \
+                     up, run `lote host drain {name}`"
                 )
             } else {
-                "upgrade the worker, which then replaces the keeper".to_owned()
+                "Upgrade the worker, which will then replace the keeper".to_owned()
             };
             notes.push(format!(
-                "the keeper on {name} is older than its worker, so tasks get less time to exit \
-                 when the machine shuts down (the keeper is the process that supervises tasks; \
-                 one from before release 7732dae also lacks kernel limits and folder snapshots, \
-                 and kills its tasks in an outage); {remedy}"
+                "the keeper on {name} is older than its worker. The keeper is the process that \
+                 supervises tasks, and an old keeper gives them less time to exit when the machine \
+                 shuts down. A keeper from before release 7732dae also lacks kernel limits and \
+                 folder snapshots, and kills its tasks during an outage. {remedy}"
             ));
         }
 

@@ -38,7 +38,10 @@ pub(super) fn reachable_node(cluster: &Cluster, task: &TaskRecord) -> Result<Nod
     if cluster.node(node).is_some_and(|node| cluster.host_speaks(node.host, FAULTS_PROTOCOL)) {
         Ok(node)
     } else {
-        Err(invalid_state("The task's worker runs an earlier release; upgrade the worker."))
+        Err(invalid_state(
+            "The task's worker runs an earlier release of Lote that cannot send signals; upgrade \
+             the worker.",
+        ))
     }
 }
 
@@ -67,7 +70,9 @@ async fn post(
 
         let sent = hosts.signal(node, operation).await;
         sent.map_err(|error| {
-            invalid_state(format!("The task's machine has not confirmed the signal: {error}."))
+            invalid_state(format!(
+                "The task's machine has not confirmed that it delivered the signal: {error}."
+            ))
         })
     };
 

@@ -113,7 +113,7 @@ fn build_patch(spec: &JobSpec, change: SlurmOptionChange) -> Result<Option<JobPa
             return Err(Error::property(
                 "name",
                 "",
-                format!("a name must have 1 to {NAME_BYTES_MAX} bytes"),
+                format!("A job name must be 1 to {NAME_BYTES_MAX} bytes long."),
             ));
         }
         SlurmOptionChange::Name(name) => display_name = Some(name),
@@ -151,8 +151,8 @@ async fn get_script(
         spec.and_then(|spec| spec.process.filter(|process| process.start.is_script())?.text)
             .ok_or_else(|| {
                 Error::new(Code::ResourceNotFound).because(
-                    "The job has no script, or its script was sent as a file because it is large \
-                     or not UTF-8.",
+                    "The job's script cannot be shown. Either the job has no script, or the script \
+                     was uploaded as a separate file because it is large or is not valid UTF-8.",
                 )
             })
     };

@@ -89,7 +89,7 @@ pub(crate) async fn change(
     let actions = if version < ClusterVersion::V11 {
         legacy_actions(api, account, &job, &previous, &change).ok_or_else(|| {
             Error::new(Code::InvalidPropertyValue).because(format!(
-                "This change needs cluster version 11, and the cluster is at {version}; \
+                "This change needs cluster version 11, but the cluster is at version {version}; \
                  `lote upgrade status` shows what prevents the upgrade."
             ))
         })?

@@ -83,7 +83,7 @@ pub async fn build_status(
     let sessions = sources.tree.hosts().await;
     let leadership = sources.tree.leadership();
     let disk_trouble = replica.disk_trouble.map(|full| {
-        if is_operator { format!("the disk is full, {}", full.details()) } else { full.to_string() }
+        if is_operator { format!("the disk is full: {}", full.details()) } else { full.to_string() }
     });
 
     let (pools, jobs) = sources.engine.read(|cluster| {

@@ -176,8 +176,8 @@ pub async fn submit(
     }
     // Warn instead of refusing, because earlier releases accepted scripts with this option.
     if submission.no_requeue && !submission.has_more && version < ClusterVersion::V11 {
-        let warning =
-            "--no-requeue is ignored until the cluster is upgraded (`lote upgrade status`)";
+        let warning = "--no-requeue is ignored until the cluster is upgraded (see `lote upgrade \
+                       status`)";
         receipt.warnings.push(warning.to_owned());
     }
     if let Some(job) = resumed.filter(|_| !submission.has_more) {
@@ -192,7 +192,7 @@ fn check_key(submission: &Submission) -> Result<(), Error> {
         return Err(Error::property(
             "key",
             &submission.key,
-            format!("it must have 1 to {KEY_BYTES_MAX} bytes"),
+            format!("it must be 1 to {KEY_BYTES_MAX} bytes long"),
         ));
     }
     Ok(())
@@ -256,7 +256,7 @@ pub(crate) fn warnings(cluster: &Cluster, key: JobKey) -> Vec<String> {
         .filter(|pool| job.spec.remotes.is_none() && !cluster.knows_gpu_types(pool.key));
     let gpu_warning = request.gpu_type.as_ref().zip(pool).map(|(gpu_type, pool)| {
         format!(
-            "no machine of `{}` knows the type of its GPUs, so any GPU will do for `{gpu_type}` \
+            "no machine in the pool `{}` reports its GPU type, so any GPU will do for `{gpu_type}` \
              (set the type with `lote worker --label gpu=TYPE`)",
             pool.id
         )
@@ -278,7 +278,9 @@ pub(crate) fn warnings(cluster: &Cluster, key: JobKey) -> Vec<String> {
     gpu_warning
         .into_iter()
         .chain(super::gpu_notes::warning_about_shares(cluster, job))
-        .chain(obstacle.map(|reason| format!("nothing runs: {reason}")))
+        .chain(
+            obstacle.map(|reason| format!("the job was accepted, but nothing runs yet: {reason}")),
+        )
         .collect()
 }
 

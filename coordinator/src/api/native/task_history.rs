@@ -184,8 +184,8 @@ fn reason(details: &AttemptDetails, failure: Option<&FailureInfo>) -> String {
     match failure.filter(|failure| exit_code.map(FailureInfo::exit_code).as_ref() != Some(failure))
     {
         Some(failure) => match failure.end_cause() {
-            Some(EndCause::TimeLimit) => "it reached its time limit".to_owned(),
-            Some(EndCause::Cancelled) => "it was cancelled".to_owned(),
+            Some(EndCause::TimeLimit) => "the task reached its time limit".to_owned(),
+            Some(EndCause::Cancelled) => "the task was cancelled".to_owned(),
             _ => failure.message.clone(),
         },
         None => {
@@ -265,9 +265,11 @@ impl RecordSource {
             let node = cluster.node(self.node?)?;
             Some((node.key, cluster.host_speaks(node.host, HISTORY_PROTOCOL)))
         });
-        let (node, keeps_history) = node.ok_or("its node has been removed")?;
+        let (node, keeps_history) = node.ok_or("the node that ran the attempt has been removed")?;
         if !keeps_history {
-            return Err("its worker runs an earlier release".to_owned());
+            return Err(
+                "the worker that ran the attempt uses an earlier release of Lote".to_owned()
+            );
         }
 
         let read = hosts.read_record(node, self.attempt, self.directory.clone(), record);
@@ -275,7 +277,7 @@ impl RecordSource {
             Ok(Ok(content)) => Ok(Some(content)),
             Ok(Err(files::Error::NotFound)) => Ok(None),
             Ok(Err(files::Error::NodeUnavailable)) | Err(_) => {
-                Err("its machine does not answer".to_owned())
+                Err("the machine that ran the attempt does not answer".to_owned())
             }
             Ok(Err(error)) => Err(error.to_string()),
         }
@@ -292,7 +294,9 @@ impl RecordSource {
 
         let series = serde_json::from_slice::<UsageSeries>(&content).ok();
         let series = series.filter(|series| series.points.len() <= UsageSeries::POINTS_MAX);
-        series.map(Some).ok_or_else(|| "its file is damaged".to_owned())
+        series
+            .map(Some)
+            .ok_or_else(|| "the file with the attempt's measurements is corrupt".to_owned())
     }
 }
 

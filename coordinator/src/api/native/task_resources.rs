@@ -147,10 +147,9 @@ async fn set_limit(
     let set_total = total.map(|total| Action::LimitSet { name: name.clone(), most: Some(total) });
     let Some(per_user) = per_user else {
         let Some(action) = set_total else {
-            return refuse(
-                &Error::new(Code::MissingRequiredProperty)
-                    .because("Specify `most`, `each` or both."),
-            );
+            return refuse(&Error::new(Code::MissingRequiredProperty).because(
+                "Specify `most` (the total limit), `each` (the limit for each user) or both.",
+            ));
         };
         return propose(&api, account, action, success_body).await;
     };

@@ -13,6 +13,7 @@ pub use crate::node_files::OpenTunnels;
 
 use super::vouched_tasks::VouchedRequest;
 use super::{refuse, signals};
+use crate::api::as_sentence;
 use crate::api::batch::errors::{Code, Error};
 use crate::api::batch::{self, BatchApi, BatchCaller, GuardedRoutes, RouteAccess, lookup};
 use crate::auth::rights::Right;
@@ -159,8 +160,8 @@ fn check_guest(
     }
 
     Err(Error::new(Code::OperationInvalidForCurrentState).because(format!(
-        "The job runs as `{}`. Only that user can start a step in it, from a machine with a \
-         trusted worker.",
+        "The job runs as `{}`. Only that user can start a step in it, and only from a machine with \
+         a trusted worker.",
         owner.name
     )))
 }
@@ -228,7 +229,7 @@ async fn open(
 
     let body = BoxBody::new(BodyStream::new(messages.map(Ok::<Bytes, Infallible>)));
     let response = response.message_body(body).map_err(|error| {
-        tracing::warn!(%error, "could not open a WebSocket to a task; the request fails");
+        tracing::warn!(%error, "could not open a WebSocket to a task, so the request failed");
         Error::from(Code::InternalError)
     })?;
     Ok(response.into())
@@ -239,14 +240,6 @@ async fn wait_until_revoked(request: HttpRequest, api: web::Data<BatchApi>, admi
     while !batch::is_revoked(&request, &api, admitted) {
         tokio::time::sleep(REVOCATION_CHECK_INTERVAL).await;
     }
-}
-
-fn as_sentence(reason: &str) -> String {
-    let mut characters = reason.chars();
-    characters
-        .next()
-        .map(|first| first.to_uppercase().chain(characters).collect::<String>() + ".")
-        .unwrap_or_default()
 }
 
 /// Builds the tunnel request for the node where a task runs. A terminal's last output stays

@@ -125,7 +125,11 @@ impl VouchedRequest {
         let VouchedRequest { request, voucher } = self;
         voucher
             .check(clock::wall(), request.as_bytes(), api.is_alone)
-            .map_err(|reason| authentication_failed(format!("The voucher is not valid: {reason}.")))
+            .map_err(|reason| {
+                authentication_failed(format!(
+                    "The voucher (a worker's proof of your identity) is not valid: {reason}."
+                ))
+            })
             .map_err(|error| api.allow_for_own_clock(error))?;
 
         let (role, may_vouch) = api.engine.read(|cluster| {
@@ -136,12 +140,14 @@ impl VouchedRequest {
         });
         if role != Some(MemberRole::Worker) {
             return Err(authentication_failed(
-                "The voucher was not issued by a worker of this cluster.".to_owned(),
+                "The voucher (a worker's proof of your identity) was not issued by a worker of \
+                 this cluster."
+                    .to_owned(),
             ));
         }
         if !may_vouch {
-            let reason = "The voucher was issued by a worker that is not trusted; an operator can \
-                trust it with `lote host trust`.";
+            let reason = "The worker that confirmed your identity is not trusted; an operator can \
+                          mark it as trusted with `lote host trust`.";
             return Err(authentication_failed(reason.to_owned()));
         }
 
@@ -152,8 +158,8 @@ impl VouchedRequest {
         match principal {
             _ if is_removed => Err(authentication_failed(removed_user_message(&person.name))),
             Principal::Person(caller) if *caller != owner => Err(authentication_failed(format!(
-                "The voucher is for `{owner}` with user id {}, but the request comes from another \
-                 user, `{caller}`.",
+                "The worker identified you as `{owner}` with user id {}, but you are signed in as \
+                 another user, `{caller}`.",
                 person.user
             ))),
             _ => Ok(person),
@@ -177,14 +183,14 @@ pub(crate) fn run_as(
     if spec.container.is_some() {
         return Err(invalid_body(
             "A task in a container runs as the user of its image, not as the submitting user; add \
-             it without a voucher.",
+             the task without a voucher (a worker's proof of your identity).",
         ));
     }
 
     if !spec.packages.is_empty() && principal.person().is_none() {
         return Err(invalid_body(
-            "A task that is added with an account key and runs as the submitting user cannot have \
-             packages, because every holder of the key could change them.",
+            "A task that is added with an account key cannot both run as the submitting user and \
+             use application packages, because anyone with the key could change the packages.",
         ));
     }
 
@@ -216,7 +222,7 @@ pub(in crate::api) fn check_same_person(
             if *owner != api.engine.read(|cluster| cluster.as_owner(&person.name, person.user)) =>
         {
             Err(authentication_failed(format!(
-                "The voucher is for `{}`, and the job belongs to another user.",
+                "The worker identified you as `{}`, but the job belongs to another user.",
                 person.name
             )))
         }
@@ -236,17 +242,18 @@ async fn propose_tasks(
     let version = api.engine.version();
     if version < ClusterVersion::V9 {
         let reason = format!(
-            "Tasks that run as the submitting user need cluster version 9; the cluster is at \
-             {version}."
+            "Tasks that run as the submitting user need cluster version 9, but the cluster is at \
+             version {version}."
         );
         return Err(Error::new(Code::NotImplemented).because(reason));
     }
 
-    let (job, body) = vouched
-        .request
-        .split_once('\n')
-        .filter(|(job, _)| *job == id)
-        .ok_or_else(|| invalid_body("The voucher is for another job."))?;
+    let (job, body) =
+        vouched.request.split_once('\n').filter(|(job, _)| *job == id).ok_or_else(|| {
+            invalid_body(
+                "The voucher (a worker's proof of your identity) was issued for another job.",
+            )
+        })?;
     let job = JobId::new(job).map_err(|_| Code::JobNotFound)?;
 
     if let Ok(array) = serde_json::from_str::<AddArrayRequest>(body) {

@@ -431,7 +431,7 @@ impl FilterParser<'_> {
 
         self.expect(&FilterToken::Comma, "`,`")?;
         let Some(FilterToken::Text(prefix)) = self.peek().cloned() else {
-            return Err(self.unexpected("a quoted text"));
+            return Err(self.unexpected("a quoted string"));
         };
         self.next += 1;
         self.expect(&FilterToken::Close, "`)`")?;

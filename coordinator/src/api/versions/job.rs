@@ -20,7 +20,7 @@ pub fn as_released(engine: &Engine, job: &JobRecord) -> Option<JobSpec> {
             tracing::warn!(
                 job = %job.id,
                 %error,
-                "could not read the variables of a job; it is shown without them"
+                "could not read the environment variables of a job; the response omits them"
             )
         }
     }

@@ -69,8 +69,8 @@ impl LegacyNewJob {
 
         let tasks = match array {
             Some(_) if !tasks.is_empty() => {
-                let reason =
-                    "a job is created with either `tasks` or an `array`; more can be added later";
+                let reason = "Specify either `tasks` or `array` when you create a job; you can add \
+                              more tasks later.";
                 return Err(Error::property("tasks", &tasks.len().to_string(), reason));
             }
             Some(array) => {
@@ -107,8 +107,8 @@ async fn propose(
     let version = api.engine.version();
     if version < ClusterVersion::V10 {
         let reason = format!(
-            "Creating a job together with its tasks needs cluster version 10; the cluster is at \
-             {version}."
+            "Creating a job together with its tasks needs cluster version 10, but the cluster is \
+             at version {version}."
         );
         return Err(Error::new(Code::NotImplemented).because(reason));
     }

@@ -116,16 +116,17 @@ pub(super) fn check_signature(
     let failed = |reason: &str| Denied::Failed(reason.to_owned());
     if fields.find("srh").or(fields.find("srq")).is_some() {
         return Err(failed(
-            "signatures that name headers or parameters of the request are not supported",
+            "shared access signatures with signed request headers or query parameters (`srh`, \
+             `srq`) are not supported",
         ));
     }
 
     let version = fields.get("sv");
     if !is_version(version) {
-        return Err(failed("sv is not a date"));
+        return Err(failed("the signature's version (`sv`) is not a date"));
     }
     let signature = decode_signature(fields.get("sig"))
-        .ok_or_else(|| failed("sig is not base64 of 32 bytes"))?;
+        .ok_or_else(|| failed("the signature (`sig`) must be 32 bytes, encoded in base64"))?;
 
     let (scope, texts) = match fields.find("sr") {
         None => {
@@ -153,8 +154,13 @@ pub(super) fn check_signature(
 /// no delegation key.
 pub(super) fn delegating_token(query: &[(String, String)]) -> Option<Result<u64, Denied>> {
     let parts = delegation::key_parameters(&QueryFields(query))?;
-    let unknown =
-        || Denied::Failed("skoid does not match a user delegation key of this cluster".to_owned());
+    let unknown = || {
+        Denied::Failed(
+            "the signature's `skoid` does not match any user delegation key of this \
+             cluster"
+                .to_owned(),
+        )
+    };
     Some(delegation::token_number(&parts).ok_or_else(unknown))
 }
 
@@ -222,7 +228,7 @@ fn signed_or_stored<T>(
 ) -> Result<Option<T>, Denied> {
     match (&signed, &stored) {
         (Some(_), Some(_)) => Err(Denied::Failed(format!(
-            "{name} is in the signature and in its stored access policy"
+            "the field `{name}` is set both in the signature and in its stored access policy"
         ))),
         _ => Ok(signed.or(stored)),
     }
@@ -235,13 +241,15 @@ fn check_times(
 ) -> Result<(), Denied> {
     let parse = |name: &str| match fields.get(name) {
         "" => Ok(None),
-        text => Timestamp::parse(text)
-            .map(Some)
-            .ok_or_else(|| Denied::Failed(format!("{name} is not a valid time"))),
+        text => Timestamp::parse(text).map(Some).ok_or_else(|| {
+            Denied::Failed(format!("the signature's field `{name}` is not a valid time"))
+        }),
     };
     let expiry = signed_or_stored("se", parse("se")?, policy.and_then(|policy| policy.expiry))?;
     let start = signed_or_stored("st", parse("st")?, policy.and_then(|policy| policy.start))?;
-    let expiry = expiry.ok_or_else(|| Denied::Failed("se is missing".to_owned()))?;
+    let expiry = expiry.ok_or_else(|| {
+        Denied::Failed("the signature's expiry time (`se`) is missing".to_owned())
+    })?;
 
     if now >= expiry {
         return Err(Denied::Failed("the signature has expired".to_owned()));
@@ -301,7 +309,12 @@ fn service_strings_to_sign(
             (Scope::Blob, format!("/blob/{account}/{container}/{blob}"))
         }
         ("c" | "b", _, _) => return Err(Denied::ResourceType),
-        _ => return Err(Denied::Failed("sr must be c or b".to_owned())),
+        _ => {
+            return Err(Denied::Failed(
+                "the signature's resource type (`sr`) must be `c` (container) or `b` (blob)"
+                    .to_owned(),
+            ));
+        }
     };
 
     let texts = match fields.find("skoid") {

@@ -44,7 +44,7 @@ pub fn verify(request: &BlobSignedRequest, keys: &[Vec<u8>]) -> Result<(), Denie
         text.split_once(' ').ok_or_else(|| failed("the Authorization header has no scheme"))?;
     if !scheme.eq_ignore_ascii_case("sharedkey") {
         return Err(Denied::Failed(format!(
-            "the scheme must be SharedKey, not `{}`",
+            "the scheme of the Authorization header must be SharedKey, not `{}`",
             shorten(scheme)
         )));
     }
@@ -52,14 +52,14 @@ pub fn verify(request: &BlobSignedRequest, keys: &[Vec<u8>]) -> Result<(), Denie
     let (account, signature) = rest
         .trim()
         .split_once(':')
-        .ok_or_else(|| failed("the Authorization header names no account"))?;
+        .ok_or_else(|| failed("the Authorization header does not specify an account"))?;
     if account != request.account {
         return Err(failed(
             "the request is signed for a different account than the one in its URL",
         ));
     }
     let signature = decode_signature(signature)
-        .ok_or_else(|| failed("the signature is not base64 of 32 bytes"))?;
+        .ok_or_else(|| failed("the signature must be 32 bytes, encoded in base64"))?;
 
     for order in [HeaderOrder::Collated, HeaderOrder::Bytes] {
         for plus_is_space in [false, true] {

@@ -31,7 +31,8 @@ pub fn settings(pool: &mut ValidatedObject) -> Result<Option<AutoScale>, Error> 
         if pool.has(name) {
             return Err(invalid_settings(
                 name,
-                "the formula sets it, because enableAutoScale is true",
+                "it cannot be set when enableAutoScale is true, because the formula determines its \
+                 value",
             ));
         }
     }
@@ -67,7 +68,11 @@ pub fn check(change: &ScalingChange) -> Result<(), Error> {
 
     let is_allowed = |ms: u64| (INTERVAL_MIN_MS..=INTERVAL_MAX_MS).contains(&ms);
     if change.interval_ms.is_some_and(|ms| !is_allowed(ms)) {
-        return Err(Error::property(INTERVAL, "", "it must be from PT5M to PT168H"));
+        return Err(Error::property(
+            INTERVAL,
+            "",
+            "it must be between 5 minutes (PT5M) and 168 hours (PT168H)",
+        ));
     }
     Ok(())
 }

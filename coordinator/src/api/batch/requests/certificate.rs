@@ -23,7 +23,7 @@ pub fn add(bytes: &[u8]) -> Result<(String, Vec<u8>), Error> {
         .decode(data.trim())
         .map_err(|error| Error::property("data", "", error.to_string()))?;
     if data.len() > DATA_MAX {
-        return Err(Error::property("data", "", format!("it has more than {DATA_MAX} bytes")));
+        return Err(Error::property("data", "", format!("it is longer than {DATA_MAX} bytes")));
     }
 
     let is_public = certificate.text("certificateFormat").as_deref() == Some("cer");

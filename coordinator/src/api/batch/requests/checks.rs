@@ -94,7 +94,7 @@ pub fn new_job_id(text: &str) -> Result<JobId, InvalidName> {
 
 pub fn display_name(parent: &str, text: String) -> Result<String, Error> {
     if text.chars().count() > DISPLAY_NAME_MAX {
-        let reason = format!("it has more than {DISPLAY_NAME_MAX} characters");
+        let reason = format!("it is longer than {DISPLAY_NAME_MAX} characters");
         return Err(invalid(parent, "displayName", &text, &reason));
     }
     Ok(text)
@@ -125,7 +125,7 @@ pub fn metadata(parent: &str, items: &[MetadataItem]) -> Result<(), Error> {
 pub fn variable(parent: &str, variable: &EnvironmentSetting) -> Result<(), Error> {
     required_text(parent, "name", &variable.name)?;
     if variable.name.contains('=') {
-        return Err(invalid(parent, "name", &variable.name, "it contains `=`"));
+        return Err(invalid(parent, "name", &variable.name, "it must not contain `=`"));
     }
     without_nul(parent, "value", &variable.value)
 }
@@ -147,8 +147,8 @@ pub fn priority(parent: &str, number: i64) -> Result<i16, Error> {
 pub fn max_parallel_tasks(parent: &str, number: i64) -> Result<i32, Error> {
     let reason = match i32::try_from(number) {
         Ok(count @ (-1 | 1..)) => return Ok(count),
-        Ok(_) => "it must be -1, or 1 or more",
-        Err(_) => "it does not fit into 32 bits",
+        Ok(_) => "it must be at least 1, or -1 for no limit",
+        Err(_) => "it does not fit in a 32-bit integer",
     };
     Err(invalid(parent, "maxParallelTasks", &number, reason))
 }
@@ -156,7 +156,12 @@ pub fn max_parallel_tasks(parent: &str, number: i64) -> Result<i32, Error> {
 pub fn retry_count(parent: &str, number: i64) -> Result<i32, Error> {
     let count = i32::try_from(number).ok().filter(|count| *count >= -1);
     count.ok_or_else(|| {
-        invalid_constraint(parent, "maxTaskRetryCount", &number, "it must be -1 or more")
+        invalid_constraint(
+            parent,
+            "maxTaskRetryCount",
+            &number,
+            "it must be at least 0, or -1 for unlimited retries",
+        )
     })
 }
 
@@ -178,7 +183,8 @@ pub fn wall_clock(parent: &str, span: Option<Span>) -> Result<Span, Error> {
 pub fn slots(parent: &str, number: Option<i64>, is_multi_instance: bool) -> Result<u16, Error> {
     let slots = in_range(parent, "requiredSlots", number.unwrap_or(1), 1..=u16::MAX)?;
     if is_multi_instance && slots != 1 {
-        let reason = "a multi-instance task takes one slot on each of its nodes";
+        let reason = "it must be 1 for a multi-instance task, which uses one slot on each of its \
+                      nodes";
         return Err(invalid(parent, "requiredSlots", &slots, reason));
     }
     Ok(slots)
@@ -206,7 +212,7 @@ pub fn terminal(parent: &str, rows: i64, columns: i64, term: String) -> Result<T
 
     let is_name_byte = |byte: u8| byte.is_ascii_alphanumeric() || b"-+._".contains(&byte);
     if term.len() > TERM_MAX || !term.bytes().all(is_name_byte) {
-        return Err(invalid(parent, "term", &term, "it is not a valid terminal name"));
+        return Err(invalid(parent, "term", &term, "it is not a valid terminal type"));
     }
     Ok(Terminal { size, term })
 }

@@ -113,7 +113,7 @@ pub fn resource_file(mut file: ValidatedObject) -> Result<ResourceFile, Error> {
     let invalid_file = |reason: &str| Error::property(&file.path, "", reason);
     let source = match (url, container_url, container) {
         (Some(_), None, None) if path.is_empty() => {
-            return Err(invalid_file("httpUrl needs a filePath"));
+            return Err(invalid_file("filePath is required when httpUrl is given"));
         }
         (Some(_), None, None) if prefix.is_some() => {
             return Err(invalid_file("blobPrefix cannot be combined with httpUrl"));
@@ -238,8 +238,9 @@ fn output_file(mut file: ValidatedObject) -> Result<OutputFile, Error> {
 pub fn start_task(object: &mut ValidatedObject) -> Result<Option<StartTask>, Error> {
     let size = object.peek("startTask").map_or(0, |value| value.to_string().chars().count());
     if size > START_TASK_CHARACTERS_MAX {
-        let reason =
-            format!("it has {size} characters; at most {START_TASK_CHARACTERS_MAX} are allowed");
+        let reason = format!(
+            "it has {size} characters, but at most {START_TASK_CHARACTERS_MAX} are allowed"
+        );
         return Err(Error::property("startTask", "", reason));
     }
 

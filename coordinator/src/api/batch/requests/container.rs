@@ -50,7 +50,11 @@ fn mount(mut mount: ValidatedObject) -> Result<Mount, Error> {
     let source = mount.required_text("source")?;
     let known = MountSource::ALL.into_iter().find(|known| known.as_str() == source);
     let source = known.ok_or_else(|| {
-        Error::property(&mount.path("source"), &source, "the node has no such data")
+        Error::property(
+            &mount.path("source"),
+            &source,
+            "it is not a data source that can be mounted on this node",
+        )
     })?;
     Ok(Mount { source, read_only: mount.boolean("isReadOnly").unwrap_or(false) })
 }
@@ -70,7 +74,11 @@ pub fn registry(mut registry: ValidatedObject) -> Result<Registry, Error> {
         return Err(Error::missing(&registry.path(missing)));
     }
     if username.contains(':') {
-        return Err(Error::property(&registry.path("username"), &username, "it contains `:`"));
+        return Err(Error::property(
+            &registry.path("username"),
+            &username,
+            "it must not contain `:`",
+        ));
     }
 
     let parsed = Registry { server, username, password };

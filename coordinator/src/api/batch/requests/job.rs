@@ -28,7 +28,7 @@ pub fn add(bytes: &[u8]) -> Result<JobSpec, Error> {
     let spec = spec(&mut job, id)?;
 
     if spec.auto_pool.as_ref().is_some_and(|auto| auto.lifetime == PoolLifetime::JobSchedule) {
-        let reason = "only a job schedule can create a pool with the lifetime of a schedule";
+        let reason = "it can be `jobschedule` only for the auto pool of a job schedule";
         let path = "poolInfo.autoPoolSpecification.poolLifetimeOption";
         return Err(Error::property(path, "jobschedule", reason));
     }
@@ -163,7 +163,7 @@ pub fn terminate(bytes: &[u8]) -> Result<Option<String>, Error> {
     let reason = terminate.text("terminateReason").filter(|reason| !reason.is_empty());
     match reason {
         Some(text) if text.chars().count() > TERMINATE_REASON_MAX => {
-            let reason = format!("it has more than {TERMINATE_REASON_MAX} characters");
+            let reason = format!("it is longer than {TERMINATE_REASON_MAX} characters");
             Err(Error::property("terminateReason", &text, reason))
         }
         reason => Ok(reason),
@@ -188,7 +188,7 @@ fn split_pool_info(info: Option<PoolInfo>) -> (Option<PoolId>, Option<Box<AutoPo
 fn auto_pool(mut auto: ValidatedObject) -> Result<AutoPool, Error> {
     let prefix = auto.text("autoPoolIdPrefix").unwrap_or_default();
     if prefix.chars().count() > PREFIX_MAX {
-        let reason = format!("it has more than {PREFIX_MAX} characters");
+        let reason = format!("it is longer than {PREFIX_MAX} characters");
         return Err(Error::property(&auto.path("autoPoolIdPrefix"), &prefix, reason));
     }
 

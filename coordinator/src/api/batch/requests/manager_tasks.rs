@@ -27,7 +27,7 @@ pub fn tasks(job: &mut ValidatedObject) -> Result<SpecialTasks, Error> {
     let preparation = job.object("jobPreparationTask").map(preparation).transpose()?;
     let release = job.object("jobReleaseTask").map(release).transpose()?;
     if release.is_some() && preparation.is_none() {
-        let reason = "a job with a release task needs a preparation task";
+        let reason = "a job that has a release task must also have a preparation task";
         return Err(Error::property(&job.path("jobReleaseTask"), "", reason));
     }
 
@@ -109,7 +109,7 @@ fn release(mut task: ValidatedObject) -> Result<ReleaseTask, Error> {
         return Err(Error::property(
             &task.path("retentionTime"),
             &retention.to_string(),
-            "it is negative",
+            "it must not be negative",
         ));
     }
 

@@ -70,7 +70,7 @@ fn login_terms(mut user: ValidatedObject, now: Timestamp) -> Result<LoginCredent
 
     let mut single_line = |name: &str| match user.text(name).filter(|text| !text.is_empty()) {
         Some(text) if text.trim_end().contains(['\n', '\r', '\0']) => {
-            Err(Error::property(name, "", "it must be one line"))
+            Err(Error::property(name, "", "it must be a single line"))
         }
         text => Ok(text.map(|text| text.trim_end_matches(['\n', '\r']).to_owned())),
     };

@@ -204,7 +204,7 @@ pub fn remove_nodes(bytes: &[u8]) -> Result<RemoveNodes, Error> {
     let mut remove = parse_body(bytes, "BatchNodeRemoveOptions")?;
     let nodes = remove.texts("nodeList");
     if !(1..=REMOVED_NODES_MAX).contains(&nodes.len()) {
-        let reason = format!("it must name 1 to {REMOVED_NODES_MAX} nodes");
+        let reason = format!("it must list 1 to {REMOVED_NODES_MAX} nodes");
         return Err(Error::property("nodeList", &nodes.len().to_string(), reason));
     }
 
@@ -229,7 +229,7 @@ fn slots(object: &mut ValidatedObject) -> Result<Option<u16>, Error> {
 fn resize_timeout(object: &mut ValidatedObject) -> Result<Span, Error> {
     let timeout = object.span("resizeTimeout").unwrap_or(PoolSpec::DEFAULT_RESIZE_TIMEOUT);
     if timeout < RESIZE_TIMEOUT_MIN {
-        let reason = format!("it must be {RESIZE_TIMEOUT_MIN} or more");
+        let reason = format!("it must be at least {RESIZE_TIMEOUT_MIN}");
         return Err(Error::property("resizeTimeout", &timeout.to_string(), reason));
     }
     Ok(timeout)
@@ -288,8 +288,8 @@ fn check_image(pool: &mut ValidatedObject) -> Result<bool, Error> {
         machine.object("imageReference").ok_or_else(|| Error::missing("imageReference"))?;
     for property in ["virtualMachineImageId", "sharedGalleryImageId", "communityGalleryImageId"] {
         if let Some(id) = image.text(property) {
-            let reason = "images of a cloud account are not available here; specify publisher, \
-                          offer and sku";
+            let reason = "custom and gallery images from Azure are not available in Lote; specify \
+                          publisher, offer and sku instead";
             return Err(Error::property(&image.path(property), &id, reason));
         }
     }
@@ -349,7 +349,7 @@ fn check_extra_properties(pool: &ValidatedObject) -> Result<(), Error> {
             return invalid(format!("it must have 1 to {USER_NAME_MAX} characters"));
         }
         if !users.insert(name) {
-            return invalid("two user accounts have this name".to_owned());
+            return invalid("two user accounts have the same name".to_owned());
         }
 
         let linux = account.get("linuxUserConfiguration");

@@ -59,7 +59,7 @@ fn output_to(mut object: ValidatedObject) -> Result<OutputTo, Error> {
             return invalid("it must be the absolute path of a file".to_owned());
         }
         if path.len() > PATH_MAX {
-            return invalid(format!("it has more than {PATH_MAX} bytes"));
+            return invalid(format!("it is longer than {PATH_MAX} bytes"));
         }
         Ok(Some(path))
     };

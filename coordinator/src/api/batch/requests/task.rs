@@ -217,7 +217,7 @@ fn has_token(task: &mut ValidatedObject) -> Result<bool, Error> {
         None => Ok(!access.is_empty()),
         Some(other) => {
             let path = format!("{}.access", task.path(TOKEN_SETTINGS));
-            Err(Error::property(&path, other, "the only supported access is `job`"))
+            Err(Error::property(&path, other, "it can contain only `job`"))
         }
     }
 }

@@ -207,8 +207,9 @@ impl FileLocation {
                 Error::new(Code::OperationNotValidOnNode).because("The node is not responding.")
             }
             FileError::NodeUnavailable => Code::TaskFilesUnavailable.into(),
-            FileError::NotEmpty => Error::new(Code::OperationInvalidForCurrentState)
-                .because("The directory is not empty; ask for recursive deletion."),
+            FileError::NotEmpty => Error::new(Code::OperationInvalidForCurrentState).because(
+                "The directory is not empty; set recursive=true to delete it with its contents.",
+            ),
             FileError::InvalidRange { length } => {
                 Error::new(Code::InvalidRange).with("ContentLength", length.to_string())
             }
@@ -219,7 +220,7 @@ impl FileLocation {
                 tracing::warn!(
                     node = %self.node,
                     %why,
-                    "a node could not read a file; the request fails"
+                    "a request failed, because a node could not read the requested file"
                 );
                 Error::new(Code::InternalError).because("The node could not read the file.")
             }
@@ -357,7 +358,7 @@ pub async fn list(call: &BatchCall<'_>, location: &FileLocation) -> Result<Batch
         None => String::new(),
         Some(filter) => {
             filter.only_prefix("name").map(|prefix| prefix.replace('\\', "/")).ok_or_else(|| {
-                let reason = "files can only be filtered by one startswith(name, …)";
+                let reason = "the only supported filter for files is a single startswith(name, …)";
                 Error::query(Code::InvalidQueryParameterValue, "$filter", "", reason)
             })?
         }

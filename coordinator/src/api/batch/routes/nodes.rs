@@ -106,8 +106,9 @@ pub async fn reimage(call: &BatchCall<'_>) -> Result<BatchResponse, Error> {
         Ok::<bool, Error>(cluster.is_reimage_allowed())
     };
     if !call.read(is_allowed).await?? {
-        let detail = "Users cannot reimage the nodes of this pool. An operator can do it with \
-                      `lote node reimage`, or allow it with `lote node allow-reimage yes`.";
+        let detail = "Users cannot reimage the nodes of this pool. An operator can reimage a node \
+                      with `lote node reimage`, or allow users to do so with `lote node \
+                      allow-reimage yes`.";
         return Err(Error::new(Code::OperationNotValidOnNode).because(detail));
     }
 
@@ -156,8 +157,9 @@ async fn requested_extensions(call: &BatchCall<'_>) -> Result<Vec<Value>, Error>
             "code": "ProvisioningState/failed",
             "level": "Error",
             "displayStatus": "Not run",
-            "message": "Virtual machine extensions do not run here; set up the machine itself, or \
-                        use the pool's start task instead.",
+            "message": "Virtual machine extensions do not run here, because Lote does not use \
+                        Azure's virtual machines. Install the software on the machine, or use the \
+                        pool's start task instead.",
         });
         let view = json!({ "name": extension["name"], "statuses": [status] });
         json!({ "provisioningState": "Failed", "vmExtension": extension, "instanceView": view })

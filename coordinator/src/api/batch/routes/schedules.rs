@@ -172,8 +172,8 @@ fn keep_hidden_settings(stored: &JobSpec, job: &mut JobSpec) -> Result<(), Error
 
     // The person's voucher covered the stored job, and no other.
     if names_person && job != stored {
-        let reason = "the schedule's jobs run as the user who created it, so that user has to \
-            change them with `lote schedule create --replace`";
+        let reason = "the jobs of this schedule run as the user who created the schedule; only \
+                      that user can change them, with `lote schedule create --replace`";
         return Err(Error::property("jobSpecification", "", reason));
     }
     Ok(())

@@ -256,7 +256,8 @@ fn read_usage(call: &BatchCall, task: &mut BatchTaskView) -> Result<(), Error> {
                 tracing::error!(
                     %error,
                     task = %task.record.key,
-                    "could not read the usage of a task; its statistics are left out"
+                    "could not read the resource usage of a task; the response omits the task's \
+                     statistics"
                 )
             }
         }

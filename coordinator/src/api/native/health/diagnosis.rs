@@ -91,8 +91,8 @@ impl Diagnosis<'_> {
         if spare == Some(0) && staying > 1 && voters.clone().all(CoordinatorHealth::is_operational)
         {
             let text = format!(
-                "only {} of {staying} coordinators can vote, and {consequence}; three coordinators \
-                 can survive the loss of one",
+                "only {} of {staying} coordinators can vote, and {consequence}; a cluster needs \
+                 three coordinators to survive the loss of one",
                 voters.count()
             );
             self.report(ProblemKind::FewVoters, true, text);
@@ -114,7 +114,7 @@ impl Diagnosis<'_> {
                 let refuses = refuses_clients(offset_ms);
                 let seconds = offset_ms.unsigned_abs() / 1_000;
                 let direction = if offset_ms > 0 { "ahead" } else { "behind" };
-                let consequence = if refuses { ", and it refuses clients" } else { "" };
+                let consequence = if refuses { ", so it refuses clients" } else { "" };
                 let text = format!(
                     "the clock of {} is {seconds} s {direction}{consequence}",
                     inputs.display_name(coordinator)
@@ -177,26 +177,27 @@ impl Diagnosis<'_> {
         let CopiesHealth { are_whole, missing, lost, .. } = inputs.copies;
         if lost > 0 {
             let text = format!(
-                "{lost} chunks of files are missing from every coordinator (`lote storage status`)"
+                "{lost} chunks of files are missing from every coordinator (see `lote storage \
+                 status`)"
             );
             self.report(ProblemKind::LostFiles, true, text);
         }
         if missing > 0 {
             let text = format!(
-                "{missing} chunks of files have too few copies, so another failure may lose files; \
-                 copies are being made"
+                "{missing} chunks of files have too few copies; Lote is making more, but files \
+                 could be lost if another coordinator fails first"
             );
             self.report(ProblemKind::MissingCopies, true, text);
         } else if !are_whole && lost == 0 && staying > 1 {
-            let text = "the copies of files are being checked, because the number of copies, the \
-                        coordinators or the version changed";
+            let text = "the copies of files are being checked after a change to the required \
+                        number of copies, the set of coordinators or the cluster version";
             self.report(ProblemKind::MissingCopies, true, text.to_owned());
         }
 
         for account in inputs.single_copy_accounts.iter().filter(|_| staying > 1) {
             let text = format!(
-                "account {account} keeps one copy of each file, so files are lost if any \
-                 coordinator is lost (`lote storage copies 2`)"
+                "account {account} keeps one copy of each file, so losing any coordinator means \
+                 losing files (run `lote storage copies 2` to keep two copies)"
             );
             self.report(ProblemKind::SingleCopy, true, text);
         }
@@ -213,8 +214,9 @@ impl Diagnosis<'_> {
                 }
                 BackupFault::Failed { .. } => format!("the last scheduled backup on {name} failed"),
                 BackupFault::Late { without_success_ms } => format!(
-                    "no scheduled backup on {name} has succeeded for {} (check its timer, or run \
-                     `lote backup --forget-schedule` there)",
+                    "no scheduled backup on {name} has succeeded for {} (check the backup timer; \
+                     if you no longer want these backups, run `lote backup --forget-schedule` on \
+                     that machine)",
                     lote_types::format::age(*without_success_ms)
                 ),
             };
@@ -244,13 +246,13 @@ impl Diagnosis<'_> {
             self.report(
                 ProblemKind::LostWorker,
                 false,
-                format!("worker {names} {verb} not answer; tasks may still run there"),
+                format!("worker {names} {verb} not answer; tasks may still be running there"),
             );
         }
 
         for name in &inputs.overdue_reboots {
             let text = format!(
-                "worker {name} has not finished its reboot in time (`lote host show {name}`)"
+                "worker {name} has not finished its reboot in time (see `lote host show {name}`)"
             );
             self.report(ProblemKind::LostWorker, false, text);
         }
@@ -261,8 +263,8 @@ impl Diagnosis<'_> {
 
         for (name, reason) in &inputs.failed_workers {
             let text = format!(
-                "worker {name} is drained, as {reason} (`lote host resume {name}` returns \
-                 it to service once that is fixed)"
+                "worker {name} is drained, as {reason}; fix the problem, and then run `lote host \
+                 resume {name}`"
             );
             self.report(ProblemKind::UnfitWorker, false, text);
         }
@@ -272,8 +274,8 @@ impl Diagnosis<'_> {
         for (name, (job, reason)) in &inputs.unfit_workers {
             let reason = reason.as_ref().map(|reason| format!(": {reason}")).unwrap_or_default();
             let text = format!(
-                "tasks of job {job} start elsewhere, but not on worker {name}{reason} \
-                 (`lote host resume {name}` returns it to service once that is fixed)"
+                "tasks of job {job} start elsewhere, but not on worker {name}{reason}; fix the \
+                 problem, and then run `lote host resume {name}`"
             );
             self.report(ProblemKind::UnfitWorker, false, text);
         }
@@ -304,7 +306,7 @@ impl Diagnosis<'_> {
 
         for (pool, nodes) in &inputs.unusable_nodes {
             let text = format!(
-                "{nodes} of the nodes of pool {pool} cannot be used (`lote node list {pool}`)"
+                "{nodes} of the nodes of pool {pool} cannot be used (see `lote node list {pool}`)"
             );
             self.report(ProblemKind::UnusableNodes, false, text);
         }
@@ -336,7 +338,9 @@ impl HealthInputs {
             None if self.coordinators.len() == 1 => "nothing can be written".to_owned(),
             None => "the remaining coordinators are not a majority".to_owned(),
             Some(0) => "one more loss stops the cluster".to_owned(),
-            Some(spare) => format!("the cluster can survive the loss of {spare} more"),
+            Some(spare) => {
+                format!("the cluster can survive the loss of {spare} more of its coordinators")
+            }
         }
     }
 

@@ -17,8 +17,8 @@ pub(super) fn describe(cluster: &Cluster, is_visible: impl Fn(AccountId) -> bool
     let mut sentences = Vec::new();
     if !restored.is_empty() {
         sentences.push(format!(
-            "{} held since the restore, and may have run after the backup was made \
-             (`{RELEASE_COMMAND}` releases the hold)",
+            "{} held since the restore, because some tasks may already have run after the backup \
+             was made (`{RELEASE_COMMAND}` releases the hold)",
             subject(&restored)
         ));
     }
@@ -27,8 +27,8 @@ pub(super) fn describe(cluster: &Cluster, is_visible: impl Fn(AccountId) -> bool
         let example =
             failed.iter().find_map(|job| prolog_failure(cluster, job)).unwrap_or_default();
         sentences.push(format!(
-            "{} held, as the prolog failed on two machines{example} (`lote job release` releases \
-             the hold once the prolog is fixed)",
+            "{} held, as the prolog failed on two machines{example}; fix the prolog, and then run \
+             `lote job release`",
             subject(&failed)
         ));
     }
@@ -40,7 +40,7 @@ pub(super) fn describe(cluster: &Cluster, is_visible: impl Fn(AccountId) -> bool
 fn prolog_failure(cluster: &Cluster, job: &JobRecord) -> Option<String> {
     let ClusterHold::PrologFailed(host) = job.cluster_hold()? else { return None };
     let failure = cluster.prolog_failure(host).filter(|failure| failure.job == job.key)?;
-    Some(format!("; on {} {}", cluster.host(host)?.name, failure.reason))
+    Some(format!(" (on {}, {})", cluster.host(host)?.name, failure.reason))
 }
 
 /// `job 1 is`, or `jobs 1, 2 are`.

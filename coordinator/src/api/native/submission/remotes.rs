@@ -49,10 +49,14 @@ pub(crate) fn check_destination(
 
     let remedy = match cluster.remote_pool(account) {
         Some(pool) if pool.id == job.pool => return Ok(()),
-        Some(pool) => format!("remotes join only the pool `{0}`; add `--pool {0}`", pool.id),
-        None => "remotes join only a pool of machines; `lote pool create main --machines --here` \
-                 creates one"
-            .to_owned(),
+        Some(pool) => {
+            format!("the workers of remotes always join the pool `{0}`; add `--pool {0}`", pool.id)
+        }
+        None => {
+            "the workers of remotes can join only a pool of whole machines; create one with `lote \
+             pool create main --machines --here`"
+                .to_owned()
+        }
     };
     Err(refusal(format!("--remote cannot be used in the pool `{}`: {remedy}", job.pool)))
 }
@@ -81,8 +85,9 @@ fn find_conflict(submission: &Submission, choice: &RemoteChoice) -> Option<&'sta
         ),
         (
             runs_in_place,
-            "--remote cannot be used with --cwd, `#SBATCH --chdir` or `--bring never`: a remote \
-             gets your folder only as a snapshot; submit from that folder without the option",
+            "--remote cannot be used with --cwd, `#SBATCH --chdir` or `--bring never`, because \
+             tasks on a remote run in a copy of your folder; change to that folder, and submit the \
+             job without the option",
         ),
         (
             submission.nodes() > 1 || has_ranks,
@@ -92,18 +97,18 @@ fn find_conflict(submission: &Submission, choice: &RemoteChoice) -> Option<&'sta
         (
             requires_hosts,
             "--remote cannot be used with --host or --label (--nodelist or --constraint for \
-             Slurm's commands): a remote's workers have new names and no labels; choose its \
-             machines with the options of `lote remote add`",
+             Slurm's commands), because a remote's workers have generated names and no labels; \
+             choose the remote's machines with the options of `lote remote add`",
         ),
         (
             has_host_output,
-            "--stdout and --stderr would name files on the remote, which are not copied back \
-             without a snapshot; add --here",
+            "the files of --stdout and --stderr would be written on the remote and not copied \
+             back; add --here to get them in your folder",
         ),
         (
             submission.output_time_s.is_some(),
-            "--remote cannot be used with --keep-output: a remote's worker deletes its files \
-             when it ends; use --stdout to keep the whole output in your folder",
+            "--remote cannot be used with --keep-output, because a worker on a remote deletes its \
+             files when it exits; use --stdout to keep the whole output in your folder",
         ),
     ];
     conflicts.into_iter().find_map(|(applies, reason)| applies.then_some(reason))
@@ -123,7 +128,7 @@ fn check_remotes(
             format!(" (remotes of this queue: {})", names.join(", "))
         };
         return Err(format!(
-            "there is no remote `{unknown}`{existing}; `lote remote add {unknown}` connects it"
+            "there is no remote `{unknown}`{existing}; add it with `lote remote add {unknown}`"
         ));
     }
 
@@ -168,8 +173,8 @@ pub(super) fn warning(cluster: &Cluster, submission: &Submission) -> Option<&'st
     }
     if submission.snapshot.is_some() && choice.includes_local && !can_mount_locally(cluster) {
         return Some(
-            "the job runs only on its remotes, because none of your own machines can mount a \
-             snapshot; `lote host list` says why",
+            "the job will run only on remotes, because none of your own machines can mount a \
+             snapshot of your folder; `lote host list` shows why",
         );
     }
     None

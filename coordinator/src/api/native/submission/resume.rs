@@ -34,16 +34,16 @@ fn find_resumable<'a>(
     let reason = if job.state == JobState::Deleting {
         return Err(Code::JobBeingDeleted.into());
     } else if cluster.version() < ClusterVersion::V11 {
-        "the cluster has to be upgraded first (`lote upgrade status`)"
+        "the cluster has to be upgraded first (see `lote upgrade status`)"
     } else if AccessProperties::of(&job.spec).owner.as_ref() != caller.who(cluster).person() {
         "it is not yours; choose another --id"
     } else if job.spec.retry_of.is_some() {
-        "it is a part of another job; give that job's id"
+        "it is a retry or continuation of another job; specify the id of the original job"
     } else if job.spec.slurm.is_some() || !job.spec.faults.is_native() {
         // Refuse such a job: its commands are stored in another format, so every submitted task
         // would look new.
-        "it comes from `sbatch`, the Batch interface or an earlier release; `lote retry` runs \
-         its failed tasks again"
+        "it was submitted with `sbatch`, the Azure Batch API or an earlier release of Lote; use \
+         `lote retry` to run its failed tasks again"
     } else {
         return Ok(job);
     };

@@ -67,8 +67,8 @@ pub async fn submit(
         // Only a warning, because the option may come from a variable that the user sets for all
         // jobs.
         Some(_) if version < ClusterVersion::V12 => {
-            let warning = "--notify is ignored, because the cluster is not upgraded yet (`lote \
-                       upgrade status`)";
+            let warning = "--notify is ignored, because the cluster has not been upgraded yet (see \
+                           `lote upgrade status`)";
             receipt.warnings.push(warning.to_owned());
         }
         Some(notify) => {

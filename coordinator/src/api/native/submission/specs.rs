@@ -90,7 +90,8 @@ impl<'a> SubmissionSpecs<'a> {
             return Err(Error::property(
                 "snapshot",
                 &snapshot.folder.path,
-                "the tasks must run in this folder, as one user",
+                "A job with a folder snapshot must set `process.folder` to the path of the \
+                 snapshot's folder, and must not set `isPersonOptional`.",
             ));
         }
 
@@ -118,8 +119,8 @@ impl<'a> SubmissionSpecs<'a> {
             return Err(Error::property(
                 "sent",
                 "",
-                "the folder was sent in a format that a task in a container cannot use; submit \
-                 the job again with --folder",
+                "The folder was uploaded as a single archive, which tasks in containers cannot \
+                 use. Upload the files individually, or submit the job without a container image.",
             ));
         }
 
@@ -311,8 +312,8 @@ fn check_tasks(submission: &Submission) -> Result<(), Error> {
             };
             if *width > ID_WIDTH_MAX || !ranges.iter().all(is_valid_range) {
                 return refuse(
-                    "a range must ascend in steps of at least 1, end at 2147483647 or below, and \
-                     have at most 64 digits",
+                    "A range of task numbers must be ascending, with a step of at least 1. Its \
+                     numbers must not exceed 2147483647, and can be padded to at most 64 digits.",
                 );
             }
 
@@ -328,16 +329,22 @@ fn check_tasks(submission: &Submission) -> Result<(), Error> {
             if texts.any(|word| word.contains('\0'))
                 || entries.iter().any(|entry| entry.command.is_empty())
             {
-                return refuse("each entry of a list needs a command, without NUL characters");
+                return refuse(
+                    "Each entry of a task list needs a command, and must not contain NUL \
+                     characters.",
+                );
             }
             if !is_valid_id(*first) {
-                return refuse("the first id of a list must be at most 2147483647");
+                return refuse("The first id of a task list must be at most 2147483647.");
             }
 
             let are_valid_ids =
                 |ids: &[u64]| ids.len() == entries.len() && ids.iter().copied().all(is_valid_id);
             if submission.resumes.as_ref().is_some_and(|resume| !are_valid_ids(&resume.ids)) {
-                return refuse("each entry of a resumed list needs an id of at most 2147483647");
+                return refuse(
+                    "When a job is resumed, each entry of its task list needs an id of at most \
+                     2147483647.",
+                );
             }
 
             check_outputs(submission, entries)?;
@@ -346,9 +353,9 @@ fn check_tasks(submission: &Submission) -> Result<(), Error> {
     };
 
     match submission.tasks.count() {
-        0 => refuse("a job needs at least one task"),
+        0 => refuse("A job needs at least one task."),
         _ if singles > SINGLE_TASKS_MAX => refuse(&format!(
-            "a request can have at most {SINGLE_TASKS_MAX} tasks in addition to its arrays"
+            "A request can have at most {SINGLE_TASKS_MAX} tasks, not counting the tasks of arrays."
         )),
         _ => Ok(()),
     }
@@ -362,7 +369,8 @@ fn check_outputs(submission: &Submission, entries: &[SweepEntry]) -> Result<(), 
             return Err(Error::property(
                 "tasks",
                 "",
-                "an entry's output needs hasOutputPerEntry and process.output",
+                "An entry of a task list can have its own `output` only if the submission sets \
+                 `hasOutputPerEntry` and `process.output`.",
             ));
         }
 

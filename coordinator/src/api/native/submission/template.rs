@@ -72,9 +72,9 @@ fn check_size_of_variables(submission: &Submission) -> Result<(), Error> {
         && let Some(largest) = all().max_by_key(|variable| variable.value.len())
     {
         return Err(Error::new(Code::RequestBodyTooLarge).because(format!(
-            "The job's environment variables have {bytes} bytes, and the limit is \
-             {VARIABLE_BYTES_MAX}; the largest is `{}`. Unset some, or list those that the job \
-             needs with --export or --env.",
+            "The job's environment variables take up {bytes} bytes, but the limit is \
+             {VARIABLE_BYTES_MAX}. The largest variable is `{}`. Unset some variables, or list \
+             those that the job needs with --export or --env.",
             largest.name
         )));
     }
@@ -84,7 +84,7 @@ fn check_size_of_variables(submission: &Submission) -> Result<(), Error> {
 fn check_combinations(submission: &Submission) -> Result<(), Error> {
     let Submission { process, terminal, .. } = submission;
     if terminal.is_some() && process.output.is_some() {
-        let reason = "a task whose output is redirected to files cannot have a terminal";
+        let reason = "A task whose output is redirected to files cannot have a terminal.";
         return Err(Error::property(Terminal::MEMBER, "", reason));
     }
 
@@ -93,22 +93,22 @@ fn check_combinations(submission: &Submission) -> Result<(), Error> {
         || process.slurm.is_some()
         || terminal.is_some();
     if needs_host && let Some(image) = &submission.image {
-        let reason =
-            "a task in a container cannot have a terminal, or a folder or output file on the host";
+        let reason = "A task in a container cannot have a terminal, and cannot use a working \
+                      folder or output file outside the container.";
         return Err(Error::property("image", image, reason));
     }
 
     let has_ranks = submission.request.as_ref().is_some_and(|request| request.ranks.is_some());
     if has_ranks && (process.slurm.is_none() || submission.nodes() > 1) {
-        let reason = "ranks can be spread over machines only for a job from Slurm's commands that \
-                      does not specify a number of nodes";
+        let reason = "Ranks can be spread over machines only if the job is submitted with Slurm's \
+                      commands and does not specify a number of nodes.";
         return Err(Error::property("ranks", "", reason));
     }
 
     let has_memory_growth =
         submission.request.as_ref().is_some_and(|request| request.memory_growth > 0);
     if submission.no_requeue && (submission.retries != 0 || has_memory_growth) {
-        let reason = "a job that must not run twice cannot have retries";
+        let reason = "A job with --no-requeue must never run twice, so it cannot have retries.";
         return Err(Error::property("noRequeue", "true", reason));
     }
 
