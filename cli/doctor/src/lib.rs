@@ -35,7 +35,7 @@ pub struct DoctorArguments {
     /// Check only these machines
     #[arg(long, value_name = "NAME", value_delimiter = ',')]
     host: Vec<String>,
-    /// Check only the machines of this pool, with tasks of this pool
+    /// Check only the machines of this pool, and run the test tasks in that pool
     #[arg(long)]
     pool: Option<String>,
     /// Run only the checks for these topics

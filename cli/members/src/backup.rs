@@ -66,19 +66,19 @@ const FETCH_RETRY_DELAY: Duration = Duration::from_secs(1);
 
 #[derive(Debug, clap::Args)]
 pub struct BackupArguments {
-    /// Folder for the backup. It must be new or empty, or contain an interrupted backup, which is
-    /// then resumed
+    /// Folder for the backup, which must be new or empty. To resume an interrupted backup, give its
+    /// folder
     #[arg(required_unless_present = "forget_schedule")]
     destination: Option<PathBuf>,
     /// Create the backup in a new subfolder of the destination, and keep only this many of the
-    /// backups created that way
+    /// newest such backups
     #[arg(long, value_name = "COUNT")]
     keep: Option<NonZeroUsize>,
     /// Tell Lote how often your own timer runs this backup, e.g. 1d. `lote status` then warns if a
     /// backup fails, or if none succeeds for two intervals
     #[arg(long, value_name = "DURATION", env = "LOTE_BACKUP_EVERY")]
     every: Option<Seconds>,
-    /// Instead of making a backup, stop expecting regular backups, which undoes --every
+    /// Undo --every, so that `lote status` no longer warns about missing backups. No backup is made
     #[arg(long, conflicts_with_all = ["destination", "keep"])]
     forget_schedule: bool,
     /// Data folder of the running cluster

@@ -28,7 +28,7 @@ pub struct InitArguments {
     )]
     data_dir: PathBuf,
     /// How long a worker may be out of contact with the coordinators before it stops the tasks that
-    /// have `--if-cut-off stop`. `lote host lease` changes it later.
+    /// have `--if-cut-off stop`. You can change this later with `lote host lease`.
     #[arg(long, default_value = "60s")]
     lease: Seconds,
     /// Name of this coordinator [default: the host name]

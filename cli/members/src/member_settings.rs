@@ -37,10 +37,10 @@ pub struct CoordinatorArguments {
     /// Join a cluster with this join token, from `lote token create --role coordinator`.
     #[arg(long, env = "LOTE_JOIN")]
     pub join: Option<String>,
-    /// Take the place of this coordinator, given by its name, number or peer id.
+    /// Replace an existing coordinator, given by its name, number or peer id.
     #[arg(long, requires = "join")]
     pub replace: Option<String>,
-    /// Name of this coordinator when it joins [default: the host name]
+    /// Name under which this coordinator joins the cluster [default: the host name]
     #[arg(long, env = "LOTE_NAME")]
     pub name: Option<String>,
     /// Address of the Azure Batch API [default: 127.0.0.1:11000]
@@ -49,34 +49,37 @@ pub struct CoordinatorArguments {
     /// Address of the Azure Blob Storage API [default: 127.0.0.1:11001]
     #[arg(long, env = "LOTE_BLOB_BIND")]
     pub blob_bind: Option<SocketAddr>,
-    /// Address for other members of the cluster [default: 0.0.0.0:11010]
+    /// Address to listen on for other coordinators and workers [default: 0.0.0.0:11010]
     #[arg(long, env = "LOTE_P2P_BIND")]
     pub p2p_bind: Option<SocketAddr>,
-    /// Address for machines that join [default: the IP address of --p2p-bind, port 11012]
+    /// Address to listen on for machines that are joining the cluster [default: the IP address of
+    /// --p2p-bind, port 11012]
     #[arg(long, env = "LOTE_JOIN_BIND")]
     pub join_bind: Option<SocketAddr>,
-    /// Name or address by which other machines reach this one [default: the bound address, or its
-    /// address on the network that had the default route when Lote first started]
+    /// Name or address by which other machines reach this one [default: the address that the
+    /// coordinator listens on, or else this machine's address on the network that had the default
+    /// route when Lote first started]
     #[arg(long, env = "LOTE_ADVERTISE")]
     pub advertise: Option<String>,
     /// Domain for Azure-style host names: ACCOUNT.blob.DOMAIN and ACCOUNT.batch.DOMAIN. Some
-    /// clients find the account only if the domain begins with `core.`, as in core.lote.example
+    /// clients recognise the account name only if the domain begins with `core.`, as in
+    /// core.lote.example
     #[arg(long, env = "LOTE_DOMAIN")]
     pub domain: Option<String>,
-    /// Allow web pages of this origin to use Batch and Blob (CORS): https://dashboard.example, or *
-    /// for any; may be repeated
+    /// Allow web pages from this origin to use the Batch and Blob APIs (CORS), e.g.
+    /// https://dashboard.example, or * for any origin; may be repeated
     #[arg(long, env = "LOTE_ALLOW_ORIGIN", value_name = "ORIGIN", value_delimiter = ',')]
     pub allow_origin: Vec<String>,
     /// Additional name or address for the HTTPS certificate, such as that of a load balancer; may
     /// be repeated
     #[arg(long, env = "LOTE_CERTIFICATE_NAME", value_name = "NAME", value_delimiter = ',')]
     pub certificate_name: Vec<String>,
-    /// Current address of another coordinator, for when all their addresses have changed, e.g.
-    /// 10.0.0.7 or b.example:11010; may be repeated
+    /// Current address of another coordinator, e.g. 10.0.0.7 or b.example:11010. Use this if the
+    /// addresses of all coordinators have changed; may be repeated
     #[arg(long, env = "LOTE_PEER", value_delimiter = ',')]
     pub peer: Vec<String>,
-    /// Also search the local network when joining, and announce this coordinator even if its data
-    /// folder comes from another machine
+    /// When joining, also search the local network for the cluster, and announce this coordinator
+    /// there even if its data folder was copied from another machine
     #[arg(
         long,
         env = discovery_switch::VARIABLE,
@@ -98,8 +101,8 @@ pub struct CoordinatorArguments {
     /// tests [default: 3600]
     #[arg(long, env = "LOTE_STORAGE_GRACE_SECONDS")]
     pub storage_grace_seconds: Option<u64>,
-    /// Shell command to run whenever the first line of `lote status` changes. It gets that line in
-    /// LOTE_STATUS
+    /// Shell command to run whenever the first line of `lote status` changes. The command receives
+    /// the new line in LOTE_STATUS
     #[arg(long, env = "LOTE_STATUS_COMMAND", value_name = "COMMAND")]
     pub status_command: Option<String>,
 }
@@ -113,35 +116,35 @@ pub struct WorkerArguments {
     /// for root /var/lib/lote-worker]
     #[arg(long, env = "LOTE_DATA_DIR")]
     pub data_dir: Option<PathBuf>,
-    /// Join a cluster with this join token, from `lote up --allow-join` or `lote token create`. It
-    /// is needed only at the first start.
+    /// Join a cluster with this join token, from `lote up --allow-join` or `lote token create`. The
+    /// token is needed only the first time that the worker starts.
     #[arg(long, env = "LOTE_JOIN")]
     pub join: Option<String>,
     /// Name of this worker [default: the host name]
     #[arg(long, env = "LOTE_NAME")]
     pub name: Option<String>,
-    /// Cores to offer [default: all]
+    /// Number of cores that tasks may use [default: all]
     #[arg(long, env = lote_worker::machine::unless_in_task("LOTE_CORES"))]
     pub cores: Option<u32>,
-    /// Memory to offer, in MiB [default: all]
+    /// Memory that tasks may use, in MiB [default: all]
     #[arg(long, env = "LOTE_MEMORY")]
     pub memory: Option<u64>,
-    /// GPUs to offer [default: all GPUs found]
+    /// Number of GPUs that tasks may use [default: all GPUs found]
     #[arg(long, env = lote_worker::machine::unless_in_task("LOTE_GPUS"))]
     pub gpus: Option<u32>,
     /// Label that jobs can use to select this host, e.g. fast or gpu=a100; may be repeated
     #[arg(long, env = "LOTE_LABEL", value_delimiter = ',')]
     pub label: Vec<String>,
-    /// Address at which other workers fetch large files from this one [default: any free port of
-    /// every interface]
+    /// Address at which other workers fetch large files from this one [default: a free port, on all
+    /// interfaces]
     #[arg(long, env = "LOTE_P2P_BIND")]
     pub p2p_bind: Option<SocketAddr>,
     /// TCP ports that the machines of a job use to connect to each other, for `srun` and MPI
     /// [default: 11100-11999]
     #[arg(long, env = PortRange::VARIABLE, value_name = "FIRST-LAST")]
     pub step_ports: Option<PortRange>,
-    /// IP address at which the other machines of a job reach this one [default: its address on the
-    /// route to the coordinators]
+    /// IP address at which the other machines of a job reach this one [default: the address that
+    /// this machine uses to reach the coordinators]
     #[arg(long, env = "LOTE_ADVERTISE")]
     pub advertise: Option<String>,
     /// When joining, search the local network if no coordinator answers at the addresses in the
@@ -156,11 +159,12 @@ pub struct WorkerArguments {
     /// as LOTE_DISCOVER=false
     #[arg(long)]
     pub no_discover: bool,
-    /// Seconds between SIGTERM and SIGKILL when a task is stopped, 0 to 60 [default: 5; 30 for jobs
-    /// submitted with Slurm's commands]
+    /// Seconds between SIGTERM and SIGKILL when a task is stopped, from 0 to 60 [default: 5; 30 for
+    /// jobs submitted with Slurm's commands]
     #[arg(long, env = "LOTE_GRACE_SECONDS")]
     pub grace_seconds: Option<u64>,
-    /// Size of the cache of downloaded files, in MiB [default: a tenth of the disk, 1024 to 20480]
+    /// Size of the cache of downloaded files, in MiB [default: a tenth of the disk, but at least
+    /// 1024 and at most 20480]
     #[arg(long, env = "LOTE_CACHE_SIZE")]
     pub cache_size: Option<u64>,
     /// Limit for uploads of large files to other workers, in Mbit/s [default: no limit]
@@ -170,14 +174,15 @@ pub struct WorkerArguments {
     #[arg(long, env = "LOTE_DOWNLOAD_MBIT", value_parser = clap::value_parser!(u64).range(1..))]
     pub download_mbit: Option<u64>,
     /// Which Unix users tasks run as. `own`: separate unprivileged users for each pool. `worker`:
-    /// the user that runs the worker. `people`: the user who submitted the job, if it came from a
-    /// trusted machine (`lote docs security`), and otherwise as with `own`. `machine`: pools may
-    /// choose existing users of the machine, and tasks with administrator rights run as root
-    /// [default: own if the worker runs as root, otherwise worker]
+    /// the user that runs the worker. `people`: the user who submitted the job, if the job was
+    /// submitted on a trusted machine (see `lote docs security`); other jobs run as with `own`.
+    /// `machine`: pools may choose existing users of the machine, and tasks with administrator
+    /// rights run as root [default: own if the worker runs as root, otherwise worker]
     #[arg(long, env = "LOTE_TASK_USERS")]
     pub task_users: Option<TaskUsers>,
-    /// Let API clients create node users, who log in through the machine's SSH server on this port
-    /// [default: off; port 22 if the option has no value]
+    /// Let Azure Batch clients create user accounts on nodes. These users log in through the
+    /// machine's SSH server, which listens on this port [default: off; port 22 if the option has no
+    /// value]
     #[arg(
         long,
         env = "LOTE_NODE_USERS",
@@ -191,7 +196,7 @@ pub struct WorkerArguments {
     /// the check passes three times in a row
     #[arg(long, env = "LOTE_HEALTH_CHECK", value_name = "COMMAND")]
     pub health_check: Option<String>,
-    /// Seconds between two health checks [default: 60]
+    /// Seconds between health checks [default: 60]
     #[arg(long, env = "LOTE_HEALTH_CHECK_SECONDS", value_name = "SECONDS")]
     pub health_check_seconds: Option<NonZeroU32>,
     /// Shell command to run before each task, with LOTE_JOB_NUMBER and LOTE_JOB_OWNER set. If it

@@ -16,8 +16,8 @@ pub struct RecoverArguments {
     /// Data folder of the stopped coordinator.
     #[arg(long, env = "LOTE_DATA_DIR", default_value = ".lote")]
     data_dir: PathBuf,
-    /// Confirm rebuilding the cluster from this data folder alone. Changes that only other
-    /// coordinators have stored are lost.
+    /// Confirm rebuilding the cluster from this data folder alone. Any changes that were stored
+    /// only on other coordinators will be lost.
     #[arg(long)]
     force_single: bool,
     #[arg(long, value_enum, default_value_t)]

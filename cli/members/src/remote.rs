@@ -52,7 +52,7 @@ pub enum RemoteCommand {
     Add(Box<add::AddArguments>),
     /// List the remotes, with their connections, workers and allocations.
     List(ClientOptions),
-    /// Stop the workers of a remote, delete Lote's files there, and forget it.
+    /// Remove a remote: stop its workers, and delete Lote's files from it.
     Remove(remove::RemoveArguments),
     /// The process that holds a remote's ssh connection; started by `add` and by `lote up`.
     #[command(hide = true)]

@@ -32,14 +32,16 @@ pub use crate::released_paths::service::*;
 
 #[derive(Debug, clap::Subcommand)]
 pub enum ServiceCommand {
-    /// As root: create a lab on this machine, or join one (`lote docs sharing`). As another user:
-    /// start your personal queue at boot.
+    /// When run as root, create a shared cluster (a lab) on this machine, or join one (see `lote
+    /// docs sharing`). Otherwise, make your personal queue start at boot.
     Install(InstallArguments),
-    /// Print the command that adds another machine to the lab.
+    /// Print the command that adds another machine to the shared cluster.
     Invite(invite::InviteArguments),
-    /// As root: restore a lost lab from its backup, with this machine as its first machine.
+    /// Restore a lost shared cluster from a backup, using this machine as the first member.
+    /// Requires root.
     Restore(restore::RestoreArguments),
-    /// Undo `install`, but keep all data. As root, this stops the tasks on this machine.
+    /// Remove the service, but keep all data. When run as root, this also stops the tasks on this
+    /// machine.
     Uninstall {
         /// Print the steps without changing anything
         #[arg(long)]
@@ -61,7 +63,7 @@ pub struct InstallArguments {
     join: Option<String>,
     #[command(flatten)]
     options: SetUpOptions,
-    /// For a personal queue, after `--`: options of `lote up`
+    /// Options to pass to `lote up`, given after `--`; only for a personal queue
     #[arg(last = true, value_name = "OPTION")]
     up_options: Vec<String>,
 }
@@ -73,7 +75,7 @@ struct SetUpOptions {
     /// and `lote worker`]
     #[arg(long, value_name = "HOST")]
     advertise: Option<String>,
-    /// Do not link sbatch and Slurm's other commands into /usr/local/bin
+    /// Do not create links for sbatch and the other Slurm commands in /usr/local/bin
     #[arg(long)]
     no_slurm: bool,
     /// Print the steps without changing anything

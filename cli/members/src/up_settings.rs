@@ -30,8 +30,8 @@ pub(crate) const ALL: u32 = u32::MAX;
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, clap::Args)]
 pub struct UpArguments {
-    /// Run in the background until `lote down`. A cluster that is created this way is your personal
-    /// queue (`lote docs getting-started`)
+    /// Keep running in the background until you run `lote down`. A cluster that is created this way
+    /// is called your personal queue (see `lote docs getting-started`)
     #[arg(short, long, conflicts_with = "command")]
     pub detach: bool,
     /// Set for the process that --detach starts.
@@ -51,20 +51,20 @@ pub struct UpArguments {
     /// ~/.local/state/lote/queue-MACHINE]
     #[arg(long, env = "LOTE_DATA_DIR")]
     pub data_dir: Option<PathBuf>,
-    /// Let other machines join as workers, and print the command to run on them. New tasks then do
-    /// not run as root, unless --task-users allows it
+    /// Let other machines join as workers, and print the command to run on them. With this option,
+    /// new tasks do not run as root unless --task-users allows it
     #[arg(long, env = "LOTE_ALLOW_JOIN", value_parser = clap::builder::BoolishValueParser::new())]
     pub allow_join: bool,
-    /// With --allow-join: name or address by which other machines reach this one [default: its
-    /// address on the network that had the default route when Lote first started]
+    /// With --allow-join: name or address by which other machines reach this one [default: this
+    /// machine's address on the network that had the default route when Lote first started]
     #[arg(long, value_name = "HOST")]
     pub advertise: Option<String>,
     /// With --allow-join: TLS port that joining machines and their tasks connect to; 0 picks a free
     /// port [default: 11012]
     #[arg(long, env = "LOTE_JOIN_PORT")]
     pub join_port: Option<u16>,
-    /// With --allow-join: announce this cluster on the local network, even if its data folder comes
-    /// from another machine
+    /// With --allow-join: announce this cluster on the local network, even if its data folder was
+    /// copied from another machine
     #[arg(
         long,
         env = discovery_switch::VARIABLE,
@@ -78,19 +78,19 @@ pub struct UpArguments {
     /// Number of built-in workers [default: 2; 1 in a personal queue]
     #[arg(long, env = "LOTE_WORKERS")]
     pub workers: Option<u32>,
-    /// Total number of cores that the workers offer. It may be more than the machine has, so that
-    /// Azure's node sizes fit. A personal queue remembers the value until you pass `all` [default:
-    /// 64; in a personal queue, the machine's cores]
+    /// Total number of cores that the workers offer. This may exceed the machine's real number of
+    /// cores, so that pools of large Azure VM sizes fit. A personal queue remembers the value; pass
+    /// `all` to reset it [default: 64; in a personal queue, the machine's cores]
     #[arg(long, env = lote_worker::machine::unless_in_task("LOTE_CORES"))]
     #[arg(value_parser = parse_count_or_all)]
     pub cores: Option<u32>,
-    /// GPUs to offer. A personal queue remembers the value, and the GPUs that CUDA_VISIBLE_DEVICES
-    /// selects, until you pass `all` [default: all GPUs found]
+    /// Number of GPUs that tasks may use. A personal queue remembers this value and any selection
+    /// in CUDA_VISIBLE_DEVICES; pass `all` to reset both [default: all GPUs found]
     #[arg(long, env = lote_worker::machine::unless_in_task("LOTE_GPUS"))]
     #[arg(value_parser = parse_count_or_all)]
     pub gpus: Option<u32>,
-    /// Let up to this many tasks with `--gpus 1` share each GPU and its memory, 1 to 16. A personal
-    /// queue remembers the value [default: 1]
+    /// Maximum number of tasks with `--gpus 1` that share each GPU and its memory, from 1 to 16. A
+    /// personal queue remembers the value [default: 1]
     #[arg(long, env = TASKS_PER_GPU_VARIABLE, value_name = "N")]
     pub tasks_per_gpu: Option<u32>,
     /// Port of the Azure Batch API; 0 picks a free port [default: 11000]
@@ -104,12 +104,12 @@ pub struct UpArguments {
     #[arg(long, env = "LOTE_TLS", value_parser = clap::builder::BoolishValueParser::new())]
     pub tls: bool,
     /// Domain for Azure-style host names: ACCOUNT.blob.DOMAIN and ACCOUNT.batch.DOMAIN, which must
-    /// resolve to this machine. Some clients find the account only if the domain begins with
-    /// `core.`, as in core.lote.example [default: localhost]
+    /// resolve to this machine. Some clients recognise the account name only if the domain begins
+    /// with `core.`, as in core.lote.example [default: localhost]
     #[arg(long, env = "LOTE_DOMAIN")]
     pub domain: Option<String>,
-    /// Allow web pages of this origin to use Batch and Blob (CORS): https://dashboard.example, or *
-    /// for any; may be repeated
+    /// Allow web pages from this origin to use the Batch and Blob APIs (CORS), e.g.
+    /// https://dashboard.example, or * for any origin; may be repeated
     #[arg(long, env = "LOTE_ALLOW_ORIGIN", value_name = "ORIGIN", value_delimiter = ',')]
     pub allow_origin: Vec<String>,
     /// Additional name or address for the HTTPS certificate, such as that of a load balancer; may
@@ -120,12 +120,13 @@ pub struct UpArguments {
     /// --allow-join]
     #[arg(long, env = "LOTE_P2P_PORT")]
     pub p2p_port: Option<u16>,
-    /// Seconds that a worker may be out of contact with the coordinator before it stops the tasks
-    /// that have `--if-cut-off stop`, 2 to 3600 (`lote docs outages`) [default: 60]
+    /// Seconds that a worker may be out of contact with the coordinator, from 2 to 3600. After
+    /// that, the worker stops the tasks that have `--if-cut-off stop` (see `lote docs outages`)
+    /// [default: 60]
     #[arg(long, env = "LOTE_LEASE_SECONDS")]
     pub lease_seconds: Option<u64>,
-    /// Seconds between SIGTERM and SIGKILL when a task is stopped, 0 to 60 [default: 5; 30 for jobs
-    /// submitted with Slurm's commands]
+    /// Seconds between SIGTERM and SIGKILL when a task is stopped, from 0 to 60 [default: 5; 30 for
+    /// jobs submitted with Slurm's commands]
     #[arg(long, env = "LOTE_GRACE_SECONDS")]
     pub grace_seconds: Option<u64>,
     /// Seconds before the content of deleted files is removed from disk; use less than 600 only for
@@ -133,14 +134,15 @@ pub struct UpArguments {
     #[arg(long, env = "LOTE_STORAGE_GRACE_SECONDS")]
     pub storage_grace_seconds: Option<u64>,
     /// Which Unix users tasks run as. `own`: separate unprivileged users for each pool. `worker`:
-    /// the user that runs the worker. `people`: the user who submitted the job, if it came from a
-    /// trusted machine (`lote docs security`), and otherwise as with `own`. `machine`: pools may
-    /// choose existing users of the machine, and tasks with administrator rights run as root
-    /// [default: own if the worker runs as root, otherwise worker]
+    /// the user that runs the worker. `people`: the user who submitted the job, if the job was
+    /// submitted on a trusted machine (see `lote docs security`); other jobs run as with `own`.
+    /// `machine`: pools may choose existing users of the machine, and tasks with administrator
+    /// rights run as root [default: own if the worker runs as root, otherwise worker]
     #[arg(long, env = "LOTE_TASK_USERS")]
     pub task_users: Option<TaskUsers>,
-    /// Let API clients create node users, who log in through the machine's SSH server on this port
-    /// [default: off; port 22 if the option has no value]
+    /// Let Azure Batch clients create user accounts on nodes. These users log in through the
+    /// machine's SSH server, which listens on this port [default: off; port 22 if the option has no
+    /// value]
     #[arg(
         long,
         env = "LOTE_NODE_USERS",
@@ -154,8 +156,8 @@ pub struct UpArguments {
     /// [default: 11100-11999]
     #[arg(long, env = PortRange::VARIABLE, value_name = "FIRST-LAST")]
     pub step_ports: Option<PortRange>,
-    /// When the cluster is ready, write the content of `lote.env` to this file. The file is removed
-    /// when the cluster stops
+    /// When the cluster is ready, write its connection settings (the content of `lote.env`) to this
+    /// file. The file is removed when the cluster stops
     #[arg(long, env = "LOTE_READY_FILE")]
     pub ready_file: Option<PathBuf>,
     /// Keep logs in this folder: the output of tasks, including those of deleted jobs, and the
@@ -163,7 +165,7 @@ pub struct UpArguments {
     #[arg(long, value_name = "FOLDER", requires = "command")]
     pub keep_logs: Option<PathBuf>,
     /// Run this command with the cluster's settings in its environment, and exit with its exit
-    /// code. By default, the cluster is then temporary and uses free ports
+    /// code. With a command, the cluster is temporary by default, and picks free ports
     #[arg(last = true)]
     pub command: Vec<OsString>,
 }

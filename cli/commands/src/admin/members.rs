@@ -99,7 +99,7 @@ pub enum HostCommand {
         /// Reason to show in `lote host show`, `lote status` and `sinfo -R`
         #[arg(long, value_name = "TEXT")]
         reason: Option<String>,
-        /// Wait until the machine is back.
+        /// Wait until the machine is back online.
         #[arg(long)]
         wait: bool,
         #[command(flatten)]

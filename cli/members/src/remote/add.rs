@@ -19,7 +19,7 @@ pub struct AddArguments {
     /// options
     #[arg(value_name = "HOST", value_parser = NonEmptyStringValueParser::new())]
     destination: String,
-    /// The name by which jobs choose the remote [default: HOST]
+    /// Name of the remote, for use with --remote [default: HOST]
     #[arg(long)]
     name: Option<RemoteName>,
     /// Folder on the remote in which Lote keeps its program and cached files [default:
@@ -29,7 +29,7 @@ pub struct AddArguments {
     /// Size limit of the cached files on the remote, in MiB [default: 10240]
     #[arg(long, value_name = "MIB")]
     cache_size: Option<u64>,
-    /// A lote executable to use on the remote, if the local one cannot run there
+    /// The `lote` executable to use on the remote, if your local executable cannot run there
     #[arg(long, value_name = "FILE")]
     program: Option<PathBuf>,
     #[command(flatten)]

@@ -15,7 +15,7 @@ use serde_json::json;
 pub struct RemoveArguments {
     /// The name of the remote
     name: RemoteName,
-    /// Remove a disconnected remote without logging in to it. Lote's files then stay there
+    /// Remove a disconnected remote without logging in to it. Lote's files are left on the remote
     #[arg(long)]
     force: bool,
     #[command(flatten)]

@@ -41,7 +41,7 @@ pub struct SlurmArgs {
     #[arg(value_parser = clap::value_parser!(u32).range(1..=256))]
     max_workers: Option<u32>,
 
-    /// Stop requesting allocations this long after you run this command, e.g. 12h [default: 3d]
+    /// How long to keep requesting allocations, counted from now, e.g. 12h [default: 3d]
     #[arg(long = "for", value_name = "TIME", requires = "slurm")]
     period: Option<Seconds>,
 
@@ -49,7 +49,8 @@ pub struct SlurmArgs {
     #[arg(long, value_name = "N", requires = "slurm", hide = true)]
     idle_seconds: Option<u64>,
 
-    /// Options of sbatch for each allocation, e.g. -p gpu --gres=gpu:1 -c 8 --mem 32G -t 8:00:00
+    /// Options to pass to sbatch for each allocation, e.g. -p gpu --gres=gpu:1 -c 8 --mem 32G -t
+    /// 8:00:00
     #[arg(last = true, value_name = "SBATCH_OPTIONS", requires = "slurm")]
     sbatch_options: Vec<String>,
 }

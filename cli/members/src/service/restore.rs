@@ -15,8 +15,8 @@ use std::path::{Path, PathBuf};
 
 #[derive(Debug, clap::Args)]
 pub struct RestoreArguments {
-    /// Folder of a backup. Given a folder of several backups, such as /var/backups/lote, Lote uses
-    /// the newest
+    /// Folder that contains the backup. If the folder contains several backups, as
+    /// /var/backups/lote does, Lote uses the newest one
     backup: PathBuf,
     #[command(flatten)]
     options: SetUpOptions,
