@@ -53,8 +53,7 @@ struct LoteArguments {
 
 #[derive(Debug, Subcommand)]
 enum LoteCommand {
-    /// Start a cluster on this machine. It runs until you press Ctrl-C, or in the background with
-    /// --detach.
+    /// Start a cluster on this machine. It runs until you press Ctrl-C, unless you use --detach.
     Up(up_settings::UpArguments),
     /// Stop the cluster that `lote up` started, unless tasks are running. All jobs are kept.
     Down(down::DownArguments),
