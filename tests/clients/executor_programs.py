@@ -352,7 +352,7 @@ SURROUNDINGS = {
     "folder-changed-in-the-block": Program(
         "import os\nos.mkdir('run')\ndef work(): return os.getcwd().endswith('run')",
         f"os.chdir('run')\n{PRINT_WORK}",
-        warning="keeps the folder that it had at its creation",
+        warning="was the working directory when the executor was created",
         remedy={"os.chdir('run')": "pass", "os.mkdir('run')": "os.mkdir('run'); os.chdir('run')"},
     ),
     "command-line": Program(
@@ -388,7 +388,7 @@ SURROUNDINGS = {
         "def set_up():\n    global RATE\n    RATE = 3\ndef work(): return RATE",
         PRINT_WORK,
         keywords="initializer=set_up",
-        refusal="do the set-up in the function",
+        refusal="do any set-up in the function",
         remedy={"initializer=set_up": "", "return RATE": "set_up(); return RATE"},
     ),
 }

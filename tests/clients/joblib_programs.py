@@ -151,7 +151,7 @@ DIFFERENT = {
         with backend():
             print(Parallel()([delayed(draw)(7)]))
         """,
-        message="Pass each call a seed",
+        message="Pass a different seed to each call",
         remedy={"generator.random()": "random.Random(seed).random()"},
     ),
     "Parallel has an initializer": Difference(

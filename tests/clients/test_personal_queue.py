@@ -59,7 +59,7 @@ def start(ann: Desk, job: str, options: str, command: str) -> None:
 def test_the_size_is_remembered_and_the_queue_is_found_after_a_rename():
     with new_desk() as ann:
         ann("CUDA_VISIBLE_DEVICES=5,7 lote up --detach --cores 1 --gpus 1 --tasks-per-gpu 2; lote down")
-        assert "names only 1" in ann("CUDA_VISIBLE_DEVICES=0 lote up --detach --gpus 2", 1)
+        assert "lists only 1" in ann("CUDA_VISIBLE_DEVICES=0 lote up --detach --gpus 2", 1)
 
         said = ann("CUDA_VISIBLE_DEVICES=0 lote up --detach")
         for option in ("--cores 1", "--gpus 1 with CUDA_VISIBLE_DEVICES=5,7", "--tasks-per-gpu 2"):

@@ -97,7 +97,7 @@ def test_a_queue_from_up_to_down(ann, gate):
     assert "variables" not in ann("lote up --detach")
     ann("lote job wait long; lote down")
     assert ann("cat runs") == "run\nrun\n"
-    assert "names only 1" in ann("CUDA_VISIBLE_DEVICES=0 lote up --detach --gpus 2", 1)
+    assert "lists only 1" in ann("CUDA_VISIBLE_DEVICES=0 lote up --detach --gpus 2", 1)
 
 
 def test_a_killed_queue_finds_its_tasks_again(ann, gate):

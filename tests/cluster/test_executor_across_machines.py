@@ -120,7 +120,7 @@ def test_everyday_calls(site, small_environment, gate):
     apart.run("everyday", "apart")
     apart.run("earlier_arguments", *gate.words)
     assert not (apart.path / "lote-conflicts").exists()
-    assert "files differ from a run in a shared folder" in apart.run("conflict")
+    assert "would have produced in a shared folder" in apart.run("conflict")
 
 
 @pytest.mark.parametrize("place", PLACES)

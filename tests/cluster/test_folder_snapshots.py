@@ -199,7 +199,7 @@ def test_a_result_that_a_second_machine_cannot_store_is_reported(lab, person):
     ranks = "if [ $SLURM_PROCID = 0 ]; then echo kept >small; else seq 900000 >big; fi"
     with promise(NOTHING_IS_LOST):
         said = person(f"echo '{ranks}' >r.sh; unset SBATCH_CONSTRAINT; sbatch -W -N2 --wrap 'srun sh r.sh'", 1)
-        kept = Path(said.split("n2 keeps them in ")[1].split(": ")[0])
+        kept = Path(said.split("they remain on n2 in ")[1].split("): ")[0])
         assert (kept / "big").read_text().endswith("900000\n") and person.read("small") == "kept\n"
     name = person("lote job last").strip()
     assert person("sacct -nXP -o state") == "FAILED\n"

@@ -243,7 +243,7 @@ def test_libpmix_is_found_or_its_lack_is_named(start_lab: StartLab) -> None:
     for step in ("srun --mpi=pmix true", "srun sh -c '[ $(hostname) = n2 ] || exec ./openmpi'"):
         state, _, errors = lab.run(MPI_JOB, step)
         assert state == "FAILED"
-        assert "error: Open MPI cannot start on n2, because libpmix fails (it was not found" in errors
+        assert "error: Open MPI cannot start on n2, because libpmix could not be used (it was not found" in errors
         assert "--mpi=none" not in errors
 
     # A virtualenv that is not activated, whose programs find their libraries themselves.
@@ -256,7 +256,7 @@ def test_libpmix_is_found_or_its_lack_is_named(start_lab: StartLab) -> None:
     shutil.copy(system.with_name("libmunge.so.2"), lab.home / "needed/libother.so.2")
     state, _, errors = lab.run(MPI_JOB, "LD_LIBRARY_PATH=$PWD/module srun --mpi=pmix true")
     assert state == "FAILED"
-    assert "libpmix fails (libother.so.2" in errors
+    assert "libpmix could not be used (libother.so.2" in errors
     assert lab.run(MPI_JOB, "LD_LIBRARY_PATH=$PWD/module:$PWD/needed srun ./openmpi")[:2] == ("COMPLETED", BOTH_RANKS)
 
 

@@ -89,8 +89,8 @@ impl HostContext {
     /// The host label that says whether this machine can run tasks in a folder snapshot.
     pub fn mounts_label(&self) -> (String, String) {
         let old_keeper = (!self.keeper_features.has_confinement()).then_some(
-            "its task supervisor (keeper) is from an earlier release, and will be replaced once no \
-             task is running there",
+            "its task supervisor (keeper) is from an earlier release, and will be replaced once \
+             the machine is idle",
         );
         (
             MOUNTS_LABEL.to_owned(),

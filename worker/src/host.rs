@@ -147,7 +147,7 @@ impl Supervisor {
                     continue;
                 }
                 Ok(GenerationEnd::Failed(reason)) => reason,
-                Err(_) => "the host's loop panicked".to_owned(),
+                Err(_) => "the worker's main loop panicked".to_owned(),
             };
 
             tracing::error!(
@@ -352,7 +352,10 @@ impl HostLoop {
         match input {
             HostInput::Keeper(events) => events.into_iter().for_each(|event| self.on_keeper(event)),
             HostInput::Session(Some(event)) => self.on_session(event).await,
-            HostInput::Session(None) => return Err("the session's task ended".to_owned()),
+            HostInput::Session(None) => {
+                return Err("the component that connects to the coordinators stopped unexpectedly"
+                    .to_owned());
+            }
             HostInput::Node(NodeExit::Gone(node)) => self.on_gone(node),
             HostInput::Node(NodeExit::Crashed { node, fault }) => {
                 return Err(format!("node {node} failed: {fault}"));

@@ -83,8 +83,8 @@ impl MachineResources {
         let gpus = GpuAllocator::new(gpu_choice);
         let memory_fault = read_memory_mib().err().map(|error| {
             let message = format!(
-                "only {ASSUMED_MEMORY_MIB} MiB are offered, because /proc/meminfo cannot be read: \
-                 {error}; restart the worker with full access to /proc"
+                "only {ASSUMED_MEMORY_MIB} MiB of memory are offered, because /proc/meminfo cannot \
+                 be read ({error}); restart the worker with full access to /proc"
             );
             MachineFault::fatal(FaultSubject::Memory, &message)
         });
@@ -334,7 +334,7 @@ fn read_memory_mib() -> io::Result<u64> {
     let info = std::fs::read_to_string("/proc/meminfo")?;
     let total = info.lines().find_map(|line| line.strip_prefix("MemTotal:"));
     let kib = total.and_then(|rest| rest.trim().trim_end_matches("kB").trim().parse::<u64>().ok());
-    kib.map(|kib| kib / 1_024).ok_or_else(|| io::Error::other("it has no MemTotal"))
+    kib.map(|kib| kib / 1_024).ok_or_else(|| io::Error::other("the MemTotal line is missing"))
 }
 
 #[cfg(test)]

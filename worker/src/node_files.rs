@@ -152,15 +152,21 @@ fn execute(
         | NodeFileOperation::Login(_)
         | NodeFileOperation::Folder(..)
         | NodeFileOperation::Measure { .. }
-        | NodeFileOperation::Signal { .. } => Err(Error::Io("it is not a file".to_owned())),
+        | NodeFileOperation::Signal { .. } => {
+            Err(Error::Io("internal error: the request is not a file operation".to_owned()))
+        }
     }
 }
 
 /// Opens a file below a node's root for reading, as a request would. The file must be inside the
 /// root, readable by its task, and not a pipe or device, which could block.
 pub fn open_below(root: &Path, path: &Path) -> io::Result<File> {
-    let outside =
-        || io::Error::new(io::ErrorKind::PermissionDenied, "it is not inside the node's directory");
+    let outside = || {
+        io::Error::new(
+            io::ErrorKind::PermissionDenied,
+            "the file is not inside the node's directory",
+        )
+    };
     let path = path.strip_prefix(root).ok().and_then(Path::to_str).ok_or_else(outside)?;
     match NodeRoot::at(root)?.open_file(path) {
         Ok((file, _)) => Ok(file),

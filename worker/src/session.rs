@@ -79,18 +79,19 @@ enum Error {
     Stream(#[from] PeerStreamError),
     #[error("the leader violated the session protocol: {0}")]
     Session(#[from] session::Error),
-    #[error("the coordinator closed the stream")]
+    #[error("the coordinator closed the connection")]
     Closed,
-    #[error("the coordinator did not continue the handshake within {0} ms")]
+    #[error("the handshake with the coordinator timed out after {0} ms")]
     HandshakeTimeout(u64),
-    #[error("the leader did not renew the lease in time")]
+    #[error("the leader did not renew this worker's lease in time")]
     LeaseTimeout,
     #[error("this coordinator is not the leader (term {}, leader {:?})", .0.term, .0.leader)]
     NotLeader(LeaderRedirect),
-    #[error("the leader refuses this host: {0}")]
+    #[error("the leader refused this host: {0}")]
     Refused(String),
     #[error(
-        "the leader runs an older build, which cannot read a message that is waiting to be sent"
+        "this worker has a message to send that the leader cannot read, because the leader runs an \
+         older release"
     )]
     Unsendable,
     #[error("the worker has stopped")]
@@ -151,11 +152,18 @@ impl SessionTask {
                         tracing::error!(
                             %peer,
                             %error,
-                            "no session: the leader refused this host; retrying"
+                            "no session could be established, because the leader refused this \
+                             host; retrying"
                         );
                     }
                 }
-                _ => tracing::info!(%peer, %error, "no session with the coordinator; retrying"),
+                _ => {
+                    tracing::info!(
+                        %peer,
+                        %error,
+                        "this worker has no session with the coordinator; trying to connect again"
+                    )
+                }
             }
 
             if matches!(error, Error::Session(_) | Error::Unsendable) {
@@ -169,11 +177,11 @@ impl SessionTask {
                 no_session_since_ms = None;
                 tracing::warn!(
                     %peer, %error,
-                    "no coordinator accepts this host; retrying. \
-                     Unless --no-discover is set, a coordinator that has moved is found within a \
-                     minute, by multicast or by its name. If it is not, or `lote host list` no \
-                     longer shows this host, restart the worker once with --join, a new token and \
-                     the same data folder"
+                    "no coordinator accepts this host; retrying. If a coordinator's address has \
+                     changed, the worker finds the new one within a minute, by multicast or by \
+                     host name, unless --no-discover is set. If that fails, or if `lote host list` \
+                     no longer shows this host, restart the worker once with --join and a new \
+                     token, and keep the same data folder"
                 );
             }
 

@@ -119,7 +119,7 @@ fn describe_obstacle(error: &io::Error) -> String {
         "this requires Linux 5.11 or later, user namespaces or root, and a data folder on a local \
          disk"
     };
-    format!("its worker cannot mount an overlay ({cause}); {remedy}")
+    format!("its worker cannot mount an overlay file system ({cause}); {remedy}")
 }
 
 async fn sync_record_soon(stage: Stage) {
@@ -129,8 +129,8 @@ async fn sync_record_soon(stage: Stage) {
     {
         tracing::warn!(
             %error,
-            "could not flush the record of a task's files to disk; after a power failure, the \
-             files would not be copied back from this machine"
+            "could not flush the record of a task's files to disk; if the power fails, these files \
+             will not be copied back from this machine"
         );
     }
 }

@@ -23,19 +23,19 @@ use std::time::Duration;
 /// Why a transfer failed. The variants determine the task's failure code.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
-    #[error("the server answered 404")]
+    #[error("the server returned HTTP status 404")]
     NotFound,
     /// The HTTP status, and the server's explanation, if any.
     #[error(
-        "the server answered {0}{separator}{1}",
+        "the server returned HTTP status {0}{separator}{1}",
         separator = if .1.is_empty() { "" } else { ": " }
     )]
     Denied(u16, String),
-    #[error("the server answered {0}")]
+    #[error("the server returned HTTP status {0}")]
     Conflict(u16),
-    #[error("the server did not answer in time")]
+    #[error("the server did not respond in time")]
     TimedOut,
-    #[error("the server answered {0}")]
+    #[error("the server returned HTTP status {0}")]
     Status(u16),
     /// The cluster's own storage is unavailable: no coordinator can be reached, or it is busy.
     #[error("{0}")]

@@ -67,7 +67,8 @@ impl TaskUsers {
             None if !is_root => Ok(TaskUsers::Worker),
             Some(TaskUsers::Worker) => Ok(TaskUsers::Worker),
             Some(requested) if !is_root => Err(format!(
-                "task users `{}`: only a worker that runs as root can run tasks as other users",
+                "`--task-users {}` cannot be used, because only a worker that runs as root can run \
+                 tasks as other users",
                 requested.name()
             )),
             _ => permissions::find_obstacle(data_dir, ids::choose_range(data_dir)?)

@@ -34,7 +34,7 @@ def program() -> str:
     ours = os.path.join(sysconfig.get_path("scripts"), "lote")
     found = ours if os.access(ours, os.X_OK) else shutil.which("lote")
     if found is None:
-        raise LoteError(f"there is no program `lote` at {ours} or on PATH")
+        raise LoteError(f"the `lote` program was not found at {ours} or on PATH")
     return found
 
 
@@ -79,7 +79,7 @@ class Command:
             try:
                 notes = self._run(["cat", job, task, "--stderr"], output).text
             except LoteError as error:
-                return f"its output cannot be read: {error}"
+                return f"the task's output could not be read: {error}"
             output.seek(max(0, output.seek(0, os.SEEK_END) - _TAIL_BYTES))
             return output.read().decode(errors="replace").strip() or notes
 

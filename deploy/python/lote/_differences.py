@@ -15,7 +15,7 @@ from ._pickles import Pickled, generators_in
 
 _READS_COMMAND_LINE = frozenset({"argv", "parse_args", "parse_known_args"})
 _FINDS_GLOBALS_BY_NAME = frozenset({"globals", "eval", "exec"})
-_SEED_REMEDY = "Pass each call a seed, and create the generator in the function"
+_SEED_REMEDY = "Pass a different seed to each call, and create the generator inside the function"
 
 
 def of_call(name: str, pickled: Pickled, function: object) -> Iterator[str]:
@@ -25,7 +25,7 @@ def of_call(name: str, pickled: Pickled, function: object) -> Iterator[str]:
         for generator in generators_in([function, pickled.definitions, pickled.copied_functions]):
             yield (
                 f"`{name}` captures the random generator {_label(generator)}. Each call gets a copy of its state, "
-                f"and so draws the same numbers. {_SEED_REMEDY}"
+                f"so all calls draw the same numbers. {_SEED_REMEDY}"
             )
 
     for imported in pickled.imported_functions:
@@ -33,21 +33,21 @@ def of_call(name: str, pickled: Pickled, function: object) -> Iterator[str]:
             if _generators.has_own_state(imported.__globals__.get(variable)):
                 yield (
                     f"`{name}` uses the random generator `{imported.__module__}.{variable}`. Each call imports that "
-                    f"module again, so with a fixed seed it draws the same numbers. {_SEED_REMEDY}"
+                    f"module again, so with a fixed seed all calls draw the same numbers. {_SEED_REMEDY}"
                 )
 
     for copied in pickled.copied_functions:
         for builtin in _global_names(copied.__code__) & _FINDS_GLOBALS_BY_NAME:
             yield (
-                f"`{copied.__name__}` uses `{builtin}()`, but a call gets only the global variables that its code "
-                "names. Pass the others as arguments"
+                f"`{copied.__name__}` uses `{builtin}()`, but a call receives only the global variables that its code "
+                "refers to by name. Pass any other variables as arguments"
             )
 
     for used in (*pickled.copied_functions, *pickled.imported_functions):
         if sys.argv[1:] and _READS_COMMAND_LINE.intersection(used.__code__.co_names):
             yield (
                 f"`{used.__name__}` seems to read the command line, but a call's `sys.argv` has no arguments. "
-                "Parse them in the calling program, and pass the values"
+                "Parse the command line in the calling program, and pass the values to the function"
             )
 
 
@@ -56,14 +56,14 @@ def of_surroundings(folder: Path, variables: Mapping[str, str]) -> Iterator[str]
     changed = sorted({name for name, _ in variables.items() ^ dict(os.environ).items()})
     if changed:
         yield (
-            f"calls do not see changes to {', '.join(changed)}, because an executor keeps the variables that it had "
-            "at its creation. Set them before you create it"
+            f"calls do not see changes to {', '.join(changed)}, because an executor copies the environment when it "
+            "is created. Set environment variables before you create the executor"
         )
 
     if Path.cwd() != folder:
         yield (
-            f"calls run in {folder}, because an executor keeps the folder that it had at its creation. "
-            "Change the folder before you create it"
+            f"calls run in {folder}, which was the working directory when the executor was created. "
+            "To use another directory, change to it before you create the executor"
         )
 
 

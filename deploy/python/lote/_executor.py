@@ -39,7 +39,7 @@ class Executor(concurrent.futures.Executor):
         self, *, name: str | None = None, data_dir: str | os.PathLike[str] | None = None, **options: Option
     ) -> None:
         if importlib.util.find_spec("cloudpickle") is None:
-            raise LoteError("lote.Executor needs another package: run `pip install cloudpickle`")
+            raise LoteError("lote.Executor requires cloudpickle; run `pip install cloudpickle`")
 
         self._command = Command(data_dir)
         self._driver = Driver(partial(Job, self._command, JobOptions(self._command, options), name=name))

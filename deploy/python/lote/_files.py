@@ -84,7 +84,7 @@ class CallFiles:
         path.unlink()
 
         if not hmac.compare_digest(signature, self._signature(name, content)):
-            raise LoteError(f"{path} is not what its task wrote, so it was not loaded")
+            raise LoteError(f"refusing to load {path}: the file was modified, and is not what its task wrote")
         return content
 
     def remove(self) -> None:
@@ -103,7 +103,7 @@ class CallFiles:
             file.readinto(content)
 
         if hashlib.sha256(content).hexdigest() != digest:
-            raise LoteError(f"{path} is not what the executor wrote, so it was not loaded")
+            raise LoteError(f"refusing to load {path}: the file was modified, and is not what the executor wrote")
         return content
 
     def _write(self, name: str, *pieces: bytes) -> None:

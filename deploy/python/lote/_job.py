@@ -131,7 +131,10 @@ class Job:
             elif self._is_wanted():
                 self._command.warn(f"still waiting for job {self._id}: {error}")
             else:
-                self._command.warn(f"job {self._id} may still be running; `lote cancel {self._id}` stops it: {error}")
+                self._command.warn(
+                    f"job {self._id} may still be running (run `lote cancel {self._id}` to stop it), "
+                    f"but its state could not be checked: {error}"
+                )
                 self._fail_all(error)
 
     def _look(self) -> None:
@@ -151,7 +154,9 @@ class Job:
             self._command.warn(f"`{self._name}` is waiting ({waiting['forEver'] or waiting['because']})")
 
         if has_ended:
-            self._fail_all(TaskError(f"job {self._id} was ended before this call; `lote show {self._id}` says why"))
+            self._fail_all(
+                TaskError(f"job {self._id} was ended before this call finished; run `lote show {self._id}` to see why")
+            )
 
     def _cancel_unwanted(self) -> None:
         tasks = [task for task, call in self._open.items() if not call.is_wanted() and task not in self._cancelled]
@@ -192,7 +197,10 @@ class Job:
         # A notebook saves itself while its calls run, which is no news.
         remarks = set(delivery.get("remarks", ())) - {"changed_meanwhile"}
         if remarks or any(count for count, _ in tallies):
-            self._command.warn(f"files differ from a run in a shared folder; `lote show {self._id}` lists them")
+            self._command.warn(
+                "the files in your folder may differ from what the calls would have produced in a shared folder; "
+                f"run `lote show {self._id}` for details"
+            )
 
     def _complete(self, task: str, execution: dict[str, Any]) -> None:
         call = self._open[task]
@@ -220,4 +228,4 @@ class Job:
             with suppress(FileNotFoundError):
                 return load_exception(self._files.take_outcome(f"{task}.error"), place)
         last_errors = self._command.last_errors(self._id, task)
-        return TaskError(f"{place} ended with exit code {execution['exitCode']}\n{last_errors}".strip())
+        return TaskError(f"{place} failed with exit code {execution['exitCode']}\n{last_errors}".strip())

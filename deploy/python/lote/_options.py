@@ -21,7 +21,7 @@ _REFUSED = {
     "an executor creates many jobs; use `name` to name them": "id resume",
     "calls run in your folder; use `with_` to send other folders too": "here cwd image file folder input",
     "results are returned through futures": "wait collect output dry_run help",
-    "the cluster decides how many calls run; `max_parallel` limits each job": "max_workers",
+    "the cluster decides how many calls run at once; use `max_parallel` to set a limit for each job": "max_workers",
     "each call runs in its own process; do any set-up in the function": (
         "initializer initargs max_tasks_per_child mp_context"
     ),
@@ -49,8 +49,8 @@ class JobOptions:
             usage = self._checked_usage(command)
             if _prefers_export_all(keywords):
                 command.warn(
-                    "the program `lote` is older than this module, so outside a personal queue calls do not get your "
-                    "variables. Upgrade it, or pass `export_all=True` or `export_all=False`"
+                    "the `lote` program is older than this module, so calls receive your environment variables "
+                    "only in a personal queue. Upgrade the program, or pass `export_all=True` or `export_all=False`"
                 )
 
         # A personal queue exports by default. Releases that lack the option have no such queue.
@@ -69,7 +69,7 @@ class JobOptions:
             return command.submit([*self._words, "--help"])
         except LoteError as error:
             complaint = str(error).removeprefix("error: ").splitlines()[0]
-            raise ValueError(f"lote.Executor takes the options of `lote job submit`: {complaint}") from None
+            raise ValueError(f"lote.Executor accepts only valid options of `lote submit`: {complaint}") from None
 
 
 def _prefers_export_all(keywords: Mapping[str, Option]) -> bool:

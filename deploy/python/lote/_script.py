@@ -62,7 +62,7 @@ def replace_main(spares: Spares) -> None:
         if isinstance(spare, str):
             raise LoteError(
                 f"`{name}` of your script was not sent with this call, because {spare}. "
-                "Refer to it in the called function, or move it into a module"
+                f"Refer to `{name}` directly in the called function, or move it into a module"
             )
         return load(spare)
 

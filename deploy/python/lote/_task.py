@@ -20,12 +20,13 @@ def main(folder: str, manifest: str, task: str) -> None:
     try:
         sys.path[:], pickles = files.read_call(manifest, task)
     except PermissionError:
-        sys.exit(f"lote: the task does not run as the owner of {folder}; its worker needs `--task-users people`")
+        sys.exit(f"lote: the task does not run as the owner of {folder}; start the worker with `--task-users people`")
     except FileNotFoundError:
         sys.exit(
-            f'lote: this machine lacks {files.folder}. If it has its own copy of your folder, pass bring="always". '
+            f"lote: {files.folder} does not exist on this machine. "
+            'If the machine has its own copy of your folder, pass bring="always". '
             f"If .loteignore excludes the executor's files, add the line `!{PREFIX}*` to it. "
-            "A call that has ended cannot be retried"
+            "If you retried a call that had already finished, submit it again from Python instead"
         )
 
     try:

@@ -118,7 +118,7 @@ class _BlockBackend(_ClusterBackend):
 
     def apply_async(self, func: Any, callback: _Callback) -> NoReturn:
         """Before joblib 1.5, every backend has to define this method."""
-        raise AssertionError("`configure` has handed the `Parallel` to another backend")
+        raise AssertionError("internal error: `configure` should have switched `Parallel` to another backend")
 
     def _warn(self, text: str) -> None:
         self.executor._command.warn(text)

@@ -44,8 +44,9 @@ fn classify_error(error: &NvmlError, has_module: bool) -> Option<MachineFault> {
         | NvmlError::FailedToLoadSymbol(_)
         | NvmlError::NotSupported => {
             let message = format!(
-                "the load and health of the GPUs are unknown; install the driver's \
-                 libnvidia-ml.so.1 ({error})"
+                "the load and health of the GPUs cannot be monitored, because libnvidia-ml.so.1 \
+                 could not be loaded ({error}); install this library, which is part of NVIDIA's \
+                 driver"
             );
             return has_module.then(|| MachineFault::warning(FaultSubject::Gpus, &message));
         }

@@ -133,7 +133,7 @@ impl GpuReader {
 
         let status = child.wait()?;
         if !status.success() {
-            return Err(io::Error::other(format!("`lote {COMMAND}` ended with {status}")));
+            return Err(io::Error::other(format!("`lote {COMMAND}` failed ({status})")));
         }
         Ok(serde_json::from_slice(&output)?)
     }

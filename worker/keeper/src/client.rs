@@ -41,11 +41,11 @@ const EVENT_BATCHES_QUEUED_MAX: usize = 64;
 pub enum Error {
     #[error("could not start the task supervisor (keeper) with `{command}`: {source}")]
     Start { command: String, source: io::Error },
-    #[error("the task supervisor (keeper) in `{0}` does not answer")]
+    #[error("the task supervisor (keeper) in `{0}` is not responding")]
     NoAnswer(PathBuf),
-    #[error("the keeper's connection failed: {0}")]
+    #[error("the connection to the task supervisor (keeper) failed: {0}")]
     Io(#[from] io::Error),
-    #[error("could not parse the answer of the task supervisor (keeper): {0}")]
+    #[error("could not parse the response from the task supervisor (keeper): {0}")]
     Wire(#[from] wire::Error),
     #[error("the task supervisor (keeper) has exited or is overloaded")]
     Gone,

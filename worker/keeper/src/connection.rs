@@ -63,7 +63,9 @@ impl Keeper {
             let batch = match versions::read_requests(&mut stream) {
                 Ok(Some(batch)) => batch,
                 Ok(None) => return,
-                Err(error) => return log_line(&format!("connection dropped: {error}")),
+                Err(error) => {
+                    return log_line(&format!("lost the connection to the worker: {error}"));
+                }
             };
 
             let mut state = self.lock();
@@ -95,7 +97,7 @@ impl Keeper {
             };
 
             if let Err(error) = wire::write_frame(&mut stream, &batch) {
-                return log_line(&format!("connection dropped: {error}"));
+                return log_line(&format!("lost the connection to the worker: {error}"));
             }
         }
     }

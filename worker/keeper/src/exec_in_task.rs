@@ -55,11 +55,9 @@ pub fn request_guest(directory: &Path, key: &str) -> Result<UnixStream, String> 
 
     match exchange() {
         Ok((stream, Some(mut refusals))) => refusals.pop().map_or(Ok(stream), Err),
-        _ => {
-            Err("the task supervisor (keeper) on the job's machine is from an earlier release, or \
-                 does not answer"
-                .to_owned())
-        }
+        _ => Err("the task supervisor (keeper) on the job's machine is not responding, or is too \
+                  old to start steps"
+            .to_owned()),
     }
 }
 

@@ -121,7 +121,7 @@ impl Keeper {
         if let Err(error) = state.exit_journal.append(std::slice::from_ref(exit)) {
             if state.unrecorded.is_empty() {
                 log_line(&format!(
-                    "could not record the exit of `{}`; will retry: {error}",
+                    "could not record the exit status of `{}` (will retry): {error}",
                     exit.key
                 ));
             }
@@ -140,7 +140,7 @@ impl Keeper {
         let exits: Vec<AttemptExit> = pending.map(|(exit, _)| exit.clone()).collect();
         if state.exit_journal.append(&exits).is_ok() {
             log_line(&format!(
-                "recorded {} task exits that could not be recorded earlier",
+                "recorded the exit statuses of {} tasks, which could not be written earlier",
                 exits.len()
             ));
             state.unrecorded.clear();
@@ -166,7 +166,10 @@ impl Keeper {
             state.table.exited.values().map(|(exit, _)| exit.clone()).collect();
         state.unrecorded.clear();
         if let Err(error) = state.exit_journal.replace(&pending) {
-            log_line(&format!("could not record {} exits; will retry: {error}", pending.len()));
+            log_line(&format!(
+                "could not record the exit statuses of {} tasks (will retry): {error}",
+                pending.len()
+            ));
             state.unrecorded = pending.into_iter().map(|exit| exit.key).collect();
         }
         state.compacted_bytes = state.exit_journal.length();

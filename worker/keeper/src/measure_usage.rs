@@ -56,11 +56,11 @@ pub fn request_usage_and_io(
 
     let response = exchange().map_err(|error| {
         format!(
-            "the task supervisor (keeper) on its machine is from an earlier release, or does not \
-             answer: {error}"
+            "the task supervisor (keeper) on the task's machine is not responding, or is too old \
+             to measure usage: {error}"
         )
     })?;
-    response.ok_or_else(|| "none of its processes is running".to_owned())
+    response.ok_or_else(|| "none of the task's processes is running".to_owned())
 }
 
 pub(super) fn serve(keeper: &Arc<Keeper>, listener: &UnixListener) {

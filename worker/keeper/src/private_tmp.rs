@@ -33,9 +33,11 @@ pub fn create_namespace(keeper_dir: &Path, key: &str, needed: &[PathBuf]) -> io:
     // Create the namespace on a temporary thread, because a thread cannot leave it again.
     thread::scope(|scope| {
         let mounter = thread::Builder::new().spawn_scoped(scope, || mount_all(&tmp_dir, needed))?;
-        mounter
-            .join()
-            .unwrap_or_else(|_| Err(io::Error::other("the thread that mounts it panicked")))
+        mounter.join().unwrap_or_else(|_| {
+            Err(io::Error::other(
+                "internal error: the thread that mounts the private /tmp panicked",
+            ))
+        })
     })
 }
 

@@ -138,7 +138,7 @@ fn exec_failure(spec: &ProcessSpec, program: &Path, error: &io::Error) -> SpawnF
     let has_crlf = || as_process_user(spec, || has_windows_line_end(program)).unwrap_or(false);
     let reason = match error.raw_os_error() {
         Some(libc::ENOEXEC) => {
-            "it is neither a program for this machine nor a script with a `#!` line"
+            "it is neither a binary that this machine can run nor a script with a `#!` line"
         }
         Some(libc::ENOENT) if has_crlf() => {
             "its `#!` line has a Windows line ending; convert the script with `dos2unix`"
@@ -189,7 +189,10 @@ fn create_output(spec: &ProcessSpec, path: &str) -> io::Result<File> {
 /// directory, else along `PATH`.
 fn find_program(spec: &ProcessSpec, name: Option<&String>) -> Result<PathBuf, SpawnFailure> {
     let Some(name) = name.filter(|name| !name.is_empty()) else {
-        return Err((SpawnError::NotFound, "the command line names no program to run".to_owned()));
+        return Err((
+            SpawnError::NotFound,
+            "the command line does not specify a program to run".to_owned(),
+        ));
     };
 
     if name.contains('/') {

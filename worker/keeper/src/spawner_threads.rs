@@ -97,8 +97,8 @@ impl Keeper {
             && let Err(error) = self.add_spawners(state, count)
         {
             log_line(&format!(
-                "could not add a thread, so new tasks must wait for tasks that are stuck while \
-                 starting: {error}"
+                "could not start another thread ({error}); new tasks have to wait for the tasks \
+                 that are stuck in startup"
             ));
         }
     }
@@ -111,7 +111,7 @@ impl Keeper {
     ) -> Result<(), SpawnFailure> {
         if let Some(visible_paths) = &spec.private_tmp {
             let mount = private_tmp::create_namespace(&self.directory, &spec.key, visible_paths)
-                .map_err(launch_failure("the task cannot get its own /tmp"))?;
+                .map_err(launch_failure("could not create a private /tmp for the task"))?;
             handles.namespaces = Some(Arc::new(Namespaces { user: None, mount, unmount: None }));
         }
 

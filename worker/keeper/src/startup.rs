@@ -32,7 +32,9 @@ const EARLIER_EXITS_MAX: usize = 4_096;
 pub enum Error {
     #[error("a task supervisor (keeper) is already running in `{0}`")]
     AlreadyRunning(PathBuf),
-    #[error("the keeper must run on the main thread of its process")]
+    #[error(
+        "internal error: the task supervisor (keeper) must run on the main thread of its process"
+    )]
     NotMainThread,
     #[error("{what}: {source}")]
     Io { what: &'static str, source: io::Error },
@@ -70,7 +72,7 @@ fn lock_directory(directory: &Path) -> Result<File, Error> {
         .create(directory)
         // Make the directory private: an older build may have left it accessible to others.
         .and_then(|()| std::fs::set_permissions(directory, PermissionsExt::from_mode(0o700)))
-        .map_err(context("create the directory"))?;
+        .map_err(context("could not create the keeper's directory"))?;
 
     let lock = OpenOptions::new()
         .create(true)
@@ -78,7 +80,7 @@ fn lock_directory(directory: &Path) -> Result<File, Error> {
         .write(true)
         .mode(0o600)
         .open(directory.join("lock"))
-        .map_err(context("open the lock file"))?;
+        .map_err(context("could not open the keeper's lock file"))?;
     flock(&lock, FlockOperation::NonBlockingLockExclusive)
         .map_err(|_| Error::AlreadyRunning(directory.to_owned()))?;
     Ok(lock)
@@ -86,15 +88,15 @@ fn lock_directory(directory: &Path) -> Result<File, Error> {
 
 fn set_up_own_process() -> Result<(), Error> {
     sys::set_close_on_exec();
-    sys::block_termination().map_err(context("block signals"))?;
+    sys::block_termination().map_err(context("could not block signals"))?;
     priorities::raise_oom_score();
-    end_with_parent().map_err(context("watch the worker's process"))?;
+    end_with_parent().map_err(context("could not monitor the worker process"))?;
 
     // Start a new session to detach from the terminal of `lote up`. Ignore the error if the keeper
     // already leads a session.
     let _ = rustix::process::setsid();
     rustix::process::set_child_subreaper(Some(rustix::process::getpid()))
-        .map_err(|e| context("become subreaper")(e.into()))
+        .map_err(|e| context("could not make the keeper a child subreaper")(e.into()))
 }
 
 /// Has the kernel send SIGTERM when the parent dies, if the worker asks for that.
@@ -104,7 +106,7 @@ fn end_with_parent() -> io::Result<()> {
 
     // No signal comes for a parent that has died already.
     if Pid::as_raw(rustix::process::getppid()).to_string() != parent {
-        return Err(io::Error::other("it has ended"));
+        return Err(io::Error::other("the worker has already exited"));
     }
     Ok(())
 }
@@ -114,10 +116,10 @@ fn recover_state(directory: &Path, id: &str) -> Result<KeeperState, Error> {
     let pid_records_path = directory.join("mains");
     process_tree::kill_leftovers(&format!("{id}/"), &pid_records::read(&pid_records_path));
     let pid_records = PidRecords::create(&pid_records_path)
-        .map_err(context("record the main processes of tasks"))?;
+        .map_err(context("could not create the record of the tasks' main processes"))?;
 
     let (exit_journal, exits) = Journal::<AttemptExit>::open(&directory.join("exits"))
-        .map_err(context("open the exit records"))?;
+        .map_err(context("could not open the record of the tasks' exit statuses"))?;
     let mut table = AttemptTable::default();
     table.lease_ms = LEASE_DEFAULT_MS;
     table.disconnected_since_ms = sys::boottime_ms();
@@ -142,7 +144,7 @@ fn recover_state(directory: &Path, id: &str) -> Result<KeeperState, Error> {
 }
 
 fn open_keeper(directory: &Path) -> Result<Keeper, Error> {
-    let id = read_or_create_id(directory).map_err(context("read the keeper's id"))?;
+    let id = read_or_create_id(directory).map_err(context("could not read the keeper's id"))?;
     let state = recover_state(directory, &id)?;
     let cgroups = Cgroups::open(&id, &directory.join("groups"));
     private_tmp::remove_leftovers(directory);
@@ -158,7 +160,7 @@ fn open_keeper(directory: &Path) -> Result<Keeper, Error> {
             .read(true)
             .write(true)
             .open("/dev/null")
-            .map_err(context("open /dev/null"))?,
+            .map_err(context("could not open /dev/null"))?,
         cgroups,
         state: Mutex::new(state),
         wake_setup_watcher: Condvar::new(),
@@ -172,7 +174,9 @@ fn open_keeper(directory: &Path) -> Result<Keeper, Error> {
 }
 
 fn start_threads(keeper: &Arc<Keeper>) -> Result<(), Error> {
-    let listen = |name| listen(&keeper.directory, name).map_err(context("listen on the socket"));
+    let listen = |name| {
+        listen(&keeper.directory, name).map_err(context("could not listen on the keeper's socket"))
+    };
     let worker_listener = listen(SOCKET)?;
     let terminal_listener = listen(terminals::SOCKET)?;
     let measure_listener = Arc::new(listen(measure_usage::SOCKET)?);
@@ -180,7 +184,9 @@ fn start_threads(keeper: &Arc<Keeper>) -> Result<(), Error> {
     let guest_listener = listen(exec_in_task::SOCKET)?;
 
     let spawners = thread::available_parallelism().map_or(1, usize::from).min(4);
-    keeper.add_spawners(&mut keeper.lock(), spawners).map_err(context("start a thread"))?;
+    keeper
+        .add_spawners(&mut keeper.lock(), spawners)
+        .map_err(context("could not start a thread"))?;
     start_thread(keeper, "setups", spawner_threads::watch_setups)?;
     start_thread(keeper, "warden", deadlines::run)?;
     start_thread(keeper, "meter", memory_watch::run)?;
@@ -207,7 +213,7 @@ fn start_thread(
 ) -> Result<(), Error> {
     let keeper = Arc::clone(keeper);
     let started = thread::Builder::new().name(name.to_owned()).spawn(move || body(&keeper));
-    started.map(drop).map_err(context("start a thread"))
+    started.map(drop).map_err(context("could not start a thread"))
 }
 
 /// Reads or creates the directory's id, which distinguishes this keeper's task processes from

@@ -68,8 +68,8 @@ fn spawn_background(work: impl FnOnce() + Send + 'static) {
         thread::Builder::new().name("unmount".into()).stack_size(STACK_BYTES).spawn(work)
     {
         super::log_line(&format!(
-            "could not add a thread, so unmounting the folders of a finished task is delayed: \
-             {error}"
+            "could not start a thread ({error}); the folders of a finished task will be unmounted \
+             later"
         ));
     }
 }

@@ -221,7 +221,7 @@ pub struct ProcessUsage {
 pub enum Error {
     #[error(transparent)]
     Io(#[from] io::Error),
-    #[error("frame of {0} bytes exceeds the limit")]
+    #[error("a message of {0} bytes exceeds the size limit")]
     TooLarge(u64),
     #[error(transparent)]
     Codec(#[from] codec::Error),

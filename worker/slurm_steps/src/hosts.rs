@@ -47,9 +47,11 @@ pub fn main(name: &str, arguments: &[String]) -> Option<ExitCode> {
         HOLD_MEETING => {
             inherited_listener().and_then(|listener| rendezvous::accept_hosts(&listener))
         }
-        ATTEND_MEETING => {
-            arguments.concat().parse().context("the agent's port").and_then(rendezvous::register)
-        }
+        ATTEND_MEETING => arguments
+            .concat()
+            .parse()
+            .context("internal error: invalid port number for the step agent")
+            .and_then(rendezvous::register),
         crate::local_ranks::RESTARTED_COMMAND => crate::local_ranks::main_restarted(),
         "part" => crate::local_ranks::main(arguments.first().map(String::as_str)),
         _ => return None,
@@ -87,7 +89,7 @@ fn start_in_background(arguments: &[&str], listener: Option<TcpListener>) -> any
     command
         .spawn()
         .map(drop)
-        .with_context(|| format!("starting `lote slurm {}`", arguments.join(" ")))
+        .with_context(|| format!("could not start `lote slurm {}`", arguments.join(" ")))
 }
 
 fn inherited_listener() -> anyhow::Result<TcpListener> {

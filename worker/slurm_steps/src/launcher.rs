@@ -219,9 +219,9 @@ impl PartListener {
                         Err(error) if error.kind() == io::ErrorKind::BrokenPipe => {
                             send(StepInput::Signal(libc::SIGTERM, SignalSender::Process))
                         }
-                        Err(error) => {
-                            send(StepInput::Fault(format!("the output cannot be written: {error}")))
-                        }
+                        Err(error) => send(StepInput::Fault(format!(
+                            "could not write the step's output: {error}"
+                        ))),
                         Ok(()) => {}
                     }
                 }

@@ -59,7 +59,8 @@ pub fn run(
     folder.extend(&request.folder);
     let commands = programs::rank_commands(request, multi_prog, shape.parts.len(), &folder)?;
 
-    let ledger_context = || format!("recording the job's steps in {}", job.directory.display());
+    let ledger_context =
+        || format!("could not record the job's steps in {}", job.directory.display());
     let entry = LedgerEntry::acquire(
         &job.directory,
         (&shape, &job.nodes),
@@ -106,7 +107,7 @@ pub fn run(
         .collect::<Result<_, _>>()?;
     let record = plan.record();
     entry.record(&record).with_context(ledger_context)?;
-    let state_machine = launcher.run(parts).context("starting the step")?;
+    let state_machine = launcher.run(parts).context("could not start the step")?;
 
     if let Some(excess) = state_machine.over_memory
         && let Ok(marker) = std::fs::File::create_new(job.directory.join(OverMemory::FILE))
@@ -138,7 +139,7 @@ fn connect(plan: &StepPlan<'_>, part: u32) -> anyhow::Result<ConnectedPart> {
         ours.into()
     } else {
         hosts::connect(plan.job.agents[node], &launch)
-            .with_context(|| format!("reaching {host}"))?
+            .with_context(|| format!("could not reach {host}"))?
     };
     Ok(ConnectedPart { host, is_local: node == 0, socket, launch })
 }

@@ -47,7 +47,10 @@ pub fn main(hash: Option<&str>) -> anyhow::Result<()> {
     let mut socket = File::from(io::stdin().as_fd().try_clone_to_owned()?);
     let launch = read_launch(&mut socket)?;
     if let Some(hash) = hash {
-        ensure!(launch.hash()? == hash, "the step was altered in transit");
+        ensure!(
+            launch.hash()? == hash,
+            "the request to start the step does not match its checksum"
+        );
     }
 
     let search_path = launch
@@ -74,7 +77,7 @@ fn restart(launch: Box<PartSpec>, search_path: &OsStr) -> anyhow::Result<()> {
         .env(SEARCH_PATH_VARIABLE, search_path)
         .stdout(saved)
         .exec();
-    Err(error).with_context(|| format!("starting with the step's {SEARCH_PATH_VARIABLE}"))
+    Err(error).with_context(|| format!("could not restart with the step's {SEARCH_PATH_VARIABLE}"))
 }
 
 pub(crate) fn main_restarted() -> anyhow::Result<()> {
@@ -94,7 +97,7 @@ pub fn serve(socket: OwnedFd) -> anyhow::Result<()> {
 fn read_launch(source: &mut File) -> anyhow::Result<Box<PartSpec>> {
     match read_frame(source)?.and_then(|mut messages| messages.pop()) {
         Some(ToPart::Launch(launch)) => Ok(launch),
-        _ => bail!("srun did not send a step"),
+        _ => bail!("internal error: srun did not send the description of the step"),
     }
 }
 
@@ -420,7 +423,7 @@ impl<'a> RankStarter<'a> {
             {
                 launcher.send(FromPart::Task(
                     rank,
-                    RankEvent::Aborted(1, format!("its output cannot be written: {error}")),
+                    RankEvent::Aborted(1, format!("could not write the task's output: {error}")),
                 ));
             }
         })?);

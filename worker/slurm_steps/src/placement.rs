@@ -168,8 +168,8 @@ impl StepDemand {
             let available =
                 shape.candidates.iter().map(|node| nodes[*node].gpus).min().unwrap_or(0);
             return Err(format!(
-                "Invalid generic resource (gres) specification: \
-                 {requested} GPUs on a node where the job has {available}"
+                "Invalid generic resource (gres) specification: the step requests {requested} GPUs \
+                 on a node where the job has only {available}"
             ));
         }
         Ok(shape)
@@ -192,7 +192,8 @@ impl StepDemand {
 
         match self.nodes.map_or(1, |(minimum, _)| minimum as usize) {
             minimum if minimum > candidates.len() => Err(format!(
-                "{NO_NODES}: the step needs {minimum} nodes, but the job has only {} for it",
+                "{NO_NODES}: the step needs {minimum} nodes, but can use only {} of the job's \
+                 nodes",
                 candidates.len()
             )),
             _ => Ok(candidates),

@@ -143,7 +143,7 @@ impl<T: Serialize> MessageSender<T> {
         let mut socket = self.0.lock();
         if let Err(error) = write_frame(&mut *socket, &[message]) {
             if !matches!(error, lote_keeper::wire::Error::Io(_)) {
-                eprintln!("srun: error: a message of the step cannot be sent: {error}");
+                eprintln!("srun: error: could not send an internal message for the step: {error}");
             }
             let _ = rustix::net::shutdown(&*socket, rustix::net::Shutdown::Write);
         }

@@ -605,7 +605,7 @@ impl AttemptActor {
             match result {
                 Ok(Ok(value)) => actor.on_input(input(value), ctx),
                 Ok(Err(fault)) => actor.crash(&fault, ctx),
-                Err(_) => actor.crash("a transfer panicked", ctx),
+                Err(_) => actor.crash("a file transfer panicked", ctx),
             }
         }))
     }
@@ -668,7 +668,7 @@ fn warning_signal(work: &AssignedAttempt) -> Option<WarnBefore> {
 
 /// The outcome of an attempt whose job or task id cannot be a directory name.
 pub fn invalid_id_outcome() -> AttemptOutcome {
-    let reason = "the job's or task's id cannot be the name of a directory";
+    let reason = "the id of the job or task is not a valid directory name";
     AttemptOutcome::NotStarted(FailureInfo::server("ResourceDirectoryCreateFailed", reason).into())
 }
 

@@ -424,8 +424,8 @@ fn pass_variables(
             environment.insert(name, value);
         } else if value.contains('\n') {
             return Err(format!(
-                "variable `{name}` has several lines, so it cannot be passed to a container on \
-                 this machine; put the value in a file instead"
+                "the value of the variable `{name}` has several lines, so it cannot be passed to a \
+                 container on this machine; put the value in a file instead"
             ));
         } else {
             env_file.push_str(&format!("{name}={value}\n"));

@@ -246,7 +246,7 @@ fn fetch_failure(error: &Error, url: &str, path: &Path) -> FailureInfo {
 }
 
 fn list_failure(error: &Error, container: &str) -> FailureInfo {
-    let message = format!("a container of resource files could not be listed: {error}");
+    let message = format!("could not list the resource files in a storage container: {error}");
     let failure = match error {
         Error::NotFound => FailureInfo::user("ResourceContainerNotFound", message),
         Error::Denied(..) => FailureInfo::user("ResourceContainerAccessDenied", message),

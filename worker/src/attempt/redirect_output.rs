@@ -24,8 +24,8 @@ pub fn check_user(user: Option<&TaskUser>) -> Result<(), FailureInfo> {
     if user.is_some_and(TaskUser::is_of_pool) {
         return Err(FailureInfo::user(
             "CommandLaunchFailed",
-            "a task can write its output to a user's files only if it runs as that user; use \
-             --here, or workers that run tasks as that user",
+            "a task can write its output to a user's files only if it runs as that user; submit it \
+             with --here, or to workers that run tasks as that user",
         ));
     }
     Ok(())
@@ -49,7 +49,7 @@ pub async fn prepare(output_to: OutputTo, user: Option<TaskUser>) -> Result<(), 
         Ok(Ok(None)) => return Ok(()),
         Ok(Ok(Some(reason))) => reason,
         Ok(Err(join_error)) => join_error.to_string(),
-        Err(_) => "cannot access the files to which the output is redirected".to_owned(),
+        Err(_) => "timed out while opening the files to which the output is redirected".to_owned(),
     };
     Err(FailureInfo::user("CommandLaunchFailed", reason))
 }

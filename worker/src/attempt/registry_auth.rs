@@ -29,7 +29,10 @@ pub fn write_auth_file<'a>(
     let mut logins = serde_json::Map::new();
     for registry in registries.iter().filter(|registry| !registry.username.is_empty()) {
         if !registry.has_good_name() {
-            return Err(io::Error::other(format!("`{}` cannot be a registry", registry.server)));
+            return Err(io::Error::other(format!(
+                "`{}` is not a valid name for a container registry",
+                registry.server
+            )));
         }
 
         let login = BASE64.encode(format!("{}:{}", registry.username, registry.password));

@@ -38,7 +38,7 @@ pub fn verify(working_dir: &Path, sums: &FileSums, cancel: &CancellationToken) -
         let Some((hash, name)) = line.strip_suffix('\n').and_then(|line| line.split_once("  "))
         else {
             return Err(io::Error::other(format!(
-                "{SUMS_FILE} is not a list of {} hashes",
+                "the checksum file {SUMS_FILE} is corrupt; it should list {} checksums",
                 sums.count
             )));
         };
@@ -48,10 +48,7 @@ pub fn verify(working_dir: &Path, sums: &FileSums, cancel: &CancellationToken) -
     rustix::fs::unlinkat(&folder, SUMS_FILE, AtFlags::empty())?;
     let count = count_files(working_dir)?;
     if count != u64::from(sums.count) {
-        return Err(io::Error::other(format!(
-            "the number of files is {count} instead of {}",
-            sums.count
-        )));
+        return Err(io::Error::other(format!("found {count} files, but expected {}", sums.count)));
     }
     Ok(())
 }
@@ -66,7 +63,7 @@ fn open_verified(
     let flags = OFlags::RDONLY | OFlags::NONBLOCK | OFlags::NOCTTY;
     let mut file = File::from(open_beneath(folder.as_fd(), name.as_ref(), flags)?);
     if !file.metadata()?.is_file() {
-        return Err(io::Error::other("it is not a regular file"));
+        return Err(io::Error::other("not a regular file"));
     }
 
     let mut hasher = Sha256::new();
@@ -79,7 +76,7 @@ fn open_verified(
     }
 
     if format!("{:x}", hasher.finalize()) != hash {
-        return Err(io::Error::other("its hash differs"));
+        return Err(io::Error::other("the file does not match its checksum"));
     }
     Ok(file)
 }
@@ -95,7 +92,8 @@ fn count_files(folder: &Path) -> io::Result<u64> {
 /// The command that runs in place of a task whose files failed the check. So the task fails as
 /// after any other step of its setup: with exit code 126, and the reason in its stderr or terminal.
 pub fn failing_command(reason: &str) -> Vec<String> {
-    let script = r#"printf 'lote: files were changed on their way: %s\n' "$0" >&2; exit 126"#;
+    let script =
+        r#"printf 'lote: the submitted files were changed on their way: %s\n' "$0" >&2; exit 126"#;
     ["/bin/sh", "-c", script, reason].map(str::to_owned).into()
 }
 
@@ -130,9 +128,9 @@ mod tests {
     #[test]
     fn a_changed_added_or_missing_file_is_found() {
         for (written, reason) in [
-            ("a", "a: its hash differs"),
-            (SUMS_FILE, "lote-sums: its hash differs"),
-            ("sub/.extra", "the number of files is 2 instead of 1"),
+            ("a", "a: the file does not match its checksum"),
+            (SUMS_FILE, "lote-sums: the file does not match its checksum"),
+            ("sub/.extra", "found 2 files, but expected 1"),
         ] {
             assert_eq!(
                 check("a", |working| fs::write(working.join(written), "theirs")).unwrap_err(),

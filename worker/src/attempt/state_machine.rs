@@ -502,7 +502,10 @@ impl AttemptMachine {
             }
             ProcessEnd::NoContainer(failure) => return self.finish_early(failure),
             ProcessEnd::KeeperLost => {
-                return self.finish(lost("the task supervisor (keeper) on the host died"), 0);
+                return self.finish(
+                    lost("the task supervisor (keeper) on the task's machine exited unexpectedly"),
+                    0,
+                );
             }
         };
 
@@ -542,7 +545,7 @@ impl AttemptMachine {
             // The keeper of a release was stopped; it announces no shutdown.
             (ExitCause::Asked, None) => {
                 return self.finish(
-                    lost("the task supervisor (keeper) on the host was stopped"),
+                    lost("the task supervisor (keeper) on the task's machine was stopped"),
                     survivors,
                 );
             }

@@ -150,7 +150,7 @@ pub async fn upload_all(
                     logs.log_output(&format!("uploaded {message}, {length} bytes"));
                     if let Some(overwritten) = uploaded.add(container, &item) {
                         logs.log_error(&format!(
-                            "{message} has replaced `{}`",
+                            "the upload of {message} has replaced the earlier upload of `{}`",
                             overwritten.display()
                         ));
                     }
@@ -293,10 +293,9 @@ fn find_matches(file: &OutputFile, context: &UploadContext) -> OutputMatches {
             let blob = blob_name(&file.destination.path, pattern.has_wildcard(), &found);
             matches.items.push(PlannedUpload { file: found.path, blob });
         } else {
-            let why =
-                "it is a link that points outside the directories that the container shares with \
-                 its node"
-                    .to_owned();
+            let why = "it is a symbolic link that points outside the directories that are mounted \
+                       in the container"
+                .to_owned();
             matches.obstacles.push(SearchProblem { path: found.path, why });
         }
     }

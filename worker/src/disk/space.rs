@@ -112,10 +112,10 @@ impl DiskStatus {
         let without_task = DiskStatus { free: self.free + usage, ..*self };
         let free = self.free.bytes / MIB;
         if without_task.is_low() {
-            DiskFullCause::Others(format!("the node's disk is full: {free} MiB are free"))
+            DiskFullCause::Others(format!("the node's disk is full ({free} MiB free)"))
         } else {
             DiskFullCause::Own(format!(
-                "the task has filled the node's disk: it has {} MiB in {} files there, and {free} \
+                "the task has filled the node's disk: it wrote {} MiB in {} files, and only {free} \
                  MiB are free",
                 usage.bytes / MIB,
                 usage.files

@@ -64,7 +64,7 @@ impl LoadReporter {
         let all_mib = memory_mib();
         let text = std::fs::read_to_string("/proc/meminfo")?;
         let available = available_mib(&text)
-            .ok_or_else(|| std::io::Error::other("/proc/meminfo has no MemAvailable"))?;
+            .ok_or_else(|| std::io::Error::other("/proc/meminfo has no MemAvailable line"))?;
         let memory = SpaceUsage { used_mib: all_mib.saturating_sub(available), all_mib };
 
         let disk = rustix::fs::statvfs(&self.data_dir)?;

@@ -29,7 +29,7 @@ pub fn create_data_dir(path: &Path) -> Result<PathBuf, Error> {
     std::fs::create_dir_all(path).map_err(|source| data_dir_error(path, source))?;
     let canonical = path.canonicalize().map_err(|source| data_dir_error(path, source))?;
     if canonical.to_str().is_none() {
-        return Err(Error::Config("the data directory's name must be UTF-8"));
+        return Err(Error::Config("the path of the data folder must be valid UTF-8"));
     }
     Ok(canonical)
 }

@@ -43,7 +43,7 @@ impl HostLoop {
     }
 
     pub(super) async fn finish_shutdown(mut self) -> GenerationEnd {
-        tracing::info!("the machine is shutting down; ending its tasks");
+        tracing::info!("the machine is shutting down; stopping its tasks");
         self.wind_down(self.config.longest_grace() + REPORT_TIMEOUT).await;
         stop_keeper(&self.context.keeper, &mut self.inputs.events, self.config.grace).await;
         GenerationEnd::ShutDown

@@ -123,7 +123,7 @@ impl HostLoop {
             }
         };
         if tokio::time::timeout(LEAVE_TIMEOUT, acknowledged).await.is_err() {
-            tracing::warn!("the leader did not confirm that this worker has left");
+            tracing::warn!("the leader did not confirm that this worker has left the cluster");
         }
     }
 }

@@ -40,7 +40,7 @@ impl AnnouncedAddress {
         lookup: AddressLookup,
         coordinators: Vec<Multiaddr>,
     ) -> AnnouncedAddress {
-        let guess_reason = Some("the name server does not answer".to_owned());
+        let guess_reason = Some("the DNS server is not responding".to_owned());
         let state = Arc::new(Mutex::new(AddressState { address: guess, guess_reason }));
 
         let address = AnnouncedAddress { state, lookup: Some(lookup) };
@@ -65,7 +65,8 @@ impl AnnouncedAddress {
         let AddressState { address, guess_reason } = &*self.state.lock();
         let reason = guess_reason.as_ref()?;
         let message = format!(
-            "its address {address} is a guess, because {reason}; set the worker's --advertise"
+            "the worker had to guess its address ({address}), because {reason}; set the address \
+             with the worker's --advertise option"
         );
         Some(MachineFault::warning(FaultSubject::Address, &message))
     }
@@ -102,7 +103,7 @@ mod tests {
         });
 
         let address = AnnouncedAddress::following("10.8.0.1".to_owned(), lookup, Vec::new()).await;
-        assert!(address.fault().unwrap().message.contains("10.8.0.1 is a guess, because no route"));
+        assert!(address.fault().unwrap().message.contains("(10.8.0.1), because no route"));
 
         for expected in ["10.9.0.1", "10.9.0.1", "10.9.0.2"] {
             address.renew(Vec::new()).await;

@@ -180,8 +180,8 @@ impl GpuAllocator {
         let listed = self.offered.len();
         match self.choice.count {
             Some(count) if count as usize > listed => Err(format!(
-                "--gpus {count}: {variable} names only {listed} of the GPUs; unset the variable, \
-                 or offer fewer GPUs"
+                "--gpus {count} was given, but {variable} lists only {listed} of the GPUs; unset \
+                 the variable, or offer fewer GPUs"
             )),
             _ => Ok(()),
         }

@@ -59,7 +59,7 @@ pub async fn send(mail: Mail, user: Option<TaskUser>, subject: String, body: Str
     };
 
     if let Err(error) = sent.await {
-        tracing::warn!(%error, subject, "could not send a job's mail");
+        tracing::warn!(%error, subject, "could not send an email about a job");
     }
 }
 

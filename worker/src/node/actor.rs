@@ -458,8 +458,8 @@ impl NodeActor {
                         node,
                         %job,
                         %error,
-                        "could not archive a job's task directories; \
-                         the remaining ones stay unpacked"
+                        "could not archive a job's task directories; the remaining directories are \
+                         left as they are"
                     );
                 }
             }
@@ -467,8 +467,8 @@ impl NodeActor {
                 tracing::warn!(
                     node,
                     %error,
-                    "could not archive the directories of small jobs; \
-                     the remaining ones stay unpacked"
+                    "could not archive the directories of small jobs; the remaining directories \
+                     are left as they are"
                 );
             }
         });

@@ -428,7 +428,7 @@ impl NodeMachine {
             }
 
             let refusal = match job {
-                None => Some("the batch of tasks that the coordinator sent is malformed"),
+                None => Some("internal error: the coordinator sent a malformed batch of tasks"),
                 Some(_) if self.phase == NodePhase::Unusable && !self.is_full() => {
                     Some("the node is unusable")
                 }
@@ -436,7 +436,7 @@ impl NodeMachine {
                     Some("the task needs more slots than the node has")
                 }
                 Some(_) if self.queue.len() >= QUEUE_MAX => {
-                    Some("the node was sent more tasks than it asked for")
+                    Some("internal error: the node was sent more tasks than it asked for")
                 }
                 Some(_) => None,
             };

@@ -58,7 +58,7 @@ impl LogUploads {
             && !error.is_transient()
         {
             return Err(Error::Refused(format!(
-                "nothing can be uploaded to `{}`: {error}",
+                "cannot upload to `{}`: {error}",
                 redact_url(&container)
             )));
         }

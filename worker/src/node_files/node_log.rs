@@ -22,18 +22,18 @@ impl NodeLog {
     }
 
     pub fn record_start(&self, now: Timestamp, attempt: AttemptRef, job: &str, task: &str) {
-        self.add(now, format!("task {task} of job {job} begins as {attempt}"));
+        self.add(now, format!("task {task} of job {job} is starting as attempt {attempt}"));
     }
 
     pub fn record_end(&self, now: Timestamp, attempt: AttemptRef, outcome: &AttemptOutcome) {
-        self.add(now, format!("{attempt} has ended: {outcome:?}"));
+        self.add(now, format!("attempt {attempt} has ended: {outcome:?}"));
     }
 
     /// Adds a message that is sent to the leader to this log, if the message is about the node
     /// itself.
     pub fn record_message(&self, now: Timestamp, message: &HostMessage) {
         if let HostMessage::Node { phase, errors, .. } = message {
-            self.add(now, format!("the node is {phase:?}"));
+            self.add(now, format!("the node's state is {phase:?}"));
             errors
                 .iter()
                 .for_each(|error| self.add(now, format!("{}: {}", error.code, error.message)));

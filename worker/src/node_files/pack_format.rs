@@ -104,7 +104,7 @@ impl PackSlot {
         let items =
             split_id(&bytes).filter(|(id, _)| *id == task).and_then(|(_, rest)| decode(rest));
         items.ok_or_else(|| {
-            io::Error::other(format!("the packed files of task `{task}` are damaged"))
+            io::Error::other(format!("the archive with the files of task `{task}` is damaged"))
         })
     }
 

@@ -77,7 +77,11 @@ impl Logins {
                 if (*expires <= now || is_orphaned(&entry, &this.nodes_dir.join(node)))
                     && let Err(error) = remove_user(&entry)
                 {
-                    tracing::warn!(user = entry.name, %error, "could not remove a user of a node");
+                    tracing::warn!(
+                        user = entry.name,
+                        %error,
+                        "could not remove a user account that was created for a node"
+                    );
                 }
             }
         });

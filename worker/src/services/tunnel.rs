@@ -113,7 +113,7 @@ impl TunnelTargets {
                 let connected = timeout(CONNECT_TIMEOUT, TcpStream::connect(&addresses[..])).await;
                 let connected = connected.unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into()));
                 connected.map(TunnelEnd::Port).map_err(|error| {
-                    format!("nothing answers on port {port} of the task's machine: {error}")
+                    format!("could not connect to port {port} on the task's machine: {error}")
                 })
             }
         }

@@ -205,8 +205,8 @@ fn stand_in_entries(
     if entries.len() > ENTRIES_MAX {
         let folder = folder.display();
         return Err(io::Error::other(format!(
-            "{folder} has more than {ENTRIES_MAX} entries on this machine, which is too many for \
-             mounting the snapshot below it; create the task's folder on this machine"
+            "the snapshot cannot be mounted below {folder}, which has more than {ENTRIES_MAX} \
+             entries on this machine; create the task's folder on this machine"
         )));
     }
     Ok(entries)

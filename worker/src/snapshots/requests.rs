@@ -88,8 +88,8 @@ impl FolderRequests {
                 Ok(Some(user(local_user.user, local_user.group, local_user.groups)))
             }
             _ => {
-                Err("the worker on the machine from which the job was submitted cannot act as the \
-                     job's user"
+                Err("the worker on the machine where the job was submitted cannot access files as \
+                     the job's user"
                     .to_owned())
             }
         }

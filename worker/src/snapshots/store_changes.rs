@@ -49,8 +49,8 @@ impl SnapshotStore {
         if let Err(error) = setting_aside.await {
             tracing::warn!(
                 %error,
-                "could not make the files that were not uploaded visible in the task's directory; \
-                 the worker still has them"
+                "could not copy the files that failed to upload into the task's directory; they \
+                 are still stored on this worker"
             );
         }
         Err(message)

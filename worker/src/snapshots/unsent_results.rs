@@ -136,7 +136,7 @@ impl SnapshotStore {
             blocking(move || Ok((unsent_stage.record(), unsent_stage.ending()))).await?;
         let record = record.map_err(|error| {
             io::Error::other(format!(
-                "could not read the record of which task the files belong to: {error}"
+                "could not read the record that identifies the task that wrote these files: {error}"
             ))
         })?;
 
@@ -149,7 +149,7 @@ impl SnapshotStore {
             {
                 tracing::info!(
                     attempt = %record.producer.attempt,
-                    "stored the files that an earlier attempt had left on this machine"
+                    "uploaded the files that an earlier attempt had left on this machine"
                 );
                 return Ok(());
             }

@@ -73,7 +73,7 @@ impl UpperLayer {
         let file = self.open(path, OFlags::NONBLOCK | OFlags::NOCTTY)?;
         if !self.is_users_file(&file.metadata()?) {
             let message =
-                format!("{} is not a file that the task's user owns", as_path(path).display());
+                format!("{} is not a file owned by the task's user", as_path(path).display());
             return Err(io::Error::new(io::ErrorKind::PermissionDenied, message));
         }
         Ok(file)
@@ -193,7 +193,7 @@ fn overlay_attribute(folder: &File, name: &str) -> io::Result<Option<Vec<u8>>> {
         // On a disk without attributes the overlay has set none either.
         Err(Errno::NODATA | Errno::OPNOTSUPP) => Ok(None),
         Err(error) => Err(io::Error::other(format!(
-            "the overlay's attribute `{name}` cannot be read: {error}"
+            "the extended attribute `{name}` of the overlay file system cannot be read: {error}"
         ))),
     }
 }

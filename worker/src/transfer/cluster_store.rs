@@ -226,7 +226,7 @@ impl ClusterStore {
                 Ok(false) => {}
                 Err(error) => tracing::info!(
                     %error,
-                    "could not download all of a folder from other hosts; fetching the rest from a \
+                    "could not download a whole folder from other hosts; fetching the rest from a \
                      coordinator"
                 ),
             }
@@ -294,7 +294,7 @@ impl ClusterStore {
             | OpenError::Busy => {
                 Error::Away(format!("no coordinator is available for file transfers: {error}"))
             }
-            error => Error::Broken(format!("could not open a stream to a coordinator: {error}")),
+            error => Error::Broken(format!("could not connect to a coordinator: {error}")),
         })?;
 
         let mut client = DataClient::new(IdleTimeoutStream::new(stream, self.idle_timeout));
@@ -478,7 +478,7 @@ impl ClusterStore {
         if let Err(error) = &fetched {
             tracing::info!(
                 %error,
-                "could not download all of a file from other hosts; fetching the rest from a \
+                "could not download a whole file from other hosts; fetching the rest from a \
                  coordinator"
             );
         }
@@ -669,7 +669,7 @@ struct CancellableFile {
 impl io::Read for CancellableFile {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
         match self.caller_alive.strong_count() {
-            0 => Err(io::Error::other("the upload was abandoned")),
+            0 => Err(io::Error::other("the upload was cancelled")),
             _ => self.file.read(buffer),
         }
     }

@@ -315,7 +315,7 @@ impl DownloadPermit<'_> {
             Err(OpenError::NotServed) => return Ok(false),
             Err(error) => {
                 return Err(Error::Broken(format!(
-                    "could not get a download plan from a coordinator: {error}"
+                    "could not get the list of download sources from a coordinator: {error}"
                 )));
             }
         };
@@ -393,7 +393,7 @@ impl Planner {
         if let Err(error) = sending.await {
             tracing::info!(
                 %error,
-                "lost the connection to the coordinator that plans this download"
+                "lost the connection to the coordinator that chooses the sources for this download"
             );
             self.stream = None;
         }
@@ -404,7 +404,10 @@ impl SwarmDownload<'_> {
     /// Asks the coordinator which peers to download from.
     async fn request_sources(&mut self, request: &SwarmRequest) -> Result<(), Error> {
         let lost = || {
-            Error::Broken("lost the connection to the coordinator that plans this download".into())
+            Error::Broken(
+                "lost the connection to the coordinator that chooses the sources for this download"
+                    .into(),
+            )
         };
         let planner = self.planner.stream.as_mut().ok_or_else(lost)?;
         let exchange = async {
@@ -421,9 +424,9 @@ impl SwarmDownload<'_> {
             Ok(_) => {
                 Error::Broken("the coordinator did not list any sources for the download".into())
             }
-            Err(error) => {
-                Error::Broken(format!("could not get a download plan from a coordinator: {error}"))
-            }
+            Err(error) => Error::Broken(format!(
+                "could not get the list of download sources from a coordinator: {error}"
+            )),
         };
         self.planner.stream = None;
         Err(error)
@@ -504,7 +507,7 @@ impl SwarmDownload<'_> {
         if let Err(error) = self.request_sources(&SwarmRequest::Failed { source, why }).await {
             tracing::info!(
                 %error,
-                "could not get new sources for a file; keeping the current ones"
+                "could not get new download sources for a file; keeping the current ones"
             );
         }
         Ok(())
@@ -545,7 +548,7 @@ impl SwarmDownload<'_> {
                     tracing::info!(
                         ?source,
                         %error,
-                        "could not reach one of the machines from which a file is downloaded"
+                        "could not reach one of the download sources of a file"
                     );
                     self.report_failure(source, SourceFault::Dead).await?;
                 }

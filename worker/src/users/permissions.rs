@@ -79,7 +79,7 @@ pub fn find_obstacle(data_dir: &Path, probe_id: u32) -> Option<String> {
     // Skip the data directory, whose permissions the worker sets itself.
     let closed = data_dir.ancestors().skip(1).find(is_closed)?;
     Some(format!(
-        "`{0}` is closed to other users; run `chmod o+x {0}` to let them enter it",
+        "other users cannot enter `{0}`; run `chmod o+x {0}` to allow it",
         closed.display()
     ))
 }

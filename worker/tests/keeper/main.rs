@@ -251,7 +251,7 @@ async fn what_cannot_be_started_says_why() {
         ("d", "./plain", SpawnError::Launch, "Permission denied"),
         ("e", "./script", SpawnError::Launch, "interpreter does not exist"),
         ("f", "/usr", SpawnError::Launch, "is a directory"),
-        ("g", "", SpawnError::NotFound, "names no program"),
+        ("g", "", SpawnError::NotFound, "does not specify a program"),
     ] {
         bench.spawn(key, &[program]);
         let failure = bench.failure(key).await;

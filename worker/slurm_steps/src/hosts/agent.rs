@@ -38,8 +38,8 @@ pub fn serve(listener: &TcpListener) -> anyhow::Result<()> {
             // The error may be transient, such as too many open files, so keep serving.
             Err(error) => {
                 eprintln!(
-                    "lote: a request for a step could not be accepted; trying again in a second: \
-                     {error}"
+                    "lote: could not accept a request to start a step ({error}); trying again in a \
+                     second"
                 );
                 std::thread::sleep(ACCEPT_RETRY_DELAY);
                 continue;

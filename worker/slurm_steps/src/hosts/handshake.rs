@@ -17,8 +17,9 @@ const TOKEN_VARIABLE: &str = "AZ_BATCH_AUTHENTICATION_TOKEN";
 
 /// The key with which this job's hosts sign their requests.
 pub fn job_key() -> anyhow::Result<[u8; 32]> {
-    let token = std::env::var(TOKEN_VARIABLE)
-        .with_context(|| format!("the job has no {TOKEN_VARIABLE}"))?;
+    let token = std::env::var(TOKEN_VARIABLE).with_context(|| {
+        format!("the variable {TOKEN_VARIABLE} is not set in the job's environment")
+    })?;
     Ok(blake3::derive_key("lote slurm: hosts of one job", token.as_bytes()))
 }
 
@@ -65,9 +66,12 @@ pub fn receive_request<T: DeserializeOwned>(
     (&mut &*stream).write_all(format!("{nonce}\n").as_bytes())?;
 
     let signed = read_line(stream)?;
-    let (hash, body) = signed.split_once(' ').context("no signature")?;
+    let (hash, body) = signed.split_once(' ').context("the request is not signed")?;
     // This comparison runs in constant time.
-    ensure!(blake3::Hash::from_hex(hash)? == sign(key, &nonce, body), "the signature is wrong");
+    ensure!(
+        blake3::Hash::from_hex(hash)? == sign(key, &nonce, body),
+        "the request has an invalid signature"
+    );
 
     stream.set_read_timeout(None)?;
     Ok(serde_json::from_str(body)?)

@@ -24,11 +24,12 @@ pub fn listen() -> anyhow::Result<TcpListener> {
     for port in range.unreserved().rev() {
         match TcpListener::bind((Ipv4Addr::UNSPECIFIED, port)) {
             Err(error) if error.kind() == io::ErrorKind::AddrInUse => {}
-            bound => return bound.with_context(|| format!("listening on port {port}")),
+            bound => return bound.with_context(|| format!("could not listen on port {port}")),
         }
     }
     bail!(
-        "no port in the range {range} is free on {}; widen the worker's --step-ports",
+        "no port in the range {range} is free on {}; give the worker a larger range with \
+         --step-ports",
         super::local_host_name()
     )
 }
@@ -37,7 +38,7 @@ pub fn listen() -> anyhow::Result<TcpListener> {
 pub(super) fn connect(address: impl ToSocketAddrs, timeout: Duration) -> io::Result<TcpStream> {
     let address = address.to_socket_addrs()?.find(SocketAddr::is_ipv4);
     TcpStream::connect_timeout(
-        &address.ok_or_else(|| io::Error::other("no IPv4 address"))?,
+        &address.ok_or_else(|| io::Error::other("the host has no IPv4 address"))?,
         timeout,
     )
 }
@@ -45,8 +46,8 @@ pub(super) fn connect(address: impl ToSocketAddrs, timeout: Duration) -> io::Res
 /// What to do about a connection that fails.
 pub(super) fn connection_hint() -> anyhow::Result<String> {
     Ok(format!(
-        "open the TCP ports {} between the workers in the firewall, or correct the address with \
-         the worker's --advertise",
+        "open the TCP ports {} in the firewall between the workers or, if the address is wrong, \
+         set it with the worker's --advertise option",
         range()?
     ))
 }

@@ -51,7 +51,7 @@ fn save(hosts: &[JobHost]) -> anyhow::Result<()> {
     let temporary = path.with_extension("new");
     std::fs::write(&temporary, serde_json::to_vec(hosts)?)
         .and_then(|()| std::fs::rename(&temporary, &path))
-        .with_context(|| format!("writing {}", path.display()))
+        .with_context(|| format!("could not write {}", path.display()))
 }
 
 /// The hosts that have registered; empty if no rendezvous was opened here.
@@ -59,7 +59,7 @@ fn load() -> anyhow::Result<Vec<JobHost>> {
     let Ok(path) = hosts_path() else { return Ok(Vec::new()) };
     match std::fs::read(&path).and_then(|text| Ok(serde_json::from_slice(&text)?)) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(Vec::new()),
-        hosts => hosts.with_context(|| format!("reading {}", path.display())),
+        hosts => hosts.with_context(|| format!("could not read {}", path.display())),
     }
 }
 
@@ -112,7 +112,7 @@ pub fn open(agent_port: u16) -> anyhow::Result<TcpListener> {
             }
             bound => {
                 return bound.with_context(|| {
-                    format!("listening on port {port} for the other hosts of this job")
+                    format!("could not listen on port {port} for the other hosts of this job")
                 });
             }
         }
@@ -145,7 +145,10 @@ fn accept_host(listener: &TcpListener, key: &[u8; 32], hosts: &mut Vec<JobHost>)
             hosts.dedup();
         }
         Err(error) => {
-            eprintln!("lote: {peer} is not a host of this job: {error:#}");
+            eprintln!(
+                "lote: rejected a connection from {peer}, which is not a host of this job: \
+                 {error:#}"
+            );
             // The caller may be gone.
             let _ = stream.write_all(b"refused\n");
         }

@@ -38,12 +38,15 @@ pub enum PmixUnavailable {
 impl fmt::Display for PmixUnavailable {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            PmixUnavailable::Missing => write!(formatter, "{LIBRARY_NAME} is not found")?,
-            PmixUnavailable::Broken(reason) => write!(formatter, "libpmix fails ({reason})")?,
+            PmixUnavailable::Missing => write!(formatter, "{LIBRARY_NAME} was not found")?,
+            PmixUnavailable::Broken(reason) => {
+                write!(formatter, "libpmix could not be used ({reason})")?
+            }
         }
         write!(
             formatter,
-            "; install it, load your MPI's module, or put the library's path in {OVERRIDE_VARIABLE}"
+            "; install the library, load the environment module of your MPI, or set \
+             {OVERRIDE_VARIABLE} to the library's path"
         )
     }
 }

@@ -61,7 +61,9 @@ impl PmiServer {
                 ];
             }
             "init" => PmiEffect::Refuse(
-                "it uses PMI-2; link it with an MPI that has PMI-1 or PMIx".to_owned(),
+                "the program uses PMI-2, which is not supported; link it with an MPI library that \
+                 uses PMI-1 or PMIx"
+                    .to_owned(),
             ),
             "finalize" => return vec![PmiEffect::Finalized, answer("finalize_ack")],
             "abort" => PmiEffect::Abort(

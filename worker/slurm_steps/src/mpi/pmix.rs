@@ -164,7 +164,7 @@ impl PmixServer {
                 server_info.as_ptr(),
                 server_info.len(),
             );
-            ensure!(status == SUCCESS, "PMIx_server_init failed with {status}");
+            ensure!(status == SUCCESS, "PMIx_server_init failed with status {status}");
 
             let register = server.library.get::<Register>(b"PMIx_server_register_nspace")?;
             call_and_wait(|done, context| {
@@ -202,7 +202,7 @@ impl PmixServer {
             let status = self.library.get::<SetUp>(b"PMIx_server_setup_fork")?(&process, &mut next);
             ensure!(
                 status == SUCCESS && !next.is_null(),
-                "PMIx_server_setup_fork failed with {status}"
+                "PMIx_server_setup_fork failed with status {status}"
             );
 
             while !(*next).is_null() {
@@ -274,7 +274,7 @@ fn call_and_wait(call: impl FnOnce(Completion, Opaque) -> Status) -> anyhow::Res
     };
     ensure!(
         [SUCCESS, OPERATION_SUCCEEDED].contains(&status),
-        "the PMIx library refused the step with {status}"
+        "the PMIx library refused the step with status {status}"
     );
     Ok(())
 }

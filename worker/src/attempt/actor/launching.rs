@@ -207,8 +207,9 @@ impl AttemptActor {
         container: &Container,
         spec: &mut ProcessSpec,
     ) -> Result<(), String> {
-        let boot = container::orphans::note_boot(&self.host.data_dir, self.host.boot)
-            .map_err(|error| format!("the worker cannot record the container: {error}"))?;
+        let boot = container::orphans::note_boot(&self.host.data_dir, self.host.boot).map_err(
+            |error| format!("the worker could not save its record of the container: {error}"),
+        )?;
         let label = format!("{boot}/{}", spec.key);
         (spec.clean_up_command, spec.clean_up_environment) = container::remove(&label);
 
@@ -269,10 +270,8 @@ impl AttemptActor {
     fn terminal_size(&self) -> Result<Option<TerminalSize>, &'static str> {
         let terminal = self.terminal();
         if terminal.is_some() && !self.host.keeper_features.terminals {
-            return Err(
-                "the task supervisor (keeper) on this machine is from an older build, which does \
-                 not support terminals; it will be replaced once no task is running there",
-            );
+            return Err("the task supervisor (keeper) on this machine is too old to support \
+                        terminals; it will be replaced once no task is running on the machine");
         }
         Ok(terminal.map(|terminal| terminal.size))
     }
@@ -346,5 +345,7 @@ impl AttemptActor {
 }
 
 fn path_text(path: PathBuf) -> Result<String, &'static str> {
-    path.into_os_string().into_string().map_err(|_| "the data directory's name is not UTF-8")
+    path.into_os_string()
+        .into_string()
+        .map_err(|_| "the path of the worker's data folder is not valid UTF-8")
 }

@@ -81,7 +81,7 @@ impl AttemptActor {
         let reservation = self.reservation.as_ref()?;
         if reservation.lacks_gpus {
             // The leader assigned the task before it learnt that a GPU had failed.
-            let reason = "a GPU of its machine, or the driver, has failed".to_owned();
+            let reason = "a GPU or the GPU driver has failed on the task's machine".to_owned();
             return Some(AttemptOutcome::Lost { reason });
         }
         if !reservation.splits_gpu_shares {

@@ -149,8 +149,9 @@ impl AttemptActor {
                 return Ok(Err(reason));
             }
 
-            let record =
-                record.ok_or_else(|| io::Error::other("only a task can run in a snapshot"))?;
+            let record = record.ok_or_else(|| {
+                io::Error::other("internal error: only a task can run in a snapshot")
+            })?;
             let record = StageRecord { contents: contents.map_err(io::Error::other)?, ..record };
 
             let needed_paths = vec![host.data_dir.clone(), host.program.clone().into()];
@@ -193,7 +194,10 @@ impl AttemptActor {
 
         // Commands that show a task's output expect the reason for an exit code there.
         if let Err(error) = write_error_log(&self.directories.stderr(), &self.failure_line) {
-            tracing::warn!(%error, "could not write to a task's log why the task could not start");
+            tracing::warn!(
+                %error,
+                "a task could not start, and the reason could not be written to its log"
+            );
         }
 
         let failure = SetupFailure {
@@ -232,9 +236,9 @@ impl AttemptActor {
         let unsaved_dir = self.directories.directory.join(UNSAVED_FOLDER);
         let remedy = match self.role() {
             AttemptRole::Coordination { .. } => {
-                format!("{} keeps them in {}", self.host.name, unsaved_dir.display())
+                format!("they remain on {} in {}", self.host.name, unsaved_dir.display())
             }
-            _ => format!("`lote job files` lists them in `{UNSAVED_FOLDER}`"),
+            _ => format!("they remain in the folder `{UNSAVED_FOLDER}`; see `lote job files`"),
         };
 
         let kind = result_kind(outcome, self.kill_reason);

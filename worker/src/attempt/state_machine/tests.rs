@@ -375,9 +375,10 @@ fn trouble_of_the_host_is_not_the_tasks_fault() {
     );
     let deadline = finish(interrupted(Some(137), RestartCause::LeaseExpired));
     check_running(plan(), &[(200, exited(137, ExitCause::Deadline), deadline)]);
-    let stopped = finish(lost("the task supervisor (keeper) on the host was stopped"));
+    let stopped = finish(lost("the task supervisor (keeper) on the task's machine was stopped"));
     check_running(plan(), &[(200, exited(137, ExitCause::Asked), stopped)]);
-    let dead = finish(lost("the task supervisor (keeper) on the host died"));
+    let dead =
+        finish(lost("the task supervisor (keeper) on the task's machine exited unexpectedly"));
     check_running(plan(), &[(200, AttemptEvent::Process(ProcessEnd::KeeperLost), dead)]);
 }
 

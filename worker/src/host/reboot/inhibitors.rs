@@ -35,11 +35,13 @@ pub(super) async fn check() -> Result<(), String> {
         return Ok(());
     }
 
-    let unknown = |error| format!("its worker could not ask systemd about inhibitors: {error}");
+    let unknown = |error| {
+        format!("its worker could not ask systemd whether a program is blocking shutdown: {error}")
+    };
     let answer = list().await.map_err(unknown)?;
     match describe_blocker(&answer).map_err(|error| unknown(error.to_string()))? {
         Some(blocker) => {
-            Err(format!("{blocker} inhibits a shutdown; try again when it has finished"))
+            Err(format!("{blocker} is blocking shutdown; try again when that process has finished"))
         }
         None => Ok(()),
     }
@@ -51,7 +53,7 @@ async fn list() -> Result<Vec<u8>, String> {
     command.args(["org.freedesktop.login1.Manager", "ListInhibitors"]);
 
     let output = tokio::time::timeout(ANSWER_TIMEOUT, command.kill_on_drop(true).output()).await;
-    let output = output.map_err(|_| "busctl did not answer")?.map_err(|error| error.to_string())?;
+    let output = output.map_err(|_| "busctl timed out")?.map_err(|error| error.to_string())?;
     if !output.status.success() {
         return Err(String::from_utf8_lossy(&output.stderr).trim().to_owned());
     }

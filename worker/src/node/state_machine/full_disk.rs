@@ -18,10 +18,9 @@ impl NodeMachine {
                 self.phase = NodePhase::Unusable;
                 self.errors.push(NodeError {
                     code: NodeError::DISK_FULL.into(),
-                    message:
-                        "the node's disk has less free space, or fewer free inodes, than the node \
-                         reserves for itself"
-                            .into(),
+                    message: "the node's disk is almost full: its free space or free inodes have \
+                              fallen below the reserved minimum"
+                        .into(),
                     details: Vec::new(),
                 });
 

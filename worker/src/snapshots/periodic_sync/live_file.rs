@@ -21,7 +21,10 @@ pub struct LiveFile {
 
 /// The task changed these files while a round read them. Travels inside an [`io::Error`].
 #[derive(Debug, thiserror::Error)]
-#[error("{} changes faster than it can be stored; save it less often", self.first_name())]
+#[error(
+    "{} is changing faster than it can be uploaded; make the task save it less often",
+    self.first_name()
+)]
 pub struct Spoiled(pub BTreeSet<Vec<u8>>);
 
 impl LiveFile {

@@ -112,8 +112,9 @@ impl ChunkAdder {
         tracing::warn!(
             %error,
             folder = %folder.display(),
-            "could not write to the chunk folder, so half of its chunks were deleted and no more \
-             are added; free some space there, or give the folder a smaller size limit"
+            "could not write to the chunk folder; the worker has deleted half of the chunks there \
+             and will not add any more. Free some disk space, or give the folder a smaller size \
+             limit"
         );
     }
 }

@@ -135,9 +135,12 @@ impl RemoteChunks {
 
         let fetched = futures::executor::block_on(fetching).ok()?;
         let (bytes, seal) = fetched
-            .inspect_err(
-                |error| tracing::info!(%error, "could not fetch a part of a stored folder"),
-            )
+            .inspect_err(|error| {
+                tracing::info!(
+                    %error,
+                    "could not download part of a folder from the cluster's storage"
+                )
+            })
             .ok()?;
         Some(SealedChunk { id, bytes, seal })
     }

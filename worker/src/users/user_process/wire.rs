@@ -48,5 +48,7 @@ pub fn receive<T: DeserializeOwned>(mut stream: &UnixStream) -> io::Result<T> {
 }
 
 pub fn unexpected_message() -> io::Error {
-    io::Error::other("the process that writes the user's files sent an unexpected answer")
+    io::Error::other(
+        "internal error: the process that writes the user's files sent an unexpected response",
+    )
 }
