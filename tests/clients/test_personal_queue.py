@@ -117,6 +117,7 @@ def test_a_held_job_runs_while_its_task_does_and_has_its_user(ann, gate):
 
     for shown in (ann("lote job show sweep"), in_terminal(ann, "lote job show sweep")):
         assert "not run" in shown and "WAITS BECAUSE" not in shown, shown
+        assert "REASON FOR WAITING" not in shown, shown
 
 
 def test_a_wait_and_a_failure_have_their_true_reasons(ann, gate):
