@@ -37,7 +37,7 @@ def podman(tmp_path):
 
 def test_gpus_pipeline_and_output(network, folder):
     with closing(GpuLab(network, folder)) as lab:
-        follow("docs/examples/gpus.md", lab.reader)
+        follow("docs/examples/gpus.md", lab.reader, in_terminal=True)
         follow("docs/examples/pipeline.md", lab.reader)
         follow("docs/examples/output.md", lab.reader)
 
