@@ -83,7 +83,7 @@ def test_a_task_that_sees_no_gpu_says_so(ann, gate):
 
     ann(f"touch screen; script -qfec 'lote run -n --id blind {gate.wait}' screen >/dev/null 2>&1 &")
     wait_for("the note, while the task runs", lambda: "with --gpus 1" in ann("cat screen"))
-    assert "could see no GPU" in ann("lote job show blind")
+    assert "no GPU was visible" in ann("lote job show blind")
     assert "no GPU" not in ann("lote job show train")
 
 

@@ -119,7 +119,7 @@ SCENARIOS = {
     "sync-ignored-second-run": Scenario(
         "echo runs/ >.loteignore; run 'mkdir runs; echo first >runs/log'; "
         + synced("runs/", "mkdir -p runs; echo second >runs/log", "grep -q second runs/log", "echo end >>runs/log"),
-        says="not in its snapshot",
+        says="not in this job's snapshot",
     ),
     # The order of times.
     "newest-folder-is-sent": Scenario(f"{CHECKPOINTS}; run '{KEEP_NEWEST}'", check="[ -d ck/1000 ]"),
@@ -159,9 +159,9 @@ SCENARIOS = {
     "acl": Scenario("echo 1 >a; chmod 600 a; setfacl -m u:cleo:r a; run 'echo 2 >>a'"),
     "default-acl": Scenario("echo 1 >old; setfacl -dm u:cleo:rwx,o::- .; run 'mkdir d; echo 2 | tee -a old new d/a'"),
     "colleagues-open-file": Scenario("ben: echo 1 >a; chmod 664 a\nrun 'echo 2 >>a'"),
-    "colleagues-file": Scenario("ben: echo ben >a\nrun 'echo anna >a; true'", says="may not write"),
+    "colleagues-file": Scenario("ben: echo ben >a\nrun 'echo anna >a; true'", says="no permission"),
     "colleagues-folder": Scenario("ben: mkdir d\nrun 'echo anna >d/a; true'", says=ASIDE),
-    "user-protects-file": Scenario("echo 1 >a; " + held("echo 2 >a; true", "chmod 444 a"), says="may not write"),
+    "user-protects-file": Scenario("echo 1 >a; " + held("echo 2 >a; true", "chmod 444 a"), says="no permission"),
     "task-sets-acl": Scenario(
         "run 'echo 1 >a; chmod 600 a; setfacl -m u:cleo:r a'", "a", "set on a were not", "[ $(stat -c %a a) = 600 ]"
     ),
@@ -175,11 +175,11 @@ SCENARIOS = {
     ),
     "ignored-output": Scenario(
         'echo out/ >.loteignore; for v in 1 2; do run "mkdir -p out; echo $v | tee out/$v >out/last"; done',
-        says="not in its snapshot",
+        says="not in this job's snapshot",
     ),
     "ignored-log": Scenario(
         "echo '*.log' >.loteignore; for v in 1 2; do submit $v --wait --stdout a.log -- echo $v; done",
-        says="not in its snapshot",
+        says="not in this job's snapshot",
     ),
     "ignored-file-of-user": Scenario("echo a | tee .loteignore >a; run 'echo task >a'", "a", ASIDE, "grep -qx a a"),
     "failed-later-run": Scenario(

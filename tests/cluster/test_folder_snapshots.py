@@ -218,7 +218,7 @@ def test_a_virtualenv_comes_along_with_its_editable_package(anna):
     )
     command = """sh -c 'python -c "import mine; print(mine.x)" | cat - ~/extra/n >out; echo x >.venv/new'"""
     said = anna(f". .venv/bin/activate; run --with ~/extra -- {command}")
-    assert "~/lib (editable)" in said and "such changes are not copied back" in said, said
+    assert "~/lib (editable)" in said and "does not copy back changes" in said, said
     assert (anna.read("out"), anna.read(".venv/new")) == ("7\n8\n", "")
 
 

@@ -49,7 +49,7 @@ impl fmt::Display for SourcePosition {
 /// Why a text is not a valid formula.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum SyntaxError {
-    #[error("the formula has {0} characters; at most {LENGTH_MAX} are allowed")]
+    #[error("the formula is {0} characters long, but at most {LENGTH_MAX} are allowed")]
     TooLong(usize),
     #[error("{place}: {why}")]
     At { place: SourcePosition, why: String },

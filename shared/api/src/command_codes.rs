@@ -29,12 +29,16 @@ command_codes! {
     ClusterTimeout "The cluster did not answer in time. It may still have carried out the request."
     LoginEnded "The cluster no longer accepts this machine's login."
     SubmissionUnconfirmed "It is not known whether the job was submitted."
-    JobHeld "The awaited job is held."
-    JobSkipped "The awaited job was skipped, because its `--after` condition was not met."
-    JobCancelled "The awaited job was cancelled before all of its tasks had run."
-    JobTimedOut "The awaited job reached its time limit before all of its tasks had run."
-    MaxFailuresReached "The awaited job reached its `--max-failures`."
-    JobEnded "The awaited job ended in another way before all of its tasks had run."
+    JobHeld "The job that the command waited for is held."
+    JobSkipped "The job that the command waited for was skipped, because its `--after` condition \
+                was not met."
+    JobCancelled "The job that the command waited for was cancelled before all of its tasks had \
+                  run."
+    JobTimedOut "The job that the command waited for reached its time limit before all of its \
+                 tasks had run."
+    MaxFailuresReached "The job that the command waited for reached its `--max-failures`."
+    JobEnded "The job that the command waited for ended for another reason before all of its tasks \
+              had run."
     NoSnapshot "`lote job pull` has nothing to fetch, because the job did not run in a snapshot."
     ResultsMissing "Some files that the job wrote in a snapshot could not be fetched."
     ResultsNeedPull "This is a note, not an error: the job's files are copied back only by `lote \

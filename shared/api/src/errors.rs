@@ -79,7 +79,8 @@ codes! {
                              result."
     CertificateStateActive 409
         "The specified certificate is active, and its deletion has not failed."
-    InvalidCertificateReferences 409 "A reference to a certificate cannot be satisfied."
+    InvalidCertificateReferences 409
+        "One or more of the specified certificate references are invalid."
     TaskExists 409 "The specified task already exists."
     PoolBeingDeleted 409 "The specified pool is being deleted."
     PoolBeingResized 409 "The specified pool is being resized."
@@ -108,7 +109,7 @@ codes! {
     JobWithSameIdExists 409 "A job with the specified id already exists."
     ApplicationNotFound 404 "The specified application does not exist."
     InvalidApplicationPackageReferences 409
-        "A reference to an application package cannot be satisfied."
+        "One or more of the specified application package references are invalid."
     JobPreparationTaskNotSpecified 409 "The specified job has no job preparation task."
     TaskIdSameAsJobPreparationTask 409 "The job's preparation task has the specified task id."
     TaskIdSameAsJobReleaseTask 409 "The job's release task has the specified task id."
@@ -116,7 +117,7 @@ codes! {
         "The job does not use task dependencies; \
          it has to be added with usesTaskDependencies = true."
     TaskDependencyListTooLong 400
-        "The ids of the tasks that a task depends on are too long together."
+        "The combined length of the ids in the task's dependencies exceeds the limit."
     TaskDependencyRangesTooLong 400 "A task depends on too many ranges of tasks."
     TaskCompleted 409 "The specified task has already completed."
     TaskNotCompleted 409 "The specified task has not completed."

@@ -83,6 +83,17 @@ impl JobSummary {
         }
     }
 
+    /// Like [`JobSummary::status_text`], but in fuller words, for output that no script reads.
+    pub fn status_description(&self) -> String {
+        if self.results_wait {
+            format!("{}, results not copied back yet", self.status_name())
+        } else if self.is_rest_held {
+            format!("{}, remaining tasks held", self.status_name())
+        } else {
+            self.status_name().to_owned()
+        }
+    }
+
     /// The job's status as text output names it.
     pub fn status_name(&self) -> &str {
         match &self.standing {

@@ -84,8 +84,8 @@ pub struct JobUse {
 }
 
 /// Explains why a job that asked for no GPU did not get a free one either.
-pub const SEES_NO_GPU_NOTE: &str = "a task of this job could see no GPU, because other tasks were \
-                                    using all of them when it started; submit with --gpus 1 to \
+pub const SEES_NO_GPU_NOTE: &str = "no GPU was visible to a task of this job, because all GPUs \
+                                    were in use when the task started; submit with --gpus 1 to \
                                     wait for a free GPU";
 
 impl fmt::Display for JobUse {

@@ -104,7 +104,7 @@ impl RetryResponse {
         let skipped = self
             .still_skipped
             .iter()
-            .map(|(job, reason)| format!("job `{job}` stays skipped. {reason}"));
+            .map(|(job, reason)| format!("job `{job}` is still skipped. {reason}"));
         waiting.chain(skipped).chain(self.warnings.clone()).collect()
     }
 }

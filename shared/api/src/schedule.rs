@@ -115,11 +115,12 @@ impl std::fmt::Display for UnschedulableOption {
             ),
             UnschedulableOption::Wait => (
                 "--wait and --collect",
-                "`lote logs` shows the jobs' output, and `lote job collect` downloads their files",
+                "use `lote logs` to see the jobs' output, and `lote job collect` to download their \
+                 files",
             ),
             UnschedulableOption::OfOtherCommands => (
                 "a terminal, a dry run and Slurm's options",
-                "a schedule takes the options of `lote submit`",
+                "a schedule only accepts the options of `lote submit`",
             ),
         };
 

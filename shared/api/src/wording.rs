@@ -50,7 +50,7 @@ pub fn failure_with_cause<'a>(code: &'a str, cause: Option<EndCause>, message: &
 pub fn failure_limit_reached(job: &str) -> String {
     format!(
         "the job `{job}` reached its --max-failures, so its running tasks were cancelled and no \
-         others started; `lote job retry {job}` runs all tasks that have not succeeded"
+         others started; use `lote job retry {job}` to run all tasks that have not succeeded"
     )
 }
 

@@ -261,9 +261,8 @@ fn table_or(if_empty: &str, headings: &[&str], rows: impl Iterator<Item = Vec<St
 }
 
 fn state_label(job: &JobDetails) -> String {
-    one_line(
-        &job.with_retries.as_ref().map_or_else(|| job.state.to_string(), JobSummary::status_text),
-    )
+    let status = |job: &JobSummary| choose_wording(job.status_description(), job.status_text());
+    one_line(&job.with_retries.as_ref().map_or_else(|| job.state.to_string(), status))
 }
 
 /// Whether the job starts no more tasks, so that those that have not run do not wait either.

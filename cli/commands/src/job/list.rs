@@ -10,7 +10,7 @@ use lote_api::jobs::{
     JobStatusInputs, JobSummary, LISTED_JOBS_MAX, NewestJobs, QueuePosition, ReportedTaskCounts,
 };
 use lote_api::states::NamedState;
-use lote_client::common_options::{ClientOptions, client, stdout_is_terminal};
+use lote_client::common_options::{ClientOptions, choose_wording, client, stdout_is_terminal};
 use lote_client::{Client, encode_segment, error_code};
 use lote_jobs::follow::progress::batch_counts;
 use lote_terminal::output::{self, OutputFormat, TableColumn, cell, one_line, or_dash};
@@ -377,7 +377,7 @@ pub(super) fn state_label(job: &JobSummary) -> String {
     let awaited_label = job.waits_for_label.as_ref().filter(|_| stdout_is_terminal());
     match awaited_label.or(job.waits_for.as_ref()) {
         Some(other) => format!("waiting for {}", one_line(other)),
-        None => one_line(&job.status_text()),
+        None => one_line(&choose_wording(job.status_description(), job.status_text())),
     }
 }
 

@@ -85,7 +85,10 @@ fn evaluation_error(position: SourcePosition, reason: impl std::fmt::Display) ->
 }
 
 fn not_a_number(argument: &FormulaExpression, value: &FormulaValue) -> RunError {
-    evaluation_error(argument.position, format!("{} is no number", value.type_name()))
+    evaluation_error(
+        argument.position,
+        format!("expected a number, but found {}", value.type_name()),
+    )
 }
 
 /// Converts a [`SampleError`] to a run error, worded as in Azure Batch.
@@ -243,7 +246,12 @@ impl FormulaEvaluator<'_> {
         }
 
         let user_value = self.variables.get(name).map(|(_, value)| value.clone());
-        let undefined = || evaluation_error(*position, format!("`{name}` has no value yet"));
+        let undefined = || {
+            evaluation_error(
+                *position,
+                format!("the variable `{name}` is used before it is assigned a value"),
+            )
+        };
         functions::constant(name).or(user_value).ok_or_else(undefined)
     }
 
@@ -254,7 +262,7 @@ impl FormulaEvaluator<'_> {
         if self.work > WORK_MAX || numbers > VECTOR_MAX {
             return Err(evaluation_error(
                 position,
-                "this expression exceeds the limit on what a formula may compute",
+                "this expression exceeds the limit on the amount of computation in a formula",
             ));
         }
         Ok(())
@@ -324,7 +332,7 @@ impl FormulaEvaluator<'_> {
             FormulaValue::Double(number) => Ok(number != 0.0),
             other => Err(evaluation_error(
                 expression.position,
-                format!("{} is neither true nor false", other.type_name()),
+                format!("{} cannot be used as a condition", other.type_name()),
             )),
         }
     }
@@ -419,7 +427,7 @@ impl FormulaEvaluator<'_> {
                 }
                 FormulaValue::Text(text) => value::parse_time(&text)
                     .map(FormulaValue::Time)
-                    .ok_or_else(|| format!("\"{text}\" is no time")),
+                    .ok_or_else(|| format!("\"{text}\" is not a valid time")),
                 other => Err(format!("`time` takes a string, not {}", other.type_name())),
             },
             ("percentile" | "val", [numbers, number]) => {
@@ -437,8 +445,9 @@ impl FormulaEvaluator<'_> {
             }
             _ => {
                 let numbers = self.evaluate_numbers(position, arguments)?;
-                functions::aggregate(&name, &numbers)
-                    .unwrap_or_else(|| Err(format!("`{name}` gives no value")))
+                functions::aggregate(&name, &numbers).unwrap_or_else(|| {
+                    Err(format!("the function `{name}` does not return a value"))
+                })
             }
         };
 
@@ -490,7 +499,7 @@ fn time_field(
     MemberAccess { name, arguments }: &MemberAccess,
 ) -> Result<FormulaValue, String> {
     let FormulaValue::Time(ticks) = value else {
-        return Err(format!("{} has no `{name}`", value.type_name()));
+        return Err(format!("{} has no member `{name}`", value.type_name()));
     };
     let civil = value::civil(*ticks).ok_or("the time is out of range")?;
 
@@ -503,12 +512,12 @@ fn time_field(
         "hour" => i32::from(civil.hour()),
         "minute" => i32::from(civil.minute()),
         "second" => i32::from(civil.second()),
-        _ => return Err(format!("a timestamp has no `{name}`")),
+        _ => return Err(format!("a timestamp has no member `{name}`")),
     };
 
     match arguments {
         None => Ok(FormulaValue::Double(f64::from(part))),
-        Some(_) => Err(format!("`{name}` is no method")),
+        Some(_) => Err(format!("`{name}` is not a method; write it without parentheses")),
     }
 }
 

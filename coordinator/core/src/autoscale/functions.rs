@@ -86,7 +86,7 @@ pub(super) fn aggregate(name: &str, numbers: &[f64]) -> Option<Result<FormulaVal
     let smallest = || numbers.iter().copied().fold(f64::INFINITY, f64::min);
     let if_not_empty = |number: f64| {
         if numbers.is_empty() {
-            Err(format!("`{name}` of no numbers"))
+            Err(format!("`{name}` needs at least one number"))
         } else {
             Ok(FormulaValue::Double(number))
         }

@@ -142,13 +142,15 @@ pub(super) fn parse(
             return Ok(statements);
         }
         if statements.len() == STATEMENTS_MAX {
-            return Err(parser.error(format!("there are more than {STATEMENTS_MAX} statements")));
+            return Err(
+                parser.error(format!("the formula has more than {STATEMENTS_MAX} statements"))
+            );
         }
 
         statements.push(parser.statement()?);
         if *parser.peek() != FormulaToken::End && *parser.peek() != FormulaToken::Symbol(";") {
             return Err(
-                parser.error(format!("{} where a `;` was expected", parser.describe_next()))
+                parser.error(format!("found {} where a `;` was expected", parser.describe_next()))
             );
         }
     }
@@ -191,7 +193,7 @@ impl FormulaParser {
         if self.accept(symbol) {
             Ok(())
         } else {
-            Err(self.error(format!("{} where `{symbol}` was expected", self.describe_next())))
+            Err(self.error(format!("found {} where `{symbol}` was expected", self.describe_next())))
         }
     }
 
@@ -208,7 +210,7 @@ impl FormulaParser {
                 format!("`{}{name}`", if *dollar { "$" } else { "" })
             }
             FormulaToken::Symbol(symbol) => format!("`{symbol}`"),
-            FormulaToken::End => "the end".to_owned(),
+            FormulaToken::End => "the end of the formula".to_owned(),
         }
     }
 
@@ -328,7 +330,7 @@ impl FormulaParser {
         while self.accept(".") {
             let FormulaToken::Name { name, dollar: false } = self.peek().clone() else {
                 return Err(
-                    self.error(format!("{} where a name was expected", self.describe_next()))
+                    self.error(format!("found {} where a name was expected", self.describe_next()))
                 );
             };
             self.advance();
@@ -375,9 +377,8 @@ impl FormulaParser {
                 return Ok(inner);
             }
             FormulaToken::Symbol(_) | FormulaToken::End => {
-                return Err(
-                    self.error(format!("{} where a value was expected", self.describe_next()))
-                );
+                return Err(self
+                    .error(format!("found {} where a value was expected", self.describe_next())));
             }
         };
 

@@ -314,10 +314,16 @@ fn worked_examples_that_fail_change_nothing() {
             A,
             "v = [1, 2, 3] + [1, 2];",
             FormulaEvaluation,
-            "Line 1, Col 5: vectors of 3 and 2 numbers",
+            "Line 1, Col 5: vectors of different lengths (3 and 2)",
         ),
         (30, A, "$TargetDedicatedNodes = [1, 2];", FormulaEvaluation, "Line 1, Col 1: "),
-        (31, A, "$something", FormulaEvaluation, "Line 1, Col 1: `something` has no value yet"),
+        (
+            31,
+            A,
+            "$something",
+            FormulaEvaluation,
+            "Line 1, Col 1: the variable `something` is used before it is assigned a value",
+        ),
         (
             32,
             A,
@@ -356,7 +362,7 @@ fn what_is_no_formula_is_refused_with_its_place() {
     let missing = "$TargetDedicatedNodes = 5 $TargetLowPriorityNodes = 2";
     assert_eq!(
         refused(missing),
-        "Line 1, Col 27: `$TargetLowPriorityNodes` where a `;` was expected"
+        "Line 1, Col 27: found `$TargetLowPriorityNodes` where a `;` was expected"
     );
     for (formula, place) in [
         ("x = 5 % 2", "Line 1, Col 7"),
@@ -444,7 +450,7 @@ fn the_work_of_a_run_is_bounded() {
     {
         let error = run(&A, formula).error;
         assert_eq!(
-            error.is_some_and(|error| error.detail.contains("may compute")),
+            error.is_some_and(|error| error.detail.contains("amount of computation")),
             fails,
             "{formula}"
         );
@@ -483,7 +489,13 @@ fn neither_brackets_nor_rows_are_too_deep_for_the_stack() {
     let members = |levels: usize| {
         "(".repeat(levels) + "time()" + &format!("{})", ".b".repeat(60)).repeat(levels)
     };
-    assert!(run(&A, &format!("x = {}", members(60))).error.unwrap().detail.contains("has no `b`"));
+    assert!(
+        run(&A, &format!("x = {}", members(60)))
+            .error
+            .unwrap()
+            .detail
+            .contains("has no member `b`")
+    );
     assert!(run(&A, &format!("x = 1{}", "+1".repeat(4_000))).results.ends_with("x=4001"));
     assert!(run(&A, &format!("x = {}7", "0?1:".repeat(2_000))).results.ends_with("x=7"));
 }

@@ -53,13 +53,13 @@ pub enum HandshakeResponse {
 /// Why the leader rejects a host's connection.
 #[derive(Debug, PartialEq, thiserror::Error)]
 pub enum Rejection {
-    #[error("another machine uses the same identity and is connected")]
+    #[error("another machine with the same identity is already connected")]
     Copied,
     #[error("{0}")]
     Refused(Refusal),
-    #[error("the host has begun a newer session")]
+    #[error("the worker has opened a newer session, which replaces this one")]
     Replaced,
-    #[error("the handshake received an unexpected answer")]
+    #[error("internal error: unexpected reply during the handshake with the worker")]
     OutOfOrder,
 }
 
@@ -232,8 +232,8 @@ fn check_version(cluster: &Cluster, hello: &Hello) -> Result<(), Refusal> {
     }
 
     let detail = format!(
-        "a temporary worker needs cluster version {}, and the cluster is at {version}; see `lote \
-         upgrade status`",
+        "a temporary worker needs cluster version {}, but the cluster is at version {version}; see \
+         `lote upgrade status`",
         ClusterVersion::V13
     );
     Err(Refusal::new(RefusalCode::OperationInvalidForCurrentState).because(detail))

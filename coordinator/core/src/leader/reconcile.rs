@@ -148,7 +148,8 @@ impl Reconciliation {
                     }
                     MissingEnd::Killed => AttemptOutcome::Killed { exit_code: None },
                     MissingEnd::Lost => AttemptOutcome::Lost {
-                        reason: "the host no longer has the attempt".to_owned(),
+                        reason: "the worker reconnected and had no record of this attempt"
+                            .to_owned(),
                     },
                 };
                 let end = Some(AttemptEnd { at: now, outcome });

@@ -177,8 +177,8 @@ pub fn explain_no_capacity(cluster: &Cluster, pool: &PoolRecord) -> Option<Strin
     let mut hosts = cluster.hosts().filter(|host| cluster.is_ordinary_host(host.key));
     Some(if hosts.any(is_large_enough) {
         format!(
-            "no worker has room for {node}: existing nodes, including those of other accounts, \
-             use the capacity"
+            "no worker has room for {node}, because existing nodes (including those of other \
+             accounts) use up the capacity"
         )
     } else {
         format!("no worker is large enough for {node}")
@@ -534,7 +534,8 @@ impl Allocator {
         if !pool.spec.image_servable {
             return Some((
                 "AllocationFailed",
-                "the pool's image is for Windows, and nodes here run Linux only".to_owned(),
+                "the pool's image is for Windows, but this cluster's nodes only run Linux"
+                    .to_owned(),
             ));
         }
 
@@ -554,7 +555,7 @@ impl Allocator {
             })
         {
             let reason = format!(
-                "no host has the {} cores and {} MiB that size {} needs",
+                "no host has the {} cores and {} MiB of memory that the VM size {} needs",
                 size.cores, size.memory_mib, pool.spec.vm_size
             );
             return Some(("AllocationFailed", reason));
@@ -562,7 +563,10 @@ impl Allocator {
 
         let is_timed_out = resize_deadline(pool).is_some_and(|at| at <= now);
         is_timed_out.then(|| {
-            ("AllocationTimedout", "capacity was not free within the resize timeout".to_owned())
+            (
+                "AllocationTimedout",
+                "not enough capacity became free before the resize timed out".to_owned(),
+            )
         })
     }
 }

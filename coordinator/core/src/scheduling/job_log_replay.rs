@@ -113,9 +113,9 @@ pub enum NotRunReason {
 
 #[derive(Debug, thiserror::Error)]
 pub enum ReplayError {
-    #[error("the cluster refused a command of the replay: {0}")]
+    #[error("internal error: the simulated cluster refused a command during the replay: {0}")]
     Refused(#[from] Refusal),
-    #[error("the replay could not set up its cluster")]
+    #[error("internal error: could not set up the simulated cluster for the replay")]
     SetUp,
 }
 

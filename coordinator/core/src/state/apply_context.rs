@@ -7,6 +7,7 @@ use super::dirty_set::DirtySet;
 use super::keys::RowKey;
 use super::people::usage_ledger::Day;
 use super::reply::{Refusal, RefusalCode};
+use super::stored_message::StoredMessage;
 use super::write_batch::WriteBatch;
 use lote_types::model::{
     AccountId, ExitJobAction, JobKey, NodeKey, PoolKey, ScheduleKey, TaskKey, Timestamp,
@@ -111,7 +112,8 @@ impl<'a> ApplyContext<'a> {
     /// for one log entry.
     pub fn spend_all(&mut self, count: usize) -> Result<(), Refusal> {
         if count > RECORDS_MAX {
-            let detail = format!("{count} entries in one command; the limit is {RECORDS_MAX}");
+            let detail =
+                StoredMessage::TooManyEntries { count, max: RECORDS_MAX }.text(self.version);
             return Err(Refusal::new(RefusalCode::InvalidPropertyValue).because(detail));
         }
 

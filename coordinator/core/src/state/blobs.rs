@@ -333,14 +333,17 @@ impl BlobCatalog {
                 account_blobs.load_container(*key, records::decode(value)?)
             }
             (StoreTable::Container, [key, 0], []) => {
-                let container =
-                    account_blobs.containers.get_mut(key).ok_or("policies without container")?;
+                let container = account_blobs.containers.get_mut(key).ok_or(
+                    "the access policies belong to a storage container that does not exist",
+                )?;
                 container.policies = records::decode(value)?;
                 Ok(())
             }
             (StoreTable::Container, [key, 1], []) => {
-                let container =
-                    account_blobs.containers.get_mut(key).ok_or("a lease without container")?;
+                let container = account_blobs
+                    .containers
+                    .get_mut(key)
+                    .ok_or("the lease belongs to a storage container that does not exist")?;
                 container.lease = Some(records::decode(value)?);
                 Ok(())
             }
@@ -352,7 +355,7 @@ impl BlobCatalog {
             (StoreTable::Block, [set, number], []) => {
                 account_blobs.load_block(*set, *number, records::decode(value)?)
             }
-            _ => Err("not a key of this table".to_owned()),
+            _ => Err("the key is not valid for its table".to_owned()),
         }
     }
 
@@ -469,20 +472,24 @@ impl AccountBlobs {
     }
 
     fn load_blob(&mut self, key: u64, row: BlobRow) -> Result<(), String> {
-        let container =
-            self.containers.get_mut(&row.container).ok_or("a blob without container")?;
+        let container = self
+            .containers
+            .get_mut(&row.container)
+            .ok_or("the blob belongs to a storage container that does not exist")?;
         let name = row.name.clone();
         match container.blobs.insert(name, row.into_blob(key)) {
-            Some(_) => Err("two blobs of one name".to_owned()),
+            Some(_) => Err("two blobs in a storage container have the same name".to_owned()),
             None => Ok(()),
         }
     }
 
     fn load_extras(&mut self, key: u64, row: ExtrasRow) -> Result<(), String> {
-        let container =
-            self.containers.get_mut(&row.container).ok_or("extras without container")?;
+        let container = self
+            .containers
+            .get_mut(&row.container)
+            .ok_or("the blob's properties refer to a storage container that does not exist")?;
         if container.blobs.get(&row.name).is_none_or(|blob| blob.key != key) {
-            return Err("extras without blob".to_owned());
+            return Err("the properties belong to a blob that does not exist".to_owned());
         }
 
         container.blobs.change(&row.name, |blob| blob.extras = row.extras.into());
@@ -493,8 +500,9 @@ impl AccountBlobs {
         if row.dead {
             self.detached_sets.insert(key);
         } else {
-            let container =
-                self.containers.get_mut(&row.container).ok_or("blocks without container")?;
+            let container = self.containers.get_mut(&row.container).ok_or(
+                "the uncommitted blocks belong to a storage container that does not exist",
+            )?;
             container.staged.insert(row.blob.clone(), key);
             self.block_sets_by_age.insert((row.last, key));
         }
@@ -504,7 +512,10 @@ impl AccountBlobs {
     }
 
     fn load_block(&mut self, set: u64, number: u64, row: BlockRow) -> Result<(), String> {
-        let set = self.block_sets.get_mut(&set).ok_or("a block without set")?;
+        let set = self
+            .block_sets
+            .get_mut(&set)
+            .ok_or("the uncommitted block belongs to an upload that does not exist")?;
         set.blocks.insert(row.id, StagedBlock { number, content: row.content });
         Ok(())
     }

@@ -144,7 +144,7 @@ pub enum StateEvent {
 /// Why stored rows could not be loaded into memory.
 #[derive(Debug, thiserror::Error)]
 pub enum LoadError {
-    #[error("row {key}: {why}")]
+    #[error("the stored record with the key {key} is invalid: {why}")]
     Row { key: String, why: String },
     #[error("{0}")]
     Inconsistent(String),

@@ -140,7 +140,7 @@ impl SupportedVersions {
 impl fmt::Display for SupportedVersions {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         if self.oldest == self.newest {
-            write!(f, "version {} alone", self.oldest)
+            write!(f, "only version {}", self.oldest)
         } else {
             write!(f, "versions {} to {}", self.oldest, self.newest)
         }
@@ -151,13 +151,13 @@ impl fmt::Display for SupportedVersions {
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum Unsupported {
     #[error(
-        "the cluster is at version {cluster}, and lote {software} supports {supported}: start a \
-         newer build here, one that supports version {cluster}. A cluster's version cannot be \
-         lowered; to keep a rollback possible, run `lote upgrade hold` before the next upgrade"
+        "the cluster is at version {cluster}, but lote {software} supports {supported}: on this \
+         machine, start a newer build that supports version {cluster}. A cluster's version cannot \
+         be lowered; to keep a rollback possible, run `lote upgrade hold` before the next upgrade"
     )]
     TooOld { cluster: ClusterVersion, software: String, supported: SupportedVersions },
     #[error(
-        "the cluster is at version {cluster}, and lote {software} supports {supported}: first \
+        "the cluster is at version {cluster}, but lote {software} supports {supported}: first \
          upgrade to a build that supports both version {cluster} and version {}, and check `lote \
          upgrade status` before you upgrade further",
         supported.oldest

@@ -56,7 +56,9 @@ impl Intervals {
         };
         let touches_other = self.0.range(..=end.saturating_add(1)).next_back().is_some_and(touches);
         if end < start || touches_other {
-            return Err(format!("the run {start} to {end} meets another or is empty"));
+            return Err(format!(
+                "the range {start} to {end} is empty, or overlaps or adjoins another range"
+            ));
         }
 
         self.0.insert(start, end);

@@ -48,7 +48,7 @@ fn row_error(key: &[u8], reason: impl ToString) -> LoadError {
 impl<'a> StoredRow<'a> {
     fn new(key: &'a [u8], value: &'a [u8]) -> Result<StoredRow<'a>, LoadError> {
         let (account, table, rest) =
-            keys::split(key).ok_or_else(|| row_error(key, "no such table"))?;
+            keys::split(key).ok_or_else(|| row_error(key, "the key refers to an unknown table"))?;
         Ok(StoredRow { key, value, account, table, rest })
     }
 
@@ -67,7 +67,7 @@ impl<'a> StoredRow<'a> {
 
     /// The rest of the key, which must have exactly `N` bytes.
     fn key_bytes<const N: usize>(&self) -> Result<[u8; N], LoadError> {
-        self.rest.try_into().map_err(|_| self.error("a key of the wrong length"))
+        self.rest.try_into().map_err(|_| self.error("the key has the wrong length"))
     }
 
     fn number(&self) -> Result<u32, LoadError> {
@@ -94,12 +94,18 @@ impl<'a> StoredRow<'a> {
 
     /// The account that this row belongs to. The account's own row is loaded earlier.
     fn account<'c>(&self, cluster: &'c mut Cluster) -> Result<&'c mut IndexedAccount, LoadError> {
-        cluster.accounts.get_mut(&self.account).ok_or_else(|| self.error("no such account"))
+        cluster
+            .accounts
+            .get_mut(&self.account)
+            .ok_or_else(|| self.error("the record's account does not exist"))
     }
 
     /// The host that this row belongs to. The host's own row is loaded earlier.
     fn host<'c>(&self, cluster: &'c mut Cluster) -> Result<&'c mut IndexedHost, LoadError> {
-        cluster.hosts.get_mut(&HostKey(self.number()?)).ok_or_else(|| self.error("no such host"))
+        cluster
+            .hosts
+            .get_mut(&HostKey(self.number()?))
+            .ok_or_else(|| self.error("the record's host does not exist"))
     }
 }
 
@@ -364,7 +370,8 @@ impl Cluster {
         row: &StoredRow,
         pools: &mut PendingPools,
     ) -> Result<(), LoadError> {
-        let (kind, rest) = row.rest.split_first().ok_or_else(|| row.error("no such row"))?;
+        let (kind, rest) =
+            row.rest.split_first().ok_or_else(|| row.error("the type of the record is unknown"))?;
         let row = StoredRow { rest, ..*row };
 
         match (kind, rest) {
@@ -384,7 +391,7 @@ impl Cluster {
             (20, []) => self.resource_accounting.last_released_job = Some(row.decode()?),
             (21, []) => self.element_numbers.counter = row.decode()?,
             (22, []) => self.last_job_before_lending = Some(row.decode()?),
-            _ => return Err(row.error("no such row")),
+            _ => return Err(row.error("the type of the record is unknown")),
         }
 
         Ok(())
@@ -401,8 +408,11 @@ impl Cluster {
         }
 
         for (key, renewal) in pools.renewals {
-            let missing =
-                || LoadError::Inconsistent(format!("node {key} is to come back and is not there"));
+            let missing = || {
+                LoadError::Inconsistent(format!(
+                    "node {key} has a pending restart, but does not exist"
+                ))
+            };
             self.nodes.get_mut(key).ok_or_else(missing)?.transition = Some(renewal);
         }
 

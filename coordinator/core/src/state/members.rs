@@ -106,8 +106,9 @@ impl Membership {
                 self.leaving.insert(peer.to_owned(), decode(value)?);
             }
             Some(7) => {
-                let host: [u8; 4] =
-                    rest[1..].try_into().map_err(|_| "no host's number".to_owned())?;
+                let host: [u8; 4] = rest[1..]
+                    .try_into()
+                    .map_err(|_| "the key does not contain a valid host number".to_owned())?;
                 self.draining.insert(HostKey(u32::from_be_bytes(host)), decode(value)?);
             }
             Some(8) => {
@@ -117,7 +118,7 @@ impl Membership {
             Some(9) => {
                 self.trust_tokens.insert(decode(value)?);
             }
-            _ => return Err("no such row".to_owned()),
+            _ => return Err("the type of the record is unknown".to_owned()),
         }
 
         Ok(())
@@ -200,7 +201,10 @@ impl Cluster {
     pub(super) fn add_token(&mut self, context: &mut ApplyContext, token: TokenRecord) -> Reply {
         let tokens = &mut self.membership.tokens;
         if tokens.contains_key(&token.id) {
-            return Err(refuse(Code::TokenExists, format!("token {} exists", token.id)));
+            return Err(refuse(
+                Code::TokenExists,
+                StoredMessage::JoinTokenExists { id: token.id }.text(context.version),
+            ));
         }
 
         let is_past_retention =
@@ -309,10 +313,9 @@ impl Cluster {
                 format!("no other coordinator is called `{query}`"),
             )),
             several => {
-                let detail = format!(
-                    "{} coordinators are called `{query}`; name one by its peer id",
-                    several.len()
-                );
+                let detail =
+                    StoredMessage::AmbiguousCoordinator { count: several.len(), name: query }
+                        .text(self.version());
                 Err(refuse(Code::MemberNotFound, detail))
             }
         }
@@ -523,7 +526,7 @@ impl Cluster {
         if self.membership.members.len() >= MEMBERS_MAX && replaces.is_none() {
             return Err(refuse(
                 Code::MemberQuotaReached,
-                format!("there are {MEMBERS_MAX} members"),
+                StoredMessage::TooManyMembers { max: MEMBERS_MAX }.text(self.version()),
             ));
         }
 
@@ -531,7 +534,7 @@ impl Cluster {
             self.staying().filter(|member| Some(member.peer.as_str()) != replaces).count();
         if role == MemberRole::Coordinator && coordinators >= COORDINATORS_MAX {
             let detail =
-                format!("there are {COORDINATORS_MAX} coordinators; remove or replace one");
+                StoredMessage::TooManyCoordinators { max: COORDINATORS_MAX }.text(self.version());
             return Err(refuse(Code::MemberQuotaReached, detail));
         }
 

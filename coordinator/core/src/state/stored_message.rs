@@ -8,13 +8,13 @@
 use super::cluster_version::ClusterVersion;
 use super::people::quotas::Quota;
 use super::versions;
-use lote_types::model::{FailureInfo, MemberRole, Resources, Timestamp, TokenId};
+use lote_types::model::{FailureInfo, MemberRole, Resources, RestartCause, Timestamp, TokenId};
 
 /// A message with its values. `Display` gives the wording from cluster version 13 on, so `apply`
 /// must use [`StoredMessage::text`] instead.
 #[derive(Debug, Clone, Copy, thiserror::Error)]
 pub(super) enum StoredMessage<'a> {
-    // Accounts and access tokens.
+    // Accounts, access tokens and applications.
     #[error(
         "The account `{name}` cannot be removed, because it is the operator's account, which \
          administers the cluster."
@@ -39,6 +39,27 @@ pub(super) enum StoredMessage<'a> {
     TokenNameTaken { name: &'a str },
     #[error("The user `{name}` is not on the account's list of allowed users.")]
     UserNotAllowed { name: &'a str },
+    #[error("The account's list of allowed users already has the maximum of {max} users.")]
+    TooManyAllowedUsers { max: usize },
+    #[error(
+        "the packages of application `{id}` cannot be replaced, because the application's \
+         allowUpdates property is false"
+    )]
+    PackagesNotReplaceable { id: &'a str },
+    #[error(
+        "the packages of application `{id}` cannot be deleted, because the application's \
+         allowUpdates property is false"
+    )]
+    PackagesNotDeletable { id: &'a str },
+    #[error("{count} application packages were specified, but at most {max} are allowed")]
+    TooManyPackageReferences { count: usize, max: usize },
+    #[error("application `{id}` has no default version; specify the version to use")]
+    NoDefaultPackage { id: &'a str },
+    #[error(
+        "the application package `{reference}` would set the same environment variable as another \
+         package in the list"
+    )]
+    PackageVariableTaken { reference: &'a str },
 
     // Members and join tokens.
     #[error(
@@ -46,6 +67,8 @@ pub(super) enum StoredMessage<'a> {
          after it expires"
     )]
     TooManyJoinTokens { max: usize },
+    #[error("a join token with the id {id} already exists")]
+    JoinTokenExists { id: TokenId },
     #[error("this cluster has no join token {id}; create a new token with `lote token create`")]
     UnknownJoinToken { id: TokenId },
     #[error(
@@ -58,6 +81,14 @@ pub(super) enum StoredMessage<'a> {
          create`"
     )]
     JoinTokenUsedUp { id: TokenId },
+    #[error(
+        "{count} coordinators are called `{name}`; use a peer id to specify which one you mean"
+    )]
+    AmbiguousCoordinator { count: usize, name: &'a str },
+    #[error("the cluster already has the maximum of {max} members; remove one first")]
+    TooManyMembers { max: usize },
+    #[error("the cluster already has the maximum of {max} coordinators; remove or replace one")]
+    TooManyCoordinators { max: usize },
     #[error("{peer} is already a {role} of this cluster; remove it from the cluster first")]
     MemberHasOtherRole { peer: &'a str, role: MemberRole },
     #[error("{peer} is not a worker of this cluster; it must first join with a token")]
@@ -73,6 +104,10 @@ pub(super) enum StoredMessage<'a> {
         "`{leaving}` is leaving the cluster; wait until it has left before you remove `{name}`"
     )]
     AnotherCoordinatorLeaves { leaving: &'a str, name: &'a str },
+    #[error("`{peer}` is not a coordinator that is leaving the cluster")]
+    CoordinatorNotLeaving { peer: &'a str },
+    #[error("the coordinator `{name}` cannot leave the cluster yet, because it is still a voter")]
+    CoordinatorStillVotes { name: &'a str },
     #[error(
         "without `{name}`, the remaining coordinators would not be a majority of the current \
          voters; try again when `lote status` shows more of them as voters, or add another \
@@ -85,6 +120,12 @@ pub(super) enum StoredMessage<'a> {
     CoordinatorNotTrustable { name: &'a str },
     #[error("The reason for a drain must be a single line of at most {max} characters.")]
     InvalidDrainReason { max: usize },
+    #[error("The lease must be between 2 s and 1 h, but {seconds} s was given.")]
+    InvalidLease { seconds: u64 },
+    #[error(
+        "the tasks of {users} users cannot enter folders that used to be accessible on this machine"
+    )]
+    FoldersInaccessible { users: usize },
     #[error("its worker runs an earlier release of Lote; upgrade the worker")]
     WorkerTooOldToReboot,
     #[error(
@@ -132,6 +173,8 @@ pub(super) enum StoredMessage<'a> {
     InvalidLimitName { name: &'a str, max: usize },
     #[error("There is no limit `{name}`; create it with `lote limit set {name} N`.")]
     UnknownLimit { name: &'a str },
+    #[error("The cluster already has the maximum of {max} limits.")]
+    TooManyLimits { max: usize },
     #[error("A job can use at most {max} limits, but this one uses {count}.")]
     TooManyLimitsOfJob { max: usize, count: usize },
 
@@ -189,6 +232,11 @@ pub(super) enum StoredMessage<'a> {
     #[error("A pool's rule cannot be set to 0; use `none` to remove the rule.")]
     ZeroRule,
     #[error(
+        "A pool can have at most {max} QOS names, and each must have 1 to {max} characters and no \
+         spaces. Use `none` to remove all of them."
+    )]
+    InvalidQosNames { max: usize },
+    #[error(
         "The default time limit ({default}) is above the longest time limit that the pool allows \
          ({max})."
     )]
@@ -201,6 +249,8 @@ pub(super) enum StoredMessage<'a> {
     ReservedJobId { id: &'a str },
     #[error("A job with the id `{id}` already exists.")]
     JobExists { id: &'a str },
+    #[error("one request can create 1 to {max} jobs, but {count} were given")]
+    InvalidJobCount { count: usize, max: usize },
     #[error(
         "The job `{id}` has reached the maximum of {max} retries; use --id to run the retry as a \
          separate job."
@@ -234,10 +284,20 @@ pub(super) enum StoredMessage<'a> {
     ArrayDependsOnItself { first: u32, last: u32 },
     #[error("the job already has a task `{id}`")]
     ArrayTaskExists { id: &'a str },
+    #[error("another array is still being added to the job; try again when that has finished")]
+    AnotherArrayIsBeingAdded,
+    #[error("one request can add at most {max} tasks, but {count} were given")]
+    TooManyTasksAdded { count: usize, max: usize },
+    #[error("one request can change at most {max} items, but this one would change {count}")]
+    TooManyEntries { count: usize, max: usize },
     #[error("its coordination command ended without reporting a result")]
     CoordinationEnded,
+    #[error("the task's process on one of its other machines ended unexpectedly")]
+    SubtaskLost,
     #[error("{}", FailureInfo::over_memory(*used_mib, *limit_mib).message)]
     OverMemory { used_mib: u64, limit_mib: u64 },
+    #[error("{}", cause.as_failure().message)]
+    Interrupted { cause: RestartCause },
 }
 
 impl StoredMessage<'_> {

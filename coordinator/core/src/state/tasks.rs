@@ -14,6 +14,7 @@ use self::arrays::StoredTaskRows;
 use super::apply_context::ApplyContext;
 use super::attempts::exit_conditions::FinalEnd;
 use super::cluster::{Cluster, StateEvent};
+use super::cluster_version::ClusterVersion;
 use super::command::{Precondition, TaskAdd};
 use super::index::{IndexedJob, TaskIndexEntry};
 use super::jobs::run_times::TaskTimes;
@@ -21,6 +22,7 @@ use super::keys;
 use super::people::usage_ledger::TaskRunTimes;
 use super::records::{AwaitedEnd, GangRecord, JobRecord, TaskPlace, TaskRecord};
 use super::reply::{CommandOutcome, RecordVersion, Refusal, RefusalCode, Reply};
+use super::stored_message::StoredMessage;
 use lote_types::model::{
     ExitOptions, JobId, JobKey, JobState, NodeKey, RestartCause, Span, TaskConstraints,
     TaskDependencyRules, TaskFailureAction, TaskId, TaskKey, TaskResult,
@@ -39,7 +41,7 @@ impl Cluster {
         job: &JobId,
         tasks: &[TaskAdd],
     ) -> Reply {
-        check_task_count(tasks.len())?;
+        check_task_count(tasks.len(), self.version())?;
         let key = self.find_job_accepting_tasks(context, job)?;
         self.check_waiting_tasks(context.account, self.owner(key), tasks.len() as u64)?;
 
@@ -401,12 +403,13 @@ impl Cluster {
 }
 
 /// Refuses if one command adds more than `TASKS_PER_ADD_MAX` tasks.
-pub(super) fn check_task_count(tasks: usize) -> Result<(), Refusal> {
+pub(super) fn check_task_count(tasks: usize, version: ClusterVersion) -> Result<(), Refusal> {
     if tasks <= TASKS_PER_ADD_MAX {
         return Ok(());
     }
 
-    let detail = format!("{tasks} tasks in one add; the limit is {TASKS_PER_ADD_MAX}");
+    let detail =
+        StoredMessage::TooManyTasksAdded { count: tasks, max: TASKS_PER_ADD_MAX }.text(version);
     Err(Refusal::new(RefusalCode::InvalidPropertyValue).because(detail))
 }
 

@@ -49,10 +49,11 @@ pub enum Error {
     )]
     NotAToken,
     #[error(
-        "the token has a newer format (`{0}`); this lote is too old for that cluster, so upgrade it"
+        "the token has a newer format (`{0}`) than this version of Lote can read; upgrade Lote on \
+         this machine"
     )]
     Newer(String),
-    #[error("the token was not copied whole: {0}; copy the entire line again")]
+    #[error("the token was not copied whole ({0}); copy the entire line again")]
     Damaged(&'static str),
     #[error("the token contains no coordinator address")]
     NoAddress,

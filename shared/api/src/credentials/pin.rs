@@ -48,7 +48,7 @@ impl ServerCertVerifier for PinnedAuthorityVerifier {
         let pinned = intermediates.iter().find(|shown| fingerprint(shown) == self.fingerprint);
         let Some(authority) = pinned else {
             return Err(Error::General(format!(
-                "the server belongs to another cluster: it presented no certificate authority \
+                "the server belongs to another cluster: it did not present a certificate authority \
                  with the fingerprint {}",
                 hex(&self.fingerprint)
             )));

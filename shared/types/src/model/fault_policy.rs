@@ -91,6 +91,9 @@ pub enum RestartCause {
 
 impl RestartCause {
     /// Converts the cause to a failure, for a task that must not run twice and so cannot restart.
+    ///
+    /// [`FailureInfo::is_preemption`] recognises stored failures by the message for `Preempted`, so
+    /// that message must never change.
     pub fn as_failure(self) -> FailureInfo {
         let message = format!("The task ended because {self}, and its job must not run twice");
         match self {
@@ -114,10 +117,12 @@ impl fmt::Display for RestartCause {
             RestartCause::NodeFault => "one of its nodes failed",
             RestartCause::HostLost => "its machine stopped answering",
             RestartCause::HostRestarted => "its machine restarted",
-            RestartCause::LeaseExpired => "its worker reached no coordinator for a whole lease",
+            RestartCause::LeaseExpired => {
+                "its worker lost contact with the coordinators for too long"
+            }
             RestartCause::WorkerStopped => "its worker was stopped",
-            RestartCause::PrologFailed => "the prolog of its machine failed",
-            RestartCause::Unknown => "its worker ended it",
+            RestartCause::PrologFailed => "the prolog failed on its machine",
+            RestartCause::Unknown => "its worker stopped it",
         })
     }
 }

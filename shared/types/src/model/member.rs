@@ -88,7 +88,10 @@ impl fmt::Display for MemberName<'_> {
 pub enum InvalidRoleOrToken {
     #[error("`{0}` is not a role; a member is a `coordinator` or a `worker`")]
     Role(String),
-    #[error("`{0}` is not a token id; `lote token list` shows them (16 hexadecimal digits)")]
+    #[error(
+        "`{0}` is not a valid token id; an id has 16 hexadecimal digits, as shown by `lote token \
+         list`"
+    )]
     Token(String),
 }
 

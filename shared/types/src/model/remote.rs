@@ -14,17 +14,17 @@ pub const REMOTES_MAX: usize = 64;
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum InvalidRemote {
     #[error(
-        "{0:?} cannot be the name of a remote; use 1 to {NAME_BYTES_MAX} letters, digits, `-`, \
+        "{0:?} is not a valid name for a remote; use 1 to {NAME_BYTES_MAX} letters, digits, `-`, \
          `_`, `.` and `@`, and start with a letter or digit"
     )]
     Name(String),
     #[error("`local` stands for your own machines, so a remote needs another name")]
     Reserved,
-    #[error("a job can name at most {REMOTES_MAX} remotes")]
+    #[error("a job can specify at most {REMOTES_MAX} remotes")]
     TooMany,
     #[error(
-        "{0:?} cannot be the id of an allocation; use 1 to {NAME_BYTES_MAX} letters, digits, `-`, \
-         `_`, `.` and `@`, and start with a letter or digit"
+        "{0:?} is not a valid allocation id; use 1 to {NAME_BYTES_MAX} letters, digits, `-`, `_`, \
+         `.` and `@`, and start with a letter or digit"
     )]
     Allocation(String),
 }

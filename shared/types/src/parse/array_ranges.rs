@@ -53,7 +53,7 @@ impl FromStr for NumberRange {
             }
             // Task ids must fit into an `i32`, so that dependency ranges can name them.
             NumberRange { last, .. } if last > i32::MAX as u64 => {
-                Err(format!("{last} is above {}", i32::MAX))
+                Err(format!("{last} is too large; the maximum is {}", i32::MAX))
             }
             range => Ok(range),
         }
@@ -147,7 +147,7 @@ impl FromStr for TaskNumbers {
                 format!("{} is in two of the ranges", next.first)
             } else {
                 format!(
-                    "{} lies between {} and {}; the ranges must not overlap",
+                    "the ranges must not overlap, but {} is between {} and {}",
                     next.first,
                     previous.first,
                     previous.highest()
@@ -164,9 +164,9 @@ impl FromStr for TaskNumbers {
                 "a number has {} digits; at most {WIDTH_MAX} are allowed",
                 numbers.width
             )),
-            count if count > TASKS_MAX => {
-                Err(format!("that would be {count} tasks; at most {TASKS_MAX} are allowed"))
-            }
+            count if count > TASKS_MAX => Err(format!(
+                "the array would have {count} tasks, but at most {TASKS_MAX} are allowed"
+            )),
             _ => Ok(numbers),
         }
     }
@@ -189,7 +189,7 @@ mod tests {
         assert_eq!(numbers("0008-0010"), "0008 0009 0010");
         assert_eq!(numbers("0-10:4,9"), "0 4 8 9");
         for (text, why) in [
-            ("1-9:2,2-10:2", "2 lies between 1 and 9; the ranges must not overlap"),
+            ("1-9:2,2-10:2", "the ranges must not overlap, but 2 is between 1 and 9"),
             (
                 &format!("{}1", "0".repeat(70_000)),
                 "a number has 70001 digits; at most 64 are allowed",
@@ -200,8 +200,8 @@ mod tests {
             ("1-9:0", "the step must be at least 1"),
             ("1-5,5", "5 is in two of the ranges"),
             ("1-10%2", "write `--array 1-10 --max-parallel 2` to run at most 2 at once"),
-            ("0-20000000", "that would be 20000001 tasks; at most 10000000 are allowed"),
-            ("1-3000000000:100000000", "3000000000 is above 2147483647"),
+            ("0-20000000", "the array would have 20000001 tasks, but at most 10000000 are allowed"),
+            ("1-3000000000:100000000", "3000000000 is too large; the maximum is 2147483647"),
         ] {
             assert_eq!(text.parse::<TaskNumbers>().unwrap_err(), why);
         }

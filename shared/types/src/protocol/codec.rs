@@ -23,13 +23,13 @@ pub const LIMIT_DEFAULT: u64 = 16 * 1024 * 1024;
 
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
-    #[error("{size} bytes exceed the limit of {limit}")]
+    #[error("the data is {size} bytes long, which exceeds the limit of {limit} bytes")]
     TooLarge { size: u64, limit: u64 },
-    #[error("empty input")]
+    #[error("the data is empty")]
     Empty,
-    #[error("unknown format byte {0}")]
+    #[error("the data has an unknown format (format byte {0})")]
     UnknownFormat(u8),
-    #[error("schema version {found} is not supported; this build reads {expected}")]
+    #[error("schema version {found} is not supported; this build reads version {expected}")]
     UnknownVersion { found: u8, expected: u8 },
     #[error("malformed content: {0}")]
     Malformed(#[from] bincode::Error),
@@ -152,7 +152,7 @@ pub fn nested<'de, D: Deserializer<'de>, T: Deserialize<'de>>(
     let depth = DEPTH.get();
     if depth == DEPTH_MAX {
         return Err(serde::de::Error::custom(format!(
-            "more than {DEPTH_MAX} values are nested in each other"
+            "the data is nested more than {DEPTH_MAX} levels deep"
         )));
     }
 

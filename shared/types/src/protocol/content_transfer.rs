@@ -141,10 +141,10 @@ pub enum Error {
     #[error("invalid request: {0}")]
     Invalid(String),
     /// A temporary failure; the caller may retry.
-    #[error("busy: {0}")]
+    #[error("temporarily unavailable: {0}")]
     Busy(String),
-    #[error("failed: {0}")]
+    #[error("the request failed: {0}")]
     Failed(String),
-    #[error("the attempt was abandoned, so its output is not accepted")]
+    #[error("the cluster has abandoned this attempt of the task, and no longer accepts its output")]
     Fenced,
 }

@@ -37,7 +37,7 @@ impl FullDisk {
         });
         format!(
             "{} MiB are free in {}{}. Run `lote disk show` on that machine to see what uses the \
-             space, and `lote disk remove` to free some",
+             space, and `lote disk remove` to free up space",
             self.free_mib,
             self.folder,
             largest.unwrap_or_default()
@@ -51,7 +51,7 @@ impl fmt::Display for FullDisk {
         write!(
             f,
             "the disk of this coordinator is full ({} MiB are free). Run `lote disk show` on its \
-             machine to see what uses the space, and `lote disk remove` to free some",
+             machine to see what uses the space, and `lote disk remove` to free up space",
             self.free_mib
         )
     }

@@ -191,7 +191,7 @@ pub enum Error {
     InvalidRange { length: u64 },
     #[error("the path leads outside the node's root directory")]
     OutsideRoot,
-    #[error("reading failed: {0}")]
+    #[error("the file operation failed: {0}")]
     Io(String),
     #[error("the node already has a user with this name")]
     LoginExists,

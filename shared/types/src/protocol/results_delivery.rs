@@ -138,26 +138,27 @@ impl ResultsReport {
 
         if let Some(files) = self.outdated_in_rounds.files() {
             sentences.push(format!(
-                "--sync has saved only an older version of {files}, or none, because the task \
-                 changed the data while it was being copied; make the task save less often"
+                "--sync could not save the latest version of {files}, because the task changed the \
+                 data while it was being copied; make the task save less often"
             ));
         }
         if let Some(files) = self.outdated_at_resume.files() {
             sentences.push(format!(
-                "a task resumed with an older version of {files}, or none, because it changed the \
-                 data while --sync was copying it; check that its files are consistent"
+                "a task resumed without the latest version of {files}, because the data changed \
+                 while --sync was copying it; check that the task's files are consistent"
             ));
         }
 
         if self.has_more {
             sentences.push(format!(
-                "more tasks have such notes; `lote job pull {job}` reports the totals"
+                "there are similar notes for other tasks; run `lote job pull {job}` to see the \
+                 totals"
             ));
         }
         if self.needs_sync {
             sentences.push(
-                "the job's files are copied back only when a task ends; next time, `--sync \
-                 PATTERN` or LOTE_SYNC saves checkpoints every minute"
+                "the job's files are copied back only when a task ends; to save checkpoints every \
+                 minute, submit future jobs with `--sync PATTERN` or set LOTE_SYNC"
                     .to_owned(),
             );
         }
@@ -168,7 +169,7 @@ impl ResultsReport {
 
 impl ResultDelay {
     pub fn sentence(&self, job: &str) -> String {
-        let pull = format!("`lote job pull {job}` fetches them");
+        let pull = format!("run `lote job pull {job}` to download them");
         match self {
             ResultDelay::Unsent { host, reason } => {
                 format!(
@@ -203,8 +204,8 @@ impl ResultDelay {
             }
             ResultDelay::Underway => {
                 format!(
-                    "the results are being copied to the job's folder; `lote job pull {job}` waits \
-                     for them"
+                    "the results are being copied to the job's folder; run `lote job pull {job}` \
+                     to wait for them"
                 )
             }
         }
@@ -264,22 +265,22 @@ impl Delivery {
 
         if let Some(files) = self.names.list(DifferenceKind::Kept, &self.kept) {
             sentences.push(format!(
-                "conflict: kept {files}, which the job deleted, because your copy has changed or \
-                 is in use"
+                "conflict: the job deleted {files}, but your copy was kept, because it has changed \
+                 or is in use"
             ));
         }
 
         if let Some(files) = self.names.list(DifferenceKind::FromHome, &self.from_home) {
             sentences.push(format!(
-                "conflict: the job wrote to your home folder, but those changes were not applied \
-                 to it; see {files}"
+                "conflict: the job wrote to your home folder, but those changes were not applied; \
+                 see {files}"
             ));
         }
 
         if let FileTally(1.., path) = &self.dropped {
             sentences.push(format!(
-                "the job changed a software environment, or deleted files in a --with folder, at \
-                 {path}; such changes are not copied back"
+                "the job's changes at {path} were not copied back, because Lote does not copy back \
+                 changes to a software environment or deletions in a --with folder"
             ));
         }
 
@@ -311,16 +312,16 @@ impl Remark {
     fn sentence(self, files: &str) -> String {
         match self {
             Remark::Superseded => format!(
-                "the job replaced an earlier job's files, which were not in its snapshot; for the \
-                 older versions see {files}"
+                "the job replaced files that an earlier job wrote and that were not in this job's \
+                 snapshot; for the older versions see {files}"
             ),
             Remark::BeforeCrash => format!(
                 "an interrupted run may have left half-written files; for the previous versions \
                  see {files}"
             ),
             Remark::Blocked => format!(
-                "some files were not replaced, because they are open for writing here or you may \
-                 not write to them; for the job's versions see {files}"
+                "some files were not replaced, because they are open for writing on this machine \
+                 or you have no permission to write to them; for the job's versions see {files}"
             ),
             Remark::Late => format!(
                 "a task was restarted without some files from its earlier run; for those files see \
@@ -328,8 +329,8 @@ impl Remark {
             ),
             Remark::FromWith => {
                 format!(
-                    "the job wrote to a --with folder, but those changes were not applied to it; \
-                     see {files}"
+                    "the job wrote to a --with folder, but those changes were not applied; see \
+                     {files}"
                 )
             }
             Remark::ChangedMeanwhile => {

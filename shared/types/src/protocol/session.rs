@@ -95,18 +95,23 @@ impl Default for SessionLimits {
 /// session.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum Error {
-    #[error("message {number} arrived where {expected} was expected")]
+    #[error("protocol error: expected message {expected}, but received message {number}")]
     Gap { number: u64, expected: u64 },
     #[error(
-        "message {number} arrived while {held} messages are not yet saved to disk; the limit is \
-         {held_max}"
+        "protocol error: message {number} arrived while {held} messages were still waiting to be \
+         saved to disk; the limit is {held_max}"
     )]
     Overrun { number: u64, held: u64, held_max: u64 },
-    #[error("message {up_to} was acknowledged, but only {pushed} were sent")]
+    #[error(
+        "protocol error: message {up_to} was acknowledged, but only {pushed} messages were sent"
+    )]
     AckOfUnsent { up_to: u64, pushed: u64 },
-    #[error("message {number} was reported as saved, but only {received} were received")]
+    #[error(
+        "internal error: message {number} was reported as saved, but only {received} messages were \
+         received"
+    )]
     DurableBeforeReceived { number: u64, received: u64 },
-    #[error("the answer to a new stream does not identify a session")]
+    #[error("protocol error: the peer's reply on a new connection does not identify a session")]
     NoSession,
 }
 

@@ -159,7 +159,8 @@ pub fn check_sync_size(patterns: &[String]) -> Result<(), String> {
         || patterns.iter().any(|pattern| pattern.len() > SYNC_PATTERN_BYTES_MAX)
     {
         return Err(format!(
-            "give at most {SYNC_PATTERNS_MAX} patterns of up to {SYNC_PATTERN_BYTES_MAX} bytes"
+            "at most {SYNC_PATTERNS_MAX} patterns of up to {SYNC_PATTERN_BYTES_MAX} bytes each are \
+             allowed"
         ));
     }
     Ok(())

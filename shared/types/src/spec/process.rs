@@ -195,7 +195,7 @@ impl ProcessSettings {
             |path: &str| !path.is_empty() && path.len() <= PATH_MAX && !path.contains('\0');
         ensure(
             self.folder.as_deref().is_none_or(|folder| is_path(folder) && folder.starts_with('/')),
-            "the folder must be an absolute path of at most 4095 bytes",
+            "the working folder must be an absolute path of at most 4095 bytes",
         )?;
 
         let is_file = |path: &str| is_path(path) && path.starts_with('/') && !path.ends_with('/');
@@ -215,7 +215,7 @@ impl ProcessSettings {
             |hash: &str| hash.len() == 64 && hash.bytes().all(|digit| digit.is_ascii_hexdigit());
         ensure(
             self.sums.as_ref().is_none_or(|sums| is_hash(&sums.hash)),
-            "the files' hash is not a SHA-256 hash",
+            "the checksum of the job's files is not a valid SHA-256 hash",
         )?;
 
         let mut mails = self

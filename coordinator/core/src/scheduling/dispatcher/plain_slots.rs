@@ -427,7 +427,8 @@ mod tests {
         let why = rig.w.cluster.explain_task(task(&rig, "a19")).unwrap().to_string();
         assert_eq!(
             why,
-            "anna has 3 of `gpus`, and no user may have more at a time (`lote limit list`)"
+            "anna is already using 3 of `gpus`, which is the limit for each user (see `lote limit \
+             list`)"
         );
         // A task that needs no GPU still runs.
         rig.w.job_of("anna", "cpu", 1, NOTHING);

@@ -189,8 +189,8 @@ impl Forecast {
         let clauses: Vec<String> = reserved.chain(drained).take(LISTED_HOSTS_MAX).collect();
         (!clauses.is_empty()).then(|| {
             format!(
-                "the free resources that it needs are reserved: {}. With a short time limit, it \
-                 may start earlier",
+                "the free resources that it needs are reserved: {}. With a short time limit, the \
+                 job may start earlier",
                 clauses.join("; ")
             )
         })
@@ -212,7 +212,9 @@ impl TaskReservation {
         });
 
         match (self.start, after) {
-            (None, Some(after)) => format!("{message}, behind {after}, which has no time limit"),
+            (None, Some(after)) => {
+                format!("{message}, but it has to wait for {after}, which has no time limit")
+            }
             (Some(start), Some(after)) if self.is_estimate => {
                 format!(
                     "{message} and may be free by {}, when {after} is estimated to end",
@@ -220,8 +222,8 @@ impl TaskReservation {
                 )
             }
             (Some(start), Some(after)) => format!(
-                "{message} and will be free by {}, when {after} has to end, unless another job \
-                 overtakes it",
+                "{message} and will be free by {}, when {after} has to end. Another job may still \
+                 overtake this one",
                 format_minute(start)
             ),
             (_, None) => message,
@@ -249,7 +251,9 @@ fn explain_cores_kept_for_gpus(cluster: &Cluster, job: JobKey) -> Option<String>
         Resources { cores, ..Resources::default() }
     );
     if suitable.len() < task.machines.into() {
-        return Some(format!("{rule}, so no machine ever has enough cores for it; ask for fewer"));
+        return Some(format!(
+            "{rule}, so no machine will ever have enough cores for this job; ask for fewer cores"
+        ));
     }
     Some(rule)
 }

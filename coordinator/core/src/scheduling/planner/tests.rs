@@ -42,8 +42,8 @@ fn a_large_job_starts_when_the_tasks_before_it_reach_their_limits() {
     assert_eq!(
         lab.why("large"),
         "needs 1 core, 4 GPUs; no suitable machine has any free GPUs. m0 is reserved for it and \
-         will be free by 2023-11-14 22:23 UTC, when anna's job `d` has to end, unless another \
-         job overtakes it"
+         will be free by 2023-11-14 22:23 UTC, when anna's job `d` has to end. Another job may \
+         still overtake this one"
     );
     lab.pass(6);
     assert!(
@@ -168,7 +168,8 @@ fn an_overdue_job_keeps_the_share_that_it_needs() {
     lab.submit("sweep", Ask::of("anna", size(1, 1)).tasks(100).runs(4));
     assert_eq!(
         lab.why("large"),
-        "anna has 2 of `gpus`, and no user may have more at a time (`lote limit list`)"
+        "anna is already using 2 of `gpus`, which is the limit for each user (see `lote limit \
+         list`)"
     );
     assert_eq!(lab.reserved(), [""; 0], "a job that waits for a limit reserves no machine");
     lab.pass(13);
@@ -176,7 +177,7 @@ fn an_overdue_job_keeps_the_share_that_it_needs() {
     lab.submit("never", Ask::of("ben", size(1, 4)));
     assert_eq!(
         lab.why("never"),
-        "needs 4 of `gpus`, but each user may have at most 2 (`lote limit list`)"
+        "needs 4 of `gpus`, but each user may have at most 2 (see `lote limit list`)"
     );
 }
 
@@ -190,8 +191,8 @@ fn memory_is_charged_in_cores_and_can_be_limited() {
     lab.pass(60);
     assert_eq!(
         lab.why("memory"),
-        "needs 31.3 GiB of `memory`; anna has 31.3 GiB, and each user may have at most 40 GiB \
-         (`lote limit list`)"
+        "needs 31.3 GiB of `memory`, but anna is already using 31.3 GiB, and each user may have at \
+         most 40 GiB (see `lote limit list`)"
     );
     let people = lab.w.cluster.people(ACCOUNT, lab.w.now);
     let told: Vec<_> = people

@@ -156,7 +156,9 @@ impl Cluster {
             AccessChange::Allow(name) => {
                 check_user_name(name)?;
                 if account_state.users.len() >= USERS_MAX && !account_state.users.contains(name) {
-                    return refuse(format!("The account lists {USERS_MAX} users already."));
+                    return refuse(
+                        StoredMessage::TooManyAllowedUsers { max: USERS_MAX }.text(context.version),
+                    );
                 }
 
                 if account_state.users.insert(name.clone()) {

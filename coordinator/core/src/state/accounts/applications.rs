@@ -10,6 +10,7 @@ use crate::state::command::PackageChange;
 use crate::state::keys;
 use crate::state::records::{ApplicationRecord, PackageRecord};
 use crate::state::reply::{CommandOutcome, Refusal, RefusalCode, Reply};
+use crate::state::stored_message::StoredMessage;
 use lote_types::model::{AccountId, ApplicationId, PackageReference, PackageVersion};
 use std::collections::BTreeSet;
 
@@ -117,9 +118,9 @@ impl Cluster {
             record.packages.iter().position(|existing| existing.version == package.version);
         match existing {
             Some(_) if !record.allow_updates => {
-                return refuse(format!(
-                    "the packages of `{id}` cannot be replaced: its allowUpdates is false"
-                ));
+                return refuse(
+                    StoredMessage::PackagesNotReplaceable { id: id.as_str() }.text(context.version),
+                );
             }
             Some(index) => record.packages[index] = package,
             None if record.packages.len() >= PACKAGES_MAX => {
@@ -143,7 +144,7 @@ impl Cluster {
         }
         if !record.allow_updates {
             return Err(Refusal::new(RefusalCode::OperationInvalidForCurrentState).because(
-                format!("the packages of `{id}` cannot be deleted: its allowUpdates is false"),
+                StoredMessage::PackagesNotDeletable { id: id.as_str() }.text(context.version),
             ));
         }
 
@@ -197,10 +198,13 @@ impl Cluster {
         references: &[PackageReference],
     ) -> Result<(), Refusal> {
         if references.len() > REFERENCES_MAX {
-            return Err(invalid_references(format!(
-                "{} references; at most {REFERENCES_MAX} are allowed",
-                references.len()
-            )));
+            return Err(invalid_references(
+                StoredMessage::TooManyPackageReferences {
+                    count: references.len(),
+                    max: REFERENCES_MAX,
+                }
+                .text(self.version()),
+            ));
         }
 
         let mut variables = BTreeSet::new();
@@ -218,20 +222,17 @@ impl Cluster {
                             reference.application
                         )
                     }
-                    None => {
-                        format!(
-                            "application `{}` has no default version; name one",
-                            reference.application
-                        )
-                    }
+                    None => StoredMessage::NoDefaultPackage { id: reference.application.as_str() }
+                        .text(self.version()),
                 };
                 return Err(invalid_references(reason));
             }
 
             if !reference.variables().into_iter().all(|name| variables.insert(name)) {
-                return Err(invalid_references(format!(
-                    "two references have the variable of `{reference}`"
-                )));
+                return Err(invalid_references(
+                    StoredMessage::PackageVariableTaken { reference: &reference.to_string() }
+                        .text(self.version()),
+                ));
             }
         }
 

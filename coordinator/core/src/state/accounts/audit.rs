@@ -133,8 +133,9 @@ impl Cluster {
         row: AuditRow,
     ) -> Result<(), LoadError> {
         let number = <[u8; 8]>::try_from(key_suffix).map(u64::from_be_bytes);
-        let number = number
-            .map_err(|_| LoadError::Inconsistent("a row of the audit log has no number".into()))?;
+        let number = number.map_err(|_| {
+            LoadError::Inconsistent("an entry of the audit log has an invalid key".into())
+        })?;
 
         self.audit.load(number, row);
         Ok(())

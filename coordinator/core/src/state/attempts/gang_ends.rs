@@ -13,6 +13,7 @@ use crate::state::cluster::Cluster;
 use crate::state::cluster_version::ClusterVersion;
 use crate::state::keys;
 use crate::state::records::{AwaitedEnd, SubtaskPlace, SubtaskRecord, TaskPlace};
+use crate::state::stored_message::StoredMessage;
 use lote_types::model::{
     AccountId, AttemptOutcome, AttemptRef, NodeKey, RestartCause, SHUTDOWN_PROTOCOL, TaskKey,
     Timestamp,
@@ -50,7 +51,7 @@ fn loss_cause(outcome: &AttemptOutcome, was_asked: bool) -> Option<RestartCause>
 }
 
 /// Rewrites the end of a task's command after the loss of a subtask.
-fn as_interrupted(end: &AttemptEnd, cause: RestartCause) -> AttemptEnd {
+fn as_interrupted(end: &AttemptEnd, cause: RestartCause, version: ClusterVersion) -> AttemptEnd {
     let exit_code = match end.outcome {
         AttemptOutcome::Exited { exit_code, .. } => Some(exit_code),
         AttemptOutcome::Killed { exit_code: exit_code @ Some(_) }
@@ -62,7 +63,7 @@ fn as_interrupted(end: &AttemptEnd, cause: RestartCause) -> AttemptEnd {
         // Lost attempts are counted, so a job that kills its own subtasks does not start again for
         // ever.
         RestartCause::NodeFault => {
-            AttemptOutcome::Lost { reason: "its part on another machine died".to_owned() }
+            AttemptOutcome::Lost { reason: StoredMessage::SubtaskLost.text(version) }
         }
         cause => AttemptOutcome::Interrupted { exit_code, cause },
     };
@@ -107,7 +108,8 @@ impl Cluster {
         }
 
         if let Some(cause) = self.gang_ends.get(&key).and_then(|end| end.loss) {
-            return self.attempt_ended(context, key, node, started_at, &as_interrupted(end, cause));
+            let end = as_interrupted(end, cause, context.version);
+            return self.attempt_ended(context, key, node, started_at, &end);
         }
 
         let unconfirmed: Vec<TaskKey> = self.unconfirmed_subtasks(key).collect();
@@ -119,7 +121,9 @@ impl Cluster {
         // A broken network fails the command although every subtask lives. The silent machine may
         // be back by the time that it confirms.
         let exit = match self.judge_gang(task, &end.outcome) {
-            Some(_) if task.ending.is_none() => as_interrupted(end, RestartCause::HostLost),
+            Some(_) if task.ending.is_none() => {
+                as_interrupted(end, RestartCause::HostLost, context.version)
+            }
             _ => end.clone(),
         };
 
@@ -199,7 +203,7 @@ impl Cluster {
         let Some(exit) = gang_end.exit else { return };
         let Some(node) = task.last_node else { return };
         let end = match gang_end.loss {
-            Some(cause) => as_interrupted(&exit, cause),
+            Some(cause) => as_interrupted(&exit, cause, context.version),
             None if self.unconfirmed_subtasks(key).next().is_some() => return,
             None => self.with_unsaved_files(key, exit),
         };

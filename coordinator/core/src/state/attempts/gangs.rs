@@ -85,7 +85,7 @@ impl Cluster {
     pub(in crate::state) fn index_gang(&mut self, record: GangRecord) -> Result<(), LoadError> {
         let job = self.jobs.get_mut(&record.job).ok_or_else(|| {
             LoadError::Inconsistent(format!(
-                "task {} is of job {}, which is missing",
+                "task {} belongs to job {}, which is missing",
                 record.task, record.job
             ))
         })?;
@@ -105,7 +105,7 @@ impl Cluster {
     ) -> Result<(), LoadError> {
         if !self.gangs.contains_key(&record.task) || !self.jobs.contains_key(&record.job) {
             let message =
-                format!("subtask {} is of task {}, which is missing", record.key, record.task);
+                format!("subtask {} belongs to task {}, which is missing", record.key, record.task);
             return Err(LoadError::Inconsistent(message));
         }
 

@@ -222,8 +222,10 @@ impl Cluster {
     /// Loads a stored preparation or release task (chore) into memory.
     pub(in crate::state) fn load_chore(&mut self, record: ChoreRecord) -> Result<(), LoadError> {
         if !self.jobs.contains_key(&record.job) {
-            let message =
-                format!("chore {} belongs to job {}, which is missing", record.key, record.job);
+            let message = format!(
+                "the job preparation or release task {} belongs to job {}, which is missing",
+                record.key, record.job
+            );
             return Err(LoadError::Inconsistent(message));
         }
 

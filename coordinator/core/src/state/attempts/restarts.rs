@@ -11,9 +11,10 @@ use crate::state::cluster::Cluster;
 use crate::state::cluster_version::ClusterVersion;
 use crate::state::keys;
 use crate::state::records::{AwaitedEnd, TaskRecord};
+use crate::state::stored_message::StoredMessage;
 use lote_types::model::{
-    AccountId, Attempt, AttemptOutcome, JobState, NodeKey, RestartCause, SchedulingState, TaskKey,
-    Timestamp,
+    AccountId, Attempt, AttemptOutcome, FailureInfo, JobState, NodeKey, RestartCause,
+    SchedulingState, TaskKey, Timestamp,
 };
 use serde::{Deserialize, Serialize};
 
@@ -155,7 +156,8 @@ impl Cluster {
         at: Timestamp,
         cause: RestartCause,
     ) {
-        let failure = Some(cause.as_failure());
+        let message = StoredMessage::Interrupted { cause }.text(context.version);
+        let failure = Some(FailureInfo { message, ..cause.as_failure() });
         self.complete(
             context,
             key,

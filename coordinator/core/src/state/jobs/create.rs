@@ -51,7 +51,8 @@ impl Cluster {
     ) -> Result<Vec<(JobSpec, Vec<AwaitedJob>)>, Refusal> {
         if jobs.is_empty() || jobs.len() > JOBS_PER_COMMAND_MAX {
             let reason =
-                format!("{} jobs at once; 1 to {JOBS_PER_COMMAND_MAX} can be made", jobs.len());
+                StoredMessage::InvalidJobCount { count: jobs.len(), max: JOBS_PER_COMMAND_MAX }
+                    .text(context.version);
             return Err(Refusal::new(RefusalCode::InvalidPropertyValue).because(reason));
         }
 
@@ -174,7 +175,7 @@ impl Cluster {
             FirstTasks::Few(tasks) => tasks,
         };
 
-        check_task_count(tasks.len())?;
+        check_task_count(tasks.len(), self.version())?;
         for task in tasks {
             let with_task_id = |mut refusal: Refusal| {
                 refusal.values.push(("TaskId".to_owned(), task.spec.id.to_string()));

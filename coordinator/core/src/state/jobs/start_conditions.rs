@@ -53,11 +53,11 @@ impl fmt::Display for StartObstacle {
             StartObstacle::Held => f.write_str("it is held"),
             StartObstacle::HeldByCluster(ClusterHold::Restored) => f.write_str(
                 "its job was restored from a backup and is held, because it may already have run; \
-                 `lote job release` starts it",
+                 run `lote job release` to start it",
             ),
             StartObstacle::HeldByCluster(ClusterHold::PrologFailed(_)) => f.write_str(
-                "its job is held, because the prolog failed on two machines; `lote job release` \
-                 tries again",
+                "its job is held, because the prolog failed on two machines; run `lote job \
+                 release` to try again",
             ),
             StartObstacle::NotBefore(at) => write!(f, "its job begins at {at}"),
             StartObstacle::Awaits { job, task: Some(task), until: DependencyEvent::Each } => {

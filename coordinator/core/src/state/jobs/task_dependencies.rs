@@ -545,7 +545,7 @@ impl Cluster {
             job.and_then(|job| self.jobs.get_mut(&job)).map(|job| &mut job.dependencies)
         else {
             return Err(LoadError::Inconsistent(format!(
-                "nothing is there that this is about: {row:?}"
+                "a dependency record refers to a job or task that does not exist: {row:?}"
             )));
         };
 
@@ -589,7 +589,7 @@ impl Cluster {
         }
 
         Err(LoadError::Inconsistent(format!(
-            "task {task} waits for others and has nothing to wait for"
+            "task {task} is marked as waiting for other tasks, but has no unmet dependencies"
         )))
     }
 }
@@ -610,11 +610,11 @@ impl DependencyRow {
         value: &[u8],
     ) -> Result<DependencyRow, String> {
         if table == keys::StoreTable::TaskTies {
-            let task = rest.try_into().map_err(|_| "a key of the wrong length".to_owned())?;
+            let task = rest.try_into().map_err(|_| "the key has the wrong length".to_owned())?;
             return Ok(DependencyRow::Ties(TaskKey(u64::from_be_bytes(task)), decode(value)?));
         }
 
-        let (job, _) = rest.split_first_chunk().ok_or("a key of the wrong length")?;
+        let (job, _) = rest.split_first_chunk().ok_or("the key has the wrong length")?;
         let job = JobKey(u32::from_be_bytes(*job));
         if table == keys::StoreTable::Satisfied {
             return Ok(DependencyRow::Satisfied(job, decode(value)?));

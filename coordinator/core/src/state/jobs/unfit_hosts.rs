@@ -11,6 +11,7 @@ use crate::state::cluster_version::ClusterVersion;
 use crate::state::index::{IndexedJob, IndexedNode};
 use crate::state::keys;
 use crate::state::records::{TaskPlace, TaskRecord};
+use crate::state::stored_message::StoredMessage;
 use lote_types::format::printable;
 use lote_types::model::{
     AttemptOutcome, HostKey, InaccessibleResource, JobKey, NodeKey, TaskKey, Timestamp,
@@ -271,9 +272,8 @@ impl Cluster {
         };
 
         if owner_count > 1 && self.nodes_on_host(host).all(|node| keeps_half(node.pool)) {
-            let reason = format!(
-                "the tasks of {owner_count} people cannot enter folders that worked here before"
-            );
+            let reason =
+                StoredMessage::FoldersInaccessible { users: owner_count }.text(context.version);
             // Ignore the result: the call fails only if the host is already drained or removed.
             let _ = self.drain_failed_host(context, host, &reason);
         }

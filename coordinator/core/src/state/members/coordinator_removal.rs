@@ -133,12 +133,15 @@ impl Cluster {
         let Some(member) = leaving else {
             return Err(refuse(
                 Code::MemberNotFound,
-                format!("no coordinator `{peer}` is leaving"),
+                StoredMessage::CoordinatorNotLeaving { peer }.text(context.version),
             ));
         };
 
         if !self.voters.is_empty() && self.is_voter(member) {
-            return Err(refuse(Code::CoordinatorVotes, format!("`{}` still votes", member.name)));
+            return Err(refuse(
+                Code::CoordinatorVotes,
+                StoredMessage::CoordinatorStillVotes { name: &member.name }.text(context.version),
+            ));
         }
 
         self.drop_member(context, peer);

@@ -8,6 +8,7 @@ use crate::state::apply_context::ApplyContext;
 use crate::state::cluster::Cluster;
 use crate::state::keys;
 use crate::state::reply::{CommandOutcome, Refusal, RefusalCode, Reply};
+use crate::state::stored_message::StoredMessage;
 use serde::{Deserialize, Serialize};
 use std::ops::RangeInclusive;
 
@@ -53,7 +54,7 @@ impl Cluster {
     ) -> Reply {
         if !LEASE_RANGE_MS.contains(&lease_ms) {
             let reason =
-                format!("A lease of {} s is not possible; choose 2 s to 1 h.", lease_ms / 1_000);
+                StoredMessage::InvalidLease { seconds: lease_ms / 1_000 }.text(context.version);
             return Err(Refusal::new(RefusalCode::InvalidPropertyValue).because(reason));
         }
 

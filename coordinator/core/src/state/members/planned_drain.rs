@@ -190,7 +190,7 @@ impl Cluster {
     ) -> Result<(), LoadError> {
         if !self.hosts.contains_key(&host) {
             return Err(LoadError::Inconsistent(format!(
-                "host {host} is to be drained and is missing"
+                "a drain is planned for host {host}, which does not exist"
             )));
         }
 

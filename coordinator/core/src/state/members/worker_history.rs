@@ -48,19 +48,23 @@ impl fmt::Display for HostEvent {
             HostEvent::Lost => f.write_str("lost: the worker stopped answering"),
             HostEvent::Returned => f.write_str("the worker is answering again"),
             HostEvent::StartedAfresh => {
-                f.write_str("the worker started again, without its earlier tasks")
+                f.write_str("the worker started again and lost its earlier tasks")
             }
             HostEvent::Removed => f.write_str("removed from the cluster"),
             HostEvent::Software(software) => write!(f, "runs lote {software}"),
             HostEvent::Offers(resources) => write!(f, "offers {resources}"),
-            HostEvent::Trusted(true) => f.write_str("trusted: its users may log in"),
+            HostEvent::Trusted(true) => {
+                f.write_str("marked as trusted, so the users of this machine may sign in")
+            }
             HostEvent::Trusted(false) => f.write_str("no longer trusted"),
             HostEvent::Drain(drain) if drain.has_begun => write!(f, "drain: {}", drain.reason),
             HostEvent::Drain(drain) => {
                 write!(f, "drain planned for {}: {}", drain.at, drain.reason)
             }
             HostEvent::Resumed => f.write_str("resumed"),
-            HostEvent::RebootIssued => f.write_str("told to reboot, after its tasks had finished"),
+            HostEvent::RebootIssued => {
+                f.write_str("the reboot command was sent, after the machine's tasks had finished")
+            }
             HostEvent::Rebooted { kernel, was_requested: true } => {
                 write!(f, "rebooted into Linux {kernel}")
             }

@@ -24,8 +24,8 @@ impl fmt::Display for BlockedWorker {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(
             f,
-            "worker {} gets no tasks until an operator removes the lost worker of the same machine \
-             (`lote host remove {}`)",
+            "worker {} will not be given tasks until an operator removes the lost worker on the \
+             same machine (`lote host remove {}`)",
             self.name, self.lost
         )
     }

@@ -324,7 +324,9 @@ impl Cluster {
                 if self.resource_accounting.limits.len() >= LIMITS_MAX
                     && !self.resource_accounting.limits.contains_key(name) =>
             {
-                return refuse(format!("There are {LIMITS_MAX} limits already."));
+                return refuse(
+                    StoredMessage::TooManyLimits { max: LIMITS_MAX }.text(context.version),
+                );
             }
             Some(max) => {
                 self.resource_accounting.limits.insert(name.to_owned(), max);
@@ -594,7 +596,7 @@ mod tests {
         w.asking_job("j", "p", memory(3_000));
         let tasks = w.tasks("j", 3);
         assert_eq!(w.assign(node, &tasks), [], "the host says nothing of its machine");
-        assert!(why(&w, tasks[0]).contains("upgrade them"));
+        assert!(why(&w, tasks[0]).contains("upgrade the workers"));
         w.machine("p-host-0", MACHINE);
         assert_eq!(w.assign(node, &tasks).len(), 2);
         assert_eq!(
@@ -680,7 +682,7 @@ mod tests {
         assert_eq!((w.assign(nodes[0], &a).len(), w.assign(nodes[1], &b).len()), (2, 0));
         assert_eq!(
             why(&w, b[0]),
-            "it needs `arnold`, whose limit of 2 has been reached (`lote limit list`)"
+            "it needs `arnold`, whose limit of 2 has been reached (see `lote limit list`)"
         );
         assert_eq!(w.cluster.limits().collect::<Vec<_>>(), [("arnold", 2, 2)]);
         w.ok(set(Some(3)));

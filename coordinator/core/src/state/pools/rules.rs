@@ -44,10 +44,7 @@ fn check_rules(rules: &PoolRules, version: ClusterVersion) -> Result<(), Refusal
         (1..=QOS_MAX).contains(&name.len()) && name.bytes().all(|byte| byte.is_ascii_graphic())
     };
     if rules.preemptible_qos.len() > QOS_MAX || !rules.preemptible_qos.iter().all(is_name) {
-        return Err(invalid(format!(
-            "A pool has at most {QOS_MAX} QOS names, each of 1 to {QOS_MAX} characters without \
-             spaces; `none` removes them."
-        )));
+        return Err(invalid(StoredMessage::InvalidQosNames { max: QOS_MAX }.text(version)));
     }
 
     match (rules.default_time_s, rules.max_time_s) {

@@ -47,24 +47,28 @@ impl RemoteObstacle {
             }
             RemoteObstacle::OtherPool(pool) => write!(
                 f,
-                "remote {remote} runs only jobs of the default pool of machines, but this job is \
+                "remote {remote} only runs jobs from the default pool of machines, but this job is \
                  in pool `{pool}`"
             ),
             RemoteObstacle::SeveralMachines => {
                 write!(
                     f,
-                    "needs several machines; remote {remote} runs each task on a single machine"
+                    "needs several machines, but remote {remote} runs each task on a single machine"
                 )
             }
             RemoteObstacle::TooLarge { needs, has } => {
-                write!(f, "needs {needs}; a worker of remote {remote} has {}", has.short_of(needs))
+                write!(
+                    f,
+                    "needs {needs}, but a worker of remote {remote} has {}",
+                    has.short_of(needs)
+                )
             }
             RemoteObstacle::OtherGpuType { wanted, has } => {
-                write!(f, "needs GPUs of type `{wanted}`; remote {remote} has `{has}`")
+                write!(f, "needs GPUs of type `{wanted}`, but remote {remote} has type `{has}`")
             }
             RemoteObstacle::TooLong { needs_ms, longest_ms, is_time_limit } => write!(
                 f,
-                "{} {}; an allocation of remote {remote} has at most {} for a task",
+                "{} {}, but a task can run for at most {} in an allocation on remote {remote}",
                 if *is_time_limit { "its time limit is" } else { "a task of its job took" },
                 duration(*needs_ms),
                 duration(*longest_ms)

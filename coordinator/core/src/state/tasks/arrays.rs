@@ -339,8 +339,7 @@ impl Cluster {
     ) -> Result<(), Refusal> {
         check_shape(array, self.version())?;
         if self.cursors.contains_key(&CursorKey::Array(job.record.key)) {
-            let detail = "another array is being added to the job; try again when all of its \
-                          tasks are there";
+            let detail = StoredMessage::AnotherArrayIsBeingAdded.text(self.version());
             return refuse(RefusalCode::OperationInvalidForCurrentState, detail);
         }
 
@@ -597,7 +596,9 @@ impl Cluster {
         segments: Vec<ArraySegmentRecord>,
     ) -> Result<(), LoadError> {
         let orphaned = |record: &dyn std::fmt::Debug| {
-            LoadError::Inconsistent(format!("nothing has this: {record:?}"))
+            LoadError::Inconsistent(format!(
+                "an array record belongs to a job or array that does not exist: {record:?}"
+            ))
         };
 
         for array in arrays {
@@ -611,7 +612,7 @@ impl Cluster {
                 job.arrays.arrays.get(&record.array).cloned().ok_or_else(|| orphaned(&record))?;
             if record.count as usize > RECORDS_MAX {
                 return Err(LoadError::Inconsistent(format!(
-                    "more tasks than are added at once: {record:?}"
+                    "an array record contains too many tasks: {record:?}"
                 )));
             }
 

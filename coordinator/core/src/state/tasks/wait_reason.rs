@@ -191,7 +191,7 @@ impl fmt::Display for WaitReason {
         match self {
             WaitReason::JobNotActive { state } => write!(f, "its job is {}", state.as_str()),
             WaitReason::Start(obstacle) => obstacle.fmt(f),
-            WaitReason::Backoff { until } => write!(f, "its retry is due at {until}"),
+            WaitReason::Backoff { until } => write!(f, "it will be retried at {until}"),
             WaitReason::Dependency { on, state: None } => {
                 write!(f, "it depends on {on}, which does not exist")
             }
@@ -206,7 +206,11 @@ impl fmt::Display for WaitReason {
                 f.write_str("it was added more than 180 days ago, and is too old to start")
             }
             WaitReason::PreviousRunEnding { node } => {
-                write!(f, "node {node} has not confirmed that its previous run has ended")
+                write!(
+                    f,
+                    "node {node} has not yet confirmed that the task's previous run has \
+                           ended"
+                )
             }
             WaitReason::ParallelLimit { limit } => {
                 write!(
@@ -238,18 +242,18 @@ impl fmt::Display for WaitReason {
             WaitReason::Preparing { node } => {
                 write!(
                     f,
-                    "it is assigned to node {node}, which runs its job's preparation task first"
+                    "it is assigned to node {node}, which must run the job's preparation task first"
                 )
             }
             WaitReason::PreparationFailed { nodes } => {
                 write!(
                     f,
-                    "its job's preparation task failed on all {nodes} nodes that could take it"
+                    "its job's preparation task failed on all {nodes} nodes that could run the job"
                 )
             }
             WaitReason::NoChosenHost => f.write_str(
                 "its job asks for specific hosts or labels, and no matching host in its pool \
-                 accepts tasks (`lote host list`)",
+                 accepts tasks (see `lote host list`)",
             ),
             WaitReason::CannotStart => f.write_str(
                 "its job could not start on the machines that accept tasks; `lote inspect task` \
@@ -259,8 +263,8 @@ impl fmt::Display for WaitReason {
                 f.write_str("no suitable machine can mount its folder; `lote host list` shows why")
             }
             WaitReason::OldWorkers => f.write_str(
-                "the workers of its pool are too old for Slurm's scripts, terminals and warning \
-                 signals; upgrade one (`lote host list`)",
+                "the workers of its pool are too old to support Slurm scripts, terminals and \
+                 warning signals; upgrade at least one of them (see `lote host list`)",
             ),
             WaitReason::NoNodeForManager => f.write_str(
                 "it is a manager task that needs a node to itself, and no suitable node is empty",
@@ -292,7 +296,8 @@ impl fmt::Display for WaitReason {
             WaitReason::Limit { name, most } => {
                 write!(
                     f,
-                    "it needs `{name}`, whose limit of {most} has been reached (`lote limit list`)"
+                    "it needs `{name}`, whose limit of {most} has been reached (see `lote limit \
+                     list`)"
                 )
             }
             WaitReason::Share { share, owner, borrows_with } => {
@@ -332,8 +337,8 @@ impl fmt::Display for WaitReason {
             WaitReason::NoGpuType { wanted } => {
                 write!(
                     f,
-                    "needs GPUs of type `{wanted}`, and no machine of its pool has that type \
-                     (`lote host list`)"
+                    "needs GPUs of type `{wanted}`, and no machine of its pool has that type (see \
+                     `lote host list`)"
                 )
             }
             WaitReason::InLine => f.write_str(
@@ -341,13 +346,15 @@ impl fmt::Display for WaitReason {
                  another job or a planned drain",
             ),
             WaitReason::MachineUnknown => f.write_str(
-                "the workers of its pool do not report their machines' resources; upgrade them",
+                "the workers of its pool do not report their machines' resources; upgrade the \
+                 workers",
             ),
             WaitReason::BlockedWorker(worker) => worker.fmt(f),
             WaitReason::Remote { remote, obstacle } => obstacle.write(f, remote),
             WaitReason::WorkersEndTooSoon => f.write_str(
-                "the suitable temporary workers will end before it could finish, judging by its \
-                 time limit or, if it has none, by the longest successful run of its job",
+                "the suitable temporary workers will exit before the task could finish. The \
+                 estimate is the task's time limit or, without one, the longest successful run in \
+                 its job",
             ),
             WaitReason::Dispatching => f.write_str("it is about to be assigned to a node"),
         }
@@ -384,7 +391,7 @@ fn write_busy_machine(
         [(first, _), (second, _)] => {
             write!(f, "no suitable machine has enough free {first} and {second}")
         }
-        _ => write!(f, "no suitable machine has that much free"),
+        _ => write!(f, "no suitable machine has enough free cores, memory and GPUs"),
     }
 }
 
@@ -402,12 +409,16 @@ fn write_no_ready_node(
     }
 
     if disabled > 0 {
-        write!(f, "; {disabled} drained or disabled (`lote node enable`, `lote host resume`)")?;
+        write!(
+            f,
+            "; {disabled} drained or disabled (see `lote node enable` and `lote host resume`)"
+        )?;
     }
     if failed > 0 {
         write!(
             f,
-            "; {failed} unusable or with a failed start task (`lote pool list`, `lote node list`)"
+            "; {failed} unusable or with a failed start task (see `lote pool list` and `lote node \
+             list`)"
         )?;
     }
     resizing_to.map_or(Ok(()), |target| write!(f, "; the pool is being resized to {target}"))
@@ -431,15 +442,16 @@ fn write_user_limit(
     if exceeds_limit_alone(share) {
         write!(f, "needs {needs} of `{name}`, but each user may have at most {each}")?;
     } else if share.has >= share.each.into() {
-        write!(f, "{owner} has {has} of `{name}`, and no user may have more at a time")?;
+        write!(f, "{owner} is already using {has} of `{name}`, which is the limit for each user")?;
     } else {
         write!(
             f,
-            "needs {needs} of `{name}`; {owner} has {has}, and each user may have at most {each}"
+            "needs {needs} of `{name}`, but {owner} is already using {has}, and each user may have \
+             at most {each}"
         )?;
     }
 
-    f.write_str(" (`lote limit list`)")?;
+    f.write_str(" (see `lote limit list`)")?;
     borrows_with
         .iter()
         .try_for_each(|option| write!(f, "; with {option} it could borrow unused resources"))

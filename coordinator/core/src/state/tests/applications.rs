@@ -116,7 +116,7 @@ fn references_must_be_there_when_they_are_made() {
         (vec![reference("x", None)], "no application `x`"),
         (vec![reference("a", Some("2"))], "no version `2`"),
         (vec![reference("a", None)], "no default version"),
-        (vec![reference("a-b", None), reference("a_b", None)], "the variable of `a_b`"),
+        (vec![reference("a-b", None), reference("a_b", None)], "`a_b` would set the same"),
         (vec![reference("a", Some("1")); 11], "at most 10"),
     ] {
         let refusal = add_pool(&mut w, "p", packages).unwrap_err();

@@ -309,15 +309,15 @@ fn every_reason_to_wait_is_told() {
     w.reactivate("j", "a").unwrap();
     assert_eq!(
         why(&w, a),
-        format!("node {node} has not confirmed that its previous run has ended")
+        format!("node {node} has not yet confirmed that the task's previous run has ended")
     );
     w.obey();
     attempt(&mut w, node, b, 1);
     attempt(&mut w, node, b, 1);
-    assert_eq!(why(&w, b), format!("its retry is due at {}", w.now.plus_ms(1_000)));
+    assert_eq!(why(&w, b), format!("it will be retried at {}", w.now.plus_ms(1_000)));
     w.phase(node, lote_types::protocol::host::NodePhase::Unusable);
     let unusable = "the only node of its pool does not accept tasks; 1 unusable or with a failed \
-                    start task (`lote pool list`, `lote node list`)";
+                    start task (see `lote pool list` and `lote node list`)";
     assert_eq!(why(&w, a), unusable);
 }
 

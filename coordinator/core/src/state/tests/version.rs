@@ -83,7 +83,7 @@ fn a_build_that_cannot_work_here_is_told_both_versions_and_the_remedy() {
             3,
             &["version 3", "lote 9.9", "versions 1 to 2", "start a newer build", "hold"],
         ),
-        (range(1, 1), 2, &["version 2", "version 1 alone"]),
+        (range(1, 1), 2, &["version 2", "only version 1"]),
         (range(3, 4), 2, &["version 2", "versions 3 to 4", "first upgrade to", "and version 3"]),
     ] {
         let told = supported.check("9.9", ClusterVersion(cluster));

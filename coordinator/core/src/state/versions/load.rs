@@ -113,7 +113,7 @@ impl ReleasedRecords {
 
     pub fn schedules(&mut self) -> Result<Vec<IndexedSchedule>, LoadError> {
         let assemble = |(record, cold, extras): (released::ScheduleRecord, Option<_>, _)| {
-            let missing = format!("schedule {} does not say what its jobs are", record.key);
+            let missing = format!("schedule {} has no job specification", record.key);
             Ok(join_schedule(record, cold.ok_or(LoadError::Inconsistent(missing))?, extras))
         };
         self.schedules.take().map(assemble).collect()

@@ -3,7 +3,7 @@
 
 use crate::state::people::quotas::Quota;
 use crate::state::stored_message::StoredMessage;
-use lote_types::model::Mib;
+use lote_types::model::{Mib, RestartCause};
 
 pub(in crate::state) fn before_version_13(message: StoredMessage<'_>) -> String {
     match message {
@@ -27,15 +27,41 @@ pub(in crate::state) fn before_version_13(message: StoredMessage<'_>) -> String 
             format!("There is a token `{name}` already; revoke it first.")
         }
         StoredMessage::UserNotAllowed { name } => format!("The account does not list `{name}`."),
+        StoredMessage::TooManyAllowedUsers { max } => {
+            format!("The account lists {max} users already.")
+        }
+        StoredMessage::PackagesNotReplaceable { id } => {
+            format!("the packages of `{id}` cannot be replaced: its allowUpdates is false")
+        }
+        StoredMessage::PackagesNotDeletable { id } => {
+            format!("the packages of `{id}` cannot be deleted: its allowUpdates is false")
+        }
+        StoredMessage::TooManyPackageReferences { count, max } => {
+            format!("{count} references; at most {max} are allowed")
+        }
+        StoredMessage::NoDefaultPackage { id } => {
+            format!("application `{id}` has no default version; name one")
+        }
+        StoredMessage::PackageVariableTaken { reference } => {
+            format!("two references have the variable of `{reference}`")
+        }
         StoredMessage::TooManyJoinTokens { max } => {
             format!("there are {max} tokens; they go a day after they expire")
         }
+        StoredMessage::JoinTokenExists { id } => format!("token {id} exists"),
         StoredMessage::UnknownJoinToken { id } => format!("token {id} is not known here"),
         StoredMessage::JoinTokenExpired { id, expires, now } => {
             format!("token {id} expired at {expires}; it is {now} now")
         }
         StoredMessage::JoinTokenUsedUp { id } => {
             format!("token {id} has been used as often as it may be")
+        }
+        StoredMessage::AmbiguousCoordinator { count, name } => {
+            format!("{count} coordinators are called `{name}`; name one by its peer id")
+        }
+        StoredMessage::TooManyMembers { max } => format!("there are {max} members"),
+        StoredMessage::TooManyCoordinators { max } => {
+            format!("there are {max} coordinators; remove or replace one")
         }
         StoredMessage::MemberHasOtherRole { peer, role } => {
             format!("{peer} is a member as {role}; remove it there first")
@@ -53,6 +79,10 @@ pub(in crate::state) fn before_version_13(message: StoredMessage<'_>) -> String 
         StoredMessage::AnotherCoordinatorLeaves { leaving, name } => {
             format!("`{leaving}` is leaving; `{name}` can go when it has left")
         }
+        StoredMessage::CoordinatorNotLeaving { peer } => {
+            format!("no coordinator `{peer}` is leaving")
+        }
+        StoredMessage::CoordinatorStillVotes { name } => format!("`{name}` still votes"),
         StoredMessage::NoMajority { name } => format!(
             "without `{name}` those who stay are no majority of the coordinators that vote now; \
              try again when `lote status` shows more of them as voters, or let another coordinator \
@@ -66,6 +96,12 @@ pub(in crate::state) fn before_version_13(message: StoredMessage<'_>) -> String 
         }
         StoredMessage::InvalidDrainReason { max } => {
             format!("The reason of a drain is one line of at most {max} characters.")
+        }
+        StoredMessage::InvalidLease { seconds } => {
+            format!("A lease of {seconds} s is not possible; choose 2 s to 1 h.")
+        }
+        StoredMessage::FoldersInaccessible { users } => {
+            format!("the tasks of {users} people cannot enter folders that worked here before")
         }
         StoredMessage::WorkerTooOldToReboot => {
             String::from("its worker is of an earlier release; upgrade it")
@@ -115,6 +151,7 @@ pub(in crate::state) fn before_version_13(message: StoredMessage<'_>) -> String 
         StoredMessage::UnknownLimit { name } => {
             format!("There is no limit `{name}`; `lote limit set {name} N` makes it.")
         }
+        StoredMessage::TooManyLimits { max } => format!("There are {max} limits already."),
         StoredMessage::TooManyLimitsOfJob { max, count } => {
             format!("A job can name {max} limits, not {count}.")
         }
@@ -164,6 +201,10 @@ pub(in crate::state) fn before_version_13(message: StoredMessage<'_>) -> String 
         StoredMessage::ZeroRule => {
             String::from("A rule of a pool cannot be 0; `none` removes the rule.")
         }
+        StoredMessage::InvalidQosNames { max } => format!(
+            "A pool has at most {max} QOS names, each of 1 to {max} characters without spaces; \
+             `none` removes them."
+        ),
         StoredMessage::DefaultTimeTooLong { default, max } => {
             format!("The default time limit, {default}, is above the longest, {max}.")
         }
@@ -171,6 +212,9 @@ pub(in crate::state) fn before_version_13(message: StoredMessage<'_>) -> String 
             format!("`{id}` is a name that only a job schedule gives")
         }
         StoredMessage::JobExists { id } => format!("There is a job `{id}` already."),
+        StoredMessage::InvalidJobCount { count, max } => {
+            format!("{count} jobs at once; 1 to {max} can be made")
+        }
         StoredMessage::TooManyRetries { id, max } => {
             format!("The job `{id}` has {max} retries; --id makes a job of its own.")
         }
@@ -198,11 +242,45 @@ pub(in crate::state) fn before_version_13(message: StoredMessage<'_>) -> String 
             format!("tasks {first} to {last} are the array's own; they cannot depend on them")
         }
         StoredMessage::ArrayTaskExists { id } => format!("the job has a task `{id}`"),
+        StoredMessage::AnotherArrayIsBeingAdded => String::from(
+            "another array is being added to the job; try again when all of its tasks are there",
+        ),
+        StoredMessage::TooManyTasksAdded { count, max } => {
+            format!("{count} tasks in one add; the limit is {max}")
+        }
+        StoredMessage::TooManyEntries { count, max } => {
+            format!("{count} entries in one command; the limit is {max}")
+        }
         StoredMessage::CoordinationEnded => String::from("its coordination ended without a word"),
+        StoredMessage::SubtaskLost => String::from("its part on another machine died"),
         StoredMessage::OverMemory { used_mib, limit_mib } => {
             let usage =
                 if used_mib > limit_mib { format!(": {}", Mib(used_mib)) } else { String::new() };
             format!("It was ended as it was over its {} of memory{usage}", Mib(limit_mib))
         }
+        StoredMessage::Interrupted { cause } => {
+            format!(
+                "The task ended because {}, and its job must not run twice",
+                restart_cause(cause)
+            )
+        }
+    }
+}
+
+fn restart_cause(cause: RestartCause) -> &'static str {
+    match cause {
+        RestartCause::Failed => "it failed",
+        RestartCause::OverMemory => "it ran out of memory",
+        RestartCause::Requeued => "a user requeued it",
+        RestartCause::Preempted => "it made room for another job",
+        RestartCause::JobDisabled => "its job was disabled",
+        RestartCause::NodeTakenOut => "its node was removed, rebooted or taken out of service",
+        RestartCause::NodeFault => "one of its nodes failed",
+        RestartCause::HostLost => "its machine stopped answering",
+        RestartCause::HostRestarted => "its machine restarted",
+        RestartCause::LeaseExpired => "its worker reached no coordinator for a whole lease",
+        RestartCause::WorkerStopped => "its worker was stopped",
+        RestartCause::PrologFailed => "the prolog of its machine failed",
+        RestartCause::Unknown => "its worker ended it",
     }
 }

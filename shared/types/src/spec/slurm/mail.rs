@@ -48,7 +48,7 @@ impl Mail {
                 Err(format!("{text:?} is not a mail address; write it like anna@example.org"))
             }
             None if (1..=ADDRESSES_MAX).contains(&self.to.len()) => Ok(()),
-            None => Err(format!("give 1 to {ADDRESSES_MAX} mail addresses")),
+            None => Err(format!("between 1 and {ADDRESSES_MAX} mail addresses are required")),
         }
     }
 

@@ -88,12 +88,12 @@ fn a_guess_from_other_jobs_is_not_shown_as_a_start() {
     lab.submit("second", gpu("anna").runs(90));
     lab.submit("third", gpu("anna"));
     assert_eq!(start(&lab), None);
-    assert!(lab.why("second").ends_with("behind anna's job `first`, which has no time limit"));
+    assert!(lab.why("second").ends_with("wait for anna's job `first`, which has no time limit"));
 
     // The run time of Anna's other job is only a guess at that of `second`.
     lab.pass(40);
     assert_eq!(start(&lab), None);
-    assert!(lab.why("third").ends_with("behind anna's job `second`, which has no time limit"));
+    assert!(lab.why("third").ends_with("wait for anna's job `second`, which has no time limit"));
 }
 
 #[test]

@@ -117,7 +117,9 @@ fn a_pool_keeps_cores_for_free_gpus() {
     let mut lab = Lab::new(&[size(8, 2)]);
     lab.rules(PoolRulesPatch { keep_cores_per_gpu: Some(Some(2)), ..PoolRulesPatch::default() });
     lab.submit("wide", Ask::of("carl", size(5, 0)));
-    assert!(lab.why("wide").ends_with("so no machine ever has enough cores for it; ask for fewer"));
+    assert!(
+        lab.why("wide").ends_with("will ever have enough cores for this job; ask for fewer cores")
+    );
 
     lab.submit("cpu", Ask::of("anna", size(1, 0)).tasks(20).runs(60).priority(1));
     assert_eq!(lab.starts("cpu").len(), 4);

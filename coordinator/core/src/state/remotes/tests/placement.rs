@@ -53,7 +53,7 @@ fn no_task_spans_several_workers_of_a_remote() {
     assert_eq!(queue.plan(1), []);
     assert_eq!(
         queue.why(wide),
-        "needs several machines; remote uni runs each task on a single machine"
+        "needs several machines, but remote uni runs each task on a single machine"
     );
 }
 
@@ -261,11 +261,15 @@ fn a_waiting_task_says_what_its_remotes_lack() {
         (Job::new("a", "uni", ONE_GPU), "waiting for a worker of remote uni", false),
         (Job::new("b", "gone,uni,local", ONE_GPU), "waiting for a worker of remote uni", false),
         (Job::new("c", "gone", ONE_GPU), "there is no remote gone", true),
-        (Job::new("d", "uni", cores(8)), "needs 8 cores; a worker of remote uni has 4 cores", true),
+        (
+            Job::new("d", "uni", cores(8)),
+            "needs 8 cores, but a worker of remote uni has 4 cores",
+            true,
+        ),
         (Job::new("e", "uni", cores(1)).time_limit(58), "its time limit is 58", true),
         (Job::new("f", "uni,local", cores(8)), "needs 8 cores; the largest machine", true),
         (Job::new("g", "uni,local", cores(1)), "a machine has room for it", false),
-        (typed, "needs GPUs of type `a100`; remote uni has `V100`", true),
+        (typed, "needs GPUs of type `a100`, but remote uni has type `V100`", true),
     ] {
         let task = queue.submit(job);
         let reason = queue.w.cluster.explain_task(task).unwrap();
