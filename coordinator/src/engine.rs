@@ -55,14 +55,14 @@ pub enum Unavailable {
     /// The disk is full. The message contains no file path, because any caller may see it.
     #[error("{0}")]
     Full(String),
-    #[error("the cluster has no quorum or this coordinator is stopping")]
+    #[error("the cluster has no quorum, or this coordinator is stopping")]
     NoQuorum,
-    #[error("the command has {size} bytes; the limit is {limit}")]
+    #[error("the requested change is too large: it takes {size} bytes, and the limit is {limit}")]
     TooLarge { size: u64, limit: u64 },
     /// The command needs a newer cluster version; older coordinators could not decode it.
     #[error(
-        "this needs cluster version {needs}, and the cluster is at {has} until every coordinator \
-         runs a build that supports {needs}; see `lote upgrade status`"
+        "this feature needs cluster version {needs}, but the cluster stays at version {has} until \
+         every coordinator has been upgraded; see `lote upgrade status`"
     )]
     NotYet { needs: ClusterVersion, has: ClusterVersion },
 }

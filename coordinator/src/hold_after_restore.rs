@@ -56,8 +56,8 @@ async fn hold(engine: &Engine, jobs: &[JobRecord]) -> Result<(), crate::members:
             propose_with_retry(engine, action).await??;
         }
         tracing::warn!(
-            "the restored jobs may have run since the backup, and are held until \
-             `{RELEASE_COMMAND}`: {ids}"
+            "the restored jobs are on hold, because they may already have run since the backup was \
+             made; release them with `{RELEASE_COMMAND}`. The held jobs are: {ids}"
         );
         return Ok(());
     }
@@ -70,13 +70,13 @@ async fn hold(engine: &Engine, jobs: &[JobRecord]) -> Result<(), crate::members:
             tasks: DisableTasks::Wait,
         };
         if let Err(refusal) = engine.propose(job.account, action).await? {
-            tracing::warn!(job = %job.id, %refusal, "could not hold a restored job");
+            tracing::warn!(job = %job.id, %refusal, "could not put a restored job on hold");
         }
     }
 
     tracing::warn!(
-        "the restored jobs may have run since the backup, and are held until `lote job release \
-         {ids}`"
+        "the restored jobs are on hold, because they may already have run since the backup was \
+         made; release them with `lote job release {ids}`"
     );
     Ok(())
 }

@@ -81,7 +81,7 @@ pub fn serve(
 
     actix::spawn(async move {
         if let Err(error) = server.await {
-            tracing::error!(%error, %address, "an HTTP server ended");
+            tracing::error!(%error, %address, "an HTTP server stopped unexpectedly");
         }
     });
     Ok(handle)

@@ -48,7 +48,7 @@ const RETRY_INTERVAL: Duration = Duration::from_millis(100);
 pub enum Error {
     #[error("the coordinator cannot be a member of this cluster: {0}")]
     Refused(#[from] Refusal),
-    #[error("the first write failed: {0}")]
+    #[error("the coordinator could not write to the cluster's state during startup: {0}")]
     Unavailable(#[from] Unavailable),
 }
 
@@ -443,8 +443,9 @@ impl MemberPublisher {
             // member.
             let addresses = own.addresses.join(", ");
             return replica.halt(format!(
-                "another process runs as this coordinator, at {addresses}, from a copy of its \
-                 folder; only one of the two copies may ever be used"
+                "a second instance of this coordinator is running at {addresses} from a copy of \
+                 its folder; stop one of the two instances, and never use that instance's folder \
+                 again"
             ));
         }
 

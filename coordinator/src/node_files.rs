@@ -306,7 +306,7 @@ fn stream_error(error: &PeerStreamError) -> Error {
 
 /// The error for a response that does not match the request.
 fn unexpected_response() -> Error {
-    Error::Io("the host sent an unexpected answer".to_owned())
+    Error::Io("the host sent an unexpected response".to_owned())
 }
 
 #[async_trait]

@@ -20,7 +20,8 @@ pub fn restrict(path: &Path) {
         tracing::warn!(
             %error,
             path = %path.display(),
-            "could not make a file private; only the permissions of its folder protect it"
+            "could not restrict a file's permissions to its owner; the file is protected only by \
+             the permissions of its folder"
         );
     }
 }

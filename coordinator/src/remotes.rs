@@ -23,15 +23,15 @@ pub fn check_cluster(cluster: &Cluster) -> Result<(), String> {
     let version = cluster.version();
     if version < ClusterVersion::V13 {
         return Err(format!(
-            "Remotes need cluster version 13, and this cluster is at {version}; \
-             `lote upgrade status` shows what prevents the upgrade."
+            "Remotes need cluster version 13, and this cluster is at version {version}; `lote \
+             upgrade status` shows what prevents the upgrade."
         ));
     }
 
     check_single_user(cluster)?;
 
     if cluster.coordinators().count() > 1 {
-        let message = "A remote's workers reach only one coordinator, and this cluster has \
+        let message = "Remotes work only in a cluster with one coordinator, and this cluster has \
                        several; add the remote to a personal queue (`lote up --detach`).";
         return Err(message.to_owned());
     }

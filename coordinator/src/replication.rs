@@ -128,9 +128,15 @@ pub enum StartMode {
 
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
-    #[error("`{path}` belongs to member {found}, not to member {asked}; use an empty folder")]
+    #[error(
+        "the data folder `{path}` belongs to member {found} of the cluster, not to member {asked}; \
+         use an empty folder"
+    )]
     OtherMember { path: PathBuf, found: MemberId, asked: MemberId },
-    #[error("`{path}` is not a member's data folder yet; create a cluster or join one")]
+    #[error(
+        "`{path}` has not been set up as a coordinator's data folder yet; create a cluster or join \
+         one"
+    )]
     NoMember { path: PathBuf },
     #[error(transparent)]
     Network(#[from] net::Error),
@@ -138,16 +144,16 @@ pub enum Error {
     Io { path: PathBuf, source: io::Error },
     #[error("another process is using the data folder `{path}`")]
     Locked { path: PathBuf },
-    #[error("`{path}` cannot be used by this build: {why}")]
+    #[error("`{path}` cannot be used by this build of Lote: {why}")]
     NewerFormat { path: PathBuf, why: Unsupported },
     #[error(
-        "`{path}` is not a data folder of Lote, or its version is unreadable; if it was one, see \
-         `lote recover`"
+        "`{path}` is not a Lote data folder, or its version file is unreadable; if it is a damaged \
+         data folder, see `lote recover`"
     )]
     Unversioned { path: PathBuf },
     #[error(
-        "`{path}` is missing or unreadable although this member has run before, so its member id \
-         is unknown; see `lote recover`"
+        "this coordinator has run before, but the file with its member id, `{path}`, is missing or \
+         unreadable; see `lote recover`"
     )]
     MemberUnknown { path: PathBuf },
     #[error("a recovery of `{path}` was interrupted; finish it with `lote recover`")]
@@ -155,11 +161,11 @@ pub enum Error {
     /// No state can be recovered. This is an error, because continuing with an empty state would
     /// hide the loss.
     #[error(
-        "the state in `{path}` is lost: no snapshot and no stored state can be read, and the log \
-         does not go back to the beginning; restore a backup with `lote restore`"
+        "the cluster's state in `{path}` is lost: neither the database nor any snapshot can be \
+         read, and the log is incomplete; restore a backup with `lote restore`"
     )]
     NothingLeft { path: PathBuf },
-    #[error("`{path}` is not a coordinator's data folder: it has neither `raft` nor `state`")]
+    #[error("`{path}` is not a coordinator's data folder: it has no `raft` or `state` subfolder")]
     NoCoordinator { path: PathBuf },
     #[error("`{path}` already exists; choose another folder")]
     Exists { path: PathBuf },
@@ -168,24 +174,32 @@ pub enum Error {
     #[error(transparent)]
     Log(#[from] log::Error),
     #[error(
-        "the state cannot be rebuilt: the log begins after entry {purged} and the snapshot ends \
-         at {snapshot:?}; see `lote recover`"
+        "the cluster's state cannot be rebuilt: the log begins after entry {purged}, and no \
+         snapshot reaches that far (last entry in a snapshot: {}); see `lote recover`",
+        format_index(*snapshot)
     )]
     StateLost { snapshot: Option<u64>, purged: u64 },
     /// The log is undamaged, but lacks acknowledged writes.
     #[error(
-        "the log is an older copy of itself: it ends at entry {last:?} or has an outdated vote, \
-         but the state has entry {applied}; see `lote recover`"
+        "the Raft log appears to have been replaced by an older copy: it lacks recent entries or \
+         the latest vote (last entry in the log: {}; last applied entry: {applied}); see `lote \
+         recover`",
+        format_index(*last)
     )]
     LogOlder { last: Option<u64>, applied: u64 },
     #[error(transparent)]
     Snapshot(#[from] snapshot::Error),
-    #[error("the state cannot be loaded: {0}; see `lote recover`")]
+    #[error("the cluster's state cannot be loaded: {0}; see `lote recover`")]
     Load(#[from] LoadError),
     #[error(transparent)]
     Apply(#[from] applier::Error),
-    #[error("raft: {0}")]
+    #[error("replication error: {0}")]
     Raft(String),
+}
+
+/// Formats the index of a log entry, which may be absent, for an error message.
+fn format_index(index: Option<u64>) -> String {
+    index.map_or_else(|| "none".to_owned(), |index| index.to_string())
 }
 
 impl Error {

@@ -252,8 +252,8 @@ impl Coordinator {
         tokio::select! {
             reason = self.replica.stopped() => reason,
             what = self.background.ended() => {
-                format!("the background task for {what} has ended; the log shows why. Start the \
-                         coordinator again; no data is lost")
+                format!("the background task for {what} has stopped unexpectedly; see the log for \
+                         the cause. No data has been lost; start the coordinator again")
             }
         }
     }
@@ -359,7 +359,11 @@ async fn accept_sessions(
     let permits = Arc::new(tokio::sync::Semaphore::new(SESSIONS_MAX));
     while let Some((peer, stream)) = incoming.next().await {
         let Ok(permit) = Arc::clone(&permits).try_acquire_owned() else {
-            tracing::warn!(%peer, "refused a host: this coordinator has too many sessions");
+            tracing::warn!(
+                %peer,
+                "refused a host's connection, because this coordinator already has too many \
+                 connections from hosts"
+            );
             continue;
         };
 

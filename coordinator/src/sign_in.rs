@@ -132,7 +132,7 @@ impl PassIssuer {
             let version = cluster.version();
             if version < ClusterVersion::V10 {
                 return Err(format!(
-                    "signing in needs cluster version 10; the cluster is at {version}"
+                    "signing in needs cluster version 10, but the cluster is at version {version}"
                 ));
             }
             if cluster.is_removed(name) {
@@ -147,8 +147,8 @@ impl PassIssuer {
             let account_id = cluster.account_by_name(requested).map(|(id, _)| id);
             account_id.filter(|id| cluster.admits_user(*id, user)).ok_or_else(|| {
                 format!(
-                    "the account `{requested}` does not list {name}; an operator can add the user \
-                     with `lote account allow {requested} {name}`"
+                    "{name} is not allowed to use the account `{requested}`; an operator can add \
+                     the user with `lote account allow {requested} {name}`"
                 )
             })
         })
@@ -203,8 +203,8 @@ impl PassIssuer {
         let now = clock::wall();
         if self.login_names(account, &user.name, now).len() >= LOGINS_MAX {
             return Err(format!(
-                "{} has {LOGINS_MAX} tokens for other machines already; `lote logout --everywhere` \
-                 revokes them",
+                "{} already has the maximum of {LOGINS_MAX} tokens for other machines; `lote \
+                 logout --everywhere` revokes them",
                 user.name
             ));
         }

@@ -32,10 +32,10 @@ pub enum Error {
     /// The store's directory is corrupt and must be rebuilt from the snapshot and the log.
     #[error("the stored state is damaged: {0}")]
     Damaged(String),
-    #[error("the store failed: {0}")]
+    #[error("the state database failed: {0}")]
     Io(String),
     /// The store's disk is full; the caller should retry later.
-    #[error("the store is full: {0}")]
+    #[error("the state database is out of space: {0}")]
     Full(String),
     /// The data to be stored belongs to a cluster version that this build does not know.
     #[error(transparent)]

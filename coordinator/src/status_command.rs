@@ -51,7 +51,8 @@ pub async fn watch(sources: StatusSources, command: String, status_file: PathBuf
         if let Err(error) = tokio::fs::write(&status_file, &reported).await {
             tracing::warn!(
                 %error,
-                "could not save the reported status; a restart may report it again"
+                "could not save the status that was passed to the status command; the same status \
+                 may be reported again after a restart"
             );
         }
     }
@@ -64,7 +65,8 @@ fn last_reported(status_file: &Path) -> String {
         Err(error) => {
             tracing::warn!(
                 %error,
-                "could not read the last reported status; reporting the current one"
+                "could not read which status was last passed to the status command; reporting the \
+                 current status"
             );
             String::new()
         }

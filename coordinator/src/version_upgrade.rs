@@ -205,7 +205,7 @@ async fn fetch_build(network: &Network, peer: &str) -> Option<CoordinatorBuild> 
                         tracing::warn!(
                             peer,
                             ?build,
-                            "ignored an invalid build description from a coordinator"
+                            "ignored invalid version information from another coordinator"
                         );
                     }
                     parsed

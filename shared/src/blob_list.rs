@@ -54,7 +54,9 @@ pub fn read(xml: &str) -> Result<ListingPage, Error> {
             Event::Eof => break,
             Event::Start(start) => {
                 if path.len() == DEPTH_MAX {
-                    return Err(invalid_listing("its elements are nested too deeply"));
+                    return Err(invalid_listing(
+                        "the XML elements of the blob listing are nested too deeply",
+                    ));
                 }
 
                 text.clear();
@@ -90,7 +92,9 @@ pub fn read(xml: &str) -> Result<ListingPage, Error> {
                     }
                     ["Blobs", "Blob"] | ["Containers", "Container"] => {
                         if entry.name.is_empty() {
-                            return Err(invalid_listing("an entry has no name"));
+                            return Err(invalid_listing(
+                                "an entry of the blob listing has no name",
+                            ));
                         }
                         page.entries.push(std::mem::take(&mut entry));
                     }
@@ -109,7 +113,7 @@ pub fn read(xml: &str) -> Result<ListingPage, Error> {
         }
     }
 
-    if path.is_empty() { Ok(page) } else { Err(invalid_listing("it is truncated")) }
+    if path.is_empty() { Ok(page) } else { Err(invalid_listing("the blob listing is truncated")) }
 }
 
 /// Decodes a blob's name. Names that XML cannot represent are percent-encoded.

@@ -69,7 +69,7 @@ pub enum Error {
     #[error("chunk {id} is damaged: {why}")]
     Damaged { id: ChunkId, why: &'static str },
     /// A chunk list is inconsistent with its manifest.
-    #[error("list {id} is unusable: {why}")]
+    #[error("a file's chunk list ({id}) is corrupt: {why}")]
     BadList { id: ChunkId, why: &'static str },
     #[error("bytes {start} to {end} are out of range for a file of {length} bytes")]
     OutOfRange { start: u64, end: u64, length: u64 },

@@ -50,7 +50,7 @@ pub async fn run(
         Ok(Ok(status)) => status
             .code()
             .map_or_else(|| "was killed".to_owned(), |code| format!("exited with {code}")),
-        Ok(Err(error)) => format!("could not run: {error}"),
+        Ok(Err(error)) => format!("could not be run: {error}"),
         Err(_) => format!("took longer than {} s", timeout.as_secs()),
     };
 

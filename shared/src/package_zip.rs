@@ -26,7 +26,7 @@ pub enum Error {
     Io(#[from] io::Error),
     #[error("there is no zip archive in the file, or it is damaged: {0}")]
     Zip(#[from] zip::result::ZipError),
-    #[error("entry `{0}` would not be inside the package's directory")]
+    #[error("entry `{0}` would not be inside the package's directory after unpacking")]
     Outside(String),
     #[error(
         "`{0}` is a link to `{1}`, which may not exist on the nodes; links may point only to \
@@ -39,7 +39,7 @@ pub enum Error {
     Twice(String),
     #[error("entry `{0}` is compressed with {1}; only deflate is supported")]
     Method(String, String),
-    #[error("it has more than {ENTRIES_MAX} entries")]
+    #[error("the zip archive has more than {ENTRIES_MAX} entries")]
     TooMany,
 }
 
@@ -181,7 +181,7 @@ fn write_file<R: Read>(
     if written != declared_size {
         return Err(io::Error::new(
             io::ErrorKind::InvalidData,
-            "an entry's size differs from its header",
+            "the size of a file in the zip archive differs from the size in its header",
         )
         .into());
     }

@@ -14,8 +14,9 @@ pub struct LocalTerminal {
 
 impl LocalTerminal {
     pub fn look() -> anyhow::Result<LocalTerminal> {
-        let size = tcgetwinsize(io::stdin()).context(
-            "this command needs a terminal; `lote run` does without one, so use that instead",
+        let size = tcgetwinsize(io::stdin()).ok().context(
+            "this command needs a terminal, but its standard input is not one; use `lote run` to \
+             run a command without a terminal",
         )?;
         // Use a default for a size of 0, which some terminals without a window report.
         let or_default =

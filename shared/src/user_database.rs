@@ -152,7 +152,7 @@ impl UserDatabase {
         match status.code() {
             Some(0) => Ok(Some(output)),
             Some(NOT_FOUND) => Ok(None),
-            _ => Err(io::Error::other(format!("`{program}` ended with {status}"))),
+            _ => Err(io::Error::other(format!("`{program}` failed ({status})"))),
         }
     }
 

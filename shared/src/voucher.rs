@@ -40,10 +40,14 @@ pub struct Voucher {
 /// Why a voucher is invalid.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum VoucherError {
-    #[error("it is not signed by the worker that it names, or it is for another request")]
+    #[error(
+        "the request was not signed by the worker on the submitting machine, or was changed after \
+         it was signed"
+    )]
     Signature,
     #[error(
-        "it is too old, or the clocks of the worker and the coordinator differ by several minutes"
+        "the worker's signature has expired, or the clocks of the worker and the coordinator \
+         differ by several minutes"
     )]
     Time,
     #[error(

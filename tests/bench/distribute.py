@@ -115,7 +115,7 @@ class Bench:
 
     def lies(self) -> int:
         """How often a host has noticed one."""
-        return self.coordinator.log.read_text(errors="replace").count("sent wrong bytes")
+        return self.coordinator.log.read_text(errors="replace").count("sent corrupt file data")
 
     def add_tasks(self, blobs, container) -> None:
         one = Container(blobs, container)

@@ -40,7 +40,7 @@ def test_nothing_is_acknowledged_into_a_deleted_folder(own_cluster):
         with promise(NOTHING_IS_LOST):
             assert answer.status >= 500
     assert cluster.process.wait(30) != 0
-    assert "has been deleted under this coordinator" in cluster.log_tail()
+    assert "was deleted while this coordinator was using it" in cluster.log_tail()
     cluster.process = None
 
 

@@ -234,7 +234,7 @@ def test_a_terminal_is_needed_and_other_jobs_have_none(home, tmp_path, gate):
     lote = typed(home.data_dir, tmp_path)
     wait_for("the end of the job", lambda: re.search(r"waits +cancelled", lote("job", "list")[1]))
     code, _, said = lote("shell", "--", "true")
-    assert code == 1 and "`lote run` does without" in said
+    assert code == 1 and "use `lote run` to run a command without a terminal" in said
     assert lote("job", "submit", "--id", "plain", "--", *gate.words)[0] == 0
     with Terminal(home, "shell", "--attach", "plain") as terminal:
         assert terminal.ends() == 1

@@ -305,4 +305,4 @@ def test_unreadable_memory_and_users_are_reported(start_lab: StartLab) -> None:
     write_program(lab.folder / "bin/id", "exit 1")
     code, _, errors = lab.person("anna", "lote run -- true", machine=0)
     assert code != 0
-    assert "list of users cannot be read: `id` ended with" in errors
+    assert "list of users cannot be read: `id` failed" in errors

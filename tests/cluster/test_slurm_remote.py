@@ -125,7 +125,7 @@ def test_a_remote_is_reconnected_while_slurm_refuses_jobs(queue):
     try:
         queue.reconnect()
         queue.submit("waits", "true")
-        status = queue.wait_for_summary("the next try is in")
+        status = queue.wait_for_summary("trying again in")
     finally:
         queue.site.slurm.run("scontrol", "update", "PartitionName=closed", "State=DOWN")
     assert "partition not available" in status["summary"]
@@ -199,7 +199,7 @@ def test_a_failed_allocation_shows_its_last_lines_and_pauses_the_requests(queue)
     (queue.remote_folder() / "token").write_text("damaged")
     queue.submit("waits", "true")
 
-    status = queue.wait_for_summary("the next try is in")
+    status = queue.wait_for_summary("trying again in")
     (allocation,) = queue.allocations()
     (failure,) = status["report"]["failures"]
     assert failure["allocation"] == allocation.id and "token" in failure["lastLines"][-1]
@@ -208,7 +208,7 @@ def test_a_failed_allocation_shows_its_last_lines_and_pauses_the_requests(queue)
 
 def test_no_allocation_is_requested_after_the_period(queue):
     queue.add_remote("--for 1s -- -t 10")
-    queue.wait_for_summary("its --for period has expired")
+    queue.wait_for_summary("the --for period has expired")
     queue.submit("waits", "true")
     wait_for("the demand", lambda: queue.status()["demand"]["groups"])
 

@@ -203,7 +203,7 @@ impl ClusterSupervisor {
             generation = group.generation,
             %reason,
             wait_ms,
-            "a pool's actors failed and are being restarted; its tasks keep running"
+            "the scheduler of a pool failed and is being restarted; the pool's tasks keep running"
         );
         group.last_failure = Some(reason);
 
@@ -261,7 +261,11 @@ impl ClusterSupervisor {
             .map(|(pool, _)| *pool)
             .collect();
         for pool in pools {
-            self.schedule_restart(pool, format!("no progress for {} s", STUCK_MS / 1000), ctx);
+            self.schedule_restart(
+                pool,
+                format!("the scheduler made no progress for {} s", STUCK_MS / 1000),
+                ctx,
+            );
         }
     }
 }
@@ -367,7 +371,7 @@ impl Handler<GroupFailed> for ClusterSupervisor {
             };
             self.schedule_restart(
                 failed.pool,
-                format!("panic in a {step}: {}", failed.reason),
+                format!("internal error (panic in a {step}): {}", failed.reason),
                 ctx,
             );
         }

@@ -215,7 +215,7 @@ impl HostRegistry {
             {
                 tracing::warn!(
                     worker,
-                    "a worker is lost; its tasks will be restarted on other machines"
+                    "lost contact with a worker; its tasks will be restarted on other machines"
                 );
             }
             HostsProposal::LeaseExpired { host, is_again: false }
@@ -223,7 +223,8 @@ impl HostRegistry {
             {
                 tracing::warn!(
                     worker,
-                    "a worker's lease expired; waiting for the tasks that keep running there"
+                    "a worker's lease expired, but some of its tasks are allowed to keep running; \
+                     waiting for the worker to reconnect"
                 );
             }
             _ => {}
@@ -248,23 +249,21 @@ impl HostRegistry {
                                 | HostsProposal::LeaseExpired { is_again: true, .. }
                         ) {
                             let what = match &proposal {
-                                HostsProposal::HostLost { .. } => "that a host is lost",
+                                HostsProposal::HostLost { .. } => "a host is lost",
                                 HostsProposal::LeaseExpired { .. }
-                                | HostsProposal::HostUnknown { .. } => {
-                                    "that a host is not connected"
-                                }
+                                | HostsProposal::HostUnknown { .. } => "a host is not connected",
                                 HostsProposal::LeaseSettled { .. } => {
-                                    "that all hosts have the new lease"
+                                    "all hosts have the new lease duration"
                                 }
-                                HostsProposal::RebootDue { .. } => "that a machine can reboot",
+                                HostsProposal::RebootDue { .. } => "a machine is ready to reboot",
                                 HostsProposal::Allocate(_) => {
-                                    "which hosts carry the nodes of pools"
+                                    "the nodes of pools are assigned to hosts"
                                 }
                             };
                             tracing::warn!(
                                 what,
                                 %error,
-                                "could not record a change of hosts; trying again"
+                                "could not record a change in the state of the hosts; trying again"
                             );
                         }
                         tokio::time::sleep(TICK).await;

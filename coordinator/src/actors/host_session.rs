@@ -57,9 +57,9 @@ const LIVENESS_TIMEOUT: Duration = Duration::from_secs(2);
 pub enum Error {
     #[error("the host sent nothing for {} s after connecting", HELLO_TIMEOUT.as_secs())]
     Silent,
-    #[error("the host closed the stream")]
+    #[error("the host closed the connection")]
     Closed,
-    #[error("the stream failed: {0}")]
+    #[error("the connection to the host failed: {0}")]
     Stream(#[from] lote_shared::network::PeerStreamError),
     #[error("could not record the host's message: {0}")]
     Unavailable(#[from] Unavailable),
@@ -69,7 +69,7 @@ pub enum Error {
     Rules(#[from] session::Error),
     #[error("the host does not acknowledge the messages sent to it")]
     Slow,
-    #[error("the session was ended by the leader")]
+    #[error("the leader closed the connection")]
     Ended,
     #[error("this coordinator is no longer the leader")]
     Deposed,
@@ -140,7 +140,7 @@ pub async fn serve(context: SessionContext, peer: String, mut stream: PeerStream
         _ = shutdown.wait_for(|shutdown| *shutdown) => Err(Error::Deposed),
     };
     if let Err(error) = outcome {
-        tracing::info!(%peer, %error, "host session ended");
+        tracing::info!(%peer, %error, "a host disconnected");
     }
 }
 
@@ -289,7 +289,7 @@ async fn welcome_and_run(
     };
     let up = SessionUp { handle: handle.clone(), welcomed };
     let _ = context.registry.send(up).await;
-    tracing::info!(%peer, host = %host, name = %hello.name, "host connected");
+    tracing::info!(%peer, host = %host, name = %hello.name, "a host connected");
 
     let outcome = tokio::select! {
         outcome = exchange_frames(

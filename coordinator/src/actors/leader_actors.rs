@@ -132,13 +132,16 @@ async fn follow_leadership(
             if let Some(old) = publish.send_replace(None) {
                 tracing::info!(
                     term,
-                    "this coordinator is no longer the leader and stops scheduling"
+                    "this coordinator is no longer the leader and has stopped scheduling"
                 );
                 old.stop().await;
             }
 
             if let Some(term) = next {
-                tracing::info!(term, "this coordinator is the leader and starts scheduling");
+                tracing::info!(
+                    term,
+                    "this coordinator has become the leader and is starting to schedule tasks"
+                );
                 publish.send_replace(Some(Arc::new(TermActors::start(term_dependencies(
                     &dependencies,
                     term,

@@ -149,7 +149,8 @@ impl MessageBuilder {
             let Some(mut spec) = spec else {
                 tracing::error!(
                     task = %task.launch,
-                    "could not read the spec of a task; it stays assigned"
+                    "could not read a task's definition, so the task was not sent to the node that \
+                     it is assigned to"
                 );
                 return None;
             };
@@ -170,7 +171,7 @@ impl MessageBuilder {
                 tracing::warn!(
                     task = %task.launch,
                     %node,
-                    "this worker is too old to run tasks as the submitting user; \
+                    "a worker's version of Lote is too old to run tasks as the submitting user; \
                      the task waits until the worker is upgraded"
                 );
                 return None;

@@ -52,7 +52,7 @@ pub(super) fn resolve(
         };
         let package = match find_package(application, reference) {
             Ok((_, container, _)) if task_packages.contains(reference) && !may_use(&container) => {
-                Err("it belongs to another person, who has not shared it".to_owned())
+                Err("the package belongs to another person, who has not shared it".to_owned())
             }
             result => result,
         };

@@ -154,7 +154,10 @@ async fn supervise_roots(
                 () = tokio::time::sleep(WATCH_INTERVAL) => {}
             }
             if !roots.supervisor.connected() || !roots.registry.connected() {
-                tracing::error!("the root actor stopped; restarting all actors of the leader");
+                tracing::error!(
+                    "internal error: the leader's scheduling supervisor stopped; restarting all \
+                     scheduling components"
+                );
                 break;
             }
         }
@@ -198,7 +201,8 @@ async fn forward_events(mut events: Receiver<Arc<Vec<StateEvent>>>, roots: RootA
             Err(RecvError::Lagged(missed)) => {
                 tracing::warn!(
                     missed,
-                    "the leader's actors missed some events and are reloading the cluster's state"
+                    "the leader's scheduler missed some state changes and is reloading the \
+                     cluster's state"
                 );
                 deliver(&roots, None).await;
             }

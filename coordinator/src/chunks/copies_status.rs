@@ -121,7 +121,8 @@ impl CopiesStatus {
         if let Err(error) = result {
             tracing::info!(
                 %error,
-                "could not record whether all files have their copies; the next start checks again"
+                "could not record whether all stored files are fully replicated; this will be \
+                 checked again when the coordinator next starts"
             );
         }
     }

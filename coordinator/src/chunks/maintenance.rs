@@ -240,7 +240,7 @@ impl ChunkMaintenance {
                 tracing::info!(
                     %peer,
                     %error,
-                    "could not tell a coordinator about the running backup"
+                    "could not notify another coordinator that a backup is running"
                 );
             }
         }
@@ -391,7 +391,8 @@ impl ChunkMaintenance {
             Some(trouble) => {
                 tracing::info!(
                     trouble,
-                    "chunk maintenance did not finish its pass; the next pass continues"
+                    "a storage maintenance pass did not finish; the next pass will continue the \
+                     work"
                 );
                 false
             }

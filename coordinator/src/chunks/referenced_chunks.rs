@@ -11,14 +11,14 @@ const BATCH_SIZE: usize = 4_096;
 
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
-    #[error("the state cannot be read")]
+    #[error("the cluster's state cannot be read")]
     NoState,
     #[error("the coordinator is stopping")]
     Stopping,
     /// A blob's chunk list cannot be read, so the blob's chunks are unknown.
     #[error(
-        "a chunk list of blob `{blob}` in container `{container}` of account `{account}` cannot be \
-         found; upload the blob again or delete it, because no space is freed until then ({source})"
+        "cannot read the chunk list of blob `{blob}` in container `{container}` of account \
+         `{account}` ({source}); no space is freed until you delete the blob or upload it again"
     )]
     List { account: String, container: Arc<str>, blob: Arc<str>, source: chunks::Error },
 }

@@ -36,11 +36,11 @@ const IDLE_TIMEOUT: Duration = Duration::from_secs(10);
 /// Why a second copy was not made. The caller may retry later.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum Error {
-    #[error("too much content is waiting to be copied to another coordinator")]
+    #[error("too much data is already waiting to be copied to another coordinator")]
     Busy,
     #[error(
-        "{missing} copies of the content could not be made: too few of the {others} other \
-         coordinators are reachable and have free space"
+        "could not make {missing} of the required copies of the data: too few of the other \
+         coordinators ({others} in total) are reachable and have free space"
     )]
     TooFew { missing: usize, others: usize },
 }
@@ -144,7 +144,7 @@ impl ReplicaClient {
             match result {
                 Ok(()) => missing -= 1,
                 Err(error) => {
-                    tracing::warn!(%peer, %error, "could not copy content to another coordinator")
+                    tracing::warn!(%peer, %error, "could not copy file data to another coordinator")
                 }
             }
 

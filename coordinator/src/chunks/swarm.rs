@@ -219,7 +219,7 @@ impl SwarmService {
                                 by = %peer,
                                 ?source,
                                 %content,
-                                "a host sent wrong bytes of a file to another host"
+                                "a host sent corrupt file data to another host"
                             )
                         }
                         _ => tracing::debug!(
@@ -238,7 +238,7 @@ impl SwarmService {
                     self.send_sources(stream, &sources).await?;
                 }
                 SwarmRequest::Want { .. } | SwarmRequest::Pull { .. } => {
-                    let why = "a stream can be used to download only one file".to_owned();
+                    let why = "only one file can be downloaded per stream".to_owned();
                     data::send(stream, &SwarmResponse::Invalid(why)).await?;
                     tokio::io::AsyncWriteExt::flush(stream).await?;
                 }

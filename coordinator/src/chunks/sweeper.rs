@@ -38,7 +38,7 @@ pub async fn run_round(storage: &FileStorage, is_leader: impl Fn() -> bool) {
                 Ok(Err(error)) => {
                     tracing::warn!(
                         %error,
-                        "could not sweep deleted blobs; the next sweep tries again"
+                        "could not clean up deleted blobs; trying again later"
                     );
                     break;
                 }

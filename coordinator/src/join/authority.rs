@@ -30,7 +30,7 @@ const BACKDATE_DAYS: u64 = 1;
 pub enum Error {
     #[error("could not create a certificate: {0}")]
     Make(#[from] rcgen::Error),
-    #[error("the {what} is damaged: {why}; restore it from a copy or from another coordinator")]
+    #[error("the {what} is damaged ({why}); restore it from a backup or from another coordinator")]
     Damaged { what: &'static str, why: String },
     #[error("the certificate cannot be used: {0}")]
     Tls(#[from] rustls::Error),
@@ -124,7 +124,10 @@ impl Authority {
 
     fn der(&self) -> Result<CertificateDer<'static>, Error> {
         CertificateDer::from_pem_slice(self.certificate.as_bytes()).map_err(|error| {
-            Error::Damaged { what: "authority's certificate", why: error.to_string() }
+            Error::Damaged {
+                what: "certificate of the cluster's certificate authority",
+                why: error.to_string(),
+            }
         })
     }
 
@@ -145,7 +148,7 @@ impl Authority {
         days: u64,
     ) -> Result<ServerCertificate, Error> {
         let damaged = |error: rcgen::Error| Error::Damaged {
-            what: "authority's key",
+            what: "key of the cluster's certificate authority",
             why: error.to_string(),
         };
         let authority_key = KeyPair::from_pem(&self.key).map_err(damaged)?;

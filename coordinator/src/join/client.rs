@@ -20,13 +20,13 @@ const RESPONSE_BYTES_MAX: usize = 4 * 1024 * 1024;
 
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
-    #[error("the cluster refuses: {message} ({code})")]
+    #[error("the cluster refused the request to join: {message} ({code})")]
     Refused { code: String, message: String },
-    #[error("none of the coordinators listed in the join token answers: {0}")]
+    #[error("could not reach any of the coordinators listed in the join token: {0}")]
     Unreachable(String),
-    #[error("the coordinator's answer cannot be read: {0}")]
+    #[error("could not read the coordinator's response: {0}")]
     Answer(String),
-    #[error("could not sign with this machine's identity: {0}")]
+    #[error("could not sign the request with this machine's identity key: {0}")]
     Identity(#[from] lote_shared::network::identity::SigningError),
     #[error("could not create the HTTPS client: {0}")]
     Client(String),
@@ -112,7 +112,7 @@ async fn send_request(
         response.chunk().await.map_err(|error| JoinFailure::TryNext(root_cause(&error)))?
     {
         if bytes.len() + part.len() > RESPONSE_BYTES_MAX {
-            return Err(JoinFailure::Final(Error::Answer("it is too long".to_owned())));
+            return Err(JoinFailure::Final(Error::Answer("the response is too long".to_owned())));
         }
         bytes.extend_from_slice(&part);
     }
@@ -124,7 +124,7 @@ async fn send_request(
     }
 
     let refused: JoinErrorResponse = serde_json::from_slice(&bytes)
-        .map_err(|_| JoinFailure::TryNext(format!("it returned status {status}")))?;
+        .map_err(|_| JoinFailure::TryNext(format!("the server returned HTTP status {status}")))?;
     if status.is_server_error() {
         return Err(JoinFailure::TryNext(refused.message));
     }

@@ -115,7 +115,7 @@ impl JoinRequest {
     pub fn check(&self) -> Result<(TokenId, [u8; 32], AdmissionRequest), String> {
         let token = self.token.parse::<TokenId>().map_err(|error| error.to_string())?;
         let secret = blake3::Hash::from_hex(&self.secret)
-            .map_err(|_| "the secret is malformed".to_owned())?;
+            .map_err(|_| "the join token's secret is malformed".to_owned())?;
         self.peer.parse::<PeerId>().map_err(|_| "the peer id is malformed".to_owned())?;
         check_name(&self.name)?;
         if let Some(replaces) = &self.replaces {
@@ -125,7 +125,7 @@ impl JoinRequest {
         if self.machine.len() > NAME_MAX
             || !self.machine.bytes().all(|byte| byte.is_ascii_hexdigit())
         {
-            return Err("the machine's hash is malformed".to_owned());
+            return Err("the hash of the machine id is malformed".to_owned());
         }
 
         if self.addresses.len() > ADDRESSES_MAX {
@@ -137,7 +137,7 @@ impl JoinRequest {
         for address in &self.addresses {
             if address.len() > ADDRESS_MAX || address.parse::<Multiaddr>().is_err() {
                 let shown: String = address.chars().take(ADDRESS_MAX).collect();
-                return Err(format!("`{shown}` is not a multiaddress"));
+                return Err(format!("`{shown}` is not a valid libp2p multiaddress"));
             }
         }
         if self.role == MemberRole::Coordinator && self.addresses.is_empty() {

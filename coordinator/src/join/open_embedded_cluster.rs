@@ -60,7 +60,8 @@ async fn spread_first_pool(engine: &Engine) -> Result<(), Error> {
     {
         tracing::info!(
             %refusal,
-            "could not extend the pool `{FIRST_POOL}` to machines that join; it keeps its size"
+            "could not extend the pool `{FIRST_POOL}` to newly joined machines; the pool keeps its \
+             current size"
         );
     }
     Ok(())

@@ -239,8 +239,8 @@ async fn admit_member(
             && (join_port.answers.0)(peer).await
         {
             let reason = format!(
-                "coordinator `{replaced}` runs and answers requests, so it cannot be replaced; \
-                 stop it first"
+                "coordinator `{replaced}` runs and answers requests normally, so it cannot be \
+                 replaced; stop it first"
             );
             return Err(join_refusal(StatusCode::CONFLICT, "MemberAnswers", reason));
         }
@@ -259,11 +259,13 @@ async fn admit_member(
     };
     let reply = reply.map_err(unavailable)?;
     let CommandOutcome::MemberAdmitted { member } = reply.map_err(translate_refusal)? else {
-        return Err(internal("the cluster returned an unexpected result".to_owned()));
+        return Err(internal(
+            "internal error: the cluster returned an unexpected result".to_owned(),
+        ));
     };
 
     join_port.engine.read(|cluster| {
-        let missing = || internal("this cluster has no settings".to_owned());
+        let missing = || internal("internal error: the cluster's settings are missing".to_owned());
         let settings = match audience {
             Audience::Cluster => cluster.settings().ok_or_else(missing)?,
             Audience::Remotes(settings) => settings,
@@ -312,8 +314,8 @@ fn verify_identity(request: &JoinRequest, authority: &[u8; 32]) -> Result<(), Jo
     let now = clock::wall();
     if now.since_ms(request.date).max(request.date.since_ms(now)) > CLOCK_SKEW_MAX_MS {
         let message = format!(
-            "this machine's clock says {}, but the coordinator's says {now}; correct the one that \
-             is wrong",
+            "this machine's clock says {}, but the coordinator's clock says {now}; correct the \
+             clock that is wrong",
             request.date
         );
         return Err(join_refusal(StatusCode::FORBIDDEN, "ClockSkew", message));
@@ -330,7 +332,10 @@ fn verify_identity(request: &JoinRequest, authority: &[u8; 32]) -> Result<(), Jo
         return Ok(());
     }
 
-    let message = format!("the request is for {}, but is not signed by that machine", request.peer);
+    let message = format!(
+        "the request claims to come from machine {}, but is not signed with that machine's key",
+        request.peer
+    );
     Err(join_refusal(StatusCode::FORBIDDEN, "IdentityNotProven", message))
 }
 

@@ -34,7 +34,9 @@ impl StoredLog {
             .map_err(|error| Error::Io(error.to_string()))?;
 
         let kept = content.get(range.start as usize..range.end as usize);
-        let kept = kept.ok_or_else(|| Error::Io("the stored log is too short".to_owned()))?;
+        let kept = kept.ok_or_else(|| {
+            Error::Io("the stored copy of the task's log is shorter than expected".to_owned())
+        })?;
         Ok(StoredLog { end, kept: Bytes::copy_from_slice(kept), stored: logs.stored })
     }
 

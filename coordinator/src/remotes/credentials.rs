@@ -18,7 +18,7 @@ const FILE_BYTES_MAX: u64 = 64 * 1024;
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
     #[error(
-        "cannot read {}: {source}; if it is damaged, delete it and add the remotes again",
+        "cannot read {}: {source}; if the file is damaged, delete it and add the remotes again",
         path.display()
     )]
     Read { path: PathBuf, source: io::Error },

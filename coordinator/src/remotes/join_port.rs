@@ -29,7 +29,7 @@ pub enum Error {
     Credentials(#[from] credentials::Error),
     #[error(transparent)]
     Certificate(#[from] authority::Error),
-    #[error("cannot listen on loopback: {0}")]
+    #[error("cannot listen on the loopback interface: {0}")]
     Listen(#[from] std::io::Error),
     #[error(transparent)]
     Serve(#[from] service::Error),

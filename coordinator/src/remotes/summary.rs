@@ -22,7 +22,7 @@ pub fn describe(status: RemoteStatus) -> RemoteStatus {
         None => (format!("not connected; run {add_command}"), true),
         Some(_) if !is_current => {
             let silence = age(age_ms);
-            (format!("its connection has not reported for {silence}; run {add_command}"), true)
+            (format!("the connection has sent no status for {silence}; run {add_command}"), true)
         }
         Some(report) => describe_report(&status, report, &add_command),
     };
@@ -113,7 +113,7 @@ fn describe_allocations(status: &RemoteStatus, report: &RemoteReport) -> Vec<Str
     }
 
     if status.demand.tasks() > 0 && slurm.allocations.len() >= slurm.max_workers as usize {
-        parts.push(format!("--max-workers {} is reached", slurm.max_workers));
+        parts.push(format!("the limit of --max-workers {} has been reached", slurm.max_workers));
     }
     parts
 }
@@ -126,15 +126,15 @@ fn describe_pause(pause: RemotePause, report: &RemoteReport, add_command: &str) 
     match pause {
         RemotePause::AfterFailure { seconds } => {
             let delay = age(seconds.saturating_mul(1_000));
-            format!("the next try is in {delay}, after {failures}{last_line}")
+            format!("trying again in {delay}, after {failures}{last_line}")
         }
         RemotePause::Stopped => {
             format!("stopped after {failures}{last_line}; fix the cause, and run {add_command}")
         }
         RemotePause::Expired => {
             format!(
-                "its --for period has expired, so it requests no more allocations; {add_command} \
-                 renews it"
+                "the --for period has expired, so no more allocations are requested; run \
+                 {add_command} to renew it"
             )
         }
     }
@@ -152,7 +152,7 @@ fn last_failure_lines(report: &RemoteReport) -> Vec<String> {
 
     let heading = match &failure.allocation {
         Some(id) => format!("allocation {} failed with:", shorten(id)),
-        None => "the last try failed with:".to_owned(),
+        None => "the last attempt failed with:".to_owned(),
     };
     let shown = lines.iter().skip(lines.len().saturating_sub(ENTRIES_MAX));
     std::iter::once(heading).chain(shown.map(|line| format!("  {}", shorten(line)))).collect()
@@ -161,14 +161,17 @@ fn last_failure_lines(report: &RemoteReport) -> Vec<String> {
 fn rescued_results(report: &RemoteReport) -> Vec<String> {
     let destination = shorten(&report.destination);
     let describe = |path: &String| {
-        format!("results that could not be sent are in {destination}:{}", shorten(path))
+        format!("results that could not be sent back are saved in {destination}:{}", shorten(path))
     };
     let mut lines: Vec<String> =
         report.rescued_results.iter().take(ENTRIES_MAX).map(describe).collect();
 
     let omitted = report.rescued_results.len() - lines.len();
     if omitted > 0 {
-        lines.push(format!("and in {} next to them", count(omitted, "more folder")));
+        lines.push(format!(
+            "other results are saved in {} at that location",
+            count(omitted, "more folder")
+        ));
     }
     lines
 }
@@ -223,8 +226,8 @@ mod tests {
         check(
             json!({ "report": report, "reportAgeMs": 180_000 }),
             expect![[r"
-                ! its connection has not reported for 3 min; run `lote remote add uni`
-                results that could not be sent are in login:/home/ada/rescued/train-1"]],
+                ! the connection has sent no status for 3 min; run `lote remote add uni`
+                results that could not be sent back are saved in login:/home/ada/rescued/train-1"]],
         );
     }
 
@@ -245,7 +248,7 @@ mod tests {
             }),
             expect![
                 "connected, 1 worker with 2 tasks; 3 allocations pending in Slurm (Priority, \
-                 Resources); --max-workers 4 is reached"
+                 Resources); the limit of --max-workers 4 has been reached"
             ],
         );
     }
@@ -269,15 +272,15 @@ mod tests {
         check(
             paused(json!({ "kind": "afterFailure", "seconds": 300 }), 2),
             expect![
-                "connected, no workers; the next try is in 5 min, after 2 failures (cannot \
+                "connected, no workers; trying again in 5 min, after 2 failures (cannot \
                  mount)\nallocation 7 failed with:\n  starting\n  cannot mount"
             ],
         );
         check(
             paused(json!({ "kind": "expired" }), 0),
             expect![
-                "! connected, no workers; its --for period has expired, so it requests no more \
-                 allocations; `lote remote add uni` renews it"
+                "! connected, no workers; the --for period has expired, so no more allocations \
+                 are requested; run `lote remote add uni` to renew it"
             ],
         );
     }

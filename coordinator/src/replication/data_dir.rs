@@ -24,11 +24,11 @@ pub mod recover;
 use self::disk_trait::Disks;
 use self::log::EntryId;
 use self::log::disk::{create_folder, sync_folder};
-use super::Error;
 use super::apply::applied_position::Applied;
 use super::apply::applier::{self, StoreFactory};
 use super::apply::snapshot::{self, Snapshots};
 use super::openraft_types::MemberId;
+use super::{Error, format_index};
 use crate::sled_store::{self, RowStore};
 use lote_core::state::cluster_version;
 use lote_core::state::cluster_version::ClusterVersion;
@@ -238,7 +238,12 @@ impl StateFolders {
                 }
                 Err(why) => why,
             };
-            tracing::warn!(state = name, why, "rebuilding the state from the snapshot and the log");
+            tracing::warn!(
+                state = name,
+                why,
+                "the state database cannot be used; rebuilding the state from the snapshot and the \
+                 log"
+            );
             self.move_aside(&name)?;
         }
 
@@ -288,7 +293,12 @@ impl StateFolders {
             self.disks.open_store(&self.folder.join(name)).map_err(|error| error.to_string())?;
         let applied = applier::read_applied(&*store).map_err(|error| error.to_string())?;
         if applied.index() < purged.map(|id| id.index) {
-            return Err(format!("it ends at {:?}, the log begins after {purged:?}", applied.id));
+            return Err(format!(
+                "the database is older than the start of the log (last entry in the database: {}; \
+                 last entry removed from the log: {})",
+                format_index(applied.index()),
+                format_index(purged.map(|id| id.index))
+            ));
         }
 
         Ok(store)
@@ -327,7 +337,9 @@ impl StoreFactory for StateFolders {
 
     fn adopt(&mut self) -> Result<(), applier::Error> {
         let Some(name) = self.fresh.take() else {
-            return Err(applier::Error::Home("could not create a new state".to_owned()));
+            return Err(applier::Error::Home(
+                "internal error: the new state database was not opened".to_owned(),
+            ));
         };
 
         write_small_file(&self.folder.join(CURRENT_STATE_FILE), &format!("{name}\n"))

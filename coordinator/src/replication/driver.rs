@@ -367,7 +367,10 @@ impl<C: RaftTypes> RaftDriver<C> {
         async move {
             let answer = link?.call(request).await;
             if let Ok(EngineResponse::Refused(why)) = &answer {
-                tracing::warn!(why, "the leader refused forwarded commands");
+                tracing::warn!(
+                    why,
+                    "the leader refused requests that this coordinator forwarded to it"
+                );
             }
             answer.inspect_err(|error| tracing::debug!(%error, "the leader did not answer")).ok()
         }

@@ -29,15 +29,15 @@ const FENCED_BIT: u32 = 1 << 31;
 /// Why an entry's payload cannot be understood.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
-    #[error("its payload has version {0}")]
+    #[error("the entry's payload has the unsupported format version {0}")]
     Version(u8),
-    #[error("its payload is cut short")]
+    #[error("the entry's payload is truncated")]
     Short,
-    #[error("its payload has {0} bytes too many")]
+    #[error("the entry's payload has {0} extra bytes at the end")]
     Trailing(usize),
-    #[error("command {number}: {why}")]
+    #[error("command {number} in the entry cannot be decoded: {why}")]
     Command { number: usize, why: codec::Error },
-    #[error("command {0} is fenced, but no term is named")]
+    #[error("command {0} in the entry requires a leader's term number, but the entry has none")]
     NoTerm(usize),
 }
 

@@ -250,7 +250,10 @@ async fn run_failover<C: RaftTypes>(
                 if is_done || raft.trigger().elect().await.is_err() {
                     return;
                 }
-                tracing::info!(leader, "the leader is gone; this coordinator starts an election");
+                tracing::info!(
+                    leader,
+                    "lost contact with the leader; this coordinator is starting an election"
+                );
                 pause_ms
             }
         };

@@ -128,8 +128,8 @@ pub fn run<M: CommandMachine>(
     if let Err(error) = machine.store().flush() {
         tracing::warn!(
             %error,
-            "could not flush the stored state; the next start replays the missing changes from \
-             the log"
+            "could not flush the state database to disk; the missing changes will be replayed from \
+             the log at the next start"
         );
     }
 
@@ -380,7 +380,7 @@ fn flush_periodically(
             // The failure may last for hours, so it is logged once.
             Err(_) if is_logged => {}
             Err(error) => {
-                tracing::warn!(%error, "could not flush the store; trying again");
+                tracing::warn!(%error, "could not flush the state database to disk; trying again");
                 is_logged = true;
             }
         }

@@ -195,7 +195,10 @@ pub async fn apply_change<C: RaftTypes>(
     match tokio::time::timeout(CHANGE_TIMEOUT, changing).await {
         Ok(Ok(_)) => Ok(()),
         Ok(Err(error)) => Err(error.to_string()),
-        Err(_) => Err(format!("no quorum within {} s", CHANGE_TIMEOUT.as_secs())),
+        Err(_) => Err(format!(
+            "a majority of the coordinators did not confirm the change within {} s",
+            CHANGE_TIMEOUT.as_secs()
+        )),
     }
 }
 
@@ -243,7 +246,7 @@ pub async fn reconcile<C: RaftTypes>(
         let removed = inputs.as_ref().and_then(find_removed);
         if let Some(member) = removed {
             let term = leadership.borrow().term;
-            tracing::info!(member, "a coordinator has left");
+            tracing::info!(member, "a coordinator has left the cluster");
             roster.left(term, member).await;
         }
 

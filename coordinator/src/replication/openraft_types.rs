@@ -73,11 +73,11 @@ pub type Replies = Vec<Reply>;
 /// Why an entry's bytes cannot be understood.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
-    #[error("it is empty")]
+    #[error("the entry is empty")]
     Empty,
-    #[error("its membership: {0}")]
+    #[error("the entry's list of coordinators cannot be decoded: {0}")]
     Membership(codec::Error),
-    #[error("unknown kind {0}")]
+    #[error("the entry has the unknown type {0}")]
     Kind(u8),
 }
 

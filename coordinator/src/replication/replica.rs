@@ -17,6 +17,7 @@ use crate::leadership::Leadership;
 use lote_shared::network::Network;
 use lote_types::model::Timestamp;
 use lote_types::protocol::coordinator_health::FullDisk;
+use openraft::error::Fatal;
 use openraft::{Raft, ServerState};
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -98,9 +99,21 @@ impl<C: RaftTypes> fmt::Debug for Replica<C> {
 }
 
 pub(super) fn halt(view: &ApplierStatus, stop: &watch::Sender<bool>, why: String) {
-    tracing::error!(why, "this coordinator stops");
+    tracing::error!(why, "this coordinator is stopping because of an error");
     view.stop(why);
     stop.send_replace(true);
+}
+
+/// Explains why Raft has stopped. openraft's own messages consist of the names of its types.
+fn describe_fatal_error(fatal: &Fatal<MemberId>) -> String {
+    match fatal {
+        Fatal::StorageError(error) => {
+            let cause = std::error::Error::source(error);
+            cause.map_or_else(|| error.to_string(), |cause| cause.to_string())
+        }
+        Fatal::Panicked => "internal error (panic) in the replication service".to_owned(),
+        Fatal::Stopped => "the replication service has stopped".to_owned(),
+    }
 }
 
 impl Replica {
@@ -126,7 +139,7 @@ impl Replica {
 
         let (replica, is_only_voter) = start_result
             .await
-            .map_err(|_| Error::Raft("the starting thread ended".to_owned()))??;
+            .map_err(|_| Error::Raft("the startup thread exited unexpectedly".to_owned()))??;
         if is_only_voter {
             replica.wait_to_lead().await?;
         }
@@ -144,7 +157,8 @@ impl<C: RaftTypes> Replica<C> {
             Ok(Err(_)) => self.stopped().await,
             Err(_) => {
                 format!(
-                    "the only voter did not become the leader within {} s",
+                    "this coordinator is the only voting member, but did not become the leader \
+                     within {} s",
                     LEADERSHIP_TIMEOUT.as_secs()
                 )
             }
@@ -170,7 +184,7 @@ impl<C: RaftTypes> Replica<C> {
     pub async fn stopped(&self) -> String {
         let mut ended = self.ended.clone();
         let _ = ended.wait_for(|ended| *ended).await;
-        self.status().stopped.unwrap_or_else(|| "the member has stopped".to_owned())
+        self.status().stopped.unwrap_or_else(|| "the replication service has stopped".to_owned())
     }
 
     /// Subscribes to changes of leadership.
@@ -188,7 +202,7 @@ impl<C: RaftTypes> Replica<C> {
         let applied = self.view.applied();
         let stopped = match (self.view.stopped(), &metrics.running_state) {
             (Some(reason), _) => Some(reason),
-            (None, Err(fatal)) => Some(fatal.to_string()),
+            (None, Err(fatal)) => Some(describe_fatal_error(fatal)),
             (None, Ok(())) => None,
         };
 

@@ -184,9 +184,9 @@ pub async fn watch<C: RaftTypes>(
 
 fn stale_disk_message<C: RaftTypes>(raft: &Raft<C>, peer: MemberId) -> String {
     format!(
-        "the data folder is an older copy: member {peer} remembers entries that this member {} \
-         had confirmed and that are missing here; start with an empty folder and `lote \
-         coordinator --join … --replace`, or see `lote recover`",
+        "the data folder is an older copy: according to member {peer}, this coordinator (member \
+         {}) had confirmed log entries that are missing from the folder. Start with an empty \
+         folder and `lote coordinator --join … --replace`, or see `lote recover`",
         raft.metrics().borrow().id
     )
 }
@@ -228,7 +228,7 @@ async fn poll_voters<C: RaftTypes>(
             tracing::warn!(
                 missing = ?unanswered,
                 "some coordinators have not confirmed that this coordinator's log is up to date; \
-                 joining without their answer"
+                 rejoining the cluster without their confirmation"
             );
             join();
         }

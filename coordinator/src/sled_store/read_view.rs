@@ -81,7 +81,9 @@ impl ReadView {
     /// batch. After an error the view is unusable.
     pub fn next_slice(&mut self, limits: RowSliceLimits) -> Result<Option<Vec<Row>>, Error> {
         if self.is_broken {
-            return Err(Error::Io("an earlier row or slice could not be read".to_owned()));
+            return Err(Error::Io(
+                "reading cannot continue after an earlier read error".to_owned(),
+            ));
         }
         let Some(start) = self.cursor.take() else { return Ok(None) };
 

@@ -78,14 +78,16 @@ impl ReopeningStore {
     ) -> Result<T, Error> {
         match &*self.inner.read_recursive() {
             Some(store) => call(&**store),
-            None => Err(Error::Full("it is not open".to_owned())),
+            None => {
+                Err(Error::Full("the database is closed until the disk has free space".to_owned()))
+            }
         }
     }
 
     /// Checks for disk space, and reopens the store if it is broken.
     fn prepare(&self, unflushed: &mut UnflushedRows) -> Result<(), Error> {
         if !(self.has_space)() {
-            return Err(Error::Full("its disk has no room".to_owned()));
+            return Err(Error::Full("the disk is full".to_owned()));
         }
         if !unflushed.is_broken {
             return Ok(());
@@ -110,7 +112,10 @@ impl ReopeningStore {
 
         unflushed.is_broken = false;
         unflushed.reopened += 1;
-        tracing::warn!(rows = batch.len(), "the disk has room again; reopened the stored state");
+        tracing::warn!(
+            rows = batch.len(),
+            "the disk has free space again; reopened the state database"
+        );
         Ok(())
     }
 }

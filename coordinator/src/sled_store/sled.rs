@@ -111,7 +111,7 @@ impl StoredPage {
         let is_page = self.key.first() == Some(&PAGE_PREFIX);
         RowPage::open(&self.key, &self.bytes)
             .filter(|_| is_page)
-            .ok_or_else(|| self.damaged("fails its checksum"))
+            .ok_or_else(|| self.damaged("has an invalid checksum"))
     }
 
     /// Calls `each` for the page's rows, like [`RowPage::walk`].
@@ -121,7 +121,7 @@ impl StoredPage {
 
     fn damaged(&self, problem: &str) -> Error {
         let hex: String = self.key.iter().take(24).map(|byte| format!("{byte:02x}")).collect();
-        Error::Damaged(format!("page {hex} {problem}"))
+        Error::Damaged(format!("database page {hex} {problem}"))
     }
 }
 
@@ -157,7 +157,11 @@ impl SledStore {
         while let Some(stored) = call_sled(|| values.next().transpose())?.map(StoredPage::from_pair)
         {
             if stored.key == TOTALS_KEY {
-                let unreadable = || Error::Damaged("the totals are unreadable".to_owned());
+                let unreadable = || {
+                    Error::Damaged(
+                        "the database's page count and checksum are unreadable".to_owned(),
+                    )
+                };
                 expected = PageTotals::decode(&stored.bytes).ok_or_else(unreadable)?;
             } else {
                 found.add(stored.open()?.crc);
@@ -167,7 +171,8 @@ impl SledStore {
 
         if found != expected {
             return Err(Error::Damaged(format!(
-                "{} pages with sum {:x} found where {} pages with sum {:x} were written",
+                "the database has {} pages with checksum {:x}, but should have {} pages with \
+                 checksum {:x}",
                 found.pages, found.sum, expected.pages, expected.sum
             )));
         }
@@ -207,7 +212,7 @@ impl SledStore {
     ) -> Result<(), Error> {
         let page = old.map(StoredPage::open).transpose()?;
         let rows = row_page::merge(page.as_ref(), changes).map_err(|MalformedPage| {
-            Error::Damaged("a page that is to be changed is malformed".to_owned())
+            Error::Damaged("a database page is malformed and cannot be updated".to_owned())
         })?;
 
         let mut outdated = old;
@@ -341,7 +346,10 @@ fn call_sled<T>(call: impl FnOnce() -> Result<T, ::sled::Error>) -> Result<T, Er
         Ok(Err(::sled::Error::Io(error))) if is_full(&error) => Err(Error::Full(error.to_string())),
         Ok(Err(::sled::Error::Io(error))) => Err(Error::Io(error.to_string())),
         Ok(Err(error)) => Err(Error::Damaged(error.to_string())),
-        Err(panic) => Err(Error::Damaged(format!("sled panicked: {}", panic_text(&*panic)))),
+        Err(panic) => Err(Error::Damaged(format!(
+            "internal error (panic) in the sled database library: {}",
+            panic_text(&*panic)
+        ))),
     }
 }
 
@@ -358,5 +366,5 @@ fn panic_text(panic: &(dyn std::any::Any + Send)) -> &str {
         .downcast_ref::<String>()
         .map(String::as_str)
         .or_else(|| panic.downcast_ref::<&str>().copied())
-        .unwrap_or("without a message")
+        .unwrap_or("no error message")
 }

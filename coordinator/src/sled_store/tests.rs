@@ -478,7 +478,7 @@ fn a_row_that_vanished_behind_our_back_is_noticed() {
         let key = raw.iter().keys().nth(7).unwrap().unwrap();
         assert!(raw.remove(key).unwrap().is_some());
         raw.flush().unwrap();
-        format!("{} pages with", raw.len() - 1)
+        format!("the database has {} pages with", raw.len() - 1)
     };
     assert!(matches!(
         SledStore::open(&path, CACHE_BYTES),

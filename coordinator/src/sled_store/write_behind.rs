@@ -151,7 +151,7 @@ impl WriteBehindShared {
                 Err(error) => {
                     tracing::error!(
                         %error,
-                        "could not write the stored state; this coordinator stops"
+                        "could not write to the state database; this coordinator is stopping"
                     );
                     state.failure = Some(error);
                 }

@@ -49,36 +49,39 @@ impl ChunkListNode {
 
     /// Decodes a node, and checks that it has this depth and covers `length` bytes of the file.
     pub fn decode(bytes: &[u8], depth: u8, length: u64) -> Result<ChunkListNode, &'static str> {
-        let (header, body) = bytes.split_first_chunk::<HEADER_BYTES>().ok_or("too short")?;
+        let (header, body) =
+            bytes.split_first_chunk::<HEADER_BYTES>().ok_or("the list is truncated")?;
         let [m0, m1, m2, m3, found_depth, c0, c1, c2, c3] = *header;
         if [m0, m1, m2, m3] != MAGIC {
-            return Err("not a list node");
+            return Err("the list has an invalid header");
         }
         if found_depth != depth || depth == 0 || depth > DEPTH_MAX {
-            return Err("wrong depth");
+            return Err("the list has the wrong nesting depth");
         }
 
         let count = u32::from_le_bytes([c0, c1, c2, c3]) as usize;
         let (encoded_entries, rest) = body.as_chunks::<ENTRY_BYTES>();
         if encoded_entries.len() != count || !rest.is_empty() || count == 0 || count > FAN_OUT {
-            return Err("wrong number of entries");
+            return Err("the list has the wrong number of entries");
         }
 
         let mut entries = Vec::with_capacity(count);
         let mut total: u64 = 0;
         for encoded in encoded_entries {
             let (id, length) = encoded.split_at(32);
-            let id = ChunkId(id.try_into().map_err(|_| "too short")?);
-            let length = u64::from_le_bytes(length.try_into().map_err(|_| "too short")?);
+            let id = ChunkId(id.try_into().map_err(|_| "the list is truncated")?);
+            let length =
+                u64::from_le_bytes(length.try_into().map_err(|_| "the list is truncated")?);
             if length == 0 || (depth == 1 && length > CHUNK as u64) {
-                return Err("an entry with an impossible length");
+                return Err("an entry has an invalid length");
             }
-            total = total.checked_add(length).ok_or("lengths overflow")?;
+            total =
+                total.checked_add(length).ok_or("the total length of the chunks is too large")?;
             entries.push(ChunkListEntry { id, length });
         }
 
         if total != length {
-            return Err("lengths do not add up");
+            return Err("the lengths of the chunks do not add up to the expected size");
         }
         Ok(ChunkListNode { depth, entries })
     }
@@ -248,24 +251,33 @@ mod tests {
         let good = ChunkListNode { depth: 1, entries: vec![entry(0), entry(1)] };
         let bytes = good.encode();
         assert_eq!(ChunkListNode::decode(&bytes, 1, 3), Ok(good));
-        assert_eq!(ChunkListNode::decode(&bytes, 1, 4), Err("lengths do not add up"));
-        assert_eq!(ChunkListNode::decode(&bytes, 2, 3), Err("wrong depth"));
+        assert_eq!(
+            ChunkListNode::decode(&bytes, 1, 4),
+            Err("the lengths of the chunks do not add up to the expected size")
+        );
+        assert_eq!(
+            ChunkListNode::decode(&bytes, 2, 3),
+            Err("the list has the wrong nesting depth")
+        );
         assert_eq!(
             ChunkListNode::decode(&bytes[..bytes.len() - 1], 1, 3),
-            Err("wrong number of entries")
+            Err("the list has the wrong number of entries")
         );
-        assert_eq!(ChunkListNode::decode(&[0; 9], 1, 0), Err("not a list node"));
-        assert_eq!(ChunkListNode::decode(&[], 1, 0), Err("too short"));
+        assert_eq!(ChunkListNode::decode(&[0; 9], 1, 0), Err("the list has an invalid header"));
+        assert_eq!(ChunkListNode::decode(&[], 1, 0), Err("the list is truncated"));
         let huge = ChunkListNode {
             depth: 2,
             entries: vec![ChunkListEntry { length: u64::MAX, ..entry(0) }; 2],
         };
-        assert_eq!(ChunkListNode::decode(&huge.encode(), 2, 5), Err("lengths overflow"));
+        assert_eq!(
+            ChunkListNode::decode(&huge.encode(), 2, 5),
+            Err("the total length of the chunks is too large")
+        );
         let empty =
             ChunkListNode { depth: 1, entries: vec![ChunkListEntry { length: 0, ..entry(0) }] };
         assert_eq!(
             ChunkListNode::decode(&empty.encode(), 1, 0),
-            Err("an entry with an impossible length")
+            Err("an entry has an invalid length")
         );
     }
 }

@@ -37,11 +37,11 @@ pub enum Error {
     Refused(data::Error),
     /// The peer sent bytes that do not belong to the chunk that was asked for: it is faulty or
     /// malicious.
-    #[error("the peer sent a wrong chunk {id}: {why}")]
+    #[error("the peer sent a corrupt copy of chunk {id}: {why}")]
     WrongChunk { id: ChunkId, why: &'static str },
-    #[error("the peer sent an unexpected answer or stopped answering")]
+    #[error("the peer sent an unexpected response or stopped responding")]
     Protocol,
-    #[error("the manifest is invalid")]
+    #[error("the file's manifest is invalid")]
     BadManifest,
 }
 
@@ -382,7 +382,7 @@ pub async fn receive_chunk(
         bytes.resize(range.end, 0);
         stream.read_exact(&mut bytes[range.clone()]).await?;
         if !seal.check_unit(index, &bytes[range]) {
-            return Err(Error::WrongChunk { id, why: "a block does not match its hash" });
+            return Err(Error::WrongChunk { id, why: "a block's checksum does not match" });
         }
     }
 
@@ -399,13 +399,13 @@ pub(super) fn decode_announced_seal(
     let wrong_chunk = |why| Error::WrongChunk { id, why };
     let length = length as usize;
     if length > CHUNK || trailer.len() > file_trailer::MAX {
-        return Err(wrong_chunk("longer than a chunk"));
+        return Err(wrong_chunk("the data exceeds the maximum chunk size"));
     }
 
     let seal = Seal::decode(id, trailer, (length + trailer.len()) as u64).map_err(wrong_chunk)?;
     if seal.length == length {
         Ok(seal)
     } else {
-        Err(wrong_chunk("the length differs from the announced length"))
+        Err(wrong_chunk("the data does not have the expected length"))
     }
 }

@@ -71,33 +71,35 @@ impl Seal {
     /// that the unit hashes combine to `id`. [`Seal::check_unit`] verifies the units themselves.
     pub fn decode(id: ChunkId, tail: &[u8], file_length: u64) -> Result<Seal, &'static str> {
         let (unit_hashes, fixed) =
-            tail.split_last_chunk::<FIXED>().ok_or("shorter than a trailer")?;
-        let (offset, rest) = fixed.split_first_chunk::<8>().ok_or("shorter than a trailer")?;
-        let (length, rest) = rest.split_first_chunk::<4>().ok_or("shorter than a trailer")?;
-        let (flags, magic) = rest.split_first_chunk::<4>().ok_or("shorter than a trailer")?;
+            tail.split_last_chunk::<FIXED>().ok_or("the chunk file is truncated")?;
+        let (offset, rest) = fixed.split_first_chunk::<8>().ok_or("the chunk file is truncated")?;
+        let (length, rest) = rest.split_first_chunk::<4>().ok_or("the chunk file is truncated")?;
+        let (flags, magic) = rest.split_first_chunk::<4>().ok_or("the chunk file is truncated")?;
         if magic != MAGIC {
-            return Err("no trailer");
+            return Err("the chunk file's footer is missing");
         }
 
         let position = match (*flags, u64::from_le_bytes(*offset)) {
             ([1, VERSION, 0, 0], 0) => ChunkPosition::Whole,
             ([0, VERSION, 0, 0], offset) => ChunkPosition::Part { offset },
-            _ => return Err("unknown trailer version"),
+            _ => return Err("the chunk file has an unknown format version"),
         };
 
         let length = u32::from_le_bytes(*length) as usize;
         if length > CHUNK || !position.is_valid() {
-            return Err("impossible length or offset");
+            return Err("the chunk file's footer has an invalid length or offset");
         }
         if file_length != (length + trailer_length(length)) as u64 {
-            return Err("the file's length does not match its trailer");
+            return Err("the chunk file's length differs from the length recorded in its footer");
         }
 
         let units = match unit_count(length) {
             1 => vec![id],
             count => {
-                let start =
-                    unit_hashes.len().checked_sub(32 * count).ok_or("shorter than a trailer")?;
+                let start = unit_hashes
+                    .len()
+                    .checked_sub(32 * count)
+                    .ok_or("the chunk file is truncated")?;
                 let (values, _) = unit_hashes[start..].as_chunks::<32>();
                 values.iter().map(|value| ChunkId(*value)).collect()
             }
@@ -107,7 +109,7 @@ impl Seal {
         if hash_tree::fold_units(&seal.units, position) == Some(id) {
             Ok(seal)
         } else {
-            Err("the block hashes do not match the chunk's id")
+            Err("the checksums of the blocks do not match the chunk's id")
         }
     }
 

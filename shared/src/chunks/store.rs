@@ -193,7 +193,7 @@ impl ChunkStore {
     ) -> Result<T, Error> {
         let result = match read() {
             Err(Error::Io { source, .. }) if is_data_loss(&source) => {
-                Err(self.quarantine(id, "the disk cannot read it"))
+                Err(self.quarantine(id, "the disk reported a read error"))
             }
             result => result,
         };
@@ -301,7 +301,7 @@ impl ChunkStore {
         range: Range<usize>,
     ) -> Result<Vec<u8>, Error> {
         let bytes = read_units(file, 0, seal, range)?;
-        bytes.ok_or_else(|| self.quarantine(id, "a block does not match its hash"))
+        bytes.ok_or_else(|| self.quarantine(id, "a block's checksum does not match"))
     }
 
     /// Moves a chunk that failed verification to `damaged/`, so that a later write can store a good
@@ -317,11 +317,15 @@ impl ChunkStore {
         if is_bad {
             let destination = self.inner.root.join("damaged").join(id.to_string());
             if let Err(error) = fs::rename(self.path(id), destination) {
-                tracing::error!(chunk = %id, %error, "a damaged chunk could not be moved aside");
+                tracing::error!(
+                    chunk = %id,
+                    %error,
+                    "could not move a damaged chunk file out of the chunk store"
+                );
             }
         }
 
-        tracing::error!(chunk = %id, why, "found a damaged chunk");
+        tracing::error!(chunk = %id, why, "found a damaged chunk of a stored file");
         Error::Damaged { id, why }
     }
 
@@ -489,7 +493,9 @@ fn read_file(path: &Path) -> io::Result<Vec<u8>> {
 }
 
 fn sync_folder(path: &Path) -> Result<(), Error> {
-    File::open(path).and_then(|folder| folder.sync_all()).map_err(Error::io("flushing a folder"))
+    File::open(path)
+        .and_then(|folder| folder.sync_all())
+        .map_err(Error::io("flushing a folder to disk"))
 }
 
 /// A batch of chunk writes. They are not durable until [`ChunkWriteGroup::commit`] returns; a
@@ -689,7 +695,7 @@ impl ChunkWriteGroup {
 impl UnflushedChunk {
     fn flush(&self) -> Result<(), Error> {
         match &self.file {
-            Some(file) => file.sync_data().map_err(Error::io("flushing a chunk")),
+            Some(file) => file.sync_data().map_err(Error::io("flushing a chunk to disk")),
             None => Ok(()),
         }
     }

@@ -41,9 +41,9 @@ const CHUNK_WAIT_TIMEOUT: Duration = Duration::from_secs(30);
 pub enum SourceFailure {
     #[error(transparent)]
     Broken(#[from] Error),
-    #[error("it has had no data to forward for {} s", SLOW_SOURCE_TIMEOUT.as_secs())]
+    #[error("the source has had no data to send for {} s", SLOW_SOURCE_TIMEOUT.as_secs())]
     Slow,
-    #[error("it does not have the requested data")]
+    #[error("the source does not have the requested data")]
     Missing,
 }
 
@@ -210,7 +210,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> ChunkPuller<S> {
         loop {
             match self.units.read(&mut self.stream, seal.unit_range(index).len()).await {
                 Ok(Some(unit)) if seal.check_unit(index, &unit.bytes) => return Ok(unit),
-                Ok(Some(_)) => return Err(wrong_chunk("a block does not match its hash")),
+                Ok(Some(_)) => return Err(wrong_chunk("a block's checksum does not match")),
                 Ok(None) => keep_alives.record()?,
                 Err(wire_unit::Error::Malformed(why)) => return Err(wrong_chunk(why)),
                 Err(wire_unit::Error::Io(error)) => return Err(error.into()),

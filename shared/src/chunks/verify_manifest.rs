@@ -20,7 +20,7 @@ pub fn check(
 ) -> Result<(), Error> {
     let bad_list = |why| Error::BadList { id: manifest.root, why };
     if !manifest.is_plausible() {
-        return Err(bad_list("the manifest is inconsistent"));
+        return Err(bad_list("the file's manifest is inconsistent"));
     }
 
     let Some((top, depth)) = manifest.list() else {
@@ -34,7 +34,7 @@ pub fn check(
         return if is_whole_file {
             Ok(())
         } else {
-            Err(bad_list("the chunk is not the whole file"))
+            Err(bad_list("the file's only chunk does not contain the whole file"))
         };
     };
 
@@ -65,7 +65,7 @@ pub fn check(
             let is_in_place = seal.position == (ChunkPosition::Part { offset })
                 && (is_last || entry.length == CHUNK as u64);
             if seal.length as u64 != entry.length || (is_plain && !is_in_place) {
-                return Err(bad_list("a chunk's position differs from the list"));
+                return Err(bad_list("a chunk's offset or length does not match the list"));
             }
 
             hash_fold.push(entry.id);
@@ -74,7 +74,7 @@ pub fn check(
     }
 
     if is_plain && hash_fold.root() != Some(manifest.root) {
-        Err(bad_list("the chunks do not match the file's hash"))
+        Err(bad_list("the chunks do not match the file's checksum"))
     } else {
         Ok(())
     }

@@ -116,7 +116,7 @@ impl UnitReader {
                 let bytes = self.decompress(&frame, length)?;
                 Ok(Some(WireUnit { bytes, frame: Some(frame) }))
             }
-            _ => Err(Error::Malformed("a block has an unknown marker")),
+            _ => Err(Error::Malformed("a block has an invalid header")),
         }
     }
 
@@ -212,7 +212,7 @@ mod tests {
             (framed(&text(UNIT)), UNIT - 1, "a compressed block cannot be decoded"),
             (framed(&text(UNIT - 1)), UNIT, "a compressed block has the wrong length"),
             (framed(b"short"), 5, "a compressed block is not smaller than its uncompressed data"),
-            (vec![3], UNIT, "a block has an unknown marker"),
+            (vec![3], UNIT, "a block has an invalid header"),
         ];
         for (wire, length, reason) in cases {
             assert_eq!(read(&wire, length).unwrap_err().to_string(), reason);

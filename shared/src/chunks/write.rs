@@ -125,7 +125,7 @@ impl<T: ByteObserver, S: ChunkSink> FileWriter<T, S> {
             let missing = (CHUNK + 1 - buffer.len()) as u64;
             let mut limited = std::io::Read::take(&mut reader, missing);
             std::io::Read::read_to_end(&mut limited, &mut buffer)
-                .map_err(Error::io("reading the source"))?;
+                .map_err(Error::io("reading the data to be stored"))?;
 
             if buffer.len() <= CHUNK {
                 return self.finish(&buffer);

@@ -65,7 +65,10 @@ impl AddressBook {
     pub(super) fn add(&self, peer: PeerId, address: Multiaddr) {
         let Some(address) = without_peer(peer, address) else { return };
         if !insert_address(&mut self.configured.lock(), peer, address, PEERS_MAX) {
-            tracing::warn!(%peer, "ignored an address: the address book is full");
+            tracing::warn!(
+                %peer,
+                "ignored a peer's address, because the table of known addresses is full"
+            );
         }
     }
 
@@ -185,7 +188,7 @@ pub(super) async fn resolve_gateway(lookup: GatewayLookup) -> Vec<Multiaddr> {
         Ok(Ok(Ok(addresses))) => return resolve(addresses).await,
         Ok(Ok(Err(reason))) => reason,
         Ok(Err(error)) => error.to_string(),
-        Err(_) => "no answer in time".to_owned(),
+        Err(_) => "the lookup timed out".to_owned(),
     };
 
     tracing::info!(reason, "could not look up the address of the gateway");

@@ -83,7 +83,7 @@ fn admit(
             %peer,
             %role,
             %protocol,
-            "refused a stream that the peer's role does not permit"
+            "refused a request from a peer whose role does not permit this protocol"
         );
         return Err(NOT_ALLOWED);
     }

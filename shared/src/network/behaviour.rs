@@ -49,7 +49,7 @@ impl Behaviour {
 
 /// The peer is not on the allow-list.
 #[derive(Debug, thiserror::Error)]
-#[error("peer `{0}` is not a member")]
+#[error("peer `{0}` is not a member of the cluster")]
 pub(super) struct NotAMember(PeerId);
 
 /// Refuses non-members, routes stream requests to connections, and tracks which connections are

@@ -76,7 +76,7 @@ impl Discovery {
         if is_search_due {
             tracing::info!(
                 ?lost,
-                "some coordinators do not answer; searching for their new addresses"
+                "some coordinators are not responding; searching for their new addresses"
             );
             self.search_by_multicast().await;
             futures::future::join_all(lost.iter().map(|peer| self.search_by_name(*peer))).await;

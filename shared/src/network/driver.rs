@@ -263,7 +263,13 @@ impl NetworkDriver {
                     Some(waiter) => {
                         waiter.send(Err(reason)).ok();
                     }
-                    None => tracing::error!(?addresses, %reason, "no longer listening"),
+                    None => {
+                        tracing::error!(
+                            ?addresses,
+                            %reason,
+                            "stopped listening for connections from other machines"
+                        )
+                    }
                 }
             }
             SwarmEvent::ListenerError { error, .. } => {
@@ -299,7 +305,8 @@ impl NetworkDriver {
         for (peer, connection) in self.swarm.behaviour_mut().streams.abandon_non_members() {
             tracing::info!(
                 %peer,
-                "closed the connection to a peer that was removed or changed its role"
+                "closed the connection to a peer that has been removed from the cluster or has \
+                 changed its role"
             );
             self.swarm.close_connection(connection);
         }

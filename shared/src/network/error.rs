@@ -8,9 +8,9 @@ use libp2p::{Multiaddr, PeerId};
 pub enum Error {
     #[error("cannot listen on `{address}`: {reason}")]
     Listen { address: Multiaddr, reason: String },
-    #[error("cannot set up the transport: {0}")]
+    #[error("cannot set up the network transport: {0}")]
     Transport(String),
-    #[error("there is already a listener for {0}")]
+    #[error("internal error: there is already a listener for the {0} protocol")]
     AlreadyAccepted(Protocol),
 }
 
@@ -18,20 +18,23 @@ pub enum Error {
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum OpenError {
     /// The local allow-list or role rules forbid the stream; nothing was sent.
-    #[error("peer `{peer}` is not a member that serves {protocol}")]
+    #[error("peer `{peer}` is not a cluster member, or does not provide the {protocol} protocol")]
     NotAllowed { peer: PeerId, protocol: Protocol },
     /// The peer's allow-list or role rules forbid the stream.
-    #[error("peer `{peer}` refused {protocol}: this machine's role does not permit it")]
+    #[error(
+        "peer `{peer}` refused the request, because this machine's role does not permit the \
+         {protocol} protocol"
+    )]
     Refused { peer: PeerId, protocol: Protocol },
     #[error("an operator has removed this machine from the cluster")]
     Removed,
-    #[error("a machine cannot open a stream to itself")]
+    #[error("internal error: this machine tried to connect to itself")]
     ToSelf,
     /// A different peer answered at every address of the peer.
-    #[error("the wrong peer answered at `{address}`: `{found}` instead of `{peer}`")]
+    #[error("expected peer `{peer}` at `{address}`, but peer `{found}` answered")]
     WrongPeer { peer: PeerId, found: PeerId, address: Multiaddr },
     /// This network was shut down.
-    #[error("the network was shut down")]
+    #[error("this process has shut down its network connections")]
     ShutDown,
     #[error("no address is known for peer `{0}`")]
     NoAddress(PeerId),
@@ -39,15 +42,15 @@ pub enum OpenError {
     #[error("peer `{peer}` cannot be reached: {reason}")]
     Unreachable { peer: PeerId, reason: String },
     /// The peer does not (yet) accept this protocol.
-    #[error("the peer is not serving this protocol at the moment")]
+    #[error("the peer is not accepting this kind of request at the moment")]
     NotServed,
     /// The peer has too many open streams, or too many requests are queued locally.
-    #[error("too many streams are open at once")]
+    #[error("too many requests to the peer are in progress")]
     Busy,
     /// The connection broke, or the peer closed it because we are not on its allow-list.
     #[error("the connection was lost")]
     ConnectionLost,
-    #[error("opening the stream took too long")]
+    #[error("timed out while connecting to the peer")]
     Timeout,
 }
 

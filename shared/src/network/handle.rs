@@ -151,8 +151,8 @@ impl Network {
             let reason = match tokio::time::timeout(LISTEN_TIMEOUT, waiting).await {
                 Ok(Ok(Ok(()))) => continue,
                 Ok(Ok(Err(reason))) => reason,
-                Ok(Err(_)) => "the network's task ended".to_owned(),
-                Err(_) => "listening did not start within 5 s".to_owned(),
+                Ok(Err(_)) => "the background task for networking has stopped".to_owned(),
+                Err(_) => "the socket was not ready within 5 s".to_owned(),
             };
             network.stop.cancel();
             return Err(Error::Listen { address, reason });
@@ -316,7 +316,7 @@ impl Network {
                     tracing::warn!(
                         %peer,
                         answer = other,
-                        "a peer sent an unknown answer to a new stream"
+                        "a peer sent an invalid response when a stream was opened"
                     );
                     Err(OpenError::NotServed)
                 }

@@ -28,7 +28,7 @@ pub fn address_group(address: IpAddr) -> IpAddr {
 
 /// Too many handshakes from one IPv4 address or IPv6 /64 prefix are in progress.
 #[derive(Debug, thiserror::Error)]
-#[error("{0} already has {1} handshakes in progress")]
+#[error("{0} already has {1} connection handshakes in progress")]
 struct TooManyHandshakes(IpAddr, usize);
 
 /// The pending inbound handshakes, a few hundred at most, with their source addresses. Members that

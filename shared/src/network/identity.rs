@@ -28,13 +28,13 @@ pub enum Error {
     #[error("cannot {action} the identity file `{}`: {source}", path.display())]
     Io { action: &'static str, path: PathBuf, source: io::Error },
     #[error(
-        "the identity file `{}` is damaged ({reason}); \
-         restore it, or remove it and join this machine again",
+        "the identity file `{}` is damaged ({reason}); restore it from a backup, or remove it and \
+         join this machine to the cluster again",
         path.display()
     )]
     Damaged { path: PathBuf, reason: String },
     #[error(
-        "the identity file `{}` can be read by others (mode {mode:o}); run chmod 600 on it",
+        "the identity file `{}` can be read by other users (mode {mode:o}); run `chmod 600` on it",
         path.display()
     )]
     Exposed { path: PathBuf, mode: u32 },
@@ -86,7 +86,7 @@ impl PeerIdentity {
             return Err(Error::Exposed { path: path.to_owned(), mode });
         }
         if metadata.len() > FILE_BYTES_MAX {
-            return Err(damaged(format!("{} bytes", metadata.len())));
+            return Err(damaged(format!("it is too large, at {} bytes", metadata.len())));
         }
 
         let bytes = fs::read(path).map_err(io_error)?;
@@ -131,7 +131,7 @@ impl PeerIdentity {
 
 /// Signing failed.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[error("cannot sign with the identity's key: {0}")]
+#[error("cannot sign with this machine's identity key: {0}")]
 pub struct SigningError(String);
 
 /// Whether the owner of `peer` made this statement.

@@ -212,7 +212,7 @@ impl MemoryNetwork {
 
         let hosts = [from, to].map(|peer| self.0.hosts.lock().get(&peer).cloned());
         let [Some(local), Some(remote)] = hosts else {
-            return Err(unreachable("nobody listens there"));
+            return Err(unreachable("nothing is listening at its address"));
         };
 
         let cancel = CancellationToken::new();

@@ -43,14 +43,14 @@ const CLOSE_TIMEOUT: Duration = Duration::from_secs(5);
 #[derive(Debug, thiserror::Error)]
 pub enum PeerStreamError {
     /// The stream was reset, the connection broke, or the peer left the allow-list.
-    #[error("the stream broke: {0}")]
+    #[error("the connection failed: {0}")]
     Io(#[from] io::Error),
     /// The other side stopped without an end mark: it died, reset the stream, or the connection
     /// broke.
-    #[error("the stream ended unexpectedly, {buffered} bytes into a frame")]
+    #[error("the connection was closed in the middle of a message, after {buffered} bytes")]
     Cut { buffered: usize },
     /// A frame that is too large or that does not decode.
-    #[error("bad frame: {0}")]
+    #[error("received an invalid message: {0}")]
     Frame(#[from] codec::Error),
 }
 
@@ -338,8 +338,12 @@ impl<I> CancellableIo<I> {
         cx: &mut Context<'_>,
         poll: impl FnOnce(&mut I, &mut Context<'_>) -> Poll<io::Result<R>>,
     ) -> Poll<io::Result<R>> {
-        let aborted =
-            || io::Error::new(io::ErrorKind::ConnectionAborted, "the connection was abandoned");
+        let aborted = || {
+            io::Error::new(
+                io::ErrorKind::ConnectionAborted,
+                "this machine has closed the connection",
+            )
+        };
         if self.origin.cancel.is_cancelled() {
             return Poll::Ready(Err(aborted()));
         }

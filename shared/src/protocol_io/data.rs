@@ -14,11 +14,11 @@ pub use crate::released_paths::protocol_data::*;
 /// Why a frame could not be sent or received.
 #[derive(Debug, thiserror::Error)]
 pub enum DataStreamError {
-    #[error("the stream broke: {0}")]
+    #[error("the connection failed: {0}")]
     Io(#[from] io::Error),
-    #[error("a frame of {0} bytes is too long")]
+    #[error("a message of {0} bytes exceeds the size limit")]
     TooLong(u32),
-    #[error("bad frame: {0}")]
+    #[error("received an invalid message: {0}")]
     Frame(#[from] codec::Error),
 }
 

@@ -29,7 +29,7 @@ pub fn locate_index(tree: &mut (impl Read + Seek)) -> io::Result<Range<u64>> {
     let start = end
         .checked_sub(length)
         .filter(|_| length <= BYTES_MAX)
-        .ok_or_else(|| invalid("the blob is not a folder archive"))?;
+        .ok_or_else(|| invalid("the blob is not an archive of a job's folder"))?;
     Ok(start..end)
 }
 
@@ -45,7 +45,9 @@ pub fn open(tree: &mut (impl Read + Seek)) -> io::Result<(TreeIndex, String)> {
     if index.length() == start {
         Ok((index, blake3::hash(&bytes).to_string()))
     } else {
-        Err(invalid("the folder archive's length differs from its index"))
+        Err(invalid(
+            "the archive of the job's folder is corrupt: its length does not match its index",
+        ))
     }
 }
 
@@ -60,7 +62,7 @@ pub fn extract(
         Ok(())
     } else {
         Err(invalid(format!(
-            "the stored {} does not match its hash",
+            "the stored copy of {} is corrupt: its checksum does not match",
             as_path(&entry.path).display()
         )))
     }

@@ -225,7 +225,7 @@ impl TreeIndex {
             .ok()
             .filter(|_| self.entries.len() <= ENTRIES_MAX)
             .ok_or_else(|| {
-                invalid(format!("{} files are too many for one folder", self.entries.len()))
+                invalid(format!("the folder has too many files ({})", self.entries.len()))
             })
     }
 

@@ -114,14 +114,14 @@ fn explain_leftovers(
 
     if blockers.has_jumped {
         return Err(format!(
-            "{size} of unreferenced data is kept for the grace period, because this coordinator's \
-             clock has jumped"
+            "{size} of unreferenced data is kept until the grace period ends, because this \
+             coordinator's clock has jumped"
         ));
     }
 
     if blockers.silent > 0 {
         return Err(format!(
-            "{size} of unreferenced data is kept for the grace period, because {} of the \
+            "{size} of unreferenced data is kept until the grace period ends, because {} of the \
              coordinators did not report which uploads are in progress",
             blockers.silent
         ));
@@ -129,8 +129,8 @@ fn explain_leftovers(
 
     match blockers.oldest_ms.filter(|age| *age > grace_ms) {
         Some(age) => Err(format!(
-            "{size} of unreferenced data is kept until the end of an upload that began {} min ago, \
-             which may need it",
+            "{size} of unreferenced data is kept, because an upload that began {} min ago is still \
+             in progress and may need the data",
             minutes(Duration::from_millis(age))
         )),
         None => Ok(()),

@@ -194,7 +194,11 @@ impl<'a> RepairPass<'a> {
             self.first_lost.filter(|_| self.counts.lost > self.maintenance.inner.copies.get().lost)
         {
             let lost = self.counts.lost;
-            tracing::error!(%chunk, lost, "no coordinator has this chunk of a stored file");
+            tracing::error!(
+                %chunk,
+                lost,
+                "part of a stored file is missing: no coordinator has this chunk"
+            );
         }
 
         self.publish_counts(true);
@@ -250,7 +254,8 @@ impl<'a> RepairPass<'a> {
         }
         if self.is_outdated.get() {
             return Err(
-                "the coordinators or the number of copies have changed, so the check starts again"
+                "the set of coordinators or the required number of copies has changed, so the \
+                 check will start again"
                     .to_owned(),
             );
         }
@@ -452,7 +457,7 @@ impl<'a> RepairPass<'a> {
         *self.copy_time += clock::monotonic().saturating_sub(started_at);
 
         if let Some((id, error)) = outcome.failed {
-            self.error = Some(format!("chunk {id} was not copied: {error}"));
+            self.error = Some(format!("could not copy chunk {id}: {error}"));
         }
         maintenance.inner.status.lock().repaired += outcome.succeeded.len() as u64;
         outcome.succeeded
@@ -471,12 +476,13 @@ impl<'a> RepairPass<'a> {
                 self.unreachable_since.answered(peer);
                 Some(held.into_iter().map(presence_from_bool).collect())
             }
-            Ok(_) => self.record_no_answer(peer, ids, "its answer is not valid"),
+            Ok(_) => self.record_no_answer(peer, ids, "its response was invalid"),
             // The peer is reachable but does not serve repair yet. Treat its chunks as unknown, and
             // do not count the peer as gone.
             Err(rpc::Error::Open(OpenError::NotServed)) if !self.leaving.contains_key(&peer) => {
                 self.error = Some(format!(
-                    "{peer} does not take part in repair yet: it is starting, or needs an upgrade"
+                    "coordinator {peer} cannot take part in the repair yet, because it is still \
+                     starting or needs an upgrade"
                 ));
                 Some(vec![ChunkPresence::Silent; ids.len()])
             }
@@ -491,7 +497,8 @@ impl<'a> RepairPass<'a> {
         reason: &str,
     ) -> Option<Vec<ChunkPresence>> {
         if self.unresponsive.insert(peer) {
-            self.error = Some(format!("{peer} did not report which chunks it stores: {reason}"));
+            self.error =
+                Some(format!("coordinator {peer} did not report which chunks it stores: {reason}"));
         }
 
         let silent_max_ms = self.maintenance.inner.settings.silent_max.as_millis() as u64;
@@ -514,7 +521,7 @@ impl<'a> RepairPass<'a> {
                 self.connections.insert(peer, connection);
                 Ok(held)
             }
-            other => Err(rpc::Error::Broken(format!("an unexpected answer: {other:?}"))),
+            other => Err(rpc::Error::Broken(format!("unexpected response: {other:?}"))),
         }
     }
 }

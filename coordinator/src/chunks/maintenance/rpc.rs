@@ -25,9 +25,9 @@ impl std::fmt::Debug for PeerConnection {
 pub enum Error {
     #[error(transparent)]
     Open(#[from] OpenError),
-    #[error("the stream broke: {0}")]
+    #[error("the connection failed: {0}")]
     Broken(String),
-    #[error("no answer in time")]
+    #[error("the request timed out")]
     Late,
 }
 
@@ -44,7 +44,9 @@ impl PeerConnection {
             self.stream.send(request).await.map_err(|error| Error::Broken(error.to_string()))?;
             let answer =
                 self.stream.receive().await.map_err(|error| Error::Broken(error.to_string()))?;
-            answer.ok_or_else(|| Error::Broken("it ended".to_owned()))
+            answer.ok_or_else(|| {
+                Error::Broken("the other coordinator closed it without responding".to_owned())
+            })
         };
         tokio::time::timeout(IDLE_TIMEOUT, exchange).await.unwrap_or(Err(Error::Late))
     }

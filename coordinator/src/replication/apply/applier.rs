@@ -24,23 +24,23 @@ use tokio::sync::watch;
 /// The reason why a member stops.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
-    #[error("entry {index} cannot be applied: {why}")]
+    #[error("log entry {index} cannot be applied: {why}")]
     Entry { index: u64, why: String },
     #[error(transparent)]
     Store(#[from] sled_store::Error),
     #[error(transparent)]
     Snapshot(#[from] snapshot::Error),
-    #[error("the snapshot cannot be loaded: {0}")]
+    #[error("the snapshot of the cluster's state cannot be loaded: {0}")]
     Load(#[from] LoadError),
-    #[error("the position cannot be stored: {0}")]
+    #[error("could not save the index of the last applied log entry: {0}")]
     Position(#[from] codec::Error),
-    #[error("snapshot `{found}` arrived where `{expected}` was announced")]
+    #[error("expected snapshot `{expected}`, but received snapshot `{found}`")]
     OtherSnapshot { found: String, expected: String },
-    #[error("could not create a new folder for the state: {0}")]
+    #[error("could not create a new folder for the cluster's state: {0}")]
     Home(String),
-    #[error("this member has stopped: {0}")]
+    #[error("this coordinator has stopped: {0}")]
     Stopped(String),
-    #[error("the store cannot be flushed: {0}")]
+    #[error("could not flush the state database to disk: {0}")]
     Unflushed(String),
 }
 
@@ -204,7 +204,7 @@ impl<M: CommandMachine> Applier<M> {
     pub fn apply<C: RaftTypes>(&mut self, entry: &openraft::Entry<C>) -> Result<Replies, Error> {
         self.check_running()?;
         self.try_apply(entry).inspect_err(|error| {
-            tracing::error!(%error, "could not apply a log entry; this coordinator stops");
+            tracing::error!(%error, "could not apply a log entry; this coordinator is stopping");
             self.status.inner.lock().stopped = Some(error.to_string());
         })
     }
@@ -261,8 +261,9 @@ impl<M: CommandMachine> Applier<M> {
 
         let commands = content.as_ref().map_or(&[][..], |content| &content.commands);
         let apply = || self.machine.apply(stamp, commands, &mut position_writes);
-        let replies = catch_unwind(AssertUnwindSafe(apply))
-            .map_err(|panic| failed(format!("it panicked: {}", panic_message(&*panic))))??;
+        let replies = catch_unwind(AssertUnwindSafe(apply)).map_err(|panic| {
+            failed(format!("internal error (panic): {}", panic_message(&*panic)))
+        })??;
         if let Some(error) = write_error {
             return Err(error);
         }
@@ -271,7 +272,10 @@ impl<M: CommandMachine> Applier<M> {
         let answers =
             content.map_or(Some(Replies::new()), |content| content.merge_replies(replies));
         let answers = answers.ok_or_else(|| {
-            failed(format!("{count} replies do not match the number of commands"))
+            failed(format!(
+                "internal error: the number of replies ({count}) differs from the number of \
+                 commands"
+            ))
         })?;
         self.set_applied(next);
         Ok(answers)
@@ -386,7 +390,9 @@ pub fn read_applied(store: &dyn RowStore) -> Result<Applied, sled_store::Error> 
     match store.get(&Applied::key())? {
         None => Ok(Applied::default()),
         Some(bytes) => Applied::decode(&bytes).map_err(|error| {
-            sled_store::Error::Damaged(format!("the applied position is unreadable: {error}"))
+            sled_store::Error::Damaged(format!(
+                "the index of the last applied log entry is unreadable: {error}"
+            ))
         }),
     }
 }
@@ -400,5 +406,5 @@ fn panic_message(panic: &(dyn std::any::Any + Send)) -> &str {
         .downcast_ref::<String>()
         .map(String::as_str)
         .or_else(|| panic.downcast_ref::<&str>().copied())
-        .unwrap_or("without a message")
+        .unwrap_or("no error message")
 }

@@ -167,8 +167,8 @@ pub async fn build<M: CommandMachine>(machine: &StateMachine<M>) -> Result<Curre
                 tracing::warn!(
                     %error,
                     again_in_s,
-                    "could not write a snapshot; keeping the old one and the log, and trying \
-                     again later"
+                    "could not write a snapshot of the cluster's state; keeping the previous \
+                     snapshot and the log, and trying again later"
                 );
                 if !machine.pause(pause).await {
                     break;

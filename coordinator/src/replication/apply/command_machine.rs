@@ -101,8 +101,8 @@ pub(in crate::replication) fn load_cluster(store: &dyn RowStore) -> Result<Clust
     let mut rows = sled_store::rows(store);
     let mut next_hot = || -> Result<Option<sled_store::Row>, String> {
         while let Some((key, value)) = rows.next().transpose().map_err(|error| error.to_string())? {
-            let (_, table, _) =
-                keys::split(&key).ok_or_else(|| format!("a row has the unknown key {key:02x?}"))?;
+            let (_, table, _) = keys::split(&key)
+                .ok_or_else(|| format!("a database row has the unknown key {key:02x?}"))?;
             if table.is_hot() {
                 return Ok(Some((key, value)));
             }

@@ -39,11 +39,14 @@ const BATCH_BYTES: usize = 1024 * 1024;
 
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
-    #[error("snapshot `{path}`: {source}")]
+    #[error("could not read or write snapshot `{path}`: {source}")]
     Io { path: PathBuf, source: io::Error },
     #[error("snapshot `{path}` is damaged: {why}; see `lote recover`")]
     Damaged { path: PathBuf, why: String },
-    #[error("snapshot `{path}` has format version {found}; this build reads up to {VERSION}")]
+    #[error(
+        "snapshot `{path}` has format version {found}, but this build of Lote supports only \
+         versions up to {VERSION}"
+    )]
     NewerFormat { path: PathBuf, found: u32 },
     #[error(transparent)]
     Store(#[from] sled_store::Error),
@@ -80,7 +83,7 @@ pub fn verify(file: &SnapshotFile) -> Result<Applied, Error> {
     if hash_matches().map_err(|error| read_error(&path, error))? {
         Ok(position)
     } else {
-        Err(Error::Damaged { path, why: "its hash does not match".to_owned() })
+        Err(Error::Damaged { path, why: "its checksum does not match".to_owned() })
     }
 }
 
@@ -173,7 +176,7 @@ impl SnapshotReader {
             return Err(Error::NewerFormat { path, found: version });
         }
         if length > POSITION_MAX {
-            return Err(damaged("its position is unreadable"));
+            return Err(damaged("the log position in its header is unreadable"));
         }
 
         let mut position = vec![0; length as usize];
@@ -194,7 +197,7 @@ impl SnapshotReader {
         if key_length > KEY_MAX || value_length > VALUE_MAX {
             return Err(Error::Damaged {
                 path,
-                why: format!("row {} has an impossible size", self.rows),
+                why: format!("row {} has an invalid size", self.rows),
             });
         }
 
@@ -220,10 +223,10 @@ impl SnapshotReader {
         let damaged =
             |reason: &str| Err(Error::Damaged { path: self.path.clone(), why: reason.to_owned() });
         if hash != *expected.as_bytes() {
-            return damaged("its hash does not match");
+            return damaged("its checksum does not match");
         }
         if u64::from_le_bytes(rows) != self.rows || trailing_bytes > 0 {
-            return damaged("its rows do not add up");
+            return damaged("it has the wrong number of rows, or extra data at the end");
         }
         Ok(())
     }
@@ -231,7 +234,7 @@ impl SnapshotReader {
 
 fn read_error(path: &Path, source: io::Error) -> Error {
     if source.kind() == io::ErrorKind::UnexpectedEof {
-        Error::Damaged { path: path.to_owned(), why: "it ends too early".to_owned() }
+        Error::Damaged { path: path.to_owned(), why: "the file is truncated".to_owned() }
     } else {
         Error::Io { path: path.to_owned(), source }
     }

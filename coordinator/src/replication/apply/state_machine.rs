@@ -138,9 +138,12 @@ impl<M: CommandMachine> StateMachine<M> {
 
         match (position, failure) {
             (Some(position), _) => Ok(position),
-            (None, failure) => {
-                Err(failure.unwrap_or_else(|| Error::Home("nothing was prepared".to_owned())))
-            }
+            (None, failure) => Err(failure.unwrap_or_else(|| {
+                Error::Home(
+                    "internal error: the received snapshot was not prepared for installation"
+                        .to_owned(),
+                )
+            })),
         }
     }
 
@@ -165,7 +168,8 @@ impl<M: CommandMachine> StateMachine<M> {
         &self,
         work: impl FnOnce() -> T + Send + 'static,
     ) -> Result<T, Error> {
-        let ended = |_| Error::Stopped("a thread that wrote a snapshot has ended".to_owned());
+        let ended =
+            |_| Error::Stopped("the thread that writes snapshots exited unexpectedly".to_owned());
         self.place().run(work).await.map_err(ended)
     }
 
@@ -190,7 +194,8 @@ impl<M: CommandMachine> StateMachine<M> {
                     let _ = answer.send(job(applier));
                 });
 
-                let stopped = || Error::Stopped("the applying thread has ended".to_owned());
+                let stopped =
+                    || Error::Stopped("the thread that applies log entries has exited".to_owned());
                 queue.send(job).map_err(|_| stopped())?;
                 receiver.await.map_err(|_| stopped())?
             }
@@ -199,11 +204,11 @@ impl<M: CommandMachine> StateMachine<M> {
 }
 
 fn read_error(error: Error) -> StorageError<MemberId> {
-    StorageIOError::read_state_machine(AnyError::new(&error)).into()
+    StorageIOError::read_state_machine(AnyError::error(error)).into()
 }
 
 fn write_error(error: Error) -> StorageError<MemberId> {
-    StorageIOError::write_state_machine(AnyError::new(&error)).into()
+    StorageIOError::write_state_machine(AnyError::error(error)).into()
 }
 
 impl<C: RaftTypes, M: CommandMachine> RaftSnapshotBuilder<C> for StateMachine<M> {

@@ -86,14 +86,15 @@ pub async fn watch_clocks<C: RaftTypes>(
             tracing::warn!(
                 off_ms,
                 is_off,
-                "the difference between this coordinator's clock and those of the others has \
-                 changed"
+                "the offset between this coordinator's clock and the other coordinators' clocks \
+                 has changed"
             );
         }
 
         if !permission.may_lead && clocks.borrow().permission.may_lead {
             tracing::warn!(
-                "this coordinator's clock is wrong; it stops leading so that another takes over"
+                "this coordinator's clock is wrong; stepping down as leader so that another \
+                 coordinator can take over"
             );
         }
 

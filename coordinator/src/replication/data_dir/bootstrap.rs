@@ -95,7 +95,8 @@ pub(in crate::replication) fn create_cluster(
         || written.vote.is_some() != applied.id.is_some()
     {
         return Err(Error::Raft(format!(
-            "the new log does not contain what was written to it: {written:?}"
+            "the newly created log does not contain the entries that were written to it: \
+             {written:?}"
         )));
     }
 

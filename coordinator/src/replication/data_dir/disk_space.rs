@@ -249,8 +249,8 @@ impl UploadSpaceCheck {
         }
         Err(chunks::Error::Full(format!(
             "The disk of this coordinator has {} MiB free, and {} MiB are reserved for the \
-             cluster's records. Delete blobs, which frees their space about a minute later, or \
-             make room on the disk.",
+             cluster's records. Delete blobs or other files to free up space. The space used by a \
+             blob is freed about a minute after the blob is deleted.",
             free / MIB,
             reserved.div_ceil(MIB)
         )))
@@ -312,7 +312,11 @@ pub async fn watch_disk<C: RaftTypes>(
 fn log_change(has_space: bool, free: u64, folder: &Path) {
     let folder = folder.display();
     if has_space {
-        tracing::warn!(free, %folder, "the disk has room again; this coordinator resumes");
+        tracing::warn!(
+            free,
+            %folder,
+            "the disk has free space again; this coordinator is resuming normal operation"
+        );
     } else {
         tracing::error!(
             free,

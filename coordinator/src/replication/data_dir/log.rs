@@ -33,6 +33,7 @@ pub use disk::{FolderDisk, LogDisk};
 pub use manual_writer::ManualWriter;
 pub use record::{EntryId, LogEntry, RaftLogState, Vote};
 
+use crate::replication::format_index;
 use bytes::Bytes;
 use disk::LogFile;
 use index::{EntrySource, LogIndex, RecordLocation};
@@ -55,22 +56,28 @@ pub enum Error {
     #[error("log file `{file}` is damaged at offset {offset}: {why}; see `lote recover`")]
     Damaged { file: String, offset: u64, why: String },
     #[error(
-        "log file `{file}` ends at offset {end}, but was on stable storage up to {mark}: \
-         acknowledged writes are lost; see `lote recover`"
+        "log file `{file}` is truncated: it ends at offset {end}, but {mark} bytes had been \
+         written to disk, so acknowledged writes are lost; see `lote recover`"
     )]
     BehindMark { file: String, end: u64, mark: u64 },
-    #[error("log file `{file}` is missing: acknowledged writes are lost; see `lote recover`")]
+    #[error("log file `{file}` is missing, so acknowledged writes are lost; see `lote recover`")]
     MissingSegment { file: String },
-    #[error("the log is missing although this member has run before; see `lote recover`")]
+    #[error("this coordinator has run before, but its Raft log is missing; see `lote recover`")]
     Missing,
-    #[error("the log has format version {found}; this build reads up to {supported}")]
+    #[error(
+        "the Raft log has format version {found}, but this build of Lote supports only versions up \
+         to {supported}"
+    )]
     NewerFormat { found: u32, supported: u32 },
-    #[error("entry {found} cannot follow entry {last:?}")]
+    #[error(
+        "internal error: log entry {found} is out of sequence (previous entry: {})",
+        format_index(*last)
+    )]
     Gap { last: Option<u64>, found: u64 },
-    #[error("an entry of {size} bytes is above the limit of {limit}")]
+    #[error("a log entry of {size} bytes exceeds the limit of {limit} bytes")]
     TooLarge { size: usize, limit: usize },
     /// An earlier write failed. The log refuses all writes until it is reopened.
-    #[error("the log has failed: {0}")]
+    #[error("the Raft log can no longer be written: {0}")]
     Failed(String),
 }
 
@@ -142,7 +149,7 @@ impl SharedLogState {
         if failure.is_none() {
             tracing::error!(
                 %error,
-                "could not write the log; this coordinator accepts no more entries"
+                "could not write to the Raft log; this coordinator no longer accepts new entries"
             );
             *failure = Some(Error::Failed(error.to_string()));
         }
@@ -183,7 +190,7 @@ impl WriterHandle {
 
 fn refuse(op: WriteRequest) {
     if let Some(done) = op.done {
-        done(Err(Error::Failed("the writer has stopped".to_owned())));
+        done(Err(Error::Failed("the writer thread has stopped".to_owned())));
     }
 }
 
@@ -249,7 +256,7 @@ impl RaftLog {
             let thread = std::thread::Builder::new()
                 .name("lote-log".to_owned())
                 .spawn(move || writer.run(&receiver))
-                .map_err(|error| io_error(".", "start the writer of", error))?;
+                .map_err(|error| io_error(".", "start the writer thread for", error))?;
             WriterHandle::Thread(Some(queue), Some(thread))
         };
 
@@ -398,7 +405,7 @@ impl RaftLog {
         match record::decode_entry(&Bytes::from(bytes)) {
             Ok(entry) if entry.id == id => Ok(entry),
             Ok(entry) => Err(damaged(format!(
-                "found entry {} where entry {} was written",
+                "found log entry {} where entry {} was expected",
                 entry.id.index, id.index
             ))),
             Err(flaw) => Err(damaged(flaw.to_string())),

@@ -58,11 +58,11 @@ impl LogStore {
 }
 
 fn read_error(error: log::Error) -> StorageError<MemberId> {
-    StorageIOError::read_logs(AnyError::new(&error)).into()
+    StorageIOError::read_logs(AnyError::error(error)).into()
 }
 
 fn write_error(error: log::Error) -> StorageError<MemberId> {
-    StorageIOError::write_logs(AnyError::new(&error)).into()
+    StorageIOError::write_logs(AnyError::error(error)).into()
 }
 
 /// Starts a log operation and waits until it is durable.
@@ -75,7 +75,7 @@ async fn wait_until_durable(
     });
     start(done).map_err(write_error)?;
 
-    let stopped = |_| log::Error::Failed("the writer has stopped".to_owned());
+    let stopped = |_| log::Error::Failed("the writer thread has stopped".to_owned());
     receiver.await.map_err(stopped).flatten().map_err(write_error)
 }
 

@@ -149,7 +149,7 @@ pub fn force_single(root: &Path) -> Result<Recovery, Error> {
     let numbers = members.into_iter().chain(stored_member).chain(voted_for).chain([last_assigned]);
     let next = numbers.max().unwrap_or(0).checked_add(1);
     recovery.member =
-        next.ok_or_else(|| Error::Raft("there is no number left for a new member".to_owned()))?;
+        next.ok_or_else(|| Error::Raft("all member ids have been used up".to_owned()))?;
     recovery.unchanged = false;
 
     let term =
@@ -208,7 +208,7 @@ fn find_candidates(
     log: &SalvagedLog,
     flaws: &mut Vec<String>,
 ) -> Vec<RecoveryCandidate> {
-    let mut states = vec![(String::from("the log alone"), RowSource::None, Applied::default())];
+    let mut states = vec![(String::from("an empty state"), RowSource::None, Applied::default())];
     let snapshots = fs::read_dir(root.join("raft/snapshots")).into_iter().flatten().flatten();
     for path in snapshots.map(|entry| entry.path()) {
         let name = path.file_name().unwrap_or_default().to_string_lossy().into_owned();
@@ -249,7 +249,7 @@ fn current_state(root: &Path) -> Result<Option<StoredState>, String> {
     let Ok(name) = fs::read_to_string(states.join("current")) else { return Ok(None) };
     let folder = states.join(name.trim());
     if u64::from_str_radix(name.trim(), 16).is_err() || !folder.is_dir() {
-        return Err("its folder is missing".to_owned());
+        return Err("the folder of the state database is missing".to_owned());
     }
 
     let store: Arc<dyn RowStore> =

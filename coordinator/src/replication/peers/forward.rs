@@ -79,7 +79,7 @@ pub async fn serve(stream: PeerStream, driver: mpsc::Sender<ForwardedRequest>, h
         let forwarded = forwarded.and_then(|forwarded| {
             driver
                 .try_send(forwarded)
-                .map_err(|_| EngineResponse::Refused("too many commands are waiting".to_owned()))
+                .map_err(|_| EngineResponse::Refused("too many requests are waiting".to_owned()))
         });
 
         async move {
@@ -99,11 +99,15 @@ pub async fn serve(stream: PeerStream, driver: mpsc::Sender<ForwardedRequest>, h
 fn validate_commands(commands: &[WireBytes]) -> Result<(), String> {
     let bytes: usize = commands.iter().map(|command| command.0.len()).sum();
     if commands.is_empty() || commands.len() > COMMANDS_MAX || bytes > COMMAND_BYTES_MAX {
-        return Err(format!("{} commands of {bytes} bytes at once", commands.len()));
+        return Err(format!(
+            "the batch of forwarded commands is too large ({} commands, {bytes} bytes)",
+            commands.len()
+        ));
     }
 
     for command in commands {
-        Command::decode(&command.0).map_err(|error| format!("a command is unreadable: {error}"))?;
+        Command::decode(&command.0)
+            .map_err(|error| format!("a forwarded command cannot be decoded: {error}"))?;
     }
     Ok(())
 }

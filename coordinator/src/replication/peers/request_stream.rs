@@ -65,7 +65,7 @@ where
     /// Spawns the link's task on the current runtime.
     pub fn start(network: Network, peer: PeerId, protocol: Protocol) -> PeerLink<Q, A> {
         let (calls, queue) = mpsc::channel(QUEUE_MAX);
-        let failure = Arc::new(Mutex::new("the link was not used yet".to_owned()));
+        let failure = Arc::new(Mutex::new("no connection has been established yet".to_owned()));
         tokio::spawn(keep_open(network, peer, protocol, queue, failure.clone()));
         PeerLink { peer, calls, failure }
     }

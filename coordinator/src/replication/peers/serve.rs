@@ -102,19 +102,23 @@ async fn handle_request<C: RaftTypes>(
             member = from,
             "ignored a message in which one coordinator claimed to be another"
         );
-        return RaftResponse::Refused(format!("peer `{peer}` is not member {from}"));
+        return RaftResponse::Refused(format!(
+            "peer `{peer}` is not member {from}, although it claims to be"
+        ));
     }
 
     if !*guard.is_participating.borrow() && !matches!(message, RaftRequest::Remembered { .. }) {
         return RaftResponse::Refused(
-            "it has just started and is checking its log with the other coordinators".to_owned(),
+            "the coordinator has just started and is still comparing its log with those of the \
+             other coordinators"
+                .to_owned(),
         );
     }
 
     if matches!(&message, RaftRequest::Append { entries, .. } if !entries.is_empty())
         && !guard.gate.is_open()
     {
-        return RaftResponse::Refused("its disk is full".to_owned());
+        return RaftResponse::Refused("the coordinator's disk is full".to_owned());
     }
 
     let result = match message {
@@ -171,7 +175,12 @@ async fn accept_snapshots<C: RaftTypes, M: CommandMachine>(
         tokio::spawn(async move {
             let is_sender = |member| peer_matches_member(&raft, peer, member);
             match snapshot_transfer::receive(&raft, &machine, &mut stream, is_sender).await {
-                Ok(()) => tracing::info!(%peer, "a snapshot arrived"),
+                Ok(()) => {
+                    tracing::info!(
+                        %peer,
+                        "received a snapshot of the cluster's state from the leader"
+                    )
+                }
                 Err(error) => {
                     tracing::warn!(%peer, %error, "could not install a snapshot from the leader")
                 }

@@ -40,23 +40,23 @@ pub enum Error {
     Open(#[from] OpenError),
     #[error(transparent)]
     Stream(#[from] PeerStreamError),
-    #[error("snapshot file: {0}")]
+    #[error("could not read or write the snapshot file: {0}")]
     File(#[from] io::Error),
     #[error("no data was transferred for {} s", STALL_TIMEOUT.as_secs())]
     Stalled,
-    #[error("refused: {0}")]
+    #[error("the snapshot was refused: {0}")]
     Refused(String),
-    #[error("its announced size is {0} bytes")]
+    #[error("the snapshot is too large ({0} bytes)")]
     TooLarge(u64),
-    #[error("raft: {0}")]
+    #[error("replication error: {0}")]
     Raft(String),
-    #[error("the stream ended before the transfer did")]
+    #[error("the connection was closed before the transfer was complete")]
     Ended,
     #[error(transparent)]
     Snapshot(#[from] snapshot::Error),
     #[error("there is no room on the disk for a snapshot of {0} bytes")]
     NoRoom(u64),
-    #[error("it cannot be prepared: {0}")]
+    #[error("the snapshot cannot be prepared for installation: {0}")]
     Prepare(#[from] applier::Error),
 }
 
@@ -126,7 +126,10 @@ pub async fn receive<C: RaftTypes, M: CommandMachine>(
     let result = if is_sender(header.vote.member) {
         receive_and_install(raft, machine, stream, &header).await
     } else {
-        Err(Error::Refused(format!("this peer is not member {}", header.vote.member)))
+        Err(Error::Refused(format!(
+            "the sender is not member {}, although it claims to be",
+            header.vote.member
+        )))
     };
 
     let answer = match &result {
@@ -210,7 +213,10 @@ async fn fill_and_install<C: RaftTypes, M: CommandMachine>(
 
     let meta = position.snapshot_meta();
     if meta.snapshot_id != header.name {
-        let reason = format!("`{}` was announced and `{}` arrived", header.name, meta.snapshot_id);
+        let reason = format!(
+            "expected snapshot `{}`, but received snapshot `{}`",
+            header.name, meta.snapshot_id
+        );
         return Err(Error::Refused(reason));
     }
 

@@ -107,7 +107,7 @@ impl PeerLinks {
                             %peer,
                             address,
                             %error,
-                            "ignored an unreadable address of a coordinator"
+                            "ignored an invalid address of a coordinator"
                         )
                     }
                 }
@@ -173,8 +173,11 @@ type RpcError = RPCError<MemberId, RaftMember, RaftError<MemberId>>;
 impl RaftConnection {
     fn route(&self) -> Result<(&Arc<PeerLinks>, PeerId), Unreachable> {
         self.route.as_ref().map(|(links, peer)| (links, *peer)).ok_or_else(|| {
-            let reason =
-                format!("member {} has no peer id, or this member has no network", self.target);
+            let reason = format!(
+                "cannot contact member {}: its peer id is unknown, or this coordinator's network \
+                 has not been started",
+                self.target
+            );
             Unreachable::new(&io::Error::new(io::ErrorKind::NotConnected, reason))
         })
     }
@@ -200,7 +203,7 @@ impl RaftConnection {
             // Report the member as unreachable, because openraft retries any other failure without
             // a pause.
             Ok(Ok(RaftResponse::Refused(reason))) => {
-                let reason = format!("member {} refused: {reason}", self.target);
+                let reason = format!("member {} refused the request: {reason}", self.target);
                 Err(RPCError::Unreachable(Unreachable::new(&AnyError::error(reason))))
             }
             Ok(Ok(answer)) => Ok(answer),
@@ -234,7 +237,7 @@ impl RaftConnection {
     }
 
     fn unexpected_response(&self, answer: &RaftResponse) -> RpcError {
-        let reason = format!("member {} sent the unexpected answer {answer:?}", self.target);
+        let reason = format!("member {} sent an unexpected response: {answer:?}", self.target);
         RPCError::Unreachable(Unreachable::new(&AnyError::error(reason)))
     }
 }
@@ -271,12 +274,13 @@ impl<C: RaftTypes> RaftNetwork<C> for RaftConnection {
                 tracing::error!(
                     member = self.target,
                     ?before,
-                    "a coordinator has lost entries that it had confirmed; replace it"
+                    "a coordinator has lost log entries that it had already confirmed; replace \
+                     that coordinator"
                 );
                 self.report_confirmed_position();
 
                 let reason = format!(
-                    "member {} lacks entry {before:?}, which it had confirmed",
+                    "member {} has lost a log entry that it had already confirmed: {before:?}",
                     self.target
                 );
                 Err(RPCError::Unreachable(Unreachable::new(&AnyError::error(reason))))

@@ -172,11 +172,11 @@ pub enum RaftResponse {
 /// Why a message cannot be used.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
-    #[error("entry {index}: {why}")]
+    #[error("log entry {index} is invalid: {why}")]
     Entry { index: u64, why: openraft_types::Error },
-    #[error("{0} entries in one request")]
+    #[error("the request has too many log entries ({0})")]
     TooMany(usize),
-    #[error("the entries do not follow each other at index {0}")]
+    #[error("the log entries are out of sequence at index {0}")]
     Order(u64),
 }
 

@@ -59,7 +59,7 @@ impl StorageServices {
 
         let leadership = context.leadership.clone();
         let is_leader = move || leadership.borrow().is_ours;
-        background.spawn("sweeping deleted blobs", sweeper::run(files.clone(), is_leader));
+        background.spawn("cleaning up deleted blobs", sweeper::run(files.clone(), is_leader));
 
         let copies_status = health.copies_status.clone();
         let maintenance = ChunkMaintenance::new(
@@ -97,7 +97,7 @@ impl StorageServices {
             let incoming = network.accept(protocol)?;
             let serving =
                 accept_content_streams(incoming, self.blob_api.clone(), self.replicas.clone());
-            background.spawn("moving content", serving);
+            background.spawn("transferring file data", serving);
         }
 
         let swarm = SwarmService::new(self.files.chunks.clone(), holdings.clone())

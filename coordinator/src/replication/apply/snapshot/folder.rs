@@ -59,7 +59,8 @@ impl Snapshots {
                         tracing::warn!(
                             path = %path.display(),
                             why,
-                            "moving a damaged snapshot aside"
+                            "a snapshot of the cluster's state is damaged; renaming the file so \
+                             that it is not used"
                         );
                         fs::rename(&path, path.with_extension("damaged")).map_err(io_error)?;
                         continue;
@@ -112,7 +113,8 @@ impl Snapshots {
         };
         tracing::warn!(
             snapshot = %path.display(),
-            "removing a snapshot that is older than the log"
+            "removing an outdated snapshot of the cluster's state, which is older than the start \
+             of the log"
         );
         fs::remove_file(&path).map_err(|source| Error::io(&path, source))
     }

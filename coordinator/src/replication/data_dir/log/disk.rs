@@ -90,7 +90,9 @@ impl<F: LogFile> LogFile for FileWithBallast<F> {
                 if std::fs::remove_file(&self.ballast).is_err() {
                     return Err(error);
                 }
-                tracing::error!("the disk is full; the log uses its reserved space");
+                tracing::error!(
+                    "the disk is full; the Raft log is using the space that was reserved for it"
+                );
                 self.file.write_at(offset, bytes)
             }
             result => result,
@@ -190,7 +192,7 @@ impl LogFile for std::fs::File {
         match self.metadata()?.nlink() {
             0 => Err(io::Error::new(
                 io::ErrorKind::NotFound,
-                "the file has been deleted under this coordinator",
+                "the file was deleted while this coordinator was using it",
             )),
             _ => Ok(()),
         }

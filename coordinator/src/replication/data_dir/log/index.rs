@@ -4,6 +4,7 @@
 //! running.
 
 use super::record::{EntryId, LogEntry, LogRecord, RaftLogState};
+use crate::replication::format_index;
 use bytes::Bytes;
 use std::collections::VecDeque;
 
@@ -27,13 +28,20 @@ struct IndexSlot {
 /// An inconsistency between the records of the log.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum Inconsistency {
-    #[error("entry {found} follows entry {last:?}")]
+    #[error("entry {found} is out of sequence (previous entry: {})", format_index(*last))]
     Gap { last: Option<u64>, found: u64 },
-    #[error("truncation from {from} leaves entry {last:?} as the last one")]
+    #[error(
+        "an instruction to truncate the log at entry {from} does not match the remaining entries \
+         (last entry: {})",
+        format_index(*last)
+    )]
     Truncation { from: u64, last: Option<u64> },
-    #[error("entries from {from} on are missing before {first:?}")]
+    #[error(
+        "entries are missing, starting with entry {from} (first entry found: {})",
+        format_index(*first)
+    )]
     Missing { from: u64, first: Option<u64> },
-    #[error("a segment does not start with the state that the previous segment ended with")]
+    #[error("the start of a log file does not match the end of the previous log file")]
     State,
 }
 

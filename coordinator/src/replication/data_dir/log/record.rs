@@ -93,15 +93,15 @@ pub enum LogRecord {
 /// Why bytes cannot be decoded as a record.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum RecordError {
-    #[error("the record ends after the end of the file")]
+    #[error("a record extends past the end of the file")]
     Short,
-    #[error("its length {0} is impossible")]
+    #[error("a record has the invalid length {0}")]
     Length(u32),
-    #[error("its checksum does not match")]
+    #[error("a record's checksum does not match")]
     Checksum,
-    #[error("it does not continue the record before it")]
+    #[error("a record is out of sequence with the previous record")]
     Chain,
-    #[error("its content is malformed")]
+    #[error("a record is malformed")]
     Content,
 }
 

@@ -132,7 +132,8 @@ impl SegmentReplay {
 
         let file = disk.open(&name).map_err(|error| io_error(&name, "open", error))?;
         let size = file.size().map_err(|error| io_error(&name, "read", error))?;
-        let mut bytes = vec![0; usize::try_from(size).map_err(|_| damaged(0, &"it is too large"))?];
+        let mut bytes =
+            vec![0; usize::try_from(size).map_err(|_| damaged(0, &"the file is too large"))?];
         file.read_at(0, &mut bytes).map_err(|error| io_error(&name, "read", error))?;
 
         let header = segment::read_header(number, &bytes).map_err(|flaw| match flaw {
@@ -159,7 +160,7 @@ impl SegmentReplay {
                     if is_first_record != matches!(record, LogRecord::State(_)) {
                         return Err(damaged(
                             offset,
-                            &"the state record is not first, or appears more than once",
+                            &"the file's initial state record is misplaced or duplicated",
                         ));
                     }
                     is_first_record = false;
@@ -197,11 +198,12 @@ impl SegmentReplay {
                 from = end,
                 to = size,
                 %flaw,
-                "removing an incomplete end of the log, which was never acknowledged"
+                "discarding an incomplete write at the end of the Raft log; the write was never \
+                 acknowledged"
             );
             file.truncate(end)
                 .and_then(|()| file.sync())
-                .map_err(|error| io_error(&name, "cut the tail of", error))?;
+                .map_err(|error| io_error(&name, "truncate", error))?;
         }
 
         self.chain = Some(scan.chain());

@@ -118,11 +118,11 @@ pub struct LogSegmentHeader {
 pub enum LogSegmentHeaderError {
     #[error("the file header is unreadable")]
     Header,
-    #[error("the file's header says that it is segment {0}")]
+    #[error("the file's header belongs to a different log file (number {0})")]
     Number(u64),
-    #[error("version {0} is newer than this build")]
+    #[error("format version {0} is too new for this build of Lote")]
     Newer(u32),
-    #[error("both mark slots are unreadable")]
+    #[error("both copies of the file's recorded length are unreadable")]
     Mark,
 }
 

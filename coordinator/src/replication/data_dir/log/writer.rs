@@ -104,7 +104,9 @@ impl LogWriter {
             let start = bytes.len();
             record::encode(record, &mut chain, &mut bytes);
             self.written.follow(record).map_err(|inconsistency| {
-                Error::Failed(format!("the log would contradict itself: {inconsistency}"))
+                Error::Failed(format!(
+                    "internal error: a write would make the log inconsistent: {inconsistency}"
+                ))
             })?;
 
             if let LogRecord::Entry(entry) = record {
