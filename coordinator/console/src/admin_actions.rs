@@ -65,9 +65,9 @@ pub async fn perform(request: &PageRequest, form: &SubmittedForm) -> Result<Acti
         "token-make" => {
             let role = form.get("role");
             let new_token = JoinTokenRequest {
-                role: role
-                    .parse()
-                    .map_err(|_| Error::property("role", role, "worker or coordinator"))?,
+                role: role.parse().map_err(|_| {
+                    Error::property("role", role, "it must be worker or coordinator")
+                })?,
                 uses: u32::try_from(form.number("uses")?).unwrap_or(0),
                 expires_seconds: u64::try_from(form.number("hours")?)
                     .unwrap_or(0)
