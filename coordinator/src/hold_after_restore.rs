@@ -70,7 +70,11 @@ async fn hold(engine: &Engine, jobs: &[JobRecord]) -> Result<(), crate::members:
             tasks: DisableTasks::Wait,
         };
         if let Err(refusal) = engine.propose(job.account, action).await? {
-            tracing::warn!(job = %job.id, %refusal, "could not put a restored job on hold");
+            tracing::warn!(
+                job = %job.id,
+                reason = ?refusal.reason(),
+                "could not put a restored job on hold"
+            );
         }
     }
 

@@ -149,7 +149,7 @@ pub async fn initialise_cluster(
     let (name, key) = setup.account.clone();
     let account = Action::AccountAdd { name, keys: vec![key] };
     if let Err(refusal) = propose_with_retry(engine, account).await? {
-        tracing::warn!(%refusal, "could not create the first account");
+        tracing::warn!(reason = ?refusal.reason(), "could not create the first account");
     }
 
     if let Some(settings) = &setup.settings {
@@ -243,7 +243,7 @@ pub async fn announce(engine: Engine, own: AdmissionRequest) {
             Ok(Ok(_)) => return,
             Ok(Err(refusal)) => {
                 return tracing::error!(
-                    %refusal,
+                    reason = ?refusal.reason(),
                     "the cluster rejected this coordinator's registration"
                 );
             }
@@ -345,7 +345,11 @@ impl Roster for CoordinatorRoster {
             match engine.propose(keys::CLUSTER, Action::CoordinatorLeft { peer }).await {
                 Ok(Ok(_)) => {}
                 Ok(Err(refusal)) => {
-                    tracing::warn!(%refusal, member, "could not record that a coordinator left")
+                    tracing::warn!(
+                        member,
+                        reason = ?refusal.reason(),
+                        "could not record a coordinator's departure"
+                    )
                 }
                 Err(error) => {
                     tracing::debug!(%error, member, "could not yet record that a coordinator left")

@@ -158,7 +158,10 @@ impl VersionTracker {
             match self.engine.propose(keys::CLUSTER, Action::VersionRaise { to, witnesses }).await {
                 Ok(Ok(_)) => tracing::info!(version = to.0, "raised the cluster version"),
                 Ok(Err(refusal)) => {
-                    tracing::info!(%refusal, "could not raise the cluster version yet")
+                    tracing::info!(
+                        reason = ?refusal.reason(),
+                        "could not raise the cluster version yet"
+                    )
                 }
                 Err(error) => tracing::debug!(%error, "the cluster version is not raised yet"),
             }

@@ -59,7 +59,7 @@ pub enum Error {
     Silent,
     #[error("the host closed the connection")]
     Closed,
-    #[error("the connection to the host failed: {0}")]
+    #[error("could not communicate with the host: {0}")]
     Stream(#[from] lote_shared::network::PeerStreamError),
     #[error("could not record the host's message: {0}")]
     Unavailable(#[from] Unavailable),

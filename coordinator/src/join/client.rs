@@ -26,7 +26,7 @@ pub enum Error {
     Unreachable(String),
     #[error("could not read the coordinator's response: {0}")]
     Answer(String),
-    #[error("could not sign the request with this machine's identity key: {0}")]
+    #[error(transparent)]
     Identity(#[from] lote_shared::network::identity::SigningError),
     #[error("could not create the HTTPS client: {0}")]
     Client(String),

@@ -59,7 +59,7 @@ async fn spread_first_pool(engine: &Engine) -> Result<(), Error> {
         && let Err(refusal) = engine.propose(account, Action::PoolSpread { pool }).await?
     {
         tracing::info!(
-            %refusal,
+            reason = ?refusal.reason(),
             "could not extend the pool `{FIRST_POOL}` to newly joined machines; the pool keeps its \
              current size"
         );

@@ -131,7 +131,7 @@ impl PeerIdentity {
 
 /// Signing failed.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[error("cannot sign with this machine's identity key: {0}")]
+#[error("could not create a signature with this machine's identity key ({0})")]
 pub struct SigningError(String);
 
 /// Whether the owner of `peer` made this statement.

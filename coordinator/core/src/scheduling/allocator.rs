@@ -504,7 +504,10 @@ impl Allocator {
             }
 
             let Some((code, reason)) = self.growth_obstacle(now, cluster, pool) else { return };
-            let message = format!("The resize of {} nodes ended: {reason}", kind_name(dedicated));
+            let message = format!(
+                "The pool did not get all of its {} nodes, because {reason}",
+                kind_name(dedicated)
+            );
             let value = |name: &str, value: String| (name.to_owned(), value);
             errors.push(ResizeError {
                 code: code.to_owned(),
@@ -529,7 +532,7 @@ impl Allocator {
         pool: &PoolRecord,
     ) -> Option<(&'static str, String)> {
         if pool.allocation == AllocationState::Stopping {
-            return Some(("ResizeStopped", "the resize was stopped by request".to_owned()));
+            return Some(("ResizeStopped", "a user stopped the resize".to_owned()));
         }
         if !pool.spec.image_servable {
             return Some((

@@ -76,6 +76,11 @@ impl Refusal {
         self.detail = detail.into();
         self
     }
+
+    /// Returns the explanation for people, or the code if the refusal has no explanation.
+    pub fn reason(&self) -> String {
+        if self.detail.is_empty() { format!("{:?}", self.code) } else { self.detail.clone() }
+    }
 }
 
 impl From<MembershipCode> for RefusalCode {

@@ -104,7 +104,7 @@ pub(super) enum StoredMessage<'a> {
         "`{leaving}` is leaving the cluster; wait until it has left before you remove `{name}`"
     )]
     AnotherCoordinatorLeaves { leaving: &'a str, name: &'a str },
-    #[error("`{peer}` is not a coordinator that is leaving the cluster")]
+    #[error("no coordinator with the identity `{peer}` is waiting to leave the cluster")]
     CoordinatorNotLeaving { peer: &'a str },
     #[error("the coordinator `{name}` cannot leave the cluster yet, because it is still a voter")]
     CoordinatorStillVotes { name: &'a str },

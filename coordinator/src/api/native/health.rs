@@ -224,7 +224,7 @@ pub(super) fn local_fault(sources: &StatusSources) -> Option<LocalFault> {
 
     refuses_clients(own.clock_off_ms).then(|| LocalFault {
         code: "clockWrong",
-        description: "the clock of this coordinator is wrong, so it refuses clients".to_owned(),
+        description: "this coordinator refuses clients, because its clock is wrong".to_owned(),
     })
 }
 
@@ -608,7 +608,7 @@ mod tests {
         let problems = find_problems(&inputs);
         assert_eq!(
             problems[0].text,
-            "the clock of coordinator c is 1200 s ahead, so it refuses clients"
+            "the clock of coordinator c is 1200 s ahead, so that coordinator refuses clients"
         );
         assert!(problems[0].is_risky);
 

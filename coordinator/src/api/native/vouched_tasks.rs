@@ -127,7 +127,7 @@ impl VouchedRequest {
             .check(clock::wall(), request.as_bytes(), api.is_alone)
             .map_err(|reason| {
                 authentication_failed(format!(
-                    "The voucher (a worker's proof of your identity) is not valid: {reason}."
+                    "The coordinator could not verify your identity, because {reason}."
                 ))
             })
             .map_err(|error| api.allow_for_own_clock(error))?;
@@ -140,8 +140,7 @@ impl VouchedRequest {
         });
         if role != Some(MemberRole::Worker) {
             return Err(authentication_failed(
-                "The voucher (a worker's proof of your identity) was not issued by a worker of \
-                 this cluster."
+                "The machine that confirmed your identity is not a worker of this cluster."
                     .to_owned(),
             ));
         }
@@ -183,7 +182,7 @@ pub(crate) fn run_as(
     if spec.container.is_some() {
         return Err(invalid_body(
             "A task in a container runs as the user of its image, not as the submitting user; add \
-             the task without a voucher (a worker's proof of your identity).",
+             the task without the `voucher` field.",
         ));
     }
 
@@ -251,7 +250,7 @@ async fn propose_tasks(
     let (job, body) =
         vouched.request.split_once('\n').filter(|(job, _)| *job == id).ok_or_else(|| {
             invalid_body(
-                "The voucher (a worker's proof of your identity) was issued for another job.",
+                "The worker confirmed your identity for a different job, not for this one.",
             )
         })?;
     let job = JobId::new(job).map_err(|_| Code::JobNotFound)?;

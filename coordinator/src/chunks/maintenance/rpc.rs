@@ -25,7 +25,7 @@ impl std::fmt::Debug for PeerConnection {
 pub enum Error {
     #[error(transparent)]
     Open(#[from] OpenError),
-    #[error("the connection failed: {0}")]
+    #[error("could not communicate with the other coordinator: {0}")]
     Broken(String),
     #[error("the request timed out")]
     Late,

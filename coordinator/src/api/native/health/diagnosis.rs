@@ -114,7 +114,8 @@ impl Diagnosis<'_> {
                 let refuses = refuses_clients(offset_ms);
                 let seconds = offset_ms.unsigned_abs() / 1_000;
                 let direction = if offset_ms > 0 { "ahead" } else { "behind" };
-                let consequence = if refuses { ", so it refuses clients" } else { "" };
+                let consequence =
+                    if refuses { ", so that coordinator refuses clients" } else { "" };
                 let text = format!(
                     "the clock of {} is {seconds} s {direction}{consequence}",
                     inputs.display_name(coordinator)
@@ -125,8 +126,9 @@ impl Diagnosis<'_> {
 
         if inputs.ahead_ms > AHEAD_MAX_MS {
             let text = format!(
-                "the cluster's time is {} ahead of the clock; if the clock is right, \
-                 `lote host clock --set` resets the cluster's time to it",
+                "the cluster's time is {} ahead of the clock on the coordinator's machine; if that \
+                 machine's clock is correct, run `lote host clock --set` to reset the cluster's \
+                 time",
                 lote_types::format::age(inputs.ahead_ms)
             );
             self.report(ProblemKind::WrongClock, false, text);
