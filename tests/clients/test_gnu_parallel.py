@@ -106,7 +106,7 @@ INPUT_SOURCES = [
         "`{}` is not replaced, because the job has no list of inputs; `lote submit COMMAND :::: -`",
         "ls *.txt | parallel --shell 'sort {} > {.}.out' :::: -",
     ),
-    warned("parallel echo x :::: gaps", "lines are skipped (1 in all)", "parallel echo x ::: red '' blue"),
+    warned("parallel echo x :::: gaps", "skipped 1 empty line", "parallel echo x ::: red '' blue"),
     warned('parallel echo x ::: "$(seq 2)"', "creates only one task", "parallel echo x :::: <(seq 2)"),
     warned(
         "parallel -a colours echo",

@@ -58,7 +58,7 @@ def test_a_row_that_is_commented_out_does_not_run(lote):
     code, commands, said = lote("submit", "--dry-run", "--table", "-", "x", "{file}", input=table)
 
     assert (code, commands) == (0, "x 2\nx 3\n")
-    assert "with `#` (3 in all)" in said and "with `#`, but run as tasks (1 in all)" in said
+    assert "skipped 3 rows that begin" in said and "1 row that begins with `#` will run" in said
 
 
 @pytest.mark.parametrize(
@@ -119,7 +119,7 @@ def test_a_replaced_row_waits_for_a_stage_that_runs_it_as_a_new_task(lote, sheet
     assert lote("job", "wait", "check")[0] == 1
 
     sheet.write_text(sheet.read_text().replace("typo", "b") + "C,a.fq\n")
-    assert "changed rows run as new tasks (1 in all)" in stage(lote, *copy, "--hold")
+    assert "1 changed row will run as a new task" in stage(lote, *copy, "--hold")
     stage(lote, *check)
     assert tasks(lote, "check")[1:] == [("2", "B b.fq", "waiting"), ("4", "C a.fq", "waiting")]
 

@@ -233,7 +233,7 @@ def test_what_is_brought_replaces_nothing_that_was_changed_here(lote, tmp_path, 
     threading.Thread(target=edit).start()
     files = ["--file", "sent.txt", "--file", "both.txt", "--collect", "*", "--collect", "out", "--collect", "none"]
     code, _, complained = lote("run", "--id", "brings", *files, "--", "sh", "-c", task)
-    assert code == 0 and "not overwritten (1 in all)" in complained and "no file matches `none`" in complained
+    assert code == 0 and "did not overwrite 1 local file" in complained and "no file matches `none`" in complained
     read = lambda: {path.name: path.read_text() for path in tmp_path.rglob("*") if path.is_file()}
     expected = {"sent.txt": "hours of work", "both.txt": "hours of work", "result.txt": "new\n", "a": "42\n"}
     assert read() == expected

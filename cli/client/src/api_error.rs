@@ -125,6 +125,15 @@ impl ApiError {
         })
     }
 
+    /// Whether a failed authentication is due to the key: the message reports a wrong signature in
+    /// the words of Batch or Blob Storage, or gives no other reason.
+    fn is_about_key(&self) -> bool {
+        let detail = detail(&self.code, &self.message);
+        detail.is_empty()
+            || detail.contains("The MAC signature")
+            || detail.ends_with("the signature is formed correctly")
+    }
+
     /// The kind of resource that a request below `/lote/inspect` asked for.
     fn inspected_kind(&self) -> Option<&str> {
         self.path.strip_prefix("/lote/inspect/")?.split('/').next()
@@ -198,8 +207,8 @@ impl ApiError {
                  that you need"
                     .to_owned()
             }
-            "AuthenticationFailed" => {
-                "the current key is in `lote.env` in the cluster's data folder".to_owned()
+            "AuthenticationFailed" if self.is_about_key() => {
+                "the account's current key is in `lote.env` in the cluster's data folder".to_owned()
             }
             _ => return None,
         })

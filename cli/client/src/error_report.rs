@@ -125,7 +125,7 @@ mod tests {
             (cluster_error(Code::JobNotFound, "any words".to_owned()), "JobNotFound"),
             (anyhow::anyhow!("there is no job"), "Failed"),
         ] {
-            assert_eq!(stable_code(&error.context("asking the coordinator")), code);
+            assert_eq!(stable_code(&error.context("could not ask the coordinator")), code);
         }
     }
 }

@@ -645,7 +645,7 @@ async fn send(endpoints: &CoordinatorUrls, request: RequestBuilder) -> anyhow::R
     request
         .send()
         .await
-        .with_context(|| format!("{} does not answer; is the cluster running?", endpoints.batch))
+        .with_context(|| format!("could not reach the cluster at {}", endpoints.batch))
 }
 
 async fn with_response_timeout<T>(

@@ -386,8 +386,8 @@ fn write(file: &Path, pass: &Pass) -> anyhow::Result<()> {
 
 fn read<T: DeserializeOwned>(file: &Path) -> anyhow::Result<Option<T>> {
     match fs::read(file) {
-        Ok(bytes) => serde_json::from_slice(&bytes).map(Some).with_context(|| {
-            format!("{} is damaged; run `lote logout` to remove it", file.display())
+        Ok(bytes) => serde_json::from_slice(&bytes).map(Some).map_err(|error| {
+            anyhow!("{} is damaged: {error}; run `lote logout` to remove the file", file.display())
         }),
         Err(error) if error.kind() == std::io::ErrorKind::NotFound => Ok(None),
         Err(error) => Err(error).with_context(|| format!("could not read {}", file.display())),

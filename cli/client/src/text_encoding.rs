@@ -1,6 +1,6 @@
 //! Decodes text files with the encodings and line ends of any operating system.
 
-use anyhow::{Context, ensure};
+use anyhow::{Context, anyhow, ensure};
 use lote_api::size_limits::{LIST_FILE_BYTES_MAX, TEXT_FILE_BYTES_MAX};
 use std::fs::File;
 use std::io::Read;
@@ -39,7 +39,8 @@ pub fn decode(bytes: &[u8]) -> anyhow::Result<String> {
 fn decode_unicode(bytes: &[u8]) -> anyhow::Result<String> {
     let decode_utf16 = |rest: &[u8], unit: fn([u8; 2]) -> u16| {
         let units: Vec<u16> = rest.as_chunks().0.iter().map(|pair| unit(*pair)).collect();
-        String::from_utf16(&units).context("the text is neither UTF-8 nor UTF-16; save it as UTF-8")
+        String::from_utf16(&units)
+            .map_err(|_| anyhow!("the text is neither UTF-8 nor UTF-16; save it as UTF-8"))
     };
 
     let text = match bytes {
@@ -48,7 +49,7 @@ fn decode_unicode(bytes: &[u8]) -> anyhow::Result<String> {
         _ => {
             let without_bom = bytes.strip_prefix(b"\xef\xbb\xbf").unwrap_or(bytes);
             std::str::from_utf8(without_bom)
-                .context("the text is not valid UTF-8; save the file as UTF-8")?
+                .map_err(|_| anyhow!("the text is not valid UTF-8; save the file as UTF-8"))?
                 .to_owned()
         }
     };

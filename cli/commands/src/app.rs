@@ -187,7 +187,7 @@ async fn upload(
     version: &PackageVersion,
     zip: &Path,
 ) -> anyhow::Result<()> {
-    let context = || format!("reading {}", zip.display());
+    let context = || format!("could not read {}", zip.display());
     let length = std::fs::metadata(zip).with_context(context)?.len();
     ensure!(
         length <= ZIP_BYTES_MAX,

@@ -69,7 +69,7 @@ fn write_redirect_file(link: &str, folder: &Path) -> anyhow::Result<PathBuf> {
     )?;
 
     let path = folder.join(format!("lote-console-{}.html", rustix::process::getuid().as_raw()));
-    file.persist(&path).with_context(|| format!("writing {}", path.display()))?;
+    file.persist(&path).with_context(|| format!("could not write {}", path.display()))?;
     Ok(path)
 }
 

@@ -175,7 +175,7 @@ async fn issue_login_as_operator(
     person: &str,
     seconds: u64,
 ) -> anyhow::Result<Pass> {
-    let user = UserDatabase::default().user(person).context("looking up the user")?;
+    let user = UserDatabase::default().user(person).context("could not look up the user")?;
     let user = user.with_context(|| {
         format!(
             "there is no user `{person}` on this machine (see `getent passwd {person}`); run the \

@@ -447,7 +447,7 @@ async fn wait_until_ready(client: &Client, pool: &str) -> anyhow::Result<()> {
 }
 
 async fn list(common: &ClientOptions) -> anyhow::Result<()> {
-    let pools = client(common)?.list("/pools", usize::MAX).await.context("listing pools")?;
+    let pools = client(common)?.list("/pools", usize::MAX).await.context("could not list pools")?;
     let current_and_target = |pool: &Value, kind: &str| {
         format!("{} of {}", pool[format!("current{kind}Nodes")], pool[format!("target{kind}Nodes")])
     };

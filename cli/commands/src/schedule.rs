@@ -187,7 +187,8 @@ pub fn main(command: ScheduleCommand) -> anyhow::Result<ExitCode> {
 
                 if let Some(container) = sent_files::job_container(&details["jobSpecification"]) {
                     let cleaned = sent_files::delete_container_if_unused(&client, container).await;
-                    cleaned.context("removing the files that were sent with the schedule")?;
+                    cleaned
+                        .context("could not remove the files that were sent with the schedule")?;
                 }
 
                 let text = format!("schedule {schedule} is being removed with its jobs");
@@ -233,9 +234,9 @@ async fn create(arguments: ScheduleCreateArguments) -> anyhow::Result<()> {
         eprintln!("lote: {}", output::plain(warning));
     }
     if let Some(container) = &receipt.replaced_files {
-        sent_files::delete_container_if_unused(&client, container)
-            .await
-            .context("removing the files that were sent with the schedule's previous command")?;
+        sent_files::delete_container_if_unused(&client, container).await.context(
+            "could not remove the files that were sent with the schedule's previous command",
+        )?;
     }
 
     report_next_job(&client, &schedule, submit.common.output).await
@@ -271,7 +272,8 @@ async fn report_next_job(
 
 async fn list(common: &ClientOptions) -> anyhow::Result<()> {
     let client = client(common)?;
-    let schedules = client.list("/jobschedules", usize::MAX).await.context("listing schedules")?;
+    let schedules =
+        client.list("/jobschedules", usize::MAX).await.context("could not list schedules")?;
     output::print_list(common.output, "schedules", &schedules, &COLUMNS, row)?;
 
     if common.output == OutputFormat::Text {

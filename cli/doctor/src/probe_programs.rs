@@ -103,5 +103,5 @@ async fn run_tool(program: &str, arguments: &[&str]) -> anyhow::Result<Output> {
     let output = tokio::time::timeout(TOOL_TIMEOUT, command.output()).await;
     output
         .map_err(|_| anyhow!("`{program}` did not finish within {} s", TOOL_TIMEOUT.as_secs()))?
-        .with_context(|| format!("running `{program}`"))
+        .with_context(|| format!("could not run `{program}`"))
 }

@@ -16,7 +16,7 @@ mod schedule;
 
 use crate::locked_data_dir::LockedDataDir;
 use crate::saved_membership::{self, SavedCoordinator};
-use anyhow::{Context, bail, ensure};
+use anyhow::{Context, anyhow, bail, ensure};
 use futures::{StreamExt, TryStreamExt};
 use lote_client::api_error::UNKNOWN_ROUTE_CODES;
 use lote_client::common_options::stdout_is_terminal;
@@ -201,7 +201,7 @@ fn print_summary(
 /// Creates a folder that only its owner can read, because it will hold the account's keys.
 fn create_private_dir(folder: &Path) -> anyhow::Result<()> {
     let created = fs::DirBuilder::new().recursive(true).mode(0o700).create(folder);
-    created.with_context(|| format!("creating {}", folder.display()))
+    created.with_context(|| format!("could not create {}", folder.display()))
 }
 
 /// Creates the backup folder, or reuses that of an interrupted backup, whose chunks are still
@@ -211,7 +211,7 @@ fn prepare_destination(folder: &Path) -> anyhow::Result<()> {
     if !unfinished.exists() || folder.join(INFO_FILE).exists() {
         create_private_dir(folder)?;
         let mut entries =
-            fs::read_dir(folder).with_context(|| format!("reading {}", folder.display()))?;
+            fs::read_dir(folder).with_context(|| format!("could not read {}", folder.display()))?;
         ensure!(
             entries.next().is_none(),
             "{} is not empty; choose another destination",
@@ -222,7 +222,8 @@ fn prepare_destination(folder: &Path) -> anyhow::Result<()> {
 
     for path in CLUSTER_FILES.into_iter().chain([SNAPSHOT_FILE]).map(|path| folder.join(path)) {
         if path.exists() {
-            fs::remove_file(&path).with_context(|| format!("removing {}", path.display()))?;
+            fs::remove_file(&path)
+                .with_context(|| format!("could not remove {}", path.display()))?;
         }
     }
     Ok(())
@@ -230,21 +231,23 @@ fn prepare_destination(folder: &Path) -> anyhow::Result<()> {
 
 pub(crate) fn hash_file(path: &Path) -> anyhow::Result<String> {
     let mut hasher = blake3::Hasher::new();
-    let file = fs::File::open(path).with_context(|| format!("reading {}", path.display()))?;
-    hasher.update_reader(file).with_context(|| format!("reading {}", path.display()))?;
+    let file =
+        fs::File::open(path).with_context(|| format!("could not read {}", path.display()))?;
+    hasher.update_reader(file).with_context(|| format!("could not read {}", path.display()))?;
     Ok(hasher.finalize().to_string())
 }
 
 /// Copies a small file, and makes the copy readable only by its owner.
 fn copy_file(name: &str, from: &Path, to: &Path) -> anyhow::Result<()> {
     let path = from.join(name);
-    let size = fs::metadata(&path).with_context(|| format!("reading {}", path.display()))?.len();
+    let size =
+        fs::metadata(&path).with_context(|| format!("could not read {}", path.display()))?.len();
     ensure!(
         size <= FILE_BYTES_MAX,
         "{} has {size} bytes, which is too large for one of Lote's files",
         path.display()
     );
-    let content = fs::read(&path).with_context(|| format!("reading {}", path.display()))?;
+    let content = fs::read(&path).with_context(|| format!("could not read {}", path.display()))?;
     lote_client::private_file::write_private(&to.join(name), &content)
 }
 
@@ -299,7 +302,8 @@ async fn create_backup(
     )?;
 
     let unfinished = folder.join(UNFINISHED_FILE);
-    fs::remove_file(&unfinished).with_context(|| format!("removing {}", unfinished.display()))?;
+    fs::remove_file(&unfinished)
+        .with_context(|| format!("could not remove {}", unfinished.display()))?;
     record_in_cluster(&client).await;
     Ok(info)
 }
@@ -360,7 +364,13 @@ async fn fetch_content(
 fn open_previous_content(backup: &Path) -> Option<ChunkStore> {
     let opened = ChunkStore::open(&backup.join(CONTENT_DIR));
     opened
-        .inspect_err(|error| eprintln!("lote: warning: cannot reuse {}: {error}", backup.display()))
+        .inspect_err(|error| {
+            eprintln!(
+                "lote: warning: cannot reuse the earlier backup {}: {error}; all files will be \
+                 downloaded again",
+                backup.display()
+            )
+        })
         .ok()
 }
 
@@ -380,9 +390,12 @@ async fn fetch_chunk(client: &Client, store: &ChunkStore, id: ChunkId) -> anyhow
                 tokio::time::sleep(FETCH_RETRY_DELAY).await;
             }
             response => {
-                break response.context(
-                    "the backup is not finished; run the same command again to continue it",
-                )?;
+                break response.map_err(|error| {
+                    anyhow!(
+                        "the backup is not finished: {error:#}; run the same command again to \
+                         continue the backup"
+                    )
+                })?;
             }
         }
     };
@@ -459,9 +472,9 @@ impl VerifiedBackup {
 /// Reads a backup's description, and compares the files that it names with their hashes.
 fn read_verified_info(source: &Path) -> anyhow::Result<BackupInfo> {
     let path = source.join(INFO_FILE);
-    let text = fs::read(&path).with_context(|| {
-        format!(
-            "cannot read {}; the folder is not a backup, or the backup was not finished",
+    let text = fs::read(&path).map_err(|error| {
+        anyhow!(
+            "cannot read {}: {error}; the folder is not a backup, or the backup was not finished",
             path.display()
         )
     })?;
@@ -506,7 +519,7 @@ fn fill_data_dir(
         .map(|name| data_dir.path().join(name))
         .chain([coordinator_dir.clone()])
     {
-        remove_tree(&old).with_context(|| format!("removing {}", old.display()))?;
+        remove_tree(&old).with_context(|| format!("could not remove {}", old.display()))?;
     }
 
     for name in CLUSTER_FILES.into_iter().filter(|name| info.files.contains_key(*name)) {
@@ -530,7 +543,7 @@ fn fill_data_dir(
     );
 
     hold_after_restore::mark(&coordinator_dir)
-        .with_context(|| format!("marking {} as restored", coordinator_dir.display()))
+        .with_context(|| format!("could not mark {} as restored", coordinator_dir.display()))
 }
 
 /// Copies and verifies the chunks that the manifests refer to.

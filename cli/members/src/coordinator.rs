@@ -397,7 +397,7 @@ pub(crate) async fn join(
 
     let coordinator_dir = data_dir.path().join("coordinator");
     std::fs::create_dir_all(&coordinator_dir)
-        .with_context(|| format!("creating {}", coordinator_dir.display()))?;
+        .with_context(|| format!("could not create {}", coordinator_dir.display()))?;
     let identity = PeerIdentity::load_or_create(&coordinator_dir.join("identity"))?;
 
     let joining_member = JoiningMember {

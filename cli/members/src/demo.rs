@@ -12,7 +12,7 @@ mod workflow;
 
 use crate::stop_signals::StopSignals;
 use crate::temp_data_dir::TempDataDir;
-use anyhow::{Context, anyhow};
+use anyhow::anyhow;
 use cluster::{COORDINATORS, DemoCluster, WORKERS};
 use processes::MemberProcesses;
 use std::fs;
@@ -78,8 +78,11 @@ async fn run(processes: &mut MemberProcesses) -> anyhow::Result<()> {
 fn create_kept_folder(data_dir: &Path) -> anyhow::Result<PathBuf> {
     let created = fs::create_dir_all(data_dir)
         .and_then(|()| tempfile::Builder::new().prefix("demo-").tempdir_in(data_dir));
-    let folder = created.with_context(|| {
-        format!("cannot create a folder in {}; choose another --data-dir", data_dir.display())
+    let folder = created.map_err(|error| {
+        anyhow!(
+            "cannot create a folder in {}: {error}; choose another --data-dir",
+            data_dir.display()
+        )
     })?;
     Ok(folder.keep())
 }

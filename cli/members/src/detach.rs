@@ -74,7 +74,7 @@ pub fn main(arguments: &UpArguments) -> anyhow::Result<ExitCode> {
     let is_new = is_new(data_dir);
     if is_new {
         fs::set_permissions(data_dir, Permissions::from_mode(0o700))
-            .with_context(|| format!("making {} private", data_dir.display()))?;
+            .with_context(|| format!("could not make {} private", data_dir.display()))?;
         PersonalQueue { machine: lote_shared::machine_id::name(), exports_all: true }
             .write(data_dir)?;
     }
@@ -82,10 +82,10 @@ pub fn main(arguments: &UpArguments) -> anyhow::Result<ExitCode> {
     let export_choice = arguments.export_choice().or(is_new.then_some(true));
     save_export_choice(data_dir, export_choice)?;
     let log = open_log(data_dir)
-        .with_context(|| format!("opening {LOG_FILE} in {}", data_dir.display()))?;
+        .with_context(|| format!("could not open {LOG_FILE} in {}", data_dir.display()))?;
     drop(locked);
 
-    let is_ready = start_background(log).context("starting `lote up` in the background")?;
+    let is_ready = start_background(log).context("could not start `lote up` in the background")?;
     // So far the log has only the notes or the error of this start.
     io::copy(&mut File::open(data_dir.join(LOG_FILE))?, &mut io::stderr())?;
     ensure!(is_ready, "the cluster in {} did not start", data_dir.display());
@@ -190,7 +190,7 @@ fn print_banner(data_dir: &Path, settings: &UpSettings) -> anyhow::Result<()> {
 /// Separates the background process from its terminal and its working directory, and returns its
 /// settings.
 pub fn enter_background(arguments: UpArguments) -> anyhow::Result<UpSettings> {
-    rustix::process::setsid().context("detaching from the terminal")?;
+    rustix::process::setsid().context("could not detach `lote up` from the terminal")?;
 
     let data_dir = arguments.clone().resolve()?.data_dir.canonicalize()?;
     let has_other_instance = other_instances::has_other_worker(&data_dir);

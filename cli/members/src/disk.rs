@@ -57,7 +57,7 @@ pub fn main(command: DiskCommand) -> anyhow::Result<ExitCode> {
         DiskCommand::Remove { paths, folder } => {
             for path in paths {
                 free_disk_space::remove(&folder.data_dir, &path)
-                    .with_context(|| format!("removing {}", path.display()))?;
+                    .with_context(|| format!("could not remove {}", path.display()))?;
                 println!("{} was removed", path.display());
             }
         }

@@ -42,7 +42,10 @@ impl GuessedAddress {
         if history != saved
             && let Err(error) = saved_membership::write(data_dir, HISTORY_FILE, &history)
         {
-            eprintln!("lote: warning: could not record the address {address}: {error:#}");
+            eprintln!(
+                "lote: warning: the coordinator uses the address {address}, but could not save it \
+                 for its next start: {error:#}"
+            );
         }
         GuessedAddress { address, history }
     }

@@ -3,7 +3,7 @@
 
 use crate::locked_data_dir::LockedDataDir;
 use crate::saved_membership;
-use anyhow::Context;
+use anyhow::{Context, anyhow};
 use lote_client::data_dir::CA_FILE;
 use lote_client::private_file::write_private;
 use lote_coordinator::join::HttpsConfig;
@@ -27,9 +27,10 @@ pub fn load_or_create_authority(data_dir: &LockedDataDir) -> anyhow::Result<Auth
 
     let path = data_dir.path().join(AUTHORITY_FILE);
     match fs::read(&path) {
-        Ok(bytes) => serde_json::from_slice(&bytes).with_context(|| {
-            format!(
-                "{} is damaged; if you delete it, Lote creates a new certificate authority",
+        Ok(bytes) => serde_json::from_slice(&bytes).map_err(|error| {
+            anyhow!(
+                "{} is damaged: {error}; if you delete the file, Lote creates a new certificate \
+                 authority",
                 path.display()
             )
         }),
@@ -38,7 +39,7 @@ pub fn load_or_create_authority(data_dir: &LockedDataDir) -> anyhow::Result<Auth
             write_private(&path, &serde_json::to_vec_pretty(&authority)?)?;
             Ok(authority)
         }
-        Err(error) => Err(error).with_context(|| format!("reading {}", path.display())),
+        Err(error) => Err(error).with_context(|| format!("could not read {}", path.display())),
     }
 }
 

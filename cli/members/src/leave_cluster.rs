@@ -3,7 +3,7 @@
 //! A restored cluster has the id and the keys of the cluster that it replaces, and only the peer
 //! ids of their coordinators differ. A worker must never serve both.
 
-use anyhow::Context;
+use anyhow::{Context, anyhow};
 use lote_keeper::client::{self, KeeperConfig};
 use lote_keeper::wire::KeeperRequest;
 use lote_worker::Coordinator;
@@ -26,12 +26,16 @@ pub async fn leave_for(
     let served = coordinators::to_serve(data_dir, previously_joined);
     if is_another_cluster(&served, joined) {
         // A restored cluster gives the keys of these tasks to other tasks.
-        end_tasks(data_dir, grace).await.context("stopping the tasks of the previous cluster")?;
-        saved_ends::forget_all(data_dir).context("deleting the previous cluster's task reports")?;
+        end_tasks(data_dir, grace)
+            .await
+            .context("could not stop the tasks of the previous cluster")?;
+        saved_ends::forget_all(data_dir)
+            .context("could not delete the previous cluster's task reports")?;
     }
 
-    coordinators::forget(data_dir)
-        .with_context(|| format!("deleting the list of coordinators in {}", data_dir.display()))
+    coordinators::forget(data_dir).with_context(|| {
+        format!("could not delete the list of coordinators in {}", data_dir.display())
+    })
 }
 
 fn is_another_cluster(served: &[Coordinator], joined: &[Coordinator]) -> bool {
@@ -70,7 +74,7 @@ async fn end_tasks(data_dir: &Path, grace: Duration) -> anyhow::Result<()> {
     let exit = async { while keeper.events.recv().await.is_some() {} };
     tokio::time::timeout(grace + KEEPER_EXIT_TIMEOUT, exit)
         .await
-        .context("the tasks did not stop in time; reboot this machine, and join again")
+        .map_err(|_| anyhow!("the tasks did not stop in time; reboot this machine, and join again"))
 }
 
 #[cfg(test)]

@@ -23,7 +23,7 @@
 
 use crate::guessed_address;
 use crate::up_process::UpProcess;
-use anyhow::{Context, bail, ensure};
+use anyhow::{Context, anyhow, bail, ensure};
 use base64::Engine as _;
 use lote_client::data_dir::{ACCOUNT_FILE, CA_FILE, EmbeddedAccount, state_home, write_gitignore};
 use lote_client::env_file::{ENV_FILE, STOPPED_ENV_FILE, format_env, read_env};
@@ -79,7 +79,7 @@ impl LockedDataDir {
     /// Opens or creates an empty folder for a restore. No cluster starts on it until it is
     /// [filled](LockedDataDir::set_filled), and an interrupted restore can be repeated.
     pub fn open_to_fill(path: &Path) -> anyhow::Result<LockedDataDir> {
-        let error_context = || format!("creating {}", path.display());
+        let error_context = || format!("could not create {}", path.display());
         if !is_half_restored(path) {
             if !path.exists() {
                 create_traversable(path).with_context(error_context)?;
@@ -101,19 +101,20 @@ impl LockedDataDir {
     pub fn set_filled(&self) -> anyhow::Result<()> {
         let marker = self.path.join(RESTORE_MARKER_FILE);
         let removed = fs::remove_file(&marker).and_then(|()| sync_directory(&self.path));
-        removed.with_context(|| format!("removing {}", marker.display()))
+        removed.with_context(|| format!("could not remove {}", marker.display()))
     }
 
     fn lock(path: &Path) -> anyhow::Result<LockedDataDir> {
-        create_traversable(path).with_context(|| {
-            format!(
-                "cannot create the data folder {}; choose a writable location with --data-dir",
+        create_traversable(path).map_err(|error| {
+            anyhow!(
+                "cannot create the data folder {}: {error}; choose a writable location with \
+                 --data-dir",
                 path.display()
             )
         })?;
 
-        let path =
-            fs::canonicalize(path).with_context(|| format!("resolving {}", path.display()))?;
+        let path = fs::canonicalize(path)
+            .with_context(|| format!("could not resolve {}", path.display()))?;
 
         let lock_path = path.join("lock");
         let lock = OpenOptions::new()
@@ -122,9 +123,9 @@ impl LockedDataDir {
             .write(true)
             .mode(0o600)
             .open(&lock_path)
-            .with_context(|| {
-                format!(
-                    "the data folder {} is not writable; choose another with --data-dir",
+            .map_err(|error| {
+                anyhow!(
+                    "the data folder {} is not writable: {error}; choose another with --data-dir",
                     path.display()
                 )
             })?;
@@ -156,9 +157,10 @@ impl LockedDataDir {
     pub fn account(&self) -> anyhow::Result<EmbeddedAccount> {
         let path = self.path.join(ACCOUNT_FILE);
         match fs::read(&path) {
-            Ok(bytes) => serde_json::from_slice(&bytes).with_context(|| {
-                format!(
-                    "{} is damaged; it contains the account's key, so restore it from a copy",
+            Ok(bytes) => serde_json::from_slice(&bytes).map_err(|error| {
+                anyhow!(
+                    "{} is damaged: {error}; the file contains the account's key, so restore it \
+                     from a copy",
                     path.display()
                 )
             }),
@@ -170,7 +172,7 @@ impl LockedDataDir {
                 write_private(&path, &serde_json::to_vec_pretty(&account)?)?;
                 Ok(account)
             }
-            Err(error) => Err(error).with_context(|| format!("reading {}", path.display())),
+            Err(error) => Err(error).with_context(|| format!("could not read {}", path.display())),
         }
     }
 
@@ -186,7 +188,7 @@ impl LockedDataDir {
         let certificate = self.path.join(CA_FILE);
         if has_service_group() && certificate.exists() {
             fs::set_permissions(&certificate, Permissions::from_mode(0o644))
-                .with_context(|| format!("making {} readable", certificate.display()))?;
+                .with_context(|| format!("could not make {} readable", certificate.display()))?;
         }
 
         write_with_mode(&self.env_path(), format_env(variables).as_bytes(), mode)?;
@@ -201,7 +203,7 @@ impl LockedDataDir {
             .is_ok_and(|env| env.contains_key(lote_client::env_file::OTHER_COORDINATORS_VARIABLE))
         {
             fs::rename(&path, self.path.join(STOPPED_ENV_FILE))
-                .with_context(|| format!("renaming {}", path.display()))
+                .with_context(|| format!("could not rename {}", path.display()))
         } else {
             remove_if_exists(&path)
         }
@@ -215,7 +217,7 @@ pub(crate) fn is_half_restored(path: &Path) -> bool {
 
 /// Whether a restore into this folder could overwrite anything of value.
 pub(crate) fn has_data(path: &Path) -> anyhow::Result<bool> {
-    let context = || format!("reading {}", path.display());
+    let context = || format!("could not read {}", path.display());
     if !path.try_exists().with_context(context)? {
         return Ok(false);
     }
@@ -232,7 +234,7 @@ pub(crate) fn has_data(path: &Path) -> anyhow::Result<bool> {
 pub(super) fn remove_if_exists(path: &Path) -> anyhow::Result<()> {
     match fs::remove_file(path) {
         Err(error) if error.kind() != std::io::ErrorKind::NotFound => {
-            Err(error).with_context(|| format!("removing {}", path.display()))
+            Err(error).with_context(|| format!("could not remove {}", path.display()))
         }
         _ => Ok(()),
     }
@@ -271,7 +273,7 @@ fn check_version(path: &Path) -> anyhow::Result<()> {
         Err(error) if error.kind() == std::io::ErrorKind::NotFound => {
             write_private(&file, format!("{FORMAT_VERSION}\n").as_bytes())
         }
-        Err(error) => Err(error).with_context(|| format!("reading {}", file.display())),
+        Err(error) => Err(error).with_context(|| format!("could not read {}", file.display())),
     }
 }
 

@@ -4,7 +4,7 @@
 use crate::temporary_worker::TemporaryArguments;
 use crate::up_settings::{self, read_settings_file};
 use crate::{discovery_switch, locked_data_dir};
-use anyhow::{Context, bail, ensure};
+use anyhow::{Context, anyhow, bail, ensure};
 use lote_client::data_dir;
 use lote_coordinator::chunks::maintenance;
 use lote_shared::network::{Multiaddr, multiaddr};
@@ -324,8 +324,8 @@ impl CoordinatorSettings {
             (self.join_bind, "--join-bind"),
         ];
         for (address, flag) in ports {
-            TcpListener::bind(address).with_context(|| {
-                format!("cannot listen on {address}; choose another address with {flag}")
+            TcpListener::bind(address).map_err(|error| {
+                anyhow!("cannot listen on {address}: {error}; choose another address with {flag}")
             })?;
         }
         Ok(())

@@ -41,7 +41,7 @@ pub fn main(arguments: RecoverArguments) -> anyhow::Result<ExitCode> {
     }
 
     let recovery =
-        force_single(&folder).with_context(|| format!("recovering {}", folder.display()))?;
+        force_single(&folder).with_context(|| format!("could not recover {}", folder.display()))?;
     match arguments.output {
         OutputFormat::Json => {
             println!("{}", serde_json::to_string_pretty(&render_json(&recovery))?)

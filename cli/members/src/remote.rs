@@ -104,7 +104,11 @@ fn fetch_list(client: &Client) -> anyhow::Result<RemoteList> {
 pub(crate) fn resume_all(data_dir: &Path) {
     for folder in list_folders(data_dir) {
         if let Err(error) = control::resume(&folder) {
-            eprintln!("lote: warning: could not reconnect to remote {}: {error:#}", folder.name());
+            eprintln!(
+                "lote: warning: the queue is running, but could not reconnect to remote {}: \
+                 {error:#}",
+                folder.name()
+            );
         }
     }
 }

@@ -10,7 +10,7 @@
 pub use crate::local_networks::{address_towards, local_addresses, outward_address};
 use crate::locked_data_dir::LockedDataDir;
 use crate::{allow_join, https};
-use anyhow::{Context, bail, ensure};
+use anyhow::{Context, anyhow, bail, ensure};
 use lote_client::data_dir::{CA_FILE, CLUSTER_FILE};
 use lote_client::private_file::write_private;
 use lote_coordinator::join::authority::{Authority, ServerCertificate, hex};
@@ -207,14 +207,16 @@ pub(super) fn read<T: DeserializeOwned>(data_dir: &Path, name: &str) -> anyhow::
         }
         Ok(_) => {}
         Err(error) if error.kind() == std::io::ErrorKind::NotFound => return Ok(None),
-        Err(error) => return Err(error).with_context(|| format!("reading {}", path.display())),
+        Err(error) => {
+            return Err(error).with_context(|| format!("could not read {}", path.display()));
+        }
     }
 
-    let bytes = fs::read(&path).with_context(|| format!("reading {}", path.display()))?;
-    let value = serde_json::from_slice(&bytes).with_context(|| {
-        format!(
-            "{} is damaged, or was written for a different role (worker or coordinator); restore \
-             the file, or choose another --data-dir",
+    let bytes = fs::read(&path).with_context(|| format!("could not read {}", path.display()))?;
+    let value = serde_json::from_slice(&bytes).map_err(|error| {
+        anyhow!(
+            "{} is damaged, or was written for a different role (worker or coordinator): {error}; \
+             restore the file, or choose another --data-dir",
             path.display()
         )
     })?;

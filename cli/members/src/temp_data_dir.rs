@@ -36,7 +36,7 @@ impl TempDataDir {
         let temp_dir = std::env::temp_dir();
         let folder = tempfile::Builder::new().prefix(PREFIX).tempdir_in(&temp_dir);
         let folder = folder.with_context(|| {
-            format!("creating a folder for the cluster in {}", temp_dir.display())
+            format!("could not create a folder for the cluster in {}", temp_dir.display())
         })?;
 
         // Lock the marker before giving it its final name, so that no other run mistakes this
@@ -45,7 +45,7 @@ impl TempDataDir {
         let marker = folder.path().join(MARKER_FILE);
         let lock = create_locked(&new_marker)
             .and_then(|lock| fs::rename(&new_marker, &marker).map(|()| lock));
-        let lock = lock.with_context(|| format!("locking {}", marker.display()))?;
+        let lock = lock.with_context(|| format!("could not lock {}", marker.display()))?;
 
         let sweeper = thread::Builder::new()
             .name("sweeper".to_owned())
@@ -62,7 +62,11 @@ impl Drop for TempDataDir {
     fn drop(&mut self) {
         // Tasks may have left files that a plain recursive delete cannot remove.
         if let Err(error) = remove_tree(&self.path) {
-            eprintln!("lote: warning: {} could not be removed: {error}", self.path.display());
+            eprintln!(
+                "lote: warning: could not remove the temporary folder {}: {error}; delete it \
+                 manually",
+                self.path.display()
+            );
         }
         if let Some(sweeper) = self.sweeper.take() {
             let _ = sweeper.join();

@@ -78,11 +78,15 @@ pub fn main(arguments: UpArguments) -> anyhow::Result<ExitCode> {
         }
         if let Err(error) = RememberedOptions::update(&cluster.folder, typed_options, &settings) {
             eprintln!(
-                "lote: warning: could not save the queue's options for its next start: {error:#}"
+                "lote: warning: the queue is running, but its options could not be saved for its \
+                 next start: {error:#}"
             );
         }
         if let Err(error) = personal_queue::record_machine(cluster.folder.path()) {
-            eprintln!("lote: warning: could not record which machine the queue runs on: {error:#}");
+            eprintln!(
+                "lote: warning: the queue is running, but could not record which machine it runs \
+                 on: {error:#}"
+            );
         }
 
         // Announce the cluster even if its workers cannot connect, because the operator needs
@@ -422,9 +426,8 @@ pub(super) fn admission(name: String, identity: &PeerIdentity) -> AdmissionReque
 fn remove_ready_file(file: Option<&Path>) -> anyhow::Result<()> {
     let Some(file) = file else { return Ok(()) };
     match std::fs::remove_file(file) {
-        Err(error) if error.kind() != std::io::ErrorKind::NotFound => {
-            Err(error).with_context(|| format!("removing the --ready-file {}", file.display()))
-        }
+        Err(error) if error.kind() != std::io::ErrorKind::NotFound => Err(error)
+            .with_context(|| format!("could not remove the --ready-file {}", file.display())),
         _ => Ok(()),
     }
 }

@@ -45,7 +45,7 @@ impl UpProcess {
 
     pub fn signal(&self, signal: Signal) -> anyhow::Result<()> {
         let id = Pid::from_raw(self.id).context("0 is not a valid process id")?;
-        kill_process(id, signal).with_context(|| format!("stopping process {}", self.id))
+        kill_process(id, signal).with_context(|| format!("could not stop process {}", self.id))
     }
 
     pub fn from_pid(id: i32) -> Option<UpProcess> {

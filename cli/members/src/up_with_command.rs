@@ -99,7 +99,7 @@ async fn wait_for_command(
     loop {
         tokio::select! {
             status = child.wait() => {
-                let code = to_exit_code(status.context("waiting for the command")?);
+                let code = to_exit_code(status.context("could not wait for the command")?);
                 return failure.map_or(Ok(code), Err);
             }
             signal = signals.next() => match signal {

@@ -268,7 +268,8 @@ async fn write_script(id: &str, file: Option<&str>) -> Result<String, EarlyExit>
     }
 
     let file = file.map_or_else(|| format!("slurm-{id}.sh"), str::to_owned);
-    std::fs::write(&file, script).map_err(|error| failure(format!("writing {file}: {error}")))?;
+    std::fs::write(&file, script)
+        .map_err(|error| failure(format!("could not write {file}: {error}")))?;
     Ok(format!("batch script for job {id} written to {file}\n"))
 }
 

@@ -22,7 +22,7 @@ pub fn ignore(name: &str) -> anyhow::Result<()> {
     // SAFETY: a plain system call; no handler is set.
     match unsafe { libc::signal(signal, libc::SIG_IGN) } {
         libc::SIG_ERR => {
-            Err(io::Error::last_os_error()).with_context(|| format!("ignoring {name}"))
+            Err(io::Error::last_os_error()).with_context(|| format!("could not ignore {name}"))
         }
         _ => Ok(()),
     }

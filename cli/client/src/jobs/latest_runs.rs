@@ -19,7 +19,7 @@ pub async fn fetch(client: &Client, job: &str) -> anyhow::Result<JobRuns> {
         Err(error) if ["InvalidUri", "JobNotFound"].contains(&error_code(&error)) => {
             Ok(JobRuns::default())
         }
-        response => serde_json::from_value(response?).context("reading the job's retries"),
+        response => serde_json::from_value(response?).context("could not read the job's retries"),
     }
 }
 
@@ -30,7 +30,8 @@ pub async fn fetch_task_rows(client: &Client, job: &str) -> anyhow::Result<Vec<T
     while let Some(page_query) = query {
         let response =
             client.get(&format!("/lote/jobs/{}/table{page_query}", encode_segment(job))).await?;
-        let page: TaskPage = serde_json::from_value(response).context("reading the job's tasks")?;
+        let page: TaskPage =
+            serde_json::from_value(response).context("could not read the job's tasks")?;
         rows.extend(page.tasks);
         query = page.next.map(|after| format!("?after={after}"));
     }

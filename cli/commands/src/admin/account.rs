@@ -222,14 +222,15 @@ async fn add(name: &str, folder: &Path, common: &ClientOptions) -> anyhow::Resul
     let authority = common.data_dir.join(CA_FILE);
     let authority = is_https
         .then(|| {
-            std::fs::read(&authority).with_context(|| format!("reading {}", authority.display()))
+            std::fs::read(&authority)
+                .with_context(|| format!("could not read {}", authority.display()))
         })
         .transpose()?;
 
     // Create the folder before the account, because the cluster returns the key only once.
     std::fs::create_dir_all(folder.parent().unwrap_or(folder))
         .and_then(|()| std::fs::create_dir(folder))
-        .with_context(|| format!("creating {}", folder.display()))?;
+        .with_context(|| format!("could not create {}", folder.display()))?;
     let folder = std::fs::canonicalize(folder)?;
 
     let path = format!("/lote/accounts/{}", lote_client::encode_segment(name));
@@ -273,12 +274,13 @@ fn write_settings(
     authority: Option<&[u8]>,
 ) -> anyhow::Result<PathBuf> {
     let NewAccount { key, .. } =
-        serde_json::from_slice(response).context("reading the new account's key")?;
+        serde_json::from_slice(response).context("could not read the new account's key")?;
     let account = data_dir::EmbeddedAccount { name: name.to_owned(), key };
 
     let ca_file = authority.map(|_| folder.join(CA_FILE));
     if let Some((file, authority)) = ca_file.as_ref().zip(authority) {
-        std::fs::write(file, authority).with_context(|| format!("writing {}", file.display()))?;
+        std::fs::write(file, authority)
+            .with_context(|| format!("could not write {}", file.display()))?;
     }
 
     let endpoints = ClientEndpoints {

@@ -26,7 +26,7 @@ pub async fn show(common: &ClientOptions, host: &str) -> anyhow::Result<()> {
 
     let response = fetch_details(&client(common)?, host.name).await?;
     let details =
-        HostDetails::deserialize(&response).context("reading the coordinator's answer")?;
+        HostDetails::deserialize(&response).context("could not read the coordinator's answer")?;
 
     let mut sections = vec![render_properties(&details)];
     if !details.jobs.is_empty() {
@@ -183,7 +183,7 @@ pub async fn reboot(
     eprintln!("{plan}");
     let after = wait_for_reboot(&client, &peer)
         .await
-        .with_context(|| format!("waiting for {host} to reboot"))?;
+        .with_context(|| format!("could not confirm that {host} has rebooted"))?;
 
     let drain = after.summary.drain.map(|drain| one_line(&drain.reason));
     if after.reboots == before.reboots {

@@ -115,7 +115,7 @@ async fn show(arguments: InspectArguments) -> anyhow::Result<()> {
 
 /// Returns the raw answer, so that `--output json` keeps the fields of other builds.
 async fn inspect(client: &Client, subject: &str) -> anyhow::Result<Value> {
-    client.get(&format!("/lote/inspect/{subject}")).await.context("querying the coordinator")
+    client.get(&format!("/lote/inspect/{subject}")).await.context("could not query the coordinator")
 }
 
 /// Usage is optional: the caller may not be allowed to read it, and older coordinators lack it.

@@ -143,8 +143,9 @@ struct FetchedStatus {
 
 async fn fetch_status(data_dir: &Path) -> anyhow::Result<FetchedStatus> {
     let client = Client::for_own_coordinator(data_dir)?;
-    let json = client.get(PATH).await.context("querying the coordinator")?;
-    let status = ClusterStatus::deserialize(&json).context("reading the coordinator's answer")?;
+    let json = client.get(PATH).await.context("could not query the coordinator")?;
+    let status =
+        ClusterStatus::deserialize(&json).context("could not read the coordinator's answer")?;
 
     for message in status.health.problems.iter().chain(&status.held_up).chain(&status.notes) {
         labels::look_up_mentioned(&client, message).await;

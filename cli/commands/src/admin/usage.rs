@@ -58,7 +58,7 @@ pub fn main(arguments: &UsageArguments) -> anyhow::Result<ExitCode> {
     let client = client(common)?;
     let UsageReport { usage: lines, left, .. } =
         lote_client::async_runtime::block_on(client.fetch(&path))?
-            .context("fetching the usage report")?;
+            .context("could not fetch the usage report")?;
 
     if *csv {
         write_csv(std::io::stdout(), key_fields, &lines)?;

@@ -104,7 +104,7 @@ impl JobAction {
 
                 if let Some(container) = sent_files::job_container(&batch_job) {
                     let cleaned = sent_files::delete_container_if_unused(client, container).await;
-                    cleaned.context("removing the files that were sent with the job")?;
+                    cleaned.context("could not remove the files that were sent with the job")?;
                 }
 
                 if let Some(JobSummary { results_wait: true, number, .. }) =
@@ -218,7 +218,7 @@ pub async fn release(
     let client = client(&common)?;
     let response = client.post(RELEASE_RESTORED_PATH, &json!({})).await?;
     let response: ReleasedJobs =
-        serde_json::from_slice(&response).context("reading the list of released jobs")?;
+        serde_json::from_slice(&response).context("could not read the list of released jobs")?;
 
     let mut lines = Vec::new();
     for job in &response.released {
@@ -378,7 +378,7 @@ async fn cancel_tasks(
                 eprintln!("lote: job {} has no task {task}", labels::label(job));
                 CodedMessage::from_error(&error).about_job(job).report_as_error(output);
             }
-            _ => return Err(error).context(format!("cancelling task {task}")),
+            _ => return Err(error).context(format!("could not cancel task {task}")),
         }
     }
 

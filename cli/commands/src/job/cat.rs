@@ -107,7 +107,7 @@ pub async fn main(arguments: &CatArguments) -> anyhow::Result<()> {
             if runs.failed > 0 {
                 let command = labels::reword(&format!("`lote logs {job} --failed`"));
                 eprintln!(
-                    "lote: {command} prints the output of the failed tasks ({} in all)",
+                    "lote: {command} prints the output of the failed tasks ({} of {count})",
                     runs.failed
                 );
             }
@@ -250,7 +250,7 @@ impl TaskOutputSource<'_> {
                 report_redirection(task, &completed_task);
             }
             return read_error.map_or(Ok(()), |error| {
-                Err(error.context("reading the output of the completed task"))
+                Err(error.context("could not read the output of the completed task"))
             });
         }
 

@@ -142,7 +142,7 @@ async fn clean(client: &Client, jobs: &[u32], dry_run: bool) -> anyhow::Result<C
         let request = json!(CleanRequest { jobs: chunk.to_vec(), dry_run });
         let response = client.post_repeatable(PATH, &request).await?;
         let response: CleanResponse =
-            serde_json::from_slice(&response).context("reading the cluster's answer")?;
+            serde_json::from_slice(&response).context("could not read the cluster's answer")?;
 
         total.deleted.extend(response.deleted);
         total.spared.extend(response.spared);

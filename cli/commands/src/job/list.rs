@@ -220,11 +220,11 @@ pub async fn fetch_newest(
         Err(error) if error_code(&error) == "InvalidUri" => {
             return fetch_newest_one_by_one(client, filter, limit).await;
         }
-        response => response.context("listing jobs")?,
+        response => response.context("could not list jobs")?,
     };
 
     let NewestJobs { mut jobs, more, is_searched } =
-        NewestJobs::deserialize(&response).context("reading the job list")?;
+        NewestJobs::deserialize(&response).context("could not read the job list")?;
     ensure!(is_searched || filter.search.is_none(), SEARCH_UNSUPPORTED);
 
     // A coordinator of an earlier build filters by state only.
@@ -245,7 +245,7 @@ async fn fetch_newest_one_by_one(
     ensure!(!filter.needs_owners(), OWNERS_UNSUPPORTED);
     ensure!(filter.search.is_none(), SEARCH_UNSUPPORTED);
 
-    let mut jobs = client.list("/jobs", usize::MAX).await.context("listing jobs")?;
+    let mut jobs = client.list("/jobs", usize::MAX).await.context("could not list jobs")?;
     jobs.sort_by_cached_key(|job| Reverse(job["creationTime"].as_str().and_then(Timestamp::parse)));
     let total = jobs.len();
     if !filter.has_conditions() {
@@ -306,7 +306,7 @@ async fn fetch_batch_jobs(
     shown: &[JobSummary],
     is_partial: bool,
 ) -> anyhow::Result<Vec<Value>> {
-    let mut jobs = client.list("/jobs", usize::MAX).await.context("listing jobs")?;
+    let mut jobs = client.list("/jobs", usize::MAX).await.context("could not list jobs")?;
     let shown: BTreeMap<&str, &JobSummary> =
         shown.iter().map(|job| (job.job.as_str(), job)).collect();
     let find = |job: &Value| shown.get(job["id"].as_str()?).copied();

@@ -263,7 +263,7 @@ fn check_deadline(run: &Value, limit: Seconds) -> anyhow::Result<String> {
     const OTHER_OPTION: &str = "to limit the run time of each task instead, use --task-time-limit";
 
     let created = run["creationTime"].as_str().and_then(Timestamp::parse);
-    let age_ms = clock::wall().since_ms(created.context("reading the job's creation time")?);
+    let age_ms = clock::wall().since_ms(created.context("could not read the job's creation time")?);
     let left_ms = limit.0.saturating_mul(1_000).saturating_sub(age_ms);
     ensure!(
         left_ms > 0,

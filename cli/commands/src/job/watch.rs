@@ -47,7 +47,7 @@ pub(super) async fn run(
     );
 
     let mut resizes =
-        signal(SignalKind::window_change()).context("watching the size of the terminal")?;
+        signal(SignalKind::window_change()).context("could not watch the size of the terminal")?;
     let first_client = client(common)?;
     let mut view = fetch_view(&first_client, filter, limit.unwrap_or(FIRST_JOBS_MAX)).await?;
     let mut connection = Some(first_client);
@@ -108,7 +108,7 @@ async fn fetch_view(
     jobs.retain(|job| !job.is_retry);
 
     let partitions: Partitions =
-        client.fetch(partitions::PATH).await.context("listing the machines")?;
+        client.fetch(partitions::PATH).await.context("could not list the machines")?;
     let machines = partitions.hosts().into_iter().map(|(host, _)| host).collect();
     Ok(QueueView { machines, jobs, more })
 }

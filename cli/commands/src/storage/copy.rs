@@ -103,7 +103,7 @@ fn list_local(folder: &Path) -> anyhow::Result<BTreeMap<String, PathBuf>> {
     let mut files = BTreeMap::new();
     let entries = WalkDir::new(folder).follow_links(true).min_depth(1).into_iter();
     for entry in entries.filter_entry(|entry| !withhold_credentials::should_withhold(entry)) {
-        let entry = entry.with_context(|| format!("reading {}", folder.display()))?;
+        let entry = entry.with_context(|| format!("could not read {}", folder.display()))?;
         if entry.file_type().is_file() {
             let name = entry.path().strip_prefix(folder)?.to_str();
             let name = name
@@ -115,7 +115,8 @@ fn list_local(folder: &Path) -> anyhow::Result<BTreeMap<String, PathBuf>> {
 }
 
 async fn upload(client: &Client, from: &Path, to: &RemotePath) -> anyhow::Result<CopyTotals> {
-    let metadata = fs::metadata(from).with_context(|| format!("reading {}", from.display()))?;
+    let metadata =
+        fs::metadata(from).with_context(|| format!("could not read {}", from.display()))?;
     let files: Vec<(String, PathBuf)> = if metadata.is_dir() {
         let prefix = to.name.trim_end_matches('/');
         let slash = if prefix.is_empty() { "" } else { "/" };
@@ -163,7 +164,7 @@ async fn upload(client: &Client, from: &Path, to: &RemotePath) -> anyhow::Result
         } else {
             client.send_file(container, &name, &path, fingerprint.length, shared_bar).await
         }
-        .with_context(|| format!("copying {}", path.display()))
+        .with_context(|| format!("could not copy {}", path.display()))
     });
 
     uploads.buffer_unordered(CONCURRENT_TRANSFERS_MAX).try_collect::<Vec<()>>().await?;
@@ -229,7 +230,7 @@ async fn download(client: &Client, from: &RemotePath, to: &Path) -> anyhow::Resu
     let downloads = stream::iter(missing).map(|(name, target, _, fingerprint)| async move {
         download_file(client, (container, &name), &target, fingerprint, shared_bar)
             .await
-            .with_context(|| format!("copying {container}/{name} to {}", target.display()))
+            .with_context(|| format!("could not copy {container}/{name} to {}", target.display()))
     });
 
     downloads.buffer_unordered(CONCURRENT_TRANSFERS_MAX).try_collect::<Vec<()>>().await?;

@@ -67,7 +67,8 @@ pub async fn show_status(options: &ClientOptions) -> anyhow::Result<()> {
 pub async fn run(options: &ClientOptions, operation: StorageOperation) -> anyhow::Result<ExitCode> {
     let client = client(options)?;
     let before = client.post(&format!("{PATH}/{}", operation.route()), &json!({})).await?;
-    let before = serde_json::from_slice(&before).context("reading the coordinator's response")?;
+    let before =
+        serde_json::from_slice(&before).context("could not read the coordinator's response")?;
     let response = wait_until_finished(&client, operation, &before).await?;
 
     let status = StorageStatus::deserialize(&response)?;
@@ -105,7 +106,10 @@ async fn wait_until_finished(
             Ok(response) => response,
             Err(error) => {
                 failures += 1;
-                ensure!(failures < POLL_FAILURES_MAX, error.context("fetching the progress"));
+                ensure!(
+                    failures < POLL_FAILURES_MAX,
+                    error.context("could not fetch the progress")
+                );
                 continue;
             }
         };

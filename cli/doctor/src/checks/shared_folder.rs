@@ -43,7 +43,7 @@ async fn probe_visibility(
     target: &CheckTarget<'_>,
 ) -> Result<(HostProbeResult, Duration), ProbeError> {
     let runner = target.runner;
-    let current_dir = std::env::current_dir().context("finding the current folder")?;
+    let current_dir = std::env::current_dir().context("could not find the current folder")?;
     let job = target.job(&Probe::Folder);
 
     let started = Instant::now();
@@ -144,7 +144,7 @@ async fn round_trip(
     job: &mut ProbeJob,
 ) -> Result<CheckOutcome, ProbeError> {
     let runner = target.runner;
-    snapshot_round_trip::fill(trial.path()).context("filling a test folder")?;
+    snapshot_round_trip::fill(trial.path()).context("could not fill a test folder")?;
     runner
         .with_deadline(trial.send(
             &runner.client,

@@ -83,7 +83,8 @@ pub async fn probe_addresses() -> AddressProbeResult {
 
 /// Connects to the coordinator as a user's command does.
 pub fn probe_coordinator() -> anyhow::Result<CoordinatorProbeResult> {
-    let url = std::env::var("AZ_BATCH_ACCOUNT_URL").context("reading AZ_BATCH_ACCOUNT_URL")?;
+    let url =
+        std::env::var("AZ_BATCH_ACCOUNT_URL").context("could not read AZ_BATCH_ACCOUNT_URL")?;
     Ok(CoordinatorProbeResult { is_reachable: accepts_connections(&url), url })
 }
 

@@ -23,15 +23,15 @@ pub fn change() -> anyhow::Result<()> {
     let moved = std::process::Command::new("mv")
         .args([OLD_FOLDER, NEW_FOLDER])
         .output()
-        .context("running `mv`")?;
+        .context("could not run `mv`")?;
     ensure!(
         moved.status.success(),
         "renaming a folder: {}",
         String::from_utf8_lossy(&moved.stderr).trim()
     );
 
-    fs::remove_file(DELETED_FILE).context("deleting a file")?;
-    fs::write(CREATED_FILE, CONTENT).context("creating a file")
+    fs::remove_file(DELETED_FILE).context("could not delete a file")?;
+    fs::write(CREATED_FILE, CONTENT).context("could not create a file")
 }
 
 pub fn verify(folder: &Path) -> anyhow::Result<()> {

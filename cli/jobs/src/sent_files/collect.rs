@@ -124,9 +124,10 @@ pub async fn collect_files(
         let more = if kept.len() > NAMES_SHOWN_MAX { ", …" } else { "" };
         let command = labels::reword(&format!("`lote job collect {job} PATTERN --to FOLDER`"));
         eprintln!(
-            "lote: local files that have changed since the job was submitted were not overwritten \
-             ({} in all): {}{more}; {command} downloads the task's versions",
+            "lote: did not overwrite {} local {} that changed after the job was submitted: \
+             {}{more}; {command} downloads the task's versions",
             kept.len(),
+            if kept.len() == 1 { "file" } else { "files" },
             kept[..kept.len().min(NAMES_SHOWN_MAX)].join(", ")
         );
     }

@@ -7,7 +7,7 @@
 use crate::sent_files::{
     FileSet, FileSource, FingerprintedFiles, SentFile, fingerprint_files, list_sent_files,
 };
-use anyhow::Context;
+use anyhow::{Context, anyhow};
 use lote_api::retry::NewFiles;
 use lote_client::{Client, text_encoding};
 use lote_shared::clock;
@@ -284,10 +284,12 @@ impl FileChanges {
 
         let mut files = FileSet::from(files);
         let sums = is_checked.then(|| files.add_sums()).transpose();
-        let sums = sums.context(
-            "cannot send the changed files, because some of the job's other files no longer exist \
-             on this machine and their checksums are needed; submit the job again",
-        )?;
+        let sums = sums.map_err(|error| {
+            anyhow!(
+                "cannot send the changed files, because the checksums of the job's other files \
+                 could not be computed on this machine: {error:#}; submit the job again"
+            )
+        })?;
 
         in_tree.iter().for_each(|name| _ = files.by_name.remove(*name));
         let tree = (!in_tree.is_empty()).then(|| (self.container.clone(), TREE_FILE.to_owned()));

@@ -81,10 +81,12 @@ fn read_values(file: &Path) -> anyhow::Result<Vec<String>> {
     lines.retain(|line| !line.trim().is_empty());
 
     if lines.len() < line_count {
+        let skipped_count = line_count - lines.len();
+        let noun = if skipped_count == 1 { "line" } else { "lines" };
         eprintln!(
-            "lote: {}: empty lines are skipped ({} in all); `::: ''` gives a task an empty value",
-            display_name(file),
-            line_count - lines.len()
+            "lote: skipped {skipped_count} empty {noun} in {}; to give a task an empty value, use \
+             `::: ''`",
+            display_name(file)
         );
     }
     Ok(lines)

@@ -156,9 +156,14 @@ impl<'a> TaskMatcher<'a> {
         }
 
         if let Some(first) = self.kept.first() {
+            let rows_run = if self.kept.len() == 1 {
+                "row will run as a new task"
+            } else {
+                "rows will run as new tasks"
+            };
             notes.push(format!(
-                "changed rows run as new tasks ({} in all), because only failed tasks are \
-                 replaced; for example, task {} (`{}`) is {}",
+                "{} changed {rows_run}, because only failed tasks are replaced; for example, task \
+                 {} (`{}`) is {}",
                 self.kept.len(),
                 first.id,
                 first.input_or_id(),
@@ -168,9 +173,11 @@ impl<'a> TaskMatcher<'a> {
 
         let unmatched_count = self.unmatched.values().filter(|row| must_run(row)).count();
         if unmatched_count > 0 {
+            let noun = if unmatched_count == 1 { "task" } else { "tasks" };
             notes.push(format!(
-                "the job still has unsuccessful tasks that match none of the commands in this \
-                 submission ({unmatched_count} in all)"
+                "the job is being resumed, but {unmatched_count} unsuccessful {noun} will not run \
+                 again, because this submission has no matching command; use `lote retry` to rerun \
+                 failed tasks"
             ));
         }
         if unmatched_count > 0 && has_table {

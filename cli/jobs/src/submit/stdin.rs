@@ -201,7 +201,7 @@ pub fn read() -> anyhow::Result<Vec<u8>> {
         .lock()
         .take(INPUT_BYTES_MAX + 1)
         .read_to_end(&mut bytes)
-        .context("reading standard input")?;
+        .context("could not read standard input")?;
 
     ensure!(
         bytes.len() as u64 <= INPUT_BYTES_MAX,

@@ -170,7 +170,8 @@ fn named_files<'a>(
             bytes_left -= length;
         } else {
             eprintln!(
-                "lote: {0} is too large to be sent automatically; use --file {0} to send it",
+                "lote: {0} is not sent with the job, because it is too large to be sent \
+                 automatically; use --file {0} to send it",
                 file.display()
             );
         }

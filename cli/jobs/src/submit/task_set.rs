@@ -95,7 +95,12 @@ fn read_input_lines(arguments: &SubmitArguments) -> anyhow::Result<Option<SweepL
 
     let skipped_count = input_count - list.entries.len();
     if skipped_count > 0 {
-        eprintln!("lote: inputs that are empty or comments are skipped ({skipped_count} in all)");
+        let inputs = if skipped_count == 1 {
+            "input that is empty or a comment"
+        } else {
+            "inputs that are empty or comments"
+        };
+        eprintln!("lote: skipped {skipped_count} {inputs}");
     }
     Ok(Some(SweepList { command: arguments.shell_command("{}"), ..list }))
 }

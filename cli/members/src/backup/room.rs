@@ -21,7 +21,9 @@ impl BackupRoom {
     pub(super) fn of(destination: &Path, data_dir: &Path) -> anyhow::Result<Option<BackupRoom>> {
         let device = |path: &Path| {
             let metadata = fs::metadata(path);
-            metadata.map(|it| it.dev()).with_context(|| format!("reading {}", path.display()))
+            metadata
+                .map(|it| it.dev())
+                .with_context(|| format!("could not read {}", path.display()))
         };
 
         let is_shared = device(destination)? == device(data_dir)?;

@@ -28,7 +28,7 @@ pub fn add<T>(
     take: impl FnOnce(&Path, Option<&Path>) -> anyhow::Result<T>,
 ) -> anyhow::Result<T> {
     create_private_dir(series)?;
-    let write_context = || format!("writing to {}", series.display());
+    let write_context = || format!("could not write to {}", series.display());
     let lock = File::options()
         .create(true)
         .append(true)
@@ -38,7 +38,8 @@ pub fn add<T>(
         format!("could not lock {} (another backup may be running)", series.display())
     })?;
 
-    let earlier = list_backups(series).with_context(|| format!("reading {}", series.display()))?;
+    let earlier =
+        list_backups(series).with_context(|| format!("could not read {}", series.display()))?;
     let partial = series.join(PARTIAL_DIR);
     remove_tree(&partial).with_context(write_context)?;
     let result = take(&partial, earlier.last().map(|(_, folder)| folder.as_path()));
@@ -65,7 +66,7 @@ pub fn add<T>(
         .filter(|(_, old)| cluster_fingerprint(old).is_ok_and(|other| other == cluster));
     for (_, old) in same_cluster.rev().skip(keep.get() - 1) {
         let removed = fs::rename(old, &partial).and_then(|()| remove_tree(&partial));
-        removed.with_context(|| format!("deleting the old backup {}", old.display()))?;
+        removed.with_context(|| format!("could not delete the old backup {}", old.display()))?;
     }
     result
 }

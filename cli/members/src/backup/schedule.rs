@@ -41,7 +41,12 @@ impl Schedule {
         );
 
         // The backup matters more than its record.
-        let warn = |error| eprintln!("lote: `lote status` cannot monitor this backup: {error:#}");
+        let warn = |error| {
+            eprintln!(
+                "lote: warning: the backup continues, but `lote status` cannot monitor it: \
+                 {error:#}"
+            )
+        };
         let has_started = self.report(BackupEvent::Started { period_seconds: period.0 });
         let has_started = has_started.map_err(warn).is_ok();
 

@@ -38,7 +38,8 @@ impl<'a> DemoCluster<'a> {
     /// Starts all members, and waits until the cluster can survive the loss of its leader.
     pub async fn start(processes: &'a mut MemberProcesses) -> anyhow::Result<DemoCluster<'a>> {
         let founder = DemoMember { role: MemberRole::Coordinator, number: 1 };
-        let init = processes.command("init", founder)?.output().context("starting `lote init`")?;
+        let init =
+            processes.command("init", founder)?.output().context("could not start `lote init`")?;
         ensure!(init.status.success(), "{}", String::from_utf8_lossy(&init.stderr).trim());
         let mut reserved_ports = vec![start_coordinator(processes, founder, None)?];
         let client = connect(processes, founder, 0).await?;
@@ -125,7 +126,7 @@ fn start_coordinator(
     // this socket is bound, the kernel gives the port only to a program that asks for its number.
     let reservation = TcpSocket::new_v4()?;
     reservation.set_reuseaddr(true)?;
-    reservation.bind(ANY_PORT).context("finding a free port on 127.0.0.1")?;
+    reservation.bind(ANY_PORT).context("could not find a free port on 127.0.0.1")?;
 
     let mut command = processes.command("coordinator", member)?;
     command.args(["--p2p-bind", &reservation.local_addr()?.to_string()]);

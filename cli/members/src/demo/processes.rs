@@ -62,13 +62,14 @@ impl MemberProcesses {
 
     pub fn read_log(&self, member: DemoMember) -> anyhow::Result<String> {
         let path = self.log_path(member);
-        fs::read_to_string(&path).with_context(|| format!("reading {}", path.display()))
+        fs::read_to_string(&path).with_context(|| format!("could not read {}", path.display()))
     }
 
     /// Prepares `lote SUBCOMMAND` with the member's name and data folder.
     pub fn command(&self, subcommand: &str, member: DemoMember) -> anyhow::Result<Command> {
-        let mut command =
-            Command::new(std::env::current_exe().context("finding the path of this program")?);
+        let mut command = Command::new(
+            std::env::current_exe().context("could not find the path of this program")?,
+        );
         command.args([subcommand, "--name", &member.to_string()]);
         command.arg("--data-dir").arg(self.data_dir(member)).stdin(Stdio::null());
 
@@ -87,9 +88,10 @@ impl MemberProcesses {
 
     pub fn start(&mut self, member: DemoMember, command: &mut Command) -> anyhow::Result<()> {
         let path = self.log_path(member);
-        let log = File::create(&path).with_context(|| format!("creating {}", path.display()))?;
+        let log =
+            File::create(&path).with_context(|| format!("could not create {}", path.display()))?;
         let child = command.stdout(log.try_clone()?).stderr(log).spawn();
-        self.running.push((member, child.with_context(|| format!("starting {member}"))?));
+        self.running.push((member, child.with_context(|| format!("could not start {member}"))?));
         Ok(())
     }
 
@@ -116,7 +118,10 @@ impl MemberProcesses {
     pub fn kill(&mut self, name: &str) -> anyhow::Result<()> {
         let index = self.index_of(name).with_context(|| format!("{name} is not running"))?;
         let (_, mut child) = self.running.remove(index);
-        child.kill().and_then(|()| child.wait()).with_context(|| format!("killing {name}"))?;
+        child
+            .kill()
+            .and_then(|()| child.wait())
+            .with_context(|| format!("could not kill {name}"))?;
         Ok(())
     }
 

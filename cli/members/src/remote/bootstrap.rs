@@ -49,7 +49,7 @@ impl Program {
     /// Hashes the program that `options` name.
     pub async fn open(options: &RemoteOptions) -> anyhow::Result<Program> {
         let path = options.program.clone().unwrap_or_else(|| OWN_PROGRAM.into());
-        let context = format!("reading {}", path.display());
+        let context = format!("could not read {}", path.display());
         spawn_blocking(move || Program::hash(&path)).await?.context(context)
     }
 
@@ -97,7 +97,8 @@ impl<W: AsyncWrite + Unpin, R: AsyncBufRead + Unpin> RemoteShell<W, R> {
             let as_gzip = encoding == "gzip";
             let program = program.clone();
             let content = spawn_blocking(move || program.encode(as_gzip)).await?;
-            let content = content.context("reading the `lote` program to copy it to the remote")?;
+            let content =
+                content.context("could not read the `lote` program to copy it to the remote")?;
 
             if let Some(user) = user {
                 let size = format::size(content.len() as u64);

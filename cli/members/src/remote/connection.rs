@@ -148,8 +148,9 @@ impl Connection {
             }
         }
 
-        rustix::process::setsid().context("detaching from the terminal")?;
-        let listener = self.folder.listen().context("opening the control socket")?;
+        rustix::process::setsid()
+            .context("could not detach the background process for the remote from the terminal")?;
+        let listener = self.folder.listen().context("could not open the control socket")?;
         listener.set_nonblocking(true)?;
         let listener = UnixListener::from_std(listener)?;
         requester.finish(Ok(Outcome::Done));

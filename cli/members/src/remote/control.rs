@@ -151,7 +151,7 @@ fn start_process(folder: &LocalFolder, order: &Order, events: Stdio) -> anyhow::
     folder.create()?;
     let log_file = folder.log_file();
     let log = OpenOptions::new().create(true).append(true).open(&log_file);
-    let log = log.with_context(|| format!("opening {}", log_file.display()))?;
+    let log = log.with_context(|| format!("could not open {}", log_file.display()))?;
 
     // An inherited pipe or lock would keep the caller waiting for as long as the connection lasts.
     lote_keeper::sys::set_close_on_exec();

@@ -183,7 +183,7 @@ fn remove_if_empty(folder: &Path) -> io::Result<bool> {
 fn read_bounded(path: &Path) -> anyhow::Result<String> {
     File::open(path)
         .and_then(|file| io::read_to_string(file.take(FILE_BYTES_MAX)))
-        .with_context(|| format!("reading {}", path.display()))
+        .with_context(|| format!("could not read {}", path.display()))
 }
 
 #[cfg(test)]

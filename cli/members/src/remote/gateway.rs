@@ -90,7 +90,7 @@ impl Gateway {
             Request::Listen { token, is_for_other_nodes } => {
                 let addresses = listener::start(is_for_other_nodes, self.streams.clone())
                     .await
-                    .context("opening a port for the workers")?;
+                    .context("could not open a port for the workers")?;
                 self.in_folder(move |gateway| {
                     std::fs::create_dir_all(gateway.folder.logs())?;
                     gateway.folder.write_token(&token)?;
@@ -133,8 +133,8 @@ impl Gateway {
 
     fn inspect_folder(&self) -> anyhow::Result<FolderState> {
         let results = self.folder.rescued_results();
-        let results =
-            results.with_context(|| format!("reading {}", self.folder.rescued().display()))?;
+        let results = results
+            .with_context(|| format!("could not read {}", self.folder.rescued().display()))?;
 
         let reported = results.iter().take(RESCUED_RESULTS_MAX);
         let rescued_results = reported.map(|path| path.display().to_string()).collect();
@@ -152,7 +152,8 @@ impl Gateway {
 
     fn remove_folder(&self) -> anyhow::Result<Option<String>> {
         let kept = self.folder.remove();
-        let kept = kept.with_context(|| format!("deleting {}", self.folder.path().display()))?;
+        let kept =
+            kept.with_context(|| format!("could not delete {}", self.folder.path().display()))?;
         Ok(kept.map(|path| path.display().to_string()))
     }
 }

@@ -40,7 +40,7 @@ impl LocalFolder {
         let parent = data_dir.join(REMOTES_FOLDER);
         let entries = match fs::read_dir(&parent) {
             Err(error) if error.kind() == ErrorKind::NotFound => return Ok(Vec::new()),
-            entries => entries.with_context(|| format!("reading {}", parent.display()))?,
+            entries => entries.with_context(|| format!("could not read {}", parent.display()))?,
         };
 
         let mut folders = Vec::new();
@@ -76,13 +76,13 @@ impl LocalFolder {
             sync_directory(&self.data_dir.join(REMOTES_FOLDER))?;
             sync_directory(&self.data_dir)
         };
-        create().with_context(|| format!("creating {}", path.display()))
+        create().with_context(|| format!("could not create {}", path.display()))
     }
 
     pub fn delete(&self) -> anyhow::Result<()> {
         match fs::remove_dir_all(self.path()) {
             Err(error) if error.kind() == ErrorKind::NotFound => Ok(()),
-            result => result.with_context(|| format!("deleting {}", self.path().display())),
+            result => result.with_context(|| format!("could not delete {}", self.path().display())),
         }
     }
 
@@ -97,7 +97,7 @@ impl LocalFolder {
     /// Takes the lock until the file is closed. Returns `None` if another process holds it.
     pub fn try_lock(&self) -> anyhow::Result<Option<File>> {
         let path = self.path().join("lock");
-        let context = || format!("locking {}", path.display());
+        let context = || format!("could not lock {}", path.display());
         let file = OpenOptions::new().create(true).append(true).open(&path);
         let file = file.with_context(context)?;
 

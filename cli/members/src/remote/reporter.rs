@@ -96,7 +96,8 @@ impl Reporter {
 
         let path = remotes::report_path(self.folder.name().as_str());
         let answer = current.post(&path, &serde_json::to_value(&report)?).await?;
-        let answer = serde_json::from_slice(&answer).context("reading the queue's answer")?;
+        let answer =
+            serde_json::from_slice(&answer).context("could not read the queue's answer")?;
 
         self.exchange.send_replace(Some((report, answer)));
         *client = Some(current);

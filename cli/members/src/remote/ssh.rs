@@ -82,7 +82,7 @@ impl Ssh {
         command.args(["--", destination, REMOTE_COMMAND]);
 
         command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
-        let mut child = command.spawn().context("starting ssh")?;
+        let mut child = command.spawn().context("could not start ssh")?;
         let input =
             child.stdin.take().context("internal error: the ssh process has no standard input")?;
         let output = child

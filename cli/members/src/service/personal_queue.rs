@@ -134,7 +134,7 @@ impl QueueService {
         variables.push(format!("LOTE_DATA_DIR={}", folder.display()));
 
         let program = std::env::current_exe()
-            .context("finding the path of this program")?
+            .context("could not find the path of this program")?
             .display()
             .to_string();
         let mut up = [program.as_str(), "up", "--detach"].map(str::to_owned).to_vec();

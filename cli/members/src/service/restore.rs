@@ -43,8 +43,8 @@ pub fn main(arguments: RestoreArguments) -> anyhow::Result<()> {
 
 /// The newest backup if `source` is a series, or else `source` itself.
 fn choose_backup(source: &Path) -> anyhow::Result<PathBuf> {
-    let mut series =
-        rotation::list_backups(source).with_context(|| format!("reading {}", source.display()))?;
+    let mut series = rotation::list_backups(source)
+        .with_context(|| format!("could not read {}", source.display()))?;
     Ok(series.pop().map_or_else(|| source.to_owned(), |(_, newest)| newest))
 }
 
@@ -80,7 +80,7 @@ fn describe_request(
 fn check_old_coordinators(cluster: &Cluster) -> anyhow::Result<()> {
     let coordinators = cluster.coordinators().map(OldCoordinator::from).collect();
     let running = crate::block_on(replaced_coordinators::find_running(coordinators))?
-        .context("checking whether the backup's coordinators still run")?;
+        .context("could not check whether the backup's coordinators still run")?;
 
     let names: Vec<String> = running.iter().map(ToString::to_string).collect();
     ensure!(

@@ -27,7 +27,7 @@ fn proc_dir(pid: i32) -> PathBuf {
 }
 
 fn all_process_ids() -> anyhow::Result<impl Iterator<Item = i32>> {
-    let entries = fs::read_dir("/proc").context("reading /proc")?;
+    let entries = fs::read_dir("/proc").context("could not read /proc")?;
     Ok(entries.flatten().filter_map(|entry| entry.file_name().to_str()?.parse().ok()))
 }
 
@@ -62,8 +62,9 @@ pub fn lock_holder(data_dir: &Path) -> anyhow::Result<Option<i32>> {
 /// The keepers of the service's worker.
 pub fn keepers() -> anyhow::Result<Vec<i32>> {
     let worker_dir = install_paths::member_dir(MemberRole::Worker);
-    let worker_dir =
-        worker_dir.canonicalize().with_context(|| format!("resolving {}", worker_dir.display()))?;
+    let worker_dir = worker_dir
+        .canonicalize()
+        .with_context(|| format!("could not resolve {}", worker_dir.display()))?;
 
     let is_keeper = |pid: &i32| {
         let process_dir = proc_dir(*pid);

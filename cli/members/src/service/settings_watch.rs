@@ -58,7 +58,9 @@ fn settings_in_use() -> Vec<(MemberRole, SystemTime)> {
 fn check_role(role: MemberRole) -> Option<MachineFault> {
     let error = execute::prepare(role, None).err()?;
     let file = install_paths::settings_file(role).display().to_string();
-    eprintln!("lote: warning: {file}: {error:#}");
+    eprintln!(
+        "lote: warning: the {role} will not start again with the settings in {file}: {error:#}"
+    );
 
     let message = format!(
         "the {role} will not start again with the settings in {file}; correct the error that \

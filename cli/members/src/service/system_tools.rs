@@ -27,10 +27,19 @@ pub fn lock() -> anyhow::Result<File> {
          without systemd"
     );
 
-    let file =
-        File::options().create(true).append(true).mode(0o600).open(LOCK_FILE).context(LOCK_FILE)?;
-    file.try_lock().context("another `lote service` is running; wait for it to finish")?;
-    Ok(file)
+    let file = File::options()
+        .create(true)
+        .append(true)
+        .mode(0o600)
+        .open(LOCK_FILE)
+        .with_context(|| format!("could not open {LOCK_FILE}"))?;
+    match file.try_lock() {
+        Ok(()) => Ok(file),
+        Err(std::fs::TryLockError::WouldBlock) => {
+            anyhow::bail!("another `lote service` is running; wait for it to finish")
+        }
+        Err(error) => Err(error).context(format!("could not lock {LOCK_FILE}")),
+    }
 }
 
 pub fn tool(name: &str) -> Command {
@@ -42,7 +51,7 @@ pub fn tool(name: &str) -> Command {
 /// Runs a command, and returns its output. If it fails, its standard error becomes the error.
 pub fn run(command: &mut Command) -> anyhow::Result<String> {
     let name = command.get_program().display().to_string();
-    let output = command.output().with_context(|| format!("starting {name}"))?;
+    let output = command.output().with_context(|| format!("could not start {name}"))?;
     if output.status.success() {
         return Ok(String::from_utf8_lossy(&output.stdout).trim().to_owned());
     }
@@ -60,7 +69,7 @@ pub fn systemctl(arguments: &[&str]) -> anyhow::Result<()> {
 pub fn property(unit: &str, name: &str) -> anyhow::Result<String> {
     let value =
         run(tool("systemctl").args(["show", &format!("--property={name}"), "--value", unit]));
-    value.with_context(|| format!("asking systemd about {unit}"))
+    value.with_context(|| format!("could not ask systemd about {unit}"))
 }
 
 pub fn main_pid(unit: &str) -> anyhow::Result<Option<i32>> {
@@ -84,13 +93,16 @@ pub fn user_database() -> UserDatabase {
 }
 
 pub fn read_if_present(path: &Path) -> anyhow::Result<Option<String>> {
-    let exists = path.try_exists().with_context(|| format!("looking for {}", path.display()))?;
+    let exists = path
+        .try_exists()
+        .with_context(|| format!("could not check whether {} exists", path.display()))?;
     exists.then(|| lote_client::text_encoding::read(path)).transpose()
 }
 
 pub fn write(path: &Path, content: &[u8], mode: u32) -> anyhow::Result<()> {
     if let Some(folder) = path.parent() {
-        fs::create_dir_all(folder).with_context(|| format!("creating {}", folder.display()))?;
+        fs::create_dir_all(folder)
+            .with_context(|| format!("could not create {}", folder.display()))?;
     }
     lote_client::private_file::write_with_mode(path, content, mode)
 }

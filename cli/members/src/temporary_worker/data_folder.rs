@@ -3,7 +3,7 @@
 //! The home folder is no candidate: on a cluster it is a network file system, which cannot hold the
 //! upper layer of an overlay.
 
-use anyhow::{Context, anyhow};
+use anyhow::anyhow;
 use lote_keeper::remove_tree::remove_tree;
 use lote_worker::snapshots::mount_obstacle;
 use std::fs::{self, Permissions};
@@ -29,8 +29,11 @@ impl DataFolder {
     pub fn create(parent: Option<&Path>) -> anyhow::Result<DataFolder> {
         if let Some(parent) = parent {
             let created = fs::create_dir_all(parent).and_then(|()| DataFolder::create_in(parent));
-            return created.with_context(|| {
-                format!("cannot create a folder in {}; choose another --data-dir", parent.display())
+            return created.map_err(|error| {
+                anyhow!(
+                    "cannot create a folder in {}: {error}; choose another --data-dir",
+                    parent.display()
+                )
             });
         }
 

@@ -69,7 +69,7 @@ pub(super) fn prepare(
     for number in 0..settings.workers {
         let data_dir = worker_data_dir(folder.path(), number);
         std::fs::create_dir_all(&data_dir)
-            .with_context(|| format!("creating {}", data_dir.display()))?;
+            .with_context(|| format!("could not create {}", data_dir.display()))?;
 
         let identity = PeerIdentity::load_or_create(&data_dir.join("identity"))?;
         let admission = admission(worker_name(folder.path(), number)?, &identity);
@@ -172,7 +172,7 @@ pub(super) fn choose_task_users(
         // when these folders were created.
         for directory in [folder.path(), &workers] {
             allow_traversal(directory).with_context(|| {
-                format!("making {} accessible to the tasks' users", directory.display())
+                format!("could not make {} accessible to the tasks' users", directory.display())
             })?;
         }
     }

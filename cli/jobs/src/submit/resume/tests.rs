@@ -47,13 +47,13 @@ fn a_changed_row_replaces_only_a_failed_row_that_it_identifies() {
             "task 2: the row `B b` replaces `B bad`",
         ),
         ("A,a B,bad", "/t.csv", "A,a B,b", &[3], "only if the table has the same path"),
-        ("A,a B,bad", "/s.csv", "A,a b,b", &[3], "this submission (1 in all)"),
+        ("A,a B,bad", "/s.csv", "A,a b,b", &[3], "1 unsuccessful task will not"),
         ("A,a B,bad", "/s.csv", "A,a B,b B,c", &[3, 4], "unique in both versions"),
         ("B,a B,bad", "/s.csv", "B,b", &[3], "unique in both versions"),
-        ("A,a ,bad", "/s.csv", ",b", &[3], "this submission (1 in all)"),
+        ("A,a ,bad", "/s.csv", ",b", &[3], "1 unsuccessful task will not"),
         ("A,a B,b", "/s.csv", "A,a B,c", &[3], "task 2 (`B b`) is done"),
         ("A,a B,b;B,bad", "/s.csv", "A,a B,c", &[3], "task 3: the row `B c` replaces"),
-        ("B,bad;B,bad2", "/s.csv", "B,b", &[3], "this submission (2 in all)"),
+        ("B,bad;B,bad2", "/s.csv", "B,b", &[3], "2 unsuccessful tasks will not"),
     ] {
         let tasks = job(before);
         let mut matcher = TaskMatcher::new(&tasks, &[]);

@@ -36,8 +36,9 @@ pub(super) fn skip_comments(
 
     let mut messages = Vec::new();
     if let Some(first) = comments.first() {
+        let rows_begin = if comments.len() == 1 { "row that begins" } else { "rows that begin" };
         messages.push(format!(
-            "skipped the rows that begin with `#` ({} in all); the first is {}",
+            "skipped {} {rows_begin} with `#`, starting with {}",
             comments.len(),
             first.describe()
         ));
@@ -54,10 +55,11 @@ pub(super) fn skip_comments(
 
     let mut doubtful = rows.iter().filter(|row| begins_with_hash(row));
     if let Some(first) = doubtful.next() {
+        let count = 1 + doubtful.count();
+        let rows_begin = if count == 1 { "row that begins" } else { "rows that begin" };
         messages.push(format!(
-            "some rows begin with `#`, but run as tasks ({} in all); the first is {}. To skip a \
-             row, write a space after its `#`",
-            1 + doubtful.count(),
+            "{count} {rows_begin} with `#` will run, starting with {}. To skip a row, write a \
+             space after its `#`",
             first.describe()
         ));
     }
@@ -78,15 +80,15 @@ mod tests {
     #[test]
     fn comments_are_skipped_and_other_rows_with_a_hash_run() {
         for (text, template, running, message) in [
-            ("id,file\n# b,2\na,1\n# c,3\n", "{id}", "a", "with `#` (2 in all)"),
-            ("id\tage\n#q2:types\tnumeric\na\t1\n", "{id}", "a", "the first is line 2"),
-            ("id,file\n#controls\n#\na,1\n", "{id}", "a", "with `#` (2 in all)"),
-            ("id,file\n# one, two, three\na,1\n", "{id}", "a", "with `#` (1 in all)"),
-            ("id,file\n\"# one, two\",\na,1\n", "{id}", "a", "with `#` (1 in all)"),
+            ("id,file\n# b,2\na,1\n# c,3\n", "{id}", "a", "skipped 2 rows that begin"),
+            ("id\tage\n#q2:types\tnumeric\na\t1\n", "{id}", "a", "starting with line 2"),
+            ("id,file\n#controls\n#\na,1\n", "{id}", "a", "skipped 2 rows that begin"),
+            ("id,file\n# one, two, three\na,1\n", "{id}", "a", "skipped 1 row that begins"),
+            ("id,file\n\"# one, two\",\na,1\n", "{id}", "a", "skipped 1 row that begins"),
             ("id,file\n# b,\"2\nc,3\"\na,1\n", "{id}", "a", "lines are skipped too"),
-            ("id,file\n#b,2\na,1\n", "{id}", "#b a", "but run as tasks (1 in all)"),
-            ("id,file,,\n#b,2\n", "{id}", "#b", "but run as tasks"),
-            ("colour\n#ff0000\n# blue\n", "{colour}", "#ff0000", "but run as tasks"),
+            ("id,file\n#b,2\na,1\n", "{id}", "#b a", "1 row that begins with `#` will run"),
+            ("id,file,,\n#b,2\n", "{id}", "#b", "with `#` will run"),
+            ("colour\n#ff0000\n# blue\n", "{colour}", "#ff0000", "with `#` will run"),
             ("#id,file\na,1\n", "{file}", "a", ""),
             ("id,file\na,#1\n", "{id}", "a", ""),
             // Comments do not mislead the guesses of the separator and of the header.
@@ -94,7 +96,7 @@ mod tests {
                 "Runs\nrate\tseed\n# a,b\n# c,d\n# e,f\n0.1\t7\n",
                 "{1}",
                 "0.1",
-                "with `#` (3 in all)",
+                "skipped 3 rows that begin",
             ),
         ] {
             let (first_cells, messages) = parse(text, None, template);

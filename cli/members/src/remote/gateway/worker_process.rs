@@ -50,8 +50,10 @@ pub fn start(
         return Ok(record.allocation);
     }
 
-    folder.remove_other_programs(program).context("deleting older copies of the `lote` program")?;
-    let log = open_log(folder).context("opening the worker's log")?;
+    folder
+        .remove_other_programs(program)
+        .context("could not delete older copies of the `lote` program")?;
+    let log = open_log(folder).context("could not open the worker's log")?;
     let allocation: AllocationId = format!("{:08x}", rand::random::<u32>()).parse()?;
 
     let mut command = Command::new("sh");
@@ -61,7 +63,8 @@ pub fn start(
 
     // The worker must hold none of the connection's pipes, or ssh would wait for it.
     command.stdin(Stdio::piped()).stdout(log.try_clone()?).stderr(log);
-    let mut child = command.current_dir("/").process_group(0).spawn().context("starting sh")?;
+    let mut child =
+        command.current_dir("/").process_group(0).spawn().context("could not start sh")?;
     let mut input =
         child.stdin.take().context("internal error: the worker process has no standard input")?;
     let process = UpProcess::from_pid(child.id().cast_signed());
@@ -70,7 +73,7 @@ pub fn start(
     let process = process.context("could not find the worker's process in /proc")?;
     let record = WorkerRecord { process, allocation };
     write_private(&folder.path().join(WORKER_RECORD_FILE), &serde_json::to_vec(&record)?)?;
-    input.write_all(b"\n").context("starting the worker")?;
+    input.write_all(b"\n").context("could not start the worker")?;
     Ok(record.allocation)
 }
 

@@ -145,10 +145,10 @@ impl Allocations {
     /// Cancels all allocations, and waits until they have ended. Their workers use that time to
     /// send their results, so the connection must stay open.
     pub async fn cancel_all(&self, gateway: &GatewayClient) -> anyhow::Result<()> {
-        let advice = || {
-            format!(
-                "the allocations may still be running; cancel them with `scancel --name {}` on \
-                 the cluster",
+        let with_advice = |error: anyhow::Error| {
+            anyhow!(
+                "could not confirm that the allocations were cancelled: {error:#}; cancel them \
+                 with `scancel --name {}` on the cluster, because they may still be running",
                 self.job_name
             )
         };
@@ -157,8 +157,8 @@ impl Allocations {
         let mut interval = Duration::from_secs(1);
         loop {
             // This is repeated because an `sbatch` may still have been under way the first time.
-            self.carry_out(gateway, SlurmAction::CancelAll).await.with_context(advice)?;
-            if self.list(gateway, Vec::new()).await.with_context(advice)?.is_empty() {
+            self.carry_out(gateway, SlurmAction::CancelAll).await.map_err(with_advice)?;
+            if self.list(gateway, Vec::new()).await.map_err(with_advice)?.is_empty() {
                 return Ok(());
             }
 

@@ -50,7 +50,7 @@ pub async fn run(
     command.args(arguments).current_dir(folder).env_clear().envs(environment.iter().cloned());
     let output = collect_output(&mut command, input)
         .await
-        .with_context(|| format!("running `{program}`"))?;
+        .with_context(|| format!("could not run `{program}`"))?;
 
     if !output.status.success() {
         let errors = String::from_utf8_lossy(&output.stderr);
