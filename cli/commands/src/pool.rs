@@ -532,6 +532,6 @@ mod tests {
         );
         let error = json!([{ "code": "AllocationFailed", "message": "no host has the 4 cores" }]);
         assert_eq!(pool(0, "steady", error), ["p: AllocationFailed: no host has the 4 cores"]);
-        assert!(pool(1, "resizing", Value::Null)[0].starts_with("p: gets 3 more nodes"));
+        assert!(pool(1, "resizing", Value::Null)[0].starts_with("pool p will get 3 more nodes"));
     }
 }

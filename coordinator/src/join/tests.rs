@@ -189,7 +189,7 @@ async fn a_newcomer_joins_once_and_again_after_a_lost_answer() {
         .await
         .unwrap_err()
         .to_string();
-    assert!(other.contains("maximum number of times") && other.contains("TokenUsedUp"), "{other}");
+    assert!(other.contains("has been used") && other.contains("TokenUsedUp"), "{other}");
     let guessed = JoinToken { secret: [4; 32], ..token };
     let guessed = client::join(&guessed, &identity, &newcomer()).await.unwrap_err().to_string();
     assert!(guessed.contains("TokenNotFound"), "{guessed}");

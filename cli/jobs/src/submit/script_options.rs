@@ -338,7 +338,7 @@ mod tests {
         let lines = parse_directives("#SBATCH -p long --signal=USR1\n#SBATCH --account=x\n");
         assert_eq!(
             list_with_equivalents(&lines),
-            "--partition=long (here: --pool), --signal=USR1 (here: --signal), --account=x"
+            "--partition=long (use --pool), --signal=USR1 (use --signal), --account=x"
         );
     }
 }

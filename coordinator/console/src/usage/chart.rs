@@ -309,7 +309,7 @@ mod tests {
         let chart =
             Chart { columns: vec![column; 2], columns_per_row: 2, sums: people, since: None };
         let drawn = chart.draw(ChartResource::Cores, "cores in use").into_string();
-        assert!(drawn.contains("at most <b>45</b>"), "{drawn}");
+        assert!(drawn.contains("a peak of <b>45</b>"), "{drawn}");
         assert!(
             drawn.contains("<path class=\"who-0\" d=\"M0 1000V820H2V1000H0Z\"><title>p9</title>"),
             "{drawn}"

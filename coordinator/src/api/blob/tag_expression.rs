@@ -252,7 +252,7 @@ mod tests {
             ("", "the name of a tag is missing"),
             ("a", "`a` must be followed by"),
             ("a = 1", "single quotes"),
-            ("a = '1", "a ' is missing"),
+            ("a = '1", "the closing ' is missing"),
             ("a = '1' b", "`b` is unexpected"),
             ("(a = '1'", "a `)` is missing"),
             (&deep, "more than 16 nested parentheses"),

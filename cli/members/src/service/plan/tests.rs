@@ -125,7 +125,7 @@ fn a_restore_joins_an_existing_worker_and_makes_no_pool_or_backup() {
             stop and disable lote-coordinator.service
             restore /backup
             make `lote status` warn if a coordinator of the old cluster is still running
-            give /var/lib/lote/coordinator to the user lote
+            change the owner of /var/lib/lote/coordinator to the user lote
             enable and (re)start lote-coordinator.service
             add this machine as a trusted worker
             keep lote-worker.service enabled and running
