@@ -217,7 +217,7 @@ impl ApiError {
 
 /// Formats an error for people: first the cause, then the context unless that is obvious.
 pub fn format_error(error: &anyhow::Error) -> String {
-    let Some(refused) = error.downcast_ref::<ApiError>() else { return format!("{error:#}") };
+    let Some(refused) = error.downcast_ref::<ApiError>() else { return join_causes(error) };
     let cause = refused.to_string();
 
     let contexts = error.chain().map(ToString::to_string).take_while(|message| *message != cause);
@@ -231,6 +231,18 @@ pub fn format_error(error: &anyhow::Error) -> String {
         .map(|actions| format!("; {actions}"))
         .collect();
     format!("{prefix}{cause}{suffix}")
+}
+
+/// Joins an error and its causes with colons. Many errors quote their cause, so that a log can show
+/// them in one field; such a cause is not repeated.
+fn join_causes(error: &anyhow::Error) -> String {
+    let mut text = error.to_string();
+    for cause in error.chain().skip(1).map(ToString::to_string) {
+        if !text.contains(&format!(": {cause}")) {
+            text = format!("{text}: {cause}");
+        }
+    }
+    text
 }
 
 #[cfg(test)]
@@ -312,5 +324,25 @@ mod tests {
             "--after: there is no job `x` (JobNotFound)"
         );
         assert_eq!(format_error(&anyhow::anyhow!("a").context("b")), "b: a");
+    }
+
+    #[test]
+    fn a_cause_that_its_error_quotes_is_not_repeated() {
+        let error =
+            anyhow::anyhow!("disk full").context("cannot write: disk full; free some space");
+        assert_eq!(
+            format_error(&error.context("could not start")),
+            "could not start: cannot write: disk full; free some space"
+        );
+    }
+
+    #[test]
+    fn the_hint_about_the_key_follows_only_a_refused_key() {
+        let hint = |detail| {
+            refused(Method::GET, "/jobs", "", Code::AuthenticationFailed, detail).next_step()
+        };
+
+        assert!(hint("").is_some_and(|hint| hint.contains("lote.env")));
+        assert_eq!(hint("The worker's signature has expired."), None);
     }
 }
