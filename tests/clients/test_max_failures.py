@@ -98,7 +98,7 @@ def test_a_cluster_below_version_13_refuses_the_limit(members, monkeypatch, tmp_
     sweep = ["job", "submit", "--pool=any", "--array=1-3", "--max-failures=1", "true"]
 
     code, _, complaint = lote(*sweep)
-    assert code == 1 and "maxFailures" in complaint and "may be older" in complaint, complaint
+    assert code == 1 and "maxFailures" in complaint and "may run an older version" in complaint, complaint
 
     members.kill("c1")
     members.coordinator("c1")

@@ -51,7 +51,7 @@ def test_all_output_is_printed_in_order(lote):
     assert lote("job", "cat", "cat", "--all") == (0, "".join(f"{one}\nend" for one in inputs), "")
     assert lote("logs", "cat", "--all", "--tag")[1] == "".join(f"{one}\t{one}\n{one}\tend\n" for one in inputs)
     code, printed, note = lote("job", "cat", "cat")
-    assert (code, printed) == (0, "in 0\nend") and "12 in all" in note and "--all" in note
+    assert (code, printed) == (0, "in 0\nend") and "has 12 tasks" in note and "--all" in note
     assert lote("job", "logs", "cat", "1") == (0, "in 0\nend", "")
     code, _, complaint = lote("logs", "cat", "--all", "--file", "wd/none")
     assert code == 1 and "12 of 12 tasks is missing" in complaint
