@@ -169,7 +169,7 @@ mod tests {
         let root = Person { user: 0, group: 0, groups: Vec::new(), name: "ann".to_owned() };
         for _ in 0..2 {
             let refused = people.resolve(&root).await.unwrap_err();
-            assert!(refused.message.contains("who is `root`"), "{}", refused.message);
+            assert!(refused.message.contains("belongs to `root`"), "{}", refused.message);
         }
         assert_eq!(people.0.lock().len(), 1);
         let stranger = Person {

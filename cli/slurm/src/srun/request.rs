@@ -262,7 +262,7 @@ mod tests {
             assert_eq!(found, expected, "{words}");
         }
         for (words, why) in [
-            ("-N4", "but the job has only"),
+            ("-N4", "but can use only"),
             ("-w n9", "n9 is not part of this job"),
             ("--gres=gpu:3", "3 GPUs"),
         ] {

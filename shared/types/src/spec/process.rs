@@ -302,7 +302,7 @@ mod tests {
         for (wrong, reason) in [
             (writing_to("x"), "the output"),
             (writing_to("/x/"), "the output"),
-            (ProcessSettings { folder: Some("x".to_owned()), ..plain() }, "the folder"),
+            (ProcessSettings { folder: Some("x".to_owned()), ..plain() }, "the working folder"),
             (ProcessSettings { text: Some("x".to_owned()), ..plain() }, "the script"),
             (ProcessSettings { umask: Some(0o1000), ..plain() }, "the umask"),
             (
