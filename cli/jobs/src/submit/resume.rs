@@ -162,8 +162,8 @@ impl<'a> TaskMatcher<'a> {
                 "rows will run as new tasks"
             };
             notes.push(format!(
-                "{} changed {rows_run}, because only failed tasks are replaced; for example, task \
-                 {} (`{}`) is {}",
+                "{} changed {rows_run}, because a changed row replaces only a failed task, and \
+                 task {} (`{}`) is {}",
                 self.kept.len(),
                 first.id,
                 first.input_or_id(),
