@@ -1,9 +1,12 @@
 //! Tests backward compatibility: programs written for a release must work with every later build,
 //! and its data folders must open.
 //!
-//! A release's client tests run unchanged wherever they differ from the current tests.
+//! A release's client tests run wherever they differ from the current tests. They are unchanged,
+//! except for the messages that they quote ([`reworded_messages`]).
 //! `test_released_data.py` opens a small data folder of each release. If `LOTE_COMPAT` or else
 //! `../shared/compat` has larger folders and backups, the `check.py` there opens them.
+
+mod reworded_messages;
 
 use crate::clients::{self, TestTools};
 use crate::isolation;
@@ -375,6 +378,8 @@ fn unpack(commit: &str) -> Result<PathBuf> {
             .arg("--directory")
             .arg(&folder),
     )?;
+
+    reworded_messages::update(&folder.join(CLIENT_TESTS_DIR))?;
     Ok(folder)
 }
 
