@@ -42,7 +42,7 @@ def test_what_the_last_one_says(lote_cluster, left):
 
     wait_for("it to be unready", lambda: not is_ready(last), 30)
     code, why = page(last, "/readyz")
-    assert code == 503 and any(words in why for words in ("no leader is known", "quorum", "busy")), why
+    assert code == 503 and any(words in why for words in ("no leader is known", "majority", "busy")), why
     # The process itself is well: nothing would be won by starting it anew.
     assert page(last, "/healthz") == (200, "ok\n")
     status = last.status()
