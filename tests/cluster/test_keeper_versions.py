@@ -18,7 +18,11 @@ def lab(gate, network, folder):
 
 
 def keeper_is(lab: FaultLab, program: Path) -> bool:
-    return Path(f"/proc/{lab.keeper()}/exe").stat().st_size == program.stat().st_size
+    try:
+        return Path(f"/proc/{lab.keeper()}/exe").stat().st_size == program.stat().st_size
+    except (ValueError, FileNotFoundError):
+        # One keeper has exited, and the next has not started yet.
+        return False
 
 
 def check_new_tasks(lab: FaultLab) -> None:
@@ -37,7 +41,10 @@ def test_the_keeper_of_a_release_serves_this_worker(lab, folder, name):
     # The worker starts its next keepers from the installed program.
     lab.install(release)
     send([lab.keeper()], signal.SIGKILL)
-    wait_for("the old keeper", lambda: "keeper on n2 is older" in lab.operate(f"{binary()} status || true"), PATIENCE)
+    wait_for("the release's keeper", lambda: keeper_is(lab, release), PATIENCE)
+    # The keeper of 5a9d32bd has all features of the current one, so it is not reported.
+    if name != "5a9d32bd":
+        wait_for("its report", lambda: "keeper on n2 is older" in lab.operate(f"{binary()} status || true"), PATIENCE)
     lab.install(binary())
 
     check_new_tasks(lab)
