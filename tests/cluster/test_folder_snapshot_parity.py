@@ -187,7 +187,9 @@ SCENARIOS = {
     ),
     "earlier-job-ends-later": Scenario(held("echo early >a", "run 'echo late >a'"), "a", ASIDE, "grep -q late a"),
     "user-edits": Scenario("echo 1 >a; " + held("echo task >a", "echo user >a"), "a", ASIDE, "grep -q user a"),
-    "user-edits-removed": Scenario("echo 1 >a; " + held("rm a", "echo user >a"), "a", "deleted a, but your copy was kept", "grep -q user a"),
+    "user-edits-removed": Scenario(
+        "echo 1 >a; " + held("rm a", "echo user >a"), "a", "deleted a, but your copy was kept", "grep -q user a"
+    ),
     "source-changes": Scenario(
         "echo old | tee in >doc; " + held("cp in out", "echo newer | tee in >doc"),
         "out",
