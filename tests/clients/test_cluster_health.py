@@ -88,7 +88,7 @@ def test_a_lost_coordinator_is_named_and_only_such_a_one_is_replaced(members: Me
     members.start("c4", "coordinator", "--data-dir", str(members.data("c4")), *members.binds["c4"])
     monkeypatch.delenv("LOTE_TEST_WALL_CLOCK_OFFSET_MS")
     wait_for("c1 to see it", lambda: "clock of coordinator c4" in check(members, "c1")[1], 60)
-    wait_for("c4 to be unready", lambda: readiness(batch)[1].startswith("the clock"), 60)
+    wait_for("c4 to be unready", lambda: "its clock is wrong" in readiness(batch)[1], 60)
     assert readiness(members.endpoints("c1").batch_url)[0] == 200
     members.kill("c1", "c2", "c4")
     code, said = check(members, "c1")

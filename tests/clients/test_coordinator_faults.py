@@ -80,7 +80,7 @@ def test_commands_move_on_from_a_coordinator_with_a_wrong_clock(members, lote, m
     with monkeypatch.context() as ahead:
         ahead.setenv("LOTE_TEST_WALL_CLOCK_OFFSET_MS", str(3_600_000))
         members.start("c1", "coordinator", "--data-dir", str(members.data("c1")), *members.binds["c1"])
-    wait_for("c1 to know of its clock", lambda: readiness(batch_url).startswith("the clock"), 60)
+    wait_for("c1 to know of its clock", lambda: "its clock is wrong" in readiness(batch_url), 60)
 
     lote("submit", "--id", "taken", "--", "true")
     (members.home / "data").write_text("stored")

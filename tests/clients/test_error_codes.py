@@ -98,7 +98,7 @@ def test_the_python_module_gets_the_codes_from_any_build(cluster, held_job, buil
     with caplog.at_level(logging.WARNING, "lote"):
         submitted = json.loads(command.submit(["--pool=none", "true"]))
     command.job("delete", submitted["job"])
-    assert "lote: there is no pool `none` yet; the job will wait until the pool is created" in caplog.messages
+    assert any(message.startswith("lote: there is no pool `none` yet; ") for message in caplog.messages)
 
 
 def test_a_code_counts_more_than_a_sentence():

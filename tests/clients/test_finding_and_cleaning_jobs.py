@@ -183,7 +183,7 @@ def test_cleaning_deletes_only_what_is_confirmed_and_not_needed(new_user):
         assert re.findall(r"(?m)^@\d+", terminal.text()) == [done]
         anna.ok(f"job set {done} --keep true")
         os.write(terminal.ours, b"y\n")
-        assert f"keeping {done}: marked with --keep" in terminal.finish()
+        assert f"not deleting {done}: marked with --keep" in terminal.finish()
 
     outcome = json.loads(anna.ok("job clean --older-than 0s --yes --output json"))
     assert len(outcome["deleted"]) == 1

@@ -51,7 +51,7 @@ def test_submitting_warns_of_what_a_snapshot_lacks(project):
     assert "--dependency=singleton" in project(f"{sbatch} --array 1-3%1 --wrap true")
 
     said = project(f"{sbatch} --wrap 'cat ~/notes'")
-    assert "names ~/notes outside" in said and "--with" not in said, said
+    assert "refers to ~/notes outside" in said and "--with" not in said, said
 
     (advice,) = re.findall("`(--with .*?)`", project("lote job submit --hold -- python3 fit.py"))
     said = project(f"lote run {advice} -- cat ../data/n")

@@ -57,7 +57,8 @@ def test_a_copy_at_the_same_path_never_runs_without_a_word(project):
     assert "brought back out\nnew\n" in said and "4 B" in said, said
     project("lote job submit --id later --label copy --bring always -- cp version pulled")
     wait_for("the result", lambda: "brought back pulled" in project("lote job pull later"))
-    assert "has another folder there" in project("lote host drain good; lote job release early; lote job wait early", 1)
+    said = project("lote host drain good; lote job release early; lote job wait early", 1)
+    assert "not the one that you submitted from" in said
 
 
 def test_a_machine_that_cannot_mount_gets_no_snapshot(project):

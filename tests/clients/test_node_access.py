@@ -60,7 +60,7 @@ def test_logs_go_to_a_container(raw, sdk, blobs, unique, make_job, make_pool):
         }
         of_task = [name for name in logs if f"/{task.id}/" in name]
         assert sorted(logs[name] for name in of_task) == [b"odd\n", b"seen\n"]
-        assert f"task {task.id} of job {job.id} begins" in logs["node.log"].decode()
+        assert f"task {task.id} of job {job.id} is starting" in logs["node.log"].decode()
         with promise(RIGHTS_ARE_KEPT):
             assert not any(b"root:" in text for text in logs.values())
         later = {**wanted, "startTime": "2999-01-01T00:00:00Z", "endTime": "2999-01-02T00:00:00Z"}

@@ -84,7 +84,7 @@ def test_jobs_choose_their_hosts(wide):
     for options, expected in [(["-w", second], second), (["--exclude", second], first)]:
         wide.run("sbatch", "--wait", "-o", "where.out", *options, "--wrap", "echo $SLURMD_NODENAME")
         assert wide.read("where.out") == f"{expected}\n"
-    for options, why in [(["-C", "no-such-label"], "no machine of `wide`"), (["-N3"], "3 nodes; `wide` has 2")]:
+    for options, why in [(["-C", "no-such-label"], "no machine of `wide`"), (["-N3"], "`wide` has only 2")]:
         refused = wide.call("sbatch", *options, "--wrap", "true")
         assert refused.returncode == 1 and why in refused.stderr
 

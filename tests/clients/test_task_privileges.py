@@ -49,7 +49,7 @@ def test_lote_up_below_a_closed_folder_works_and_says_that_tasks_are_root(own_cl
     cluster.home.chmod(0o700)
     cluster.start()
     assert typed(cluster.data_dir, tmp_path)("run", "--", "id", "-u")[:2] == (0, "0\n")
-    assert f"tasks run as root, since `{cluster.home}` is closed" in cluster.log.read_text()
+    assert f"tasks run as root, since other users cannot enter `{cluster.home}`" in cluster.log.read_text()
 
 
 def test_what_stands_in_the_place_of_a_stream(job):

@@ -48,7 +48,7 @@ def test_a_person_at_a_limit_stops_no_other(shared):
         cluster.lote("limit", "set", name, "--each", most)
     held = lambda person, *more: person("job", "submit", "--hold", *more, "--", "true")
     assert held(anna, "--id", "many", "--array", "1-299")[0] == 0
-    assert "`anna` would have 301 waiting tasks, and the limit `waiting-tasks`" in held(anna, "--array", "1-2")[2]
+    assert "`anna` would have 301 waiting tasks, but the limit `waiting-tasks`" in held(anna, "--array", "1-2")[2]
     assert held(anna)[0] == 0
     cluster.stop()
     cluster.ports |= {"batch": anna.raw.address.port, "blob": anna.storage.address.port}

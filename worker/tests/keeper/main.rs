@@ -642,7 +642,7 @@ async fn a_full_disk_loses_no_exit() {
     // Once the disk has space, the keeper writes the pending exit records, so that they survive a
     // crash of the keeper.
     let started = Instant::now();
-    while !std::fs::read_to_string(&log).unwrap().contains("recorded earlier") {
+    while !std::fs::read_to_string(&log).unwrap().contains("could not be written earlier") {
         assert!(started.elapsed() < PATIENCE, "nothing is recorded");
         tokio::time::sleep(Duration::from_millis(20)).await;
     }
