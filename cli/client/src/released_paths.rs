@@ -178,7 +178,7 @@ mod methods {
     #[doc(hidden)]
     impl VouchedSubmitter {
         pub async fn others(client: &Client) -> Option<String> {
-            Self::default_task_user(client).await
+            Self::default_task_user(client).await.ok().flatten()
         }
     }
 }

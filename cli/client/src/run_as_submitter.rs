@@ -2,7 +2,7 @@
 //! the user's identity in a voucher that is sent with the request.
 
 use crate::sign_in::PassSource;
-use crate::{Client, find_members, local_worker};
+use crate::{Client, error_status, find_members, is_transient, local_worker};
 use anyhow::{Context, bail, ensure};
 use lote_api::states::MemberState;
 use lote_api::status::HostStatusReport;
@@ -56,8 +56,7 @@ impl VouchedSubmitter {
     /// user, or as isolated users. Fails if they would run as another user, or if no worker can
     /// vouch.
     pub async fn find(client: &Client) -> anyhow::Result<Option<VouchedSubmitter>> {
-        // A coordinator of an earlier build does not report this.
-        let Ok(hosts) = find_members::local_hosts(client).await else { return Ok(None) };
+        let hosts = visible_hosts(client).await?;
         VouchedSubmitter::find_among(
             &hosts,
             rustix::process::geteuid().as_raw(),
@@ -66,11 +65,11 @@ impl VouchedSubmitter {
     }
 
     /// Returns the Unix user that tasks run as by default; `None` if that is the current user.
-    pub async fn default_task_user(client: &Client) -> Option<String> {
-        let hosts = find_members::local_hosts(client).await.ok()?;
+    pub async fn default_task_user(client: &Client) -> anyhow::Result<Option<String>> {
+        let hosts = visible_hosts(client).await?;
         let own_uid = rustix::process::geteuid().as_raw();
         let hosts = hosts.iter().filter(|host| host.state != MemberState::Lost);
-        hosts.filter_map(|host| check_task_user(host, own_uid).err()).next()
+        Ok(hosts.filter_map(|host| check_task_user(host, own_uid).err()).next())
     }
 
     /// Whether at least one host runs all its tasks as the current user.
@@ -161,6 +160,15 @@ impl VouchedSubmitter {
             bail!("the worker of this machine refused to confirm your identity: {reason}");
         }
         serde_json::from_slice(&response).with_context(context)
+    }
+}
+
+/// Fetches the cluster's workers. The list is empty if the cluster refuses the request, as an old
+/// coordinator does. Any other failure is an error, because the answer decides who runs the tasks.
+async fn visible_hosts(client: &Client) -> anyhow::Result<Vec<HostStatusReport>> {
+    match find_members::local_hosts(client).await {
+        Err(error) if error_status(&error).is_some() && !is_transient(&error) => Ok(Vec::new()),
+        hosts => hosts.context("could not list the workers"),
     }
 }
 

@@ -172,7 +172,7 @@ impl OutputArguments {
         }
 
         if person.is_none()
-            && let Some(task_users) = VouchedSubmitter::default_task_user(client).await
+            && let Some(task_users) = VouchedSubmitter::default_task_user(client).await?
             // Machines need no common user ids, because the files of a snapshot come back as the
             // submitter's.
             && !(place.is_here() && VouchedSubmitter::any_host_runs_as_caller(client).await?)
