@@ -82,6 +82,11 @@ impl ApiError {
     /// The cause in the user's terms. `None` for a fault of the service, where the operator needs
     /// to see the failed request.
     fn cause(&self) -> Option<String> {
+        // The server's message quotes the signed text, which helps only the author of a client.
+        if self.is_wrong_signature() {
+            return Some("the cluster does not accept the account's key".to_owned());
+        }
+
         let detail = detail(&self.code, &self.message);
         if !detail.is_empty() {
             return (self.status < 500).then(|| detail.to_owned());
@@ -130,8 +135,14 @@ impl ApiError {
     fn is_about_key(&self) -> bool {
         let detail = detail(&self.code, &self.message);
         detail.is_empty()
-            || detail.contains("The MAC signature")
+            || self.is_wrong_signature()
             || detail.ends_with("the signature is formed correctly")
+    }
+
+    /// Whether the server computed another signature for the request than this client did.
+    fn is_wrong_signature(&self) -> bool {
+        self.code == Code::AuthenticationFailed.as_str()
+            && self.message.contains("The MAC signature")
     }
 
     /// The kind of resource that a request below `/lote/inspect` asked for.
@@ -293,6 +304,11 @@ mod tests {
                 ),
                 "id: `a b` contains ` ` (InvalidPropertyValue)",
                 "",
+            ),
+            (
+                refused(Method::GET, "/jobs", "", Code::AuthenticationFailed, "The MAC signature"),
+                "the cluster does not accept the account's key (AuthenticationFailed)",
+                "`lote.env`",
             ),
             (
                 refused(Method::GET, "/jobs", "", Code::InternalError, ""),
