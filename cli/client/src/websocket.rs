@@ -108,7 +108,8 @@ impl WebSocketReceiver {
             let frame = timeout(IDLE_TIMEOUT, self.frames.next())
                 .await
                 .context("the cluster has stopped responding")?;
-            let Some(frame) = self.fragments.join(frame.context("the connection was closed")??)
+            let Some(frame) =
+                self.fragments.join(frame.context("the cluster closed the connection")??)
             else {
                 continue;
             };
@@ -120,7 +121,9 @@ impl WebSocketReceiver {
                 Frame::Close(Some(reason)) if reason.code == CloseCode::Normal => {
                     return Ok(WebSocketMessage::End);
                 }
-                Frame::Close(_) | Frame::Continuation(_) => bail!("the connection was closed"),
+                Frame::Close(_) | Frame::Continuation(_) => {
+                    bail!("the cluster closed the connection")
+                }
             }
         }
     }

@@ -35,7 +35,10 @@ impl StoredLog {
 
         let kept = content.get(range.start as usize..range.end as usize);
         let kept = kept.ok_or_else(|| {
-            Error::Io("the stored copy of the task's log is shorter than expected".to_owned())
+            Error::Io(
+                "the coordinator's copy of the task's log is damaged: its end is missing"
+                    .to_owned(),
+            )
         })?;
         Ok(StoredLog { end, kept: Bytes::copy_from_slice(kept), stored: logs.stored })
     }

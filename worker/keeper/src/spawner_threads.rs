@@ -261,7 +261,7 @@ impl Keeper {
         (error, message): SpawnFailure,
     ) {
         if state.table.clean_up_failed(key) {
-            log_line(&format!("could not clean up after `{key}`: {message}"));
+            log_line(&format!("could not start the clean-up command of task `{key}`: {message}"));
             return self.finish(state, key, 0, sys::boottime_ms());
         }
 
