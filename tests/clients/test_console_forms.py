@@ -142,7 +142,7 @@ def test_files_from_their_upload_to_their_end(farm, visit, tmp_path):
     page.get_by_label("Upload a folder").set_input_files(shots)
     playwright.expect(told).to_have_text("2 files were uploaded.")
     page.get_by_label("Upload files").set_input_files(tmp_path / "large.bin")
-    playwright.expect(told).to_have_text("1 files were uploaded.")
+    playwright.expect(told).to_have_text("1 file was uploaded.")
     assert page.request.get(f"{page.base}/blob/scenes/large.bin?whole=yes").body() == large
     # A task for each file, which it finds under its name.
     settled(page, "/new/job")

@@ -81,7 +81,8 @@ const bring = async (part, files) => {
   };
   await Promise.all(Array.from({ length: AT_ONCE }, work));
   bar.hidden = true;
-  said.textContent = lost.length ? `${done} files were uploaded, and ${lost.length} failed:` : `${done} files were uploaded.`;
+  const uploaded = done === 1 ? "1 file was uploaded" : `${done} files were uploaded`;
+  said.textContent = lost.length ? `${uploaded}, and ${lost.length} failed:` : `${uploaded}.`;
   for (const { name, why } of lost) {
     const item = document.createElement("li");
     item.textContent = `${name}: ${why}`;
