@@ -277,7 +277,7 @@ def test_jobs_that_follow_others(lote, gate):
     assert lote(*submit, "mends", "--after", "first:failed", "--", "echo", "mended")[0] == 0
     threading.Thread(target=let_the_first_fail).start()
     code, _, stderr = lote(*submit, "follows", "--wait", "--after", "first", "--", "echo", "never runs")
-    assert code == 1 and "did not end as --after has it" in stderr, stderr
+    assert code == 1 and "did not end as --after requires" in stderr, stderr
     assert lote("job", "wait", "mends")[0] == 0
     assert lote("run", "--after", "mends,first:any", "--", "echo", "last")[:2] == (0, "last\n")
     # One that has failed already is named, and nothing is left of the job that was to follow it.

@@ -346,9 +346,7 @@ async fn skip_reason(client: &Client, job: &str) -> String {
     let describe = |other: &JobSummary| format!("job `{}` ({})", other.job, other.status_name());
     let ended: Vec<String> = causes.iter().map(describe).collect();
     let dependencies = if ended.is_empty() { "a job".to_owned() } else { ended.join(" and ") };
-    // Scripts written for earlier releases match the end of this sentence.
-    let requirement = choose_wording("--after requires", "--after has it");
-    format!("was skipped because {dependencies} did not end as {requirement}")
+    format!("was skipped because {dependencies} did not end as --after requires")
 }
 
 /// Whether a job that was disabled a moment ago is held, so that it does not start by itself after
