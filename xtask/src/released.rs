@@ -93,6 +93,11 @@ const OLD_OPTION_NAMES: (&str, &str) = (
     "the help does not list the old names of options, such as `--wide`, which still work",
 );
 
+const PIPELINE_PAGE: (&str, &str) = (
+    "test_manual_examples.py::test_a_pipeline",
+    "the release's manual quotes a note of `lote retry` that has been reworded",
+);
+
 const COUNT_OF_SERVICES: (&str, &str) = (
     "test_packages.py::test_the_debian_package",
     "the package has a fourth service, `lote-backup`",
@@ -210,6 +215,7 @@ const RELEASES: [ReleasedBuild; 5] = [
         is_before_task_users: false,
         skipped_tests: &[
             HELD_WHILE_RUNNING,
+            PIPELINE_PAGE,
             PEER_ID_IN_HINT,
             OLD_OPTION_NAMES,
             WAITING_JOB_LABEL,
@@ -247,6 +253,7 @@ const RELEASES: [ReleasedBuild; 5] = [
         is_before_task_users: false,
         skipped_tests: &[
             HELD_WHILE_RUNNING,
+            PIPELINE_PAGE,
             PEER_ID_IN_HINT,
             OLD_OPTION_NAMES,
             WAITING_JOB_LABEL,
