@@ -35,7 +35,10 @@ _settings: dict[Cluster, dict] = {}
 # -- which tests run ------------------------------------------------------------------------------------------------
 
 # What these import is installed beside one generation alone, as they run once.
-collect_ignore = ["test_sign_in.py"] if sdk_module.generation() == "py14" else ["test_data_libraries.py"]
+if sdk_module.generation() == "py14":
+    collect_ignore = ["test_sign_in.py"]
+else:
+    collect_ignore = ["test_data_libraries.py", "test_joblib_batches.py"]
 
 
 def pytest_collection_modifyitems(config, items):
