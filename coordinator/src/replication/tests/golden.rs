@@ -51,7 +51,7 @@ use std::sync::Arc;
 const TOGETHER: usize = 5;
 const ENTRY_BYTES: usize = 1024 * 1024;
 /// The newest version that has a recorded log.
-const RECORDED: ClusterVersion = ClusterVersion::V12;
+const RECORDED: ClusterVersion = ClusterVersion::V13;
 /// Commits of the builds that users have.
 const RELEASES: [&str; 5] = ["07d097f", "430dd06", "8974e15", "7732dae", "5a9d32bd"];
 
