@@ -61,6 +61,8 @@ impl ClusterVersion {
     /// Tasks beyond a limit give way to other users' borrowers, and are chosen by priority and age.
     /// Failed attempts are kept when a task is restarted, and stored messages are reworded.
     pub const V13: ClusterVersion = ClusterVersion(13);
+    /// Adds: pools and jobs that use Azure's host names.
+    pub const V14: ClusterVersion = ClusterVersion(14);
     /// The version of the simulated [next build](play_next_build). Tests recognise it by its
     /// behaviour: ETags go up by two, and it has one extra command.
     #[cfg(debug_assertions)]
@@ -76,7 +78,7 @@ impl fmt::Display for ClusterVersion {
 /// The oldest version that this build supports.
 pub const OLDEST: ClusterVersion = ClusterVersion::V8;
 /// The newest version that this build supports.
-pub const NEWEST: ClusterVersion = ClusterVersion::V13;
+pub const NEWEST: ClusterVersion = ClusterVersion::V14;
 
 static IS_NEXT_BUILD: AtomicBool = AtomicBool::new(false);
 

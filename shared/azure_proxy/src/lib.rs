@@ -1,0 +1,1 @@
+//! A local HTTPS proxy that leads Azure's host names to a cluster.
