@@ -57,6 +57,18 @@ def test_a_map_or_a_burst_of_submits_is_one_job_with_the_functions_name(cluster,
     assert names == {mapped[0][0]: "whereabouts", burst[0].result()[0]: "whereabouts"}
 
 
+def test_the_calls_of_an_executor_share_a_hash_seed_unless_the_user_sets_one(monkeypatch):
+    monkeypatch.delenv("PYTHONHASHSEED", raising=False)
+    with lote.Executor() as pool:
+        assert pool.submit(hash, "cat").result() == pool.submit(hash, "cat").result()
+
+    monkeypatch.setenv("PYTHONHASHSEED", "1")
+    Path("variables").write_text("PYTHONHASHSEED=3\n")
+    for seed, keywords in [("1", {}), ("2", {"env": {"PYTHONHASHSEED": 2}}), ("3", {"env_file": "variables"})]:
+        with lote.Executor(**keywords) as pool:
+            assert pool.submit(os.getenv, "PYTHONHASHSEED").result() == seed
+
+
 def test_keywords_are_the_options_of_job_submit():
     with lote.Executor(env={"SEED": 7}, stdout=Path("{}.log"), priority=-5, hold=False, gpus=None) as pool:
         pool.submit(lambda: print(os.environ["SEED"], sys.argv[1:])).result()

@@ -108,6 +108,31 @@ SCENARIOS = {
         "submit j --sync ck/ -- sh -c 'mkdir ck; echo 1 >ck/1; cat $0; echo 2 >done' $PIPE; await test -s ck/1; "
         "rm -r ck; : >$PIPE; lote job wait ${PREFIX}j"
     ),
+    "sync-saved-again": Scenario(
+        synced("ck/", "mkdir ck; echo 1 >ck/a", "test -s ck/a; rm -r ck", "mkdir -p ck; echo 1 >ck/a; echo 2 >ck/b")
+    ),
+    "sync-next-job": Scenario(
+        synced(
+            "out/",
+            "mkdir -p out/1; echo 1 >out/1/a",
+            "test -s out/1/a; submit b --after ${PREFIX}j -- sh -c 'find out >seen'",
+            "mv out/1 out/2",
+        )
+        + "; lote job wait ${PREFIX}b"
+    ),
+    "sync-next-job-after-deletion": Scenario(
+        synced("a", "echo 1 >a", "test -s a; rm a; submit b --after ${PREFIX}j -- true", "true"),
+        says="you changed or deleted a,",
+        is_note=True,
+    ),
+    "sync-edited": Scenario(
+        "submit j --sync a -- sh -c 'cat $0; echo task >a; cat $0.2' $PIPE; mkfifo $PIPE.2; echo user >a; : >$PIPE; "
+        """await sh -c 'grep task a || lote show ${PREFIX}j | grep "could not update a,"'; rm a; """
+        ": >$PIPE.2; lote job wait ${PREFIX}j",
+        "a",
+        "--sync could not update a,",
+        is_note=True,
+    ),
     "sync-open-log": Scenario(
         "echo 1 >rows; " + synced("rows", "exec 3>>rows; echo 2 >&3", "grep -q 2 rows", "echo 3 >&3")
     ),
@@ -150,6 +175,9 @@ SCENARIOS = {
     "umask-002": Scenario("umask 002; run 'mkdir d; echo 1 >d/a'"),
     "umask-077": Scenario("umask 077; run 'mkdir d; echo 1 >d/a'"),
     "task-sets-mode": Scenario("echo 1 | tee a b; run 'chmod 755 a; echo 2 >>b; chmod 600 b'"),
+    "task-sets-only-modes": Scenario(
+        "mkdir -p d/e; echo old | tee d/a >d/e/b; " + held("chmod -R g+w d", "run 'echo new >d/a'; rm -r d/e")
+    ),
     "task-closes-folder": Scenario("mkdir out; run 'chmod 700 out; echo 1 >out/a'"),
     "read-only-results": Scenario("run 'mkdir d; echo 1 >d/a; chmod a-w d/a d'"),
     "own-read-only-file": Scenario("echo 1 | tee a b; chmod 444 a b; run 'chmod u+w a; echo 2 >a; rm -f b'"),
@@ -194,6 +222,13 @@ SCENARIOS = {
         "echo old | tee in >doc; " + held("cp in out", "echo newer | tee in >doc"),
         "out",
         "doc, in changed after",
+        is_note=True,
+    ),
+    "source-of-slurm-job-changes": Scenario(
+        "echo old >in; a=$(batch -H -o log --wrap 'touch out'); echo newer >in; scontrol release $a; await ended $a; "
+        "cat log",
+        "log",
+        "lote: in changed after",
         is_note=True,
     ),
     "open-file": Scenario("exec 3>>a; run 'echo task >>a' 3>&-; echo user >&3", "a", "open for", "grep -q user a"),

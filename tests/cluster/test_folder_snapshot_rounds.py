@@ -56,6 +56,7 @@ def test_a_task_resumes_with_the_rows_and_commits_of_its_open_files(network, fol
     assert "--sync last saved the changed files" in lab.anna(f"lote job show @{job}")
     lose_n2_for_good(lab)
     assert lab.anna(f"await ended {job}; sacct -nXP -j {job} -o state") == "COMPLETED\n"
+    assert "any other files that it had written are missing" in lab.anna(f"lote job show @{job}")
 
     assert [path.name for path in lab.project.glob("study.db*")] == ["study.db"]
     with closing(sqlite3.connect(f"file:{lab.project}/study.db?immutable=1", uri=True)) as study:
@@ -64,8 +65,11 @@ def test_a_task_resumes_with_the_rows_and_commits_of_its_open_files(network, fol
         assert lab.read("rows").split() == list("123456") and trials == [1, 2, 3, 4, 5, 6]
 
 
-@pytest.mark.parametrize("released", ["5a9d32bd"], indirect=True)
-def test_a_round_of_the_release_arrives_and_is_resumed_from(network, folder, released, gate):  # noqa: F811
+# Release 5a9d32bd sent an open file only for watching.
+@pytest.mark.parametrize(
+    ("released", "found"), [("5a9d32bd", "model\n"), ("da4d1c04", "events\nmodel\n")], indirect=["released"]
+)
+def test_a_round_of_the_release_arrives_and_is_resumed_from(network, folder, released, found, gate):  # noqa: F811
     lab = start_lab(network, folder, program=released)
     first_run = f"echo saved >model; exec 3>events; echo 1 >&3; {gate.wait}"
     script = f"if [ -e model ]; then ls model events >found; else {first_run}; fi"
@@ -78,6 +82,15 @@ def test_a_round_of_the_release_arrives_and_is_resumed_from(network, folder, rel
     lab.operate("lote host resume n3")
     lab.anna(f"await ended {job}")
 
-    # The release sent an open file only for watching.
     with promise(NOTHING_IS_LOST):
-        assert [lab.read(name) for name in ("model", "events", "found")] == ["saved\n", "1\n", "model\n"]
+        assert [lab.read(name) for name in ("model", "events", "found")] == ["saved\n", "1\n", found]
+
+
+def test_the_upload_of_a_sparse_result_ends_with_its_job(network, folder):
+    lab = start_lab(network, folder)
+    lab.anna("submit sparse -- truncate -s 1T data")
+
+    counters = Path(f"/proc/{lab.members['n2'].pid}/io")
+    wait_for("the upload", lambda: int(counters.read_text().split()[1]) > 200e6, PATIENCE)
+    lab.anna("lote job delete sparse")
+    wait_for("the end of the upload", lambda: list(folder.glob("w-n2/folders/unsent/*/upper0/data")), PATIENCE)

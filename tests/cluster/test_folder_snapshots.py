@@ -216,10 +216,11 @@ def test_a_virtualenv_comes_along_with_its_editable_package(anna):
     anna(
         f"""cd .venv/lib/*/site-packages; echo ~/lib >mine.pth; mkdir m.dist-info; echo "{origin}" >m.dist-info/direct_url.json"""
     )
-    command = """sh -c 'python -c "import mine; print(mine.x)" | cat - ~/extra/n >out; echo x >.venv/new'"""
+    command = """sh -c 'python -c "import mine; print(mine.x)" | cat - ~/extra/n >out; echo x | tee .venv/lib/new >.venv/result'"""
     said = anna(f". .venv/bin/activate; run --with ~/extra -- {command}")
     assert "~/lib (editable)" in said and "does not copy back changes" in said, said
-    assert (anna.read("out"), anna.read(".venv/new")) == ("7\n8\n", "")
+    assert (anna.read("out"), anna.read(".venv/lib/new")) == ("7\n8\n", "")
+    assert [path.read_text() for path in anna.project.glob("lote-conflicts/**/.venv/*")] == ["x\n"]
 
 
 def test_a_virtualenv_runs_without_the_packages_of_its_base_python(anna):

@@ -4,9 +4,11 @@ from __future__ import annotations
 
 import math
 import os
+import secrets
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from datetime import timedelta
+from pathlib import Path
 
 from ._command import Command, LoteError
 
@@ -15,6 +17,7 @@ Option = Value | Sequence[Value] | Mapping[str, Value] | None
 
 _PREFER_EXPORT_ALL = "--prefer-export-all"
 _NO_EXPORT_ALL = "--no-export-all"
+_HASH_SEED = "PYTHONHASHSEED"
 
 _REFUSED = {
     "tasks are created by `submit` and `map`": "array each colsep header table null shell stdin",
@@ -33,6 +36,7 @@ class JobOptions:
 
     def __init__(self, command: Command, keywords: Mapping[str, Option]) -> None:
         self._words = ["--here", "--env=PYTHONPATH"] if "PYTHONPATH" in os.environ else ["--here"]
+        self._words += _hash_seed_words(keywords.get("env_file"))
         for keyword, value in keywords.items():
             for reason, refused in _REFUSED.items():
                 if keyword in refused.split():
@@ -70,6 +74,15 @@ class JobOptions:
         except LoteError as error:
             complaint = str(error).removeprefix("error: ").splitlines()[0]
             raise ValueError(f"lote.Executor accepts only valid options of `lote submit`: {complaint}") from None
+
+
+def _hash_seed_words(env_file: Option) -> list[str]:
+    """Makes all calls agree on the order of a set, as forked processes do. A later `--env` overrides the seed."""
+    # The command reports a file that cannot be read.
+    with suppress(OSError):
+        if isinstance(env_file, str | os.PathLike) and _HASH_SEED.encode() in Path(env_file).read_bytes():
+            return []
+    return [f"--env={_HASH_SEED}={os.environ.get(_HASH_SEED) or secrets.randbits(32)}"]
 
 
 def _prefers_export_all(keywords: Mapping[str, Option]) -> bool:

@@ -1,7 +1,7 @@
 //! Requests about the folder from which a job was submitted: which machines can access it, and
 //! which task results were copied into it.
 
-use lote_types::model::{HostChoice, HostKey, JobLabel, Resources, TaskId, Timestamp};
+use lote_types::model::{HostChoice, HostKey, JobKey, JobLabel, Resources, TaskId, Timestamp};
 use lote_types::protocol::folder::{Delivery, FolderVisibility};
 use lote_types::protocol::results_delivery::ResultDelay;
 use lote_types::protocol::snapshot_results::ResultOrigin;
@@ -80,6 +80,9 @@ pub struct FolderProbeResults {
     pub is_courier_silent: bool,
     /// The jobs whose results the new job's tasks will see, for [`Snapshot::after`].
     pub after: Vec<AwaitedResults>,
+    /// The unfinished runs with `--sync` that the job awaits, directly or not, each with the time
+    /// of its submission. They select [`Snapshot::from_rounds`].
+    pub syncing: Vec<(JobKey, Timestamp)>,
     /// The jobs whose results the new job's tasks will not see, the newest first.
     pub unseen: Vec<UnseenJob>,
 }

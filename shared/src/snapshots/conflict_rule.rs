@@ -54,6 +54,8 @@ pub enum DeliveryVerdict {
     /// The version here stays, and the task's version is kept aside. A plain conflict has no
     /// remark.
     KeepAside(Option<Remark>),
+    /// The version here stays and gets the task's mode, because the task has not written the file.
+    ModeOnly,
 }
 
 /// How a file or folder gets its mode.

@@ -65,6 +65,15 @@ impl ArrivingResult<'_> {
         self.origin.facts.kind
     }
 
+    /// Whether the task both found and left the entry with the snapshot's content and time.
+    pub(super) fn is_as_sent(&self, entry: &TreeEntry) -> bool {
+        let sent = self.snapshot.and_then(|snapshot| snapshot.get(&entry.path));
+        entry.base == entry.content
+            && sent.is_some_and(|sent| {
+                sent.content == entry.content && sent.modified_ns == entry.modified_ns
+            })
+    }
+
     /// The user's own files are removed only when the task has ended. A journal cannot wait,
     /// because it would corrupt the next version of its database.
     fn is_deferred(&self, entry: &TreeEntry) -> bool {
@@ -208,6 +217,10 @@ impl<D: DestinationFolder> Deliverer<'_, D> {
             self.confirm_existing(change);
             return Ok(());
         }
+        if change.verdict == DeliveryVerdict::ModeOnly {
+            self.folder.adjust(entry, change.mode);
+            return Ok(());
+        }
 
         if self.append_in_place(change)? {
             self.folder.adjust(entry, change.mode);
@@ -312,6 +325,7 @@ impl<D: DestinationFolder> Deliverer<'_, D> {
     ) -> io::Result<()> {
         // The attempt's last result brings these files again.
         if self.arrival.kind().is_interim() {
+            self.report.unsynced.note_kept(&change.entry.path);
             return Ok(());
         }
 
@@ -410,6 +424,7 @@ impl<D: DestinationFolder> Deliverer<'_, D> {
             delivered,
             is_of_round: is_from_round,
             displaced,
+            round_modified_ns: (kind == ResultKind::Round).then_some(entry.modified_ns),
         };
         self.ledger.set(&entry.path, Some(record));
     }

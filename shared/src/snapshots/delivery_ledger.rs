@@ -2,7 +2,7 @@
 //! task's file from the user's. Pure.
 
 use super::conflict_rule::ExistingEntry;
-use super::index::EntryContent;
+use super::index::{EntryContent, TreeEntry};
 use lote_types::model::Timestamp;
 use lote_types::protocol::results_delivery::Remark;
 use lote_types::protocol::snapshot_results::ResultAuthor;
@@ -16,6 +16,8 @@ pub struct DeliveryLedger {
     /// none.
     round_paths: BTreeSet<Vec<u8>>,
     changed: BTreeSet<Vec<u8>>,
+    /// Whether the records of earlier deliveries are unknown, as for `lote job pull --to`.
+    pub(super) is_incomplete: bool,
 }
 
 /// The last version that Lote wrote at a path.
@@ -32,6 +34,11 @@ pub struct DeliveryRecord {
     /// Why and where the attempt kept the previous version aside. The attempt's last delivery
     /// reports it.
     pub displaced: Option<(Remark, Vec<u8>)>,
+    /// The time in the task's view, if a round delivered this version. Other deliveries keep none,
+    /// because their repetition after a power cut would take lost files for the user's deletions.
+    /// The ledger's file has it next to the record.
+    #[serde(skip)]
+    pub round_modified_ns: Option<i64>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -45,6 +52,10 @@ pub enum DeliveredVersion {
 }
 
 impl DeliveryRecord {
+    pub(super) fn has_content_of(&self, entry: &TreeEntry) -> bool {
+        matches!(&self.version, DeliveredVersion::Hashed(own) if Some(own) == entry.content.as_ref())
+    }
+
     /// Whether the path is unchanged since Lote wrote it.
     pub fn describes(&self, present: &ExistingEntry) -> bool {
         match (&self.version, &present.content) {

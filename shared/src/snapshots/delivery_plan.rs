@@ -49,7 +49,7 @@ pub fn plan<'a>(
     planner.protect_private_paths();
     if !matches!(arrival.kind(), ResultKind::Output | ResultKind::Late) {
         planner.undo_rounds()?;
-        planner.respect_deletions();
+        planner.skip_unwritten();
         planner.keep_closed_versions();
         planner.keep_databases_whole()?;
     }
@@ -109,16 +109,20 @@ impl<D: DestinationFolder> DeliveryPlanner<'_, D> {
         })
     }
 
+    /// The record of a path, if any attempt of this task was the last to deliver it.
+    fn own_record(&self, path: &[u8]) -> Option<&DeliveryRecord> {
+        let author = &self.arrival.origin.author;
+        self.ledger.get(path).filter(|record| record.author.is_of_same_task(author))
+    }
+
     /// The mode that the task has last seen or delivered at the entry's path.
     fn base_mode(&self, entry: &TreeEntry) -> Option<u32> {
-        let record = self.ledger.get(&entry.path);
-        if let Some(own) =
-            record.filter(|record| record.author.is_of_same_task(&self.arrival.origin.author))
-        {
+        if let Some(own) = self.own_record(&entry.path) {
             return Some(own.mode);
         }
 
         let base = entry.base.clone()?;
+        let record = self.ledger.get(&entry.path);
         let sent = self.arrival.snapshot.and_then(|snapshot| snapshot.get(&entry.path));
         match sent {
             Some(sent) if sent.content == entry.base => Some(sent.mode),
@@ -177,39 +181,58 @@ impl<D: DestinationFolder> DeliveryPlanner<'_, D> {
             .try_for_each(|path| self.plan_removal(path))
     }
 
-    /// Leaves out the files that a round brought and the user then deleted, unless the task has
-    /// written them again. A deleted folder returns only for a file that does.
-    fn respect_deletions(&mut self) {
+    /// Leaves a path as the user left it, unless the task has written it since the user last had it
+    /// from the task. A deleted folder returns only for a file that does.
+    fn skip_unwritten(&mut self) {
         let mut needed_folders = BTreeSet::new();
-        let mut deleted = Vec::new();
-        for (path, change) in self.changes.iter().rev() {
-            if self.is_deleted_by_user(change) && !needed_folders.contains(&path[..]) {
-                deleted.push(path.clone());
-            } else if !change.is_removal() {
+        let mut unwritten = Vec::new();
+        for (path, change) in self.changes.iter().rev().filter(|(_, change)| !change.is_removal()) {
+            if change.verdict != DeliveryVerdict::Done
+                && !needed_folders.contains(&path[..])
+                && self.is_unwritten(&change.entry)
+            {
+                unwritten.push(path.clone());
+            } else {
                 needed_folders.insert(split(path).0);
             }
         }
 
-        for path in deleted {
-            self.changes.remove(&path);
+        for path in unwritten {
+            if let Some(change) = self.changes.remove(&path).and_then(PlannedChange::mode_only) {
+                self.changes.insert(path, change);
+            }
         }
     }
 
-    fn is_deleted_by_user(&self, change: &PlannedChange) -> bool {
-        let Some(record) = self.ledger.get(&change.entry.path) else { return false };
-        let DeliveredVersion::Hashed(delivered) = &record.version else { return false };
+    /// A database is unwritten only as a whole, or else the task's journal could arrive beside the
+    /// user's version. The empty journal of a reader does not count.
+    fn is_unwritten(&self, entry: &TreeEntry) -> bool {
+        let [database, journals @ ..] =
+            sqlite_files::group_of(&entry.path).map(|path| self.arrival.index.get(&path));
+        let Some(database) = database.filter(|entry| sqlite_files::may_be_database(entry)) else {
+            return self.is_as_before(entry);
+        };
 
-        change.found == PathState::Nothing
-            && record.is_of_round
-            && record.author == self.arrival.origin.author
-            && change.entry.content.as_ref() == Some(delivered)
-            && !self.has_journal(&change.entry.path)
+        let was_always_empty = |journal: &TreeEntry| {
+            let mut versions = journal.content.iter().chain(&journal.base);
+            versions.all(|content| content.length() == 0)
+                && self.own_record(&journal.path).is_none()
+        };
+        let mut journals = journals.into_iter().flatten();
+        self.is_as_before(database)
+            && journals.all(|journal| self.is_as_before(journal) || was_always_empty(journal))
     }
 
-    /// Whether the result has a journal at this path or beside it.
-    fn has_journal(&self, path: &[u8]) -> bool {
-        let [_, journals @ ..] = sqlite_files::group_of(path);
-        journals.iter().any(|journal| self.arrival.index.get(journal).is_some())
+    /// Compares an entry with the task's last delivered round, or else with the snapshot.
+    fn is_as_before(&self, entry: &TreeEntry) -> bool {
+        let Some(record) = self.own_record(&entry.path) else {
+            return !self.ledger.is_incomplete && self.arrival.is_as_sent(entry);
+        };
+
+        // A folder's time changes with its files, which are judged on their own.
+        let ignores_time = entry.is_folder() && record.is_of_round;
+        record.has_content_of(entry)
+            && (ignores_time || record.round_modified_ns == Some(entry.modified_ns))
     }
 
     /// Saves a copy of the last closed version of a file that a round took half written.
@@ -305,6 +328,17 @@ impl<D: DestinationFolder> DeliveryPlanner<'_, D> {
 }
 
 impl PlannedChange {
+    /// Reduces the change to the task's `chmod` of a file; `None` if there was none.
+    fn mode_only(mut self) -> Option<PlannedChange> {
+        let existing = self.found.present()?;
+        let versions = [&existing.content, self.entry.content.as_ref()?];
+        let are_files = versions.iter().all(|content| matches!(content, EntryContent::File { .. }));
+
+        self.entry.modified_ns = existing.modified_ns;
+        self.verdict = DeliveryVerdict::ModeOnly;
+        (are_files && self.mode != ModeChange::Keep).then_some(self)
+    }
+
     pub fn is_removal(&self) -> bool {
         self.entry.content.is_none()
     }

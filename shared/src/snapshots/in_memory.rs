@@ -7,7 +7,8 @@ use super::delivery_ledger::{DeliveredVersion, DeliveryLedger, DeliveryRecord};
 use super::index::{EntryContent, TreeEntry, TreeIndex, join, split};
 use super::sqlite_files;
 use lote_types::model::Timestamp;
-use lote_types::protocol::snapshot_results::{ResultKind, ResultOrigin};
+use lote_types::protocol::snapshot_results::{ResultAuthor, ResultKind, ResultOrigin};
+use lote_types::spec::folder_snapshot::RoundEntries;
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 
@@ -51,25 +52,26 @@ impl SnapshotMerge {
         }
     }
 
+    /// Notes the entries that rounds created, so that the result of the same attempt removes those
+    /// that it lacks. Call this first.
+    pub fn note_rounds(&mut self, rounds: &[RoundEntries]) {
+        for RoundEntries { author, entries } in rounds {
+            for entry in self.snapshot.entries.get(entries.clone()).unwrap_or_default() {
+                self.ledger.set(&entry.path, earlier_record(author, entry, true));
+            }
+        }
+
+        // These paths are still the snapshot's, which any result overrides.
+        self.ledger.take_changed();
+    }
+
     /// Notes the author of files that reached the user's folder before the snapshot was taken.
     pub fn note_delivered(&mut self, index: &TreeIndex, origin: &ResultOrigin) {
         for entry in index.entries.iter().filter(|entry| entry.base != entry.content) {
-            let Some(content) =
-                self.snapshot.get(&entry.path).and_then(|sent| sent.content.clone())
-            else {
-                continue;
-            };
-
-            if entry.content.as_ref() == Some(&content) && self.changed.insert(entry.path.clone()) {
-                let record = DeliveryRecord {
-                    author: origin.author.clone(),
-                    version: DeliveredVersion::Hashed(content),
-                    mode: entry.mode,
-                    delivered: Timestamp::MAX,
-                    is_of_round: false,
-                    displaced: None,
-                };
-                self.ledger.set(&entry.path, Some(record));
+            let sent = self.snapshot.get(&entry.path);
+            let is_sent = sent.is_some_and(|sent| sent.content == entry.content);
+            if is_sent && self.changed.insert(entry.path.clone()) {
+                self.ledger.set(&entry.path, earlier_record(&origin.author, entry, false));
             }
         }
     }
@@ -112,12 +114,7 @@ impl SnapshotMerge {
         // A worker of release 5a9d32bd sent open files only for watching. They may not match the
         // rest of their round, so they reach no later attempt.
         for path in open_files {
-            if self
-                .folder
-                .entries
-                .get(&path)
-                .is_some_and(|located| located.tree == self.folder.tree)
-            {
+            if self.folder.tree_of(&path) == Some(self.folder.tree) {
                 self.folder.entries.remove(&path);
             }
         }
@@ -130,11 +127,9 @@ impl SnapshotMerge {
     /// Removes the snapshot's journals beside a database that this result has written. They came
     /// with an early round of the same task.
     fn drop_outdated_journals(&mut self, index: &TreeIndex) {
-        let tree_of = |folder: &MemoryFolder, path: &[u8]| Some(folder.entries.get(path)?.tree);
-
         for database in index.entries.iter().filter(|entry| sqlite_files::may_be_database(entry)) {
             for journal in sqlite_files::journals_of(&database.path) {
-                if index.get(&journal).is_none() && tree_of(&self.folder, &journal) == Some(0) {
+                if index.get(&journal).is_none() && self.folder.tree_of(&journal) == Some(0) {
                     self.folder.entries.remove(&journal);
                 }
             }
@@ -146,10 +141,31 @@ impl SnapshotMerge {
     }
 }
 
+/// The record of an entry that reached the user's folder before the snapshot was taken.
+fn earlier_record(
+    author: &ResultAuthor,
+    entry: &TreeEntry,
+    is_of_round: bool,
+) -> Option<DeliveryRecord> {
+    Some(DeliveryRecord {
+        author: author.clone(),
+        version: DeliveredVersion::Hashed(entry.content.clone()?),
+        mode: entry.mode,
+        delivered: Timestamp::MAX,
+        is_of_round,
+        displaced: None,
+        round_modified_ns: None,
+    })
+}
+
 impl MemoryFolder {
     pub fn insert(&mut self, (entry, offset): EntryWithOffset) {
         let entry = TreeEntry { base: None, log_from: None, ..entry.clone() };
         self.entries.insert(entry.path.clone(), LocatedEntry { entry, tree: self.tree, offset });
+    }
+
+    fn tree_of(&self, path: &[u8]) -> Option<usize> {
+        Some(self.entries.get(path)?.tree)
     }
 
     fn has_contents(&self, path: &[u8]) -> bool {

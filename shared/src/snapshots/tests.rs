@@ -1,6 +1,7 @@
 mod folders;
 mod histories;
 mod rounds;
+mod synced_histories;
 
 use super::archive;
 use super::index::{EntryContent, TreeEntry, TreeIndex, split};

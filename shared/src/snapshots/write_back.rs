@@ -10,11 +10,13 @@ mod draft;
 mod folder_descriptor;
 mod ledger_file;
 mod permissions;
+mod synced_files;
 
 pub use draft::DRAFT_PREFIX;
 pub use folder_descriptor::folder_identity;
 pub use ledger_file::LedgerCache;
 pub use permissions::has_acl;
+pub use synced_files::SyncedFiles;
 
 use super::archive;
 use super::deliver::{ArrivingResult, deliver};
@@ -112,8 +114,10 @@ impl<'a> WriteBack<'a> {
             let edited = self.edited.get_or_insert_with(|| {
                 conflict_notice::edited_files(&self.root, snapshot, self.ledger.ledger())
             });
-            for path in edited.iter().filter(|path| arrival.index.get(path).is_none()) {
-                report.note_remark(Remark::ChangedMeanwhile, path);
+            for path in edited.iter() {
+                if arrival.index.get(path).is_none_or(|entry| arrival.is_as_sent(entry)) {
+                    report.note_remark(Remark::ChangedMeanwhile, path);
+                }
             }
         }
 

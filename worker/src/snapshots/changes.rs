@@ -22,6 +22,10 @@ use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+/// The names at the top of a virtualenv or conda environment that belong to its software.
+const SOFTWARE_NAMES: &str = "CACHEDIR.TAG bin compiler_compat conda-meta condabin envs etc \
+                              include lib lib64 libexec man pkgs pyvenv.cfg sbin share ssl var";
+
 /// The files with which an attempt started.
 #[derive(Debug, Default)]
 pub struct BaseFiles {
@@ -65,6 +69,12 @@ pub enum ContentSource {
 /// Python's bytecode does not count as a change.
 pub fn is_bytecode_folder(name: &[u8]) -> bool {
     name == b"__pycache__"
+}
+
+/// Whether a path in an environment is software. Users also keep results in such a folder.
+fn is_software(path: &[u8]) -> bool {
+    let top = parents(path).next().unwrap_or(path);
+    top.starts_with(b".") || SOFTWARE_NAMES.split(' ').any(|name| name.as_bytes() == top)
 }
 
 impl BaseFiles {
@@ -329,12 +339,13 @@ impl StageChanges {
 
             let mut has_dropped = false;
             for (path, layer_entry) in layer.list(&TreeIndex::default(), is_bytecode_folder)? {
+                let is_discarded = is_environment && is_software(&path);
                 match layer_entry {
                     // Tools leave empty lock files in environments.
                     LayerEntry::Upper(metadata)
-                        if metadata.is_dir() || (is_environment && metadata.len() == 0) => {}
+                        if metadata.is_dir() || (is_discarded && metadata.len() == 0) => {}
                     LayerEntry::Deleted => has_dropped = true,
-                    _ if is_environment => has_dropped = true,
+                    _ if is_discarded => has_dropped = true,
                     layer_entry => self.add_outside(&layer, (&prefix, &path), layer_entry)?,
                 }
             }

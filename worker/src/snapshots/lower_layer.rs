@@ -19,7 +19,7 @@ use lote_shared::snapshots::index::{self, EntryContent, TreeEntry, TreeIndex, as
 use lote_shared::sparse::SparseWriter;
 use lote_types::model::TaskId;
 use lote_types::protocol::snapshot_results::ResultOrigin;
-use lote_types::spec::folder_snapshot::{SentTree, SnapshotContents};
+use lote_types::spec::folder_snapshot::{RoundEntries, SentTree, SnapshotContents};
 use lote_types::versions::delivery::unknown_origin;
 use std::fs::{self, File, Permissions};
 use std::io::{self, Read};
@@ -46,6 +46,7 @@ pub struct Layout {
     origins: Vec<ResultOrigin>,
     /// See [`SnapshotContents::delivered`].
     delivered: Vec<(ResultOrigin, Manifest)>,
+    from_rounds: Vec<RoundEntries>,
     owner: Option<(u32, u32)>,
 }
 
@@ -87,35 +88,24 @@ pub fn read_index(layout: &Path) -> io::Result<TreeIndex> {
 impl Layout {
     /// The layouts of an attempt's trees. Results apply to the first one, the task's own folder.
     pub fn all_for(record: &StageRecord) -> Vec<Layout> {
-        let mut results = record.contents.clone();
-        let trees = record.snapshot.trees().zip(&record.contents.trees);
-        trees
-            .map(|(tree, content)| {
-                Layout::new(tree, *content, std::mem::take(&mut results), record.owner)
-            })
-            .collect()
+        let trees = record.snapshot.trees().zip(&record.contents.trees).enumerate();
+        trees.map(|(at, (tree, content))| Layout::new(record, tree, *content, at == 0)).collect()
     }
 
-    fn new(
-        tree: &SentTree,
-        content: Manifest,
-        results: SnapshotContents,
-        owner: Option<(u32, u32)>,
-    ) -> Layout {
-        let SnapshotContents { results, origins, delivered, .. } = results;
+    fn new(record: &StageRecord, tree: &SentTree, content: Manifest, has_results: bool) -> Layout {
+        let SnapshotContents { results, origins, delivered, .. } =
+            if has_results { record.contents.clone() } else { SnapshotContents::default() };
+        let from_rounds = if has_results { record.snapshot.from_rounds.clone() } else { vec![] };
+
+        let owner = record.owner;
         let family = short_hash(&format!("{owner:?} {}", tree.path));
-        let version =
-            short_hash(&serde_json::json!([tree.id, results, origins, delivered]).to_string());
+        // Without rounds, the key stays the one that the stages of release da4d1c04 have.
+        let mut inputs = serde_json::json!([tree.id, results, origins, delivered]).to_string();
+        inputs.extend(from_rounds.iter().map(|range| serde_json::json!(range).to_string()));
+        let key = format!("{family}-{}", short_hash(&inputs));
 
         let contents = [content].into_iter().chain(results).collect();
-        Layout {
-            key: format!("{family}-{version}"),
-            id: tree.id.clone(),
-            contents,
-            origins,
-            delivered,
-            owner,
-        }
+        Layout { key, id: tree.id.clone(), contents, origins, delivered, from_rounds, owner }
     }
 
     /// Marks the unpacked snapshot as used now; returns false if it is incomplete.
@@ -140,6 +130,7 @@ impl Layout {
                 .ok_or_else(|| invalid("the stored snapshot differs from the submitted one"))?,
         );
 
+        merge.note_rounds(&self.from_rounds);
         for (origin, content) in &self.delivered {
             merge.note_delivered(&archive::open(&mut open(*content))?.0, origin);
         }

@@ -58,7 +58,7 @@ pub fn prepare(
         }
 
         // The task's `fsync` has to work where its changes come back. An environment's changes are
-        // discarded.
+        // discarded, or only saved as conflict copies.
         let is_volatile = record.environments.contains(&number);
         overlays.push(overlay(stage, number, &lower.join(":"), is_volatile)?);
     }

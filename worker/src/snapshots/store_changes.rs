@@ -180,7 +180,14 @@ impl SnapshotStore {
             Some(ticket) => DataRequest::ResultWithFacts { ticket, manifest, facts },
             None => DataRequest::Result { producer, manifest, is_log: kind.is_interim() },
         };
-        self.store.stream_result(pack, commit).await
+
+        // A sparse file can take hours to read, so the upload must not outlive its job.
+        let upload = self.store.stream_result(pack, commit);
+        let Some(ticket) = &record.ticket else { return upload.await };
+        tokio::select! {
+            stored = upload => stored,
+            refusal = self.store.wait_for_refusal(ticket) => Err(refusal),
+        }
     }
 
     /// Lets the job's state say that files wait on this machine.

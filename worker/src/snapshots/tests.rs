@@ -96,7 +96,7 @@ fn a_result_has_all_that_the_task_wrote_except_in_environments_and_caches() {
         "upper0/a/b",
         "upper0/log",
         "upper0/__pycache__/c",
-        "upper2/new",
+        "upper2/lib/new",
         "home/note",
         "home/.cache/d",
     ] {
@@ -104,6 +104,15 @@ fn a_result_has_all_that_the_task_wrote_except_in_environments_and_caches() {
         assert!(test.stage.may_have_changes());
     }
     assert_eq!(files(&test.ended()), "a/b=x log+=x .with/data/archive/raw=x note=x -/p/.venv");
+}
+
+#[test]
+fn results_next_to_the_software_of_an_environment_are_kept() {
+    let test = TestStage::new();
+    for (path, text) in [("out/model", "x"), ("out/done", ""), (".lock", ""), ("lib/lock", "")] {
+        test.write(&format!("upper2/{path}"), text);
+    }
+    assert_eq!(files(&test.ended()), ".with/p/.venv/out/done= .with/p/.venv/out/model=x");
 }
 
 #[test]

@@ -10,9 +10,11 @@ use indicatif::DecimalBytes;
 use lote_api::submitter_folder::FolderProbeResults;
 use lote_client::Client;
 use lote_shared::c_library::libc_version;
+use lote_shared::snapshots::index::as_path;
 use lote_shared::snapshots::is_python_environment;
-use lote_shared::snapshots::write_back::folder_identity;
-use lote_types::spec::folder_snapshot::{SentTree, Snapshot, is_sendable_folder};
+use lote_shared::snapshots::write_back::{SyncedFiles, folder_identity};
+use lote_terminal::note;
+use lote_types::spec::folder_snapshot::{ROUND_RANGES_MAX, SentTree, Snapshot, is_sendable_folder};
 use std::path::{Path, PathBuf};
 
 pub struct SnapshotListing {
@@ -169,6 +171,25 @@ impl SnapshotListing {
         )
     }
 
+    /// Finds the files from rounds of the awaited jobs, and warns if the user has changed any.
+    fn synced_files(&self, probe: &FolderProbeResults) -> anyhow::Result<SyncedFiles> {
+        let synced = match home_dir() {
+            Some(home) if !probe.syncing.is_empty() => {
+                SyncedFiles::read(&home, self.folder(), &probe.syncing)?
+            }
+            _ => SyncedFiles::default(),
+        };
+
+        if !synced.changed.is_empty() {
+            note!(
+                "warning: you changed or deleted {}, but this job may still get the synced \
+                 version; to use your changes, submit it after the jobs that it waits for end",
+                abbreviated_list(synced.changed.iter().map(|path| display_path(as_path(path))))
+            );
+        }
+        Ok(synced)
+    }
+
     /// Uploads the folders. Returns the snapshot, and the end of a sentence that tells the user
     /// what was sent.
     pub async fn upload(
@@ -177,6 +198,7 @@ impl SnapshotListing {
         probe: &FolderProbeResults,
     ) -> anyhow::Result<(Snapshot, String)> {
         let outward_links = self.outward_links();
+        let synced = self.synced_files(probe)?;
         let SnapshotListing { scans, required } = self;
         let container = probe.container.as_deref().context("the cluster is not upgraded yet")?;
 
@@ -202,6 +224,7 @@ impl SnapshotListing {
             .and_then(|installed| needed_libc::highest_version(&scans, installed));
 
         let mut trees = Vec::new();
+        let mut from_rounds = Vec::new();
         let mut bytes = 0;
         let mut new_bytes = 0;
         for scan in scans {
@@ -210,7 +233,18 @@ impl SnapshotListing {
                 .await
                 .with_context(|| format!("could not send {}", display_path(&path)))?;
             (bytes, new_bytes) = (bytes + uploaded.bytes, new_bytes + uploaded.new_bytes);
+            if trees.is_empty() {
+                from_rounds = synced.entries_in(&uploaded.index);
+            }
             trees.push(SentTree { path, id: uploaded.id });
+        }
+
+        if from_rounds.len() > ROUND_RANGES_MAX {
+            from_rounds.truncate(ROUND_RANGES_MAX);
+            note!(
+                "warning: the folder has too many synced files to track, so this job may see \
+                 files that the jobs it waits for delete later"
+            );
         }
 
         let new_bytes = match new_bytes {
@@ -237,6 +271,7 @@ impl SnapshotListing {
             courier: probe.courier,
             interpreters: required.interpreters.into_iter().collect(),
             libc,
+            from_rounds,
             ..Snapshot::default()
         };
         Ok((snapshot, summary))

@@ -46,6 +46,7 @@ pub struct UploadedTree {
     pub id: String,
     pub bytes: u64,
     pub new_bytes: u64,
+    pub(super) index: TreeIndex,
 }
 
 /// A range of a file.
@@ -236,7 +237,7 @@ pub async fn upload_tree(
     };
 
     loop {
-        match try_upload(client, container, &scan, &build_index(&scan, &mut hashes, mode)?).await {
+        match try_upload(client, container, &scan, build_index(&scan, &mut hashes, mode)?).await {
             Err(error) if tries < TRIES_MAX && is_retryable(&error) => {
                 tokio::time::sleep(RETRY_DELAY * tries).await
             }
@@ -262,13 +263,13 @@ async fn try_upload(
     client: &Client,
     container: &str,
     scan: &FolderScan,
-    index: &TreeIndex,
+    index: TreeIndex,
 ) -> anyhow::Result<UploadedTree> {
-    let (trailer, id) = archive::encode_trailer(index)?;
+    let (trailer, id) = archive::encode_trailer(&index)?;
     let bytes = index.length() + trailer.len() as u64;
     match client.blobs_from(container, &id).await? {
         Some(blobs) if blobs.contains_key(&id) => {
-            return Ok(UploadedTree { id, bytes, new_bytes: 0 });
+            return Ok(UploadedTree { id, bytes, new_bytes: 0, index });
         }
         Some(_) => {}
         None => client.ensure_container(container).await?,
@@ -276,7 +277,7 @@ async fn try_upload(
 
     let working_name = &working_blob(&scan.root);
     let stored = client.block_ids(container, working_name).await?;
-    let blocks = split_changed(split_into_blocks(index, &trailer), &stored);
+    let blocks = split_changed(split_into_blocks(&index, &trailer), &stored);
     let ids: Vec<String> = blocks.iter().map(TreeBlock::id).collect();
     let missing: BTreeMap<&String, &TreeBlock> =
         ids.iter().zip(&blocks).filter(|(id, _)| !stored.contains(*id)).collect();
@@ -313,7 +314,7 @@ async fn try_upload(
 
     let version = client.commit_blocks(container, working_name, &ids, &[]).await?;
     client.copy_version((container, working_name), (container, &id), Some(&version)).await?;
-    Ok(UploadedTree { id, bytes, new_bytes })
+    Ok(UploadedTree { id, bytes, new_bytes, index })
 }
 
 /// Fetches only the index of a stored tree, given the tree's length.

@@ -62,6 +62,7 @@ impl ClusterVersion {
     /// Failed attempts are kept when a task is restarted, and stored messages are reworded.
     pub const V13: ClusterVersion = ClusterVersion(13);
     /// Adds: pools and jobs that use Azure's host names.
+    /// A snapshot says which of its files came from rounds of `--sync`.
     pub const V14: ClusterVersion = ClusterVersion(14);
     /// The version of the simulated [next build](play_next_build). Tests recognise it by its
     /// behaviour: ETags go up by two, and it has one extra command.

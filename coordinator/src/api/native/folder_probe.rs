@@ -111,6 +111,7 @@ async fn probe_folder(
             knows_sync: true,
             courier,
             is_courier_silent,
+            syncing: api.engine.read(|cluster| cluster.syncing_runs(caller.account, &after)),
             after,
             unseen,
         })

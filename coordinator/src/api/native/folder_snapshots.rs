@@ -89,9 +89,12 @@ pub(crate) async fn accept(
                 .to_owned())
         };
 
-        // A coordinator of release 7732dae would drop the member, and so come to another state.
+        // A coordinator of an older release would drop these members, and so come to another state.
         if cluster.version() < ClusterVersion::V12 {
             snapshot.identity = None;
+        }
+        if cluster.version() < ClusterVersion::V14 {
+            snapshot.from_rounds.clear();
         }
 
         checked

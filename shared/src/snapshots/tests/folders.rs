@@ -3,8 +3,9 @@
 use crate::snapshots::archive;
 use crate::snapshots::in_memory::SnapshotMerge;
 use crate::snapshots::index::{EntryContent, TreeEntry, TreeIndex, modified_ns};
-use crate::snapshots::write_back::{LedgerCache, WriteBack};
+use crate::snapshots::write_back::{LedgerCache, SyncedFiles, WriteBack};
 use lote_types::model::{JobId, JobKey, TaskId, Timestamp};
+use lote_types::protocol::codec;
 use lote_types::protocol::results_delivery::{Delivery, Remark};
 use lote_types::protocol::snapshot_results::ResultKind::{Interrupted, Round, Succeeded};
 use lote_types::protocol::snapshot_results::{
@@ -146,4 +147,45 @@ fn a_synced_file_that_the_user_deletes_returns_only_if_the_task_writes_it_again(
         project.receive(&origin(1, 1, kind), "a a/1=x a/2=y b b/1=x");
         assert_eq!(["a/1", "a/2", "b"].map(|path| project.has(path)), [false, true, false]);
     }
+}
+
+#[test]
+fn the_ledger_of_release_da4d1c04_is_continued() {
+    let project = Project::new();
+    project.receive(&origin(1, 1, Round), "deleted=x rewritten=x rotated=x");
+
+    // These are the release's frames. The first number selects `DeliveredVersion::Hashed`.
+    let mut frames = Vec::new();
+    for entry in tree("deleted=x rewritten=x rotated=x").0.entries {
+        let version = (0_u32, entry.content.unwrap());
+        let record =
+            (origin(1, 1, Round).author, version, entry.mode, Timestamp(2), true, None::<()>);
+        codec::encode_frame(&mut frames, 1, &(entry.path, Some(record)), 4_096).unwrap();
+    }
+    let ledgers = project.home.path().join(".local/state/lote/delivered");
+    fs::write(ledgers.read_dir().unwrap().next().unwrap().unwrap().path(), frames).unwrap();
+
+    // Without a recorded time, a file counts as written.
+    fs::remove_file(project.path.join("deleted")).unwrap();
+    project.receive(&origin(1, 1, Round), "deleted=x rewritten=y");
+    assert!(project.has("deleted") && !project.has("rotated"));
+
+    let report = project.receive(&origin(1, 1, Succeeded), "deleted=x rewritten=z");
+    assert!(!report.has_conflict());
+}
+
+#[test]
+fn a_submission_finds_the_users_changes_to_the_synced_files_of_awaited_jobs() {
+    let project = Project::new();
+    project.receive(&origin(1, 1, Round), "ck ck/deleted=x ck/edited=x ck/kept=x ck/touched=x");
+    fs::remove_file(project.path.join("ck/deleted")).unwrap();
+    fs::write(project.path.join("ck/edited"), "y").unwrap();
+    fs::write(project.path.join("ck/touched"), "x").unwrap();
+
+    let changed = |job| {
+        let awaited = [(JobKey(job), Timestamp(1))];
+        SyncedFiles::read(project.home.path(), &project.path, &awaited).unwrap().changed
+    };
+    assert_eq!(changed(1), [&b"ck/deleted"[..], b"ck/edited"]);
+    assert!(changed(2).is_empty());
 }

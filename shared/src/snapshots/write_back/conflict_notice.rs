@@ -8,7 +8,7 @@ use crate::snapshots::delivery_ledger::{DeliveryLedger, DeliveryRecord};
 use crate::snapshots::delivery_plan::is_protected;
 use crate::snapshots::index::{EntryContent, TreeEntry, TreeIndex, modified_ns};
 use crate::snapshots::open_writers::WriterDetector;
-use lote_types::protocol::results_delivery::Delivery;
+use lote_types::protocol::results_delivery::{Delivery, Remark};
 use std::io::{self, Write};
 use std::os::unix::fs::FileExt;
 
@@ -49,7 +49,8 @@ pub fn edited_files(
 /// The line for the error file. `conflict_folder` is a folder with versions of this task, which may
 /// be from an earlier attempt.
 pub fn conflict_line(report: &Delivery, conflict_folder: Option<String>) -> Option<String> {
-    let text = if report.has_conflict() {
+    let has_stale_products = report.remarks.0.contains_key(&Remark::ChangedMeanwhile);
+    let text = if report.has_conflict() || has_stale_products {
         report.differences().join(". ")
     } else {
         format!("files from an earlier run of this job are saved in {}", conflict_folder?)

@@ -15,6 +15,9 @@ use std::path::Path;
 
 const LEDGERS_FOLDER: &str = ".local/state/lote/delivered";
 const VERSION: u8 = 1;
+/// A frame that ends with [`DeliveryRecord::round_modified_ns`]. Release da4d1c04 cuts the file off
+/// at such a frame, so only the records of rounds use it.
+const TIMED_VERSION: u8 = 2;
 const FRAME_MAX: u32 = 32 * 1024;
 /// A rewrite keeps this many records, the newest ones.
 const RECORDS_MAX: usize = 500_000;
@@ -97,8 +100,14 @@ impl LedgerCache {
 
         let mut bytes = Vec::new();
         for path in &changed {
-            codec::encode_frame(&mut bytes, VERSION, &(path, self.ledger.get(path)), FRAME_MAX)
-                .map_err(io::Error::other)?;
+            let record = self.ledger.get(path);
+            let encoded = match record.and_then(|record| record.round_modified_ns) {
+                Some(time) => {
+                    codec::encode_frame(&mut bytes, TIMED_VERSION, &(path, record, time), FRAME_MAX)
+                }
+                None => codec::encode_frame(&mut bytes, VERSION, &(path, record), FRAME_MAX),
+            };
+            encoded.map_err(io::Error::other)?;
         }
 
         file.write_all(&bytes)?;
@@ -123,12 +132,18 @@ fn read_frame(reader: &mut impl Read) -> Option<(usize, Vec<u8>, Option<Delivery
     let mut body = vec![0; codec::frame_length(prefix, FRAME_MAX).ok()??];
     reader.read_exact(&mut body).ok()?;
 
-    let (path, record) = codec::decode(VERSION, &body, FRAME_MAX.into()).ok()?;
+    let (path, record) = match codec::decode(TIMED_VERSION, &body, FRAME_MAX.into()) {
+        Ok((path, Some(record), time)) => {
+            (path, Some(DeliveryRecord { round_modified_ns: Some(time), ..record }))
+        }
+        _ => codec::decode(VERSION, &body, FRAME_MAX.into()).ok()?,
+    };
     Some((prefix.len() + body.len(), path, record))
 }
 
 impl LockedLedger<'_> {
     pub fn ledger(&mut self) -> &mut DeliveryLedger {
+        self.cache.ledger.is_incomplete = !self.is_stored();
         &mut self.cache.ledger
     }
 

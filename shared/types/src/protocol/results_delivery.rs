@@ -36,6 +36,9 @@ pub struct Delivery {
     /// Empty if a worker or command of an older release wrote the files.
     #[serde(default, skip_serializing_if = "NamedFiles::is_empty")]
     pub names: NamedFiles,
+    /// The files that a round could not write. They are no conflicts while their task runs.
+    #[serde(default, skip_serializing_if = "NamedFiles::is_empty")]
+    pub unsynced: NamedFiles,
 }
 
 stored_as_text!(Delivery);
@@ -54,7 +57,7 @@ pub enum Remark {
     /// without them. They came [late](super::snapshot_results::ResultKind::Late), or the next
     /// attempt replaced them.
     Late,
-    /// Changes in folders of `--with` were kept aside.
+    /// Changes in folders of `--with`, or results in environments, were kept aside.
     FromWith,
     /// The user has edited files of the snapshot. In a round's own metadata: the task changed the
     /// files whenever a round read them, so the round has older versions of them, or none.
@@ -99,6 +102,12 @@ pub struct ResultsReport {
     /// The same, for the rounds from which tasks have resumed.
     #[serde(skip_serializing_if = "FileTally::is_empty")]
     pub outdated_at_resume: FileTally,
+    /// The files that the tasks' latest rounds could not write into the folder.
+    #[serde(skip_serializing_if = "NamedFiles::is_empty")]
+    pub unsynced: NamedFiles,
+    /// Whether a task has resumed from a round whose patterns do not name all files.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub has_resumed_in_part: bool,
 }
 
 /// Why results are not in the submitter's folder.
@@ -147,6 +156,17 @@ impl ResultsReport {
                 "a task resumed without the latest version of {files}, because the data changed \
                  while --sync was copying it; check that the task's files are consistent"
             ));
+        }
+        if let Some(files) = self.unsynced.list_kept() {
+            sentences.push(format!(
+                "--sync could not update {files}, because the version in your folder has changed, \
+                 is open for writing or is protected"
+            ));
+        }
+        if self.has_resumed_in_part {
+            let note = "a task resumed from the files that --sync had saved, so any other files \
+                        that it had written are missing; `--sync .` saves all files";
+            sentences.push(note.to_owned());
         }
 
         if self.has_more {
@@ -227,6 +247,7 @@ impl Delivery {
 
         self.remarks.add(&other.remarks);
         self.names.add(&other.names);
+        self.unsynced.add(&other.unsynced);
     }
 
     /// Counts a file that differs from a run in a shared folder.
@@ -329,8 +350,8 @@ impl Remark {
             ),
             Remark::FromWith => {
                 format!(
-                    "the job wrote to a --with folder, but those changes were not applied; see \
-                     {files}"
+                    "the job wrote to a --with folder or a Python environment, but those changes \
+                     were not applied; see {files}"
                 )
             }
             Remark::ChangedMeanwhile => {

@@ -4,8 +4,9 @@
 use super::is_default;
 use crate::content::Manifest;
 use crate::model::{HostCapacity, HostKey, JobId, Person, Timestamp};
-use crate::protocol::snapshot_results::{ResultOrigin, ResultTicket};
+use crate::protocol::snapshot_results::{ResultAuthor, ResultOrigin, ResultTicket};
 use serde::{Deserialize, Serialize};
+use std::ops::Range;
 use std::path::{Component, Path};
 
 /// The failure code of an attempt whose changed files could not be stored.
@@ -16,6 +17,8 @@ pub const NOT_STORED: &str = "FileUploadMiscError";
 pub const MOUNTS_LABEL: &str = "lote.mounts";
 /// The environment variable that is set for a task that runs in a snapshot.
 pub const SNAPSHOT_VARIABLE: &str = "LOTE_SNAPSHOT";
+/// The limit of [`Snapshot::from_rounds`], which is sent with every task.
+pub const ROUND_RANGES_MAX: usize = 1_000;
 const TREES_MAX: usize = 64;
 const SYNC_PATTERNS_MAX: usize = 100;
 const SYNC_PATTERN_BYTES_MAX: usize = 1_000;
@@ -61,6 +64,16 @@ pub struct Snapshot {
     /// The patterns of `--sync`. From cluster version 12 on.
     #[serde(skip_serializing_if = "is_default")]
     pub sync: Vec<String>,
+    /// The entries of `folder` that rounds of awaited jobs created. From cluster version 14 on.
+    #[serde(skip_serializing_if = "is_default")]
+    pub from_rounds: Vec<RoundEntries>,
+}
+
+/// Consecutive entries of a tree's index, which one attempt's rounds of `--sync` created.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct RoundEntries {
+    pub author: ResultAuthor,
+    pub entries: Range<usize>,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
@@ -181,6 +194,12 @@ impl Snapshot {
         }
 
         check_sync_size(&self.sync).map_err(|reason| format!("--sync: {reason}"))?;
+
+        let bounds =
+            self.from_rounds.iter().flat_map(|part| [part.entries.start, part.entries.end]);
+        if self.from_rounds.len() > ROUND_RANGES_MAX || !bounds.is_sorted() {
+            return Err(format!("`fromRounds` takes at most {ROUND_RANGES_MAX} ascending ranges"));
+        }
 
         let mut paths = self.trees().map(|tree| &tree.path).chain(&self.home);
         match paths.find(|path| !is_sendable_folder(Path::new(path))) {

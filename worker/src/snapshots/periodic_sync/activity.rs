@@ -3,11 +3,12 @@
 //!
 //! A round in the middle of a save would replace a good checkpoint with half of one. So it waits:
 //!
-//! * while an open file does not begin with its stored version, for at most [`SAVE_TIME_MAX`];
+//! * while an open file does not begin with its stored version;
 //! * until no file has been open or changed for [`QUIET_TIME`], because no file is open between a
 //!   model and its optimizer. The required time falls to zero as the round waits.
 //!
-//! Databases, and files that have been open since the previous round, delay nothing.
+//! No round waits longer than [`SAVE_TIME_MAX`]. Databases, and files that have been open since the
+//! previous round, delay nothing. An open file is known by its name, so that covers a rotated log.
 
 use super::named_files::{FileStamp, Sighting, Sightings};
 use lote_shared::snapshots::index::EntryContent;
@@ -34,7 +35,6 @@ pub struct Activity {
 
 #[derive(Debug)]
 pub struct OpenFile {
-    since: Duration,
     was_open_in_round: bool,
     /// The version that was stored when the file was first seen open.
     pub closed_version: Option<EntryContent>,
@@ -68,11 +68,7 @@ impl Activity {
         stored_version: impl Fn(&[u8]) -> Option<EntryContent>,
     ) {
         let before = std::mem::take(&mut self.files);
-        self.open.retain(|path, _| {
-            files.get(path).zip(before.get(path)).is_some_and(|(file, earlier)| {
-                file.is_open && file.stamp.inode() == earlier.stamp.inode()
-            })
-        });
+        self.open.retain(|path, _| files.get(path).is_some_and(|file| file.is_open));
 
         for (path, file) in &before {
             if !files.contains_key(path) && !file.is_database {
@@ -91,7 +87,6 @@ impl Activity {
 
             if file.is_open {
                 self.open.entry(path.clone()).or_insert_with(|| OpenFile {
-                    since: now,
                     was_open_in_round: false,
                     closed_version: stored_version(path),
                     is_rewritten: false,
@@ -130,7 +125,7 @@ impl Activity {
     }
 
     pub fn delay(&self, round: DueRound, now: Duration) -> Option<RoundDelay> {
-        let is_blocking = |open: &OpenFile| open.is_rewritten && open.is_recent(now);
+        let is_blocking = |open: &OpenFile| open.is_rewritten && open.may_delay(round, now);
         if let Some((path, _)) = self.open.iter().find(|(_, open)| is_blocking(open)) {
             return Some(RoundDelay::Rewriting(path.clone()));
         }
@@ -146,9 +141,9 @@ impl Activity {
 
     /// Whether a round may take this file although it is open and does not begin with its stored
     /// version.
-    pub fn may_be_unfinished(&self, path: &[u8], now: Duration) -> bool {
+    pub fn may_be_unfinished(&self, path: &[u8], round: DueRound, now: Duration) -> bool {
         self.files.get(path).is_some_and(|file| file.is_database)
-            || self.open.get(path).is_some_and(|open| !open.is_recent(now))
+            || self.open.get(path).is_some_and(|open| !open.may_delay(round, now))
     }
 
     /// The files that the task will probably write while a round reads them.
@@ -180,9 +175,9 @@ impl Activity {
 }
 
 impl OpenFile {
-    /// Whether the file may be part of a save that is under way.
-    fn is_recent(&self, now: Duration) -> bool {
-        !self.was_open_in_round && now.saturating_sub(self.since) < SAVE_TIME_MAX
+    /// Whether the file may be part of a save that is under way, and the round can still wait.
+    fn may_delay(&self, round: DueRound, now: Duration) -> bool {
+        !self.was_open_in_round && now.saturating_sub(round.since) < SAVE_TIME_MAX
     }
 }
 
@@ -272,6 +267,32 @@ mod tests {
         activity.update([("busy".into(), open(LARGE, 0))].into(), Duration::ZERO, |_| None);
         activity.on_spoiled_round(&["busy".into()].into());
         assert_eq!(round_at(&mut activity, 100, "busy", |now| open(LARGE, now)), 100);
+    }
+
+    #[test]
+    fn a_rotating_log_delays_only_one_round() {
+        let log = |now: u64| {
+            let stamp = FileStamp::File { inode: now / 120, length: SMALL, changed_ns: now as i64 };
+            Sighting { stamp, ..open(SMALL, now) }
+        };
+
+        let mut activity = Activity::default();
+        assert_eq!(round_at(&mut activity, 100, "rewritten", log), 400);
+        assert_eq!(round_at(&mut activity, 500, "rewritten", log), 500);
+    }
+
+    #[test]
+    fn a_rewrite_that_begins_while_a_round_waits_does_not_move_its_deadline() {
+        let round = DueRound { since: Duration::ZERO, pause: Duration::ZERO };
+        let just_before = SAVE_TIME_MAX - Duration::from_secs(1);
+        let mut activity = Activity::default();
+        activity.update([("log".into(), open(SMALL, 0))].into(), just_before, |_| None);
+        activity.open.values_mut().for_each(|open| open.is_rewritten = true);
+
+        for (now, is_overdue) in [(just_before, false), (SAVE_TIME_MAX, true)] {
+            assert_eq!(activity.delay(round, now).is_none(), is_overdue);
+            assert_eq!(activity.may_be_unfinished(b"log", round, now), is_overdue);
+        }
     }
 
     #[test]

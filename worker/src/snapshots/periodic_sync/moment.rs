@@ -230,7 +230,7 @@ fn rewind_to_moment(
         }
 
         let is_newer = earlier_stamp.is_none()
-            && stamp.inode().is_some()
+            && matches!(stamp, FileStamp::File { .. })
             && files.created_ns(path).is_ok_and(|created_ns| created_ns > moment.latest_ns);
         if !is_newer {
             spoiled.insert(path.clone());

@@ -172,10 +172,6 @@ impl FileStamp {
         }
     }
 
-    pub fn inode(self) -> Option<u64> {
-        if let FileStamp::File { inode, .. } = self { Some(inode) } else { None }
-    }
-
     pub fn length(self) -> u64 {
         if let FileStamp::File { length, .. } = self { length } else { 0 }
     }

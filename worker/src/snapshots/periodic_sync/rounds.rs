@@ -98,7 +98,7 @@ impl Rounds {
             excluded: &self.outdated,
         };
         let Capture { mut changes, stamps, open, later } = capture(files, &plan)?;
-        self.refuse_new_rewrites(files, &changes, &open, clock())?;
+        self.refuse_new_rewrites(files, &changes, &open, round, clock())?;
 
         // A save may have begun while large files were hashed.
         self.take_in(files, later, clock());
@@ -160,10 +160,11 @@ impl Rounds {
         files: &NamedFiles,
         changes: &StageChanges,
         open: &Paths,
+        round: DueRound,
         now: Duration,
     ) -> io::Result<()> {
         let mut spoiled = Paths::new();
-        for path in open.iter().filter(|path| !self.activity.may_be_unfinished(path, now)) {
+        for path in open.iter().filter(|path| !self.activity.may_be_unfinished(path, round, now)) {
             let Some(change) = changes.inside.get(path) else { continue };
             let Some(stored) = stored_version(files, self.last.as_ref(), path) else { continue };
 

@@ -2,7 +2,7 @@
 
 mod moments;
 
-use super::activity::{DueRound, RoundDelay, SAVE_TIME_MAX};
+use super::activity::{DueRound, QUIET_TIME, RoundDelay, SAVE_TIME_MAX};
 use super::live_file::Spoiled;
 use super::named_files::NamedFiles;
 use super::rounds::{PreparedRound, RoundStep, Rounds};
@@ -25,7 +25,8 @@ struct TestRounds {
     store: ChunkStore,
     files: NamedFiles,
     rounds: Rounds,
-    now: Duration,
+    /// How long the round has been due.
+    waited: Duration,
 }
 
 impl TestRounds {
@@ -35,7 +36,7 @@ impl TestRounds {
         let store = ChunkStore::open(&test.stage.0.join("chunks")).unwrap();
         let files = NamedFiles::open(&test.stage, &test.record, BaseFiles::default()).unwrap();
         let rounds = Rounds::resume(&test.stage, |_| unreachable!()).unwrap();
-        TestRounds { test, store, files, rounds, now: SAVE_TIME_MAX }
+        TestRounds { test, store, files, rounds, waited: QUIET_TIME }
     }
 
     fn write(&self, path: &str, text: &str) -> File {
@@ -51,7 +52,7 @@ impl TestRounds {
     fn step(&mut self) -> io::Result<RoundStep> {
         let round = DueRound { since: Duration::ZERO, pause: Duration::ZERO };
         let open_round = |content| StoredFileReader::new(&self.store, content);
-        self.rounds.step(&self.files, round, || self.now, open_round)
+        self.rounds.step(&self.files, round, || self.waited, open_round)
     }
 
     fn prepare(&mut self) -> PreparedRound {
@@ -117,13 +118,14 @@ fn a_rewrite_holds_rounds_back_for_five_minutes_and_is_then_marked() {
     task.restart_worker();
     assert!(task.waits_for_rewrite_of("runs/model"));
 
-    task.now += SAVE_TIME_MAX;
+    task.waited = SAVE_TIME_MAX;
     let prepared = task.prepare();
     let index = prepared.changes.write(&mut io::sink()).unwrap();
     let marked: Vec<_> = UnfinishedFile::all_in(&index).map(|file| file.path).collect();
     assert_eq!(marked, [b"runs/model"]);
     task.store(prepared).unwrap();
 
+    task.waited = QUIET_TIME;
     model.write_all(b"lf").unwrap();
     drop(model);
     task.rounds.check_open_files(&task.files);
@@ -161,6 +163,7 @@ fn a_large_file_may_only_grow_or_be_replaced_during_the_upload() {
         let mut task = TestRounds::new();
         let large = task.write("runs/large", "old");
         large.set_len(LARGE_BYTES).unwrap();
+        task.waited = SAVE_TIME_MAX;
 
         let prepared = task.prepare();
         change(&task, &large);

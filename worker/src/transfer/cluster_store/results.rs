@@ -1,17 +1,20 @@
 //! Streams the results of tasks that run in a snapshot to a coordinator. No copy of a result
 //! touches this machine's disk.
 
-use super::{ClusterStore, StorageClient, convert_error};
+use super::{ClusterStore, Protocol, StorageClient, convert_error};
 use crate::transfer::Error;
 use lote_shared::chunks::fetch::upload::{ChunkUpload, SealedChunk};
 use lote_shared::chunks::file_trailer::Seal;
 use lote_shared::chunks::write::{ChunkSink, ChunkWriter};
 use lote_shared::chunks::{self, ChunkId, ChunkPosition, Manifest};
 use lote_shared::protocol_io::data::DataRequest;
+use lote_types::protocol::snapshot_results::ResultTicket;
 use std::io;
+use std::time::Duration;
 use tokio::sync::mpsc;
 
 const CHUNKS_AHEAD: usize = 2;
+const TICKET_CHECK_INTERVAL: Duration = Duration::from_secs(10);
 
 impl ClusterStore {
     /// Uploads what `pack` writes on a blocking thread, and then sends the request that `commit`
@@ -42,6 +45,23 @@ impl ClusterStore {
         };
 
         self.with_client(&self.endpoints.peers(), send).await
+    }
+
+    /// Returns once the cluster refuses the ticket, as it does for a deleted job. This takes no
+    /// permit, because the uploads that it should end may hold all of them.
+    pub(crate) async fn wait_for_refusal(&self, ticket: &ResultTicket) -> Error {
+        loop {
+            tokio::time::sleep(TICKET_CHECK_INTERVAL).await;
+
+            let request = DataRequest::ResultAnnounced { ticket: ticket.clone(), bytes: 0 };
+            let send = async move |client: &mut StorageClient| {
+                client.send_acknowledged(&request).await.map_err(convert_error)
+            };
+            let stream = self.open(&self.endpoints.peers(), Protocol::Data).await;
+            if let Err(refusal @ Error::Refused(_)) = self.with_client_on(stream, send).await {
+                return refusal;
+            }
+        }
     }
 
     /// Sends a request about a result that needs no content.

@@ -63,7 +63,16 @@ impl NamedFiles {
         }
     }
 
-    pub(super) fn add(&mut self, other: &NamedFiles) {
+    /// Notes a file of the user that stays, in a list that has no tally.
+    pub fn note_kept(&mut self, path: &[u8]) {
+        self.note(DifferenceKind::Kept, &String::from_utf8_lossy(path));
+    }
+
+    pub(super) fn list_kept(&self) -> Option<String> {
+        self.list(DifferenceKind::Kept, &FileTally(self.0.len() as u64, String::new()))
+    }
+
+    pub fn add(&mut self, other: &NamedFiles) {
         for NamedFile { kind, path } in &other.0 {
             self.note(*kind, path);
         }

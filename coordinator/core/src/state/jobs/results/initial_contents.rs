@@ -5,7 +5,8 @@ use super::{RESULTS_MAX, StoredResult};
 use crate::state::{Cluster, JobFilter, JobRecord};
 use lote_types::content::Manifest;
 use lote_types::model::{AccountId, Owner, TaskId, Timestamp};
-use lote_types::protocol::snapshot_results::{ResultKind, ResultMetadata, ResultOrigin};
+use lote_types::protocol::results_delivery::Remark;
+use lote_types::protocol::snapshot_results::{ResultKind, ResultOrigin};
 use lote_types::spec::folder_snapshot::{AwaitedResults, Snapshot, SnapshotContents};
 use lote_types::spec::{DependencyEvent, DependencyTarget, JobDependency};
 use std::collections::{BTreeMap, BTreeSet};
@@ -133,15 +134,10 @@ impl Cluster {
 
     /// Leaves out the facts that only a report needs, because a task may get thousands of origins.
     fn origin_for_merge(&self, job: &JobRecord, result: &StoredResult) -> ResultOrigin {
-        let origin = self.result_origin(job, result);
-        ResultOrigin {
-            facts: ResultMetadata {
-                kind: origin.facts.kind,
-                umask: origin.facts.umask,
-                ..ResultMetadata::default()
-            },
-            ..origin
-        }
+        let mut origin = self.result_origin(job, result);
+        origin.facts.error_file = None;
+        origin.facts.remarks.0.retain(|remark, _| *remark == Remark::Unreadable);
+        origin
     }
 
     /// The runs whose results a task may see. Each comes with the task's id, if only the task of

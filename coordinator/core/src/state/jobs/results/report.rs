@@ -46,8 +46,11 @@ impl Cluster {
     }
 
     fn report_rounds(&self, job: &JobRecord, task: Option<&TaskId>, report: &mut ResultsReport) {
-        let has_sync = job.spec.snapshot.as_ref().is_some_and(|snapshot| !snapshot.sync.is_empty());
-        let Some(container) = self.results_container(job).filter(|_| has_sync) else { return };
+        let patterns = job.spec.snapshot.as_ref().map_or(&[][..], |snapshot| &snapshot.sync);
+        let Some(container) = self.results_container(job).filter(|_| !patterns.is_empty()) else {
+            return;
+        };
+        let syncs_all = patterns.iter().any(|pattern| matches!(pattern.as_str(), "." | "./" | "*"));
 
         // A large job has too many results to read, so its running tasks stand for it.
         let mut tasks: Vec<Option<&TaskId>> = Vec::new();
@@ -61,10 +64,16 @@ impl Cluster {
         let results = tasks.into_iter().flat_map(|task| self.results(job, task, ""));
         for result in results.take(NOTES_MAX) {
             let outdated = match result.facts.kind {
-                ResultKind::LastRound => &mut report.outdated_at_resume,
+                ResultKind::LastRound => {
+                    report.has_resumed_in_part |= !syncs_all;
+                    &mut report.outdated_at_resume
+                }
                 ResultKind::Round if !result.is_outdated(container) => {
                     if task.is_none() {
                         report.last_round = report.last_round.max(Some(result.stored));
+                    }
+                    if let Some(Ok(delivery)) = &result.outcome {
+                        report.unsynced.add(&delivery.unsynced);
                     }
                     &mut report.outdated_in_rounds
                 }

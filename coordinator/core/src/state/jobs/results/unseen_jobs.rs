@@ -43,8 +43,30 @@ impl Cluster {
             }
         }
 
-        self.remove_awaited(account, awaited, &mut unseen);
+        // A job awaits only older jobs, so a long chain need not be followed to its start.
+        self.visit_awaited(account, awaited, |job| {
+            unseen.remove(&job.key);
+            unseen.keys().next().is_some_and(|oldest| *oldest < job.key)
+        });
         unseen.into_values().rev().collect()
+    }
+
+    /// The unfinished runs with `--sync` among the awaited jobs, and among the jobs that those
+    /// still await. Each comes with the time of its submission.
+    pub fn syncing_runs(
+        &self,
+        account: AccountId,
+        awaited: &[AwaitedResults],
+    ) -> Vec<(JobKey, Timestamp)> {
+        let mut syncing = Vec::new();
+        self.visit_awaited(account, awaited, |job| {
+            let is_pending = self.has_pending_files(job);
+            if is_pending && job.spec.snapshot.as_ref().is_some_and(|sent| !sent.sync.is_empty()) {
+                syncing.extend(self.runs(job.key).map(|run| (run.key, run.created)));
+            }
+            is_pending
+        });
+        syncing
     }
 
     /// Whether a run of the job may still write files, or its files have yet to reach its folder.
@@ -57,29 +79,23 @@ impl Cluster {
         })
     }
 
-    /// Removes the awaited jobs, and the jobs that those have awaited in turn.
-    fn remove_awaited(
+    /// Visits the awaited jobs, and where `visit` returns true, the jobs that those await in turn.
+    fn visit_awaited(
         &self,
         account: AccountId,
         awaited: &[AwaitedResults],
-        unseen: &mut BTreeMap<JobKey, PendingJob<'_>>,
+        mut visit: impl FnMut(&JobRecord) -> bool,
     ) {
         let mut to_visit: Vec<&AwaitedResults> = awaited.iter().collect();
         let mut visited = BTreeSet::new();
 
-        while let Some(next) = to_visit.pop()
-            && let Some(oldest) = unseen.keys().next().copied()
-        {
+        while let Some(next) = to_visit.pop() {
             let Some(job) = self.job_by_id(account, &next.job) else { continue };
             let key = job.first_run();
-            // A job awaits only older jobs, so a long chain need not be followed to its start.
-            if key < oldest || !visited.insert(key) {
-                continue;
+            if visited.insert(key) && visit(self.job(key).unwrap_or(job)) {
+                let snapshots = self.runs(key).filter_map(|run| run.spec.snapshot.as_deref());
+                to_visit.extend(snapshots.flat_map(|snapshot| &snapshot.after));
             }
-
-            unseen.remove(&key);
-            let snapshots = self.runs(key).filter_map(|run| run.spec.snapshot.as_deref());
-            to_visit.extend(snapshots.flat_map(|snapshot| &snapshot.after));
         }
     }
 }
