@@ -30,16 +30,24 @@ pub const REAL_LAB: &str = "test_packages_in_a_lab.py";
 /// Runs all tests but [`REAL_LAB`] with each generation, or those that `extra_args` selects;
 /// `extra_args` goes to pytest.
 pub fn run(steps: &mut Steps, tools: &TestTools, extra_args: &[String]) {
-    let selection = [format!("--ignore={REAL_LAB}")];
-    for generation in [OLDEST, NEWEST] {
-        match extra_args {
-            [] => run_for_conformance(steps, generation, generation, tools, selection.to_vec()),
-            _ => run_selected(steps, generation, tools, &selection, extra_args),
-        }
-    }
     if extra_args.is_empty() {
-        run_selected(steps, MIDDLE, tools, &[WORKFLOW.to_owned()], &[]);
+        run_for_conformance(steps, OLDEST, OLDEST, tools, all_but_the_lab());
+        return newer_generations(steps, tools);
     }
+
+    for generation in [OLDEST, NEWEST] {
+        run_selected(steps, generation, tools, &all_but_the_lab(), extra_args);
+    }
+}
+
+/// Runs the tests that depend on the generation with all generations but the oldest.
+pub fn newer_generations(steps: &mut Steps, tools: &TestTools) {
+    run_for_conformance(steps, NEWEST, NEWEST, tools, all_but_the_lab());
+    run_selected(steps, MIDDLE, tools, &[WORKFLOW.to_owned()], &[]);
+}
+
+fn all_but_the_lab() -> Vec<String> {
+    vec![format!("--ignore={REAL_LAB}")]
 }
 
 /// Runs a whole lab in an emulated machine. The test runs alone and with an optimised build,
@@ -104,7 +112,7 @@ fn run_for_conformance(
     }
 }
 
-fn pytest(steps: &mut Steps, generation: &str, tools: &TestTools) -> Option<Pytest> {
+pub fn pytest(steps: &mut Steps, generation: &str, tools: &TestTools) -> Option<Pytest> {
     let python = python(steps, generation)?;
     Some(tools.pass_to(Pytest::new(python, root().join("tests/clients"))))
 }

@@ -22,7 +22,7 @@ pub fn run_side_by_side(steps: &mut Steps, tests: &[&str]) {
     }
 }
 
-fn pytest(steps: &mut Steps) -> Option<Pytest> {
+pub fn pytest(steps: &mut Steps) -> Option<Pytest> {
     let python = clients::python(steps, clients::OLDEST)?;
     Some(Pytest::new(python, root().join("tests/cluster")))
 }

@@ -24,7 +24,7 @@ const SCENARIOS: &str = include_str!("../scenarios.txt");
 
 /// The test runs from whose results the page is generated.
 const RUNS: [&str; 3] = ["unit", "clients-py14", "clients-py16"];
-/// The client tests of the short suite. The long run has them among those of `clients-py14`.
+/// The client tests of the short suite. `test clients` has them among those of `clients-py14`.
 const SHORT_RUN: &str = "clients-short";
 
 /// The path of a test run's results.
@@ -38,12 +38,18 @@ fn save(file: &Path, text: &str) -> Result<()> {
         .with_context(|| format!("could not write {}", file.display()))
 }
 
-/// Saves nextest's latest results for this profile, before the next run overwrites them.
-pub fn save_nextest_results(profile: &str) -> Result<()> {
+/// Saves nextest's latest results for this profile, before the next run overwrites them. Returns
+/// how many tests passed.
+pub fn save_nextest_results(profile: &str) -> Result<usize> {
     let source = target().join("nextest").join(profile).join("junit.xml");
     let text = fs::read_to_string(&source)
         .with_context(|| format!("could not read {}", source.display()))?;
-    save(&results_path("unit"), &text)
+    save(&results_path("unit"), &text)?;
+    Ok(count_passed(&text))
+}
+
+pub fn count_passed(junit: &str) -> usize {
+    test_cases(junit).iter().filter(|(_, passed)| *passed).count()
 }
 
 /// Records the tests that a run's results list as failed but that passed on a retry.

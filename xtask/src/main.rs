@@ -1,8 +1,8 @@
 //! `cargo xtask`: the repository's development tasks other than building.
 //!
 //! Each step prints its command before running it, and every call ends with a summary of times.
-//! `verify` only checks; `fix` changes files. The only state is in `target/`: virtual environments
-//! and temporary data.
+//! `verify` only checks; `fix` changes files. The only state is in `target/`: virtual environments,
+//! temporary data, and the results of the long run.
 
 mod bench;
 mod clients;
@@ -10,6 +10,7 @@ mod cluster;
 mod conformance;
 mod dist;
 mod isolation;
+mod long_run;
 mod package;
 mod prerequisites;
 mod pytest;
@@ -43,10 +44,15 @@ enum XtaskCommand {
     Test {
         #[arg(value_enum, default_value = "short")]
         suite: Suite,
+        /// Runs only these parts of `all`, even if they have passed.
+        #[arg(long = "part", value_name = "NAME", value_delimiter = ',', value_parser = parse_part)]
+        parts: Vec<String>,
         /// Handed on to the test runner: `cargo xtask test clients -- -k blob`.
         #[arg(last = true)]
         more: Vec<String>,
     },
+    /// Lists the parts of `test all`.
+    Parts,
     /// Measures something, beside a baseline of the same run.
     Bench {
         #[arg(value_enum)]
@@ -89,8 +95,12 @@ fn main() -> ExitCode {
     let arguments = XtaskArguments::parse();
     let mut steps = Steps::default();
     match &arguments.task {
-        XtaskCommand::Test { suite, more: extra_args } => {
-            suites::run(&mut steps, *suite, extra_args)
+        XtaskCommand::Test { suite, parts, more: extra_args } => {
+            suites::run(&mut steps, *suite, parts, extra_args)
+        }
+        XtaskCommand::Parts => {
+            println!("{}", long_run::part_names().join("\n"));
+            return ExitCode::SUCCESS;
         }
         XtaskCommand::Bench { name, profile, recorded, more: extra_args } => {
             bench::run(&mut steps, *name, profile, *recorded, extra_args)
@@ -104,6 +114,12 @@ fn main() -> ExitCode {
         XtaskCommand::Fix => fix(&mut steps),
     }
     steps.finish()
+}
+
+fn parse_part(name: &str) -> Result<String> {
+    let names = long_run::part_names();
+    anyhow::ensure!(names.iter().any(|known| known == name), "the parts are {}", names.join(", "));
+    Ok(name.to_owned())
 }
 
 fn verify(steps: &mut Steps) {

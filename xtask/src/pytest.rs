@@ -4,9 +4,9 @@
 //! each retried test, so that the race gets fixed. `tests/harness/failures.py` decides which
 //! failures are final.
 
-use crate::isolation;
 use crate::steps::Steps;
 use crate::workspace::{self, target};
+use crate::{conformance, isolation};
 use anyhow::{Context, Result, bail, ensure};
 use serde::Deserialize;
 use std::collections::BTreeMap;
@@ -35,6 +35,7 @@ pub struct Pytest {
     dist_mode: Option<&'static str>,
     /// The caller's own arguments for pytest. They may select no test at all.
     extra_args: Vec<String>,
+    junit_file: Option<PathBuf>,
 }
 
 /// The report that `tests/harness/failures.py` writes.
@@ -43,11 +44,11 @@ struct PytestReport {
     /// Whether every test that was selected has run.
     is_complete: bool,
     /// How many tests passed. The harness of a release does not count them.
-    passed: Option<u32>,
+    passed: Option<usize>,
     /// Each failed test, with the reason if it gets no second try.
     failed: BTreeMap<String, Option<String>>,
     /// How many tests were skipped, by reason.
-    skipped: BTreeMap<String, u32>,
+    skipped: BTreeMap<String, usize>,
 }
 
 impl Pytest {
@@ -59,6 +60,7 @@ impl Pytest {
             variables: Vec::new(),
             dist_mode: None,
             extra_args: Vec::new(),
+            junit_file: None,
         }
     }
 
@@ -76,6 +78,11 @@ impl Pytest {
         Pytest { extra_args: with_extra_args.to_vec(), ..self }
     }
 
+    /// Counts the passed tests in this new JUnit file, for a harness that does not count them.
+    pub fn count_from_junit(self, file: PathBuf) -> Pytest {
+        Pytest { junit_file: Some(file), ..self }
+    }
+
     /// Runs two tests on each core, as they mostly wait for processes. `dist_mode` is a value of
     /// xdist's `--dist`.
     pub fn parallel(self, dist_mode: &'static str) -> Pytest {
@@ -87,10 +94,9 @@ impl Pytest {
     pub fn run(&self, steps: &mut Steps, name: &str, selection: &[String]) -> Vec<String> {
         let mut notes = Vec::new();
         let mut passed = Vec::new();
-        let mut ran_nothing = false;
+        let mut report = PytestReport::default();
         steps.run(name, || {
-            let report = self.first_try(selection, &mut notes)?;
-            ran_nothing = report.passed == Some(0) && report.failed.is_empty();
+            report = self.first_try(selection, &mut notes)?;
 
             let mut failed = Vec::new();
             for test in report.second_tries()? {
@@ -103,7 +109,8 @@ impl Pytest {
             Ok(())
         });
 
-        if ran_nothing {
+        steps.count_tests(report.passed.unwrap_or(0) + passed.len(), report.skipped.values().sum());
+        if report.passed == Some(0) && report.failed.is_empty() {
             steps.mark_last_as_skipped();
         }
         notes.into_iter().for_each(|note| steps.note(format!("{name}: {note}")));
@@ -118,8 +125,14 @@ impl Pytest {
                 format!("--numprocesses={}", 2 * workspace::cores()),
             ]);
         }
+        arguments
+            .extend(self.junit_file.iter().map(|file| format!("--junitxml={}", file.display())));
 
-        let (code, report) = self.invoke(&arguments)?;
+        let (code, mut report) = self.invoke(&arguments)?;
+        if let Some(file) = self.junit_file.as_ref().filter(|file| file.exists()) {
+            report.passed = Some(conformance::count_passed(&fs::read_to_string(file)?));
+        }
+
         notes.extend(
             fs::read_to_string(scratch_path("notes.txt"))
                 .unwrap_or_default()

@@ -6,14 +6,15 @@
 //! `test_released_data.py` opens a small data folder of each release. If `LOTE_COMPAT` or else
 //! `../shared/compat` has larger folders and backups, the `check.py` there opens them.
 
+pub mod last_release;
 mod reworded_messages;
 
 use crate::clients::{self, TestTools};
 use crate::isolation;
 use crate::pytest::Pytest;
 use crate::steps::Steps;
-use crate::workspace::{self, root, target};
-use anyhow::{Context, Result, bail, ensure};
+use crate::workspace::{self, git, root, target};
+use anyhow::{Context, Result, bail};
 use std::collections::BTreeSet;
 use std::net::{Ipv4Addr, TcpListener};
 use std::path::PathBuf;
@@ -278,10 +279,23 @@ const RELEASES: [ReleasedBuild; 5] = [
     },
 ];
 
+/// The commits of all releases, oldest first.
+pub fn commits() -> impl DoubleEndedIterator<Item = &'static str> {
+    RELEASES.iter().map(|release| release.commit)
+}
+
+fn has_commit(commit: &str) -> bool {
+    git(&["cat-file", "-e", commit]).is_ok()
+}
+
+/// The folder with the releases' binaries and larger data folders. It need not exist.
+pub fn compat_dir() -> PathBuf {
+    std::env::var_os("LOTE_COMPAT").map_or_else(|| root().join("../shared/compat"), PathBuf::from)
+}
+
 /// Opens the folders that each release has written.
 pub fn open_data_folders(steps: &mut Steps) {
-    let compat_dir = std::env::var_os("LOTE_COMPAT")
-        .map_or_else(|| root().join("../shared/compat"), PathBuf::from);
+    let compat_dir = compat_dir();
     for ReleasedBuild { commit, .. } in RELEASES {
         if !compat_dir.join(commit).exists() {
             let directory = compat_dir.display();
@@ -289,16 +303,18 @@ pub fn open_data_folders(steps: &mut Steps) {
                 "the larger folders of {commit} were NOT OPENED: they are not in {directory} \
                  (LOTE_COMPAT)"
             ));
+            steps.count_tests(0, 1);
             continue;
         }
 
-        steps.run(&format!("folders that {commit} has written"), || {
+        let has_passed = steps.run(&format!("folders that {commit} has written"), || {
             wait_for_ports()?;
             let mut check = isolation::isolated(Command::new("python3"));
             check.arg(compat_dir.join("check.py")).arg(commit);
             // Run tasks as the worker's user, because the archives do not keep the owners of files.
             workspace::run(check.env("LOTE", workspace::lote()).env("LOTE_TASK_USERS", "worker"))
         });
+        steps.count_tests(has_passed.into(), 0);
     }
 }
 
@@ -319,22 +335,26 @@ fn wait_for_ports() -> Result<()> {
 /// daily tests run it with those packages.
 const NEEDS_NEWER_PACKAGES: &str = "test_sign_in.py";
 
-/// Runs the releases' client tests. Skips a file that equals its current version or a later
-/// release's version. `extra_args` goes to pytest.
-pub fn client_tests(steps: &mut Steps, tools: &TestTools, extra_args: &[String]) {
+/// Runs the client tests of all releases, or `only` of one. Skips a file that equals its current
+/// version or a later release's version. `extra_args` goes to pytest.
+pub fn client_tests(
+    steps: &mut Steps,
+    tools: &TestTools,
+    only: Option<&str>,
+    extra_args: &[String],
+) {
     let Some(python) = clients::python(steps, clients::OLDEST) else { return };
-    let mut seen_versions = BTreeSet::new();
-    for release in RELEASES.iter().rev() {
+    for release in
+        RELEASES.iter().rev().filter(|release| only.is_none_or(|only| only == release.commit))
+    {
         let commit = release.commit;
-        if git(&["cat-file", "-e", commit]).is_err() {
-            steps.note(format!(
-                "the client tests of {commit} were NOT RUN: this clone does not have that commit"
-            ));
+        if !has_commit(commit) {
+            steps.skip(&format!("client tests of {commit}"), "this clone lacks that commit");
             continue;
         }
 
         let unpacked = steps.run_for_value(&format!("files of {commit}"), || {
-            Ok((unpack(commit)?, changed_files(commit, &mut seen_versions)?))
+            Ok((unpack(commit)?, files_to_run(commit)?))
         });
         let Some((folder, mut selection)) = unpacked.filter(|(_, files)| !files.is_empty()) else {
             continue;
@@ -348,6 +368,7 @@ pub fn client_tests(steps: &mut Steps, tools: &TestTools, extra_args: &[String])
             .variable("LOTE_LARGE_FILE_MIB", "300")
             .plugin("harness.isolation")
             .plugin("harness.failures")
+            .count_from_junit(folder.join("junit.xml"))
             .parallel("loadfile");
 
         let mut skipped_tests = release.skipped_tests.to_vec();
@@ -390,6 +411,18 @@ fn unpack(commit: &str) -> Result<PathBuf> {
     Ok(folder)
 }
 
+/// Returns the release's test files in the versions that no later release has.
+fn files_to_run(commit: &str) -> Result<Vec<String>> {
+    let mut seen_versions = BTreeSet::new();
+    for later in commits().rev().take_while(|later| *later != commit) {
+        changed_files(later, &mut seen_versions)?;
+    }
+
+    let files = changed_files(commit, &mut seen_versions)?;
+    println!("{} test files run in the form of {commit}", files.len());
+    Ok(files)
+}
+
 /// Returns the release's test files that differ from the current files and from all versions in
 /// `seen_versions`, and adds them to `seen_versions`.
 fn changed_files(commit: &str, seen_versions: &mut BTreeSet<String>) -> Result<Vec<String>> {
@@ -412,22 +445,5 @@ fn changed_files(commit: &str, seen_versions: &mut BTreeSet<String>) -> Result<V
             files.push(name.to_owned());
         }
     }
-    println!("{} test files run in the form of {commit}", files.len());
     Ok(files)
-}
-
-/// Runs git and returns its output.
-fn git(arguments: &[&str]) -> Result<String> {
-    let output = Command::new("git")
-        .current_dir(root())
-        .args(arguments)
-        .output()
-        .context("could not start git")?;
-    ensure!(
-        output.status.success(),
-        "git {}: {}",
-        arguments[0],
-        String::from_utf8_lossy(&output.stderr).trim()
-    );
-    Ok(String::from_utf8(output.stdout)?)
 }

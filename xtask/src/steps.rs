@@ -2,6 +2,7 @@
 //! not stop later steps.
 
 use anyhow::Result;
+use serde::{Deserialize, Serialize};
 use std::process::ExitCode;
 use std::time::{Duration, Instant};
 
@@ -10,6 +11,18 @@ use std::time::{Duration, Instant};
 pub struct Steps {
     finished: Vec<FinishedStep>,
     notes: Vec<String>,
+    passed_tests: usize,
+    skipped_tests: usize,
+}
+
+/// The result of several steps together.
+#[derive(Debug, Serialize, Deserialize)]
+pub struct GroupSummary {
+    /// The worst outcome of a step. A group without steps counts as skipped.
+    pub outcome: StepOutcome,
+    pub duration: Duration,
+    pub passed_tests: usize,
+    pub skipped_tests: usize,
 }
 
 #[derive(Debug)]
@@ -19,8 +32,9 @@ struct FinishedStep {
     outcome: StepOutcome,
 }
 
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum StepOutcome {
+/// Ordered from the best to the worst.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub enum StepOutcome {
     Passed,
     /// The step found nothing wrong, but this machine could run none of its tests.
     Skipped,
@@ -49,6 +63,41 @@ impl Steps {
         };
         self.finished.push(FinishedStep { name: name.to_owned(), duration, outcome });
         result.ok()
+    }
+
+    /// Runs several steps, and sums them up.
+    pub fn run_group(&mut self, run: impl FnOnce(&mut Steps)) -> GroupSummary {
+        let mut group = Steps::default();
+        run(&mut group);
+
+        let worst = group.finished.iter().map(|step| step.outcome).max();
+        let summary = GroupSummary {
+            outcome: worst.unwrap_or(StepOutcome::Skipped),
+            duration: group.finished.iter().map(|step| step.duration).sum(),
+            passed_tests: group.passed_tests,
+            skipped_tests: group.skipped_tests,
+        };
+
+        self.finished.extend(group.finished);
+        self.notes.extend(group.notes);
+        summary
+    }
+
+    /// Adds to the counts of the current group.
+    pub fn count_tests(&mut self, passed: usize, skipped: usize) {
+        self.passed_tests += passed;
+        self.skipped_tests += skipped;
+    }
+
+    /// Records a step that this machine cannot run.
+    pub fn skip(&mut self, name: &str, reason: &str) {
+        let outcome = StepOutcome::Skipped;
+        self.finished.push(FinishedStep {
+            name: name.to_owned(),
+            duration: Duration::ZERO,
+            outcome,
+        });
+        self.note(format!("{name}: NOT RUN: {reason}"));
     }
 
     /// Records that the last step skipped all of its tests, so that it does not count as passed.
@@ -123,6 +172,22 @@ mod tests {
         assert_ne!(outcome(&[true, false, true]), success);
         assert_ne!(outcome(&[false]), success);
         assert_ne!(outcome(&[]), success);
+    }
+
+    #[test]
+    fn a_group_has_the_worst_outcome_of_its_own_steps() {
+        let mut steps = Steps::default();
+        let failed = steps.run_group(|steps| {
+            steps.run("broken", || anyhow::bail!("it did not"));
+            steps.skip("fuzzing", "no tool");
+        });
+        let skipped = steps.run_group(|steps| {
+            steps.skip("fuzzing", "no tool");
+            steps.run("sound", || Ok(()));
+        });
+
+        assert_eq!([failed.outcome, skipped.outcome], [StepOutcome::Failed, StepOutcome::Skipped]);
+        assert_eq!(steps.count(StepOutcome::Failed), 1);
     }
 
     #[test]

@@ -3,7 +3,7 @@
 use crate::clients::{self, TestTools};
 use crate::steps::Steps;
 use crate::unit::{self, UnitTests};
-use crate::{cluster, conformance, released, selection, workspace};
+use crate::{cluster, conformance, long_run, released, selection, workspace};
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, clap::ValueEnum)]
 pub enum Suite {
@@ -13,7 +13,7 @@ pub enum Suite {
     Ci,
     /// The tests that `ci` adds to `short`, which has to have run before.
     RestOfCi,
-    /// The long run: every test.
+    /// The long run: every test, in parts. It leaves out the parts that have passed on this commit.
     All,
     /// Unit tests of every crate, and house rules.
     Unit,
@@ -29,9 +29,15 @@ pub enum Suite {
     Lab,
 }
 
-/// Runs a suite; `extra_args` goes to its test runners.
-pub fn run(steps: &mut Steps, suite: Suite, extra_args: &[String]) {
-    if matches!(suite, Suite::Short | Suite::Ci | Suite::RestOfCi) && !extra_args.is_empty() {
+/// Runs a suite. `parts` selects parts of the long run; `extra_args` goes to the test runners.
+pub fn run(steps: &mut Steps, suite: Suite, parts: &[String], extra_args: &[String]) {
+    if suite != Suite::All && !parts.is_empty() {
+        steps.run("arguments", || anyhow::bail!("only `cargo xtask test all` takes --part"));
+        return;
+    }
+    if matches!(suite, Suite::Short | Suite::Ci | Suite::RestOfCi | Suite::All)
+        && !extra_args.is_empty()
+    {
         let hint = format!("cargo xtask test clients -- {}", extra_args.join(" "));
         steps.run("arguments", || {
             anyhow::bail!("arguments after `--` need one kind of tests, as in `{hint}`")
@@ -58,18 +64,7 @@ pub fn run(steps: &mut Steps, suite: Suite, extra_args: &[String]) {
             rest_of_ci(steps);
         }
         Suite::RestOfCi => rest_of_ci(steps),
-        Suite::All => {
-            unit::run(steps, UnitTests::All, extra_args);
-            let tools = TestTools::all(steps, extra_args);
-            clients::run(steps, &tools, extra_args);
-            cluster::run_alone(steps, &[], extra_args);
-            released::open_data_folders(steps);
-            released::client_tests(steps, &tools, extra_args);
-            clients::real_lab(steps, extra_args);
-            if extra_args.is_empty() {
-                check_conformance(steps);
-            }
-        }
+        Suite::All => long_run::run(steps, parts),
         Suite::Unit => unit::run(steps, UnitTests::WithoutSimulator, extra_args),
         Suite::Sim => unit::run(steps, UnitTests::Simulator, extra_args),
         Suite::Clients => {
@@ -81,7 +76,7 @@ pub fn run(steps: &mut Steps, suite: Suite, extra_args: &[String]) {
         Suite::Released => {
             released::open_data_folders(steps);
             let tools = TestTools::all(steps, extra_args);
-            released::client_tests(steps, &tools, extra_args);
+            released::client_tests(steps, &tools, None, extra_args);
         }
     }
 }

@@ -57,31 +57,37 @@ pub fn run(steps: &mut Steps, tests: UnitTests, extra_args: &[String]) {
     let mut notes = Vec::new();
     if !has_nextest {
         let note = "cargo-nextest is not installed, so each test program had a time limit instead \
-                    of each test";
+                    of each test, and the tests were not counted";
         notes.push(note.to_owned());
     }
 
-    steps.run(tests.step_name(), || {
+    let counts = steps.run_for_value(tests.step_name(), || {
         let unrunnable = prerequisites::unrunnable_tests(&mut notes)?;
         let mut excluded: Vec<&str> = tests.excluded();
         excluded.extend(unrunnable.iter().map(String::as_str));
 
-        if has_nextest {
-            nextest(tests, &excluded, extra_args)
+        let passed = if has_nextest {
+            nextest(tests, &excluded, extra_args)?
         } else {
-            cargo_test(tests, &excluded, extra_args)
-        }
+            cargo_test(tests, &excluded, extra_args)?;
+            0
+        };
+        Ok((passed, unrunnable.len()))
     });
+
+    if let Some((passed, skipped)) = counts {
+        steps.count_tests(passed, skipped);
+    }
     notes.into_iter().for_each(|note| steps.note(note));
 }
 
-fn is_slow() -> bool {
+pub fn is_slow() -> bool {
     std::env::var_os("LOTE_SLOW").is_some_and(|value| value == "1")
 }
 
 /// Runs nextest. Passes the whole workspace and a filter, because cargo builds other variants of
-/// the dependencies for each selection of crates.
-fn nextest(tests: UnitTests, excluded: &[&str], extra_args: &[String]) -> Result<()> {
+/// the dependencies for each selection of crates. Returns how many passed tests it has recorded.
+fn nextest(tests: UnitTests, excluded: &[&str], extra_args: &[String]) -> Result<usize> {
     let mut filter = match tests {
         UnitTests::Simulator => format!("package({SIMULATOR})"),
         UnitTests::WithoutSimulator => format!("not package({SIMULATOR})"),
@@ -108,9 +114,9 @@ fn nextest(tests: UnitTests, excluded: &[&str], extra_args: &[String]) -> Result
     workspace::run(command.args(tests.included()).args(extra_args))?;
 
     if tests.has_all_conformance_tests() && extra_args.is_empty() {
-        conformance::save_nextest_results(profile)?;
+        return conformance::save_nextest_results(profile);
     }
-    Ok(())
+    Ok(0)
 }
 
 fn cargo_test(tests: UnitTests, excluded: &[&str], extra_args: &[String]) -> Result<()> {

@@ -1,6 +1,6 @@
 //! The workspace's paths, and helpers that run commands.
 
-use anyhow::{Context, Result, bail};
+use anyhow::{Context, Result, bail, ensure};
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
@@ -87,6 +87,34 @@ pub fn run_for_code(command: &mut Command) -> Result<i32> {
     println!("$ {line}");
     let status = command.status().with_context(|| format!("could not start `{line}`"))?;
     status.code().with_context(|| format!("`{line}` ended with {status}"))
+}
+
+/// Runs git and returns its output.
+pub fn git(arguments: &[&str]) -> Result<String> {
+    let output = Command::new("git")
+        .current_dir(root())
+        .args(arguments)
+        .output()
+        .context("could not start git")?;
+    ensure!(
+        output.status.success(),
+        "git {}: {}",
+        arguments[0],
+        String::from_utf8_lossy(&output.stderr).trim()
+    );
+    Ok(String::from_utf8(output.stdout)?)
+}
+
+/// The names in a folder, sorted.
+pub fn file_names(folder: &Path) -> Result<Vec<String>> {
+    let mut names = Vec::new();
+    for entry in
+        folder.read_dir().with_context(|| format!("could not list {}", folder.display()))?
+    {
+        names.push(entry?.file_name().to_string_lossy().into_owned());
+    }
+    names.sort();
+    Ok(names)
 }
 
 pub fn cores() -> usize {
