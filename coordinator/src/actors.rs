@@ -18,6 +18,7 @@
 //! never notice a restart.
 
 pub mod autoscaler;
+mod azure_urls;
 mod cluster_supervisor;
 mod deadlines;
 pub mod faults;

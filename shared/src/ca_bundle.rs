@@ -23,19 +23,30 @@ pub fn write(path: &Path, authority: &str) -> io::Result<()> {
         None => String::new(),
     };
 
-    // Add the cluster's CA only if it is missing: the user's variables may point to a bundle that
-    // already has it.
-    if !text.contains(authority.trim()) {
+    // Add only the missing certificates: the user's variables may point to a bundle that already
+    // has some of them.
+    for certificate in authority.split_inclusive("-----END CERTIFICATE-----\n") {
+        if text.contains(certificate.trim()) {
+            continue;
+        }
         if !text.is_empty() && !text.ends_with('\n') {
             text.push('\n');
         }
-        text.push_str(authority);
+        text.push_str(certificate);
     }
 
     let temporary = path.with_extension("new");
     fs::write(&temporary, text)?;
     fs::set_permissions(&temporary, fs::Permissions::from_mode(0o644))?;
     fs::rename(temporary, path)
+}
+
+/// Reads a bundle, unless it is implausibly large.
+pub fn read(path: &Path) -> io::Result<String> {
+    if fs::metadata(path)?.len() > BYTES_MAX {
+        return Err(io::ErrorKind::FileTooLarge.into());
+    }
+    Ok(String::from_utf8_lossy(&fs::read(path)?).into_owned())
 }
 
 /// The variables by which programs find the bundle: Python's requests, Node.js, and programs that

@@ -180,11 +180,15 @@ class ByRest:
         self.lote, self.group = lote, lote.group
         self.run(200, "warm-up")
 
+    def create_job(self, turn):
+        job = f"rest-{turn}"
+        self.lote.client.create_job(self.lote.client.job(job, "bench"))
+        return job
+
     def run(self, count, turn):
         # The client is this very process.
         self.group.enter()
-        job, raw = f"rest-{turn}", self.lote.raw
-        self.lote.client.create_job(self.lote.client.job(job, "bench"))
+        job, raw = self.create_job(turn), self.lote.raw
         for first in range(0, count, 100):
             tasks = [{"id": f"t{n}", "commandLine": "true"} for n in range(first, min(first + 100, count))]
             raw.send("POST", f"/jobs/{job}/addtaskcollection", body={"value": tasks}).expect(200)
@@ -198,6 +202,17 @@ class ByRest:
 
     def close(self):
         pass
+
+
+class ByAzureName(ByRest):
+    """The tasks get their worker's proxy, as those of `lote azure` do."""
+
+    name = "lote, by REST, Azure's names"
+
+    def create_job(self, turn):
+        job = {"id": f"azure-{turn}", "poolInfo": {"poolId": "bench"}}
+        self.lote.raw.send("POST", "/jobs", body=job, headers={"Host": "lote.lote.batch.azure.com"}).expect(201)
+        return job["id"]
 
 
 class ByCommand:
@@ -296,7 +311,7 @@ def measure(arguments):
         sides.append(HyperQueue(arguments.hyperqueue))
 
     clusters = embedded, three = [Embedded("lote"), Three("three")]
-    sides += [ByRest(embedded), ByCommand(three, "three coordinators")]
+    sides += [ByRest(embedded), ByAzureName(embedded), ByCommand(three, "three coordinators")]
     builds = {"": binary()} | ({", before": arguments.before} if arguments.before else {})
     labs = {}
     for number, (suffix, program) in enumerate(builds.items()):

@@ -1,5 +1,6 @@
 //! The context that a host's actors share. It holds no state of a node or an attempt.
 
+use crate::azure_proxy::TaskProxies;
 use crate::disk::layout::NodeLayout;
 use crate::hooks::HookRunner;
 use crate::machine::MachineResources;
@@ -63,6 +64,7 @@ pub struct HostContext {
     pub address: AnnouncedAddress,
     pub(crate) external_faults: watch::Receiver<Vec<MachineFault>>,
     pub trust: ClusterCaFile,
+    pub(crate) azure_proxies: TaskProxies,
     pub reserved_disk_bytes: u64,
     /// The directory to which logs are copied before they are deleted.
     pub kept_logs: Option<PathBuf>,

@@ -16,6 +16,7 @@
 //! * [`node`]: a pool's share of this machine, with its slots, start task and directories.
 //! * [`attempt`]: one run of a task, from its directory to its report.
 //! * `context`: the state that the actors of nodes and attempts share.
+//! * [`azure_proxy`]: the processes that lead Azure's host names to the cluster, for tasks.
 //! * [`temporary`]: the settings and the activity of a worker that is meant to end.
 //! * [`hooks`]: the operator's health check, prolog and epilog.
 //! * [`session`]: finds the leader, and exchanges messages with it.
@@ -28,6 +29,7 @@
 //! * [`disk`]: the layout and the free space of the data folder.
 
 pub mod attempt;
+pub mod azure_proxy;
 mod context;
 pub mod disk;
 pub mod hooks;

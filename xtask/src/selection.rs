@@ -57,6 +57,7 @@ pub const CI_CLUSTER_TESTS_ALONE: &[&str] = &[
 
 /// The other tests of `tests/cluster` that CI adds. They mostly wait, so they run side by side.
 pub const CI_CLUSTER_TESTS: &[&str] = &[
+    "test_azure_names.py",
     "test_doctor.py::test_a_sound_lab_passes_for_a_person_and_for_the_operator",
     "test_manual_examples_in_a_lab.py::test_gpus_pipeline_and_output",
     "test_invariants.py",

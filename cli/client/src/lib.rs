@@ -50,6 +50,7 @@ use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
 use lote_api::command_codes::CommandCode;
 use lote_shared::sign_in::CoordinatorUrls;
+use lote_types::model::azure_names::AzureRoute;
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use reqwest::{Method, RequestBuilder, Response};
 use serde_json::Value;
@@ -89,6 +90,8 @@ pub struct Client {
     pub blob_endpoint: String,
     pub account: String,
     credentials: ClientCredentials,
+    /// The fingerprint of the cluster's certificate authority; `None` for plain HTTP.
+    authority: Option<[u8; 32]>,
     http: reqwest::Client,
     coordinators: Arc<CoordinatorSelector>,
 }
@@ -140,12 +143,13 @@ impl Client {
         let key = STANDARD.decode(env_file::required_variable(env, "AZURE_BATCH_ACCESS_KEY")?);
         let credentials =
             ClientCredentials::Key(key.context("the access key is not valid base64")?);
-        let http = tls::http_client(env.get("LOTE_CA_FILE").map(Path::new))?;
-        Client::new(http, coordinators, (account, credentials), env_path)
+        let ca_file = env.get("LOTE_CA_FILE").map(Path::new);
+        let authority = ca_file.map(tls::file_fingerprint).transpose()?;
+        Client::new(authority, coordinators, (account, credentials), env_path)
     }
 
     fn new(
-        http: reqwest::ClientBuilder,
+        authority: Option<[u8; 32]>,
         endpoints: Vec<CoordinatorUrls>,
         (account, credentials): (String, ClientCredentials),
         env_path: Option<&Path>,
@@ -154,7 +158,7 @@ impl Client {
             .first()
             .context("the cluster's settings contain no coordinator address")?
             .clone();
-        let http = http.connect_timeout(COORDINATOR_TIMEOUT).build()?;
+        let http = tls::pinned_client(authority)?.connect_timeout(COORDINATOR_TIMEOUT).build()?;
 
         // Always reload from `lote.env`, which replaces `stopped.lote.env` when the coordinator
         // restarts.
@@ -166,6 +170,7 @@ impl Client {
             blob_endpoint: first.blob,
             account,
             credentials,
+            authority,
             http,
             coordinators,
         })
@@ -238,9 +243,9 @@ impl Client {
             .map(|endpoints| env_file::with_account(endpoints, &pass.account))
             .collect();
 
-        let http = tls::http_client_for_fingerprint(pass.authority.as_deref())?;
+        let authority = pass.authority.as_deref().map(tls::parse_fingerprint).transpose()?;
         Client::new(
-            http,
+            authority,
             coordinators,
             (pass.account, ClientCredentials::Pass(Arc::new(renewing_pass))),
             None,
@@ -265,6 +270,18 @@ impl Client {
             Some(CoordinatorUrls { blob, ..endpoints })
         };
         others.filter_map(without_account).collect()
+    }
+
+    /// Tells the proxy of `lote azure` where this cluster is.
+    pub fn azure_route(&self) -> AzureRoute {
+        let coordinators = self.coordinators.all().into_iter();
+        let (batch_urls, blob_urls) = coordinators.map(|urls| (urls.batch, urls.blob)).unzip();
+        AzureRoute {
+            account: self.account.clone(),
+            batch_urls,
+            blob_urls,
+            authority: self.authority,
+        }
     }
 
     /// Returns the user's self-renewing sign-in credential, if the client has no account key.

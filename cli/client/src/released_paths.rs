@@ -123,9 +123,15 @@ pub mod secrets {
 }
 
 pub mod tls {
-    pub use crate::tls::{
-        http_client_for_fingerprint as http_client_of, pem_fingerprint as fingerprint_of,
-    };
+    pub use self::http_client_for_fingerprint as http_client_of;
+    pub use crate::tls::pem_fingerprint as fingerprint_of;
+    use crate::tls::{parse_fingerprint, pinned_client};
+
+    pub fn http_client_for_fingerprint(
+        authority: Option<&str>,
+    ) -> anyhow::Result<reqwest::ClientBuilder> {
+        pinned_client(authority.map(parse_fingerprint).transpose()?)
+    }
 }
 
 /// The former names of methods.

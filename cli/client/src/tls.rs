@@ -11,22 +11,22 @@ pub use crate::released_paths::tls::*;
 
 /// An HTTP client that trusts only the certificate authority in `ca_file`.
 pub fn http_client(ca_file: Option<&Path>) -> anyhow::Result<reqwest::ClientBuilder> {
-    let Some(path) = ca_file else { return pinned_client(None) };
+    pinned_client(ca_file.map(file_fingerprint).transpose()?)
+}
+
+pub(crate) fn file_fingerprint(path: &Path) -> anyhow::Result<[u8; 32]> {
     let pem = std::fs::read(path).with_context(|| format!("could not read {}", path.display()))?;
-    pinned_client(Some(pem_fingerprint(&pem).with_context(|| path.display().to_string())?))
+    pem_fingerprint(&pem).with_context(|| path.display().to_string())
 }
 
-/// An HTTP client that trusts only the certificate authority with this hexadecimal fingerprint.
-pub fn http_client_for_fingerprint(
-    authority: Option<&str>,
+pub(crate) fn parse_fingerprint(hex: &str) -> anyhow::Result<[u8; 32]> {
+    let hash = blake3::Hash::from_hex(hex);
+    Ok(hash.context("the fingerprint of the certificate authority is invalid")?.into())
+}
+
+pub(crate) fn pinned_client(
+    fingerprint: Option<[u8; 32]>,
 ) -> anyhow::Result<reqwest::ClientBuilder> {
-    let hash = authority.map(blake3::Hash::from_hex).transpose();
-    pinned_client(
-        hash.context("the fingerprint of the certificate authority is invalid")?.map(Into::into),
-    )
-}
-
-fn pinned_client(fingerprint: Option<[u8; 32]>) -> anyhow::Result<reqwest::ClientBuilder> {
     let builder = reqwest::Client::builder().no_proxy();
     Ok(match fingerprint {
         Some(fingerprint) => builder.use_preconfigured_tls(pin::client_config(fingerprint)?),

@@ -2,7 +2,9 @@
 //! replay a log.
 
 pub mod allow_join;
+pub mod azure;
 pub mod backup;
+mod child_command;
 pub mod coordinator;
 pub mod demo;
 mod detach;

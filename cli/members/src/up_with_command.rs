@@ -3,20 +3,16 @@
 //!
 //! `lote` prints nothing of its own, and exits with the command's exit code.
 
-use crate::stop_signals::{StopSignal, StopSignals};
+use crate::child_command;
+use crate::stop_signals::StopSignals;
 use crate::temp_data_dir::TempDataDir;
 use crate::up::{EmbeddedCluster, worker_data_dir};
 use crate::up_settings::UpArguments;
-use anyhow::{Context, anyhow};
+use anyhow::anyhow;
 use lote_client::hints;
-use lote_keeper::process_stat::ProcessStat;
 use lote_worker::node_files::kept_logs;
 use lote_worker::users::TaskUsers;
-use rustix::process::{Pid, kill_process};
-use std::io::ErrorKind;
-use std::os::unix::process::ExitStatusExt;
-use std::process::{ExitCode, ExitStatus};
-use tokio::process::{Child, Command};
+use std::process::ExitCode;
 
 const DATA_DIR_VARIABLE: &str = "LOTE_DATA_DIR";
 
@@ -55,10 +51,12 @@ pub fn main(mut arguments: UpArguments) -> anyhow::Result<ExitCode> {
 
         let logs = settings.kept_logs.as_deref().map(|folder| folder.display().to_string());
         cluster.env.insert(hints::TEMPORARY_CLUSTER.to_owned(), logs.unwrap_or_default());
-        let outcome = match spawn_command(&command, &cluster) {
-            Ok(child) => wait_for_command(child, &cluster, &mut signals).await,
-            Err(exit_code) => Ok(exit_code),
-        };
+
+        let mut command = child_command::from_words(&command);
+        command.envs(&cluster.env);
+        let stopped =
+            async { anyhow!("the coordinator stopped unexpectedly: {}", cluster.stopped().await) };
+        let outcome = child_command::run(command, &mut signals, stopped).await;
 
         // A failure from here on must not replace the command's exit code.
         if let Err(error) = cluster.stop().await {
@@ -72,58 +70,4 @@ pub fn main(mut arguments: UpArguments) -> anyhow::Result<ExitCode> {
         }
         outcome
     })?
-}
-
-/// Starts the command. On failure, returns the exit code that a shell would use.
-fn spawn_command(
-    command: &[std::ffi::OsString],
-    cluster: &EmbeddedCluster,
-) -> Result<Child, ExitCode> {
-    let mut process = Command::new(&command[0]);
-    process.args(&command[1..]).envs(&cluster.env);
-    process.spawn().map_err(|error| {
-        eprintln!("lote: could not start `{}`: {error}", command[0].display());
-        ExitCode::from(if error.kind() == ErrorKind::NotFound { 127 } else { 126 })
-    })
-}
-
-async fn wait_for_command(
-    mut child: Child,
-    cluster: &EmbeddedCluster,
-    signals: &mut StopSignals,
-) -> anyhow::Result<ExitCode> {
-    let process = child.id().and_then(|id| Pid::from_raw(id.cast_signed()));
-    let send_signal = |signal| process.map(|process| kill_process(process, signal));
-    let mut failure = None;
-
-    loop {
-        tokio::select! {
-            status = child.wait() => {
-                let code = to_exit_code(status.context("could not wait for the command")?);
-                return failure.map_or(Ok(code), Err);
-            }
-            signal = signals.next() => match signal {
-                StopSignal::Terminate => drop(send_signal(rustix::process::Signal::TERM)),
-                // The command got Ctrl-C directly.
-                StopSignal::Interrupt if is_in_foreground() => {}
-                StopSignal::Interrupt => drop(send_signal(rustix::process::Signal::INT)),
-            },
-            reason = cluster.stopped(), if failure.is_none() => {
-                send_signal(rustix::process::Signal::TERM);
-                failure = Some(anyhow!("the coordinator stopped unexpectedly: {reason}"));
-            }
-        }
-    }
-}
-
-/// Converts an exit status to an exit code, as shells do.
-fn to_exit_code(status: ExitStatus) -> ExitCode {
-    let signalled = || status.signal().map_or(1, |signal| 128 + signal);
-    ExitCode::from(u8::try_from(status.code().unwrap_or_else(signalled)).unwrap_or(1))
-}
-
-/// Whether this process is in the terminal's foreground group, so that Ctrl-C reaches the command
-/// directly.
-fn is_in_foreground() -> bool {
-    ProcessStat::read_own().is_some_and(|own| own.foreground_group == Some(own.group))
 }

@@ -24,7 +24,7 @@ const COMMAND_GROUPS: [(&str, &[&str]); 7] = [
         "Run commands",
         &[
             "submit", "run", "queue", "logs", "show", "wait", "retry", "cancel", "job", "shell",
-            "forward", "schedule", "storage", "slurm",
+            "forward", "schedule", "storage", "slurm", "azure",
         ],
     ),
     ("Start and extend a queue", &["up", "down", "remote", "demo"]),

@@ -17,8 +17,8 @@ use lote_commands::admin::{
 use lote_commands::{app, console, login, pool, schedule, storage};
 use lote_jobs::shell::forward;
 use lote_members::{
-    backup, coordinator, demo, disk, down, init, member_settings, recover, remote, service, sim,
-    temp_data_dir, up, up_settings, worker,
+    azure, backup, coordinator, demo, disk, down, init, member_settings, recover, remote, service,
+    sim, temp_data_dir, up, up_settings, worker,
 };
 use lote_shared::manual::Manual;
 use lote_shared::open_files;
@@ -57,6 +57,8 @@ enum LoteCommand {
     Up(up_settings::UpArguments),
     /// Stop the cluster that `lote up` started, unless tasks are running. All jobs are kept.
     Down(down::DownArguments),
+    /// Run a program that was written for Azure Batch against this cluster.
+    Azure(azure::AzureArguments),
     /// Run your personal queue's jobs on ssh hosts and Slurm clusters.
     #[command(subcommand)]
     Remote(remote::RemoteCommand),
@@ -281,6 +283,10 @@ pub fn main(build: &'static str, manual: ManualFiles, slurm: ExternalSubcommands
     if let Some(code) = run_worker_helper(&argv) {
         return code;
     }
+    if let Err(error) = azure::restore_earlier_variables(&argv) {
+        eprintln!("lote: {error:#}");
+        return ExitCode::FAILURE;
+    }
     if let Some(code) = slurm(&argv) {
         return code;
     }
@@ -326,6 +332,8 @@ fn run_worker_helper(argv: &[OsString]) -> Option<ExitCode> {
         // A worker starts this process for a user's files. It must stay free of threads and of the
         // worker's log.
         lote_worker::users::user_process::serve().is_ok()
+    } else if word == lote_worker::azure_proxy::COMMAND {
+        lote_worker::azure_proxy::serve().is_ok()
     } else if word == lote_gpus::reader_process::COMMAND {
         lote_gpus::reader_process::serve().is_ok()
     } else {
@@ -347,6 +355,7 @@ fn run_command(command: LoteCommand, slurm: ExternalSubcommands) -> anyhow::Resu
     match command {
         LoteCommand::Up(up) => up::main(up),
         LoteCommand::Down(down) => down::main(down),
+        LoteCommand::Azure(azure) => azure::main(&azure),
         LoteCommand::Remote(remote) => remote::main(remote),
         LoteCommand::Demo(demo) => demo::main(demo),
         LoteCommand::Service(service) => service::main(service),

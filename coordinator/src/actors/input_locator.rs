@@ -38,7 +38,15 @@ impl InputLocator {
         let inputs = |task: TaskKey| {
             let account =
                 self.engine.read(|cluster| Some(cluster.job(cluster.task(task)?.job)?.account))?;
-            let spec = self.engine.task_spec(account, task).ok()??;
+            let mut spec = self.engine.task_spec(account, task).ok()??;
+            for file in spec.resource_files.iter_mut().take(FILES_MAX) {
+                if let ResourceSource::HttpUrl(url) | ResourceSource::ContainerUrl { url, .. } =
+                    &mut file.source
+                {
+                    self.builder.redirect_azure_url(&self.engine, url);
+                }
+            }
+
             Some(
                 self.engine.read(|cluster| {
                     large_inputs(cluster, account, &endpoints, &spec.resource_files)
@@ -52,7 +60,9 @@ impl InputLocator {
     /// container URL).
     pub fn resolve_url(&self, url: &str) -> Option<(AccountId, String, String)> {
         let endpoints = self.builder.storage_endpoints(&self.engine);
-        self.engine.read(|cluster| resolve_storage_url(cluster, &endpoints, url))
+        let mut url = url.to_owned();
+        self.builder.redirect_azure_url(&self.engine, &mut url);
+        self.engine.read(|cluster| resolve_storage_url(cluster, &endpoints, &url))
     }
 
     pub fn holdings(&self) -> &Holdings {

@@ -6,16 +6,18 @@
 //! storage gets a URL with a SAS here, so nodes never hold an account key.
 
 use super::signed_urls::TaskIdentity;
-use super::{packages, pool_mounts, task_users};
+use super::{azure_urls, packages, pool_mounts, task_users};
 use crate::auth::bearer;
 use crate::auth::blob::sas::{self, ContainerSas};
 use crate::auth::rights::Right;
 use crate::auth::task_token::{self, JobToken};
 use crate::engine::Engine;
 use crate::join::PublicEndpoints;
+use lote_api::credentials::pin;
 use lote_api::remotes::REMOTE_VARIABLE;
 use lote_core::scheduling::{Catalogue, LaunchBatch, cores_of};
 use lote_core::state::Cluster;
+use lote_types::model::azure_names::AzureRoute;
 use lote_types::model::{
     AccountId, AttemptRef, Container, EnvironmentSetting, JobKey, NodeKey, Producer, RemoteName,
     ResourceFile, ResourceSource, UserIdentity,
@@ -25,6 +27,8 @@ use lote_types::spec::process::PROCESS_PROTOCOL;
 use lote_types::spec::{StartTask, TaskSpec};
 use lote_types::versions::host::is_first_release;
 use lote_types::versions::process_settings_as_shell::to_shell_line;
+use rustls::pki_types::CertificateDer;
+use rustls::pki_types::pem::PemObject;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
@@ -203,6 +207,10 @@ impl MessageBuilder {
             if let Some(container) = &mut spec.container {
                 engine.read(|cluster| add_registries(cluster, node, container));
             }
+            if remote.is_none() && engine.read(|cluster| cluster.uses_azure_names(task.job)) {
+                let assignment = spec.assignment.get_or_insert_default();
+                assignment.azure_route = self.azure_route(engine, task.account);
+            }
             if spec.process.is_some() {
                 let producer = Producer { node, attempt: task.launch };
                 engine.read(|cluster| {
@@ -255,6 +263,13 @@ impl MessageBuilder {
                 TaskIdentity { account: record.account, person: None, containers: &containers };
             self.sign_auto_storage(engine, identity, &mut start.resource_files);
             identity.sign(self, engine, &mut start.resource_files, &mut []);
+
+            let uses_azure_names = engine.read(|cluster| {
+                cluster.pool(record.pool).is_some_and(|pool| pool.spec.uses_azure_names)
+            });
+            if uses_azure_names {
+                start.azure_route = self.azure_route(engine, record.account);
+            }
 
             if let Some(container) = &mut start.container {
                 engine.read(|cluster| add_registries(cluster, node, container));
@@ -310,6 +325,39 @@ impl MessageBuilder {
             };
             accounts.flat_map(account_urls).collect()
         })
+    }
+
+    /// Tells a worker's proxy where the cluster is. The endpoints are sorted, so that a new leader
+    /// sends the same route and the worker keeps its proxy.
+    fn azure_route(&self, engine: &Engine, account: AccountId) -> Option<Box<AzureRoute>> {
+        let authority = match self.authority() {
+            Some(pem) => Some(CertificateDer::from_pem_slice(pem.as_bytes()).ok()?),
+            None => None,
+        };
+
+        engine.read(|cluster| {
+            let mut batch_urls = BTreeSet::from([self.0.batch.clone()]);
+            let mut blob_urls = BTreeSet::from([self.0.blob.clone()]);
+            for endpoints in cluster.coordinators().filter_map(|member| member.endpoints.as_ref()) {
+                batch_urls.insert(endpoints.batch.clone());
+                blob_urls.insert(endpoints.blob.clone());
+            }
+
+            Some(Box::new(AzureRoute {
+                account: cluster.account(account)?.name.clone(),
+                batch_urls: batch_urls.into_iter().collect(),
+                blob_urls: blob_urls.into_iter().collect(),
+                authority: authority.as_ref().map(pin::fingerprint),
+            }))
+        })
+    }
+
+    /// Replaces Azure's host name by this coordinator's endpoint, if the file is the cluster's own.
+    pub(super) fn redirect_azure_url(&self, engine: &Engine, url: &mut String) {
+        let own = engine.read(|cluster| azure_urls::to_cluster_url(cluster, &self.0.blob, url));
+        if let Some(own) = own {
+            *url = own;
+        }
     }
 
     /// Gives signed URLs to resource files that name a container of the account's own storage.

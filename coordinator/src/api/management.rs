@@ -25,6 +25,7 @@ use actix_web::http::header::HeaderMap;
 use actix_web::http::{Method, StatusCode};
 use actix_web::{HttpRequest, HttpResponse, web};
 use lote_core::state::access_tokens::Rights;
+use lote_types::model::azure_names::NormalHost;
 use serde_json::{Value, json};
 
 /// Registers the routes; call this before registering any catch-all route.
@@ -104,6 +105,13 @@ impl ManagementCall<'_> {
     fn is_read(&self) -> bool {
         self.request.method() == Method::GET || self.request.method() == Method::HEAD
     }
+}
+
+/// Whether the client came through the proxy of `lote azure`. Its links then need Azure's names
+/// too, because it may not trust the cluster's own certificate.
+fn is_behind_azure_proxy(request: &HttpRequest) -> bool {
+    request.headers().contains_key("x-forwarded-proto")
+        && NormalHost::of(&batch::base_url(request)).leads_to_batch_port()
 }
 
 /// Returns this coordinator's Blob endpoint, without an account name.
@@ -229,10 +237,17 @@ async fn dispatch(
         (method, ["batchaccounts", _, "applications", names @ ..]) => {
             applications::route(&call, method, names, &rest[3..]).await
         }
-        (method, _) => Err(Error::new(Code::NotImplemented).because(format!(
-            "`{method} {path}` is not implemented by this service. To create an account, use `lote \
-             account`. You do not need to create resource groups, because Lote accepts any \
-             resource group name."
-        ))),
+        _ => Err(unsupported(Code::NotImplemented, request)),
     }
+}
+
+/// The error for a request that is meant for another part of Azure.
+fn unsupported(code: Code, request: &HttpRequest) -> Error {
+    Error::new(code).because(format!(
+        "`{} {}` is not implemented by this service: Lote answered instead of Azure, and manages \
+         only Batch pools and applications. To create an account, use `lote account`. You do not \
+         need to create resource groups, because Lote accepts any resource group name.",
+        request.method(),
+        request.path()
+    ))
 }

@@ -230,6 +230,14 @@ pub fn named_policy(
     }
 }
 
+/// Whether one of `keys` made the query's signature, even if it has expired; `None` if the query
+/// has no signature.
+pub(crate) fn is_signed_with(request: &BlobSignedRequest, keys: &[Vec<u8>]) -> Option<bool> {
+    let query = query_pairs_literal(request.query);
+    let has_signature = query.iter().any(|(name, _)| name == "sig");
+    has_signature.then(|| sas::check_signature(request, &query, keys).is_ok())
+}
+
 /// Checks a request's credentials against the account's keys; any of the keys is accepted. `policy`
 /// is the [`named_policy`], if the container has that policy.
 pub fn authorise(

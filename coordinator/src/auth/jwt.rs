@@ -5,14 +5,14 @@
 use super::{is_valid_signature, sign};
 use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
+use lote_api::credentials::token_prefix;
 use lote_core::state::{Cluster, ClusterVersion};
 use lote_types::model::{AccountId, Timestamp};
 use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
-/// `{"alg":"HS256","typ":"JWT"}`. No other header is accepted, so a token cannot choose its own
-/// verification algorithm.
-const HEADER: &str = "eyJhbGciOiJIUzI1NiIsInR5cCI6IkpXVCJ9";
+/// No other header is accepted, so a token cannot choose its own verification algorithm.
+const HEADER: &str = token_prefix::JWT;
 /// Maximum length of a JWT in bytes; longer texts are rejected.
 const LENGTH_MAX: usize = 4_096;
 

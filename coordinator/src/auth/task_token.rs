@@ -8,12 +8,13 @@
 use super::{is_valid_signature, sign};
 use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
+use lote_api::credentials::token_prefix;
 use lote_core::state::{Cluster, TaskPlace};
 use lote_types::model::{AccountId, Attempt, AttemptRef, JobKey, TaskKey};
 
 /// The environment variable that passes the token to a task.
 pub const VARIABLE: &str = "AZ_BATCH_AUTHENTICATION_TOKEN";
-const PREFIX: &str = "lote1";
+const PREFIX: &str = token_prefix::JOB;
 /// Maximum length of a token in bytes; longer texts are rejected.
 const LENGTH_MAX: usize = 256;
 

@@ -10,6 +10,21 @@ use sha2::Sha256;
 #[doc(hidden)]
 pub use crate::released_paths::credentials::*;
 
+/// The first part of each kind of bearer token.
+pub mod token_prefix {
+    pub const JOB: &str = "lote1";
+    pub const ACCESS: &str = "lote2";
+    pub const PERSON: &str = "lote3";
+    /// The header `{"alg":"HS256","typ":"JWT"}`. Azure signs its tokens with another algorithm.
+    pub const JWT: &str = "eyJhbGciOiJIUzI1NiIsInR5cCI6IkpXVCJ9";
+}
+
+/// Whether `text` begins like a bearer token of Lote. The token may still be invalid.
+pub fn has_form_of_token(text: &str) -> bool {
+    use token_prefix::{ACCESS, JOB, JWT, PERSON};
+    matches!(text.split_once('.'), Some((JOB | ACCESS | PERSON | JWT, _)))
+}
+
 /// Returns the HMAC-SHA256 of `text`. The key may have any length.
 pub fn sign(key: &[u8], text: &str) -> [u8; 32] {
     let mut mac = mac(key);

@@ -7,6 +7,7 @@
 
 pub mod application;
 mod attempt_details;
+pub mod azure_names;
 pub mod container;
 mod dependency;
 pub mod duration;

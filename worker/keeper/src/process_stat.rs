@@ -1,5 +1,7 @@
 //! Reads a process's status from `/proc/PID/stat`.
 
+use std::fs::File;
+use std::os::unix::fs::FileExt;
 use std::str::FromStr;
 
 /// Linux reports process times in ticks of 10 ms on every architecture we build for.
@@ -35,6 +37,13 @@ impl ProcessStat {
     /// Reads this process, even if `/proc` belongs to another PID namespace.
     pub fn read_own() -> Option<ProcessStat> {
         ProcessStat::read_file("/proc/self/stat")
+    }
+
+    /// Reads an open `/proc/PID/stat` again. Returns `None` once its process is gone.
+    pub fn read_open(file: &File) -> Option<ProcessStat> {
+        let mut line = [0; 4_096];
+        let length = file.read_at(&mut line, 0).ok()?;
+        ProcessStat::parse(&String::from_utf8_lossy(&line[..length]))
     }
 
     fn read_file(path: &str) -> Option<ProcessStat> {

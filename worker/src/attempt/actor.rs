@@ -6,6 +6,7 @@
 //! as `Lost`. Data that must survive a restart of the worker ([`SavedAttempt`]) is stored with the
 //! keeper.
 
+mod azure_names;
 mod checks_before_start;
 mod ending;
 mod history;
@@ -28,6 +29,7 @@ use super::upload::{ReadPermissions, UploadContext};
 pub use super::versions::SavedAttempt;
 use super::{diagnose, directories, upload};
 use crate::attempt::assigned_attempt::AssignedAttempt;
+use crate::azure_proxy::TaskProxy;
 use crate::context::{HostContext, NodeContext, catch_panic};
 use crate::disk::layout::{TaskLayout, safe_relative_path};
 use crate::machine::ResourceReservation;
@@ -43,6 +45,7 @@ use actix::{
 };
 use futures::FutureExt;
 use lote_keeper::wire::{KeeperRequest, UnixCredentials};
+use lote_types::model::azure_names::AzureRoute;
 use lote_types::model::{
     Assignment, AttemptOutcome, AttemptRef, Container, ExtraProperties, FailureInfo, OutputFile,
     OutputTo, Producer, ResourceFile, ResourceSource, UserIdentity, WarnBefore, signal_number,
@@ -79,6 +82,13 @@ impl AttemptSubject {
     fn assignment(&self) -> Option<&Assignment> {
         let AttemptSubject::Task(work) = self else { return None };
         work.launch.spec.assignment.as_deref()
+    }
+
+    fn azure_route(&self) -> Option<&AzureRoute> {
+        match self {
+            AttemptSubject::Task(_) => self.assignment()?.azure_route.as_deref(),
+            AttemptSubject::Start { task, .. } => task.azure_route.as_deref(),
+        }
     }
 
     fn is_slurm_job(&self) -> bool {
@@ -178,6 +188,8 @@ pub struct AttemptActor {
     mounts: Option<Box<lote_keeper::mounts::NamespacePlan>>,
     /// Whether the snapshot's `uv.lock` contradicts its virtualenv.
     needs_uv_sync: bool,
+    /// The proxy for Azure's host names, once the attempt has found it.
+    azure_proxy: Option<TaskProxy>,
     /// The result of comparing the sent files with their hashes, once that is done.
     sent_files_verdict: Option<Result<(), String>>,
     /// The background future that sends new output lines to the submitter's folder.
@@ -302,6 +314,7 @@ impl AttemptActor {
             tick,
             mounts: None,
             needs_uv_sync: false,
+            azure_proxy: None,
             sent_files_verdict: None,
             live_output: None,
             admission: checks_before_start::AdmissionState::default(),
@@ -341,6 +354,11 @@ impl AttemptActor {
                 && self.mounts.is_none()
             {
                 return self.prepare_mounts(mounted.clone(), ctx);
+            }
+            if let Some(route) = self.azure_route()
+                && self.azure_proxy.is_none()
+            {
+                return self.prepare_azure_proxy(route.clone(), ctx);
             }
         }
 
@@ -628,7 +646,8 @@ fn attempt_settings(host: &HostContext, subject: &AttemptSubject) -> AttemptSett
         AttemptSubject::Task(work) => AttemptSettings {
             has_resource_files: !work.launch.spec.resource_files.is_empty()
                 || subject.assignment().is_some_and(|task| task.mounted.is_some())
-                || subject.file_sums().is_some(),
+                || subject.file_sums().is_some()
+                || subject.azure_route().is_some(),
             uploads: work.launch.spec.output_files.iter().map(|file| file.condition).collect(),
             wall_clock_ms: work.launch.wall_clock_ms,
             last_try: work.launch.last_try,
@@ -645,7 +664,7 @@ fn attempt_settings(host: &HostContext, subject: &AttemptSubject) -> AttemptSett
             is_subtask: matches!(work.launch.part, AttemptRole::Coordination { .. }),
         },
         AttemptSubject::Start { task, .. } => AttemptSettings {
-            has_resource_files: !task.resource_files.is_empty(),
+            has_resource_files: !task.resource_files.is_empty() || subject.azure_route().is_some(),
             uploads: Vec::new(),
             wall_clock_ms: None,
             last_try: true,

@@ -23,6 +23,7 @@ pub use gpus::GpuAccess;
 use lote_keeper::MARKER;
 use lote_types::model::{Container, FailureInfo, Mount, MountSource, NO_RUNTIME};
 use lote_types::parse::shell;
+pub(super) use options::has_host_network;
 use options::{HostTraits, confine, take_options};
 use std::collections::BTreeMap;
 use std::fs::{File, OpenOptions};

@@ -27,6 +27,8 @@ pub const UPLOAD_LIMIT_MS: u64 = 3_600_000;
 /// The task settings that the state machine needs.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct AttemptSettings {
+    /// Whether the attempt needs the step that fetches files. That step also prepares a snapshot
+    /// and a proxy.
     pub has_resource_files: bool,
     /// The upload condition of each output file, in the order of the files.
     pub uploads: Vec<UploadCondition>,

@@ -10,6 +10,7 @@ use super::reboot::Rebooter;
 use super::stopping::stop_while_connecting;
 use super::{GenerationEnd, HostLoop, Supervisor, health_report};
 use crate::attempt::container::orphans;
+use crate::azure_proxy::TaskProxies;
 use crate::context::{ClusterCaFile, HostContext};
 use crate::hooks::HookRunner;
 use crate::machine::clock::HostClock;
@@ -64,7 +65,8 @@ impl Supervisor {
         orphans::remove(self.config.data_dir.clone(), boot).await;
 
         // The context that all actors share.
-        let context = Arc::new(self.new_context(clock, boot, keeper.link, keeper.features));
+        let context =
+            Arc::new(self.new_context(clock, boot, keeper.link, keeper.features, keeper.process));
 
         // Send the current lease deadline, in case the keeper has just started.
         if let Some(at_ms) = lease.lock().deadline_ms() {
@@ -142,6 +144,7 @@ impl Supervisor {
         boot: BootId,
         keeper: KeeperLink,
         keeper_features: KeeperFeatures,
+        keeper_process: u32,
     ) -> HostContext {
         let config = &self.config;
         let store = Arc::new(self.store.clone());
@@ -175,6 +178,7 @@ impl Supervisor {
             address: config.address.clone(),
             external_faults: config.external_faults.clone(),
             trust: ClusterCaFile::new(&config.data_dir),
+            azure_proxies: TaskProxies::new(&config.data_dir, keeper_process, self.task_users()),
             reserved_disk_bytes: config.reserved_disk_bytes,
             kept_logs: config.kept_logs.clone(),
             hooks: Arc::new(hooks),

@@ -131,6 +131,7 @@ mod tests {
             user_identity: UserIdentity::default(),
             max_retry_count: 0,
             wait_for_success: false,
+            azure_route: None,
         };
         for (code, bars) in [("BlobNotFound", false), (mounts::FAILURE_CODE, true)] {
             let mut start = StartTaskProgress::new(task.clone(), Timestamp(0));

@@ -64,7 +64,7 @@ pub fn fault() -> Option<MachineFault> {
 
 /// The id of the identity that `parts` name. Two identities of a host collide only by random
 /// chance.
-pub(super) fn id_for(parts: &[&str]) -> u32 {
+pub(crate) fn id_for(parts: &[&str]) -> u32 {
     let mut hasher = blake3::Hasher::new();
     for part in parts {
         hasher.update(&(part.len() as u64).to_le_bytes());

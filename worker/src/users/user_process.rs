@@ -5,8 +5,9 @@
 //! then waits a minute for the user's next one.
 
 mod child;
-mod wire;
+pub(crate) mod wire;
 
+pub(crate) use child::become_user;
 pub use child::serve;
 
 use crate::users::TaskUser;
@@ -118,16 +119,7 @@ impl UserProcess {
     /// The child gives up root itself, because the user may be unable to reach the program's file.
     fn start(identity: ChildIdentity) -> io::Result<UserProcess> {
         let (stream, child_end) = UnixStream::pair()?;
-        // This link names the running build even after an upgrade has replaced its file.
-        let child = Command::new("/proc/self/exe")
-            .arg0("lote")
-            .arg(COMMAND)
-            .env_clear()
-            .current_dir("/")
-            .stdin(OwnedFd::from(child_end))
-            .stdout(Stdio::null())
-            .stderr(Stdio::null())
-            .spawn()?;
+        let child = helper_command(COMMAND, child_end).stderr(Stdio::null()).spawn()?;
 
         let process = UserProcess { identity, child, stream };
         wire::send(&process.stream, &process.identity)?;
@@ -168,4 +160,13 @@ impl Drop for UserProcess {
         let _ = self.child.kill();
         let _ = self.child.wait();
     }
+}
+
+/// The command that starts a helper process of this build, which talks to the worker over `socket`.
+pub(crate) fn helper_command(name: &str, socket: UnixStream) -> Command {
+    // This link names the running build even after an upgrade has replaced its file.
+    let mut command = Command::new("/proc/self/exe");
+    command.arg0("lote").arg(name).env_clear().current_dir("/");
+    command.stdin(OwnedFd::from(socket)).stdout(Stdio::null());
+    command
 }

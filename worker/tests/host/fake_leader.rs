@@ -61,6 +61,7 @@ pub fn start_task(command_line: &str) -> StartTask {
         user_identity: UserIdentity::default(),
         max_retry_count: 0,
         wait_for_success: true,
+        azure_route: None,
     }
 }
 

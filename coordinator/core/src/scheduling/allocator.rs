@@ -10,6 +10,7 @@ mod node_preemption;
 
 use super::size_catalogue::{Catalogue, FALLBACK_NAME, NodeSize};
 use crate::state::{Action, Cluster, HostRecord, HostState, NodeRecord, PoolRecord};
+use lote_types::model::azure_names::AZURE_NAMES_PROTOCOL;
 use lote_types::model::{
     AllocationState, DeallocationOption, HostKey, Mib, NodeKey, NodeState, PoolKey, PoolState,
     ResizeError, Resources, Timestamp,
@@ -132,6 +133,11 @@ fn target(pool: &PoolRecord, dedicated: bool) -> u32 {
     if dedicated { pool.spec.target_dedicated } else { pool.spec.target_low_priority }
 }
 
+/// Whether the host's worker is new enough for the pool's nodes.
+fn supports_pool(cluster: &Cluster, host: HostKey, pool: &PoolRecord) -> bool {
+    !pool.spec.uses_azure_names || cluster.host_speaks(host, AZURE_NAMES_PROTOCOL)
+}
+
 /// Returns each worker's free capacity for more nodes; zero if not even the smallest node fits.
 /// Omits workers that accept no nodes now.
 pub fn free_capacity_by_host(cluster: &Cluster) -> BTreeMap<HostKey, Resources> {
@@ -163,8 +169,20 @@ pub fn explain_no_capacity(cluster: &Cluster, pool: &PoolRecord) -> Option<Strin
     let is_growing = pool.state == PoolState::Active
         && pool.allocation == AllocationState::Resizing
         && node_count < pool.spec.target_dedicated.saturating_add(pool.spec.target_low_priority);
-    if !is_growing || allocator.free_capacity(cluster).values().any(|free| free.fits(size)) {
+    if !is_growing {
         return None;
+    }
+
+    let mut with_room = allocator.free_capacity(cluster);
+    with_room.retain(|_, free| free.fits(size));
+    if with_room.keys().any(|host| supports_pool(cluster, *host, pool)) {
+        return None;
+    }
+    if !with_room.is_empty() {
+        return Some(
+            "the workers that have room are too old for a pool of `lote azure`; upgrade them"
+                .to_owned(),
+        );
     }
 
     let node = format!("a {}-core node with {} of memory", size.cores, Mib(size.memory_mib));
@@ -271,7 +289,10 @@ impl Allocator {
             };
 
             let size = self.size_of(cluster, pool);
-            let Some(capacity) = free.values_mut().find(|free| free.fits(size)) else { continue };
+            let fitting = free
+                .iter_mut()
+                .find(|(host, free)| free.fits(size) && supports_pool(cluster, **host, pool));
+            let Some((_, capacity)) = fitting else { continue };
             capacity.take(size);
             if allocations.len() < DECISIONS_MAX && self.revoking.insert(node.key) {
                 allocations.push(AllocatorDecision::Replace { node: node.key });
@@ -411,7 +432,9 @@ impl Allocator {
                 host,
             )
         };
-        let fitting = free.iter().filter(|(_, free)| free.fits(size));
+        let fitting = free
+            .iter()
+            .filter(|(host, free)| free.fits(size) && supports_pool(cluster, **host, pool));
         let mut fitting: BTreeSet<_> = fitting
             .map(|(host, free)| rank(*host, *free, nodes_per_host.get(host).copied().unwrap_or(0)))
             .collect();

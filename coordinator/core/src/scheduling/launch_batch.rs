@@ -134,6 +134,7 @@ impl LaunchBatch {
             if let (Some(assignment), Some(stored)) = (&mut spec.assignment, stored) {
                 assignment.mounted = stored.mounted;
                 assignment.needed_folder = stored.needed_folder;
+                assignment.azure_route = stored.azure_route;
             }
 
             let key = (launch.job, launch.is_preparation);

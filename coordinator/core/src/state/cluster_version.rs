@@ -279,6 +279,9 @@ impl Action {
 
     fn own_since(&self) -> ClusterVersion {
         match self {
+            Action::PoolAdd { spec } if spec.uses_azure_names => ClusterVersion::V14,
+            Action::JobAdd { spec } if spec.uses_azure_names => ClusterVersion::V14,
+            Action::ScheduleAdd { spec } if spec.job.uses_azure_names => ClusterVersion::V14,
             Action::JobAdd { spec } if needs_v13(spec) => ClusterVersion::V13,
             Action::JobsMake { jobs } | Action::JobsCheck { jobs }
                 if jobs.iter().any(|job| needs_v13(&job.spec)) =>

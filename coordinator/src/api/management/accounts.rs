@@ -1,12 +1,13 @@
 //! Management routes for accounts, their keys, and the capabilities of a location.
 
-use super::{ManagementCall, ManagementResponse};
+use super::{ManagementCall, ManagementResponse, is_behind_azure_proxy, unsupported};
 use crate::api::batch;
 use crate::api::batch::errors::{Code, Error};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use lote_core::scheduling::Catalogue;
 use lote_core::state::{Cluster, POOLS_MAX};
+use lote_types::model::azure_names::batch_host;
 use serde_json::{Value, json};
 
 /// A placeholder, because clients require a location.
@@ -51,10 +52,10 @@ pub fn subscriptions(
                 [name] if name.eq_ignore_ascii_case("microsoft.batch") => {
                     Ok(ManagementResponse::ok(batch_provider))
                 }
-                _ => Err(Code::ResourceNotFound.into()),
+                _ => Err(unsupported(Code::ResourceNotFound, context.request)),
             }
         }
-        _ => Err(Code::InvalidUri.into()),
+        _ => Err(unsupported(Code::InvalidUri, context.request)),
     }
 }
 
@@ -79,7 +80,11 @@ pub fn provider(id: &str) -> Value {
 
 pub fn render(context: &ManagementCall<'_>) -> Value {
     let name = &context.caller.name;
-    let base = batch::base_url(context.request);
+    let base = if is_behind_azure_proxy(context.request) {
+        batch_host(name)
+    } else {
+        batch::base_url(context.request)
+    };
     // Strip the scheme, because clients prepend `https://`.
     let endpoint = base.split_once("://").map_or(base.as_str(), |(_, host)| host);
 

@@ -2,6 +2,7 @@
 
 use crate::api::batch::{self, BatchApi};
 use actix_web::{HttpRequest, HttpResponse, web};
+use lote_types::model::azure_names::STORAGE_SUFFIX;
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
 
@@ -14,8 +15,12 @@ pub async fn get(
     query: web::Query<BTreeMap<String, String>>,
 ) -> HttpResponse {
     let base = batch::base_url(&request);
-    let storage = super::blob_endpoint(&request, &api).unwrap_or_default();
-    let storage = storage_suffix(&storage, api.domain.as_deref());
+    let storage = if super::is_behind_azure_proxy(&request) {
+        STORAGE_SUFFIX.to_owned()
+    } else {
+        let endpoint = super::blob_endpoint(&request, &api).unwrap_or_default();
+        storage_suffix(&endpoint, api.domain.as_deref())
+    };
 
     let authentication = json!({
         "loginEndpoint": format!("{base}/adfs"),

@@ -18,6 +18,7 @@ use lote_api::accounts::{AccessTokenRequest, AccessTokenSummary, AccessTokens, N
 use lote_api::states::RightsKind;
 use lote_core::state::Action;
 use lote_core::state::access_tokens::{AccessChange, AccessToken, Rights};
+use lote_types::model::azure_names::NormalHost;
 use lote_types::model::{AccountId, JobId, Timestamp};
 use rand::RngCore;
 use serde::Deserialize;
@@ -28,11 +29,15 @@ const SECRET_HEADER: &str = "x-identity-header";
 /// Maximum lifetime of a token.
 const DAYS_MAX: u64 = 3_660;
 const DAY_MS: u64 = 24 * 60 * 60 * 1000;
+/// The hosts that stand for Batch, its management and storage in a request for a token.
+const OWN_RESOURCES: [&str; 3] =
+    ["batch.core.windows.net", "management.core.windows.net", "storage.azure.com"];
 
 /// Registers the routes. Call this before registering any catch-all route.
 pub fn service(config: &mut web::ServiceConfig) {
     config
         .route("/lote/identity/token", web::get().to(managed_identity_token))
+        .route("/common/discovery/instance", web::get().to(instance_discovery))
         .route("/{tenant:.*}/.well-known/openid-configuration", web::get().to(openid_configuration))
         .route("/{tenant:.*}/oauth2/token", web::post().to(client_credentials_token))
         .route("/{tenant:.*}/oauth2/v2.0/token", web::post().to(client_credentials_token))
@@ -47,11 +52,44 @@ fn exchange(api: &BatchApi, secret: &str) -> Option<(String, u64)> {
     api.engine.read(|cluster| bearer::exchange(secret, cluster, now))
 }
 
+/// Whether a token's resource or scope is the URL of an Azure service that Lote does not have.
+fn is_other_service(resource: &str, own_host: &NormalHost) -> bool {
+    let host = NormalHost::of(resource);
+    let is_served = host == *own_host
+        || host.leads_to_batch_port()
+        || host.storage_account().is_some()
+        || OWN_RESOURCES.contains(&host.as_str());
+    host.belongs_to_azure() && !is_served
+}
+
+/// Refuses a token for another service, to which the client would send the cluster's token.
+/// `resources` is a list with spaces.
+fn refuse_other_service(request: &HttpRequest, resources: &str) -> Option<HttpResponse> {
+    let own_host = NormalHost::of(&batch::base_url(request));
+    let resource = resources.split(' ').find(|resource| is_other_service(resource, &own_host))?;
+
+    let reason = format!(
+        "Lote answered instead of Azure, and issues no token for {resource}. Its tokens are valid \
+         only for Batch and Blob Storage."
+    );
+    Some(HttpResponse::BadRequest().json(json!({
+        "statusCode": 400,
+        "message": reason,
+        "error": "invalid_resource",
+        "error_description": reason,
+    })))
+}
+
 async fn managed_identity_token(
     request: HttpRequest,
     query: web::Query<BTreeMap<String, String>>,
     api: web::Data<BatchApi>,
 ) -> HttpResponse {
+    let resource = query.get("resource").map_or("", String::as_str);
+    if let Some(refusal) = refuse_other_service(&request, resource) {
+        return refusal;
+    }
+
     let secret = request.headers().get(SECRET_HEADER).and_then(|secret| secret.to_str().ok());
     let Some((token, expires)) = secret.and_then(|secret| exchange(&api, secret)) else {
         let reason = "X-IDENTITY-HEADER is not a secret of this cluster, or is no longer valid; \
@@ -70,6 +108,17 @@ async fn managed_identity_token(
         "resource": query.get("resource"),
         "token_type": "Bearer",
         "client_id": query.get("client_id"),
+    }))
+}
+
+/// Says that the directory service has no other names. After a refused sign-in, clients ask for
+/// those before they show the reason.
+async fn instance_discovery(request: HttpRequest) -> HttpResponse {
+    let base = batch::base_url(&request);
+    HttpResponse::Ok().json(json!({
+        "tenant_discovery_endpoint": format!("{base}/common/v2.0/.well-known/openid-configuration"),
+        "api-version": "1.1",
+        "metadata": [],
     }))
 }
 
@@ -96,9 +145,16 @@ struct ClientCredentialsForm {
     grant_type: String,
     #[serde(default)]
     client_secret: String,
+    /// The service that the token is for, in the first version of the protocol.
+    #[serde(default)]
+    resource: String,
+    /// The same in version 2.0.
+    #[serde(default)]
+    scope: String,
 }
 
 async fn client_credentials_token(
+    request: HttpRequest,
     web::Form(form): web::Form<ClientCredentialsForm>,
     api: web::Data<BatchApi>,
 ) -> HttpResponse {
@@ -111,6 +167,11 @@ async fn client_credentials_token(
             "unsupported_grant_type",
             "Only sign-in with a client secret is supported (grant_type=client_credentials).",
         );
+    }
+
+    let resources = format!("{} {}", form.resource, form.scope);
+    if let Some(refusal) = refuse_other_service(&request, &resources) {
+        return refusal;
     }
 
     let Some((token, expires)) = exchange(&api, &form.client_secret) else {
@@ -254,5 +315,29 @@ pub(super) fn rights_kind(rights: &Rights) -> RightsKind {
         Rights::Read => RightsKind::Read,
         Rights::Job(_) => RightsKind::Job,
         Rights::Person(_) => RightsKind::Person,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_the_urls_of_other_azure_services_get_no_token() {
+        let own_host = NormalHost::of("https://lab.westeurope.cloudapp.azure.com:11000");
+        for (resource, is_other) in [
+            ("", false),
+            ("batch", false),
+            ("https://batch.core.windows.net//.default", false),
+            ("https://management.azure.com/", false),
+            ("https://storage.azure.com/.default", false),
+            ("https://lote.blob.core.windows.net", false),
+            ("https://lab.westeurope.cloudapp.azure.com:11000/.default", false),
+            ("https://vault.azure.net", true),
+            ("https://graph.microsoft.com/.default", true),
+            ("https://lote.queue.core.windows.net/", true),
+        ] {
+            assert_eq!(is_other_service(resource, &own_host), is_other, "{resource}");
+        }
     }
 }

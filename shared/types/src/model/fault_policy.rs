@@ -1,6 +1,7 @@
 //! How a job reacts when a machine fails, and why a task started again.
 
 use super::TaskKey;
+use super::azure_names::AzureRoute;
 use super::owner::Owner;
 use super::task::FailureInfo;
 use crate::spec::folder_snapshot::MountedSnapshot;
@@ -200,6 +201,9 @@ pub struct Assignment {
     /// wait on the node. The number in an owner's latest assignment applies to all of them.
     #[serde(skip_serializing_if = "is_default")]
     pub owner_slots: Option<u16>,
+    /// Set if the task reaches the cluster by Azure's host names.
+    #[serde(skip_serializing_if = "is_default")]
+    pub azure_route: Option<Box<AzureRoute>>,
 }
 
 /// The GPUs that are visible to a task that has requested no GPUs.

@@ -4,6 +4,7 @@
 use super::folder_snapshot::Snapshot;
 use super::slurm::SlurmJobOptions;
 use super::{PoolSpec, StartConditions, TaskSpec, is_default};
+use crate::model::azure_names::AZURE_NAMES_PROTOCOL;
 use crate::model::{
     AllTasksAction, EnvironmentSetting, ExtraProperties, FaultRules, JobConstraints, JobId, JobKey,
     MetadataItem, Owner, PoolId, RemoteChoice, Span, TaskConstraints, TaskFailureAction,
@@ -43,6 +44,10 @@ pub struct JobSpec {
     /// cluster version 11 on.
     #[serde(default, skip_serializing_if = "is_default")]
     pub worker_protocol: u32,
+    /// Whether the job was created through one of Azure's host names. Its tasks can then use those
+    /// names too. Since cluster version 14.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub uses_azure_names: bool,
     #[serde(default, skip_serializing_if = "is_default")]
     pub manager: Option<Box<ManagerTask>>,
     #[serde(default, skip_serializing_if = "is_default")]
@@ -129,6 +134,15 @@ impl JobSpec {
         }
     }
 
+    /// Lets the job's tasks, and the start task of its auto pool, use Azure's host names.
+    pub fn enable_azure_names(&mut self) {
+        self.uses_azure_names = true;
+        self.worker_protocol = self.worker_protocol.max(AZURE_NAMES_PROTOCOL);
+        if let Some(auto_pool) = &mut self.auto_pool {
+            auto_pool.pool.uses_azure_names = true;
+        }
+    }
+
     /// Returns a job spec with the API's default values.
     pub fn new(id: JobId, pool: PoolId) -> JobSpec {
         JobSpec {
@@ -145,6 +159,7 @@ impl JobSpec {
             allow_task_preemption: false,
             request: None,
             worker_protocol: 0,
+            uses_azure_names: false,
             manager: None,
             preparation: None,
             release: None,

@@ -1,6 +1,7 @@
 //! The specification of a pool, as the user submits it (`pools-and-nodes.md` §4, §9).
 
 use super::is_default;
+use crate::model::azure_names::AzureRoute;
 use crate::model::{
     Container, EnvironmentSetting, ExtraProperties, FillType, JobOrder, MetadataItem,
     PackageReference, PoolId, PoolRules, Registry, ResourceFile, Span, UserIdentity,
@@ -32,6 +33,10 @@ pub struct PoolSpec {
     pub job_order: JobOrder,
     #[serde(default, skip_serializing_if = "is_default")]
     pub inter_node_communication: bool,
+    /// Whether the pool was created through one of Azure's host names. Its start task and its jobs
+    /// without an owner can then use those names too. Since cluster version 14.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub uses_azure_names: bool,
     #[serde(default, skip_serializing_if = "is_default")]
     pub rules: PoolRules,
     /// Whether a Linux host can serve the image. If not, a resize fails at once.
@@ -80,6 +85,7 @@ impl PoolSpec {
             fill_type: FillType::Spread,
             job_order: JobOrder::None,
             inter_node_communication: false,
+            uses_azure_names: false,
             rules: PoolRules::default(),
             image_servable: true,
             start_task: None,
@@ -116,5 +122,8 @@ pub struct StartTask {
     #[serde(default, skip_serializing_if = "is_default")]
     pub max_retry_count: i32,
     pub wait_for_success: bool,
+    /// Only in messages to workers: set if the task reaches the cluster by Azure's host names.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub azure_route: Option<Box<AzureRoute>>,
 }
 stored_as_text!(StartTask);

@@ -86,6 +86,7 @@ pub fn full_pool() -> PoolSpec {
         },
         max_retry_count: -1,
         wait_for_success: true,
+        azure_route: None,
     };
     PoolSpec {
         display_name: Some("P".into()),

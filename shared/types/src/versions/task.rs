@@ -182,6 +182,7 @@ impl From<StartTask> for spec::StartTask {
             user_identity: task.user_identity,
             max_retry_count: task.max_retry_count,
             wait_for_success: task.wait_for_success,
+            azure_route: None,
         }
     }
 }

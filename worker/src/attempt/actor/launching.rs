@@ -228,9 +228,7 @@ impl AttemptActor {
             label: &label,
             boot: &boot,
             authorities: self
-                .host
-                .trust
-                .file()
+                .trusted_authorities()
                 .map(|known| container::CaBundlePaths { known, images: &images }),
         };
 

@@ -76,6 +76,7 @@ impl AttemptActor {
         }
 
         self.add_resource_variables(&mut variables);
+        self.add_proxy_variables(&mut variables);
         self.host.trust.add_variables(&mut variables, self.is_in_container());
         if !self.is_in_container() {
             variables.insert("LOTE_HOST".to_owned(), self.host.name.clone());

@@ -1,6 +1,8 @@
 //! Checks a job's `containerRunOptions`, and adds the options that this machine needs.
 
 use super::ContainerTrust;
+use lote_types::model::Container;
+use lote_types::parse::shell;
 use rustix::process::geteuid;
 use std::fs;
 use std::path::Path;
@@ -97,6 +99,7 @@ const CERTIFICATE_DIRECTORIES: [(&str, &[&str]); 2] = [
 ];
 /// The networks that any container may join. The default is `host`.
 const ALLOWED_NETWORKS: [&str; 3] = ["host", "bridge", "none"];
+const NETWORK_OPTIONS: [&str; 2] = ["--network", "--net"];
 /// The prefix of NVIDIA's GPUs in the Container Device Interface (CDI).
 pub const CDI_GPU_PREFIX: &str = "nvidia.com/gpu=";
 
@@ -203,6 +206,13 @@ fn is_gpu_name(name: &str) -> bool {
     !name.is_empty() && name.bytes().all(is_plain)
 }
 
+/// Whether the container can reach the machine's loopback address.
+pub fn has_host_network(container: &Container) -> bool {
+    // Options that cannot be split are reported when the container starts.
+    let mut options = shell::split(&container.settings.run_options).unwrap_or_default();
+    take_options(&mut options, &NETWORK_OPTIONS, |_| true).iter().all(|network| network == "host")
+}
+
 /// Returns the options that confine a container, then the user's options if they are allowed. The
 /// order matters: the runtime reads the first word that is not an option as the image, and the rest
 /// as the command.
@@ -211,7 +221,7 @@ pub fn confine(
     trust: ContainerTrust,
     host: HostTraits,
 ) -> Result<Vec<String>, String> {
-    let mut networks = take_options(&mut options, &["--network", "--net"], |_| true);
+    let mut networks = take_options(&mut options, &NETWORK_OPTIONS, |_| true);
     let mounts = take_options(&mut options, &["--volume", "-v"], |mount| {
         parse_certificate_mount(mount).is_some()
     });

@@ -40,6 +40,7 @@ fn start_task(max_retry_count: i32, wait_for_success: bool) -> Option<StartTask>
         user_identity: UserIdentity::default(),
         max_retry_count,
         wait_for_success,
+        azure_route: None,
     })
 }
 

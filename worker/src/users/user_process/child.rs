@@ -11,6 +11,7 @@ use lote_types::protocol::results_delivery::Delivery;
 use lote_types::protocol::snapshot_results::DeliveryRequest;
 use rustix::process::{DumpableBehavior, Gid, Uid};
 use rustix::thread;
+use std::ffi::CStr;
 use std::io::{self, Read, Seek};
 use std::os::fd::AsFd;
 use std::os::unix::net::UnixStream;
@@ -20,7 +21,7 @@ use std::path::Path;
 /// thread.
 pub fn serve() -> io::Result<()> {
     let stream = UnixStream::from(io::stdin().as_fd().try_clone_to_owned()?);
-    become_user(wire::receive(&stream)?)?;
+    become_user(wire::receive(&stream)?, c"lote-files")?;
 
     let mut deliveries = DeliveryCache::default();
     while let Ok(request) = wire::receive(&stream) {
@@ -45,10 +46,10 @@ pub fn serve() -> io::Result<()> {
     Ok(())
 }
 
-fn become_user(identity: ChildIdentity) -> io::Result<()> {
+pub fn become_user(identity: ChildIdentity, process_name: &CStr) -> io::Result<()> {
     // Leave the worker's terminal, which `/dev/tty` would name.
     rustix::process::setsid()?;
-    thread::set_name(c"lote-files")?;
+    thread::set_name(process_name)?;
 
     if let Some((credentials, groups)) = identity {
         let groups: Vec<Gid> =

@@ -44,7 +44,7 @@ pub fn receive<T: DeserializeOwned>(mut stream: &UnixStream) -> io::Result<T> {
     let batch = read_frame(&mut stream).map_err(io::Error::other)?;
     batch
         .and_then(|mut batch| batch.pop())
-        .ok_or_else(|| io::Error::other("the process that writes the user's files has exited"))
+        .ok_or_else(|| io::Error::other("the worker's helper process has exited"))
 }
 
 pub fn unexpected_message() -> io::Error {

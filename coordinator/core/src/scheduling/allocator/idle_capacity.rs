@@ -4,7 +4,7 @@
 //! The idle nodes stay in place, with their tasks' files. If both accounts have tasks to run, they
 //! share the machine.
 
-use super::{Allocator, AllocatorDecision, DECISIONS_MAX, node_name, target};
+use super::{Allocator, AllocatorDecision, DECISIONS_MAX, node_name, supports_pool, target};
 use crate::scheduling::size_catalogue::NodeSize;
 use crate::state::{Cluster, HostState, NodeRecord, PoolRecord};
 use lote_types::model::{
@@ -104,7 +104,9 @@ impl Allocator {
 
             let size = self.size_of(cluster, pool);
             let available = self.available_capacity(cluster, pool.account);
-            let fitting = available.into_iter().filter(|(_, available)| available.fits(size));
+            let fitting = available.into_iter().filter(|(host, available)| {
+                available.fits(size) && supports_pool(cluster, *host, pool)
+            });
             let Some((host, _)) =
                 fitting.min_by_key(|(host, available)| (Reverse(*available), *host))
             else {

@@ -5,7 +5,8 @@
 //! low-priority nodes get the rest.
 
 use super::{
-    Allocator, AllocatorDecision, DECISIONS_MAX, FreeCapacity, RemovalKey, removal_key, target,
+    Allocator, AllocatorDecision, DECISIONS_MAX, FreeCapacity, RemovalKey, removal_key,
+    supports_pool, target,
 };
 use crate::scheduling::size_catalogue::NodeSize;
 use crate::state::{Cluster, PoolRecord};
@@ -84,9 +85,10 @@ impl Allocator {
             growing.filter(|pool| self.growth_obstacle(now, cluster, pool).is_none()).map(|pool| {
                 let (staying, granting) = self.count_nodes(cluster, pool.key, true);
                 let missing = target(pool, true).saturating_sub(staying.saturating_add(granting));
-                (self.size_of(cluster, pool), missing)
+                (*pool, missing)
             });
-        let missing: Vec<(NodeSize, u32)> = missing.filter(|(_, missing)| *missing > 0).collect();
+        let missing: Vec<(&PoolRecord, u32)> =
+            missing.filter(|(_, missing)| *missing > 0).collect();
         if missing.is_empty() {
             return;
         }
@@ -115,10 +117,13 @@ impl Allocator {
             .values_mut()
             .for_each(|nodes| nodes.sort_unstable_by_key(|candidate| candidate.order));
 
-        for (size, missing) in missing {
+        for (pool, missing) in missing {
+            let size = self.size_of(cluster, pool);
+            let is_supported = |host: &HostKey| supports_pool(cluster, *host, pool);
             for _ in 0..missing {
-                if let Some(capacity) =
-                    expected_free.values_mut().find(|capacity| capacity.fits(size))
+                if let Some((_, capacity)) = expected_free
+                    .iter_mut()
+                    .find(|(host, capacity)| capacity.fits(size) && is_supported(host))
                 {
                     capacity.take(size);
                     continue;
@@ -134,6 +139,7 @@ impl Allocator {
                 };
                 let cheapest = candidates
                     .iter()
+                    .filter(|(host, _)| is_supported(host))
                     .filter_map(victims_on_host)
                     .min_by_key(|(host, victims)| (cost(victims), *host));
                 let Some((host, victims)) = cheapest
@@ -182,7 +188,9 @@ impl Allocator {
         for node in waiting {
             let Some(pool) = cluster.pool(node.pool) else { continue };
             let size = self.size_of(cluster, pool);
-            let fitting = free.iter_mut().filter(|(_, free)| free.fits(size));
+            let fitting = free
+                .iter_mut()
+                .filter(|(host, free)| free.fits(size) && supports_pool(cluster, **host, pool));
             let Some((host, capacity)) =
                 fitting.min_by_key(|(host, free)| (Reverse(free.cores), **host))
             else {

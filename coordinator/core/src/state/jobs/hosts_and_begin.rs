@@ -63,6 +63,14 @@ impl Cluster {
             && (job.record.spec.snapshot.is_none() || can_mount())
     }
 
+    /// Whether the job's tasks reach the cluster by Azure's host names. A pool decides that only
+    /// for jobs without an owner, because a user's job may mean the real Azure.
+    pub fn uses_azure_names(&self, job: JobKey) -> bool {
+        let pool = self.pool_of(job).and_then(|pool| self.pool(pool));
+        self.job(job).is_some_and(|job| job.spec.uses_azure_names)
+            || (pool.is_some_and(|pool| pool.spec.uses_azure_names) && self.owner(job).is_none())
+    }
+
     /// Whether the node's host has the names and labels that the job asks for.
     pub(in crate::state) fn matches_host_choice(
         &self,

@@ -257,6 +257,7 @@ pub fn start_task(object: &mut ValidatedObject) -> Result<Option<StartTask>, Err
         user_identity: user_identity(&mut task)?,
         max_retry_count,
         wait_for_success: task.boolean("waitForSuccess").unwrap_or(true),
+        azure_route: None,
     }))
 }
 

@@ -57,6 +57,7 @@ pub fn spec(job: &mut ValidatedObject, id: JobId) -> Result<JobSpec, Error> {
         start: None,
         retry_of: None,
         worker_protocol: 0,
+        uses_azure_names: false,
         snapshot: None,
         is_resumed: false,
         is_interactive: false,

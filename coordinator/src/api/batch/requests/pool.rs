@@ -92,6 +92,7 @@ pub fn spec(pool: &mut ValidatedObject, id: PoolId) -> Result<PoolSpec, Error> {
 
     Ok(PoolSpec {
         id,
+        uses_azure_names: false,
         vm_size,
         follows_machines: false,
         rules: Default::default(),

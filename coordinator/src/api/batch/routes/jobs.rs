@@ -102,6 +102,10 @@ pub(super) fn job_id_in_path(call: &BatchCall) -> Result<JobId, Error> {
 pub async fn add(call: &BatchCall<'_>) -> Result<BatchResponse, Error> {
     let mut spec = requests::add(&call.body)?;
     authorize_new_job(&call.who, &mut spec)?;
+    if call.uses_azure_names() {
+        spec.enable_azure_names();
+    }
+
     let url = format!("{}/jobs/{}", call.base, spec.id);
     let outcome = call.propose(Action::JobAdd { spec: Box::new(spec) }).await?;
     Ok(created_response(&outcome, url))

@@ -102,7 +102,8 @@ fn url(call: &BatchCall, id: &str) -> String {
 }
 
 pub async fn add(call: &BatchCall<'_>) -> Result<BatchResponse, Error> {
-    let spec = requests::add(&call.body)?;
+    let mut spec = requests::add(&call.body)?;
+    spec.uses_azure_names = call.uses_azure_names();
     certificates::check_references(call, &spec.others).await?;
     let pool_url = url(call, spec.id.as_str());
     let outcome = call.propose(Action::PoolAdd { spec: Box::new(spec) }).await?;

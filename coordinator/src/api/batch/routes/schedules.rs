@@ -38,6 +38,10 @@ fn schedule_id_in_path(call: &BatchCall) -> Result<ScheduleId, Error> {
 pub async fn add(call: &BatchCall<'_>) -> Result<BatchResponse, Error> {
     let mut spec = requests::add(&call.body)?;
     authorize_new_job(&call.who, &mut spec.job)?;
+    if call.uses_azure_names() {
+        spec.job.enable_azure_names();
+    }
+
     let url = answers::url(&call.base, spec.id.as_str());
     let outcome = call.propose(Action::ScheduleAdd { spec: Box::new(spec) }).await?;
     Ok(created_response(&outcome, url))
@@ -141,6 +145,9 @@ async fn apply_patch(
         let stored = call
             .read(|cluster| lookup::schedule(cluster, call.account, call.parameter(0)))
             .await??;
+        if stored.record.spec.job.uses_azure_names {
+            job.enable_azure_names();
+        }
         keep_hidden_settings(&stored.record.spec.job, job)?;
     }
     change(call, ScheduleOperation::Patch(Box::new(patch))).await

@@ -1,0 +1,75 @@
+//! `lote azure -- COMMAND`: runs a program that has Azure's host names built in, behind a proxy
+//! that leads those names to the cluster.
+
+mod earlier_variables;
+mod program_settings;
+
+pub use earlier_variables::restore_earlier_variables;
+
+use crate::child_command;
+use crate::stop_signals::StopSignals;
+use anyhow::{Context, ensure};
+use lote_api::status::{self, ClusterStatus};
+use lote_azure_proxy::{Admission, AzureProxy};
+use lote_client::{Client, data_dir};
+use lote_core::state::ClusterVersion;
+use std::ffi::OsString;
+use std::fs::Permissions;
+use std::os::unix::fs::PermissionsExt;
+use std::path::PathBuf;
+use std::process::ExitCode;
+
+#[derive(Debug, clap::Args)]
+pub struct AzureArguments {
+    /// The program, with its arguments
+    #[arg(value_name = "COMMAND", trailing_var_arg = true, required = true)]
+    command: Vec<OsString>,
+    /// Data folder of a running coordinator
+    #[arg(long, env = "LOTE_DATA_DIR", default_value = ".lote", value_parser = data_dir::parser())]
+    data_dir: PathBuf,
+}
+
+pub fn main(arguments: &AzureArguments) -> anyhow::Result<ExitCode> {
+    crate::block_on(run(arguments))?
+}
+
+async fn run(arguments: &AzureArguments) -> anyhow::Result<ExitCode> {
+    let client = Client::from_data_dir(&arguments.data_dir)?;
+    check_cluster_version(&client).await?;
+
+    let mut signals = StopSignals::listen()?;
+    let proxy = AzureProxy::bind(&client.azure_route(), Admission::OwnUser, show_note).await;
+    let proxy = proxy.context("could not start the proxy for Azure's host names")?;
+    let folder = tempfile::Builder::new()
+        .prefix("lote-azure-")
+        .permissions(Permissions::from_mode(0o700))
+        .tempdir()
+        .context("could not create a temporary folder; check TMPDIR")?;
+
+    let mut command = child_command::from_words(&arguments.command);
+    let changes = program_settings::prepare(&client, &proxy, folder.path())?;
+    earlier_variables::apply_and_record(changes, command.as_std_mut())?;
+    if !data_dir::is_unavailable(&arguments.data_dir) {
+        // The program's own calls of `lote` then use the same cluster, from any folder.
+        command.env("LOTE_DATA_DIR", std::path::absolute(&arguments.data_dir)?);
+    }
+
+    proxy.start();
+    child_command::run(command, &mut signals, std::future::pending()).await
+}
+
+/// Refuses an older cluster, whose tasks would send their files to Azure.
+async fn check_cluster_version(client: &Client) -> anyhow::Result<()> {
+    let status: ClusterStatus = client.fetch(status::PATH).await?;
+    let needed = ClusterVersion::V14;
+    ensure!(
+        status.version.is_some_and(|version| version.current.cluster >= needed.0),
+        "`lote azure` needs cluster version {needed}; upgrade the coordinators, and check the \
+         version with `lote status`"
+    );
+    Ok(())
+}
+
+fn show_note(text: &str) {
+    eprintln!("lote: {text}");
+}

@@ -1,0 +1,171 @@
+//! Relays a client's requests to a coordinator.
+//!
+//! Each connection of a client has one connection to a coordinator, and ends with it. The proxy
+//! never repeats a request: the client does that on a new connection, which may lead to another
+//! coordinator.
+
+use crate::other_hosts::tcp_connector;
+use crate::{BoxedError, secrets, with_causes};
+use http_body_util::{BodyExt, Either, Full, Limited};
+use hyper::body::{Bytes, Incoming};
+use hyper::client::conn::http1::{self as client, SendRequest};
+use hyper::header::{CONNECTION, HeaderValue};
+use hyper::server::conn::http1 as server;
+use hyper::service::service_fn;
+use hyper::{Request, Response, StatusCode, Uri};
+use hyper_util::rt::TokioIo;
+use lote_api::credentials::pin;
+use lote_types::model::azure_names::NormalHost;
+use std::io;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::time::Duration;
+use tokio::io::{AsyncRead, AsyncWrite};
+use tokio::sync::Mutex;
+use tokio::task::JoinHandle;
+use tokio_rustls::TlsConnector;
+use tower_service::Service;
+
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
+const SIGN_IN_FORM_BYTES_MAX: usize = 64 * 1024;
+/// Each item of a blob's metadata is a header, so hyper's default of 100 is too low.
+const HEADERS_MAX: usize = 256;
+
+/// A body that is streamed, or one that the proxy has read or written itself.
+type RelayedBody = Either<Incoming, Full<Bytes>>;
+type ConnectionTask = JoinHandle<hyper::Result<()>>;
+
+/// The Batch port or the Blob port of all coordinators.
+pub(crate) struct ClusterPort {
+    urls: Vec<Uri>,
+    tls: Option<TlsConnector>,
+    /// The index of the coordinator that is tried first, modulo their number.
+    preferred: Arc<AtomicUsize>,
+}
+
+impl ClusterPort {
+    pub fn new(urls: &[String], authority: Option<[u8; 32]>) -> io::Result<ClusterPort> {
+        let urls: Result<_, _> = urls.iter().map(|url| url.parse::<Uri>()).collect();
+        let tls = authority.map(pin::client_config).transpose().map_err(io::Error::other)?;
+        Ok(ClusterPort {
+            urls: urls.map_err(io::Error::other)?,
+            tls: tls.map(|config| Arc::new(config).into()),
+            preferred: Arc::default(),
+        })
+    }
+
+    /// Connects to the first coordinator that answers.
+    pub async fn connect(&self) -> Result<CoordinatorConnection, BoxedError> {
+        let first = self.preferred.load(Ordering::Relaxed);
+        let mut failures = Vec::new();
+
+        for offset in 0..self.urls.len() {
+            let index = (first + offset) % self.urls.len();
+            let url = &self.urls[index];
+            match tokio::time::timeout(CONNECT_TIMEOUT, self.connect_to(url)).await {
+                Ok(Ok((sender, task))) => {
+                    self.preferred.store(index, Ordering::Relaxed);
+                    let preferred = Arc::clone(&self.preferred);
+                    let forwarder = Forwarder { sender: Mutex::new(sender), index, preferred };
+                    return Ok(CoordinatorConnection { forwarder: Arc::new(forwarder), task });
+                }
+                Ok(Err(error)) => failures.push(format!("{url}: {}", with_causes(&*error))),
+                Err(_) => failures.push(format!("{url}: timed out")),
+            }
+        }
+        Err(format!("no coordinator answers ({})", failures.join("; ")).into())
+    }
+
+    async fn connect_to(
+        &self,
+        url: &Uri,
+    ) -> Result<(SendRequest<RelayedBody>, ConnectionTask), BoxedError> {
+        let stream = tcp_connector().call(url.clone()).await?.into_inner();
+        let Some(tls) = &self.tls else { return start_http(stream).await };
+
+        let host = url.host().unwrap_or_default().trim_matches(['[', ']']).to_owned();
+        start_http(tls.connect(host.try_into()?, stream).await?).await
+    }
+}
+
+async fn start_http(
+    stream: impl AsyncRead + AsyncWrite + Unpin + Send + 'static,
+) -> Result<(SendRequest<RelayedBody>, ConnectionTask), BoxedError> {
+    let mut builder = client::Builder::new();
+    builder.preserve_header_case(true).max_headers(HEADERS_MAX);
+    let (sender, connection) = builder.handshake(TokioIo::new(stream)).await?;
+    Ok((sender, tokio::spawn(connection)))
+}
+
+pub(crate) struct CoordinatorConnection {
+    forwarder: Arc<Forwarder>,
+    /// Ends when the coordinator closes the connection, or when the forwarder is dropped.
+    task: ConnectionTask,
+}
+
+impl CoordinatorConnection {
+    /// Relays the requests that `client` addresses to `host`, until either side closes.
+    pub async fn relay(
+        self,
+        client: impl AsyncRead + AsyncWrite + Unpin + Send + 'static,
+        host: NormalHost,
+    ) -> Result<(), BoxedError> {
+        let CoordinatorConnection { forwarder, task } = self;
+        let service = service_fn(move |request| forwarder.clone().forward(request, host.clone()));
+
+        let mut builder = server::Builder::new();
+        builder.preserve_header_case(true).max_headers(HEADERS_MAX);
+        let mut serving = std::pin::pin!(builder.serve_connection(TokioIo::new(client), service));
+
+        tokio::select! {
+            served = &mut serving => return Ok(served?),
+            _ = task => serving.as_mut().graceful_shutdown(),
+        }
+        Ok(serving.await?)
+    }
+}
+
+struct Forwarder {
+    sender: Mutex<SendRequest<RelayedBody>>,
+    /// The coordinator's index in its [`ClusterPort`].
+    index: usize,
+    preferred: Arc<AtomicUsize>,
+}
+
+impl Forwarder {
+    async fn forward(
+        self: Arc<Self>,
+        request: Request<Incoming>,
+        host: NormalHost,
+    ) -> io::Result<Response<RelayedBody>> {
+        let (mut head, body) = request.into_parts();
+        if secrets::has_foreign_token(&head.headers) {
+            return Ok(secrets::refusal().map(Either::Right));
+        }
+
+        let body = if secrets::is_sign_in(&host, &head) {
+            let form = Limited::new(body, SIGN_IN_FORM_BYTES_MAX).collect().await;
+            let form = form.map_err(io::Error::other)?.to_bytes();
+            if secrets::has_foreign_secret(head.uri.query().unwrap_or_default(), &form) {
+                return Ok(secrets::refusal().map(Either::Right));
+            }
+            Either::Right(Full::new(form))
+        } else {
+            Either::Left(body)
+        };
+
+        // The coordinator then writes its links with `https`, and accepts a SAS that demands HTTPS.
+        head.headers.insert("x-forwarded-proto", HeaderValue::from_static("https"));
+        let mut sender = self.sender.lock().await;
+        sender.ready().await.map_err(io::Error::other)?;
+        let response = sender.send_request(Request::from_parts(head, body)).await;
+        let mut response = response.map_err(io::Error::other)?;
+
+        // This coordinator may be cut off from the others, so the client's retry goes to the next.
+        if response.status() == StatusCode::SERVICE_UNAVAILABLE {
+            self.preferred.store(self.index + 1, Ordering::Relaxed);
+            response.headers_mut().insert(CONNECTION, HeaderValue::from_static("close"));
+        }
+        Ok(response.map(Either::Left))
+    }
+}

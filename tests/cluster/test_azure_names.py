@@ -1,0 +1,231 @@
+"""`lote azure` leads Azure's host names to the cluster. The hosts' network leads nowhere else, so no request can reach Azure."""
+
+from __future__ import annotations
+
+import json
+import os
+import shlex
+import shutil
+import signal
+import socket
+import subprocess
+import sys
+import time
+from concurrent.futures import ThreadPoolExecutor
+from pathlib import Path
+from urllib.parse import urlsplit
+
+import pytest
+import runtimes
+from harness.promises import RIGHTS_ARE_KEPT, promise
+from lote_cluster import binary, wait_for
+from rig.cluster import OneMachine
+from rig.network import Host
+from test_multi_user_cluster import lab  # noqa: F401
+
+pytestmark = [pytest.mark.cluster, pytest.mark.timeout(240)]
+
+PROGRAMS = Path(__file__).with_name("azure_programs")
+#: Every user may run the system's Python, and a container can mount it.
+PYTHON = "/usr/bin/python3"
+ASK_CLUSTER = shlex.join(
+    [PYTHON, "-c", "import urllib.request as r; print(r.urlopen('https://a.b.batch.azure.com/healthz').status)"]
+)
+#: Opens a tunnel to another storage account, and prints what comes back through it.
+USE_TUNNEL = """
+import http.client, os
+proxy = http.client.HTTPConnection(os.environ["https_proxy"].removeprefix("http://"))
+proxy.set_tunnel("other.blob.core.windows.net", 443)
+proxy.connect()
+proxy.sock.sendall(b"not even TLS\\n")
+print(proxy.sock.makefile().read())
+"""
+
+
+class Operator:
+    """Runs `lote` on the clients' host, with the key of a cluster."""
+
+    def __init__(self, cluster):
+        self.host = cluster.client
+        self.data_dir = next(iter(cluster.coordinators.values())).data_dir
+
+    def run(self, *arguments, code: int = 0, **variables: str) -> subprocess.CompletedProcess:
+        variables |= {"PATH": os.environ["PATH"], "HOME": os.environ["HOME"], "LOTE_DATA_DIR": str(self.data_dir)}
+        with self.host.entered():
+            done = subprocess.run(
+                [binary(), *arguments],
+                env=variables,
+                input="",
+                capture_output=True,
+                text=True,
+                timeout=180,
+                check=False,
+            )
+        assert done.returncode == code, done.stdout + done.stderr
+        return done
+
+    def add_job(self, job: str, script: str, **task) -> None:
+        task["commandLine"] = shlex.join(["/bin/sh", "-c", script])
+        self.run("azure", "--", PYTHON, PROGRAMS / "one_task.py", job, "farm", json.dumps(task))
+
+    def output_of(self, job: str) -> str:
+        self.run("wait", job)
+        return self.run("logs", job).stdout
+
+
+@pytest.fixture
+def operator(network, folder):
+    """The operator of a `lote up` without TLS."""
+    cluster = OneMachine(network, folder)
+    cluster.start()
+    return Operator(cluster)
+
+
+@pytest.fixture
+def podman(tmp_path, monkeypatch):
+    start = runtimes.podman(tmp_path)
+    try:
+        runtime = next(start)
+    except runtimes.Unusable as reason:
+        pytest.skip(f"no containers with podman: {reason}")
+
+    for name, value in runtime.environment.items():
+        monkeypatch.setenv(name, value)
+    yield
+    next(start, None)
+
+
+def proxies_on(host: Host) -> dict[int, int]:
+    """The user id of each proxy for tasks, by its process id."""
+    pids = ",".join(map(str, [1, *host.pids()]))
+    rows = subprocess.check_output(["ps", "-o", "pid=,uid=,comm=", "-p", pids], text=True).splitlines()
+    return {int(pid): int(user) for pid, user, *name in map(str.split, rows) if name == ["lote-azure"]}
+
+
+def test_a_program_with_built_in_names_gets_its_results(operator):
+    done = operator.run("azure", "--", sys.executable, PROGRAMS / "workflow.py")
+    sources = ["identity-output", "signed-output", "start-task", "task"]
+    assert done.stdout.splitlines() == [f"from-{source} HELLO" for source in sources]
+    assert "lote:" not in done.stderr
+
+    # The pool passes the names on to a job that was not created through them.
+    assert operator.run("run", "--pool", "farm", "--", "sh", "-c", ASK_CLUSTER).stdout == "200\n"
+
+
+def test_secrets_and_tokens_stay_where_they_belong(operator):
+    done = operator.run("azure", "--", sys.executable, PROGRAMS / "sign_in.py", AZURE_CLIENT_SECRET="real")
+    outcomes = json.loads(done.stdout)
+    assert "subscriptionId" in outcomes["secret"] and "subscriptionId" in outcomes["identity"], outcomes
+    assert "Lote answered instead of Azure" in outcomes["other service"]
+    with promise(RIGHTS_ARE_KEPT):
+        for attempt in ("real secret", "real token"):
+            assert "was not sent to the cluster" in outcomes[attempt]
+        for attempt in ("vault by secret", "vault by identity"):
+            assert "issues no token for https://vault.azure.net" in outcomes[attempt]
+
+    secret = operator.run("azure", "printenv", "ARM_CLIENT_SECRET", ARM_CLIENT_SECRET="real").stdout
+    assert time.time() < int(secret.split(".")[3]) <= time.time() + 24 * 3600
+
+
+def test_the_command_keeps_its_exit_code_and_its_jobs_get_the_earlier_variables(operator):
+    operator.run("azure", "--", "sh", "-c", "exit 7", code=7)
+    assert "could not start `missing`" in operator.run("azure", "missing", code=127).stderr
+    assert "NO_PROXY covers management.azure.com" in operator.run("azure", "true", NO_PROXY=".azure.com").stderr
+
+    submit = ["env", "WGETRC=/changed", binary(), "run", "--export-all", "--", "env"]
+    printed = operator.run("azure", "--", *submit, HTTPS_PROXY="http://127.0.0.1:9", AZURE_CLIENT_SECRET="real").stdout
+    variables = dict(line.split("=", 1) for line in printed.splitlines())
+    assert (variables["HTTPS_PROXY"], variables["WGETRC"]) == ("http://127.0.0.1:9", "/changed")
+    assert not {"https_proxy", "NO_PROXY", "SSL_CERT_FILE", "AZURE_CONFIG_DIR", "AZURE_CLIENT_SECRET"} & set(variables)
+
+
+def test_another_account_is_passed_on_unread_through_the_earlier_proxy(operator):
+    def stand_in(listener) -> bytes:
+        with listener.accept()[0] as connection, connection.makefile("rb") as received:
+            head = b"".join(iter(lambda: received.readline().strip(), b""))
+            connection.sendall(b"HTTP/1.1 200 OK\r\n\r\n")
+            connection.sendall(received.readline().upper())
+            return head
+
+    with operator.host.entered():
+        listener = socket.create_server(("127.0.0.1", 0))
+    listener.settimeout(60)
+    with listener, ThreadPoolExecutor() as threads:
+        head = threads.submit(stand_in, listener)
+        earlier = f"http://ann:pw@127.0.0.1:{listener.getsockname()[1]}"
+        done = operator.run("azure", "--", PYTHON, "-c", USE_TUNNEL, https_proxy=earlier)
+
+    assert head.result().startswith(b"CONNECT other.blob.core.windows.net:443") and b"YW5uOnB3" in head.result()
+    assert done.stdout.strip() == "NOT EVEN TLS"
+    assert done.stderr.count("requests to other.blob.core.windows.net go to Azure") == 1
+
+
+def test_a_container_gets_the_names_only_in_the_machines_network(podman, operator):
+    operator.run("pool", "create", "farm", "--nodes", "1", "--wait")
+    mounts = " ".join(f"-v {folder}:{folder}:ro" for folder in ("/usr", "/lib", "/lib64") if Path(folder).exists())
+    for job, options, script, output in [
+        ("joined", mounts, ASK_CLUSTER, "200\n"),
+        ("apart", "--network none", "echo ${https_proxy:-none}", "none\n"),
+    ]:
+        operator.add_job(job, script, containerSettings={"imageName": runtimes.IMAGE, "containerRunOptions": options})
+        assert operator.output_of(job) == output
+
+
+def test_a_task_keeps_the_names_without_its_worker_and_its_first_coordinator(lote_cluster, gate):
+    cluster = lote_cluster(coordinators=3, workers=1, lease=60)
+    worker = cluster.workers["w1"]
+    operator = Operator(cluster)
+    operator.run("pool", "create", "farm", "--nodes", "1", "--wait")
+    operator.add_job("long", f"{ASK_CLUSTER}; {gate.wait}; {ASK_CLUSTER}")
+    wait_for("the task", gate.waiting, 60)
+    (proxy,) = proxies_on(worker.host)
+
+    worker.kill()
+    cluster.coordinators["c1"].kill()
+    operator.data_dir = cluster.leader().data_dir
+    gate.open()
+    worker.start()
+    assert operator.output_of("long") == "200\n200\n"
+
+    operator.add_job("later", ASK_CLUSTER)
+    assert operator.output_of("later") == "200\n"
+    assert list(proxies_on(worker.host)) == [proxy], "the new worker finds the running proxy"
+
+    os.kill(proxy, signal.SIGKILL)
+    operator.add_job("after-crash", ASK_CLUSTER)
+    assert operator.output_of("after-crash") == "200\n"
+
+    worker.kill_keeper()
+    wait_for("the end of the proxy", lambda: not proxies_on(worker.host))
+
+
+def test_in_a_lab_each_proxy_serves_only_its_own(lab, gate):  # noqa: F811
+    def as_user(name: str, line: str, machine: int = 1) -> str:
+        _, output, errors = lab.person(name, line, machine)
+        return output + errors
+
+    program = shutil.copy(PROGRAMS / "one_task.py", lab.folder)
+    task = json.dumps({"commandLine": shlex.join(["/bin/sh", "-c", f"{ASK_CLUSTER}; env"])})
+    assert as_user("anna", f"lote azure -- {PYTHON} {program} hers main {shlex.quote(task)}") == ""
+    status, *lines = as_user("anna", "lote wait hers >/dev/null 2>&1; lote logs hers").splitlines()
+    variables = dict(line.split("=", 1) for line in lines)
+    assert status == "200"
+
+    machine = lab.HOSTS.index(variables["LOTE_HOST"])
+    without_password = f"https_proxy=http://127.0.0.1:{urlsplit(variables['https_proxy']).port}"
+    (proxy_user,) = proxies_on(lab.machines[machine].host).values()
+    with promise(RIGHTS_ARE_KEPT):
+        assert proxy_user != 0
+        assert not [name for name in variables if name.startswith(("AZURE_", "IDENTITY_"))]
+        assert "failed: 407" in as_user("ben", f"{without_password} {ASK_CLUSTER}", machine)
+        assert "_KEY=" not in as_user("anna", "AZURE_STORAGE_KEY=real lote azure env")
+    assert as_user("ben", "lote run -- sh -c 'echo ${https_proxy:-none}'").startswith("none\n")
+
+    with ThreadPoolExecutor() as threads:
+        threads.submit(as_user, "anna", f"lote azure -- sh -c 'echo $https_proxy >proxy; {gate.wait}'")
+        try:
+            wait_for("her command", gate.waiting, 60)
+            with promise(RIGHTS_ARE_KEPT):
+                assert "failed: 403" in as_user("ben", f"https_proxy=$(cat proxy) {ASK_CLUSTER}")
+        finally:
+            gate.open()
