@@ -1,5 +1,7 @@
 //! `lote`: the commands, the name of this build, and the manual.
 
+#![deny(clippy::print_stdout, clippy::print_stderr, reason = "use `lote_terminal::streams`")]
+
 use include_dir::{Dir, include_dir};
 use std::process::ExitCode;
 

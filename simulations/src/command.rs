@@ -11,6 +11,7 @@ use lote_simulations::{
     Counts, OracleViolation, Sabotage, Scenario, SimulationOptions, SimulationReport, html,
     raft as members, run, run_with,
 };
+use lote_terminal::outln;
 use lote_terminal::output::{OutputFormat, table};
 use lote_terminal::sim_arguments::{ScenarioArguments, SimCommand};
 use lote_types::parse::duration::Seconds;
@@ -96,7 +97,7 @@ pub fn main(command: SimCommand) -> anyhow::Result<ExitCode> {
         SimCommand::Bugs { seeds } => Ok(print_bug_table(seeds)),
         SimCommand::Raft(arguments) => raft::main(&arguments),
         SimCommand::List => {
-            println!("{}", lote_terminal::sim_scenarios::list());
+            outln!("{}", lote_terminal::sim_scenarios::list());
             Ok(ExitCode::SUCCESS)
         }
     }
@@ -104,7 +105,7 @@ pub fn main(command: SimCommand) -> anyhow::Result<ExitCode> {
 
 /// Prints the table of planted bugs as Markdown, for `docs/development/planted-bugs.md`.
 fn print_bug_table(seeds: u64) -> ExitCode {
-    println!(
+    outln!(
         "| bug | what is wrong | scenario | found in seed | by |\n| --- | --- | --- | ---: | --- |"
     );
 
@@ -115,7 +116,7 @@ fn print_bug_table(seeds: u64) -> ExitCode {
             .map_or((format!("none of {seeds}"), ""), |(seed, invariant)| {
                 (seed.to_string(), invariant)
             });
-        println!("| `{bug}` | {about} | {scenario} | {seed} | `{invariant}` |");
+        outln!("| `{bug}` | {about} | {scenario} | {seed} | `{invariant}` |");
     };
     let first_invariant = |violations: &[OracleViolation]| {
         violations.first().map_or("not finished", |first_invariant| first_invariant.invariant)
@@ -166,7 +167,7 @@ fn run_once(
     }
 
     match output {
-        OutputFormat::Json => println!("{}", serde_json::to_string_pretty(&as_json(&report))?),
+        OutputFormat::Json => outln!("{}", serde_json::to_string_pretty(&as_json(&report))?),
         OutputFormat::Text => print_report(invocation, &report),
     }
     Ok(exit_code(report.is_clean()))
@@ -175,9 +176,9 @@ fn run_once(
 /// Prints the counts and violations of a run. A pipe gets the stable names of the counts.
 fn print_summary(report: &SimulationReport) {
     if std::io::stdout().is_terminal() {
-        println!("{report:#}");
+        outln!("{report:#}");
     } else {
-        println!("{report}");
+        outln!("{report}");
     }
 }
 
@@ -190,13 +191,13 @@ fn print_report(invocation: &Invocation, report: &SimulationReport) {
             .map(|ms| format!("{}.{:03} s", ms / 1_000, ms % 1_000));
         [vec![name.to_owned()], numbers.to_vec()].concat()
     });
-    println!("{}", table(&["TASKS", "P50", "P90", "P99", "MAX"], &rows));
+    outln!("{}", table(&["TASKS", "P50", "P90", "P99", "MAX"], &rows));
 
     if let Some(bottleneck) = report.bottleneck() {
-        println!("bottleneck: {bottleneck}");
+        outln!("bottleneck: {bottleneck}");
     }
     if !report.is_clean() {
-        println!("to reproduce this run: {} --trace", invocation.replay_command(report.seed));
+        outln!("to reproduce this run: {} --trace", invocation.replay_command(report.seed));
     }
 }
 
@@ -242,7 +243,7 @@ fn replay(
     let mut options = invocation.options();
     options.until_ms = until.map(|until| until.0.saturating_mul(1_000));
     if trace {
-        options.listener = Some(Box::new(|line| println!("{line}")));
+        options.listener = Some(Box::new(|line| outln!("{line}")));
     }
 
     let report = run_with(scenario, seed, options);
@@ -344,7 +345,7 @@ fn sweep(
 
     match output {
         OutputFormat::Json => {
-            println!("{}", serde_json::to_string_pretty(&sweep_json(invocation, &totals, cpu))?);
+            outln!("{}", serde_json::to_string_pretty(&sweep_json(invocation, &totals, cpu))?);
         }
         OutputFormat::Text => print_sweep(invocation, first, &totals, cpu),
     }
@@ -370,7 +371,7 @@ fn sweep_json(invocation: &Invocation, totals: &SweepTotals, cpu: f64) -> Value 
 }
 
 fn print_sweep(invocation: &Invocation, first: u64, totals: &SweepTotals, cpu: f64) {
-    println!(
+    outln!(
         "{}: {} runs starting at seed {first}, {} simulated seconds in {cpu:.1} s of CPU time \
          ({:.0} per CPU second), {} events",
         invocation.scenario.name,
@@ -387,14 +388,14 @@ fn print_sweep(invocation: &Invocation, first: u64, totals: &SweepTotals, cpu: f
         .zip(&totals.counts)
         .map(|((name, _), (_, sum))| vec![(*name).to_owned(), sum.to_string()])
         .collect();
-    println!("{}", table(&["WHAT HAPPENED", "TIMES"], &rows));
+    outln!("{}", table(&["WHAT HAPPENED", "TIMES"], &rows));
 
     match &totals.first_failure {
-        None => println!("no violation"),
+        None => outln!("no violation"),
         Some(report) => {
             let command = invocation.replay_command(report.seed);
             print_summary(report);
-            println!("to reproduce this run: {command} --trace");
+            outln!("to reproduce this run: {command} --trace");
         }
     }
 }

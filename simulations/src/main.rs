@@ -3,7 +3,7 @@
 mod command;
 
 use clap::{Parser, Subcommand};
-use lote_terminal::{broken_pipe, log, sim_arguments};
+use lote_terminal::{Output, log, note, sim_arguments};
 use std::process::ExitCode;
 
 /// Use mimalloc, as `lote` does: the state machine makes many small, short-lived allocations.
@@ -31,10 +31,10 @@ enum SimulatorCommand {
 fn main() -> ExitCode {
     let arguments = SimulatorArguments::parse();
     arguments.log.start("off", None);
-    broken_pipe::exit_on_broken_pipe();
     let SimulatorCommand::Sim(sim) = arguments.command;
-    command::main(sim).unwrap_or_else(|error| {
-        eprintln!("lote: {error:#}");
+    let code = command::main(sim).unwrap_or_else(|error| {
+        note!("{error:#}");
         ExitCode::FAILURE
-    })
+    });
+    Output::finish(code)
 }

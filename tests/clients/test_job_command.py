@@ -296,7 +296,7 @@ def test_what_goes_wrong_names_the_next_step(own):
     folder = ["--data-dir", str(own.data_dir)]
     said = lambda *arguments: run(*arguments, *folder, timeout=120)
     code, text = said("pool", "create", "odd", "--nodes", "1", "--start", "/bin/sh -c 'echo no such disk >&2; exit 7'", "--wait")
-    assert code != 0 and "is starttaskfailed" in text and "exit code 7" in text, text
+    assert code != 0 and "its start task failed" in text and "exit code 7" in text, text
     (node,) = re.findall(r"^(tvm-\S+) +starttaskfailed .* dedicated$", said("node", "list", "odd")[1], re.M)
     assert said("node", "cat", "odd", node) == (0, "no such disk\n")
     lote(own, "submit", "--pool", "odd", "--id", "stuck", "--", "/bin/true")

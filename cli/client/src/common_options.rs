@@ -1,13 +1,12 @@
 //! The options and helpers that all client commands share: the cluster's data folder, and JSON
 //! output.
 
-use crate::jobs::labels;
 use crate::{Client, data_dir};
 use lote_api::wording;
 use lote_terminal::output::{OutputFormat, one_line};
+use lote_terminal::{Output, outln};
 use lote_types::model::EndCause;
 use serde_json::Value;
-use std::io::IsTerminal;
 use std::path::PathBuf;
 
 #[doc(hidden)]
@@ -28,7 +27,7 @@ pub fn client(common: &ClientOptions) -> anyhow::Result<Client> {
 }
 
 /// Chooses the wording of a line that scripts match: `plain` for a terminal, and the wording of
-/// earlier releases for a pipe.
+/// earlier releases for a pipe. Fixed texts belong in the crate's `piped.rs` instead.
 pub fn choose_wording<T>(plain: T, legacy: T) -> T {
     if stdout_is_terminal() { plain } else { legacy }
 }
@@ -36,14 +35,14 @@ pub fn choose_wording<T>(plain: T, legacy: T) -> T {
 /// Whether the output goes to a terminal. Text that goes to a pipe keeps the form of earlier
 /// releases.
 pub fn stdout_is_terminal() -> bool {
-    std::io::stdout().is_terminal()
+    Output::Stdout.is_terminal()
 }
 
 /// One line of the cluster's own text; in a terminal, without the names of Azure's interface, and
 /// with the labels of the jobs that have been looked up.
 pub fn plain_sentence(text: &str) -> String {
     if stdout_is_terminal() {
-        one_line(&labels::reword(&wording::sentence(text)))
+        one_line(&Output::label_jobs(&wording::sentence(text)))
     } else {
         one_line(text)
     }
@@ -60,7 +59,7 @@ pub fn plain_failure_with_cause(code: &str, cause: Option<EndCause>, message: &s
 }
 
 pub fn print_json_value(value: &Value) -> anyhow::Result<()> {
-    println!("{}", serde_json::to_string_pretty(value)?);
+    outln!("{}", serde_json::to_string_pretty(value)?);
     Ok(())
 }
 

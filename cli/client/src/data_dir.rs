@@ -7,6 +7,7 @@ use base64::Engine as _;
 use clap::builder::{PathBufValueParser, TypedValueParser};
 use clap::parser::ValueSource;
 use clap::{Arg, Command};
+use lote_terminal::note;
 use serde::{Deserialize, Serialize};
 use std::ffi::OsStr;
 use std::fs::{self, File};
@@ -117,7 +118,7 @@ pub fn find_nearest() -> PathBuf {
 
     let here = PathBuf::from(DEFAULT_DATA_DIR);
     if is_skipped(&here) {
-        NOTE.call_once(|| eprintln!("lote: note: {SKIPPED_REASON}"));
+        NOTE.call_once(|| note!("note: {SKIPPED_REASON}"));
     } else if here.exists() {
         return here;
     }

@@ -2,12 +2,12 @@
 //! followed by one line of JSON with a stable code; standard output stays as it is.
 
 use crate::api_error::{ApiError, format_error};
-use crate::jobs::labels;
 use crate::sign_in::LoginEnded;
 use crate::{UnansweredKind, unanswered_kind};
 use lote_api::command_codes::CommandCode;
 use lote_api::errors::Code;
 use lote_terminal::output::OutputFormat;
+use lote_terminal::{errln, note};
 use serde::Serialize;
 use serde_json::json;
 use std::fmt;
@@ -64,15 +64,15 @@ impl<'a> CodedMessage<'a> {
     /// Prints the line of JSON if `output` asks for it. The caller has printed the error's text.
     pub fn report_as_error(&self, output: OutputFormat) {
         if output == OutputFormat::Json {
-            eprintln!("{}", json!({ "error": self }));
+            errln!("{}", json!({ "error": self }));
         }
     }
 
     /// Prints the message as a note, and as a line of JSON too if `output` asks for it.
     pub fn print_as_note(&self, output: OutputFormat) {
-        eprintln!("lote: {}", labels::reword(&self.message));
+        note!("{}", self.message);
         if output == OutputFormat::Json {
-            eprintln!("{}", json!({ "note": self }));
+            errln!("{}", json!({ "note": self }));
         }
     }
 }

@@ -1,7 +1,6 @@
 //! The next steps that commands suggest.
 
-use crate::jobs::labels;
-use std::io::{self, IsTerminal};
+use lote_terminal::Output;
 use std::path::Path;
 
 /// This variable tells commands that the cluster is temporary (`lote up -- COMMAND`). Its value is
@@ -12,13 +11,13 @@ pub const TEMPORARY_CLUSTER: &str = "LOTE_TEMPORARY";
 /// its logs instead: `log_subpath` is a path below the log folder.
 pub fn next_step(commands: String, log_subpath: &str) -> String {
     match std::env::var_os(TEMPORARY_CLUSTER) {
-        Some(logs) if !io::stdout().is_terminal() => {
+        Some(logs) if !Output::Stdout.is_terminal() => {
             if logs.is_empty() {
                 "`lote up --keep-logs FOLDER -- COMMAND` keeps the output of the tasks".to_owned()
             } else {
                 format!("the output is kept in {}", Path::new(&logs).join(log_subpath).display())
             }
         }
-        _ => labels::reword(&commands),
+        _ => commands,
     }
 }

@@ -1,8 +1,18 @@
 //! The signals that end a command.
 
 use anyhow::Context;
+use signal_hook::consts::SIGINT;
+use signal_hook::iterator::SignalsInfo;
+use signal_hook::iterator::exfiltrator::WithRawSiginfo;
+use std::sync::{Mutex, PoisonError};
 use std::task::Poll;
-use tokio::signal::unix::{Signal, SignalKind, signal as listen};
+use tokio::signal::unix::{Signal, SignalKind, signal};
+
+/// The `si_code` of a signal that no process has sent, such as the terminal's for Ctrl-C.
+const SI_KERNEL: i32 = 0x80;
+
+/// Each SIGINT that the process has caught, with its origin, which tokio does not report.
+static CAUGHT: Mutex<Option<SignalsInfo<WithRawSiginfo>>> = Mutex::new(None);
 
 /// Catches the signals that end a command: SIGINT, SIGTERM and SIGHUP. A signal ignored at
 /// start-up, as by `nohup`, stays ignored.
@@ -36,5 +46,29 @@ impl Interrupts {
             received.map_or(Poll::Pending, Poll::Ready)
         })
         .await
+    }
+}
+
+fn listen(kind: SignalKind) -> std::io::Result<Signal> {
+    let mut caught = CAUGHT.lock().unwrap_or_else(PoisonError::into_inner);
+    if kind == SignalKind::interrupt() && caught.is_none() {
+        *caught = Some(SignalsInfo::new([SIGINT])?);
+    }
+    signal(kind)
+}
+
+/// Waits for SIGINT, from the terminal or from `kill`.
+pub async fn ctrl_c() -> std::io::Result<()> {
+    listen(SignalKind::interrupt())?.recv().await;
+    Ok(())
+}
+
+/// Ends the process with SIGINT if it has caught one from the terminal. A shell takes any exit
+/// code, even 130, to mean that the command has dealt with Ctrl-C, and continues its script.
+pub fn die_if_ctrl_c_was_typed() {
+    let mut caught = CAUGHT.lock().unwrap_or_else(PoisonError::into_inner);
+    if caught.iter_mut().flat_map(SignalsInfo::pending).any(|info| info.si_code == SI_KERNEL) {
+        // This fails only for an unknown signal.
+        let _ = signal_hook::low_level::emulate_default_handler(SIGINT);
     }
 }

@@ -6,6 +6,8 @@
 //! the rest to `reqwest`. The client knows all coordinators; `coordinators` decides which one gets
 //! a request, and whether the request is repeated.
 
+#![deny(clippy::print_stdout, clippy::print_stderr, reason = "use `lote_terminal::streams`")]
+
 pub mod api_error;
 pub mod async_runtime;
 mod blobs;
@@ -22,6 +24,7 @@ pub mod jobs;
 pub mod local_worker;
 pub mod outage_retry;
 pub mod personal_queue;
+mod piped;
 pub mod private_file;
 mod released_paths;
 pub mod run_as_submitter;
@@ -40,6 +43,7 @@ use coordinator_failover::{
     COORDINATOR_TIMEOUT, CoordinatorSelector, CoordinatorTimeout, ResendPolicy,
 };
 use lote_api::credentials::sign;
+use lote_terminal::note;
 use serde::de::DeserializeOwned;
 
 use crate::data_dir::CA_FILE;
@@ -311,7 +315,7 @@ impl Client {
             let error = match self.get_bytes(path).await {
                 Ok(bytes) => {
                     if is_reported {
-                        eprintln!("lote: the cluster is reachable again");
+                        note!("the cluster is reachable again");
                     }
                     return Ok(serde_json::from_slice(&bytes)?);
                 }
@@ -328,10 +332,7 @@ impl Client {
             }
 
             if !is_reported && started.elapsed() >= OUTAGE_REPORT_DELAY {
-                eprintln!(
-                    "lote: {error}\nlote: trying again for {} minutes",
-                    OUTAGE_MAX.as_secs() / 60
-                );
+                note!("{error}\nlote: trying again for {} minutes", OUTAGE_MAX.as_secs() / 60);
                 is_reported = true;
             }
             sleep(OUTAGE_RETRY_INTERVAL).await;

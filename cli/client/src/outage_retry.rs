@@ -1,6 +1,7 @@
 //! Repeats a request while the cluster is briefly away.
 
 use crate::{api_error, is_transient};
+use lote_terminal::note;
 use std::time::Duration;
 use tokio::time::{Instant, sleep};
 
@@ -26,10 +27,7 @@ pub async fn with_retries<T, F: Future<Output = anyhow::Result<T>>>(
 
         let reason = api_error::error_detail(&error);
         if !is_explained && !reason.is_empty() && started.elapsed() >= EXPLAIN_AFTER {
-            eprintln!(
-                "lote: waiting up to {} s for the cluster: {reason}",
-                RETRY_TIMEOUT.as_secs()
-            );
+            note!("waiting up to {} s for the cluster: {reason}", RETRY_TIMEOUT.as_secs());
             is_explained = true;
         }
         sleep(RETRY_INTERVAL).await;

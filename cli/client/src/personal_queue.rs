@@ -8,6 +8,7 @@ use crate::private_file::write_private;
 use crate::{data_dir, text_encoding};
 use anyhow::Context;
 use lote_shared::machine_id;
+use lote_terminal::note;
 use serde::{Deserialize, Serialize};
 use std::fs;
 use std::os::unix::fs::MetadataExt;
@@ -109,9 +110,9 @@ pub(crate) fn down_message(data_dir: &Path) -> Option<String> {
 
 /// Warns that an option passes a job's variables to `readers`.
 pub fn warn_about_exported_variables(option: &str, readers: &str) {
-    eprintln!(
-        "lote: warning: jobs in this queue store all your environment variables, including \
-         passwords and tokens. With {option}, {readers} can read them; --no-export-all leaves them \
-         out of new jobs"
+    note!(
+        "warning: jobs in this queue store all your environment variables, including passwords and \
+         tokens. With {option}, {readers} can read them; --no-export-all leaves them out of new \
+         jobs"
     );
 }

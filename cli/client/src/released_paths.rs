@@ -75,6 +75,12 @@ pub mod jobs {
     pub use crate::jobs::{change_resources as change_needs, waiting_reason as why_it_waits};
 }
 
+pub mod jobs_labels {
+    pub fn reword(message: &str) -> String {
+        lote_terminal::Output::label_jobs(message)
+    }
+}
+
 pub mod jobs_reference {
     pub use crate::jobs::reference::{resolve_exact as exact, resolve_lenient as to_read};
 }

@@ -2,6 +2,7 @@
 
 use anyhow::Context;
 use lote_api::credentials::join_token::JoinToken;
+use lote_terminal::Output;
 use rustix::io::{FdFlags, fcntl_setfd};
 use std::convert::Infallible;
 use std::ffi::OsString;
@@ -95,7 +96,7 @@ fn pipe_with_token(token: &str) -> anyhow::Result<PipeReader> {
 fn read_token_line() -> anyhow::Result<String> {
     let input = std::io::stdin().lock();
     if input.is_terminal() {
-        eprint!("Paste the join token: ");
+        Output::Stderr.print("Paste the join token: ");
     }
 
     let mut line = String::new();

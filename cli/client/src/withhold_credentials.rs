@@ -7,6 +7,7 @@ use anyhow::ensure;
 use lote_api::credentials::access_token::AccessTokenClaims;
 use lote_api::credentials::join_token::JoinToken;
 use lote_shared::ca_bundle;
+use lote_terminal::note;
 use std::fs;
 use std::path::Path;
 
@@ -88,8 +89,8 @@ pub fn refuse_key_folder(folder: &Path, remedy: &str) -> anyhow::Result<()> {
 pub fn should_withhold(entry: &walkdir::DirEntry) -> bool {
     let is_denied = |error: std::io::Error| error.kind() == std::io::ErrorKind::PermissionDenied;
     if entry.file_type().is_dir() && entry.path().join(".").metadata().is_err_and(is_denied) {
-        eprintln!(
-            "lote: {} is not sent, because you do not have permission to access it",
+        note!(
+            "{} is not sent, because you do not have permission to access it",
             entry.path().display()
         );
         return true;
@@ -101,9 +102,8 @@ pub fn should_withhold(entry: &walkdir::DirEntry) -> bool {
         entry.file_name() == ENV_FILE
     };
     if has_keys {
-        eprintln!(
-            "lote: {} stays here and is not sent with the job, because it contains the keys of a \
-             cluster",
+        note!(
+            "{} stays here and is not sent with the job, because it contains the keys of a cluster",
             entry.path().display()
         );
     }

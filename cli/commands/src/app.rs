@@ -1,9 +1,11 @@
 //! `lote app`: application packages, which pools and tasks request and nodes install.
 
+use crate::piped;
 use anyhow::{Context, ensure};
 use lote_api::applications::ApplicationList;
-use lote_client::common_options::{ClientOptions, choose_wording, client, print_json_value};
+use lote_client::common_options::{ClientOptions, client, print_json_value};
 use lote_client::{Client, error_code};
+use lote_terminal::outln;
 use lote_terminal::output::{OutputFormat, one_line, print_result, table};
 use lote_types::model::application::{APPLICATIONS_CONTAINER, blob_name};
 use lote_types::model::{ApplicationId, PackageReference, PackageVersion};
@@ -95,10 +97,7 @@ pub fn main(command: AppCommand) -> anyhow::Result<ExitCode> {
                 client.post(&path, &json!({ "isDefault": default })).await?;
 
                 let package = PackageReference { application: name, version: Some(version) };
-                let text = choose_wording(
-                    format!("{package} has been added and is ready to use"),
-                    format!("{package} can be used"),
-                );
+                let text = piped::package_added(&package);
                 print_result(common.output, &json!({ "added": package.to_string() }), &text)?;
             }
             AppCommand::Package(PackageCommand::Delete { name, version, common }) => {
@@ -110,10 +109,7 @@ pub fn main(command: AppCommand) -> anyhow::Result<ExitCode> {
                 client.delete_blob(&container, &blob_name(&name, &version)).await?;
 
                 let package = PackageReference { application: name, version: Some(version) };
-                let text = choose_wording(
-                    format!("{package} has been deleted"),
-                    format!("{package} is deleted"),
-                );
+                let text = piped::deleted(&package);
                 print_result(common.output, &json!({ "deleted": package.to_string() }), &text)?;
             }
             AppCommand::List { common } => {
@@ -121,7 +117,7 @@ pub fn main(command: AppCommand) -> anyhow::Result<ExitCode> {
                 match common.output {
                     OutputFormat::Json => print_json_value(&response)?,
                     OutputFormat::Text => {
-                        println!("{}", render_table(&ApplicationList::deserialize(&response)?))
+                        outln!("{}", render_table(&ApplicationList::deserialize(&response)?))
                     }
                 }
             }
@@ -138,10 +134,7 @@ pub fn main(command: AppCommand) -> anyhow::Result<ExitCode> {
                 print_result(
                     common.output,
                     &json!({ "changed": name.to_string() }),
-                    &choose_wording(
-                        format!("{name} has been updated"),
-                        format!("{name} is changed"),
-                    ),
+                    &piped::application_updated(name),
                 )?;
             }
             AppCommand::Delete { name, common } => {
@@ -149,10 +142,7 @@ pub fn main(command: AppCommand) -> anyhow::Result<ExitCode> {
                 print_result(
                     common.output,
                     &json!({ "deleted": name.to_string() }),
-                    &choose_wording(
-                        format!("{name} has been deleted"),
-                        format!("{name} is deleted"),
-                    ),
+                    &piped::deleted(name),
                 )?;
             }
         }

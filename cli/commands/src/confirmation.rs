@@ -1,11 +1,10 @@
 //! Asks the user before a deletion.
 
-use std::io::Write;
+use lote_terminal::Output;
 
 /// Asks a question on the terminal, and returns whether the answer is yes.
 pub(crate) fn ask(question: &str) -> anyhow::Result<bool> {
-    eprint!("{question} [y/N] ");
-    std::io::stderr().flush()?;
+    Output::Stderr.print(&format!("{question} [y/N] "));
 
     let mut answer = String::new();
     std::io::stdin().read_line(&mut answer)?;

@@ -1,11 +1,14 @@
 //! The commands of `lote` that only talk to a running cluster.
 
+#![deny(clippy::print_stdout, clippy::print_stderr, reason = "use `lote_terminal::streams`")]
+
 pub mod admin;
 pub mod app;
 mod confirmation;
 pub mod console;
 pub mod job;
 pub mod login;
+mod piped;
 pub mod pool;
 mod released_paths;
 pub mod schedule;

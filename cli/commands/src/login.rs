@@ -1,16 +1,17 @@
 //! `lote login`, `lote logout` and `lote whoami`: the user's identity in the cluster.
 
+use crate::piped;
 use anyhow::{Context, bail, ensure};
 use lote_api::accounts::CallerIdentity;
 use lote_api::people::EndedLogins;
-use lote_client::common_options::{ClientOptions, choose_wording, client};
+use lote_client::common_options::{ClientOptions, client};
 use lote_client::sign_in::{self, PassSource};
 use lote_client::{Client, data_dir, personal_queue};
 use lote_shared::sign_in::{Pass, PassRequest, RESPONSE_BYTES_MAX};
 use lote_shared::user_database::UserDatabase;
 use lote_shared::voucher::SOCKETS_FOLDER;
-use lote_terminal::output;
 use lote_terminal::output::one_line;
+use lote_terminal::{errln, note, output};
 use lote_types::parse::duration::Seconds;
 use rustix::termios::{LocalModes, OptionalActions, tcgetattr, tcsetattr};
 use serde::Deserialize;
@@ -83,10 +84,11 @@ pub fn login(arguments: LoginArguments) -> anyhow::Result<ExitCode> {
     let report =
         json!({ "person": pass.person, "login": text, "expires": pass.expires.to_string() });
     output::print_result(common.output, &report, &text)?;
-    eprintln!(
-        "lote: run `lote login` on the other machine and paste this line. Anyone who has the line \
-         can use the cluster as {} until {}",
-        pass.person, pass.expires
+    note!(
+        "run `lote login` on the other machine and paste this line. Anyone who has the line can \
+         use the cluster as {} until {}",
+        pass.person,
+        pass.expires
     );
     Ok(ExitCode::SUCCESS)
 }
@@ -94,7 +96,7 @@ pub fn login(arguments: LoginArguments) -> anyhow::Result<ExitCode> {
 /// Reads a login from standard input and saves it.
 fn login_from_stdin(common: &ClientOptions) -> anyhow::Result<ExitCode> {
     let text = if std::io::stdin().is_terminal() {
-        eprintln!(
+        errln!(
             "Paste the line that `lote login --token` printed on a machine of the cluster, and \
              press Enter:"
         );
@@ -123,13 +125,7 @@ fn login_from_stdin(common: &ClientOptions) -> anyhow::Result<ExitCode> {
 
     let report =
         json!({ "person": pass.person, "expires": pass.expires.to_string(), "file": file });
-    let text = choose_wording(
-        format!(
-            "you are signed in as {} until {}; `lote logout` signs you out",
-            pass.person, pass.expires
-        ),
-        format!("you are {} until {}; `lote logout` forgets it", pass.person, pass.expires),
-    );
+    let text = piped::signed_in(&pass.person, pass.expires);
     output::print_result(common.output, &report, &text)?;
     Ok(ExitCode::SUCCESS)
 }
@@ -201,18 +197,9 @@ pub fn logout(arguments: &LogoutArguments) -> anyhow::Result<ExitCode> {
     };
 
     let text = match (ended, is_deleted) {
-        (Some(ended), _) => choose_wording(
-            format!("revoked {ended} of your logins for other machines"),
-            format!("{ended} logins of yours for other machines have ended"),
-        ),
-        (None, true) => {
-            choose_wording("you are signed out on this machine", "the login is forgotten here")
-                .to_owned()
-        }
-        (None, false) => {
-            choose_wording("there is no saved login on this machine", "there was no login here")
-                .to_owned()
-        }
+        (Some(ended), _) => piped::logins_revoked(ended),
+        (None, true) => piped::signed_out().to_owned(),
+        (None, false) => piped::no_saved_login().to_owned(),
     };
     output::print_result(
         arguments.common.output,
@@ -238,11 +225,7 @@ pub fn whoami(arguments: &WhoamiArguments) -> anyhow::Result<ExitCode> {
             report["expires"] = expires.to_string().into();
             ("login", format!("`lote login`, until {expires}"))
         }
-        Some((_, PassSource::Machine(_))) => (
-            "machine",
-            choose_wording("your Unix login on this machine", "the word of this machine")
-                .to_owned(),
-        ),
+        Some((_, PassSource::Machine(_))) => ("machine", piped::unix_login().to_owned()),
     };
     (report["by"], report["endpoint"]) = (method.into(), endpoint.clone().into());
 
@@ -252,10 +235,7 @@ pub fn whoami(arguments: &WhoamiArguments) -> anyhow::Result<ExitCode> {
         (None, true) => format!("an operator (account {account})"),
         (None, false) => format!("account {account}"),
     };
-    let text = choose_wording(
-        format!("signed in to {endpoint} as {identity}, using {method_text}"),
-        format!("{identity}, by {method_text}, at {endpoint}"),
-    );
+    let text = piped::current_identity(endpoint, identity, method_text);
     output::print_result(common.output, &report, &text)?;
     Ok(ExitCode::SUCCESS)
 }

@@ -3,6 +3,7 @@
 pub mod rules;
 
 use crate::admin::node::RunningTaskPolicy;
+use crate::piped;
 use anyhow::{Context, bail, ensure};
 use indicatif::{ProgressBar, ProgressStyle};
 use lote_api::azure_pool::{self, vm_configuration};
@@ -11,6 +12,7 @@ use lote_client::common_options::{ClientOptions, choose_wording, client};
 use lote_client::{Client, data_dir, encode_segment, error_code, hints};
 use lote_jobs::local_pool::{HERE_METADATA_KEY, local_cores, pool_definition};
 use lote_terminal::output::{self, OutputFormat, cell, print_result};
+use lote_terminal::{note, outln};
 use lote_types::model::pool::{CONTAINERS_METADATA, GIVES_WAY_METADATA, WHOLE_MACHINE};
 use lote_types::model::size_catalogue::{Catalogue, parse_cores};
 use serde_json::{Value, json};
@@ -183,7 +185,7 @@ pub fn main(command: PoolCommand) -> anyhow::Result<ExitCode> {
                     deleted => drop(deleted?),
                 }
 
-                let state = choose_wording("being deleted", "given up");
+                let state = piped::nodes_being_deleted();
                 print_result(
                     common.output,
                     &json!({ "deleting": pool }),
@@ -256,9 +258,10 @@ async fn create(arguments: &PoolCreateArguments) -> anyhow::Result<()> {
     if let Some(name) = &arguments.size {
         let size = sizes.size(name);
         if !sizes.lists(name) {
-            eprintln!(
-                "lote: size `{name}` is unknown, so each node gets {} core and {} MiB",
-                size.cores, size.memory_mib
+            note!(
+                "size `{name}` is unknown, so each node gets {} core and {} MiB",
+                size.cores,
+                size.memory_mib
             );
         }
         pool["vmSize"] = json!(name);
@@ -296,9 +299,9 @@ async fn create(arguments: &PoolCreateArguments) -> anyhow::Result<()> {
 
     let total_slots = slots * pool["targetDedicatedNodes"].as_u64().unwrap_or(0);
     if is_embedded && arguments.size.is_none() && total_slots > 4 * cores {
-        eprintln!(
-            "lote: {total_slots} tasks will share the {cores} cores of this machine; omit --nodes \
-             to run one task per core"
+        note!(
+            "{total_slots} tasks will share the {cores} cores of this machine; omit --nodes to run \
+             one task per core"
         );
     }
 
@@ -341,26 +344,9 @@ async fn report_or_wait(
 
         if !should_wait {
             let text = if details["vmSize"] == WHOLE_MACHINE {
-                choose_wording(
-                    format!(
-                        "pool {pool} will have one node on each machine; `lote pool list` shows \
-                         the current number of nodes"
-                    ),
-                    format!(
-                        "pool {pool} gets a node on each machine; `lote pool list` shows how many \
-                         it has"
-                    ),
-                )
+                piped::pool_on_each_machine(pool)
             } else {
-                choose_wording(
-                    format!(
-                        "pool {pool} is being resized (target nodes: {target}); `lote pool list` \
-                         shows the current number of nodes"
-                    ),
-                    format!(
-                        "pool {pool} gets {target} node(s); `lote pool list` shows how many it has"
-                    ),
-                )
+                piped::pool_resizing(pool, target)
             };
             return print_result(output, &json!({ "pool": pool, "nodes": target }), &text);
         }
@@ -383,16 +369,14 @@ async fn report_or_wait(
 
         if polls_without_progress == EXPLAIN_AFTER_POLLS && awaits_machines {
             bar.suspend(|| {
-                eprintln!(
-                    "lote: no worker has joined yet; create a join token with `lote token create`"
-                )
+                note!("no worker has joined yet; create a join token with `lote token create`")
             });
         }
         if polls_without_progress == EXPLAIN_AFTER_POLLS && current < target {
             bar.suspend(|| {
-                eprintln!(
-                    "lote: the pool has {current} of {target} nodes; no worker has room for \
-                     another one yet (`lote status` shows the workers)"
+                note!(
+                    "the pool has {current} of {target} nodes; no worker has room for another one \
+                     yet (`lote status` shows the workers)"
                 );
             });
         }
@@ -401,11 +385,18 @@ async fn report_or_wait(
     };
 
     wait_until_ready(client, pool).await?;
-    let text = choose_wording(
-        format!("pool {pool} is ready (nodes: {target})"),
-        format!("pool {pool} has {target} node(s)"),
-    );
+    let text = piped::pool_ready(pool, target);
     print_result(output, &json!({ "pool": pool, "nodes": target }), &text)
+}
+
+fn describe_node_failure(node: &Value) -> String {
+    let error = &node["errors"][0];
+    let start_task = &node["startTaskInfo"];
+    let failure = if error.is_null() { &start_task["failureInfo"] } else { error };
+    if failure["code"] == "FailureExitCode" {
+        return format!("its start task failed with exit code {}", start_task["exitCode"]);
+    }
+    format!("{} ({})", cell(&failure["message"]).trim_end_matches('.'), cell(&failure["code"]))
 }
 
 /// Waits until every node accepts tasks, or reports which node cannot and why.
@@ -420,18 +411,11 @@ async fn wait_until_ready(client: &Client, pool: &str) -> anyhow::Result<()> {
             nodes.iter().find(|node| is_in_state(node, &["starttaskfailed", "unusable"]))
         {
             let id = cell(&node["id"]);
-            let info = &node["startTaskInfo"];
-            let error = &node["errors"][0]["code"];
-            let reason = if error.is_null() { &info["failureInfo"]["code"] } else { error };
+            let name = choose_wording(wording::node(&id), id.clone());
             let hint =
-                format!("`lote node cat {pool} {id}` shows what its start task wrote to stderr");
+                format!("`lote node cat {pool} {name}` shows what its start task wrote to stderr");
             let hint = hints::next_step(hint, &format!("nodes/{id}"));
-            bail!(
-                "node {id} could not be set up: its state is {} (error {}, exit code {}); {hint}",
-                cell(&node["state"]),
-                cell(reason),
-                cell(&info["exitCode"])
-            );
+            bail!("{name} could not be set up: {}; {hint}", describe_node_failure(node));
         }
 
         if !nodes.iter().any(|node| {
@@ -471,7 +455,7 @@ async fn list(common: &ClientOptions) -> anyhow::Result<()> {
     output::print_list(common.output, "pools", &pools, &headings, row)?;
 
     if common.output == OutputFormat::Text {
-        pools.iter().flat_map(shortfall_reasons).for_each(|line| println!("{line}"));
+        pools.iter().flat_map(shortfall_reasons).for_each(|line| outln!("{line}"));
     }
     Ok(())
 }

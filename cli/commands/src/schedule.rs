@@ -1,5 +1,6 @@
 //! `lote schedule`: jobs that are created at set times.
 
+use crate::piped;
 use crate::times::{self, FutureTime};
 use anyhow::{Context, ensure};
 use lote_api::job_filter::{QueueFilter, TaskDetail};
@@ -10,6 +11,7 @@ use lote_client::{Client, encode_segment};
 use lote_jobs::submit::{self, SubmitArguments};
 use lote_jobs::{local_time, sent_files};
 use lote_terminal::output::{self, OutputFormat, TableColumn, cell};
+use lote_terminal::{note, outln};
 use lote_types::parse::duration::Seconds;
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
@@ -150,35 +152,14 @@ pub fn main(command: ScheduleCommand) -> anyhow::Result<ExitCode> {
                 report_next_job(&client, &schedule, common.output).await?;
             }
             ScheduleCommand::Disable(arguments) => {
-                let text = choose_wording(
-                    "is disabled and will not create jobs until you run `lote schedule enable`",
-                    "creates no more jobs; `lote schedule enable` lets it continue",
-                );
+                let text = piped::schedule_disabled();
                 arguments.send_action("disable", "disabled", text).await?;
             }
             ScheduleCommand::Enable(arguments) => {
-                arguments
-                    .send_action(
-                        "enable",
-                        "enabled",
-                        choose_wording(
-                            "is enabled and will create jobs again",
-                            "creates jobs again",
-                        ),
-                    )
-                    .await?
+                arguments.send_action("enable", "enabled", piped::schedule_enabled()).await?
             }
             ScheduleCommand::End(arguments) => {
-                arguments
-                    .send_action(
-                        "terminate",
-                        "ended",
-                        choose_wording(
-                            "is being ended, and its running job is being cancelled",
-                            "ends, and its running job with it",
-                        ),
-                    )
-                    .await?
+                arguments.send_action("terminate", "ended", piped::schedule_ended()).await?
             }
             ScheduleCommand::Delete(ScheduleIdArguments { schedule, common }) => {
                 let client = client(&common)?;
@@ -228,10 +209,10 @@ async fn create(arguments: ScheduleCreateArguments) -> anyhow::Result<()> {
     let receipt = submit::schedule::send(&client, &mut submit, request).await?;
 
     if let Some(FutureTime(at)) = times.start_after {
-        eprintln!("lote: the schedule starts at {}", local_time::format_local(at));
+        note!("the schedule starts at {}", local_time::format_local(at));
     }
     for warning in &receipt.warnings {
-        eprintln!("lote: {}", output::plain(warning));
+        note!("{}", output::plain(warning));
     }
     if let Some(container) = &receipt.replaced_files {
         sent_files::delete_container_if_unused(&client, container).await.context(
@@ -252,19 +233,11 @@ async fn report_next_job(
     let info = &details["executionInfo"];
     let latest = match &info["recentJob"]["id"] {
         Value::Null => String::new(),
-        job => choose_wording(
-            format!("; `lote logs {}` shows the output of its latest job", cell(job)),
-            format!("; `lote job cat {}` shows what its latest job writes", cell(job)),
-        ),
+        job => piped::latest_output_hint(cell(job)),
     };
     let next = match &info["nextRunTime"] {
-        Value::Null => {
-            choose_wording("will not create any more jobs", "creates no more jobs").to_owned()
-        }
-        next => choose_wording(
-            format!("will create its next job {}", times::when(next)),
-            format!("creates its next job {}", times::when(next)),
-        ),
+        Value::Null => piped::no_next_job().to_owned(),
+        next => piped::next_job(times::when(next)),
     };
 
     output::print_result(output, &details, &format!("schedule {schedule} {next}{latest}"))
@@ -296,7 +269,7 @@ async fn fetch_job_statuses(client: &Client, jobs: &[&Value]) -> BTreeMap<String
         match client.jobs(query).await {
             Ok(list) => statuses.extend(list.into_jobs().map(|job| (job.id, job.standing))),
             Err(error) => {
-                eprintln!("lote: could not check whether any scheduled jobs have failed: {error:#}")
+                note!("could not check whether any scheduled jobs have failed: {error:#}")
             }
         }
     }
@@ -306,7 +279,7 @@ async fn fetch_job_statuses(client: &Client, jobs: &[&Value]) -> BTreeMap<String
 fn report_failures(statuses: &BTreeMap<String, JobStatus>) {
     for (job, status) in statuses {
         if matches!(status, JobStatus::Failed | JobStatus::TimedOut) {
-            eprintln!("lote: {job} has failed; `lote show {job}` shows the reason");
+            note!("{job} has failed; `lote show {job}` shows the reason");
         }
     }
 }
@@ -338,20 +311,20 @@ async fn show_schedule(
         return print_json_value(&details);
     }
 
-    println!("{}", output::table(&COLUMNS, &[row(&details)]));
+    outln!("{}", output::table(&COLUMNS, &[row(&details)]));
     let times = &details["schedule"];
     for (name, label) in [("doNotRunUntil", "first job"), ("doNotRunAfter", "no jobs after")] {
         if !times[name].is_null() {
-            println!("{label}: {}", cell(&times[name]));
+            outln!("{label}: {}", cell(&times[name]));
         }
     }
     if !times["startWindow"].is_null() {
-        println!("a job that is {} late is skipped", times::span(&times["startWindow"]));
+        outln!("a job that is {} late is skipped", times::span(&times["startWindow"]));
     }
 
     let command = &details["jobSpecification"]["jobManagerTask"]["commandLine"];
     if !command.is_null() {
-        println!("runs: {}", cell(command));
+        outln!("runs: {}", cell(command));
     }
 
     let latest: Vec<&Value> = jobs.iter().rev().take(JOBS_SHOWN_MAX).collect();
@@ -377,7 +350,7 @@ async fn show_schedule(
             TableColumn::Number("CREATED"),
             TableColumn::Number("TOOK"),
         ];
-        println!("\n{}", output::table(&columns, &rows));
+        outln!("\n{}", output::table(&columns, &rows));
     }
 
     report_failures(&statuses);

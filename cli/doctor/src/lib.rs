@@ -8,8 +8,11 @@
 //! The command is an ordinary client, and each probe is an ordinary task. So the caller gains no
 //! rights, and a probe meets the same obstacles as the caller's jobs.
 
+#![deny(clippy::print_stdout, clippy::print_stderr, reason = "use `lote_terminal::streams`")]
+
 mod checks;
 mod find_machines;
+mod piped;
 mod probe_jobs;
 pub mod probe_programs;
 mod released_paths;
@@ -17,9 +20,9 @@ mod report;
 
 use anyhow::anyhow;
 use lote_client::async_runtime::block_on_current_thread;
-use lote_client::common_options::{ClientOptions, choose_wording, client};
+use lote_client::common_options::{ClientOptions, client};
 use lote_client::interrupts::Interrupts;
-use lote_terminal::output;
+use lote_terminal::{note, output};
 use lote_types::spec::slurm::mail::{Mail, MailEvent};
 use probe_jobs::ProbeRunner;
 use report::{DoctorReport, Topic};
@@ -64,7 +67,7 @@ async fn run(arguments: &DoctorArguments) -> anyhow::Result<ExitCode> {
     let cluster = find_machines::find(&client, arguments).await?;
     let runner = ProbeRunner::new(client);
     if std::io::stderr().is_terminal() {
-        eprintln!("lote: running a few short tasks on each machine");
+        note!("running a few short tasks on each machine");
     }
 
     let mut interrupts = Interrupts::listen()?;
@@ -86,7 +89,7 @@ async fn run(arguments: &DoctorArguments) -> anyhow::Result<ExitCode> {
     output::print_result(
         arguments.common.output,
         &serde_json::to_value(&report)?,
-        &report.render(choose_wording("skipped", "not made")),
+        &report.render(piped::checks_skipped()),
     )?;
     let lacks_answers =
         runner.has_given_up() || cluster.machines.iter().any(|machine| machine.is_down);

@@ -13,6 +13,7 @@ use lote_api::submission::Submission;
 use lote_client::run_as_submitter::VouchedSubmitter;
 use lote_client::{Client, api_error, error_code, is_transient, outage_retry};
 use lote_jobs::submit::send;
+use lote_terminal::note;
 use lote_types::model::{
     EndCause, HostChoice, Resources, RestartCause, SignalTarget, TaskResources, TaskState,
 };
@@ -307,9 +308,9 @@ impl ProbeRunner {
 
         if timeout(DELETE_TIMEOUT, deletion).await != Ok(true) {
             let id = &job.submission.id;
-            eprintln!(
-                "lote: warning: job {id} has not been deleted yet; if it remains, run `lote job \
-                 delete {id}`"
+            note!(
+                "warning: job {id} has not been deleted yet; if it remains, run `lote job delete \
+                 {id}`"
             );
         }
     }

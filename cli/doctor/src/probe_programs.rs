@@ -16,10 +16,11 @@ pub(crate) mod writable_folders;
 
 use anyhow::{Context, anyhow};
 use lote_client::async_runtime::block_on_current_thread;
+use lote_terminal::{Output, note};
 use serde::{Deserialize, Serialize};
 use std::io::Write;
 use std::path::PathBuf;
-use std::process::{ExitCode, Output};
+use std::process::ExitCode;
 use std::time::Duration;
 
 /// The hidden command of `lote` that runs a probe.
@@ -75,9 +76,9 @@ impl Probe {
 
 pub fn main(request: &str) -> anyhow::Result<ExitCode> {
     let Ok(probe) = serde_json::from_str::<Probe>(request) else {
-        eprintln!(
-            "lote: this build of Lote does not support the requested check; run `lote doctor` with \
-             the same build as the worker"
+        note!(
+            "this build of Lote does not support the requested check; run `lote doctor` with the \
+             same build as the worker"
         );
         return Ok(ExitCode::from(UNKNOWN_PROBE_EXIT_CODE));
     };
@@ -86,7 +87,7 @@ pub fn main(request: &str) -> anyhow::Result<ExitCode> {
 }
 
 fn print_answer(value: &impl Serialize) -> anyhow::Result<()> {
-    Ok(writeln!(std::io::stdout(), "\n{ANSWER_PREFIX}{}", serde_json::to_string(value)?)?)
+    Ok(writeln!(Output::Stdout, "\n{ANSWER_PREFIX}{}", serde_json::to_string(value)?)?)
 }
 
 /// The complete answers in a task's output.
@@ -97,7 +98,7 @@ pub(crate) fn parse_answers(output: &str) -> impl Iterator<Item = &str> {
 }
 
 /// Runs one of the machine's programs, for a limited time.
-async fn run_tool(program: &str, arguments: &[&str]) -> anyhow::Result<Output> {
+async fn run_tool(program: &str, arguments: &[&str]) -> anyhow::Result<std::process::Output> {
     let mut command = tokio::process::Command::new(program);
     command.args(arguments).kill_on_drop(true);
     let output = tokio::time::timeout(TOOL_TIMEOUT, command.output()).await;

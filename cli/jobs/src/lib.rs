@@ -7,10 +7,13 @@
 //! * [`sent_files`]: the files that a job takes along by name, and those that it collects.
 //! * [`snapshot`]: snapshots of the user's folder, and their results.
 
+#![deny(clippy::print_stdout, clippy::print_stderr, reason = "use `lote_terminal::streams`")]
+
 mod find_script;
 pub mod follow;
 pub mod local_pool;
 pub mod local_time;
+mod piped;
 mod released_paths;
 pub mod sent_files;
 pub mod shell;

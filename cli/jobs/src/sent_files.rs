@@ -17,6 +17,7 @@ use indicatif::{ProgressBar, ProgressStyle};
 use lote_client::env_file::ENV_FILE;
 use lote_client::{BlobFingerprint, Client, error_code};
 use lote_shared::snapshots::index;
+use lote_terminal::note;
 use lote_types::model::file::FILES_PREFIX as PREFIX;
 use lote_types::spec::process::{FileSums, SUMS_FILE, TREE_FILE};
 use md5::{Digest, Md5};
@@ -149,10 +150,7 @@ impl FileSet {
             return self.add_folder(path, &name).map(drop);
         }
         if name.ends_with(ENV_FILE) {
-            eprintln!(
-                "lote: {} contains the account's key, and will be sent with the job",
-                path.display()
-            );
+            note!("{} contains the account's key, and will be sent with the job", path.display());
         }
         self.insert(&name, path)
     }
@@ -161,7 +159,7 @@ impl FileSet {
     fn add_folder(&mut self, folder: &Path, name: &Path) -> anyhow::Result<FolderScan> {
         let scan = FolderScan::new(folder, ScanPurpose::Copy)?;
         for warning in scan.warnings() {
-            eprintln!("lote: warning: {warning}");
+            note!("warning: {warning}");
         }
 
         let mut folders = Vec::new();

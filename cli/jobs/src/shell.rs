@@ -12,12 +12,12 @@ use anyhow::bail;
 use futures::SinkExt;
 use lote_api::running_tasks::StreamStart;
 use lote_client::interrupts::Interrupts;
-use lote_client::jobs::labels;
 use lote_client::websocket::{
     WebSocketMessage, WebSocketReceiver, WebSocketSender, wait_with_keep_alive,
 };
 use lote_client::{Client, encode_segment, error_code};
 use lote_shared::tty::{LocalTerminal, RawMode};
+use lote_terminal::{Output, note};
 use serde_json::json;
 use std::pin::pin;
 use std::process::ExitCode;
@@ -91,6 +91,10 @@ pub async fn attach_terminal(
     };
 
     drop(raw_mode);
+    if outcome.as_ref().is_err_and(Output::is_closed_pipe) {
+        detach(client, job, on_hangup).await?;
+        return Ok(ExitCode::from(follow::task::CLOSED_PIPE_EXIT_CODE));
+    }
     if outcome.is_err() && on_hangup == OnHangup::EndsJob {
         // End the job on an error too: a write to a closed terminal may fail before SIGHUP arrives.
         // Report only the original error.
@@ -129,13 +133,10 @@ async fn detach(client: &Client, job: &str, on_hangup: OnHangup) -> anyhow::Resu
 }
 
 fn print_reattach_hint(job: &str) {
-    let hint = format!(
-        "`lote shell --attach {job}` reconnects to it, and `lote job cancel {job}` stops it"
-    );
-    eprintln!(
-        "lote: the shell keeps running for {} minutes; {}",
-        RECONNECT_TIMEOUT.as_secs() / 60,
-        labels::reword(&hint)
+    note!(
+        "the shell keeps running for {} minutes; `lote shell --attach {job}` reconnects to it, and \
+         `lote job cancel {job}` stops it",
+        RECONNECT_TIMEOUT.as_secs() / 60
     );
 }
 
@@ -158,7 +159,7 @@ async fn relay_with_reconnect(
         match client.socket(&path).await {
             Ok((sender, receiver)) => {
                 if lost_at.take().is_some() {
-                    eprint!("lote: connected again\r\n");
+                    Output::Stderr.print("lote: connected again\r\n");
                 }
 
                 let (ack_sender, ack_receiver) = watch::channel(0);
@@ -190,8 +191,8 @@ async fn relay_with_reconnect(
         }
 
         let since = *lost_at.get_or_insert_with(|| {
-            eprint!(
-                "\r\nlote: the connection was lost; trying again (press Ctrl-C to give up)\r\n"
+            Output::Stderr.print(
+                "\r\nlote: the connection was lost; trying again (press Ctrl-C to give up)\r\n",
             );
             Instant::now()
         });
@@ -221,8 +222,8 @@ async fn print_output(
     loop {
         match receiver.next_or_leave().await {
             Ok(WebSocketMessage::Bytes(bytes)) => {
-                screen.write_all(&bytes).await?;
-                screen.flush().await?;
+                screen.write_all(&bytes).await.map_err(Output::record_failure)?;
+                screen.flush().await.map_err(Output::record_failure)?;
 
                 let new_offset = offset.unwrap_or(0) + bytes.len() as u64;
                 *offset = Some(new_offset);

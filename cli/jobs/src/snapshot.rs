@@ -26,6 +26,7 @@ use lote_api::submitter_folder::{FolderProbeResults, HostProbeResult};
 use lote_client::Client;
 use lote_client::run_as_submitter::VouchedSubmitter;
 use lote_shared::snapshots::sync_patterns::SyncPatterns;
+use lote_terminal::note;
 use lote_terminal::output::plain;
 use lote_types::protocol::folder::FolderVisibility;
 use lote_types::spec::folder_snapshot::{SNAPSHOT_VARIABLE, SameFolder, Snapshot};
@@ -152,7 +153,7 @@ pub async fn find_tree_container(client: &Client, pool: &str) -> anyhow::Result<
 /// of `sbatch`.
 fn print_note(submission: &Submission, text: &str) {
     if submission.process.slurm.is_none() || std::io::stderr().is_terminal() {
-        eprintln!("lote: {text}");
+        note!("{text}");
     }
 }
 
@@ -214,8 +215,8 @@ pub async fn choose_placement(
             display_path(&folder)
         );
         if needs.depends_on_silent_hosts(&probe) {
-            eprintln!(
-                "lote: warning: {message}, so Lote assumes that the folder is not shared; if it is \
+            note!(
+                "warning: {message}, so Lote assumes that the folder is not shared; if it is \
                  shared, use `--bring never` or LOTE_BRING=never"
             );
         } else {
@@ -252,8 +253,8 @@ pub async fn choose_placement(
     match (choose_without_snapshot(hosts), obstacle) {
         (FolderPlacement::InPlace, obstacle) => {
             if let Some(obstacle) = obstacle {
-                eprintln!(
-                    "lote: warning: tasks will fail on any machine that does not have {}, because \
+                note!(
+                    "warning: tasks will fail on any machine that does not have {}, because \
                      {obstacle}",
                     display_path(&folder)
                 );
@@ -330,8 +331,8 @@ pub async fn keep_schedule_in_place(
     let sharing_hosts = || hosts.iter().filter(|host| has_folder(host));
     if needs.can_run_on(sharing_hosts()) && sharing_hosts().all(|host| host.is_own) {
         if !hosts.iter().all(has_folder) {
-            eprintln!(
-                "lote: the schedule's jobs will run only on {}, where {} exists",
+            note!(
+                "the schedule's jobs will run only on {}, where {} exists",
                 host_names(hosts, has_folder),
                 display_path(&folder)
             );
@@ -343,9 +344,9 @@ pub async fn keep_schedule_in_place(
 
     match choose_without_snapshot(hosts) {
         FolderPlacement::WhereShared => restrict_to_sharing_hosts(&folder, hosts, REASON, job)?,
-        FolderPlacement::InCopies => eprintln!(
-            "lote: {} is not shared: there is another folder on {} with the same path, so jobs \
-             that run there will not see your local files",
+        FolderPlacement::InCopies => note!(
+            "{} is not shared: there is another folder on {} with the same path, so jobs that run \
+             there will not see your local files",
             display_path(&folder),
             host_names(hosts, lacks_folder)
         ),
@@ -362,9 +363,9 @@ fn warn_of_copies(folder: &str, probe: &FolderProbeResults) {
         Ok(()) => "`--bring always` or LOTE_BRING=always sends a copy of your folder".to_owned(),
         Err(error) => format!("your folder cannot be copied: {error:#}"),
     };
-    eprintln!(
-        "lote: {} is not shared: there is another folder on {} with the same path, so tasks that \
-         run there will not see your local files; {advice}",
+    note!(
+        "{} is not shared: there is another folder on {} with the same path, so tasks that run \
+         there will not see your local files; {advice}",
         display_path(folder),
         host_names(&probe.hosts, lacks_folder)
     );
@@ -380,10 +381,7 @@ fn restrict_to_sharing_hosts(
 ) -> anyhow::Result<()> {
     let problem = format!("{} is not on {}", display_path(folder), host_names(hosts, lacks_folder));
     ensure!(hosts.iter().any(has_folder), "{problem}, and {reason}");
-    eprintln!(
-        "lote: the job runs only on {}: {problem}, and {reason}",
-        host_names(hosts, has_folder)
-    );
+    note!("the job runs only on {}: {problem}, and {reason}", host_names(hosts, has_folder));
 
     // Several workers may share a name, so exclude a name only if no worker with that name has the
     // folder.
@@ -478,7 +476,7 @@ async fn upload_snapshot(
     submission.process.folder = Some(listing.folder().display().to_string());
     let dependency_warning = submission_notes::dependency_warning(&probe.unseen);
     for warning in warnings::for_job(submission, &listing).into_iter().chain(dependency_warning) {
-        eprintln!("lote: warning: {warning}");
+        note!("warning: {warning}");
     }
 
     if submission.dry_run {
@@ -497,9 +495,9 @@ async fn upload_snapshot(
 pub async fn retake_for_retry(client: &Client, job: &str) -> anyhow::Result<Option<Snapshot>> {
     let Some(previous) = pull::fetch_snapshot(client, job).await? else { return Ok(None) };
     if !is_callers_folder(&previous, &previous.folder.path) {
-        eprintln!(
-            "lote: the retry uses the job's original snapshot, because {} was not sent by you from \
-             this machine",
+        note!(
+            "the retry uses the job's original snapshot, because {} was not sent by you from this \
+             machine",
             display_path(&previous.folder.path)
         );
         return Ok(None);
@@ -523,10 +521,7 @@ pub async fn retake_for_retry(client: &Client, job: &str) -> anyhow::Result<Opti
         SnapshotListing::new(Path::new(&previous.folder.path), &extra_folders, None, &[], false)?
             .upload(client, &probe)
             .await?;
-    eprintln!(
-        "lote: {} is copied again in its current state {summary}",
-        display_path(&previous.folder.path)
-    );
+    note!("{} is copied again in its current state {summary}", display_path(&previous.folder.path));
     Ok(Some(snapshot))
 }
 

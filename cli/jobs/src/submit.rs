@@ -35,7 +35,7 @@ mod typed_options;
 pub mod workdir_and_env;
 
 use crate::sent_files::{FileOptions, collect, origin_record};
-use crate::{follow, local_time, snapshot};
+use crate::{follow, local_time, piped, snapshot};
 use anyhow::{bail, ensure};
 use clap::builder::TypedValueParser;
 use lote_client::common_options::{ClientOptions, choose_wording, client, print_json_value};
@@ -43,6 +43,7 @@ use lote_client::jobs::{labels, reference};
 use lote_client::{Client, error_code, hints};
 use lote_shared::clock;
 use lote_terminal::output::OutputFormat;
+use lote_terminal::{note, say};
 use lote_types::model::{JobLabel, Terminal};
 use lote_types::parse::array_ranges::TaskNumbers;
 use lote_types::parse::duration::Seconds;
@@ -261,15 +262,15 @@ pub async fn submit(mut arguments: SubmitArguments) -> anyhow::Result<ExitCode> 
         }
         OutputFormat::Text => {
             let all_flag = if count > 1 || arguments.resume { " --all" } else { "" };
-            let wait_effect = choose_wording("waits for it", "follows it");
-            let logs_effect = choose_wording("shows its output", "shows what it wrote");
+            let wait_effect = piped::waits_for_job();
+            let logs_effect = piped::shows_output();
             let hint = format!(
                 "`lote job wait {id}` {wait_effect}, `lote job cat {id}{all_flag}` {logs_effect}"
             );
             let hint = hints::next_step(hint, &format!("tasks/{id}"));
 
             let noun = choose_wording(if count == 1 { "task" } else { "tasks" }, "task(s)");
-            println!("job {}: {count} {noun}; {hint}", labels::label(&id))
+            say!("job {}: {count} {noun}; {hint}", labels::label(&id))
         }
     }
     Ok(ExitCode::SUCCESS)
@@ -432,15 +433,14 @@ pub async fn create_job(
         let _ = slurm.number.set(receipt.number);
     } else if arguments.when.hold {
         labels::look_up(client, &run_id).await;
-        let hint = labels::reword(&format!("`lote job release {run_id}` lets it start"));
-        eprintln!("lote: the job is held; {hint}");
+        note!("the job is held; `lote job release {run_id}` lets it start");
     }
     if let Some(begin) = arguments.when.begin {
-        eprintln!("lote: the job will start no earlier than {}", local_time::format_local(begin));
+        note!("the job will start no earlier than {}", local_time::format_local(begin));
     }
     if destination.pool_lookup.is_err_and(|error| error_code(&error) == "PoolNotFound") {
-        eprintln!(
-            "lote: there is no pool `{}` yet; the job will wait until the pool is created",
+        note!(
+            "there is no pool `{}` yet; the job will wait until the pool is created",
             destination.pool
         );
     }

@@ -17,6 +17,7 @@ use lote_coordinator::join::JoinConfig;
 use lote_core::state::Cluster;
 use lote_shared::network::PeerId;
 use lote_shared::voucher::{SOCKETS_FOLDER, root_socket_name};
+use lote_terminal::{note, outln};
 use lote_types::model::MemberRole;
 use lote_worker::users::TaskUsers;
 use serde::{Deserialize, Serialize};
@@ -143,14 +144,14 @@ pub fn root_notice(users: TaskUsers) -> &'static str {
 /// Prints how to add a machine.
 pub async fn print_invitation(env: &BTreeMap<String, String>) {
     match create_join_command(env).await {
-        Ok(line) => println!(
+        Ok(line) => outln!(
             "To add a machine, run this line there. The token works once, and expires in an hour \
              (`lote token create` creates another):\n  {line}"
         ),
         // Keep the cluster running without a new token, because machines that have already joined
         // need none.
         Err(error) => {
-            eprintln!("lote: could not create a join token: {error:#}; try `lote token create`")
+            note!("could not create a join token: {error:#}; try `lote token create`")
         }
     }
 }

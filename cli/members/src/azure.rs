@@ -13,6 +13,7 @@ use lote_api::status::{self, ClusterStatus};
 use lote_azure_proxy::{Admission, AzureProxy};
 use lote_client::{Client, data_dir};
 use lote_core::state::ClusterVersion;
+use lote_terminal::note;
 use std::ffi::OsString;
 use std::fs::Permissions;
 use std::os::unix::fs::PermissionsExt;
@@ -71,5 +72,5 @@ async fn check_cluster_version(client: &Client) -> anyhow::Result<()> {
 }
 
 fn show_note(text: &str) {
-    eprintln!("lote: {text}");
+    note!("{text}");
 }

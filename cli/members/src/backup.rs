@@ -31,6 +31,7 @@ use lote_shared::chunks::store::DiskReservation;
 use lote_shared::chunks::{self, ChunkId, ChunkStore, Manifest};
 use lote_shared::clock;
 use lote_terminal::output::OutputFormat;
+use lote_terminal::{errln, note, outln};
 use lote_types::parse::duration::Seconds;
 use room::BackupRoom;
 use schedule::Schedule;
@@ -123,7 +124,7 @@ struct BackupInfo {
 pub fn backup(arguments: BackupArguments) -> anyhow::Result<ExitCode> {
     let Some(destination) = &arguments.destination else {
         Schedule::of(&arguments.data_dir)?.forget()?;
-        eprintln!("`lote status` no longer expects backups of this coordinator");
+        errln!("`lote status` no longer expects backups of this coordinator");
         return Ok(ExitCode::SUCCESS);
     };
 
@@ -159,19 +160,19 @@ pub(crate) fn print_held_jobs(cluster: &Cluster) {
         return;
     }
 
-    println!(
+    outln!(
         "the following jobs may have run since the backup was made, so they are on hold, and their \
          remaining results will not be delivered until you release the jobs:"
     );
     for job in jobs {
         let owner = cluster.owner(job.key).map(|owner| format!(" of {owner}")).unwrap_or_default();
-        println!("  job {} ({}){owner}", job.key, job.id);
+        outln!("  job {} ({}){owner}", job.key, job.id);
     }
 
     let stays_old = cluster.version_held().is_some() && cluster.version() < ClusterVersion::V12;
     let release =
         if stays_old { "lote job release JOB" } else { hold_after_restore::RELEASE_COMMAND };
-    println!("cancel those that must not run again, then release the others with `{release}`");
+    outln!("cancel those that must not run again, then release the others with `{release}`");
 }
 
 fn print_summary(
@@ -180,19 +181,19 @@ fn print_summary(
     info: &BackupInfo,
 ) -> anyhow::Result<ExitCode> {
     match output {
-        OutputFormat::Json => println!("{}", serde_json::to_string_pretty(info)?),
+        OutputFormat::Json => outln!("{}", serde_json::to_string_pretty(info)?),
         OutputFormat::Text => {
             let index = info.index.map_or("nothing".to_owned(), |index| index.to_string());
             if stdout_is_terminal() {
-                println!(
+                outln!(
                     "{action} the cluster's state (last log entry: {index}) and its stored files \
                      (data chunks: {})",
                     info.chunks
                 );
             } else {
-                println!("{action} the state as of entry {index} and {} chunks", info.chunks);
+                outln!("{action} the state as of entry {index} and {} chunks", info.chunks);
             }
-            println!("state hash {}", info.state_hash);
+            outln!("state hash {}", info.state_hash);
         }
     }
     Ok(ExitCode::SUCCESS)
@@ -315,9 +316,9 @@ async fn record_in_cluster(client: &Client) {
         client.post(lote_api::status::BACKUP_TAKEN_PATH, &serde_json::json!({})).await
         && !UNKNOWN_ROUTE_CODES.contains(&error_code(&error))
     {
-        eprintln!(
-            "lote: the backup is complete, but `lote status` will not show it, because it could \
-             not be recorded in the cluster: {error:#}"
+        note!(
+            "the backup is complete, but `lote status` will not show it, because it could not be \
+             recorded in the cluster: {error:#}"
         );
     }
 }
@@ -365,8 +366,8 @@ fn open_previous_content(backup: &Path) -> Option<ChunkStore> {
     let opened = ChunkStore::open(&backup.join(CONTENT_DIR));
     opened
         .inspect_err(|error| {
-            eprintln!(
-                "lote: warning: cannot reuse the earlier backup {}: {error}; all files will be \
+            note!(
+                "warning: cannot reuse the earlier backup {}: {error}; all files will be \
                  downloaded again",
                 backup.display()
             )

@@ -4,6 +4,7 @@
 use crate::stop_signals::{StopSignal, StopSignals};
 use anyhow::Context;
 use lote_keeper::process_stat::ProcessStat;
+use lote_terminal::note;
 use rustix::process::{Pid, Signal, kill_process};
 use std::ffi::OsString;
 use std::io::ErrorKind;
@@ -29,7 +30,7 @@ pub(crate) async fn run(
         Ok(child) => child,
         Err(error) => {
             let program = command.as_std().get_program();
-            eprintln!("lote: could not start `{}`: {error}", program.display());
+            note!("could not start `{}`: {error}", program.display());
             // These are the exit codes that a shell would use.
             return Ok(ExitCode::from(if error.kind() == ErrorKind::NotFound { 127 } else { 126 }));
         }

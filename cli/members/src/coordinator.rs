@@ -20,6 +20,7 @@ use lote_coordinator::join::{HttpsConfig, JoinConfig, PublicEndpoints, base_url}
 use lote_coordinator::service::{Coordinator, CoordinatorConfig};
 use lote_core::state::AdmissionRequest;
 use lote_shared::network::{PeerIdentity, multiaddr};
+use lote_terminal::{note, outln};
 use lote_types::model::{MemberName, MemberRole};
 use std::convert::Infallible;
 use std::net::Ipv4Addr;
@@ -96,7 +97,7 @@ async fn run(settings: CoordinatorSettings) -> anyhow::Result<RunEnd> {
         result = serving => result.map(|never| match never {}),
         _ = signals.next() => Ok(RunEnd::Stopped),
         address = setup.new_address() => {
-            eprintln!("lote: this machine's address has changed to {address}; restarting");
+            note!("this machine's address has changed to {address}; restarting");
             Ok(RunEnd::AddressChanged)
         }
         reason = coordinator.stopped() => {
@@ -104,7 +105,7 @@ async fn run(settings: CoordinatorSettings) -> anyhow::Result<RunEnd> {
         }
     };
 
-    println!("stopping ...");
+    outln!("stopping ...");
     if matches!(end, Ok(RunEnd::Stopped)) {
         // Only wait for the workers: they have received the same signal and stop by themselves.
         futures::future::join_all(workers).await;
@@ -114,7 +115,7 @@ async fn run(settings: CoordinatorSettings) -> anyhow::Result<RunEnd> {
     tokio::time::timeout(STOP_TIMEOUT, coordinator.shutdown()).await.with_context(|| {
         format!("the coordinator did not stop within {} s", STOP_TIMEOUT.as_secs())
     })?;
-    println!("stopped");
+    outln!("stopped");
 
     // A signal that arrived during the shutdown cancels a restart.
     let is_signalled = signals.next().now_or_never().is_some();
@@ -222,14 +223,14 @@ impl CoordinatorSetup {
     fn print_banner(&self, coordinator: &Coordinator, endpoints: &ClientEndpoints) {
         let CoordinatorSetup { data_dir, saved, joinable, .. } = self;
 
-        println!("coordinator {} of cluster {} is up", saved.name, saved.cluster_id);
-        println!("  batch     {}", endpoints.batch);
-        println!("  blob      {}", endpoints.blob);
+        outln!("coordinator {} of cluster {} is up", saved.name, saved.cluster_id);
+        outln!("  batch     {}", endpoints.batch);
+        outln!("  blob      {}", endpoints.blob);
         if let Some(address) = coordinator.join_address() {
-            println!("  join      {}", joinable.join_address(address));
+            outln!("  join      {}", joinable.join_address(address));
         }
-        println!("  settings  {}", data_dir.env_path().display());
-        println!(
+        outln!("  settings  {}", data_dir.env_path().display());
+        outln!(
             "To add a worker, create a join token with:  lote token create --data-dir {}",
             data_dir.path().display()
         );
@@ -260,9 +261,9 @@ async fn read_membership_or_join(
 
         // Only warn about `--replace`, because the option may have been left in a unit file.
         if let Some(replaced) = &settings.replace {
-            eprintln!(
-                "lote: --replace is ignored, because this coordinator has already joined; if \
-                 {replaced} is still a member, remove it with `lote host remove {replaced}`"
+            note!(
+                "--replace is ignored, because this coordinator has already joined; if {replaced} \
+                 is still a member, remove it with `lote host remove {replaced}`"
             );
         }
         return Ok(saved);
@@ -307,9 +308,9 @@ async fn print_progress(coordinator: &Coordinator) -> Infallible {
         let current = coordinator.progress();
         if current != previous {
             let (applied, received) = current;
-            eprintln!(
-                "lote: catching up with the other coordinators: {applied} of {received} log \
-                 entries so far"
+            note!(
+                "catching up with the other coordinators: {applied} of {received} log entries so \
+                 far"
             );
             previous = current;
         }

@@ -14,6 +14,7 @@ use crate::stop_signals::StopSignals;
 use crate::temp_data_dir::TempDataDir;
 use anyhow::anyhow;
 use cluster::{COORDINATORS, DemoCluster, WORKERS};
+use lote_terminal::outln;
 use processes::MemberProcesses;
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -57,19 +58,19 @@ pub fn main(arguments: DemoArguments) -> anyhow::Result<ExitCode> {
             .map_err(|error| anyhow!("the demo failed: {error:#}{}", processes.log_tails()))?;
         processes.stop_all()?;
 
-        println!();
+        outln!("");
         if let Some(folder) = kept_folder {
-            println!("The cluster's data and logs are in {}.", folder.display());
+            outln!("The cluster's data and logs are in {}.", folder.display());
         }
-        println!("Next: `lote up --detach` starts a queue for your own commands.");
+        outln!("Next: `lote up --detach` starts a queue for your own commands.");
         Ok(ExitCode::SUCCESS)
     })?
 }
 
 async fn run(processes: &mut MemberProcesses) -> anyhow::Result<()> {
-    println!("Starting {COORDINATORS} coordinators and {WORKERS} workers on 127.0.0.1");
+    outln!("Starting {COORDINATORS} coordinators and {WORKERS} workers on 127.0.0.1");
     let mut cluster = DemoCluster::start(processes).await?;
-    println!("    They have joined over libp2p, and {} is the leader.", cluster.leader().await?);
+    outln!("    They have joined over libp2p, and {} is the leader.", cluster.leader().await?);
 
     workflow::run(&mut cluster).await
 }

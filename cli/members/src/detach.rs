@@ -6,13 +6,12 @@
 use crate::locked_data_dir::LockedDataDir;
 use crate::up_process::UpProcess;
 use crate::up_settings::{ALL, UpArguments, UpSettings};
-use crate::{allow_join, other_instances};
+use crate::{allow_join, other_instances, piped};
 use anyhow::{Context, ensure};
-use lote_client::common_options::choose_wording;
 use lote_client::data_dir::{self, ACCOUNT_FILE};
 use lote_client::env_file::{ENV_FILE, read_env};
 use lote_client::personal_queue::{self, PersonalQueue};
-use lote_terminal::broken_pipe;
+use lote_terminal::{Output, note, outln};
 use std::fs::{self, File, OpenOptions, Permissions};
 use std::io::{self, BufRead, BufReader};
 use std::os::unix::fs::{MetadataExt, OpenOptionsExt, PermissionsExt};
@@ -49,9 +48,6 @@ pub fn is_new(data_dir: &Path) -> bool {
 }
 
 pub fn main(arguments: &UpArguments) -> anyhow::Result<ExitCode> {
-    // A closed pipe ends this process with success, so nothing is printed until the work is done.
-    broken_pipe::exit_on_broken_pipe();
-
     let settings = arguments.clone().resolve()?;
     let data_dir = &std::path::absolute(&settings.data_dir)?;
 
@@ -64,8 +60,8 @@ pub fn main(arguments: &UpArguments) -> anyhow::Result<ExitCode> {
         );
         save_export_choice(data_dir, arguments.export_choice())?;
 
-        let preposition = choose_wording("with the data folder", "on");
-        println!("lote is already up {preposition} {}", data_dir.display());
+        let preposition = piped::with_data_folder();
+        outln!("lote is already up {preposition} {}", data_dir.display());
         print_export_choice(arguments.export_choice());
         return Ok(ExitCode::SUCCESS);
     }
@@ -87,7 +83,7 @@ pub fn main(arguments: &UpArguments) -> anyhow::Result<ExitCode> {
 
     let is_ready = start_background(log).context("could not start `lote up` in the background")?;
     // So far the log has only the notes or the error of this start.
-    io::copy(&mut File::open(data_dir.join(LOG_FILE))?, &mut io::stderr())?;
+    Output::Stderr.print(&String::from_utf8_lossy(&fs::read(data_dir.join(LOG_FILE))?));
     ensure!(is_ready, "the cluster in {} did not start", data_dir.display());
 
     print_export_choice(export_choice);
@@ -114,12 +110,12 @@ fn print_export_choice(choice: Option<bool>) {
     let Some(exports_all) = choice else { return };
 
     if exports_all {
-        println!(
+        outln!(
             "Jobs get all variables of the shell that submits them; `lote up --detach \
              --no-export-all` turns that off."
         );
     } else {
-        println!(
+        outln!(
             "Jobs get only your PATH and HOME, unless you submit them with --env or --export-all."
         );
     }
@@ -159,7 +155,7 @@ fn start_background(log: File) -> anyhow::Result<bool> {
 pub fn print_how_to_select(data_dir: &Path) -> anyhow::Result<()> {
     if data_dir::from_env_or_default().canonicalize().ok() != Some(data_dir.canonicalize()?) {
         let folder = data_dir.to_string_lossy();
-        println!(
+        outln!(
             "To use this cluster in other commands, run:  export LOTE_DATA_DIR={}",
             shell_words::quote(&folder)
         );
@@ -168,18 +164,18 @@ pub fn print_how_to_select(data_dir: &Path) -> anyhow::Result<()> {
 }
 
 fn print_banner(data_dir: &Path, settings: &UpSettings) -> anyhow::Result<()> {
-    println!(
+    outln!(
         "lote is up, and stays up when you log out. Its data and its log are in {}",
         data_dir.display()
     );
     print_how_to_select(data_dir)?;
 
-    println!(
+    outln!(
         "  lote submit COMMAND   queues a command for one core; --cores, --gpus and --exclusive \
          give it more"
     );
-    println!("  lote queue            lists the jobs");
-    println!("  lote down             stops Lote");
+    outln!("  lote queue            lists the jobs");
+    outln!("  lote down             stops Lote");
     if settings.join.is_some() {
         let env = read_env(&data_dir.join(ENV_FILE))?;
         lote_client::async_runtime::block_on(allow_join::print_invitation(&env))?;
@@ -205,8 +201,8 @@ pub fn enter_background(arguments: UpArguments) -> anyhow::Result<UpSettings> {
         arguments.resolve_with_ports(|port| if is_usable(port) { port } else { 0 })?;
 
     if has_other_instance {
-        eprintln!(
-            "lote: another Lote runs on this machine, and the two instances do not know about each \
+        note!(
+            "another Lote runs on this machine, and the two instances do not know about each \
              other's tasks. This instance uses free ports, and offers GPUs only if you start it \
              with --gpus"
         );

@@ -7,6 +7,7 @@ use lote_coordinator::join::client::{self, Error, JoiningMember};
 use lote_coordinator::join::message::JoinResponse;
 use lote_coordinator::join::token::{ADDRESSES_MAX, JoinToken};
 use lote_shared::network::{Multiaddr, Network, NetworkConfig, PeerIdentity, multiaddr};
+use lote_terminal::outln;
 use std::collections::BTreeSet;
 use std::net::IpAddr;
 use std::time::Duration;
@@ -22,7 +23,7 @@ pub async fn join(
 ) -> anyhow::Result<JoinResponse> {
     match client::join(token, identity, joining_member).await {
         Err(Error::Unreachable(reason)) if may_discover => {
-            println!(
+            outln!(
                 "no coordinator answers at the addresses in the token; searching the local \
                  network ..."
             );

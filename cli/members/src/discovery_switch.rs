@@ -2,6 +2,7 @@
 
 use crate::locked_data_dir::LockedDataDir;
 use crate::saved_membership;
+use lote_terminal::note;
 use serde::{Deserialize, Serialize};
 
 pub(crate) const VARIABLE: &str = "LOTE_DISCOVER";
@@ -41,9 +42,9 @@ pub(crate) fn for_coordinator(
 
     match claimed {
         Err(error) if is_allowed => {
-            eprintln!(
-                "lote: warning: discovery is off, so members will not find this coordinator at a \
-                 new address: {error:#}"
+            note!(
+                "warning: discovery is off, so members will not find this coordinator at a new \
+                 address: {error:#}"
             );
             false
         }

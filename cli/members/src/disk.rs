@@ -4,6 +4,7 @@
 use anyhow::Context;
 use lote_client::common_options::print_json_value;
 use lote_shared::large_files::{self, LargeFile};
+use lote_terminal::outln;
 use lote_terminal::output::{OutputFormat, TableColumn, table};
 use lote_worker::node::free_disk_space;
 use serde_json::json;
@@ -58,7 +59,7 @@ pub fn main(command: DiskCommand) -> anyhow::Result<ExitCode> {
             for path in paths {
                 free_disk_space::remove(&folder.data_dir, &path)
                     .with_context(|| format!("could not remove {}", path.display()))?;
-                println!("{} was removed", path.display());
+                outln!("{} was removed", path.display());
             }
         }
     }
@@ -93,7 +94,7 @@ fn show_largest(data_dir: &Path, output: OutputFormat) -> anyhow::Result<()> {
         }));
     }
 
-    println!(
+    outln!(
         "{} MiB of {} MiB are free on the disk of {}\n",
         free / MIB,
         total / MIB,
@@ -106,7 +107,7 @@ fn show_largest(data_dir: &Path, output: OutputFormat) -> anyhow::Result<()> {
         });
         table(&[TableColumn::Number("MIB"), TableColumn::Whole(kind)], &rows.collect::<Vec<_>>())
     };
-    println!("{}\n\n{}", render("FILE", &largest), render("FOLDER", &folders));
+    outln!("{}\n\n{}", render("FILE", &largest), render("FOLDER", &folders));
     Ok(())
 }
 

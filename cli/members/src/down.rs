@@ -2,12 +2,12 @@
 
 use crate::locked_data_dir::LockedDataDir;
 use crate::up_process::UpProcess;
-use crate::{detach, other_instances, remote, up};
+use crate::{detach, other_instances, piped, remote, up};
 use anyhow::{Context, ensure};
 use lote_api::job_filter::{QueueFilter, TaskDetail};
 use lote_client::Client;
-use lote_client::common_options::choose_wording;
 use lote_client::data_dir::ACCOUNT_FILE;
+use lote_terminal::outln;
 use lote_types::model::TaskState;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
@@ -36,8 +36,8 @@ pub fn main(arguments: DownArguments) -> anyhow::Result<ExitCode> {
             check_nothing_runs(&data_dir)?;
             remote::stop_remaining(&data_dir);
         }
-        let preposition = choose_wording("with the data folder", "on");
-        println!("lote is not running {preposition} {}", data_dir.display());
+        let preposition = piped::with_data_folder();
+        outln!("lote is not running {preposition} {}", data_dir.display());
         return Ok(ExitCode::SUCCESS);
     };
 
@@ -69,7 +69,7 @@ pub fn main(arguments: DownArguments) -> anyhow::Result<ExitCode> {
             format!("`lote up` did not stop within {} s", EXIT_TIMEOUT.as_secs())
         })?;
 
-        println!("lote is down. Its jobs are saved in {}", data_dir.display());
+        outln!("lote is down. Its jobs are saved in {}", data_dir.display());
         Ok(ExitCode::SUCCESS)
     })?
 }

@@ -7,6 +7,7 @@
 use crate::local_networks::{self, LocalNetwork};
 use crate::locked_data_dir::LockedDataDir;
 use crate::saved_membership;
+use lote_terminal::note;
 use serde::{Deserialize, Serialize};
 use std::net::Ipv4Addr;
 use std::time::Duration;
@@ -27,9 +28,9 @@ impl GuessedAddress {
     /// coordinator must also start on a full disk.
     pub fn choose(data_dir: &LockedDataDir) -> GuessedAddress {
         let saved = saved_membership::read(data_dir.path(), HISTORY_FILE).unwrap_or_else(|error| {
-            eprintln!(
-                "lote: warning: could not read this coordinator's previous address, so a new one \
-                 will be chosen: {error:#}"
+            note!(
+                "warning: could not read this coordinator's previous address, so a new one will be \
+                 chosen: {error:#}"
             );
             None
         });
@@ -42,9 +43,9 @@ impl GuessedAddress {
         if history != saved
             && let Err(error) = saved_membership::write(data_dir, HISTORY_FILE, &history)
         {
-            eprintln!(
-                "lote: warning: the coordinator uses the address {address}, but could not save it \
-                 for its next start: {error:#}"
+            note!(
+                "warning: the coordinator uses the address {address}, but could not save it for \
+                 its next start: {error:#}"
             );
         }
         GuessedAddress { address, history }

@@ -8,6 +8,7 @@ use clap::builder::{PathBufValueParser, TypedValueParser};
 use lote_client::data_dir;
 use lote_coordinator::join::authority::hex;
 use lote_coordinator::join::message::check_name;
+use lote_terminal::outln;
 use lote_terminal::output::OutputFormat;
 use lote_types::parse::duration::Seconds;
 use serde_json::json;
@@ -60,7 +61,7 @@ pub fn main(arguments: InitArguments) -> anyhow::Result<ExitCode> {
 
     let authority = hex(&saved.authority.fingerprint()?);
     match arguments.output {
-        OutputFormat::Json => println!(
+        OutputFormat::Json => outln!(
             "{}",
             serde_json::to_string_pretty(&json!({
                 "clusterId": saved.cluster_id,
@@ -71,30 +72,30 @@ pub fn main(arguments: InitArguments) -> anyhow::Result<ExitCode> {
         ),
         OutputFormat::Text => {
             if was_embedded {
-                println!(
+                outln!(
                     "The cluster in {} now accepts other machines, and can no longer be started \
                      with `lote up`.",
                     data_dir.path().display()
                 );
             }
 
-            println!("cluster   {}", saved.cluster_id);
-            println!("authority {authority}");
-            println!(
+            outln!("cluster   {}", saved.cluster_id);
+            outln!("authority {authority}");
+            outln!(
                 "The keys of the cluster are in {}; keep that folder private.",
                 data_dir.path().display()
             );
-            println!(
+            outln!(
                 "Start its first coordinator with:  lote coordinator --data-dir {}",
                 data_dir.path().display()
             );
 
             if was_embedded {
-                println!(
+                outln!(
                     "The built-in workers of `lote up` keep running inside the coordinator until \
                      you remove them with `lote host remove`."
                 );
-                println!(
+                outln!(
                     "Create a pool that includes every machine with:  lote pool create main \
                      --machines --here"
                 );

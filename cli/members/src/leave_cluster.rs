@@ -6,6 +6,7 @@
 use anyhow::{Context, anyhow};
 use lote_keeper::client::{self, KeeperConfig};
 use lote_keeper::wire::KeeperRequest;
+use lote_terminal::outln;
 use lote_worker::Coordinator;
 use lote_worker::session::{coordinators, saved_ends};
 use std::io::ErrorKind;
@@ -63,7 +64,7 @@ async fn end_tasks(data_dir: &Path, grace: Duration) -> anyhow::Result<()> {
     };
 
     if !keeper.running.is_empty() {
-        println!(
+        outln!(
             "stopping the running tasks ({}), because this worker's previous coordinators are not \
              part of the cluster that it is joining ...",
             keeper.running.len()

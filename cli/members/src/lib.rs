@@ -1,6 +1,8 @@
 //! The commands that link the servers: they run coordinators and workers, open a member's data, or
 //! replay a log.
 
+#![deny(clippy::print_stdout, clippy::print_stderr, reason = "use `lote_terminal::streams`")]
+
 pub mod allow_join;
 pub mod azure;
 pub mod backup;
@@ -20,6 +22,7 @@ mod local_networks;
 pub mod locked_data_dir;
 pub mod member_settings;
 mod other_instances;
+mod piped;
 pub mod recover;
 mod released_paths;
 mod remembered_options;

@@ -3,6 +3,7 @@
 
 use anyhow::{Context, bail};
 use lote_coordinator::replication::recover::{Recovery, force_single};
+use lote_terminal::outln;
 use lote_terminal::output::OutputFormat;
 use serde_json::json;
 use std::path::PathBuf;
@@ -44,9 +45,9 @@ pub fn main(arguments: RecoverArguments) -> anyhow::Result<ExitCode> {
         force_single(&folder).with_context(|| format!("could not recover {}", folder.display()))?;
     match arguments.output {
         OutputFormat::Json => {
-            println!("{}", serde_json::to_string_pretty(&render_json(&recovery))?)
+            outln!("{}", serde_json::to_string_pretty(&render_json(&recovery))?)
         }
-        OutputFormat::Text => println!("{}", render_text(&recovery)),
+        OutputFormat::Text => outln!("{}", render_text(&recovery)),
     }
     Ok(ExitCode::SUCCESS)
 }

@@ -11,6 +11,7 @@ use crate::up_settings::{
     ALL, TASKS_PER_GPU_VARIABLE, UpArguments, UpSettings, parse_count_or_all,
 };
 use lote_client::personal_queue;
+use lote_terminal::note;
 use lote_worker::machine::{VisibleGpuLists, unless_in_task};
 use serde::{Deserialize, Serialize};
 use std::path::Path;
@@ -76,7 +77,7 @@ impl RememberedOptions {
         }
 
         for note in current.notes(settings) {
-            eprintln!("lote: {note}");
+            note!("{note}");
         }
         Ok(())
     }

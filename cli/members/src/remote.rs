@@ -42,6 +42,7 @@ use lote_api::remotes::{self, RemoteList};
 use lote_client::Client;
 use lote_client::async_runtime::block_on_current_thread;
 use lote_client::common_options::{ClientOptions, client};
+use lote_terminal::note;
 use lote_terminal::output::{one_line, print_result};
 use std::path::Path;
 use std::process::ExitCode;
@@ -104,9 +105,8 @@ fn fetch_list(client: &Client) -> anyhow::Result<RemoteList> {
 pub(crate) fn resume_all(data_dir: &Path) {
     for folder in list_folders(data_dir) {
         if let Err(error) = control::resume(&folder) {
-            eprintln!(
-                "lote: warning: the queue is running, but could not reconnect to remote {}: \
-                 {error:#}",
+            note!(
+                "warning: the queue is running, but could not reconnect to remote {}: {error:#}",
                 folder.name()
             );
         }
@@ -136,9 +136,9 @@ fn stop(folder: &LocalFolder) {
         Ok(Some(Outcome::NotConnected) | None) => "the remote is not connected".to_owned(),
         Err(error) => format!("{error:#}"),
     };
-    eprintln!(
-        "lote: warning: the workers of remote {} were not stopped: {reason}. Without a connection, \
-         the workers exit automatically within a day of their last task",
+    note!(
+        "warning: the workers of remote {} were not stopped: {reason}. Without a connection, the \
+         workers exit automatically within a day of their last task",
         folder.name()
     );
 }
@@ -159,7 +159,7 @@ pub(crate) fn check_has_none(data_dir: &Path) -> anyhow::Result<()> {
 
 fn list_folders(data_dir: &Path) -> Vec<LocalFolder> {
     LocalFolder::all(data_dir).unwrap_or_else(|error| {
-        eprintln!("lote: warning: could not list the queue's remotes: {error:#}");
+        note!("warning: could not list the queue's remotes: {error:#}");
         Vec::new()
     })
 }

@@ -22,6 +22,7 @@ use crate::member_settings::{CoordinatorArguments, WorkerArguments};
 use anyhow::{bail, ensure};
 use lote_client::secret_arguments;
 use lote_coordinator::join::token::JoinToken;
+use lote_terminal::{note, outln};
 use machine_survey::Survey;
 use plan::{InstallPlan, InstallRequest, InstallStep};
 use std::path::Path;
@@ -133,7 +134,7 @@ fn install(arguments: InstallArguments) -> anyhow::Result<()> {
 
     if options.dry_run {
         if plan.awaits_join {
-            println!(
+            outln!(
                 "This machine's coordinator would be started only if it is still a member of the \
                  cluster that this machine is joining."
             );
@@ -145,11 +146,11 @@ fn install(arguments: InstallArguments) -> anyhow::Result<()> {
         run_plan(&plan::coordinator_after_join(&survey, superseded::is_marked()?)?, false)?;
     }
 
-    println!("Lote runs on this machine, and starts at boot.");
+    outln!("Lote runs on this machine, and starts at boot.");
     if plan.creates_cluster {
         invite::print(Path::new(lote_client::data_dir::SERVICE_DATA_DIR), false)?;
     } else if request.token.is_none() {
-        println!("To add machines, run `lote service invite` on a coordinator's machine.");
+        outln!("To add machines, run `lote service invite` on a coordinator's machine.");
     }
     Ok(())
 }
@@ -157,7 +158,7 @@ fn install(arguments: InstallArguments) -> anyhow::Result<()> {
 fn uninstall(dry_run: bool) -> anyhow::Result<()> {
     let _lock = system_tools::lock()?;
     run_steps(&plan::uninstall(&machine_survey::Installation::find()?), dry_run)?;
-    println!(
+    outln!(
         "The program, its settings, the user {}, and the folders {} and {} are kept. `lote \
          service install` starts Lote again.",
         install_paths::USER,
@@ -169,7 +170,7 @@ fn uninstall(dry_run: bool) -> anyhow::Result<()> {
 
 fn run_plan(plan: &InstallPlan, dry_run: bool) -> anyhow::Result<()> {
     for note in &plan.notes {
-        eprintln!("lote: {note}");
+        note!("{note}");
     }
     run_steps(&plan.steps, dry_run)
 }
@@ -187,10 +188,10 @@ fn print_and_run(
     run: impl FnOnce() -> anyhow::Result<()>,
 ) -> anyhow::Result<()> {
     if dry_run {
-        println!("would {step}");
+        outln!("would {step}");
         return Ok(());
     }
 
-    println!("- {step}");
+    outln!("- {step}");
     run().map_err(|error| anyhow::anyhow!("could not {step}: {error:#}"))
 }

@@ -10,6 +10,7 @@ mod sacct;
 
 use anyhow::{Context, ensure};
 use lote_terminal::sim_arguments::SimCommand;
+use lote_terminal::{note, outln};
 use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
 use std::process::{Command, ExitCode};
@@ -22,7 +23,7 @@ pub fn main(command: SimCommand) -> anyhow::Result<ExitCode> {
             replay::main(Path::new(&what.scenario), &log, &what_if)
         }
         SimCommand::List => {
-            println!("{}", lote_terminal::sim_scenarios::list());
+            outln!("{}", lote_terminal::sim_scenarios::list());
             Ok(ExitCode::SUCCESS)
         }
         _ => exec_simulator(),
@@ -83,7 +84,7 @@ fn build(
     };
 
     if !simulator.exists() {
-        eprintln!("lote: building the simulator, which takes a minute or more the first time");
+        note!("building the simulator, which takes a minute or more the first time");
     }
 
     let status = command.status().context("could not start cargo, which builds the simulator")?;

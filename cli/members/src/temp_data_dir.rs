@@ -5,6 +5,7 @@
 
 use anyhow::{Context, anyhow, bail};
 use lote_keeper::remove_tree::remove_tree;
+use lote_terminal::note;
 use rustix::fs::{FlockOperation, flock};
 use std::fs::{self, File, OpenOptions};
 use std::io;
@@ -62,9 +63,8 @@ impl Drop for TempDataDir {
     fn drop(&mut self) {
         // Tasks may have left files that a plain recursive delete cannot remove.
         if let Err(error) = remove_tree(&self.path) {
-            eprintln!(
-                "lote: warning: could not remove the temporary folder {}: {error}; delete it \
-                 manually",
+            note!(
+                "warning: could not remove the temporary folder {}: {error}; delete it manually",
                 self.path.display()
             );
         }
@@ -93,9 +93,8 @@ fn sweep_abandoned(parent: &Path) {
             && let Err(error) = remove_abandoned(&entry.path())
         {
             let folder = entry.path();
-            eprintln!(
-                "lote: warning: could not remove {}, which an earlier cluster left behind: \
-                 {error:#}",
+            note!(
+                "warning: could not remove {}, which an earlier cluster left behind: {error:#}",
                 folder.display()
             );
         }

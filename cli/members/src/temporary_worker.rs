@@ -27,12 +27,12 @@ use joining::Route;
 use lifetime::{Lifetime, StopReason};
 use lote_coordinator::join::message::NAME_MAX;
 use lote_keeper::sys::boottime_ms;
+use lote_terminal::{note, outln};
 use lote_types::format::duration;
 use lote_worker::Worker;
 use lote_worker::snapshots::rescue::{RescueTarget, UnsentResult};
 use lote_worker::temporary::TemporaryHandle;
 use lote_worker::transfer::chunk_folder::{self, ChunkFolderConfig};
-use std::io::Write;
 use std::process::ExitCode;
 use std::time::Duration;
 use tokio::time::{Instant, sleep};
@@ -70,9 +70,7 @@ pub(crate) async fn run(
         }
         obstacle => {
             if let Some(obstacle) = obstacle {
-                report(&format!(
-                    "warning: this machine cannot run tasks in snapshots, because {obstacle}"
-                ));
+                note!("warning: this machine cannot run tasks in snapshots, because {obstacle}");
             }
             serve(arguments, temporary, lifetime, &mut signals).await
         }
@@ -144,8 +142,8 @@ async fn serve(
     }
 
     let worker = Worker::start(config).await?;
-    say(&format!("the worker's data folder is {}", folder.path().display()));
-    say(&started_line(&saved, &worker));
+    outln!("the worker's data folder is {}", folder.path().display());
+    outln!("{}", started_line(&saved, &worker));
 
     let reason = work_until_stopped(lifetime, &handle, settings.grace_ms, signals).await;
     let target =
@@ -172,7 +170,7 @@ async fn work_until_stopped(
 
     let mut stopping = lifetime.begin_stop(boottime_ms(), reason, grace_ms);
     handle.stop_tasks(stopping.grace());
-    say(&describe_stop(reason, lifetime));
+    outln!("{}", describe_stop(reason, lifetime));
 
     while !lifetime.is_time_to_leave(boottime_ms(), stopping, &handle.activity()) {
         tokio::select! {
@@ -218,8 +216,8 @@ fn failure_of(reason: StopReason) -> Option<(ExitCode, String)> {
 
 fn report_ending(Ending { failure, unsent }: Ending) -> ExitCode {
     match &failure {
-        Some((_, reason)) => report(reason),
-        None => say("stopped"),
+        Some((_, reason)) => note!("{reason}"),
+        None => outln!("stopped"),
     }
 
     let machine = machine_name();
@@ -234,7 +232,7 @@ fn report_ending(Ending { failure, unsent }: Ending) -> ExitCode {
                 path.display()
             ),
         };
-        report(&format!("a task's files could not be sent to the cluster; {place}"));
+        note!("a task's files could not be sent to the cluster; {place}");
     }
 
     if !unsent.is_empty() {
@@ -248,17 +246,6 @@ fn unique_name(prefix: &str, random: u32) -> String {
     let suffix = format!("-{:06x}", random & 0xff_ffff);
     let prefix: String = prefix.chars().take(NAME_MAX - suffix.len()).collect();
     prefix + &suffix
-}
-
-/// Prints a line of progress. `println!` would panic after a hang-up or on a full disk, and the
-/// worker would not finish its stop.
-fn say(line: &str) {
-    let _ = writeln!(std::io::stdout(), "{line}");
-}
-
-/// Like [`say`], for a failure.
-fn report(line: &str) {
-    let _ = writeln!(std::io::stderr(), "lote: {line}");
 }
 
 #[cfg(test)]

@@ -20,12 +20,13 @@ use lote_coordinator::join::{PublicEndpoints, base_url};
 use lote_coordinator::service::{Coordinator, CoordinatorConfig};
 use lote_core::state::AdmissionRequest;
 use lote_shared::network::PeerIdentity;
+use lote_terminal::{note, outln};
 use lote_types::model::MemberRole;
 use lote_worker::Worker;
 use lote_worker::users::TaskUsers;
 use std::collections::BTreeMap;
 use std::ffi::OsString;
-use std::io::{IsTerminal, Write};
+use std::io::IsTerminal;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
@@ -72,20 +73,18 @@ pub fn main(arguments: UpArguments) -> anyhow::Result<ExitCode> {
         // would inherit that.
         let _hangups = signal(SignalKind::hangup())?;
         if let Err(error) = UpProcess::record(&cluster.folder) {
-            eprintln!(
-                "lote: warning: `lote down` will not be able to find this cluster: {error:#}"
-            );
+            note!("warning: `lote down` will not be able to find this cluster: {error:#}");
         }
         if let Err(error) = RememberedOptions::update(&cluster.folder, typed_options, &settings) {
-            eprintln!(
-                "lote: warning: the queue is running, but its options could not be saved for its \
-                 next start: {error:#}"
+            note!(
+                "warning: the queue is running, but its options could not be saved for its next \
+                 start: {error:#}"
             );
         }
         if let Err(error) = personal_queue::record_machine(cluster.folder.path()) {
-            eprintln!(
-                "lote: warning: the queue is running, but could not record which machine it runs \
-                 on: {error:#}"
+            note!(
+                "warning: the queue is running, but could not record which machine it runs on: \
+                 {error:#}"
             );
         }
 
@@ -99,11 +98,11 @@ pub fn main(arguments: UpArguments) -> anyhow::Result<ExitCode> {
         if let Some(warning) =
             cluster.coordinator.engine().read(|state| allow_join::warning(state, allows_join))
         {
-            eprintln!("lote: {warning}");
+            note!("{warning}");
         }
 
         if is_in_background {
-            print_status("ready");
+            outln!("ready");
         } else {
             cluster.print_banner(allows_join).await;
         }
@@ -123,16 +122,11 @@ pub fn main(arguments: UpArguments) -> anyhow::Result<ExitCode> {
             cluster.announce().await?;
         };
 
-        print_status("stopping ...");
+        outln!("stopping ...");
         cluster.stop().await?;
-        print_status("stopped");
+        outln!("stopped");
         failure.map_or(Ok(ExitCode::SUCCESS), Err)
     })?
-}
-
-/// Prints a line that may have no reader any more, because the terminal is closed.
-fn print_status(line: &str) {
-    let _ = writeln!(std::io::stdout(), "{line}");
 }
 
 /// A running embedded cluster.
@@ -231,7 +225,7 @@ impl EmbeddedCluster {
             for worker in &cluster.workers {
                 allow_join::stop_vouching_for_root(worker.peer())?;
             }
-            eprintln!("lote: {}", allow_join::root_notice(task_users));
+            note!("{}", allow_join::root_notice(task_users));
         }
         Ok(cluster)
     }
@@ -276,21 +270,18 @@ impl EmbeddedCluster {
             format!(" --data-dir {}", quoted(self.folder.path()))
         };
 
-        println!("lote is up. Run a command with:  lote run{option} -- hostname");
-        println!("  batch     {}", self.batch_endpoint);
-        println!("  blob      {}", self.blob_endpoint);
-        println!("  account   {}", self.account.name);
-        println!("  console   {}", self.console_hint().await);
-        println!("  settings  {}", self.folder.env_path().display());
-        println!(
-            "Point a client at it with:  set -a; . {}; set +a",
-            quoted(&self.folder.env_path())
-        );
+        outln!("lote is up. Run a command with:  lote run{option} -- hostname");
+        outln!("  batch     {}", self.batch_endpoint);
+        outln!("  blob      {}", self.blob_endpoint);
+        outln!("  account   {}", self.account.name);
+        outln!("  console   {}", self.console_hint().await);
+        outln!("  settings  {}", self.folder.env_path().display());
+        outln!("Point a client at it with:  set -a; . {}; set +a", quoted(&self.folder.env_path()));
 
         if allows_join {
             allow_join::print_invitation(&self.env).await;
         }
-        println!("Stop it with Ctrl-C.");
+        outln!("Stop it with Ctrl-C.");
     }
 
     /// Tells the user how to open the console. Redirected output gets no sign-in link, because

@@ -10,6 +10,7 @@ use crate::up::{EmbeddedCluster, worker_data_dir};
 use crate::up_settings::UpArguments;
 use anyhow::anyhow;
 use lote_client::hints;
+use lote_terminal::note;
 use lote_worker::node_files::kept_logs;
 use lote_worker::users::TaskUsers;
 use std::process::ExitCode;
@@ -60,7 +61,7 @@ pub fn main(mut arguments: UpArguments) -> anyhow::Result<ExitCode> {
 
         // A failure from here on must not replace the command's exit code.
         if let Err(error) = cluster.stop().await {
-            eprintln!("lote: warning: {error:#}");
+            note!("warning: {error:#}");
         }
 
         if let Some(folder) = &settings.kept_logs {

@@ -15,6 +15,7 @@ use crate::stop_signals::{StopSignal, StopSignals};
 use crate::temporary_worker;
 use anyhow::{Context, anyhow, bail, ensure};
 use lote_client::secret_arguments;
+use lote_terminal::outln;
 
 use lote_coordinator::join::client::JoiningMember;
 use lote_coordinator::join::message::{ListedMember, check_name};
@@ -118,21 +119,21 @@ pub(super) async fn run(
     // Listen for signals first, or an early one would leave the worker's sockets and keeper behind.
     let mut signals = signals.map_or_else(StopSignals::listen, Ok)?;
     let worker = Worker::start(config).await?;
-    println!("{}", started_line(&saved, &worker));
+    outln!("{}", started_line(&saved, &worker));
 
     let signal = signals.next().await;
     let stop = async {
         match signal {
             StopSignal::Interrupt => {
-                println!("stopping tasks ...");
+                outln!("stopping tasks ...");
                 worker.shutdown(grace).await;
             }
             StopSignal::Terminate if is_machine_stopping() => {
-                println!("the machine is shutting down; stopping tasks ...");
+                outln!("the machine is shutting down; stopping tasks ...");
                 worker.stop_with_machine().await;
             }
             StopSignal::Terminate => {
-                println!("stopping the worker; its tasks keep running ...");
+                outln!("stopping the worker; its tasks keep running ...");
                 worker.detach().await;
             }
         }
@@ -141,7 +142,7 @@ pub(super) async fn run(
     tokio::time::timeout(stop_timeout, stop)
         .await
         .with_context(|| format!("the worker did not stop within {} s", stop_timeout.as_secs()))?;
-    println!("stopped");
+    outln!("stopped");
     Ok(ExitCode::SUCCESS)
 }
 

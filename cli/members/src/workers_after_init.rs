@@ -14,6 +14,7 @@ use lote_coordinator::join::message::ListedMember;
 use lote_coordinator::service::Coordinator;
 use lote_core::state::AdmissionRequest;
 use lote_shared::network::PeerIdentity;
+use lote_terminal::note;
 use lote_types::model::MemberRole;
 use std::ffi::OsString;
 use std::net::SocketAddr;
@@ -91,8 +92,8 @@ impl EmbeddedWorkers {
             running.push(actix_rt::spawn(async move {
                 let run = async { worker::run(arguments.resolve()?, Some(signals)).await };
                 if let Err(error) = run.await {
-                    eprintln!(
-                        "lote: the built-in worker {name} could not run inside this coordinator: \
+                    note!(
+                        "the built-in worker {name} could not run inside this coordinator: \
                          {error:#}. Start it with `lote worker --data-dir {}`, or free its nodes \
                          with `lote host remove {name}`",
                         worker_dir.display()

@@ -6,6 +6,7 @@ use lote_api::status::LOCAL_FAULT_HEADER;
 use lote_client::data_dir::EmbeddedAccount;
 use lote_client::env_file::{ClientEndpoints, client_variables};
 use lote_client::tls::http_client;
+use lote_terminal::note;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
@@ -34,7 +35,7 @@ pub async fn write_when_ready(
                     READY_TIMEOUT.as_secs()
                 );
             }
-            eprintln!("lote: waiting for {url}: {reason}");
+            note!("waiting for {url}: {reason}");
         }
     }
 

@@ -4,10 +4,10 @@ use clap::ArgMatches;
 use lote_api::command_codes::CommandCode;
 use lote_client::api_error::ApiError;
 use lote_client::error_report::CodedMessage;
-use lote_client::jobs::labels;
 use lote_jobs::submit::send::UnconfirmedSubmission;
 use lote_shared::manual::Manual;
 use lote_terminal::output::OutputFormat;
+use lote_terminal::{Output, note};
 use std::ffi::OsString;
 use std::io::IsTerminal;
 
@@ -29,8 +29,10 @@ fn guess_output_format(argv: &[OsString]) -> OutputFormat {
 
 /// Prints the help or the error that parsing `argv` has led to, and returns the exit code.
 pub fn print_usage_error(error: &clap::Error, argv: &[OsString]) -> u8 {
-    // A reader that closes the pipe early is not an error.
-    let _ = error.print();
+    // clap chooses the stream and the colours, so it writes the text itself.
+    if let Err(failure) = error.print() {
+        Output::record_failure(failure);
+    }
 
     if error.use_stderr() {
         let text = error.to_string();
@@ -49,12 +51,12 @@ pub fn print_error(error: &anyhow::Error, output: OutputFormat) {
         report.code = CommandCode::SubmissionUnconfirmed.as_str();
     }
 
-    eprintln!("lote: {}", labels::reword(&report.message));
+    note!("{}", report.message);
     if std::io::stderr().is_terminal() && Manual::installed().explains(&report.message) {
-        eprintln!("lote: `lote docs troubleshooting` explains this");
+        note!("`lote docs troubleshooting` explains this");
     }
     if let Some(hint) = error.downcast_ref::<ApiError>().and_then(ApiError::next_step) {
-        eprintln!("lote: {}", labels::reword(&hint));
+        note!("{hint}");
     }
 
     report.report_as_error(output);

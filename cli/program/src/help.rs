@@ -11,10 +11,12 @@ mod short_help;
 
 use clap::builder::{StyledStr, Styles};
 use clap::{Arg, ArgAction, Command, CommandFactory};
+use lote_terminal::output::terminal_width;
 use std::ffi::OsString;
 use std::fmt::Write;
 
 const GENERAL_HEADING: &str = "General options";
+const ABOUT_INDENT: usize = 15;
 /// The display order of global options: last among the general options.
 const LAST_DISPLAY_ORDER: usize = 1_000;
 
@@ -232,23 +234,25 @@ pub fn parser() -> Command {
     root.args([help, version].map(|arg| arg.global(true)))
 }
 
-/// The arguments of the program, with their help.
+/// The arguments of the program, with their help, whose lines are not wrapped.
 pub fn command() -> Command {
+    command_for_width(usize::MAX)
+}
+
+fn command_for_width(width: usize) -> Command {
     let root = parser()
+        .term_width(width)
         .mut_args(|arg| arg.help_heading(GENERAL_HEADING).display_order(LAST_DISPLAY_ORDER));
     let root = with_help(root, "");
-    let template = root_template(&root);
+    let template = root_template(&root, width);
     root.help_template(template)
 }
 
-/// Like [`command`], with the short help if the arguments ask for it.
+/// Like [`command`], but fits the terminal, and has the short help if the arguments ask for it.
 pub fn command_for_arguments(arguments: &[OsString]) -> Command {
+    let command = command_for_width(terminal_width().unwrap_or(usize::MAX));
     let help_flag = arguments.iter().find(|word| *word == "-h" || *word == "--help");
-    if help_flag.is_some_and(|word| word == "-h") {
-        short_help::apply(command())
-    } else {
-        command()
-    }
+    if help_flag.is_some_and(|word| word == "-h") { short_help::apply(command) } else { command }
 }
 
 /// Adds the help layout to a command. `path` is the command's name without `lote`.
@@ -317,7 +321,7 @@ fn render_heading(styles: &Styles, title: &str) -> String {
 }
 
 /// Builds the template of `lote --help`, because clap cannot group commands.
-fn root_template(root: &Command) -> StyledStr {
+fn root_template(root: &Command, width: usize) -> StyledStr {
     let styles = root.get_styles();
     let mut text = "{about-with-newline}\n{usage-heading} {usage}\n".to_owned();
     let literal = styles.get_literal();
@@ -328,12 +332,27 @@ fn root_template(root: &Command) -> StyledStr {
             let about =
                 root.find_subcommand(name).and_then(Command::get_about).map(ToString::to_string);
             let about = about.unwrap_or_else(|| "Print the help of a command".to_owned());
+            let about = wrap_indented(&about, width);
             writeln!(text, "  {literal}{name:<11}{literal:#}  {about}").expect("text grows");
         }
     }
 
     write!(text, "\n{}\n{{options}}", render_heading(styles, GENERAL_HEADING)).expect("text grows");
     StyledStr::from(text)
+}
+
+/// Wraps the description of a command, which begins in the column [`ABOUT_INDENT`].
+fn wrap_indented(about: &str, width: usize) -> String {
+    let mut lines: Vec<String> = Vec::new();
+    for word in about.split(' ') {
+        match lines.last_mut() {
+            Some(line) if ABOUT_INDENT + line.len() + word.len() < width => {
+                line.extend([" ", word])
+            }
+            _ => lines.push(word.to_owned()),
+        }
+    }
+    lines.join(&format!("\n{:ABOUT_INDENT$}", ""))
 }
 
 #[cfg(test)]
@@ -347,6 +366,15 @@ mod tests {
             .split_whitespace()
             .fold(&mut command, |above, name| above.find_subcommand_mut(name).unwrap());
         below.render_help().to_string()
+    }
+
+    #[test]
+    fn the_help_fits_the_width() {
+        let mut root = command_for_width(80);
+        root.build();
+        let mut text = root.render_help().to_string();
+        text += &root.find_subcommand_mut("submit").unwrap().render_help().to_string();
+        assert_eq!(text.lines().find(|line| line.chars().count() > 80), None);
     }
 
     #[test]

@@ -1,6 +1,8 @@
 //! The command line of `lote`: parses the arguments, runs the command that they name, and prints
 //! its error.
 
+#![deny(clippy::print_stdout, clippy::print_stderr, reason = "use `lote_terminal::streams`")]
+
 mod failure;
 mod help;
 mod released_paths;
@@ -11,6 +13,7 @@ use clap::parser::ValueSource;
 use clap::{ArgMatches, CommandFactory, FromArgMatches, Parser, Subcommand};
 use help::{docs_command, name_completion};
 use lote_client::common_options::{ClientOptions, stdout_is_terminal};
+use lote_client::interrupts;
 use lote_commands::admin::{
     account, events, fairshare, inspect, limit, members, node, person, status, upgrade, usage,
 };
@@ -23,7 +26,7 @@ use lote_members::{
 use lote_shared::manual::Manual;
 use lote_shared::open_files;
 use lote_terminal::output::OutputFormat;
-use lote_terminal::{broken_pipe, log};
+use lote_terminal::{Output, log, note};
 use lote_types::build_name;
 use std::ffi::OsString;
 use std::path::PathBuf;
@@ -236,6 +239,12 @@ impl LoteCommand {
                 | LoteCommand::Keeper { .. }
         )
     }
+
+    /// Whether Ctrl-C also stops the calling script, once the command has cleaned up.
+    fn dies_of_ctrl_c(&self) -> bool {
+        use LoteCommand::{Job, Retry, Run, Submit, Wait};
+        matches!(self, Run(_) | Submit(_) | Wait { .. } | Retry(_) | Job(_))
+    }
 }
 
 fn parse(argv: &[OsString]) -> Result<(LoteArguments, OutputFormat), clap::Error> {
@@ -284,21 +293,21 @@ pub fn main(build: &'static str, manual: ManualFiles, slurm: ExternalSubcommands
         return code;
     }
     if let Err(error) = azure::restore_earlier_variables(&argv) {
-        eprintln!("lote: {error:#}");
+        note!("{error:#}");
         return ExitCode::FAILURE;
     }
     if let Some(code) = slurm(&argv) {
-        return code;
+        return Output::finish(code);
     }
 
     let (arguments, output) = match parse(&argv) {
         Ok(parsed) => parsed,
-        Err(error) => return ExitCode::from(failure::print_usage_error(&error, &argv)),
+        Err(error) => return Output::finish(failure::print_usage_error(&error, &argv).into()),
     };
     Manual::new(manual()).install();
 
     if let Err(error) = start_logging(&arguments) {
-        eprintln!("lote: {error:#}");
+        note!("{error:#}");
         return ExitCode::FAILURE;
     }
 
@@ -306,7 +315,7 @@ pub fn main(build: &'static str, manual: ManualFiles, slurm: ExternalSubcommands
     match arguments.command {
         LoteCommand::Keeper { .. } => open_files::restore_limit(),
         _ if is_server => open_files::raise_limit(),
-        _ => broken_pipe::exit_on_broken_pipe(),
+        _ => {}
     }
 
     #[cfg(debug_assertions)]
@@ -314,15 +323,25 @@ pub fn main(build: &'static str, manual: ManualFiles, slurm: ExternalSubcommands
         lote_core::state::cluster_version::play_next_build();
     }
 
-    match run_command(arguments.command, slurm) {
+    // A server outlives its terminal and a full disk, so lost lines are no failure of it.
+    let is_detaching =
+        matches!(&arguments.command, LoteCommand::Up(up) if up.detach && !up.background);
+    let needs_output = !is_server || is_detaching;
+    let dies_of_ctrl_c = arguments.command.dies_of_ctrl_c();
+    let code = match run_command(arguments.command, slurm) {
         Ok(code) => code,
-        // The reader closed the pipe early, as `head` does.
-        Err(error) if !is_server && is_broken_pipe(&error) => ExitCode::SUCCESS,
+        // A log was being copied, and its reader has seen enough, as `head` does.
+        Err(error) if Output::is_closed_pipe(&error) => ExitCode::SUCCESS,
         Err(error) => {
             failure::print_error(&error, output);
             ExitCode::FAILURE
         }
+    };
+
+    if dies_of_ctrl_c {
+        interrupts::die_if_ctrl_c_was_typed();
     }
+    if needs_output { Output::finish(code) } else { code }
 }
 
 /// Runs the helper process of a worker that the first argument names, if it names one.
@@ -408,7 +427,11 @@ fn run_command(command: LoteCommand, slurm: ExternalSubcommands) -> anyhow::Resu
         LoteCommand::Completion { shell } => {
             let mut script = Vec::new();
             clap_complete::generate(shell, &mut help::command(), "lote", &mut script);
-            print!("{}{}", String::from_utf8_lossy(&script), name_completion::script(shell));
+            Output::Stdout.print(&format!(
+                "{}{}",
+                String::from_utf8_lossy(&script),
+                name_completion::script(shell)
+            ));
             Ok(ExitCode::SUCCESS)
         }
         LoteCommand::Slurm { words: argv } => slurm(&argv).with_context(|| {
@@ -430,9 +453,4 @@ fn run_command(command: LoteCommand, slurm: ExternalSubcommands) -> anyhow::Resu
             lote_keeper::run(&dir).map(|()| ExitCode::SUCCESS).map_err(Into::into)
         }
     }
-}
-
-fn is_broken_pipe(error: &anyhow::Error) -> bool {
-    let io_error = error.downcast_ref::<std::io::Error>();
-    io_error.is_some_and(|error| error.kind() == std::io::ErrorKind::BrokenPipe)
 }

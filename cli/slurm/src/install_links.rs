@@ -4,6 +4,7 @@
 //! programs behave differently once they find `srun` or `sinfo`.
 
 use anyhow::{Context, bail, ensure};
+use lote_terminal::{note, outln};
 pub use lote_types::spec::slurm::COMMANDS as NAMES;
 use std::fs;
 use std::os::unix::fs::symlink;
@@ -13,11 +14,11 @@ use std::process::ExitCode;
 pub fn main(arguments: &[String]) -> ExitCode {
     match run(arguments) {
         Ok(output) => {
-            println!("{output}");
+            outln!("{output}");
             ExitCode::SUCCESS
         }
         Err(error) => {
-            eprintln!("lote: {error:#}");
+            note!("{error:#}");
             ExitCode::FAILURE
         }
     }

@@ -17,6 +17,7 @@ use lote_jobs::submit::shell::submit_and_attach;
 use lote_jobs::submit::slurm::OPTIONS;
 use lote_steps::inherited_environment::variable;
 use lote_steps::launcher::terminal_size;
+use lote_terminal::errln;
 use lote_types::spec::process::INPUT_FILE;
 use std::io::IsTerminal;
 use std::ops::ControlFlow;
@@ -174,7 +175,7 @@ async fn attach(
         if let Some(number) =
             submit.batch.as_ref().and_then(|batch| batch.number.get()).filter(|_| is_verbose)
         {
-            eprintln!("salloc: {verb} job allocation {number}");
+            errln!("salloc: {verb} job allocation {number}");
         }
     };
     let on_granted = |submit: &SubmitArguments| report("Granted", submit);

@@ -5,7 +5,8 @@ use crate::VERSION;
 use anyhow::anyhow;
 use lote_client::{Client, UnansweredKind, api_error, unanswered_kind};
 use lote_jobs::submit::getopt::{self, OptionSpec, OptionSupport, ParsedArgument, ValueKind};
-use std::io::{IsTerminal, Write};
+use lote_terminal::{Output, errln};
+use std::io::IsTerminal;
 use std::process::ExitCode;
 
 /// A command with its options.
@@ -117,18 +118,14 @@ impl SlurmCommand {
                 }
                 OptionSupport::Nothing => ignored.push(format!("--{name} ({})", spec.note)),
                 OptionSupport::Warns => {
-                    eprintln!("{}: warning: --{name} has no effect: {}", self.name, spec.note)
+                    errln!("{}: warning: --{name} has no effect: {}", self.name, spec.note)
                 }
                 _ => {}
             }
         }
 
         if !ignored.is_empty() && std::io::stderr().is_terminal() {
-            eprintln!(
-                "{}: these options have no effect in Lote: {}",
-                self.name,
-                ignored.join(", ")
-            );
+            errln!("{}: these options have no effect in Lote: {}", self.name, ignored.join(", "));
         }
         Ok(())
     }
@@ -248,13 +245,11 @@ pub fn finish(result: Result<String, EarlyExit>) -> ExitCode {
     let text = match result {
         Ok(text) | Err(EarlyExit::Printed(text)) => text,
         Err(EarlyExit::Failed(reason) | EarlyExit::NotSubmitted(reason)) => {
-            eprintln!("{reason}");
+            errln!("{reason}");
             return ExitCode::FAILURE;
         }
     };
 
-    let mut stdout = std::io::stdout().lock();
-    // A reader that closes the pipe early is not an error.
-    let _ = stdout.write_all(text.as_bytes()).and_then(|()| stdout.flush());
+    Output::Stdout.print(&text);
     ExitCode::SUCCESS
 }

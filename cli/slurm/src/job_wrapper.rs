@@ -3,6 +3,7 @@
 use anyhow::{Context, bail};
 use lote_shared::clock;
 use lote_steps::{hosts, sys};
+use lote_terminal::note;
 use lote_types::spec::slurm;
 use lote_types::spec::slurm::variables::JobHostInfo;
 use lote_types::spec::slurm::{SlurmJobOptions, variables};
@@ -16,7 +17,7 @@ use std::process::{Command, ExitCode};
 /// environment itself.
 pub fn main(arguments: &[OsString]) -> ExitCode {
     let Err(error) = exec_job(arguments);
-    eprintln!("lote: {error:#}");
+    note!("{error:#}");
     // The exit code that shells use for a program that cannot be executed.
     ExitCode::from(126)
 }

@@ -3,6 +3,8 @@
 //!
 //! `lote` runs them if it is started by one of their names, or as `lote slurm NAME`.
 
+#![deny(clippy::print_stdout, clippy::print_stderr, reason = "use `lote_terminal::streams`")]
+
 mod accounting_table;
 mod array_elements;
 mod format_columns;

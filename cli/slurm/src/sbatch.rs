@@ -18,6 +18,7 @@ use lote_jobs::submit;
 use lote_jobs::submit::run::NotStartedInTime;
 use lote_jobs::submit::send::UnconfirmedSubmission;
 use lote_jobs::submit::slurm::{OPTIONS, find_foreign_directive};
+use lote_terminal::{errln, outln};
 use std::process::ExitCode;
 
 pub const COMMAND: SlurmCommand =
@@ -75,7 +76,7 @@ async fn run(invocation: SlurmInvocation) -> Result<u8, EarlyExit> {
     if !options.has("ignore-pbs")
         && let Some((line, text)) = find_foreign_directive(&text)
     {
-        eprintln!(
+        errln!(
             "sbatch: warning: line {line} of the script (`{text}`) and similar lines are ignored; \
              use #SBATCH lines instead"
         );
@@ -86,7 +87,7 @@ async fn run(invocation: SlurmInvocation) -> Result<u8, EarlyExit> {
     let (id, _) =
         submit::create_job(&client, &submit).await.map_err(|error| submission_failure(&error))?;
     if mode == SubmitMode::Test {
-        eprintln!("sbatch: the job would be accepted");
+        errln!("sbatch: the job would be accepted");
         return Ok(0);
     }
 
@@ -96,9 +97,9 @@ async fn run(invocation: SlurmInvocation) -> Result<u8, EarlyExit> {
         .and_then(|slurm_settings| slurm_settings.number.get().copied())
         .unwrap_or_default();
     if options.has("parsable") {
-        println!("{number}");
+        outln!("{number}");
     } else if !options.has("quiet") {
-        println!("Submitted batch job {number}");
+        outln!("Submitted batch job {number}");
     }
 
     if !options.has("wait") {

@@ -14,6 +14,7 @@ use lote_client::{Client, encode_segment, error_code};
 use lote_jobs::snapshot::cancelled_files;
 use lote_jobs::submit::getopt::ValueKind::{Nothing, Value};
 use lote_jobs::submit::getopt::{OptionSpec, ignored, refused, works};
+use lote_terminal::errln;
 use lote_types::model::SignalTarget;
 use serde_json::json;
 use std::process::ExitCode;
@@ -125,7 +126,7 @@ async fn send_signal(
     let running: Vec<&JobRow> =
         rows.iter().filter(|row| row.state == SlurmState::Running).collect();
     for row in running.iter().filter(|_| invocation.has("verbose")) {
-        eprintln!("scancel: Signal {} to job {}", signal.signal, row.id());
+        errln!("scancel: Signal {} to job {}", signal.signal, row.id());
     }
 
     let tasks = running.iter().flat_map(|row| {
@@ -160,7 +161,7 @@ async fn send_signal(
         (SignalTarget::Step(step), Some(row)) => {
             bail!("Kill job error on job step id {}.{step}: Invalid job id specified", row.id())
         }
-        (SignalTarget::Steps, Some(_)) => eprintln!(
+        (SignalTarget::Steps, Some(_)) => errln!(
             "scancel: warning: no step is running, so no process got the signal; use --batch or \
              --full to signal the script"
         ),
@@ -188,7 +189,7 @@ async fn cancel(
         rows.iter().filter(|row| row.state.is_open() && selection.matches(row)).collect();
 
     for row in selected.iter().filter(|_| invocation.has("verbose")) {
-        eprintln!("scancel: Terminating job {}", row.id());
+        errln!("scancel: Terminating job {}", row.id());
     }
     cancel_rows(client, &rows, &selected).await
 }

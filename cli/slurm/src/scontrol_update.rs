@@ -14,6 +14,7 @@ use lote_jobs::submit::slurm::dependency::{self, JobNaming, parse_job_and_index}
 use lote_jobs::submit::slurm::rare_options::{self, PRIORITY_BASE};
 use lote_jobs::submit::slurm::{hosts, timestamps};
 use lote_shared::clock;
+use lote_terminal::errln;
 use lote_types::model::{HostChoice, Resources, TaskResources, Timestamp};
 use lote_types::parse::MemorySize;
 use lote_types::parse::duration::slurm_seconds;
@@ -354,7 +355,7 @@ async fn set_time_limit(
     // In Slurm, a limit that has passed ends the job.
     let change = NeedsChange { needs, tasks, may_end_tasks: true };
     for warning in jobs::change_resources(client, job, &change).await?.warnings {
-        eprintln!("scontrol: warning: {}", lote_terminal::output::one_line(&warning));
+        errln!("scontrol: warning: {}", lote_terminal::output::one_line(&warning));
     }
     Ok(())
 }

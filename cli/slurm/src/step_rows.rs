@@ -7,6 +7,7 @@ use crate::job_states::SlurmState;
 use crate::selection::{JobSelection, StepId};
 use futures::{StreamExt, stream};
 use lote_client::{Client, encode_segment, error_code};
+use lote_terminal::errln;
 use lote_types::spec::slurm::steps;
 use lote_types::spec::slurm::steps::{ReportedSteps, StepCause, StepExit, StepRecord};
 use std::cell::RefCell;
@@ -189,7 +190,7 @@ pub async fn fetch_for_rows(client: &Client, rows: &[JobRow]) -> Vec<Vec<JobStep
     let hosts: Vec<String> =
         timed_out_hosts.take().into_iter().chain(failed_hosts.take()).collect();
     if !hosts.is_empty() {
-        eprintln!(
+        errln!(
             "warning: some steps are not listed, because their records could not be read from {}",
             crate::hostlist::join(hosts)
         );

@@ -1,19 +1,23 @@
 //! The terminal code that `lote` and `lote-sim` share.
 //!
+//! * [`streams`]: writes all that a command prints.
 //! * [`output`]: tables for people, JSON for programs.
 //! * [`screen`]: redraws the terminal in place.
 //! * [`log`]: logging to standard error.
-//! * [`broken_pipe`]: handles a closed standard output.
 //! * [`sim_scenarios`]: the built-in scenarios of the simulator.
 //! * [`sim_arguments`]: the arguments of `lote sim`.
 
-pub mod broken_pipe;
+#![deny(clippy::print_stdout, clippy::print_stderr, reason = "use `lote_terminal::streams`")]
+
 pub mod log;
 pub mod output;
 mod released_paths;
 pub mod screen;
 pub mod sim_arguments;
 pub mod sim_scenarios;
+pub mod streams;
+
+pub use streams::Output;
 
 #[doc(hidden)]
 pub use crate::released_paths::root::*;

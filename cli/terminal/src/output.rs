@@ -1,5 +1,6 @@
 //! How commands print: for people, or as JSON for programs.
 
+use crate::outln;
 use console::{Alignment, measure_text_width, pad_str};
 use serde_json::{Value, json};
 use std::borrow::Cow;
@@ -164,8 +165,8 @@ fn render_fitted(
 /// Prints the result of an action: `json` or `text`, as `output` asks.
 pub fn print_result(output: OutputFormat, json: &Value, text: &str) -> anyhow::Result<()> {
     match output {
-        OutputFormat::Json => println!("{}", serde_json::to_string_pretty(json)?),
-        OutputFormat::Text => println!("{text}"),
+        OutputFormat::Json => outln!("{}", serde_json::to_string_pretty(json)?),
+        OutputFormat::Text => outln!("{text}"),
     }
     Ok(())
 }

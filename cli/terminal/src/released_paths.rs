@@ -6,8 +6,28 @@ pub mod root {
     pub use crate::sim_arguments as sim;
     pub use lote_shared::tty;
     pub use lote_types::parse::duration;
+    pub mod broken_pipe {
+        use std::io::Write;
+
+        /// Makes a program that prints with `println!` exit successfully at a closed pipe.
+        pub fn exit_on_broken_pipe() {
+            let previous_hook = std::panic::take_hook();
+            std::panic::set_hook(Box::new(move |panic| {
+                let message = panic.payload_as_str().unwrap_or_default();
+                if message.starts_with("failed printing to stdout") {
+                    if message.contains("Broken pipe") {
+                        std::process::exit(0);
+                    }
+                    let _ = writeln!(std::io::stderr(), "lote: {message}");
+                    std::process::exit(1);
+                }
+
+                previous_hook(panic);
+            }));
+        }
+    }
     pub mod reader {
-        pub use crate::broken_pipe::exit_on_broken_pipe as end_when_nobody_reads;
+        pub use super::broken_pipe::exit_on_broken_pipe as end_when_nobody_reads;
     }
 }
 

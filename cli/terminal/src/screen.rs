@@ -3,6 +3,7 @@
 //! No mode of the terminal is changed, so nothing has to be restored after a signal, and the last
 //! frame stays visible when the command ends.
 
+use crate::Output;
 use console::{Term, truncate_str};
 use std::io::{self, Write};
 
@@ -18,7 +19,7 @@ impl Screen {
     /// Scrolls what the terminal shows into its history, so that the frames do not overwrite it.
     pub fn take() -> io::Result<Screen> {
         let screen = Screen(Term::stdout());
-        write_at_once(&"\n".repeat(screen.height()))?;
+        Output::Stdout.write_all("\n".repeat(screen.height()).as_bytes())?;
         Ok(screen)
     }
 
@@ -31,14 +32,8 @@ impl Screen {
     /// Replaces the previous frame. Text that does not fit is cut, because wrapping would scroll.
     pub fn draw(&self, text: &str) -> io::Result<()> {
         let (_, columns) = self.0.size();
-        write_at_once(&render_frame(text, self.height(), columns.into()))
+        Output::Stdout.write_all(render_frame(text, self.height(), columns.into()).as_bytes())
     }
-}
-
-fn write_at_once(text: &str) -> io::Result<()> {
-    let mut stdout = io::stdout().lock();
-    stdout.write_all(text.as_bytes())?;
-    stdout.flush()
 }
 
 fn render_frame(text: &str, height: usize, width: usize) -> String {

@@ -5,6 +5,7 @@ use super::find_bug;
 use anyhow::Result;
 use indicatif::{ProgressBar, ProgressStyle};
 use lote_simulations::raft::{Bug, RaftCounts, RaftOptions, RaftReport, run_with};
+use lote_terminal::outln;
 use lote_terminal::sim_arguments::RaftArguments;
 use std::process::ExitCode;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -22,17 +23,17 @@ pub fn main(arguments: &RaftArguments) -> Result<ExitCode> {
         Some(seed) => {
             let mut options = RaftOptions { bug, ..RaftOptions::default() };
             if arguments.trace {
-                options.listener = Some(Box::new(|line| println!("{line}")));
+                options.listener = Some(Box::new(|line| outln!("{line}")));
             }
             let report = run_with(seed, options);
-            println!("{report}");
+            outln!("{report}");
             (!report.is_clean()).then_some(report)
         }
         None => sweep(arguments, bug)?,
     };
 
     let Some(report) = failure else { return Ok(ExitCode::SUCCESS) };
-    println!("to reproduce this run: {} --trace", replay_command(bug, report.seed));
+    outln!("to reproduce this run: {} --trace", replay_command(bug, report.seed));
     Ok(ExitCode::FAILURE)
 }
 
@@ -94,18 +95,18 @@ fn sweep(arguments: &RaftArguments, bug: Option<Bug>) -> Result<Option<RaftRepor
     });
 
     bar.finish_and_clear();
-    println!(
+    outln!(
         "{runs} runs starting at seed {}, {} simulated seconds",
         arguments.first,
         virtual_ms / 1_000
     );
     for (name, sum) in sums {
-        println!("{sum:>9}  {name}");
+        outln!("{sum:>9}  {name}");
     }
 
     match &failure {
-        Some(report) => println!("{report}"),
-        None => println!("no violation"),
+        Some(report) => outln!("{report}"),
+        None => outln!("no violation"),
     }
     Ok(failure)
 }

@@ -1,7 +1,6 @@
 //! How a command's messages call jobs: `@3 align` in a terminal, and by their ids in a pipe.
 //!
-//! The labels that a command has looked up are kept for the life of the process, so that its final
-//! error can be reworded too, wherever that error arose.
+//! This module looks the labels up, and [`Output`] applies them to the messages that it prints.
 
 use crate::api_error::UNKNOWN_ROUTE_CODES;
 use crate::common_options::stdout_is_terminal;
@@ -9,26 +8,17 @@ use crate::{Client, error_code, error_status};
 use lote_api::job_mentions;
 use lote_api::job_names::{JobMatches, PATH};
 use lote_api::jobs::JobSummary;
+use lote_terminal::Output;
 use lote_terminal::output::one_line;
 use lote_types::model::JobLabel;
-use std::collections::BTreeMap;
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 use tokio::time::timeout;
 
+#[doc(hidden)]
+pub use crate::released_paths::jobs_labels::*;
+
 /// A lookup that only improves a message must not hold up the command during an outage.
 pub(super) const OPTIONAL_LOOKUP_TIMEOUT: Duration = Duration::from_secs(2);
-
-/// The known labels, by lower-case job id.
-static LABELS: Mutex<BTreeMap<String, JobLabel>> = Mutex::new(BTreeMap::new());
-
-fn labels() -> MutexGuard<'static, BTreeMap<String, JobLabel>> {
-    LABELS.lock().unwrap_or_else(PoisonError::into_inner)
-}
-
-fn known_label(id: &str) -> Option<JobLabel> {
-    labels().get(&id.to_lowercase()).cloned()
-}
 
 /// Keeps the label of a job for later messages, if these go to a terminal.
 pub fn remember(job: &JobSummary) {
@@ -36,15 +26,15 @@ pub fn remember(job: &JobSummary) {
         && stdout_is_terminal()
     {
         let name = label.name.as_deref().map(one_line);
-        labels().insert(job.job.to_lowercase(), JobLabel { name, ..*label });
+        Output::remember_label(&job.job, JobLabel { name, ..*label });
     }
 }
 
 /// Labels a new retry after its job, because the queue has no row for the retry.
 pub fn remember_retry(retry: &str, job: &str) {
-    if let Some(JobLabel { number, name }) = known_label(job) {
+    if let Some(JobLabel { number, name }) = Output::known_label(job) {
         let name = name.map_or_else(|| "(retry)".to_owned(), |name| format!("{name} (retry)"));
-        labels().insert(retry.to_lowercase(), JobLabel { number, name: Some(name) });
+        Output::remember_label(retry, JobLabel { number, name: Some(name) });
     }
 }
 
@@ -64,12 +54,12 @@ pub(super) async fn fetch_matches(client: &Client, word: &str) -> anyhow::Result
 
 /// In a terminal, looks up the label of a job. If that fails, messages have the job's id.
 pub async fn look_up(client: &Client, id: &str) {
-    if stdout_is_terminal() && known_label(id).is_none() {
+    if stdout_is_terminal() && Output::known_label(id).is_none() {
         let _ = timeout(OPTIONAL_LOOKUP_TIMEOUT, fetch_matches(client, id)).await;
     }
 }
 
-/// Looks up the jobs that one of the cluster's messages mentions, for [`reword`].
+/// Looks up the jobs that one of the cluster's messages mentions, before it is printed.
 pub async fn look_up_mentioned(client: &Client, message: &str) {
     for id in job_mentions::mentioned_ids(message) {
         look_up(client, &id).await;
@@ -78,14 +68,5 @@ pub async fn look_up_mentioned(client: &Client, message: &str) {
 
 /// The label of a job that has been looked up in a terminal, and otherwise its id.
 pub fn label(id: &str) -> String {
-    known_label(id).map_or_else(|| id.to_owned(), |label| label.to_string())
-}
-
-/// In a terminal, gives a message the known labels and the short forms of commands.
-pub fn reword(message: &str) -> String {
-    if stdout_is_terminal() {
-        job_mentions::label_jobs(message, known_label)
-    } else {
-        message.to_owned()
-    }
+    Output::known_label(id).map_or_else(|| id.to_owned(), |label| label.to_string())
 }

@@ -14,6 +14,7 @@ use lote_api::errors::Code;
 use lote_api::job_filter::{QueueFilter, TaskDetail};
 use lote_api::job_names::JobMatches;
 use lote_api::jobs::{JobSummary, NewestJobs};
+use lote_terminal::note;
 use lote_terminal::output::one_line;
 use lote_types::model::{JobId, JobLabel, NOTIFY_METADATA};
 use tokio::time::timeout;
@@ -77,10 +78,7 @@ pub async fn resolve_exact(client: &Client, argument: &str) -> anyhow::Result<St
     if let Some(id) = guess_reference(client, argument).await {
         labels::look_up(client, &id).await;
         let job = labels::label(&id);
-        eprintln!(
-            "lote: `{argument}` is treated as a job id; write `@{argument}` if you mean the job \
-             {job}"
-        );
+        note!("`{argument}` is treated as a job id; write `@{argument}` if you mean the job {job}");
     } else if stdout_is_terminal() || JobLabel::generated_stem(argument).is_none() {
         suggest_numbers(client, argument).await;
     }
@@ -122,7 +120,7 @@ async fn suggest_numbers(client: &Client, word: &str) {
             list_namesakes(&matches)
         ),
     };
-    eprintln!("lote: `{}` is treated as a job id, not as a name; {advice}", one_line(word));
+    note!("`{}` is treated as a job id, not as a name; {advice}", one_line(word));
 }
 
 /// Lists jobs that have the same name: `@5 (running), @3 (failed)`.

@@ -1,8 +1,7 @@
 //! Changes the start conditions of a job: its hold, its begin time and its dependencies.
 
 use super::labels;
-use crate::common_options::choose_wording;
-use crate::{Client, encode_segment, error_code};
+use crate::{Client, encode_segment, error_code, piped};
 use anyhow::{Context, bail};
 use lote_types::spec::{DependencyTarget, StartChange, StartConditions};
 use serde_json::json;
@@ -40,12 +39,6 @@ pub fn describe_release(before: &StartConditions) -> String {
     match awaited_job.or(before.not_before.map(|at| format!("its begin time, {at}"))) {
         None => "continues".to_owned(),
         Some(condition) if !before.has_hold() => format!("starts without waiting for {condition}"),
-        Some(condition) => choose_wording(
-            format!(
-                "has been released, but is still waiting for {condition}; release it again to \
-                 start it now"
-            ),
-            format!("is released and still waits for {condition}; a second release starts it now"),
-        ),
+        Some(condition) => piped::released_but_waiting(condition),
     }
 }

@@ -1,14 +1,16 @@
 //! `lote account`: accounts and their keys.
 
 use crate::admin::account_token::{self, AccountTokenCommand};
+use crate::piped;
 use anyhow::{Context, ensure};
 use lote_api::accounts::{AccountKeys, AccountList, AccountSummary, NewAccount, NewKey};
 use lote_client::Client;
-use lote_client::common_options::{ClientOptions, choose_wording, client, print_json_value};
+use lote_client::common_options::{ClientOptions, client, print_json_value};
 use lote_client::data_dir::{self, CA_FILE, write_gitignore};
 use lote_client::env_file::{self, ClientEndpoints, ENV_FILE, format_env};
 use lote_client::private_file::write_private;
 use lote_terminal::output::{self, OutputFormat, one_line, print_result, table};
+use lote_terminal::{note, outln};
 use serde::Deserialize;
 use serde_json::{Value, json};
 use std::path::{Path, PathBuf};
@@ -109,11 +111,8 @@ pub fn main(command: AccountCommand) -> anyhow::Result<ExitCode> {
             AccountCommand::List { common } => {
                 let AccountList { accounts } = client(&common)?.fetch("/lote/accounts").await?;
                 let row = |account: &AccountSummary| {
-                    let operator = if account.is_operator {
-                        choose_wording("administers the cluster", "runs the cluster")
-                    } else {
-                        ""
-                    };
+                    let operator =
+                        if account.is_operator { piped::administers_cluster() } else { "" };
                     vec![
                         one_line(&account.name),
                         account.pools.to_string(),
@@ -132,19 +131,13 @@ pub fn main(command: AccountCommand) -> anyhow::Result<ExitCode> {
             }
             AccountCommand::Allow { name, user, common } => {
                 let response = client(&common)?.post(&users_path(&name, &user), &json!({})).await?;
-                let text = choose_wording(
-                    format!("{user} can now use account {name} by setting LOTE_ACCOUNT={name}"),
-                    format!("{user} can use account {name}, with LOTE_ACCOUNT={name}"),
-                );
+                let text = piped::account_granted(user, name);
                 print_result(common.output, &serde_json::from_slice::<Value>(&response)?, &text)?;
                 return Ok(ExitCode::SUCCESS);
             }
             AccountCommand::Disallow { name, user, common } => {
                 let response = client(&common)?.delete(&users_path(&name, &user)).await?;
-                let text = choose_wording(
-                    format!("{user} can no longer use account {name} without the account's key"),
-                    format!("{user} can no longer use account {name} without its key"),
-                );
+                let text = piped::account_withdrawn(user, name);
                 print_result(common.output, &serde_json::from_slice::<Value>(&response)?, &text)?;
                 return Ok(ExitCode::SUCCESS);
             }
@@ -155,10 +148,7 @@ pub fn main(command: AccountCommand) -> anyhow::Result<ExitCode> {
                 print_result(
                     common.output,
                     &json!({ "removed": name }),
-                    &choose_wording(
-                        format!("account {name} has been removed"),
-                        format!("account {name} is removed"),
-                    ),
+                    &piped::account_removed(name),
                 )?;
                 return Ok(ExitCode::SUCCESS);
             }
@@ -170,9 +160,9 @@ pub fn main(command: AccountCommand) -> anyhow::Result<ExitCode> {
                 let response: NewKey = serde_json::from_slice(&response)?;
                 print_result(common.output, &json!(response), &response.key)?;
                 if common.output == OutputFormat::Text {
-                    eprintln!(
-                        "lote: key {} is now valid. The previous key also stays valid until you \
-                         remove it",
+                    note!(
+                        "key {} is now valid. The previous key also stays valid until you remove \
+                         it",
                         response.id
                     );
                 }
@@ -186,7 +176,7 @@ pub fn main(command: AccountCommand) -> anyhow::Result<ExitCode> {
                 match common.output {
                     OutputFormat::Json => print_json_value(&response)?,
                     OutputFormat::Text => {
-                        println!("{}", table(&["KEY", ""], &rows.collect::<Vec<_>>()))
+                        outln!("{}", table(&["KEY", ""], &rows.collect::<Vec<_>>()))
                     }
                 }
             }
@@ -194,14 +184,7 @@ pub fn main(command: AccountCommand) -> anyhow::Result<ExitCode> {
                 client(&common)?
                     .delete(&format!("/lote/account/keys/{}", lote_client::encode_segment(&id)))
                     .await?;
-                print_result(
-                    common.output,
-                    &json!({ "removed": id }),
-                    &choose_wording(
-                        format!("key {id} has been removed"),
-                        format!("key {id} is removed"),
-                    ),
-                )?;
+                print_result(common.output, &json!({ "removed": id }), &piped::key_removed(id))?;
             }
         }
 
@@ -255,13 +238,7 @@ async fn add(name: &str, folder: &Path, common: &ClientOptions) -> anyhow::Resul
     };
 
     let report = json!({ "name": name, "settings": file });
-    let text = choose_wording(
-        format!(
-            "created account {name}; give the folder {} to the users of the account",
-            folder.display()
-        ),
-        format!("account {name} is there; its users need {}", folder.display()),
-    );
+    let text = piped::account_created(name, folder.display());
     print_result(common.output, &report, &text)
 }
 

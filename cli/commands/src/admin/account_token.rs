@@ -1,8 +1,9 @@
 //! `lote account token`: access tokens, which programs use instead of the account's key.
 
+use crate::piped;
 use lote_api::accounts::{AccessTokenRequest, AccessTokenSummary, AccessTokens, NewAccessToken};
 use lote_api::states::RightsKind;
-use lote_client::common_options::{ClientOptions, choose_wording, client};
+use lote_client::common_options::{ClientOptions, client};
 use lote_client::encode_segment;
 use lote_client::jobs::reference;
 use lote_terminal::output::{self, one_line};
@@ -91,10 +92,7 @@ pub async fn main(command: AccountTokenCommand) -> anyhow::Result<ExitCode> {
             output::print_result(
                 common.output,
                 &json!({ "revoked": name }),
-                &choose_wording(
-                    format!("token {name} has been revoked"),
-                    format!("token {name} is revoked"),
-                ),
+                &piped::token_revoked(name),
             )?;
         }
     }

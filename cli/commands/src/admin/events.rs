@@ -8,9 +8,11 @@ use lote_client::common_options::{
 use lote_client::jobs::{labels, reference};
 use lote_client::{Client, is_transient};
 use lote_terminal::output::{OutputFormat, one_line, or_dash};
+use lote_terminal::{Output, note, outln};
 use serde::Deserialize;
 use serde_json::Value;
 use std::collections::BTreeSet;
+use std::io::Write;
 use std::process::ExitCode;
 use std::time::Duration;
 
@@ -80,7 +82,7 @@ pub fn main(mut arguments: EventsArguments) -> anyhow::Result<ExitCode> {
                 Ok(events) => print_events(&client, arguments.common.output, &events).await?,
                 // The coordinator may be restarting, so retry transient errors only.
                 Err(error) if is_transient(&error) => {
-                    eprintln!("lote: {error:#}");
+                    note!("{error:#}");
                     tokio::time::sleep(RETRY_INTERVAL).await;
                 }
                 Err(error) => return Err(error),
@@ -99,8 +101,8 @@ async fn print_audit_log(client: &Client, arguments: &EventsArguments) -> anyhow
     let AuditEntries { entries } = client.fetch(&path).await?;
     for entry in entries.iter().rev() {
         match arguments.common.output {
-            OutputFormat::Json => println!("{}", serde_json::to_value(entry)?),
-            OutputFormat::Text => println!("{}", format_audit_entry(entry)),
+            OutputFormat::Json => outln!("{}", serde_json::to_value(entry)?),
+            OutputFormat::Text => outln!("{}", format_audit_entry(entry)),
         }
     }
     Ok(ExitCode::SUCCESS)
@@ -133,16 +135,18 @@ async fn print_events(
     // A deleted job has no label, and would be looked up again for each of its events.
     let mut seen_jobs = BTreeSet::new();
     for event in events {
-        match output {
-            OutputFormat::Json => println!("{event}"),
+        let line = match output {
+            OutputFormat::Json => event.to_string(),
             OutputFormat::Text => {
                 let event = DiagnosticEvent::deserialize(event)?;
                 if seen_jobs.insert(event.properties.job_id.clone()) {
                     labels::look_up(client, &event.properties.job_id).await;
                 }
-                println!("{}", format_event(&event));
+                format_event(&event)
             }
-        }
+        };
+        // The error of a closed pipe is what ends `--follow`.
+        Output::Stdout.write_all(format!("{line}\n").as_bytes())?;
     }
     Ok(())
 }
@@ -163,9 +167,8 @@ async fn fetch_page(
 
     let page: EventPage<Value> = client.fetch(&path).await?;
     if page.missed {
-        eprintln!(
-            "lote: some events are missing from this output, because the coordinator no longer has \
-             them"
+        note!(
+            "some events are missing from this output, because the coordinator no longer has them"
         );
     }
     *after = page.next.or(after.take());

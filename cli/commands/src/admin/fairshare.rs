@@ -1,8 +1,9 @@
 //! `lote fairshare`: the recent usage that orders the queue, and its settings.
 
+use crate::piped;
 use anyhow::{Context, ensure};
 use lote_api::usage::{FairShare, FairShareChange, PersonShare};
-use lote_client::common_options::{ClientOptions, choose_wording, client};
+use lote_client::common_options::{ClientOptions, client};
 use lote_terminal::output::{self, TableColumn};
 use lote_types::parse::duration::Seconds;
 use serde::Deserialize;
@@ -47,8 +48,8 @@ pub fn main(command: FairshareCommand) -> anyhow::Result<ExitCode> {
                 let FairShare { people, .. } = serde_json::from_value(response)?;
 
                 let columns = [
-                    TableColumn::Name(choose_wording("USER", "PERSON")),
-                    TableColumn::Number(choose_wording("RECENT CORE HOURS", "CORE HOURS LATELY")),
+                    TableColumn::Name(piped::user_heading()),
+                    TableColumn::Number(piped::recent_usage_heading()),
                     TableColumn::Number("CORES NOW"),
                     TableColumn::Number("GPUS NOW"),
                 ];
@@ -72,16 +73,7 @@ pub fn main(command: FairshareCommand) -> anyhow::Result<ExitCode> {
                 let rules: Value = serde_json::from_slice(&response)?;
                 let FairShare { half_life_hours, gpu_cores, .. } = FairShare::deserialize(&rules)?;
 
-                let text = choose_wording(
-                    format!(
-                        "the weight of past usage is halved every {half_life_hours} hours, and one \
-                         GPU counts as {gpu_cores} cores"
-                    ),
-                    format!(
-                        "half of what people used is forgotten after {half_life_hours} hours, and \
-                         a GPU counts as {gpu_cores} cores"
-                    ),
-                );
+                let text = piped::fairshare_weights(half_life_hours, gpu_cores);
                 output::print_result(common.output, &rules, &text)?;
             }
         }

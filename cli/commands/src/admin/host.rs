@@ -1,13 +1,14 @@
 //! `lote host show` and `lote host reboot`.
 
 use super::members::format_load;
-use crate::times;
+use crate::{piped, times};
 use anyhow::{Context, bail, ensure};
 use lote_api::hosts::{HostDetails, JobOnHost, RebootPhase, path};
 use lote_client::api_error::UNKNOWN_ROUTE_CODES;
-use lote_client::common_options::{ClientOptions, choose_wording, client};
+use lote_client::common_options::{ClientOptions, client};
 use lote_client::{Client, encode_segment, error_code, find_members, is_transient};
 use lote_shared::clock;
+use lote_terminal::errln;
 use lote_terminal::output::{self, TableColumn, one_line, or_dash};
 use lote_types::format;
 use lote_types::model::{MemberName, MemberRole, REBOOT_TIMEOUT_MS};
@@ -75,15 +76,7 @@ fn render_properties(details: &HostDetails) -> String {
         ("labels", summary.labels.as_ref().map(|labels| labels.join(", "))),
         ("pools", Some(details.pools.join(", "))),
         ("tasks", Some(details.tasks.to_string())),
-        (
-            "folders",
-            summary.no_snapshots.as_ref().map(|reason| {
-                choose_wording(
-                    format!("cannot run tasks in folder snapshots: {reason}"),
-                    format!("no snapshots: {reason}"),
-                )
-            }),
-        ),
+        ("folders", summary.no_snapshots.as_ref().map(piped::no_snapshots)),
         ("booted", details.booted.as_deref().map(ago)),
         ("kernel", details.kernel.clone()),
         ("software", Some(details.software.clone())),
@@ -103,11 +96,8 @@ pub(super) fn describe_gpu_shares(tasks_per_gpu: u32) -> String {
 
 fn describe_reboot_phase(phase: RebootPhase) -> String {
     match phase {
-        RebootPhase::Requested => {
-            choose_wording("waiting until the machine is idle", "waits until the machine is idle")
-                .to_owned()
-        }
-        RebootPhase::Issued => choose_wording("in progress", "under way").to_owned(),
+        RebootPhase::Requested => piped::reboot_waiting().to_owned(),
+        RebootPhase::Issued => piped::reboot_in_progress().to_owned(),
         RebootPhase::Overdue => format!("not finished within {}", format::age(REBOOT_TIMEOUT_MS)),
     }
 }
@@ -155,22 +145,8 @@ pub async fn reboot(
     let client = client(common)?;
     let (peer, before) = find_members::reboot(&client, common, host, reason).await?;
     let plan = match before.tasks {
-        0 => choose_wording(
-            format!("{host} is rebooting, and will accept tasks again when it is back"),
-            format!("{host} reboots now, and gets tasks again when it is back"),
-        ),
-        tasks => choose_wording(
-            format!(
-                "{host} accepts no new tasks, and will reboot when its running tasks ({tasks} at \
-                 present) have finished; `{}` cancels the reboot",
-                common.host_command("resume", host)
-            ),
-            format!(
-                "{host} gets no more tasks, and reboots when its {tasks} task(s) have ended; `{}` \
-                 takes that back",
-                common.host_command("resume", host)
-            ),
-        ),
+        0 => piped::host_rebooting(host),
+        tasks => piped::host_will_reboot(host, tasks, common.host_command("resume", host)),
     };
     if !should_wait {
         return output::print_result(
@@ -180,7 +156,7 @@ pub async fn reboot(
         );
     }
 
-    eprintln!("{plan}");
+    errln!("{plan}");
     let after = wait_for_reboot(&client, &peer)
         .await
         .with_context(|| format!("could not confirm that {host} has rebooted"))?;
@@ -194,14 +170,8 @@ pub async fn reboot(
     }
 
     let text = match drain {
-        None => choose_wording(
-            format!("{host} has rebooted and is accepting tasks again"),
-            format!("{host} has rebooted, and gets tasks again"),
-        ),
-        Some(reason) => choose_wording(
-            format!("{host} has rebooted, but is drained for another reason: {reason}"),
-            format!("{host} has rebooted, and has another drain: {reason}"),
-        ),
+        None => piped::host_rebooted(host),
+        Some(reason) => piped::host_rebooted_but_drained(host, reason),
     };
     output::print_result(common.output, &json!({ "peer": peer, "hasRebooted": true }), &text)
 }

@@ -1,6 +1,7 @@
 //! `lote inspect`: shows why a task waits, how its attempts ended, and the state of a pool or node.
 
 use crate::job::history;
+use crate::piped;
 use anyhow::Context;
 use lote_api::inspect_job_and_task::{JobDetails, TaskDetails};
 use lote_api::inspect_pool_and_node::{ActorGroup, NodeDetails, NodeSummary, PoolDetails};
@@ -17,6 +18,7 @@ use lote_client::jobs::{details, labels, latest_runs, reference};
 use lote_client::{Client, api_error, encode_segment, error_code};
 use lote_jobs::follow::failures;
 use lote_terminal::output::{OutputFormat, one_line, or_dash, plain, print_result, table};
+use lote_terminal::{errln, outln, say};
 use lote_types::model::{JobLabel, JobState};
 use serde::Deserialize;
 use serde_json::Value;
@@ -157,17 +159,19 @@ async fn print_job(client: &Client, id: &str, output: OutputFormat) -> anyhow::R
     if overview.is_some_and(|overview| overview.has_reached_max_failures) {
         lines.push(plain_sentence(&wording::failure_limit_reached(&job.job)));
     }
-    lines.extend(render_job_notes(&job, JobUse::deserialize(&usage).ok()));
-    println!("{}", lines.join("\n"));
+    outln!("{}", lines.join("\n"));
+    for line in render_job_notes(&job, JobUse::deserialize(&usage).ok()) {
+        say!("{line}");
+    }
 
     let history_lines =
         job_history.iter().flat_map(|found| history::describe_job_history(found, id));
     for line in history_lines.chain(failure_table.map(|table| format!("\n{table}"))) {
         // Programs read the lines above, so these stay out of a pipe.
         if stdout_is_terminal() {
-            println!("{}", labels::reword(&line));
+            say!("{line}");
         } else {
-            eprintln!("{line}");
+            errln!("{line}");
         }
     }
     Ok(())
@@ -334,7 +338,7 @@ fn remotes_pair(job: &JobDetails) -> Option<(&'static str, String)> {
 }
 
 fn render_waiting_tasks(job: &JobDetails, active_in_run: u64) -> Vec<String> {
-    let none_waiting = choose_wording("no tasks are waiting", "no task waits");
+    let none_waiting = piped::no_tasks_waiting();
     let mut lines = vec![String::new()];
     if is_over(job) {
         lines.push(none_waiting.to_owned());
@@ -346,21 +350,10 @@ fn render_waiting_tasks(job: &JobDetails, active_in_run: u64) -> Vec<String> {
     let rows = job.waiting.iter().map(|group| {
         vec![group.tasks.to_string(), one_line(&group.example), plain_sentence(&group.because)]
     });
-    let if_empty = if assigned > 0 {
-        choose_wording("no other tasks are waiting", "no other task waits")
-    } else {
-        none_waiting
-    };
-    lines.push(table_or(
-        if_empty,
-        &["TASKS", "FIRST", choose_wording("REASON FOR WAITING", "WAITS BECAUSE")],
-        rows,
-    ));
+    let if_empty = if assigned > 0 { piped::no_other_tasks_waiting() } else { none_waiting };
+    lines.push(table_or(if_empty, &["TASKS", "FIRST", piped::wait_reason_heading()], rows));
     if assigned > 0 {
-        lines.push(choose_wording(
-            format!("tasks that are assigned to a node and about to start: {assigned}"),
-            format!("{assigned} more are with their nodes, which will start them"),
-        ));
+        lines.push(piped::assigned_tasks(assigned));
     }
     lines
 }
@@ -370,14 +363,9 @@ fn render_job_notes(job: &JobDetails, usage: Option<JobUse>) -> Vec<String> {
     if usage.as_ref().is_some_and(|usage| usage.sees_no_gpu) {
         lines.push(SEES_NO_GPU_NOTE.to_owned());
     }
-    lines.extend(
-        usage
-            .iter()
-            .flat_map(|usage| &usage.idle)
-            .map(|warning| one_line(&labels::reword(warning))),
-    );
+    lines.extend(usage.iter().flat_map(|usage| &usage.idle).map(|warning| one_line(warning)));
     lines.extend(usage.filter(|usage| usage.measured > 0).map(|usage| usage.to_string()));
-    lines.extend(job.turn.as_deref().map(labels::reword));
+    lines.extend(job.turn.clone());
     if let Some(stored) = job.results.as_ref().and_then(|report| report.last_round) {
         let age = lote_types::format::age(lote_shared::clock::wall().since_ms(stored));
         lines.push(format!("--sync last saved the changed files {age} ago"));
@@ -386,14 +374,10 @@ fn render_job_notes(job: &JobDetails, usage: Option<JobUse>) -> Vec<String> {
         job.results
             .iter()
             .flat_map(|report| report.sentences(&job.job))
-            .map(|line| one_line(&labels::reword(&line))),
+            .map(|line| one_line(&line)),
     );
 
-    let verdict = if is_over(job) {
-        "never ran"
-    } else {
-        choose_wording("can never start", "waits for ever")
-    };
+    let verdict = if is_over(job) { "never ran" } else { piped::can_never_start() };
     for waiting in &job.waiting {
         if let Some(reason) = &waiting.for_ever {
             lines.push(one_line(&format!("{} {verdict}: {reason}", waiting.example)));
@@ -423,14 +407,10 @@ fn render_task(
         ("name", command.display_name.as_deref()),
         ("command", command.command_line.as_deref()),
         (
-            if is_waiting {
-                choose_wording("reason for waiting", "waits because")
-            } else {
-                "reason for not running"
-            },
+            if is_waiting { piped::wait_reason_label() } else { "reason for not running" },
             waits_because.as_deref(),
         ),
-        (choose_wording("can never start", "waits for ever"), task.waits_for_ever.as_deref()),
+        (piped::can_never_start(), task.waits_for_ever.as_deref()),
         ("failed with", failure.as_deref()),
     ];
     lines.extend(
@@ -438,25 +418,16 @@ fn render_task(
             .into_iter()
             .filter_map(|(name, text)| Some(format!("{name}: {}", one_line(text?)))),
     );
-    lines.extend(machines.iter().flat_map(MachineUse::lines).map(|line| {
-        choose_wording(
-            format!("current usage on {}", plain(&line)),
-            format!("uses on {}", plain(&line)),
-        )
-    }));
+    lines.extend(
+        machines.iter().flat_map(MachineUse::lines).map(|line| piped::current_usage(plain(&line))),
+    );
 
     if let Some(input) = &task.input {
-        lines.push(choose_wording(
-            format!("large input files: {} ({} bytes)", input.files, input.bytes),
-            format!("takes {} large files, {} bytes", input.files, input.bytes),
-        ));
+        lines.push(piped::large_inputs(input.files, input.bytes));
         lines.push(String::new());
         lines.push(table_or(
-            choose_wording(
-                "no node of the pool is known to have a copy of these files",
-                "no node of the pool is known to hold any of it",
-            ),
-            &[choose_wording("NODE WITH A COPY", "NODE THAT HOLDS OF IT"), "BYTES"],
+            piped::no_node_has_inputs(),
+            &[piped::input_holder_heading(), "BYTES"],
             input
                 .held_by
                 .iter()
@@ -512,21 +483,16 @@ fn render_pool(pool: &PoolDetails) -> String {
         ("tasks ready", or_dash(pool.tasks_ready)),
     ]);
 
-    lines.extend(pool.no_room.iter().map(|reason| {
-        choose_wording(format!("cannot get nodes: {reason}"), format!("gets no nodes: {reason}"))
-    }));
+    lines.extend(pool.no_room.iter().map(piped::cannot_get_nodes));
     lines.extend(
         pool.resize_errors.iter().map(|error| format!("resize error: {}", one_line(error))),
     );
     if let Some(run) = &pool.scaled_by_formula {
         lines.extend(align_pairs(&[
-            (
-                choose_wording("formula last evaluated", "formula ran"),
-                or_dash(run.last_run.as_ref()),
-            ),
-            (choose_wording("result", "came to"), or_dash(run.results.as_ref())),
-            (choose_wording("error", "failed"), or_dash(run.error.as_ref())),
-            (choose_wording("next evaluation", "runs next"), or_dash(run.next_run.as_ref())),
+            (piped::formula_evaluated_label(), or_dash(run.last_run.as_ref())),
+            (piped::formula_result_label(), or_dash(run.results.as_ref())),
+            (piped::formula_error_label(), or_dash(run.error.as_ref())),
+            (piped::next_evaluation_label(), or_dash(run.next_run.as_ref())),
         ]));
     }
 
@@ -540,7 +506,7 @@ fn render_pool(pool: &PoolDetails) -> String {
         "STATE",
         "HOST",
         "SCHEDULING",
-        choose_wording("ACCEPTS TASKS", "TAKES TASKS"),
+        piped::accepts_tasks_heading(),
         "SLOTS",
         "RUNNING",
         "NOT STARTED",
@@ -567,34 +533,13 @@ fn render_pool(pool: &PoolDetails) -> String {
 
 fn render_pool_actors(group: &ActorGroup) -> Vec<String> {
     align_pairs(&[
-        (
-            choose_wording("scheduler instance number", "group generation"),
-            group.generation.to_string(),
-        ),
-        (
-            choose_wording("scheduler restarts in the last minute", "restarts in the last minute"),
-            group.restarts_last_minute.to_string(),
-        ),
-        (
-            choose_wording("scheduler is waiting to restart", "waits for its back-off"),
-            group.waits_for_back_off.to_string(),
-        ),
-        (
-            choose_wording("last scheduler failure", "last failure"),
-            or_dash(group.last_failure.as_ref()),
-        ),
+        (piped::scheduler_instance_label(), group.generation.to_string()),
+        (piped::scheduler_restarts_label(), group.restarts_last_minute.to_string()),
+        (piped::scheduler_backoff_label(), group.waits_for_back_off.to_string()),
+        (piped::scheduler_failure_label(), or_dash(group.last_failure.as_ref())),
         ("nodes asking for work", or_dash(group.nodes_asking)),
-        (
-            choose_wording("state changes not yet committed", "proposals in flight"),
-            or_dash(group.proposals_in_flight),
-        ),
-        (
-            choose_wording(
-                "tasks assigned since the scheduler started",
-                "tasks assigned by this generation",
-            ),
-            or_dash(group.assigned_by_this_generation),
-        ),
+        (piped::uncommitted_changes_label(), or_dash(group.proposals_in_flight)),
+        (piped::scheduler_assignments_label(), or_dash(group.assigned_by_this_generation)),
     ])
 }
 
@@ -607,7 +552,7 @@ fn render_node(node: &NodeDetails) -> String {
         ("state", one_line(node.state.as_str())),
         ("since", one_line(&node.state_changed)),
         ("scheduling", one_line(node.scheduling.as_str())),
-        (choose_wording("accepts tasks", "takes tasks"), node.takes_tasks.to_string()),
+        (piped::accepts_tasks_label(), node.takes_tasks.to_string()),
         ("slots", node.slots.to_string()),
         ("tasks run", node.tasks_run.to_string()),
     ]);
@@ -628,7 +573,7 @@ fn render_node(node: &NodeDetails) -> String {
     });
     lines.push(String::new());
     lines.push(table_or(
-        choose_wording("the node has no tasks", "it holds no task"),
+        piped::node_has_no_tasks(),
         &["JOB", "TASK", "ATTEMPT", "SLOTS", "STARTED", "ENDING"],
         rows,
     ));

@@ -1,7 +1,8 @@
 //! `lote limit`: limits on resources that all jobs share, such as licences, and per-person quotas.
 
+use crate::piped;
 use lote_api::usage::{LimitChange, LimitList, LimitUse, PersonalLimit};
-use lote_client::common_options::{ClientOptions, choose_wording, client};
+use lote_client::common_options::{ClientOptions, client};
 use lote_client::encode_segment;
 use lote_terminal::output::{self, TableColumn, one_line, or_dash};
 use lote_types::model::Mib;
@@ -90,25 +91,11 @@ fn parse_quota(text: &str) -> Result<PerUserQuota, String> {
 
 /// Describes the new value of a limit.
 fn describe_limit(name: &str, total: Option<u32>, per_user: Option<PerUserQuota>) -> String {
-    let total = total.map(|total| {
-        choose_wording(
-            format!("at most {total} tasks may use `{name}` at a time"),
-            format!("{total} tasks may have `{name}` at a time"),
-        )
-    });
+    let total = total.map(|total| piped::total_limit_set(total, name));
     let per_user = per_user.map(|per_user| match per_user {
-        PerUserQuota::Number(per_user) => choose_wording(
-            format!("the limit `{name}` is now {per_user} for each user"),
-            format!("each person may have {per_user} of `{name}` at a time"),
-        ),
-        PerUserQuota::Memory(mib) => choose_wording(
-            format!("the limit `{name}` is now {} for each user", Mib(mib.into())),
-            format!("each person may have {} of `{name}` at a time", Mib(mib.into())),
-        ),
-        PerUserQuota::All => choose_wording(
-            format!("`{name}` is no longer limited per user"),
-            format!("each person may have all of `{name}`"),
-        ),
+        PerUserQuota::Number(per_user) => piped::user_limit_set(name, per_user),
+        PerUserQuota::Memory(mib) => piped::user_limit_set(name, Mib(mib.into())),
+        PerUserQuota::All => piped::user_limit_removed(name),
     });
     total.into_iter().chain(per_user).collect::<Vec<_>>().join("; ")
 }
@@ -153,9 +140,9 @@ pub fn main(command: LimitCommand) -> anyhow::Result<ExitCode> {
                 };
                 let columns = [
                     TableColumn::Name("LIMIT"),
-                    TableColumn::Number(choose_wording("MAXIMUM", "MOST")),
+                    TableColumn::Number(piped::maximum_heading()),
                     TableColumn::Number("IN USE"),
-                    TableColumn::Number(choose_wording("PER USER", "EACH PERSON")),
+                    TableColumn::Number(piped::per_user_heading()),
                 ];
                 output::print_list(common.output, "limits", &limits, &columns, row)?;
             }
@@ -164,10 +151,7 @@ pub fn main(command: LimitCommand) -> anyhow::Result<ExitCode> {
                 output::print_result(
                     common.output,
                     &json!({ "removed": name }),
-                    &choose_wording(
-                        format!("limit {name} has been removed"),
-                        format!("limit {name} is removed"),
-                    ),
+                    &piped::limit_removed(name),
                 )?;
             }
         }

@@ -1,6 +1,6 @@
 //! `lote token` and `lote host`: join tokens, and listing, draining and removing members.
 
-use crate::times;
+use crate::{piped, times};
 use lote_api::members::{
     ANY_SIZE, ClusterTimeStatus, CreatedJoinToken, JoinTokenList, JoinTokenRequest, LeaseStatus,
     LoadSummary, MachineSummary, MaintenanceRequest, MaintenanceResponse, MemberDetails,
@@ -9,11 +9,12 @@ use lote_api::members::{
 use lote_api::states::MemberState;
 use lote_api::status::shared_mark;
 use lote_client::Client;
-use lote_client::common_options::{ClientOptions, choose_wording, client, print_json_value};
+use lote_client::common_options::{ClientOptions, client, print_json_value};
 use lote_client::find_members::{
     DRAIN_POLL_INTERVAL, find, members, prefer_workers, request_maintenance, role_and_state,
 };
 use lote_terminal::output::{self, OutputFormat, TableColumn, one_line, or_dash};
+use lote_terminal::{errln, note, outln};
 use lote_types::model::{MemberRole, TokenId};
 use lote_types::parse::duration::Seconds;
 use serde::Deserialize;
@@ -178,7 +179,7 @@ pub fn token(command: JoinTokenCommand) -> anyhow::Result<ExitCode> {
                     OutputFormat::Json => print_json_value(&created)?,
                     // Print only the token, so that a script can capture it.
                     OutputFormat::Text => {
-                        println!("{}", CreatedJoinToken::deserialize(&created)?.token)
+                        outln!("{}", CreatedJoinToken::deserialize(&created)?.token)
                     }
                 }
             }
@@ -219,9 +220,7 @@ pub fn token(command: JoinTokenCommand) -> anyhow::Result<ExitCode> {
                 client(&common)?.delete(&format!("/lote/tokens/{id}")).await?;
                 match common.output {
                     OutputFormat::Json => print_json_value(&json!({ "revoked": id.to_string() }))?,
-                    OutputFormat::Text => {
-                        println!("token {id} {}", choose_wording("has been revoked", "is revoked"))
-                    }
+                    OutputFormat::Text => outln!("{}", piped::token_revoked(id)),
                 }
             }
         }
@@ -293,40 +292,18 @@ async fn drain(
         && !in_maintenance
         && !wait
     {
-        choose_wording(
-            format!("{host} will be drained at {}; `{resume_command}` cancels this", at.0),
-            format!("{host} is drained at {}; `{resume_command}` takes that back", at.0),
-        )
+        piped::drain_planned(host, at.0, resume_command)
     } else if busy_nodes > 0 && !wait {
-        choose_wording(
-            format!(
-                "{host} accepts no new tasks, but tasks are still running on {busy_nodes} of its \
-                 nodes; `lote host list` shows when it is drained"
-            ),
-            format!(
-                "{host} gets no more tasks; {busy_nodes} of its nodes still run some, and `lote \
-                 host list` shows when it is drained"
-            ),
-        )
+        piped::host_draining(host, busy_nodes)
     } else {
-        choose_wording(
-            format!("{host} is drained; `{resume_command}` lets it accept tasks again"),
-            format!("{host} is drained; `{resume_command}` gives it tasks again"),
-        )
+        piped::host_drained(host, resume_command)
     };
     output::print_result(common.output, &response, &text)
 }
 
 async fn resume(common: &ClientOptions, host: &str) -> anyhow::Result<()> {
     let (.., response) = request_maintenance(common, host, &MaintenanceRequest::default()).await?;
-    output::print_result(
-        common.output,
-        &response,
-        &choose_wording(
-            format!("{host} is accepting tasks again"),
-            format!("{host} gets tasks again"),
-        ),
-    )
+    output::print_result(common.output, &response, &piped::host_resumed(host))
 }
 
 async fn remove(common: &ClientOptions, host: &str, force: bool) -> anyhow::Result<()> {
@@ -340,9 +317,9 @@ async fn remove(common: &ClientOptions, host: &str, force: bool) -> anyhow::Resu
     let removal = MemberRemoval::deserialize(&response)?;
 
     if let (Some(token), OutputFormat::Text) = (&removal.revoked_token, common.output) {
-        eprintln!(
-            "lote: token {token} has been revoked, so that the removed machine cannot use it to \
-             join again. Create a new token for any machines that still need to join"
+        note!(
+            "token {token} has been revoked, so that the removed machine cannot use it to join \
+             again. Create a new token for any machines that still need to join"
         );
     }
 
@@ -355,7 +332,7 @@ async fn remove(common: &ClientOptions, host: &str, force: bool) -> anyhow::Resu
 
     match common.output {
         OutputFormat::Json => print_json_value(&response)?,
-        OutputFormat::Text => println!("{}", describe_removal(host, &peer, &removal)),
+        OutputFormat::Text => outln!("{}", describe_removal(host, &peer, &removal)),
     }
     Ok(())
 }
@@ -363,43 +340,14 @@ async fn remove(common: &ClientOptions, host: &str, force: bool) -> anyhow::Resu
 fn describe_removal(host: &str, peer: &str, removal: &MemberRemoval) -> String {
     if removal.leaving.is_some() {
         let chunks = match removal.needed_for_chunks.flatten() {
-            Some(count) => choose_wording(
-                format!("{count} chunks of stored files"),
-                format!("{count} chunks that lie on too few others"),
-            ),
-            None => {
-                choose_wording("its chunks of stored files", "chunks that lie on too few others")
-                    .to_owned()
-            }
+            Some(count) => piped::chunks_to_copy(count),
+            None => piped::uncounted_chunks_to_copy().to_owned(),
         };
-        choose_wording(
-            format!(
-                "{host} ({peer}) is leaving the cluster. Before it can leave, {chunks} must be \
-                 copied to other coordinators, and any coordinator that replaces it as a voter \
-                 must catch up. Keep {host} running until `lote host list` on another coordinator \
-                 no longer shows it"
-            ),
-            format!(
-                "{host} ({peer}) is leaving, and has to run until it is out, which `lote host \
-                 list` of another coordinator shows: {chunks} are copied to others first, and one \
-                 that is to vote in its place has to have caught up"
-            ),
-        )
+        piped::coordinator_leaving(host, peer, chunks)
     } else if removal.nodes_until_lease_ends.unwrap_or(0) > 0 {
-        choose_wording(
-            format!(
-                "{host} ({peer}) has been removed; its tasks will restart on other machines when \
-                 the worker's lease expires"
-            ),
-            format!(
-                "{host} ({peer}) is removed; what it ran starts elsewhere when its lease is over"
-            ),
-        )
+        piped::worker_removed(host, peer)
     } else {
-        choose_wording(
-            format!("{host} ({peer}) has been removed"),
-            format!("{host} ({peer}) is removed"),
-        )
+        piped::host_removed(host, peer)
     }
 }
 
@@ -437,12 +385,7 @@ async fn show_or_set_lease(common: &ClientOptions, lease_ms: Option<u64>) -> any
     let text = if lease == longest {
         format!("the lease is {lease}")
     } else {
-        choose_wording(
-            format!(
-                "the lease is {lease}; some workers may still hold an earlier lease of {longest}"
-            ),
-            format!("the lease is {lease}; a worker may still hold one of {longest}"),
-        )
+        piped::lease_shortened(lease, longest)
     };
     output::print_result(common.output, &response, &text)
 }
@@ -459,16 +402,7 @@ async fn set_trust(common: &ClientOptions, host: &str, is_trusted: bool) -> anyh
         .await?;
 
     let text = if is_trusted {
-        choose_wording(
-            format!(
-                "users of {host} can use the cluster under their own names; the administrator of \
-                 {host} can act as any of them"
-            ),
-            format!(
-                "users of {host} can use the cluster under their own names; its administrator can \
-                 use it under each of them"
-            ),
-        )
+        piped::host_trusted(host)
     } else {
         format!("users of {host} can no longer use the cluster without a key or a token")
     };
@@ -478,8 +412,8 @@ async fn set_trust(common: &ClientOptions, host: &str, is_trusted: bool) -> anyh
     let root_hosts = hosts.iter().filter(|host| matches!(host.user(), Some((0, _))));
     let root_hosts: Vec<String> = root_hosts.map(|host| one_line(&host.name)).collect();
     if is_trusted && !root_hosts.is_empty() {
-        eprintln!(
-            "lote: tasks on {} run as root, so every user of the cluster has full control of those \
+        note!(
+            "tasks on {} run as root, so every user of the cluster has full control of those \
              machines; start the workers with `lote worker --task-users people` to prevent this",
             root_hosts.join(", ")
         );
@@ -500,9 +434,7 @@ async fn wait_until_gone(
     let mut report = |nodes: Option<usize>| {
         let nodes = nodes.unwrap_or(0);
         if output == OutputFormat::Text && last_reported != Some(nodes) {
-            eprintln!(
-                "{host} is draining, and has {nodes} nodes to give up before it can be removed"
-            );
+            errln!("{host} is draining, and has {nodes} nodes to give up before it can be removed");
             last_reported = Some(nodes);
         }
     };
@@ -597,12 +529,7 @@ fn member_table(
             .drain
             .as_ref()
             .map(|drain| one_line(&format!("drain at {} {}", drain.at, drain.reason)));
-        let mounts = member.no_snapshots.as_ref().map(|reason| {
-            choose_wording(
-                format!("cannot run tasks in folder snapshots: {reason}"),
-                format!("no snapshots: {reason}"),
-            )
-        });
+        let mounts = member.no_snapshots.as_ref().map(piped::no_snapshots);
         let remote = member.remote.as_ref().map(|name| format!("remote {}", one_line(name)));
         remote
             .into_iter()

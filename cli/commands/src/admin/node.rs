@@ -1,13 +1,15 @@
 //! `lote node`: operator actions on single nodes.
 
 use crate::admin::inspect;
+use crate::piped;
 use lote_api::inspect_pool_and_node::PoolDetails;
 use lote_api::wording;
-use lote_client::common_options::{ClientOptions, choose_wording, client, plain_sentence};
+use lote_client::common_options::{ClientOptions, client, plain_sentence};
 use lote_client::{Client, encode_segment, error_code};
 use lote_terminal::output::{
     self, OutputFormat, TableColumn, cell, one_line, or_dash, print_result,
 };
+use lote_terminal::{Output, outln};
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
 use std::process::ExitCode;
@@ -115,55 +117,26 @@ pub fn main(command: NodeCommand) -> anyhow::Result<ExitCode> {
                     encode_segment(&node),
                     encode_segment(&file)
                 );
-                client.get_after(&path, &mut 0, &mut std::io::stdout()).await?;
+                client.get_after(&path, &mut 0, &mut Output::Stdout).await?;
             }
             NodeCommand::Disable(arguments) => {
-                change_with_task_policy(
-                    &arguments,
-                    "disable",
-                    choose_wording("accepts no new tasks", "gets no tasks"),
-                )
-                .await?
+                change_with_task_policy(&arguments, "disable", piped::node_disabled()).await?
             }
             NodeCommand::Enable(target) => {
-                change_node(
-                    &target,
-                    &json!({ "change": "enable" }),
-                    choose_wording("is accepting tasks again", "gets tasks again"),
-                )
-                .await?
+                change_node(&target, &json!({ "change": "enable" }), piped::node_enabled()).await?
             }
             NodeCommand::Reboot(arguments) => {
-                change_with_task_policy(
-                    &arguments,
-                    "reboot",
-                    choose_wording("is restarting", "starts anew"),
-                )
-                .await?
+                change_with_task_policy(&arguments, "reboot", piped::node_rebooting()).await?
             }
             NodeCommand::Reimage(arguments) => {
-                change_with_task_policy(
-                    &arguments,
-                    "reimage",
-                    choose_wording("is being wiped and restarted", "is wiped and starts anew"),
-                )
-                .await?
+                change_with_task_policy(&arguments, "reimage", piped::node_reimaging()).await?
             }
             NodeCommand::Deallocate(arguments) => {
-                change_with_task_policy(
-                    &arguments,
-                    "deallocate",
-                    choose_wording("is being deallocated", "is deallocated"),
-                )
-                .await?
+                change_with_task_policy(&arguments, "deallocate", piped::node_deallocating())
+                    .await?
             }
             NodeCommand::Start(target) => {
-                change_node(
-                    &target,
-                    &json!({ "change": "start" }),
-                    choose_wording("is starting", "starts again"),
-                )
-                .await?
+                change_node(&target, &json!({ "change": "start" }), piped::node_starting()).await?
             }
             NodeCommand::AllowReimage { allow, common } => {
                 let body = json!({ "isAllowed": allow });
@@ -258,6 +231,6 @@ async fn list(common: &ClientOptions, pool: &str) -> anyhow::Result<()> {
         TableColumn::Words("KIND"),
     ];
     output::print_list(common.output, "nodes", &nodes, &columns, row)?;
-    inspect::render_node_failures(&details).iter().for_each(|failure| println!("{failure}"));
+    inspect::render_node_failures(&details).iter().for_each(|failure| outln!("{failure}"));
     Ok(())
 }

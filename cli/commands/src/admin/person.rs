@@ -1,8 +1,10 @@
 //! `lote person`: the people who use the cluster.
 
+use crate::piped;
 use lote_api::people::{PATH, PersonRemoval, PersonView};
-use lote_client::common_options::{ClientOptions, choose_wording, client};
+use lote_client::common_options::{ClientOptions, client};
 use lote_client::encode_segment;
+use lote_terminal::note;
 use lote_terminal::output::{self, plain};
 use lote_types::format::size;
 use serde_json::json;
@@ -53,23 +55,10 @@ pub fn main(command: PersonCommand) -> anyhow::Result<ExitCode> {
 
                 let PersonRemoval { has_signed_in, logins, schedules, jobs, containers } = removal;
                 if !has_signed_in {
-                    eprintln!(
-                        "lote: `{user}` has never signed in; check the name with `lote person \
-                         list`"
-                    );
+                    note!("`{user}` has never signed in; check the name with `lote person list`");
                 }
 
-                let text = choose_wording(
-                    format!(
-                        "{user} can no longer sign in. Logins revoked: {logins}. Schedules ended: \
-                         {schedules}. Jobs cancelled: {jobs}. Storage containers whose download \
-                         links were revoked: {containers}"
-                    ),
-                    format!(
-                        "{user} is shut out. Ended: logins {logins}, schedules {schedules}, jobs \
-                         {jobs}, containers' links {containers}"
-                    ),
-                );
+                let text = piped::access_revoked(user, logins, schedules, jobs, containers);
                 output::print_result(common.output, &json!(removal), &text)?;
             }
             PersonCommand::Allow { user, common } => {
@@ -100,9 +89,9 @@ fn render_table(people: &[PersonView]) -> String {
     };
 
     let headings = [
-        choose_wording("USER", "PERSON"),
+        piped::user_heading(),
         "STATE",
-        choose_wording("UNFINISHED JOBS", "OPEN JOBS"),
+        piped::unfinished_jobs_heading(),
         "WAITING TASKS",
         "STORAGE",
     ];

@@ -1,6 +1,6 @@
 //! `lote status`: what a running cluster consists of and is doing.
 
-use crate::job;
+use crate::{job, piped};
 use anyhow::{Context, bail};
 use lote_api::remotes::RemoteStatus;
 use lote_api::states::MemberState;
@@ -8,9 +8,9 @@ use lote_api::status::{
     ClusterStatus, CoordinatorReport, HostStatusReport, MemberReport, PATH, PoolReport,
 };
 use lote_client::Client;
-use lote_client::common_options::choose_wording;
 use lote_client::jobs::labels;
 use lote_terminal::output::{OutputFormat, TableColumn, one_line, or_dash, table};
+use lote_terminal::{note, outln, say};
 use lote_types::format;
 use lote_types::model::PoolState;
 use lote_types::model::member::CLOCK_OFF_MS;
@@ -59,7 +59,7 @@ pub fn main(arguments: StatusArguments) -> anyhow::Result<ExitCode> {
     })?;
     let FetchedStatus { client, mut json, status } = match status {
         Err(error) if check => {
-            println!("DOWN: {error:#}");
+            outln!("DOWN: {error:#}");
             return Ok(ExitCode::from(2));
         }
         status => status?,
@@ -72,8 +72,8 @@ pub fn main(arguments: StatusArguments) -> anyhow::Result<ExitCode> {
             json["account"] = json!(client.account);
             lote_client::common_options::print_json_value(&json)?;
         }
-        OutputFormat::Text if check => println!("{}", status.health.line()),
-        OutputFormat::Text if wait => println!("the next coordinator can be stopped or replaced"),
+        OutputFormat::Text if check => outln!("{}", status.health.line()),
+        OutputFormat::Text if wait => outln!("the next coordinator can be stopped or replaced"),
         OutputFormat::Text => print_status(&client, &status),
     }
 
@@ -103,7 +103,7 @@ async fn wait_until_safe(data_dir: &Path, limit: Option<Seconds>) -> anyhow::Res
             };
 
             if last_reason != waits_for {
-                eprintln!("lote: waiting: {waits_for}");
+                note!("waiting: {waits_for}");
                 last_reason = waits_for;
             }
             tokio::time::sleep(POLL_INTERVAL).await;
@@ -154,43 +154,43 @@ async fn fetch_status(data_dir: &Path) -> anyhow::Result<FetchedStatus> {
 }
 
 fn print_status(client: &Client, status: &ClusterStatus) {
-    println!("{}\n", labels::reword(&status.health.line()));
-    println!("batch    {}", one_line(&client.batch_endpoint));
-    println!("blob     {}", one_line(&client.blob_endpoint));
-    println!("account  {}", one_line(&client.account));
+    say!("{}\n", status.health.line());
+    outln!("batch    {}", one_line(&client.batch_endpoint));
+    outln!("blob     {}", one_line(&client.blob_endpoint));
+    outln!("account  {}", one_line(&client.account));
 
     let replica = &status.replica;
-    println!(
+    outln!(
         "state    {}, {} of {} log entries applied",
         one_line(&replica.role),
         or_dash(replica.applied_index),
         or_dash(replica.last_log_index)
     );
     let backup = status.last_backup.as_deref().map(|at| crate::times::ago(&at.into()));
-    println!("backup   {}", backup.as_deref().unwrap_or("none recorded"));
-    println!("version  {}", crate::admin::upgrade::describe_version(status));
+    outln!("backup   {}", backup.as_deref().unwrap_or("none recorded"));
+    outln!("version  {}", crate::admin::upgrade::describe_version(status));
 
     if let Some(error) = &replica.snapshot_trouble {
-        println!(
+        outln!(
             "         this coordinator cannot save a snapshot of its state, and will retry: {}",
             one_line(error)
         );
     }
     if let Some(error) = &replica.disk_trouble {
-        println!("         this coordinator cannot write to its disk: {error}");
+        outln!("         this coordinator cannot write to its disk: {error}");
     }
 
-    println!("\n{}", render_coordinators(status));
+    outln!("\n{}", render_coordinators(status));
     for line in
         status.clocks.off_ms.iter().filter_map(|(member, off_ms)| clock_warning(member, *off_ms))
     {
-        println!("\n{line}");
+        outln!("\n{line}");
     }
 
-    println!("\n{}", render_workers(status));
+    outln!("\n{}", render_workers(status));
     for host in &status.hosts {
         if let Some(drain) = &host.drain {
-            println!(
+            outln!(
                 "{}",
                 one_line(&format!("drain of {} at {}: {}", host.name, drain.at, drain.reason))
             );
@@ -198,16 +198,16 @@ fn print_status(client: &Client, status: &ClusterStatus) {
     }
 
     if !status.remotes.is_empty() {
-        println!("\n{}", render_remotes(&status.remotes));
+        outln!("\n{}", render_remotes(&status.remotes));
     }
 
-    println!("\n{}", render_pools(status));
-    println!(
+    outln!("\n{}", render_pools(status));
+    outln!(
         "\n{}",
         if status.jobs.is_empty() { "no jobs".to_owned() } else { job::list::table(&status.jobs) }
     );
     for line in status.held_up.iter().chain(&status.notes) {
-        println!("\n{}", one_line(&labels::reword(line)));
+        say!("\n{}", one_line(line));
     }
 }
 
@@ -219,9 +219,7 @@ fn render_coordinators(status: &ClusterStatus) -> String {
             (false, false) => "learner",
         };
         let role = match (raft.leaving, raft.software.is_none()) {
-            (_, true) => {
-                choose_wording(format!("{role}, not responding"), format!("{role}, silent"))
-            }
+            (_, true) => piped::role_not_responding(role),
             (true, false) => format!("{role}, leaving"),
             (false, false) => role.to_owned(),
         };
@@ -252,18 +250,12 @@ fn render_coordinators(status: &ClusterStatus) -> String {
 fn render_workers(status: &ClusterStatus) -> String {
     let row = |host: &HostStatusReport| {
         let state = match [host.silent_ms, host.lost_in_ms] {
-            [Some(silent), Some(0)] if host.state == MemberState::Unknown => choose_wording(
-                format!("no response for {}", format::age(silent)),
-                format!("silent for {}", format::age(silent)),
-            ),
-            [Some(silent), Some(left)] if host.state == MemberState::Unknown => choose_wording(
-                format!(
-                    "no response for {}, will be marked lost in {}",
-                    format::age(silent),
-                    format::age(left)
-                ),
-                format!("silent for {}, lost in {}", format::age(silent), format::age(left)),
-            ),
+            [Some(silent), Some(0)] if host.state == MemberState::Unknown => {
+                piped::no_response(format::age(silent))
+            }
+            [Some(silent), Some(left)] if host.state == MemberState::Unknown => {
+                piped::soon_lost(format::age(silent), format::age(left))
+            }
             _ => one_line(host.state.as_str()),
         };
 

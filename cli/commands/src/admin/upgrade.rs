@@ -4,6 +4,7 @@
 use lote_api::status::{ClusterStatus, PATH};
 use lote_api::upgrade::{BlockingCoordinator, UpgradeStatus};
 use lote_client::common_options::{ClientOptions, choose_wording, client, print_json_value};
+use lote_terminal::outln;
 use lote_terminal::output::OutputFormat;
 use serde_json::json;
 use std::process::ExitCode;
@@ -47,7 +48,7 @@ pub fn main(command: UpgradeCommand) -> anyhow::Result<ExitCode> {
         match common.output {
             OutputFormat::Json => print_json_value(&json!(status.version))?,
             OutputFormat::Text => {
-                println!("the cluster is at version {}", describe_version(&status))
+                outln!("the cluster is at version {}", describe_version(&status))
             }
         }
         Ok(ExitCode::SUCCESS)

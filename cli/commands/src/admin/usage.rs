@@ -1,10 +1,12 @@
 //! `lote usage`: compares used and requested resources.
 
+use crate::piped;
 use crate::times::Since;
 use anyhow::Context;
 use lote_api::usage::{UsageGroup, UsageLine, UsageReport};
-use lote_client::common_options::{ClientOptions, choose_wording, client};
+use lote_client::common_options::{ClientOptions, client};
 use lote_terminal::output::{self, OutputFormat, TableColumn, one_line};
+use lote_terminal::{Output, note};
 use lote_types::model::Mib;
 use std::process::ExitCode;
 
@@ -61,12 +63,12 @@ pub fn main(arguments: &UsageArguments) -> anyhow::Result<ExitCode> {
             .context("could not fetch the usage report")?;
 
     if *csv {
-        write_csv(std::io::stdout(), key_fields, &lines)?;
+        write_csv(Output::Stdout, key_fields, &lines)?;
     } else {
         let mut columns: Vec<TableColumn> = key_fields
             .iter()
             .map(|name| match *name {
-                "person" => TableColumn::Name(choose_wording("USER", "PERSON")),
+                "person" => TableColumn::Name(piped::user_heading()),
                 "pool" => TableColumn::Name("POOL"),
                 "job" => TableColumn::Name("JOB"),
                 _ => TableColumn::Whole("DAY"),
@@ -78,14 +80,14 @@ pub fn main(arguments: &UsageArguments) -> anyhow::Result<ExitCode> {
             "CORE HOURS",
             "GPU HOURS",
             "CPU USED",
-            choose_wording("PEAK MEMORY", "MOST MEMORY"),
+            piped::peak_memory_heading(),
         ];
         columns.extend(numbers.map(TableColumn::Number));
         output::print_list(common.output, "usage", &lines, &columns, table_row)?;
     }
 
     if left > 0 && (*csv || common.output == OutputFormat::Text) {
-        eprintln!("lote: {left} more lines are not shown; shorten the report with --since or --by");
+        note!("{left} more lines are not shown; shorten the report with --since or --by");
     }
     Ok(ExitCode::SUCCESS)
 }

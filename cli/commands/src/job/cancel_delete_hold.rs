@@ -2,11 +2,12 @@
 //! outcome for each.
 
 use crate::job::list::{CONCURRENT_REQUESTS_MAX, JobListFilter, fetch_newest};
+use crate::piped;
 use anyhow::{Context, bail};
 use futures::{StreamExt, stream};
 use lote_api::job_views::JobStatus;
 use lote_api::jobs::{JobSummary, LISTED_JOBS_MAX, RELEASE_RESTORED_PATH, ReleasedJobs};
-use lote_client::common_options::{ClientOptions, choose_wording, client};
+use lote_client::common_options::{ClientOptions, client};
 use lote_client::error_report::CodedMessage;
 use lote_client::jobs::latest_runs::{self, LatestRuns};
 use lote_client::jobs::{labels, reference, start_conditions};
@@ -14,6 +15,7 @@ use lote_client::{Client, api_error, encode_segment, error_code};
 use lote_jobs::sent_files;
 use lote_jobs::snapshot::cancelled_files;
 use lote_terminal::output::{self, OutputFormat};
+use lote_terminal::{note, outln};
 use lote_types::spec::{DependencyTarget, StartChange};
 use serde_json::{Value, json};
 use std::process::ExitCode;
@@ -74,7 +76,7 @@ impl JobAction {
         let path = format!("/jobs/{}", encode_segment(job));
         match self {
             JobAction::Cancel => {
-                let mut outcome = choose_wording("had already ended", "had ended already");
+                let mut outcome = piped::job_already_ended();
                 for run in [job.to_owned()]
                     .into_iter()
                     .chain(latest_runs::fetch(client, job).await?.retries)
@@ -86,10 +88,7 @@ impl JobAction {
                         Err(error)
                             if ["JobCompleted", "JobBeingTerminated"]
                                 .contains(&error_code(&error)) => {}
-                        result => {
-                            outcome =
-                                result.map(|_| choose_wording("is being cancelled", "ends"))?
-                        }
+                        result => outcome = result.map(|_| piped::job_cancelled())?,
                     }
                 }
 
@@ -110,10 +109,10 @@ impl JobAction {
                 if let Some(JobSummary { results_wait: true, number, .. }) =
                     details.and_then(|details| details.with_retries)
                 {
-                    eprintln!(
-                        "lote: the results of job {} have not been copied back to your folder. \
-                         Stored results are kept for seven days: run `lote job pull {number}` with \
-                         `--to FOLDER` to fetch them, or with `--discard` to delete them",
+                    note!(
+                        "the results of job {} have not been copied back to your folder. Stored \
+                         results are kept for seven days: run `lote job pull {number}` with `--to \
+                         FOLDER` to fetch them, or with `--discard` to delete them",
                         labels::label(job)
                     );
                 }
@@ -122,11 +121,7 @@ impl JobAction {
             }
             JobAction::Hold => {
                 start_conditions::change(client, job, &StartChange::Hold(Vec::new())).await?;
-                Ok(choose_wording(
-                    "is on hold and will not start any more tasks until you run `lote job release`",
-                    "starts no more tasks; `lote job release` lets it continue",
-                )
-                .to_owned())
+                Ok(piped::job_held().to_owned())
             }
             JobAction::Release => {
                 let before = start_conditions::change(client, job, &StartChange::Proceed).await?;
@@ -162,11 +157,10 @@ impl JobAction {
 async fn report_remaining_retries(client: &Client, job: &str, retries: &[String]) {
     for retry in retries {
         labels::look_up(client, retry).await;
-        let note = format!(
+        note!(
             "job `{job}` has a retry, which stays in the queue as job `{retry}`; `lote job delete \
              {retry}` deletes the retry"
         );
-        eprintln!("lote: {}", labels::reword(&note));
     }
 }
 
@@ -183,7 +177,7 @@ pub async fn cancel(arguments: &JobCancelArguments) -> anyhow::Result<ExitCode> 
         .await?;
         let names: Vec<String> = open.into_iter().map(|job| job.job).collect();
         if names.is_empty() && output == OutputFormat::Text {
-            println!("{}", choose_wording("there are no jobs to cancel", "no job is left to end"));
+            outln!("{}", piped::no_jobs_to_cancel());
         }
 
         let exit_code = apply_to_each(&client, output, JobAction::Cancel, &names).await?;
@@ -223,17 +217,10 @@ pub async fn release(
     let mut lines = Vec::new();
     for job in &response.released {
         labels::look_up(&client, job).await;
-        lines.push(choose_wording(
-            format!("job {} has been released", labels::label(job)),
-            format!("job {} is released", labels::label(job)),
-        ));
+        lines.push(piped::job_released(labels::label(job)));
     }
-    let text = if lines.is_empty() {
-        choose_wording("no jobs are on hold because of a restore", "no job is held since a restore")
-            .to_owned()
-    } else {
-        lines.join("\n")
-    };
+    let text =
+        if lines.is_empty() { piped::no_restored_jobs_held().to_owned() } else { lines.join("\n") };
     output::print_result(common.output, &json!(response), &text)?;
     Ok(ExitCode::SUCCESS)
 }
@@ -293,16 +280,16 @@ async fn apply_to_each(
             Ok(outcome) => {
                 succeeded.push(job.clone());
                 if output == OutputFormat::Text {
-                    println!("job {} {outcome}", labels::label(&job));
+                    outln!("job {} {outcome}", labels::label(&job));
                 }
             }
             Err(error) => {
                 exit_code = ExitCode::FAILURE;
                 match error_code(&error) {
-                    "JobNotFound" => eprintln!("lote: there is no job {job}"),
+                    "JobNotFound" => note!("there is no job {job}"),
                     _ => {
-                        let reason = labels::reword(&api_error::format_error(&error));
-                        eprintln!("lote: job {}: {reason}", labels::label(&job));
+                        let reason = api_error::format_error(&error);
+                        note!("job {}: {reason}", labels::label(&job));
                     }
                 }
                 CodedMessage::from_error(&error).about_job(&job).report_as_error(output);
@@ -371,21 +358,18 @@ async fn cancel_tasks(
         match error_code(&error) {
             "TaskCompleted" => {
                 ended.push(task);
-                eprintln!("lote: task {task} had already ended");
+                note!("task {task} had already ended");
             }
             "TaskNotFound" => {
                 exit_code = ExitCode::FAILURE;
-                eprintln!("lote: job {} has no task {task}", labels::label(job));
+                note!("job {} has no task {task}", labels::label(job));
                 CodedMessage::from_error(&error).about_job(job).report_as_error(output);
             }
             _ => return Err(error).context(format!("could not cancel task {task}")),
         }
     }
 
-    let text = choose_wording(
-        format!("cancelling {} of the tasks of job {}", ended.len(), labels::label(job)),
-        format!("{} task(s) of job {} end", ended.len(), labels::label(job)),
-    );
+    let text = piped::tasks_cancelled(ended.len(), labels::label(job));
     output::print_result(output, &json!({ "cancelled": ended }), &text)?;
     Ok(exit_code)
 }

@@ -7,9 +7,10 @@ use super::history;
 use anyhow::{Context, bail};
 use lote_api::task_history::{self, TaskAttempt};
 use lote_client::common_options::stdout_is_terminal;
-use lote_client::jobs::{labels, latest_runs, reference};
+use lote_client::jobs::{latest_runs, reference};
 use lote_client::{Client, encode_segment, error_code};
 use lote_jobs::follow::task::{FollowedFile, ensure_can_run, stream_output};
+use lote_terminal::{Output, note};
 use lote_types::model::OutputTo;
 use serde_json::Value;
 use std::cell::RefCell;
@@ -89,9 +90,8 @@ pub async fn main(arguments: &CatArguments) -> anyhow::Result<()> {
     if is_latest_log && arguments.follow {
         report_earlier_attempts(&client, arguments, task).await;
     }
-    let printed = TaskOutputSource { arguments, run: &run, task }
-        .print(&client, &mut std::io::stdout())
-        .await;
+    let printed =
+        TaskOutputSource { arguments, run: &run, task }.print(&client, &mut Output::Stdout).await;
 
     if is_latest_log && !arguments.follow {
         report_earlier_attempts(&client, arguments, task).await;
@@ -102,12 +102,13 @@ pub async fn main(arguments: &CatArguments) -> anyhow::Result<()> {
     {
         let count = runs.active + runs.running + runs.succeeded + runs.failed;
         if count > 1 {
-            let command = labels::reword(&format!("`lote job cat {job} --all`"));
-            eprintln!("lote: the job has {count} tasks; {command} prints the output of each");
+            note!(
+                "the job has {count} tasks; `lote job cat {job} --all` prints the output of each"
+            );
             if runs.failed > 0 {
-                let command = labels::reword(&format!("`lote logs {job} --failed`"));
-                eprintln!(
-                    "lote: {command} prints the output of the failed tasks ({} of {count})",
+                note!(
+                    "`lote logs {job} --failed` prints the output of the failed tasks ({} of \
+                     {count})",
                     runs.failed
                 );
             }
@@ -128,7 +129,7 @@ async fn report_earlier_attempts(client: &Client, arguments: &CatArguments, task
     let job_and_task =
         arguments.task.as_ref().map_or_else(|| job.clone(), |task| format!("{job} {task}"));
     for line in history::describe_earlier_attempts(&attempts, &job_and_task) {
-        eprintln!("lote: {}", labels::reword(&line));
+        note!("{line}");
     }
 }
 
@@ -298,6 +299,6 @@ impl<W: Write> Write for SharedWriter<'_, W> {
 /// Tells the user the files to which a task's output is redirected.
 fn report_redirection(id: &str, task: &Value) {
     if let Ok(destination) = serde_json::from_value::<OutputTo>(task[OutputTo::MEMBER].clone()) {
-        eprintln!("lote: task {id}: {}", destination.describe());
+        note!("task {id}: {}", destination.describe());
     }
 }

@@ -14,6 +14,7 @@ use lote_client::Client;
 use lote_client::common_options::{ClientOptions, client};
 use lote_shared::clock;
 use lote_terminal::output::{self, OutputFormat};
+use lote_terminal::{errln, note, outln};
 use lote_types::model::Timestamp;
 use lote_types::parse::duration::Seconds;
 use serde_json::{Value, json};
@@ -92,8 +93,8 @@ pub(super) async fn main(arguments: &CleanArguments) -> anyhow::Result<()> {
         let listed: Vec<JobSummary> =
             matching.iter().filter(|job| chosen.contains(&job.number)).cloned().collect();
         match output {
-            OutputFormat::Text => println!("{}", list::render(&listed)),
-            OutputFormat::Json => eprintln!("{}", list::render(&listed)),
+            OutputFormat::Text => outln!("{}", list::render(&listed)),
+            OutputFormat::Json => errln!("{}", list::render(&listed)),
         }
     }
     report_spared(&plan);
@@ -108,7 +109,7 @@ pub(super) async fn main(arguments: &CleanArguments) -> anyhow::Result<()> {
     let mut outcome = clean(&client, &Vec::from_iter(chosen), false).await?;
     report_spared(&outcome);
     if more > 0 {
-        eprintln!("lote: {more} older jobs match too; run the command again to delete them");
+        note!("{more} older jobs match too; run the command again to delete them");
     }
 
     let text = match outcome.deleted.len() {
@@ -173,8 +174,8 @@ fn report_spared(response: &CleanResponse) {
     for (reason, jobs) in by_reason {
         let named = jobs[..jobs.len().min(NAMED_JOBS_MAX)].join(", ");
         match jobs.len().saturating_sub(NAMED_JOBS_MAX) {
-            0 => eprintln!("lote: not deleting {named}: {reason}"),
-            more => eprintln!("lote: not deleting {named} and {more} more: {reason}"),
+            0 => note!("not deleting {named}: {reason}"),
+            more => note!("not deleting {named} and {more} more: {reason}"),
         }
     }
 }

@@ -14,6 +14,7 @@ use lote_client::common_options::{ClientOptions, choose_wording, client, stdout_
 use lote_client::{Client, encode_segment, error_code};
 use lote_jobs::follow::progress::batch_counts;
 use lote_terminal::output::{self, OutputFormat, TableColumn, cell, one_line, or_dash};
+use lote_terminal::{note, outln};
 use lote_types::format;
 use lote_types::model::{JobState, Timestamp};
 use serde::Deserialize;
@@ -169,9 +170,8 @@ pub async fn main(arguments: &JobListArguments) -> anyhow::Result<()> {
         if more > 0 && arguments.limit.is_none_or(|limit| limit > LISTED_JOBS_MAX) {
             let consequence =
                 if is_partial { "are not shown" } else { "are listed without task counts" };
-            eprintln!(
-                "lote: {more} older jobs {consequence}; use `--state` to list only the jobs in one \
-                 state"
+            note!(
+                "{more} older jobs {consequence}; use `--state` to list only the jobs in one state"
             );
         }
         let jobs = fetch_batch_jobs(&client, &jobs, is_partial).await?;
@@ -181,7 +181,7 @@ pub async fn main(arguments: &JobListArguments) -> anyhow::Result<()> {
     let listed = jobs.len() as u64;
     // Hide retries, because the row of the original job includes them.
     jobs.retain(|job| !job.is_retry);
-    println!("{}", render(&jobs));
+    outln!("{}", render(&jobs));
 
     if more > 0 {
         let total = listed + more;
@@ -190,9 +190,7 @@ pub async fn main(arguments: &JobListArguments) -> anyhow::Result<()> {
         } else {
             "use `--state` to list only the jobs in one state".to_owned()
         };
-        eprintln!(
-            "lote: only the newest jobs are listed, and {more} older ones are not shown; {hint}"
-        );
+        note!("only the newest jobs are listed, and {more} older ones are not shown; {hint}");
     }
     Ok(())
 }

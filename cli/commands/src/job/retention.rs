@@ -1,8 +1,9 @@
 //! `lote job retention`: how long jobs are kept after their end.
 
+use crate::piped;
 use anyhow::{Context, bail};
 use lote_api::jobs::JobRetention;
-use lote_client::common_options::{ClientOptions, choose_wording, client};
+use lote_client::common_options::{ClientOptions, client};
 use lote_terminal::output::{self, one_line};
 use lote_types::format;
 use lote_types::parse::duration::Seconds;
@@ -97,16 +98,7 @@ fn duration_argument(ms: u64) -> String {
 
 fn describe_retention(keep_ms: Option<u64>) -> String {
     match keep_ms {
-        Some(ms) => choose_wording(
-            format!(
-                "jobs are deleted {} after they end, except those that are marked with --keep",
-                format::duration(ms)
-            ),
-            format!(
-                "jobs are deleted {} after their end, but for those with --keep",
-                format::duration(ms)
-            ),
-        ),
+        Some(ms) => piped::retention_set(format::duration(ms)),
         None => "jobs are kept until you delete them".to_owned(),
     }
 }

@@ -3,16 +3,18 @@
 //! worker's confirmation of the caller's identity).
 
 use super::set::NewResourceOptions;
+use crate::piped;
 use anyhow::ensure;
 use lote_api::retry::{RetryRequest, RetryResponse, RetrySelection};
-use lote_client::common_options::{ClientOptions, choose_wording, client};
+use lote_client::common_options::{ClientOptions, client, print_json_value};
 use lote_client::jobs::retry::{plan, run};
 use lote_client::jobs::{labels, python_calls, reference};
 use lote_client::{Client, encode_segment, hints};
 use lote_jobs::sent_files::origin_record::{CollectRecord, FileChanges};
 use lote_jobs::submit::table_rows;
 use lote_jobs::{follow, sent_files};
-use lote_terminal::output;
+use lote_terminal::output::OutputFormat;
+use lote_terminal::{note, output, say};
 use lote_types::parse::array_ranges::TaskNumbers;
 use lote_types::parse::duration::Seconds;
 use serde_json::json;
@@ -91,10 +93,9 @@ pub async fn main(arguments: &RetryArguments) -> anyhow::Result<ExitCode> {
     );
 
     for table in table_rows::changed_tables(&plan.tables) {
-        eprintln!(
-            "lote: the table {} has changed since the job was submitted, but a retry uses the \
-             original rows; to run the changed rows, submit the job again with `--id {name} \
-             --resume`",
+        note!(
+            "the table {} has changed since the job was submitted, but a retry uses the original \
+             rows; to run the changed rows, submit the job again with `--id {name} --resume`",
             output::one_line(table)
         );
     }
@@ -110,10 +111,9 @@ pub async fn main(arguments: &RetryArguments) -> anyhow::Result<ExitCode> {
 
     if let Some(collected) = CollectRecord::load(&client, name) {
         let command = collected.command(arguments.id.as_ref().unwrap_or(name));
-        let command = labels::reword(&format!("`{command}`"));
-        eprintln!(
-            "lote: a retry does not repeat --collect; when the retry has finished, run {command} \
-             to download its files"
+        note!(
+            "a retry does not repeat --collect; when the retry has finished, run `{command}` to \
+             download its files"
         );
     }
 
@@ -122,22 +122,13 @@ pub async fn main(arguments: &RetryArguments) -> anyhow::Result<ExitCode> {
     }
 
     labels::look_up(&client, &job).await;
-    let hint = hints::next_step(
-        choose_wording(
-            format!("`lote job wait {job}` shows the progress"),
-            format!("`lote job wait {job}` follows it"),
-        ),
-        &format!("tasks/{job}"),
-    );
-    let text = choose_wording(
-        format!("job {}: retrying {tasks} of its tasks; {hint}", labels::label(&job)),
-        format!("job {}: {tasks} task(s) run again; {hint}", labels::label(&job)),
-    );
-    output::print_result(
-        output,
-        &json!({ "job": job, "tasks": tasks, "waitingAgain": waiting_again }),
-        &text,
-    )?;
+    let hint = hints::next_step(piped::retry_hint(&job), &format!("tasks/{job}"));
+    match output {
+        OutputFormat::Json => {
+            print_json_value(&json!({ "job": job, "tasks": tasks, "waitingAgain": waiting_again }))?
+        }
+        OutputFormat::Text => say!("{}", piped::retry_started(labels::label(&job), tasks, hint)),
+    }
     Ok(ExitCode::SUCCESS)
 }
 
@@ -167,7 +158,7 @@ async fn retry_each_submission(
         combined.waiting_again.extend(retried.waiting_again);
         match plan.parts.len() {
             1 => combined.job = retried.job,
-            _ => eprintln!("lote: the tasks of {part} will be retried in job {}", retried.job),
+            _ => note!("the tasks of {part} will be retried in job {}", retried.job),
         }
     }
     Ok(combined)
@@ -187,12 +178,12 @@ async fn retry_with_changed_files(
     };
 
     for message in changes.iter().flat_map(FileChanges::notes) {
-        eprintln!("lote: {message}");
+        note!("{message}");
     }
     if plan.has_text {
-        eprintln!(
-            "lote: the retry uses the same standard input as the original job; if the input has \
-             changed, submit the job again"
+        note!(
+            "the retry uses the same standard input as the original job; if the input has changed, \
+             submit the job again"
         );
     }
 
@@ -217,7 +208,7 @@ async fn retry_with_changed_files(
 async fn print_notes(client: &Client, retried: &RetryResponse) {
     for note in retried.notes() {
         labels::look_up_mentioned(client, &note).await;
-        eprintln!("lote: {}", output::plain(&labels::reword(&note)));
+        note!("{}", output::plain(&note));
     }
 }
 

@@ -1,15 +1,16 @@
 //! `lote job set`: changes a job that has been submitted.
 
+use crate::piped;
 use anyhow::{Context, ensure};
 use lote_api::change_resources::{GpuRequest, NeedsChange, TaskNeeds};
 use lote_api::pools::may_idle_path;
 use lote_api::retry::JobRuns;
 use lote_api::submission::Submission;
-use lote_client::common_options::{ClientOptions, choose_wording, client};
+use lote_client::common_options::{ClientOptions, client};
 use lote_client::jobs::{change_resources, first_task, labels, latest_runs, reference};
 use lote_client::{Client, encode_segment, error_code, personal_queue};
 use lote_shared::clock;
-use lote_terminal::output;
+use lote_terminal::{note, output};
 use lote_types::format;
 use lote_types::model::Timestamp;
 use lote_types::parse::MemorySize;
@@ -172,13 +173,10 @@ pub async fn main(arguments: &JobSetArguments) -> anyhow::Result<()> {
         patch_runs(&client, &job, &runs, &patch).await?;
     }
 
-    let text = choose_wording(
-        format!("job {} has been updated", labels::label(&job)),
-        format!("job {} is changed", labels::label(&job)),
-    );
+    let text = piped::job_updated(labels::label(&job));
     output::print_result(arguments.common.output, &changed, &text)?;
     for note in notes {
-        eprintln!("lote: {}", output::one_line(&labels::reword(&note)));
+        note!("{}", output::one_line(&note));
     }
     Ok(())
 }

@@ -1,10 +1,11 @@
 //! `lote job signal`: sends a signal to the running tasks of a job.
 
+use crate::piped;
 use anyhow::ensure;
 use lote_api::errors::Code;
 use lote_api::job_filter::{QueueFilter, TaskDetail};
 use lote_api::running_tasks;
-use lote_client::common_options::{ClientOptions, choose_wording, client};
+use lote_client::common_options::{ClientOptions, client};
 use lote_client::error_report::cluster_error;
 use lote_client::jobs::signal::{parse, send};
 use lote_client::jobs::{labels, reference};
@@ -71,9 +72,6 @@ pub async fn main(arguments: &JobSignalArguments) -> anyhow::Result<()> {
     output::print_result(
         common.output,
         &json!({ "tasks": count }),
-        &choose_wording(
-            format!("sent the signal to {count} of the tasks of job {label}"),
-            format!("{count} of the tasks of job {label} got the signal"),
-        ),
+        &piped::signal_sent(count, label),
     )
 }

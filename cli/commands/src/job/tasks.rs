@@ -9,6 +9,7 @@ use lote_client::common_options::{ClientOptions, client, plain_failure, plain_se
 use lote_client::jobs::latest_runs::{self, LatestRuns, compare_task_ids};
 use lote_client::jobs::reference;
 use lote_terminal::output::{self, OutputFormat, TableColumn, cell};
+use lote_terminal::{Output, note, outln};
 use lote_types::model::{JobState, TaskState};
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
@@ -90,13 +91,13 @@ pub async fn main(arguments: &JobTasksArguments) -> anyhow::Result<()> {
         let (columns, rows) = build_table(&tasks, &machines, has_ended);
         let text =
             if rows.is_empty() { "no tasks".to_owned() } else { output::table(&columns, &rows) };
-        println!("{text}");
+        outln!("{text}");
     }
 
     if tasks.len() == SHOWN_MAX {
-        eprintln!(
-            "lote: this list may be incomplete; filter the tasks with --state, or print all of \
-             them with --csv"
+        note!(
+            "this list may be incomplete; filter the tasks with --state, or print all of them with \
+             --csv"
         );
     }
     Ok(())
@@ -128,7 +129,7 @@ async fn print_csv(arguments: &JobTasksArguments) -> anyhow::Result<()> {
             row.command,
         ]
     };
-    spreadsheet::write(std::io::stdout(), &CSV_COLUMNS, rows.into_iter().map(cells))
+    spreadsheet::write(Output::Stdout, &CSV_COLUMNS, rows.into_iter().map(cells))
 }
 
 /// Maps the nodes of these tasks to their machines. Removed nodes are left out.

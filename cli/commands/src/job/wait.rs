@@ -9,6 +9,7 @@ use lote_client::common_options::{ClientOptions, client};
 use lote_client::jobs::reference;
 use lote_client::outage_retry::with_retries;
 use lote_jobs::follow::progress::{INTERRUPTED_EXIT_CODE, wait_for_all, wait_for_each};
+use lote_terminal::note;
 use lote_types::model::Timestamp;
 use std::collections::BTreeSet;
 use std::process::ExitCode;
@@ -56,7 +57,7 @@ pub(super) async fn wait_for_own(common: &ClientOptions) -> anyhow::Result<ExitC
     }
 
     if seen.is_empty() {
-        eprintln!("lote: none of your jobs is running or waiting");
+        note!("none of your jobs is running or waiting");
     }
     Ok(exit_code)
 }

@@ -1,7 +1,8 @@
 //! `lote pool set`: the scheduling rules of a pool.
 
+use crate::piped;
 use lote_api::pools::{PATH, PoolRulesView};
-use lote_client::common_options::{ClientOptions, choose_wording, client};
+use lote_client::common_options::{ClientOptions, client};
 use lote_client::encode_segment;
 use lote_terminal::output::print_result;
 use lote_types::format::duration;
@@ -169,10 +170,7 @@ fn render_rules(PoolRulesView { pool, is_default, rules }: &PoolRulesView) -> St
     let cut_off = match rules.if_cut_off {
         Some(IfCutOff::Run) => "run",
         Some(IfCutOff::Stop) => "stop",
-        None => choose_wording(
-            "run (jobs from signed-in users and Slurm commands), stop (all other jobs)",
-            "run for people and Slurm's commands, stop for others",
-        ),
+        None => piped::default_cut_off_rule(),
     };
     let yes_or_no = |rule: bool| if rule { "yes" } else { "no" }.to_owned();
     let qos = if rules.preemptible_qos.is_empty() {
@@ -183,25 +181,16 @@ fn render_rules(PoolRulesView { pool, is_default, rules }: &PoolRulesView) -> St
 
     let rows = [
         ("default time limit:", time(rules.default_time_s)),
-        (choose_wording("maximum time limit:", "longest time limit:"), time(rules.max_time_s)),
-        (choose_wording("default memory per core:", "memory for a core:"), memory),
-        (choose_wording("cores reserved per idle GPU:", "cores kept per GPU:"), kept_cores),
-        (
-            choose_wording("a waiting job goes first after:", "overdue after:"),
-            time(rules.overdue_s.or(Some(PoolRules::OVERDUE_S))),
-        ),
-        (choose_wording("tasks of a disconnected worker:", "if cut off:"), cut_off.to_owned()),
-        (
-            choose_wording("wait for a disconnected worker:", "wait for a machine:"),
-            time(rules.wait_s.or(Some(PoolRules::WAIT_S))),
-        ),
+        (piped::time_limit_max_label(), time(rules.max_time_s)),
+        (piped::memory_per_core_label(), memory),
+        (piped::cores_per_gpu_label(), kept_cores),
+        (piped::overdue_label(), time(rules.overdue_s.or(Some(PoolRules::OVERDUE_S)))),
+        (piped::cut_off_label(), cut_off.to_owned()),
+        (piped::worker_wait_label(), time(rules.wait_s.or(Some(PoolRules::WAIT_S)))),
         ("private /tmp:", yes_or_no(rules.private_tmp)),
-        (choose_wording("preemptible tasks may exceed limits:", "lends:"), yes_or_no(rules.lends)),
+        (piped::lending_label(), yes_or_no(rules.lends)),
         ("preemptible QOS:", qos),
-        (
-            choose_wording("reclaim idle GPUs after:", "reclaims idle GPUs:"),
-            time(rules.reclaim_idle_s),
-        ),
+        (piped::idle_gpus_label(), time(rules.reclaim_idle_s)),
     ];
     let width = rows.iter().map(|(name, _)| name.len()).max().unwrap_or(0);
     let lines = rows.map(|(name, value)| format!("\n  {name:width$} {value}")).concat();

@@ -2,6 +2,7 @@
 //! interrupted transfers.
 
 use super::location::{CopyDirection, RemotePath, decide_direction};
+use crate::piped;
 use anyhow::{Context, ensure};
 use futures::{StreamExt, TryStreamExt, stream};
 use indicatif::{BinaryBytes, ProgressBar, ProgressStyle};
@@ -35,7 +36,7 @@ impl std::fmt::Display for CopyTotals {
         write!(f, "{} {noun} copied, {}", self.files, BinaryBytes(self.bytes))?;
 
         if self.unchanged > 0 {
-            let remark = choose_wording("skipped as unchanged", "were the same already");
+            let remark = piped::skipped_as_unchanged();
             write!(f, "; {} {remark}", self.unchanged)
         } else {
             Ok(())

@@ -2,13 +2,13 @@
 
 use super::copy::list_remote;
 use super::location::{RemotePath, parse_remote};
-use crate::confirmation;
+use crate::{confirmation, piped};
 use anyhow::{bail, ensure};
 use futures::{StreamExt, TryStreamExt, stream};
 use indicatif::BinaryBytes;
 use lote_api::storage::SignedLink;
-use lote_client::common_options::choose_wording;
 use lote_client::{Client, encode_path};
+use lote_terminal::outln;
 use lote_terminal::output::{self, OutputFormat, TableColumn};
 use lote_types::parse::duration::Seconds;
 use serde_json::{Value, json};
@@ -64,9 +64,9 @@ pub async fn list(
     };
 
     match (output, location) {
-        (OutputFormat::Json, _) => println!("{}", serde_json::to_string_pretty(&entries)?),
+        (OutputFormat::Json, _) => outln!("{}", serde_json::to_string_pretty(&entries)?),
         (OutputFormat::Text, None) => {
-            entries.iter().for_each(|entry| println!("{}", output::cell(&entry["name"])))
+            entries.iter().for_each(|entry| outln!("{}", output::cell(&entry["name"])))
         }
         (OutputFormat::Text, Some(_)) => {
             let columns = [
@@ -74,7 +74,7 @@ pub async fn list(
                 TableColumn::Number("SIZE"),
                 TableColumn::Number("FILES"),
             ];
-            println!("{}", output::table(&columns, &entries.iter().map(row).collect::<Vec<_>>()));
+            outln!("{}", output::table(&columns, &entries.iter().map(row).collect::<Vec<_>>()));
         }
     }
     Ok(())
@@ -105,10 +105,7 @@ pub async fn remove(client: &Client, location: &str, is_confirmed: bool) -> anyh
 
     if location.name.is_empty() {
         client.delete_container(&location.container).await?;
-        return Ok(choose_wording(
-            format!("deleted container {location} and its files ({count} in total)"),
-            format!("deleted container {location} with {count} file(s)"),
-        ));
+        return Ok(piped::container_deleted(location, count));
     }
 
     let folder = location.name.trim_end_matches('/');
@@ -118,7 +115,7 @@ pub async fn remove(client: &Client, location: &str, is_confirmed: bool) -> anyh
         async move { client.delete_blob(container, &encode_path(&blob)).await }
     });
     deletions.buffer_unordered(CONCURRENT_DELETES_MAX).try_collect::<Vec<()>>().await?;
-    Ok(choose_wording(format!("files deleted: {count}"), format!("deleted {count} file(s)")))
+    Ok(piped::files_deleted(count))
 }
 
 /// Creates a signed URL with which anyone can read one file.
@@ -138,8 +135,5 @@ pub async fn link(client: &Client, location: &str, expires: Seconds) -> anyhow::
 pub async fn revoke(client: &Client, location: &str) -> anyhow::Result<String> {
     let RemotePath { container, .. } = parse_remote(location)?;
     client.delete(&format!("/lote/storage/links/{container}")).await?;
-    Ok(choose_wording(
-        format!("revoked all links to files in `{container}`"),
-        format!("no link to a file of `{container}` works any longer"),
-    ))
+    Ok(piped::links_revoked(container))
 }

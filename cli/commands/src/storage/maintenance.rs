@@ -1,5 +1,6 @@
 //! Shows, verifies, repairs and frees the chunks of all coordinators.
 
+use crate::piped;
 use anyhow::{Context, ensure};
 use indicatif::{BinaryBytes, ProgressBar, ProgressStyle};
 use lote_api::storage::{ChunkStoreStatus, CoordinatorStorage, MaintenancePass, StorageStatus};
@@ -141,46 +142,16 @@ fn render_status(status: &StorageStatus) -> String {
 
     let mut lines = vec![
         format!("files    {}, {}", status.files, BinaryBytes(status.file_bytes)),
-        choose_wording(
-            format!(
-                "chunks   {}, {}, each stored on {} {noun} (target: {}); deduplication ratio \
-                 {ratio}",
-                status.chunks,
-                BinaryBytes(status.bytes),
-                status.copies,
-                or_dash(status.copies_wanted)
-            ),
-            format!(
-                "chunks   {}, {}, on {} {noun} each ({} wanted); deduplication {ratio}",
-                status.chunks,
-                BinaryBytes(status.bytes),
-                status.copies,
-                or_dash(status.copies_wanted)
-            ),
+        piped::stored_chunks(
+            status.chunks,
+            BinaryBytes(status.bytes),
+            status.copies,
+            noun,
+            or_dash(status.copies_wanted),
+            ratio,
         ),
-        choose_wording(
-            format!(
-                "unused   {} chunks, {}, which will be deleted after a grace period",
-                status.unreferenced_chunks,
-                BinaryBytes(status.unreferenced_bytes)
-            ),
-            format!(
-                "unused   {}, {}, removed after the grace period",
-                status.unreferenced_chunks,
-                BinaryBytes(status.unreferenced_bytes)
-            ),
-        ),
-        choose_wording(
-            format!(
-                "problems {} chunks with too few copies, {} lost, {} corrupt and \
-                 quarantined{caveat}",
-                status.under_replicated, status.lost, status.damaged
-            ),
-            format!(
-                "trouble  {} with too few copies, {} lost, {} damaged and set aside{caveat}",
-                status.under_replicated, status.lost, status.damaged
-            ),
-        ),
+        piped::unused_chunks(status.unreferenced_chunks, BinaryBytes(status.unreferenced_bytes)),
+        piped::chunk_problems(status.under_replicated, status.lost, status.damaged, caveat),
     ];
 
     let rows: Vec<Vec<String>> = status.coordinators.iter().map(row).collect();
@@ -216,10 +187,7 @@ fn coordinator_name(coordinator: &CoordinatorStorage) -> String {
 
 fn row(coordinator: &CoordinatorStorage) -> Vec<String> {
     let Some(storage) = &coordinator.storage else {
-        return vec![
-            coordinator_name(coordinator),
-            choose_wording("not responding", "silent").to_owned(),
-        ];
+        return vec![coordinator_name(coordinator), piped::not_responding().to_owned()];
     };
 
     let mut cells = vec![

@@ -9,6 +9,7 @@ use futures::future::join_all;
 use lote_api::submitter_folder::HostProbeResult;
 use lote_jobs::snapshot::doctor_folder::{self, TrialFolder};
 use lote_jobs::snapshot::pull;
+use lote_terminal::note;
 use lote_types::protocol::folder::FolderVisibility;
 use std::time::Duration;
 use tokio::time::Instant;
@@ -133,7 +134,7 @@ pub async fn check_snapshot(target: &CheckTarget<'_>) -> CheckOutcome {
 
     target.runner.delete(&job).await;
     if let Err(error) = trial.remove(&target.runner.client, &job.submission.id).await {
-        eprintln!("lote: warning: could not remove a small test folder: {error:#}");
+        note!("warning: could not remove a small test folder: {error:#}");
     }
     outcome.unwrap_or_else(CheckOutcome::from)
 }

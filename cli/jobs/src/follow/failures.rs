@@ -1,13 +1,13 @@
 //! Shows why tasks failed, with their last output. The cluster groups equal failures.
 
+use crate::piped;
 use lote_api::jobs::{FailedTasks, FailureGroupList, FailureSummary};
-use lote_client::common_options::{
-    ClientOptions, choose_wording, client, plain_failure_with_cause,
-};
+use lote_client::common_options::{ClientOptions, client, plain_failure_with_cause};
 use lote_client::jobs::latest_runs::LatestRuns;
-use lote_client::jobs::{labels, python_calls, reference};
+use lote_client::jobs::{python_calls, reference};
 use lote_client::{Client, encode_segment, error_code};
 use lote_terminal::output::{self, cell, one_line, table};
+use lote_terminal::{outln, say};
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -184,11 +184,9 @@ pub async fn show(common: &ClientOptions, job: &str) -> anyhow::Result<()> {
     output::print_list(common.output, "groups", &groups, &HEADINGS, row)?;
     if !groups.is_empty() && common.output == output::OutputFormat::Text {
         if python_calls::is_executor_job(&client, job).await? {
-            println!("{}", python_calls::RETRY_ADVICE);
+            outln!("{}", python_calls::RETRY_ADVICE);
         } else {
-            let effect =
-                choose_wording("runs the tasks of group N again", "runs those of one again");
-            println!("{}", labels::reword(&format!("`lote job retry {job} --group N` {effect}")));
+            say!("`lote job retry {job} --group N` {}", piped::retries_group());
         }
     }
     Ok(())

@@ -2,6 +2,7 @@
 
 use lote_api::resource_usage::{JobUse, SEES_NO_GPU_NOTE};
 use lote_client::{Client, encode_segment};
+use lote_terminal::note;
 use std::io::IsTerminal;
 use std::pin::pin;
 use std::time::Duration;
@@ -44,7 +45,7 @@ async fn print_if_reported(client: &Client, job: &str) -> bool {
     let path = format!("/lote/jobs/{}/use", encode_segment(job));
     let sees_no_gpu = client.fetch::<JobUse>(&path).await.is_ok_and(|usage| usage.sees_no_gpu);
     if sees_no_gpu {
-        eprintln!("lote: {SEES_NO_GPU_NOTE}");
+        note!("{SEES_NO_GPU_NOTE}");
     }
     sees_no_gpu
 }

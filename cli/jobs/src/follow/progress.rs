@@ -2,6 +2,7 @@
 
 use super::time_left::Countdown;
 use super::{failure_origin, failures, usage_summary};
+use crate::piped;
 use crate::snapshot::pull;
 use anyhow::{Context, ensure};
 use indicatif::{ProgressBar, ProgressStyle};
@@ -11,11 +12,12 @@ use lote_api::jobs::{FailureSummary, JobSummary, ReportedTaskCounts};
 use lote_api::retry::JobRuns;
 use lote_api::states::Reported;
 use lote_api::wording;
-use lote_client::common_options::{choose_wording, print_json_value};
+use lote_client::common_options::print_json_value;
 use lote_client::error_report::{CodedMessage, command_error};
 use lote_client::jobs::{details, labels, python_calls, waiting_reason};
-use lote_client::{Client, api_error, encode_segment, error_code, hints};
+use lote_client::{Client, api_error, encode_segment, error_code, hints, interrupts};
 use lote_terminal::output::OutputFormat;
+use lote_terminal::{note, outln, say};
 use lote_types::model::JobState;
 use lote_types::spec::FailureLimit;
 use serde::Deserialize;
@@ -68,8 +70,8 @@ pub async fn wait_for_each(client: &Client, jobs: &[String], output: OutputForma
             Ok(WaitOutcome::Failed) => code = ExitCode::FAILURE,
             Ok(WaitOutcome::Interrupted) => return ExitCode::from(INTERRUPTED_EXIT_CODE),
             Err(error) => {
-                let reason = labels::reword(&api_error::format_error(&error));
-                eprintln!("lote: job {}: {reason}", labels::label(job));
+                let reason = api_error::format_error(&error);
+                note!("job {}: {reason}", labels::label(job));
                 CodedMessage::from_error(&error).about_job(job).report_as_error(output);
                 code = ExitCode::FAILURE;
             }
@@ -98,12 +100,13 @@ async fn wait_and_report(
     };
     let CompletedJob { counts, has_reached_max_failures } = tokio::select! {
         ended = completion => ended?,
-        _ = tokio::signal::ctrl_c() => {
+        caught = interrupts::ctrl_c() => {
+            caught?;
             bar.finish_and_clear();
-            let hint =
-                format!("`lote job wait {job}` waits for it, and `lote job cancel {job}` cancels \
-                         it");
-            eprintln!("lote: the job keeps running; {}", labels::reword(&hint));
+            note!(
+                "the job keeps running; `lote job wait {job}` waits for it, and `lote job cancel \
+                 {job}` cancels it"
+            );
             return Ok(WaitOutcome::Interrupted);
         }
     };
@@ -127,13 +130,13 @@ async fn wait_and_report(
             } else {
                 String::new()
             };
-            println!("job {label}: {} succeeded, {failed} failed{not_run}", counts.succeeded);
+            outln!("job {label}: {} succeeded, {failed} failed{not_run}", counts.succeeded);
             usage_summary::print(client, job).await;
 
             if !groups.is_empty() {
-                println!("{}", failures::render_table(&groups));
+                outln!("{}", failures::render_table(&groups));
                 let hint = failure_hint(client, job, &groups).await?;
-                println!("{}", hints::next_step(hint, &format!("tasks/{job}")));
+                say!("{}", hints::next_step(hint, &format!("tasks/{job}")));
             }
         }
     }
@@ -166,16 +169,7 @@ async fn failure_hint(
         return Ok(python_calls::RETRY_ADVICE.to_owned());
     }
 
-    Ok(choose_wording(
-        format!(
-            "`lote logs {job} --failed` shows the output of the failed tasks, and `lote retry \
-             {job}` runs them again"
-        ),
-        format!(
-            "`lote job cat {job} TASK --stderr` shows what one wrote, `lote inspect task {job} \
-             TASK` tells of each attempt, `lote job retry {job}` runs them again"
-        ),
-    ))
+    Ok(piped::failed_tasks_hint(job))
 }
 
 /// A job that has run all of its tasks, or as many as its `--max-failures` allows.
@@ -315,7 +309,7 @@ async fn poll_until_complete(
             && let Some(reason) =
                 waiting_reason(client, &run).await.filter(|reason| *reason != last_reason)
         {
-            bar.suspend(|| eprintln!("lote: no task is running: {reason}"));
+            bar.suspend(|| note!("no task is running: {reason}"));
             last_reason = reason;
         }
 

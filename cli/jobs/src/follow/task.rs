@@ -6,6 +6,7 @@ use lote_api::events::EventPage;
 use lote_api::inspect_job_and_task::TaskDetails;
 use lote_client::jobs::waiting_reason;
 use lote_client::{Client, encode_segment, error_code, is_transient};
+use lote_terminal::{Output, note};
 use serde::de::IgnoredAny;
 use serde_json::{Value, json};
 use std::io::Write;
@@ -16,9 +17,14 @@ use tokio::time::Instant;
 #[doc(hidden)]
 pub use crate::released_paths::follow_task::*;
 
+/// The exit code that shells report after SIGPIPE.
+pub(crate) const CLOSED_PIPE_EXIT_CODE: u8 = 141;
 const POLL_INTERVAL: Duration = Duration::from_millis(300);
 /// How long a task may wait before the command prints the reason.
 const REASON_DELAY: Duration = Duration::from_secs(3);
+/// How long to wait for a task's end after a closed pipe. Its last output can be read a moment
+/// before its end is reported.
+const CLOSED_PIPE_PATIENCE: Duration = Duration::from_secs(1);
 /// Timeout of one long poll for events.
 const LONG_POLL_TIMEOUT_S: u32 = 20;
 /// How long a cancelled task may still write output.
@@ -77,19 +83,37 @@ async fn wait_for_state(
     }
 }
 
-/// Copies a task's stdout and stderr to ours until the task is completed. Returns the task.
+/// Copies a task's stdout and stderr to ours until the task is completed. Returns the task. A
+/// closed pipe is an error only if the task is still running.
 pub async fn print_output(client: &Client, job: &str, task: &str) -> anyhow::Result<Value> {
     let file_path = |name: &str| {
         format!("/jobs/{}/tasks/{}/files/{name}", encode_segment(job), encode_segment(task))
     };
-    let mut stdout = std::io::stdout();
-    let mut stderr = std::io::stderr();
+    let mut stdout = Output::Stdout;
+    let mut stderr = Output::Stderr;
     let mut streams = [
         FollowedFile::new(file_path("stdout.txt"), &mut stdout),
         FollowedFile::new(file_path("stderr.txt"), &mut stderr),
     ];
 
-    let (task, read_error) = stream_output(client, job, task, &mut streams).await?;
+    let (task, read_error) = match stream_output(client, job, task, &mut streams).await {
+        Err(closed) if Output::is_closed_pipe(&closed) => {
+            let ended =
+                tokio::time::timeout(CLOSED_PIPE_PATIENCE, wait_until_ended(client, job, task))
+                    .await;
+            let task = ended.map_err(|_| closed)??;
+
+            // The other stream may still have a reader.
+            let mut read_error = None;
+            for stream in &mut streams {
+                let error = stream.copy_new_output(client).await.err();
+                read_error = read_error.or(error.filter(|error| !Output::is_closed_pipe(error)));
+            }
+            (task, read_error)
+        }
+        streamed => streamed?,
+    };
+
     match read_error {
         // A task that never started has no files.
         Some(error) if !["FileNotFound", "TaskFilesUnavailable"].contains(&error_code(&error)) => {
@@ -99,7 +123,7 @@ pub async fn print_output(client: &Client, job: &str, task: &str) -> anyhow::Res
             if error_code(&error) == "TaskFilesUnavailable"
                 && !task["executionInfo"]["exitCode"].is_null() =>
         {
-            eprintln!("lote: the end of the output may be missing: {error}");
+            note!("the end of the output may be missing: {error}");
             Ok(task)
         }
         _ => Ok(task),
@@ -242,7 +266,7 @@ impl WaitReporter {
             if let Some(reason) =
                 waiting_reason(client, job).await.filter(|reason| *reason != self.last_reason)
             {
-                eprintln!("lote: the job is waiting: {reason}");
+                note!("the job is waiting: {reason}");
                 self.last_reason = reason;
             }
         }
@@ -305,7 +329,7 @@ pub fn task_exit_code(task: &Value) -> anyhow::Result<ExitCode> {
     let reason = info["failureInfo"]["message"].as_str();
     if let Some(code) = info["exitCode"].as_i64() {
         if let Some(reason) = reason.filter(|_| info["failureInfo"]["code"] != "FailureExitCode") {
-            eprintln!("lote: {reason}");
+            note!("{reason}");
         }
 
         // Report a failure if the command's output files could not be uploaded.

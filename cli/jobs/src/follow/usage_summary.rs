@@ -3,6 +3,7 @@
 use lote_api::resource_usage::JobUse;
 use lote_client::jobs::labels;
 use lote_client::{Client, encode_segment};
+use lote_terminal::note;
 use std::io::IsTerminal;
 use std::time::Duration;
 
@@ -32,6 +33,6 @@ pub async fn print(client: &Client, job: &str) {
     }
 
     if usage.measured > 0 {
-        eprintln!("lote: job {} {usage}", labels::label(job));
+        note!("job {} {usage}", labels::label(job));
     }
 }

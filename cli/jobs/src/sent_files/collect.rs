@@ -3,11 +3,11 @@
 use crate::sent_files::{self, keep_attributes};
 use anyhow::{Context, ensure};
 use futures::{StreamExt, TryStreamExt, stream};
-use lote_client::jobs::labels;
 use lote_client::jobs::latest_runs::LatestRuns;
 use lote_client::{Client, encode_path, encode_segment};
 use lote_shared::clock;
 use lote_shared::file_pattern::{FilePattern, matches_path};
+use lote_terminal::note;
 use lote_types::model::Timestamp;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, FileTimes, Metadata, Permissions};
@@ -103,15 +103,14 @@ pub async fn collect_files(
 
     let count: usize = downloads.iter().map(|downloads| downloads.downloaded).sum();
     let noun = if count == 1 { "file" } else { "files" };
-    eprintln!("lote: {count} {noun} downloaded to {}", destination.display());
+    note!("{count} {noun} downloaded to {}", destination.display());
     for pattern in patterns
         .iter()
         .filter(|pattern| !downloads.iter().any(|task| task.matched.contains(*pattern)))
     {
-        let command = labels::reword(&format!("`lote job files {job} TASK`"));
-        eprintln!(
-            "lote: no file matches `{pattern}`; {command} lists a task's files, with the prefix \
-             wd/ for its working folder"
+        note!(
+            "no file matches `{pattern}`; `lote job files {job} TASK` lists a task's files, with \
+             the prefix wd/ for its working folder"
         );
     }
 
@@ -122,10 +121,9 @@ pub async fn collect_files(
         .collect();
     if !kept.is_empty() {
         let more = if kept.len() > NAMES_SHOWN_MAX { ", …" } else { "" };
-        let command = labels::reword(&format!("`lote job collect {job} PATTERN --to FOLDER`"));
-        eprintln!(
-            "lote: did not overwrite {} local {} that changed after the job was submitted: \
-             {}{more}; {command} downloads the task's versions",
+        note!(
+            "did not overwrite {} local {} that changed after the job was submitted: {}{more}; \
+             `lote job collect {job} PATTERN --to FOLDER` downloads the task's versions",
             kept.len(),
             if kept.len() == 1 { "file" } else { "files" },
             kept[..kept.len().min(NAMES_SHOWN_MAX)].join(", ")

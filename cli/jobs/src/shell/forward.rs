@@ -11,6 +11,7 @@ use lote_client::websocket::{
     WebSocketMessage, WebSocketReceiver, WebSocketSender, wait_with_keep_alive,
 };
 use lote_client::{Client, api_error, encode_segment};
+use lote_terminal::{Output, note, outln};
 use std::io;
 use std::net::Ipv4Addr;
 use std::path::PathBuf;
@@ -84,7 +85,9 @@ pub async fn main(arguments: &ForwardArguments) -> anyhow::Result<()> {
         let mut input = spawn_stdin_reader();
         let input = futures::stream::poll_fn(move |context| input.poll_recv(context));
         let reader = StreamReader::new(input.map(|piece| Ok::<Bytes, io::Error>(piece.into())));
-        return relay(client.socket(&path).await?, reader, tokio::io::stdout()).await;
+        let relayed = relay(client.socket(&path).await?, reader, tokio::io::stdout()).await;
+        // The socket's errors have another type, and reading the input cannot fail.
+        return relayed.or_else(|error| Err(Output::record_failure(error.downcast()?).into()));
     }
 
     let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, *local)).await.with_context(|| {
@@ -96,7 +99,7 @@ pub async fn main(arguments: &ForwardArguments) -> anyhow::Result<()> {
 
     follow::task::wait_until_started(&client, job, task).await?;
     let address = listener.local_addr()?;
-    println!(
+    outln!(
         "http://{address} is forwarded to port {remote} on the machine of task {task}; press \
          Ctrl-C to stop"
     );
@@ -111,7 +114,7 @@ pub async fn main(arguments: &ForwardArguments) -> anyhow::Result<()> {
             if let Err(error) =
                 async { relay(client.socket(&path).await?, reader, writer).await }.await
             {
-                eprintln!("lote: {}", api_error::format_error(&error));
+                note!("{}", api_error::format_error(&error));
             }
         });
     }

@@ -7,6 +7,7 @@ use super::abbreviated_list;
 use futures::{StreamExt, stream};
 use lote_api::submitter_folder::{FolderResults, results_path};
 use lote_client::{Client, api_error, encode_segment};
+use lote_terminal::note;
 use lote_terminal::output::one_line;
 use lote_types::model::JobLabel;
 use std::io::IsTerminal;
@@ -35,7 +36,7 @@ pub async fn wait_for(client: &Client, jobs: &[String]) {
 
     while !busy.is_empty() && started.elapsed() < TIMEOUT {
         if is_note_due && started.elapsed() > NOTE_DELAY {
-            eprintln!("lote: waiting for the files of {}", labels(&busy));
+            note!("waiting for the files of {}", labels(&busy));
             is_note_due = false;
         }
 
@@ -44,9 +45,8 @@ pub async fn wait_for(client: &Client, jobs: &[String]) {
     }
 
     if let Some((_, first)) = busy.first() {
-        eprintln!(
-            "lote: the files of {} have not been copied back yet; `lote job pull {}` waits for \
-             them",
+        note!(
+            "the files of {} have not been copied back yet; `lote job pull {}` waits for them",
             labels(&busy),
             first.argument()
         );
@@ -60,8 +60,8 @@ async fn find_busy(client: &Client, jobs: Vec<String>) -> Vec<(String, JobLabel)
             Ok(label) => label.map(|label| (job, label)),
             Err(error) if super::pull::is_hidden_or_missing(&error) => None,
             Err(error) => {
-                eprintln!(
-                    "lote: warning: the files of job {job} may not have been copied back yet: {}",
+                note!(
+                    "warning: the files of job {job} may not have been copied back yet: {}",
                     api_error::format_error(&error)
                 );
                 None

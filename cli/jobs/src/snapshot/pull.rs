@@ -5,19 +5,21 @@
 //! worker. A second writer could restore a file that the user has deleted in between.
 
 use super::{display_path, is_callers_folder, stored_snapshot};
+use crate::piped;
 use anyhow::{Context, ensure};
 use lote_api::command_codes::CommandCode;
 use lote_api::submitter_folder::{
     FolderResults, FolderTaskResult, deleted_results_path, results_path,
 };
 use lote_client::api_error::UNKNOWN_ROUTE_CODES;
-use lote_client::common_options::{ClientOptions, choose_wording, client};
+use lote_client::common_options::{ClientOptions, client};
 use lote_client::error_report::{CodedMessage, command_error};
 use lote_client::jobs::{labels, reference};
 use lote_client::{Client, encode_segment, error_code, error_status};
 use lote_shared::clock;
 use lote_shared::snapshots::write_back::{LedgerCache, WriteBack};
 use lote_shared::sparse::SparseWriter;
+use lote_terminal::note;
 use lote_terminal::output::{self, one_line};
 use lote_types::model::JobId;
 use lote_types::protocol::results_delivery::Delivery;
@@ -67,7 +69,7 @@ pub async fn main(
 
     if run.listing.runs.is_empty() {
         // The Python module of release 5a9d32bd looks for "did not come along".
-        let problem = choose_wording("was not copied to other machines", "did not come along");
+        let problem = piped::folder_not_copied();
         let message = format!(
             "the folder of job `{job}` {problem}; `lote job collect` fetches files from the tasks' \
              own folders"
@@ -121,7 +123,7 @@ pub async fn pull_and_report(client: &Client, job: &str, is_quiet: bool) -> anyh
 
     let summary = if is_quiet { Vec::new() } else { totals.summary() };
     for line in summary.into_iter().chain(totals.differences()) {
-        eprintln!("lote: {}", one_line(&line));
+        note!("{}", one_line(&line));
     }
 
     ensure_complete(job, missing)
@@ -159,7 +161,7 @@ async fn pull_all_runs(
     to: Option<&Path>,
 ) -> anyhow::Result<(Delivery, Option<String>)> {
     if let Some(delay) = &run.listing.delay {
-        eprintln!("lote: {}", one_line(&delay.sentence(&run.id)));
+        note!("{}", one_line(&delay.sentence(&run.id)));
     }
 
     let run_ids = run.listing.runs.clone();

@@ -8,6 +8,7 @@ use indicatif::DecimalBytes;
 use lote_client::withhold_credentials;
 use lote_shared::snapshots::index::{ENTRIES_MAX, as_path};
 use lote_shared::snapshots::{PRIVATE_NAMES, is_python_environment};
+use lote_terminal::note;
 use lote_types::spec::folder_snapshot::is_sendable_folder;
 use std::collections::BTreeMap;
 use std::fs::Metadata;
@@ -157,7 +158,7 @@ impl FolderScan {
         match rules.enter(folder) {
             // A copy needs the rules only for its warnings.
             Err(error) if self.purpose == ScanPurpose::Copy => {
-                eprintln!("lote: warning: {error:#}");
+                note!("warning: {error:#}");
                 Ok(())
             }
             result => result,

@@ -3,6 +3,7 @@
 use super::{SubmitArguments, lists, notify, stdin};
 use anyhow::{bail, ensure};
 use lote_client::secret_arguments;
+use lote_terminal::note;
 use std::io::IsTerminal;
 
 /// What the tasks of a job run.
@@ -66,10 +67,10 @@ impl SubmitArguments {
         if let Some(program) = self.program()
             && stdin::is_unsent(program, self.command.len())
         {
-            eprintln!(
-                "lote: standard input is not sent to `{program}`; --stdin sends it. You can also \
-                 add `:::: -` after the command to run a task for each line, or omit the command \
-                 to run the input as a script"
+            note!(
+                "standard input is not sent to `{program}`; --stdin sends it. You can also add \
+                 `:::: -` after the command to run a task for each line, or omit the command to \
+                 run the input as a script"
             );
         }
         Ok(())

@@ -7,6 +7,7 @@ use lote_api::pools::{PATH, PoolRulesView};
 use lote_api::status::HostStatusReport;
 use lote_client::run_as_submitter::VouchedSubmitter;
 use lote_client::{Client, data_dir, error_code, find_members, personal_queue};
+use lote_terminal::note;
 use lote_types::model::pool::FIRST_POOL as FIRST;
 use serde_json::Value;
 use std::path::Path;
@@ -71,7 +72,7 @@ async fn create_first_pool(client: &Client, may_grow: bool) -> anyhow::Result<Va
         Err(error) if error_code(&error) == "PoolExists" => {}
         result => {
             result.context("could not create a pool")?;
-            eprintln!("lote: created the pool `{FIRST}` {size}; {folder_note}");
+            note!("created the pool `{FIRST}` {size}; {folder_note}");
         }
     }
     Ok(body)

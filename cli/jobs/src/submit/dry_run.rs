@@ -5,6 +5,7 @@ use super::resume::ResumedJob;
 use super::{SubmitArguments, TasksToSubmit};
 use lote_api::submission::SubmissionTasks;
 use lote_client::common_options::{client, print_json_value};
+use lote_terminal::outln;
 use lote_terminal::output::OutputFormat;
 use lote_types::model::OutputTo;
 use lote_types::parse::parallel_placeholders::fill_plain;
@@ -52,7 +53,7 @@ pub async fn print(arguments: &SubmitArguments) -> anyhow::Result<ExitCode> {
 
     match arguments.common.output {
         OutputFormat::Json => print_json_value(&json!({ "commands": Vec::from_iter(lines) }))?,
-        OutputFormat::Text => lines.for_each(|line| println!("{line}")),
+        OutputFormat::Text => lines.for_each(|line| outln!("{line}")),
     }
     Ok(ExitCode::SUCCESS)
 }

@@ -7,6 +7,7 @@ use super::table::{self, Header, InputTable};
 use super::table_rows;
 use anyhow::{Context, ensure};
 use lote_api::size_limits::{LIST_ROWS_MAX, LIST_TASKS_MAX};
+use lote_terminal::note;
 use lote_terminal::output::one_line;
 pub use lote_types::parse::parallel_placeholders::SweepList;
 use lote_types::spec::table_row::TableVersion;
@@ -35,7 +36,7 @@ pub fn read_each_file(
         table::parse(&text, separator, header, command).context(option.clone())?;
 
     for warning in warnings {
-        eprintln!("lote: {option}: {}", one_line(&warning));
+        note!("{option}: {}", one_line(&warning));
     }
     Ok(list)
 }
@@ -60,7 +61,7 @@ pub(super) fn read_table_file(
     let text = read_text(file, header_lines).context("--table")?;
     let sheet = InputTable::parse(&text, separator, header, templates).context(option.clone())?;
     for warning in &sheet.warnings {
-        eprintln!("lote: {option}: {}", one_line(warning));
+        note!("{option}: {}", one_line(warning));
     }
     Ok((sheet, table_rows::version_of(file, &text)))
 }
@@ -83,9 +84,9 @@ fn read_values(file: &Path) -> anyhow::Result<Vec<String>> {
     if lines.len() < line_count {
         let skipped_count = line_count - lines.len();
         let noun = if skipped_count == 1 { "line" } else { "lines" };
-        eprintln!(
-            "lote: skipped {skipped_count} empty {noun} in {}; to give a task an empty value, use \
-             `::: ''`",
+        note!(
+            "skipped {skipped_count} empty {noun} in {}; to give a task an empty value, use `::: \
+             ''`",
             display_name(file)
         );
     }

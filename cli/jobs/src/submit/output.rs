@@ -5,6 +5,7 @@ use anyhow::{Context, bail, ensure};
 use lote_api::submission::SubmissionTasks;
 use lote_client::Client;
 use lote_client::run_as_submitter::VouchedSubmitter;
+use lote_terminal::note;
 use lote_types::model::{OutputTo, WarnBefore, signal_number};
 use lote_types::parse::slurm_file_patterns;
 use std::path::{Path, PathBuf};
@@ -164,9 +165,9 @@ impl OutputArguments {
         if let Some(directive) =
             self.directive.as_ref().filter(|_| person.is_some() && !place.is_shared())
         {
-            eprintln!(
-                "lote: `{directive}` is ignored without --here; `lote logs` shows the output of \
-                 the tasks"
+            note!(
+                "`{directive}` is ignored without --here; `lote logs` shows the output of the \
+                 tasks"
             );
             return Ok(None);
         }
@@ -179,9 +180,9 @@ impl OutputArguments {
         {
             match &self.directive {
                 Some(directive) => {
-                    eprintln!(
-                        "lote: `{directive}` is ignored, because tasks run as {task_users}; `lote \
-                         logs` shows their output. Use --here to run the tasks as your own user"
+                    note!(
+                        "`{directive}` is ignored, because tasks run as {task_users}; `lote logs` \
+                         shows their output. Use --here to run the tasks as your own user"
                     );
                     return Ok(None);
                 }

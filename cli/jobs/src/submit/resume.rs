@@ -13,6 +13,7 @@ use lote_api::submission::{NextRun, ResumeTarget, Submission, SubmissionTasks};
 use lote_api::task_table::{TaskRow, TaskStatus};
 use lote_client::jobs::{labels, latest_runs};
 use lote_client::{Client, encode_segment, error_code};
+use lote_terminal::note;
 use lote_terminal::output::one_line;
 use lote_types::model::RemoteChoice;
 use lote_types::parse::array_ranges::NumberRange;
@@ -60,14 +61,14 @@ impl ResumedJob {
 
         let done = matcher.done;
         let remaining = task_set.tasks.count();
-        eprintln!(
-            "lote: resuming {}: {done} done, {} waiting or running, {remaining} to run",
+        note!(
+            "resuming {}: {done} done, {} waiting or running, {remaining} to run",
             labels::label(job),
             total - done - remaining
         );
 
         for note in matcher.notes(has_table) {
-            eprintln!("lote: {}", one_line(&note));
+            note!("{}", one_line(&note));
         }
 
         let entries = list_entries(task_set);

@@ -5,7 +5,7 @@ use super::{
     SubmitArguments, create_job, dry_run, job_id_from_name, new_job_id, script_options, stdin,
 };
 use crate::follow;
-use crate::follow::task::{cancel_job, task_exit_code};
+use crate::follow::task::{CLOSED_PIPE_EXIT_CODE, cancel_job, task_exit_code};
 use crate::sent_files::collect;
 use anyhow::{bail, ensure};
 use lote_api::job_filter::{QueueFilter, TaskDetail};
@@ -13,6 +13,7 @@ use lote_client::Client;
 use lote_client::common_options::client;
 use lote_client::interrupts::Interrupts;
 use lote_shared::clock;
+use lote_terminal::{Output, note};
 use serde_json::Value;
 use std::fmt;
 use std::ops::ControlFlow;
@@ -71,8 +72,8 @@ pub async fn main(mut arguments: SubmitArguments) -> anyhow::Result<ExitCode> {
 }
 
 /// Creates the job, and prints its task's output until the task ends. Returns the task, or the exit
-/// code for an interrupting signal. For a job from Slurm's commands, `on_start` is called when the
-/// task has started.
+/// code for an interrupting signal or a closed pipe. For a job from Slurm's commands, `on_start` is
+/// called when the task has started.
 pub async fn run_attached(
     client: &Client,
     arguments: &mut SubmitArguments,
@@ -97,7 +98,15 @@ pub async fn run_attached(
             .map(|()| task)
     });
     tokio::select! {
-        task = &mut printing => Ok(ControlFlow::Continue(task?)),
+        task = &mut printing => {
+            if task.as_ref().is_err_and(Output::is_closed_pipe) {
+                note!(
+                    "the output was closed, but the job keeps running; `lote cancel {job}` stops it"
+                );
+                return Ok(ControlFlow::Break(ExitCode::from(CLOSED_PIPE_EXIT_CODE)));
+            }
+            Ok(ControlFlow::Continue(task?))
+        }
         code = interrupts.next() => {
             cancel_job(client, &job).await?;
             // Print the command's last output, unless the user interrupts again.

@@ -9,6 +9,7 @@ use lote_client::api_error::UNKNOWN_ROUTE_CODES;
 use lote_client::outage_retry::with_retries;
 use lote_client::run_as_submitter::{VouchedSubmitter, vouched_body};
 use lote_client::{Client, error_code};
+use lote_terminal::note;
 
 /// Fills the job of `request` from the options, uploads its files, and sends the request.
 pub async fn send(
@@ -54,9 +55,8 @@ pub async fn send(
     };
 
     if destination.pool_lookup.is_err() {
-        eprintln!(
-            "lote: there is no pool `{}` yet; the schedule's jobs will wait until the pool is \
-             created",
+        note!(
+            "there is no pool `{}` yet; the schedule's jobs will wait until the pool is created",
             destination.pool
         );
     }

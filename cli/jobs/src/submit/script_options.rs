@@ -13,6 +13,7 @@ use super::start_conditions::AfterSpec;
 use anyhow::bail;
 use lote_client::text_encoding;
 use lote_shared::clock;
+use lote_terminal::note;
 use lote_types::spec::slurm::SlurmJobOptions;
 use lote_types::spec::{DependencyTarget, StartConditions, UserHold};
 use std::fs::File;
@@ -111,9 +112,9 @@ impl SubmittedScript {
         let text = String::from_utf8_lossy(&text_encoding::normalize_script(bytes)).into_owned();
 
         if let Some((line, text)) = find_foreign_directive(&text) {
-            eprintln!(
-                "lote: `{text}` on line {line} of the script is ignored, as are any similar lines; \
-                 `lote submit --help` lists the options to use instead"
+            note!(
+                "`{text}` on line {line} of the script is ignored, as are any similar lines; `lote \
+                 submit --help` lists the options to use instead"
             );
         }
 
@@ -130,9 +131,9 @@ impl SubmittedScript {
 pub fn ignore_directives(arguments: &mut SubmitArguments, submitter: &str) {
     let Some(mut script) = SubmittedScript::read(arguments) else { return };
     if !parse_directives(&script.text).is_empty() {
-        eprintln!(
-            "lote: {submitter} ignores the #SBATCH lines of the script; `lote submit --wait` \
-             honours them"
+        note!(
+            "{submitter} ignores the #SBATCH lines of the script; `lote submit --wait` honours \
+             them"
         );
         script.kind = ScriptKind::DirectivesIgnored;
     }
@@ -176,10 +177,10 @@ pub fn apply_directives(arguments: &mut SubmitArguments) -> anyhow::Result<()> {
     }
 
     for warning in &request.warnings {
-        eprintln!("lote: {warning}");
+        note!("{warning}");
     }
     if !ignored.is_empty() {
-        eprintln!("lote: these #SBATCH lines are ignored: {}", list_with_equivalents(&ignored));
+        note!("these #SBATCH lines are ignored: {}", list_with_equivalents(&ignored));
     }
 
     let kind = ScriptKind::DirectivesFollowed;

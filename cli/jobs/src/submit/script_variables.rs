@@ -7,6 +7,7 @@ use super::SubmitArguments;
 use super::prepare::SubmitDestination;
 use super::script_options::{ScriptKind, SubmittedScript};
 use super::slurm::ArrayRequest;
+use lote_terminal::note;
 use lote_types::spec::slurm::variables::JobAllocation;
 use lote_types::spec::slurm::{SlurmJobOptions, variables};
 use std::collections::{BTreeMap, BTreeSet};
@@ -58,9 +59,9 @@ pub(super) fn add(
         .filter(|name| !environment.contains_key(*name) && !OPTIONAL_VARIABLES.contains(name))
         .collect();
     if script.kind != ScriptKind::Plain && !missing.is_empty() {
-        eprintln!(
-            "lote: the script reads variables that are not set here: {}; set them with --env, or \
-             use `lote slurm sbatch`, which sets more of Slurm's variables",
+        note!(
+            "the script reads variables that are not set here: {}; set them with --env, or use \
+             `lote slurm sbatch`, which sets more of Slurm's variables",
             Vec::from_iter(missing).join(", ")
         );
     }

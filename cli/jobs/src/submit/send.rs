@@ -10,6 +10,7 @@ use lote_client::jobs::labels;
 use lote_client::outage_retry::{EXPLAIN_AFTER, RETRY_INTERVAL, with_retries};
 use lote_client::run_as_submitter::{VouchedSubmitter, vouched_body};
 use lote_client::{Client, encode_segment, error_code, is_transient};
+use lote_terminal::{Output, note};
 use std::fmt;
 use tokio::time::{sleep, timeout};
 
@@ -69,11 +70,10 @@ pub async fn send_submission(
             }
         };
 
-        let prefix = if is_slurm_job { "warning" } else { "lote" };
+        let prefix = if is_slurm_job { "warning: " } else { "lote: " };
         for warning in &receipt.warnings {
             labels::look_up_mentioned(client, warning).await;
-            let warning = labels::reword(warning);
-            bar.suspend(|| eprintln!("{prefix}: {}", lote_terminal::output::plain(&warning)));
+            bar.suspend(|| Output::Stderr.print_message(prefix, warning));
         }
 
         if request.dry_run {
@@ -89,9 +89,9 @@ pub async fn send_submission(
     {
         let job = if is_slurm_job { receipt.number.to_string() } else { id.clone() };
         bar.suspend(|| {
-            eprintln!(
-                "lote: the job {job} has been submitted; the cluster will keep adding the \
-                 remaining tasks even if you stop this command"
+            note!(
+                "the job {job} has been submitted; the cluster will keep adding the remaining \
+                 tasks even if you stop this command"
             )
         });
 

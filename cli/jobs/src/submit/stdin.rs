@@ -9,6 +9,7 @@
 
 use anyhow::{Context, ensure};
 use lote_api::size_limits::INPUT_BYTES_MAX;
+use lote_terminal::note;
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use rustix::process::Pid;
 use std::fs;
@@ -149,16 +150,16 @@ pub fn should_forward(program: &str) -> bool {
         StdinOwnership::Own => true,
         StdinOwnership::Offered if is_ready_soon() => true,
         StdinOwnership::Offered => {
-            eprintln!(
-                "lote: no data has arrived on standard input, so `{program}` gets no input; use \
-                 --stdin to wait for it"
+            note!(
+                "no data has arrived on standard input, so `{program}` gets no input; use --stdin \
+                 to wait for it"
             );
             false
         }
         StdinOwnership::OfScript => {
-            eprintln!(
-                "lote: `{program}` does not get the standard input of the calling script; --stdin \
-                 sends it, and -n hides this note"
+            note!(
+                "`{program}` does not get the standard input of the calling script; --stdin sends \
+                 it, and -n hides this note"
             );
             false
         }

@@ -3,6 +3,7 @@
 use anyhow::Context;
 use lote_api::submission::{ResultUpload, StoreGrant, StoreRequest};
 use lote_client::Client;
+use lote_terminal::note;
 
 #[derive(Debug, Clone, Default, clap::Args)]
 pub struct StoreArguments {
@@ -33,7 +34,7 @@ impl StoreArguments {
         let grant: StoreGrant = serde_json::from_slice(&response)?;
 
         if self.store_in.is_none() && client.person().is_some() {
-            eprintln!("lote: the results are stored in lote:{}", grant.container);
+            note!("the results are stored in lote:{}", grant.container);
         }
         Ok(Some(grant.store(&client.blob_endpoint, &self.patterns)))
     }

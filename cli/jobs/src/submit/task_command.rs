@@ -7,6 +7,7 @@ use crate::sent_files::FileSet;
 use crate::sent_files::collect::matches_pattern;
 use anyhow::Context;
 use lote_client::text_encoding;
+use lote_terminal::note;
 use lote_types::parse::shell;
 use lote_types::spec::process::{
     FUNCTION_PREFIX, INPUT_FILE, ProcessSettings, ProgramKind, SCRIPT_FILE,
@@ -43,9 +44,9 @@ impl CommandWithFiles {
             && program.contains(char::is_whitespace)
             && !Path::new(program).exists()
         {
-            eprintln!(
-                "lote: `{program}` is treated as the name of a program; to run a shell command, \
-                 write: --shell {}",
+            note!(
+                "`{program}` is treated as the name of a program; to run a shell command, write: \
+                 --shell {}",
                 shell::quote_for_shell(command)
             );
         }
@@ -53,18 +54,18 @@ impl CommandWithFiles {
         if arguments.is_sweep()
             && std::env::var_os(format!("{FUNCTION_PREFIX}{program}%%")).is_some()
         {
-            eprintln!(
-                "lote: `{program}` is treated as the name of a program; to call your shell's \
-                 function, write: --export-all --shell {}",
+            note!(
+                "`{program}` is treated as the name of a program; to call your shell's function, \
+                 write: --export-all --shell {}",
                 shell::quote_for_shell(&[command.join(" ")])
             );
         }
 
         let is_local = program.starts_with("./") && Path::new(program).is_file();
         if is_local && text_encoding::has_crlf_shebang(Path::new(program)) {
-            eprintln!(
-                "lote: `{program}` has Windows line endings, so the interpreter in its first line \
-                 will not be found; fix it with: sed -i 's/\\r$//' {program}"
+            note!(
+                "`{program}` has Windows line endings, so the interpreter in its first line will \
+                 not be found; fix it with: sed -i 's/\\r$//' {program}"
             );
         }
 
@@ -169,9 +170,9 @@ fn named_files<'a>(
         if fits {
             bytes_left -= length;
         } else {
-            eprintln!(
-                "lote: {0} is not sent with the job, because it is too large to be sent \
-                 automatically; use --file {0} to send it",
+            note!(
+                "{0} is not sent with the job, because it is too large to be sent automatically; \
+                 use --file {0} to send it",
                 file.display()
             );
         }

@@ -7,6 +7,7 @@ use super::{SubmitArguments, column_names, stdin, sweep_checks, table_rows};
 use anyhow::{bail, ensure};
 use clap::Args;
 use lote_api::submission::SubmissionTasks;
+use lote_terminal::note;
 use lote_terminal::output::one_line;
 use lote_types::model::OutputTo;
 use lote_types::parse::parallel_placeholders::{SweepEntry, fill_path, placeholders};
@@ -64,7 +65,7 @@ impl TasksToSubmit {
 
 fn print_warnings(warnings: &[String]) {
     for warning in warnings {
-        eprintln!("lote: warning: {}", one_line(warning));
+        note!("warning: {}", one_line(warning));
     }
 }
 
@@ -73,7 +74,7 @@ fn print_pipefail_hint(arguments: &SubmitArguments, sweep: Option<&Sweep>) {
     if std::io::stderr().is_terminal()
         && let Some(hint) = sweep_checks::pipefail_hint(arguments, sweep)
     {
-        eprintln!("lote: hint: {hint}");
+        note!("hint: {hint}");
     }
 }
 
@@ -100,7 +101,7 @@ fn read_input_lines(arguments: &SubmitArguments) -> anyhow::Result<Option<SweepL
         } else {
             "inputs that are empty or comments"
         };
-        eprintln!("lote: skipped {skipped_count} {inputs}");
+        note!("skipped {skipped_count} {inputs}");
     }
     Ok(Some(SweepList { command: arguments.shell_command("{}"), ..list }))
 }

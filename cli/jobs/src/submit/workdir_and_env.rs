@@ -4,6 +4,7 @@ use super::env_file;
 use crate::local_pool::HERE_METADATA_KEY;
 use anyhow::{Context, ensure};
 use lote_client::{text_encoding, withhold_credentials};
+use lote_terminal::note;
 use lote_types::spec::process::{FUNCTION_PREFIX as FUNCTION, ProcessSettings};
 use lote_types::spec::slurm::variables::is_job_variable;
 use rustix::fs::Mode;
@@ -170,9 +171,8 @@ impl PlaceArguments {
             // Lote's own variables are withheld without a note.
             let names: Vec<String> = names.filter(|name| !name.starts_with("LOTE_")).collect();
             if !names.is_empty() && !self.is_sbatch && !self.is_export_implied {
-                eprintln!(
-                    "lote: --export-all leaves out the variables that give access to the cluster: \
-                     {}",
+                note!(
+                    "--export-all leaves out the variables that give access to the cluster: {}",
                     names.join(", ")
                 );
             }

@@ -7,6 +7,7 @@ use lote_client::api_error::UNKNOWN_ROUTE_CODES;
 use lote_client::env_file::ENV_FILE;
 use lote_client::{Client, error_code};
 use lote_shared::network::PeerIdentity;
+use lote_terminal::note;
 use lote_types::parse::duration::Seconds;
 use std::path::{Path, PathBuf};
 
@@ -42,10 +43,7 @@ impl Schedule {
 
         // The backup matters more than its record.
         let warn = |error| {
-            eprintln!(
-                "lote: warning: the backup continues, but `lote status` cannot monitor it: \
-                 {error:#}"
-            )
+            note!("warning: the backup continues, but `lote status` cannot monitor it: {error:#}")
         };
         let has_started = self.report(BackupEvent::Started { period_seconds: period.0 });
         let has_started = has_started.map_err(warn).is_ok();

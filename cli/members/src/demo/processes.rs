@@ -9,6 +9,7 @@
 use crate::temp_data_dir::stop_keeper;
 use anyhow::{Context, bail, ensure};
 use lote_shared::clock;
+use lote_terminal::note;
 use lote_types::model::MemberRole;
 use rustix::process::{Pid, Signal, WaitOptions, getpid, kill_process};
 use std::fs::{self, File};
@@ -182,7 +183,7 @@ impl MemberProcesses {
 impl Drop for MemberProcesses {
     fn drop(&mut self) {
         if let Err(error) = self.stop_all() {
-            eprintln!("lote: warning: could not stop the demo's cluster: {error:#}");
+            note!("warning: could not stop the demo's cluster: {error:#}");
         }
     }
 }

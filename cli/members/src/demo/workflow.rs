@@ -3,12 +3,13 @@
 
 use super::cluster::{CORES_PER_WORKER, DemoCluster, WORKERS};
 use super::{application, word_count};
+use crate::piped;
 use anyhow::{Context, bail, ensure};
 use lote_api::azure_pool;
 use lote_client::Client;
-use lote_client::common_options::choose_wording;
 use lote_coordinator::auth::blob::sas::{self, ContainerSas};
 use lote_shared::clock;
+use lote_terminal::outln;
 use lote_types::model::application::{APPLICATIONS_CONTAINER, blob_name};
 use serde::Deserialize;
 use serde_json::{Value, json};
@@ -39,29 +40,30 @@ pub async fn run(cluster: &mut DemoCluster<'_>) -> anyhow::Result<()> {
     let client = cluster.client.clone();
     let texts = word_count::split_texts(TEXT_COUNT);
 
-    println!("1. Upload the data");
+    outln!("1. Upload the data");
     upload_texts(&client, &texts).await?;
 
-    println!("2. Upload the application");
+    outln!("2. Upload the application");
     upload_application(&client).await?;
 
-    println!("3. Create a pool");
+    outln!("3. Create a pool");
     create_pool(&client).await?;
 
-    println!("4. Create a job");
+    outln!("4. Create a job");
     create_job(&client).await?;
 
-    println!("5. Add tasks");
+    outln!("5. Add tasks");
     add_tasks(&client).await?;
 
-    println!("6. Monitor the job and fetch the results");
+    outln!("6. Monitor the job and fetch the results");
     monitor_through_failover(cluster).await?;
     check_results(&client, &texts).await?;
 
     let downloaded = cluster.downloaded_bytes()?;
-    println!(
+    outln!(
         "    The workers got {} bytes from each other and {} from a coordinator.",
-        downloaded.from_workers, downloaded.from_coordinator
+        downloaded.from_workers,
+        downloaded.from_coordinator
     );
     Ok(())
 }
@@ -81,7 +83,7 @@ async fn upload_texts(client: &Client, texts: &[String]) -> anyhow::Result<()> {
         client.put_blob(TEXTS_CONTAINER, &text_blob(number), text.clone().into_bytes()).await?;
     }
 
-    println!("    {} texts are in the storage container `{TEXTS_CONTAINER}`.", texts.len());
+    outln!("    {} texts are in the storage container `{TEXTS_CONTAINER}`.", texts.len());
     Ok(())
 }
 
@@ -95,7 +97,7 @@ async fn upload_application(client: &Client) -> anyhow::Result<()> {
     let path = format!("/lote/applications/{APPLICATION}/versions/{APPLICATION_VERSION}");
     client.post(&path, &json!({ "isDefault": true })).await?;
 
-    println!("    The size of the package `{APPLICATION}` is {size_bytes} bytes.");
+    outln!("    The size of the package `{APPLICATION}` is {size_bytes} bytes.");
     Ok(())
 }
 
@@ -109,7 +111,7 @@ async fn create_pool(client: &Client) -> anyhow::Result<()> {
     azure_pool::set_cores(&mut pool, CORES_PER_WORKER);
     client.post("/pools", &pool).await?;
 
-    println!("    The pool `{POOL}` has a node on each worker, which installs the package.");
+    outln!("    The pool `{POOL}` has a node on each worker, which installs the package.");
     Ok(())
 }
 
@@ -117,7 +119,7 @@ async fn create_job(client: &Client) -> anyhow::Result<()> {
     let job = json!({ "id": JOB, "poolInfo": { "poolId": POOL }, "usesTaskDependencies": true });
     client.post("/jobs", &job).await?;
 
-    println!("    The job `{JOB}` runs on that pool.");
+    outln!("    The job `{JOB}` runs on that pool.");
     Ok(())
 }
 
@@ -134,7 +136,7 @@ async fn add_tasks(client: &Client) -> anyhow::Result<()> {
         ensure!(result["status"] == "success", "the coordinator rejected a task: {result}");
     }
 
-    println!(
+    outln!(
         "    {TEXT_COUNT} tasks each count the words of one text, and a final task merges the \
          counts."
     );
@@ -197,18 +199,18 @@ fn signed_url(client: &Client, container: &str, path: &str, permissions: &str) -
 
 async fn monitor_through_failover(cluster: &mut DemoCluster<'_>) -> anyhow::Result<()> {
     let progress = wait_for_tasks(cluster, TASKS_BEFORE_KILL).await?;
-    println!("    {} of {TASK_COUNT} tasks have succeeded so far.", progress.completed);
+    outln!("    {} of {TASK_COUNT} tasks have succeeded so far.", progress.completed);
 
     let killed = cluster.kill_leader().await?;
     let killed_at = clock::monotonic();
-    println!("    Killing the leader, {killed}, with SIGKILL.");
+    outln!("    Killing the leader, {killed}, with SIGKILL.");
 
     let successor = cluster.leader().await?;
     let election = clock::monotonic() - killed_at;
-    println!("    {successor} took over after {:.1} s.", election.as_secs_f64());
+    outln!("    {successor} took over after {:.1} s.", election.as_secs_f64());
 
     wait_for_tasks(cluster, TASK_COUNT).await?;
-    println!("    All {TASK_COUNT} tasks have succeeded.");
+    outln!("    All {TASK_COUNT} tasks have succeeded.");
     Ok(())
 }
 
@@ -247,11 +249,8 @@ async fn check_results(client: &Client, texts: &[String]) -> anyhow::Result<()> 
     check_counts(client, MERGED_BLOB, texts).await?;
 
     let word_count: u64 = word_count::count(texts).values().sum();
-    let verdict = choose_wording(
-        "all counts match those computed locally",
-        "every count equals the local computation",
-    );
-    println!("    The texts have {word_count} words; {verdict}.");
+    let verdict = piped::counts_match();
+    outln!("    The texts have {word_count} words; {verdict}.");
     Ok(())
 }
 

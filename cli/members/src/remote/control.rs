@@ -7,6 +7,7 @@
 use super::local_folder::LocalFolder;
 use super::options::RemoteOptions;
 use anyhow::{Context, bail};
+use lote_terminal::errln;
 use lote_terminal::output::one_line;
 use serde::{Deserialize, Serialize};
 use std::fs::OpenOptions;
@@ -179,7 +180,7 @@ fn follow_events(events: impl Read) -> anyhow::Result<Option<Outcome>> {
             "the background process that connects to the remote belongs to a different build of \
              Lote",
         )? {
-            Event::Message(message) => eprintln!("{}", one_line(&message)),
+            Event::Message(message) => errln!("{}", one_line(&message)),
             Event::Finished(Ok(outcome)) => return Ok(Some(outcome)),
             Event::Finished(Err(message)) => bail!("{}", one_line(&message)),
         }

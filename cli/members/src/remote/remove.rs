@@ -7,6 +7,7 @@ use lote_api::remotes;
 use lote_client::async_runtime::block_on_current_thread;
 use lote_client::common_options::{ClientOptions, client};
 use lote_client::error_status;
+use lote_terminal::note;
 use lote_terminal::output::print_result;
 use lote_types::model::RemoteName;
 use serde_json::json;
@@ -42,9 +43,9 @@ pub fn main(arguments: &RemoveArguments) -> anyhow::Result<()> {
 
     if !is_cleaned_up {
         let cache = saved.as_ref().map_or("its cache folder", |options| options.cache_folder());
-        eprintln!(
-            "lote: warning: Lote's files remain on the remote, in the subfolder of {cache} whose \
-             name ends in -{name}. The remote's workers can no longer connect, and will exit \
+        note!(
+            "warning: Lote's files remain on the remote, in the subfolder of {cache} whose name \
+             ends in -{name}. The remote's workers can no longer connect, and will exit \
              automatically"
         );
     }
@@ -76,7 +77,7 @@ fn clean_up(folder: &LocalFolder, is_forced: bool) -> anyhow::Result<bool> {
     match control::send_to_running(folder, &Order::Remove) {
         Ok(outcome) => Ok(outcome == Some(Outcome::Done)),
         Err(error) => {
-            eprintln!("lote: warning: {error:#}");
+            note!("warning: {error:#}");
             Ok(false)
         }
     }

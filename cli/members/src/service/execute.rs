@@ -19,6 +19,7 @@ use lote_coordinator::replaced_coordinators;
 use lote_shared::network::PeerIdentity;
 use lote_shared::sign_in::people_socket_name;
 use lote_shared::voucher::SOCKETS_FOLDER;
+use lote_terminal::{note, outln};
 use lote_types::model::MemberRole;
 use lote_types::model::MemberRole::{Coordinator, Worker};
 use rustix::process::Signal;
@@ -139,7 +140,7 @@ pub fn prepare(role: MemberRole, token: Option<&JoinToken>) -> anyhow::Result<()
     }
 
     let notes = run(command.args(["service", &format!("prepare-{role}")]))?;
-    notes.lines().for_each(|note| println!("  {note}"));
+    notes.lines().for_each(|note| outln!("  {note}"));
     Ok(())
 }
 
@@ -286,9 +287,9 @@ fn check_connection() -> anyhow::Result<()> {
 
     if !endpoints.iter().any(|endpoint| sign_in::accepts_connections(&format!("tcp://{endpoint}")))
     {
-        eprintln!(
-            "lote: warning: no coordinator answers at {}; the worker needs that port open (`lote \
-             docs requirements`)",
+        note!(
+            "warning: no coordinator answers at {}; the worker needs that port open (`lote docs \
+             requirements`)",
             endpoints.join(", ")
         );
     }

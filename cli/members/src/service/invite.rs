@@ -5,6 +5,7 @@ use lote_api::members::JoinTokenRequest;
 use lote_client::async_runtime::block_on_current_thread;
 use lote_client::{Client, data_dir};
 use lote_coordinator::join::token::JoinToken;
+use lote_terminal::{errln, note, outln};
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 
@@ -42,21 +43,21 @@ pub fn print(data_dir: &Path, grants_trust: bool) -> anyhow::Result<()> {
     let line = format!("lote service install --join {}", token.text()?);
 
     if grants_trust {
-        println!("Run this line as root on one machine, within an hour:\n\n  {line}\n");
-        println!("Users of that machine can then submit jobs, and root there can act as any user.");
+        outln!("Run this line as root on one machine, within an hour:\n\n  {line}\n");
+        outln!("Users of that machine can then submit jobs, and root there can act as any user.");
     } else {
-        println!(
+        outln!(
             "Run this line as root on up to {MACHINES_MAX} other machines, within an hour:\n\n  \
              {line}\n"
         );
-        println!(
+        outln!(
             "Those machines will only run tasks. For a machine where users also submit jobs, use \
              `lote service invite --trust`."
         );
     }
 
     // Not on standard output, where scripts look for the one line with `--join`.
-    eprintln!(
+    errln!(
         "sudo shows its arguments to all users, and logs them. With sudo, end the line with \
          `--join -`, and paste the token when asked."
     );
@@ -65,9 +66,8 @@ pub fn print(data_dir: &Path, grants_trust: bool) -> anyhow::Result<()> {
         address.parse().is_ok_and(|parsed: SocketAddr| parsed.ip().is_loopback())
     };
     if token.addresses.iter().all(is_loopback) {
-        eprintln!(
-            "lote: warning: other machines cannot reach {}; run `lote service install --advertise \
-             HOST`",
+        note!(
+            "warning: other machines cannot reach {}; run `lote service install --advertise HOST`",
             token.addresses.join(", ")
         );
     }

@@ -12,6 +12,7 @@ use anyhow::{Context, anyhow, ensure};
 use clap::{Args, FromArgMatches};
 use lote_client::{data_dir, personal_queue};
 use lote_shared::{clock, machine_id};
+use lote_terminal::outln;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -46,13 +47,13 @@ pub fn install(arguments: &InstallArguments) -> anyhow::Result<()> {
     print_and_run(format!("enable {unit}"), dry_run, || enable(&unit))?;
 
     if UpProcess::find(&queue.data_dir).is_some() {
-        println!("Your queue is already up, and keeps its current options until the next boot.");
+        outln!("Your queue is already up, and keeps its current options until the next boot.");
     } else {
         print_and_run("start your queue", dry_run, || start(&unit))?;
     }
 
     if !dry_run {
-        println!(
+        outln!(
             "Your personal queue starts at boot. To set up a lab instead, run this command as \
              root."
         );
@@ -64,7 +65,7 @@ pub fn install(arguments: &InstallArguments) -> anyhow::Result<()> {
 pub fn uninstall(dry_run: bool) -> anyhow::Result<()> {
     let path = unit_path()?;
     if !path.exists() {
-        println!(
+        outln!(
             "You have no queue that starts at boot. To remove a lab's services, run this command \
              as root."
         );
@@ -76,7 +77,7 @@ pub fn uninstall(dry_run: bool) -> anyhow::Result<()> {
         crate::locked_data_dir::remove_if_exists(&path)?;
         systemctl(&["daemon-reload"])
     })?;
-    println!("Your jobs are kept, and a running queue stays up until `lote down`.");
+    outln!("Your jobs are kept, and a running queue stays up until `lote down`.");
     Ok(())
 }
 

@@ -8,8 +8,8 @@ use super::install_paths::{self, ShippedFile};
 use super::machine_survey::{
     CoordinatorFolder, Installation, MemberProcess, MemberSurvey, SlurmLinkState, Survey,
 };
+use crate::piped;
 use anyhow::{bail, ensure};
-use lote_client::common_options::choose_wording;
 use lote_coordinator::join::token::JoinToken;
 use lote_types::model::MemberRole;
 use std::fmt;
@@ -464,7 +464,7 @@ impl fmt::Display for InstallStep {
                 write!(f, "check the settings in {}", install_paths::settings_file(*role).display())
             }
             Self::StopProcess(role, id) => {
-                let process = choose_wording("with process id", "in process");
+                let process = piped::with_process_id();
                 write!(f, "stop the {role} {process} {id}, and leave the tasks running")
             }
             Self::HandOverFolder => {
@@ -497,7 +497,7 @@ impl fmt::Display for InstallStep {
                 write!(f, "keep {} enabled and running", install_paths::unit(*role))
             }
             Self::CreatePool => {
-                let scope = choose_wording("with all machines", "of all machines");
+                let scope = piped::with_all_machines();
                 write!(f, "create the pool {} {scope}", install_paths::POOL)
             }
             Self::ScheduleBackups => write!(f, "enable the daily {}", install_paths::BACKUP_TIMER),
@@ -505,7 +505,7 @@ impl fmt::Display for InstallStep {
             Self::FinishCluster => write!(f, "make the first backup"),
             Self::FinishRestore => write!(f, "mark the restore as complete"),
             Self::EndTasks => {
-                write!(f, "{} the tasks on this machine", choose_wording("stop", "end"))
+                write!(f, "{} the tasks on this machine", piped::stop())
             }
             Self::Disable(unit) => write!(f, "stop and disable {unit}"),
             Self::Delete(path) => write!(f, "delete {}", path.display()),

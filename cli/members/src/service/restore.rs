@@ -10,6 +10,7 @@ use crate::backup::{self, VerifiedBackup, rotation};
 use anyhow::{Context, ensure};
 use lote_coordinator::replaced_coordinators::{self, OldCoordinator, STOP_COMMAND};
 use lote_core::state::{Cluster, ClusterVersion};
+use lote_terminal::outln;
 use lote_types::model::MemberRole;
 use std::path::{Path, PathBuf};
 
@@ -29,7 +30,7 @@ pub fn main(arguments: RestoreArguments) -> anyhow::Result<()> {
 
     let backup = VerifiedBackup::open(&choose_backup(&backup)?)?;
     let request = describe_request(&backup, &options)?;
-    println!("The backup {} was made at {}.", backup.folder().display(), backup.created());
+    outln!("The backup {} was made at {}.", backup.folder().display(), backup.created());
 
     let plan = plan::restore(&Survey::collect()?, &request)?;
     check_old_coordinators(backup.cluster())?;
@@ -94,15 +95,15 @@ fn check_old_coordinators(cluster: &Cluster) -> anyhow::Result<()> {
 }
 
 fn print_next_steps(cluster: &Cluster) -> anyhow::Result<()> {
-    println!("The lab has been restored. Lote runs on this machine, and starts at boot.");
-    println!("Backups do not include the options in /etc/default/lote-*, so add yours again.");
-    println!(
+    outln!("The lab has been restored. Lote runs on this machine, and starts at boot.");
+    outln!("Backups do not include the options in /etc/default/lote-*, so add yours again.");
+    outln!(
         "If an old coordinator's machine is repaired, boot it with the kernel option \
          `systemd.unit=rescue.target`, and run `{STOP_COMMAND}` there. Otherwise that coordinator \
          will run its old jobs again.\n"
     );
 
-    println!("All other machines have to join again. Those that were trusted stay trusted.");
+    outln!("All other machines have to join again. Those that were trusted stay trusted.");
     invite::print(install_paths::member_dir(MemberRole::Coordinator), false)?;
     backup::print_held_jobs(cluster);
     Ok(())

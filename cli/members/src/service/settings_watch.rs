@@ -5,6 +5,7 @@
 
 use super::{execute, install_paths};
 use lote_client::data_dir;
+use lote_terminal::note;
 use lote_types::model::{FaultSubject, MachineFault, MemberRole};
 use std::path::Path;
 use std::time::{Duration, SystemTime};
@@ -58,9 +59,7 @@ fn settings_in_use() -> Vec<(MemberRole, SystemTime)> {
 fn check_role(role: MemberRole) -> Option<MachineFault> {
     let error = execute::prepare(role, None).err()?;
     let file = install_paths::settings_file(role).display().to_string();
-    eprintln!(
-        "lote: warning: the {role} will not start again with the settings in {file}: {error:#}"
-    );
+    note!("warning: the {role} will not start again with the settings in {file}: {error:#}");
 
     let message = format!(
         "the {role} will not start again with the settings in {file}; correct the error that \

@@ -5,8 +5,8 @@ use super::job_log::{JobLog, JobSelectors};
 use super::replay_figures::{ReplayOutcome, ReplaySummary, SkippedJobs};
 use anyhow::{Context, ensure};
 use lote_core::scheduling::job_log_replay::{ReplayPolicy, replay};
-use lote_terminal::output;
 use lote_terminal::sim_arguments::{LogReplayArguments, WhatIf};
+use lote_terminal::{note, output};
 use lote_types::model::Resources;
 use lote_types::parse::MemorySize;
 use lote_types::parse::duration::Seconds;
@@ -110,10 +110,7 @@ pub fn main(
     let mut log = read_log(path, selectors)
         .with_context(|| format!("cannot replay the job log {}", path.display()))?;
     if !log.ignored.is_empty() {
-        eprintln!(
-            "lote: the replay ignores these columns: {}",
-            output::one_line(&log.ignored.join(", "))
-        );
+        note!("the replay ignores these columns: {}", output::one_line(&log.ignored.join(", ")));
     }
 
     ensure!(
@@ -143,9 +140,8 @@ pub fn main(
          --machines 4x32:256G"
     );
     if !has_memory && log.jobs.iter().any(|job| job.resources.memory_mib > 0) {
-        eprintln!(
-            "lote: the memory that jobs asked for is ignored, because --machines gives no memory \
-             sizes"
+        note!(
+            "the memory that jobs asked for is ignored, because --machines gives no memory sizes"
         );
         log.jobs.iter_mut().for_each(|job| job.resources.memory_mib = 0);
     }

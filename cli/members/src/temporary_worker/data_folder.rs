@@ -5,6 +5,7 @@
 
 use anyhow::anyhow;
 use lote_keeper::remove_tree::remove_tree;
+use lote_terminal::note;
 use lote_worker::snapshots::mount_obstacle;
 use std::fs::{self, Permissions};
 use std::io;
@@ -79,7 +80,7 @@ impl DataFolder {
 
     pub fn remove(self) {
         if let Err(error) = remove_tree(&self.path) {
-            super::report(&format!("warning: could not remove {}: {error}", self.path.display()));
+            note!("warning: could not remove {}: {error}", self.path.display());
         }
     }
 }

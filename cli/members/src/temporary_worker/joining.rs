@@ -12,6 +12,7 @@ use futures::future::select_ok;
 use lote_coordinator::join::client::Error as JoinError;
 use lote_coordinator::join::token::JoinToken;
 use lote_shared::network::{GatewayLookup, PeerIdentity, multiaddr};
+use lote_terminal::outln;
 use lote_worker::users::TaskUsers;
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
@@ -75,7 +76,7 @@ impl Route {
                 };
 
                 if *reason != failure {
-                    super::say(&format!("cannot reach the cluster ({reason}); retrying ..."));
+                    outln!("cannot reach the cluster ({reason}); retrying ...");
                     failure.clone_from(reason);
                 }
                 sleep(RETRY_PAUSE).await;

@@ -8,6 +8,7 @@ use anyhow::{Context, bail, ensure};
 use lote_client::personal_queue;
 use lote_core::state::AdmissionRequest;
 use lote_shared::network::{PeerIdentity, multiaddr};
+use lote_terminal::note;
 use lote_types::model::HostCapacity;
 use lote_worker::WorkerConfig;
 use lote_worker::machine::MachineResources;
@@ -35,7 +36,7 @@ impl SharedMachine {
                 .map_err(anyhow::Error::msg)?
                 .sharing_gpus(settings.tasks_per_gpu);
         if settings.tasks_per_gpu > 1 && resources.has().gpus == 0 {
-            eprintln!("lote: warning: --tasks-per-gpu has no effect, because no GPU is offered");
+            note!("warning: --tasks-per-gpu has no effect, because no GPU is offered");
         }
 
         let is_personal_queue = personal_queue::is_personal(folder.path());
@@ -183,7 +184,7 @@ pub(super) fn choose_task_users(
              --task-users worker"
         ),
         Err(reason) if settings.task_users.is_none() => {
-            eprintln!("lote: tasks run as root, since {reason}");
+            note!("tasks run as root, since {reason}");
             Ok(TaskUsers::Worker)
         }
         chosen => chosen.map_err(anyhow::Error::msg),

@@ -2,6 +2,7 @@
 
 use anyhow::bail;
 use lote_shared::manual::Manual;
+use lote_terminal::Output;
 use std::process::ExitCode;
 
 /// The names of pages in earlier releases, each with the page that has their content.
@@ -64,7 +65,7 @@ fn look_up(manual: &Manual, query: &str) -> Option<String> {
 pub fn main(arguments: &DocsArguments) -> anyhow::Result<ExitCode> {
     let query = arguments.words.join(" ");
     match look_up(Manual::installed(), &query) {
-        Some(text) => print!("{text}"),
+        Some(text) => Output::Stdout.print(&text),
         None => bail!("no page of the manual matches `{query}`; `lote docs` lists all pages"),
     }
     Ok(ExitCode::SUCCESS)

@@ -9,6 +9,7 @@ use lote_api::usage::LimitList;
 use lote_client::common_options::{ClientOptions, client};
 use lote_client::{Client, encode_segment};
 use lote_commands::job::list::{JobListFilter, fetch_newest};
+use lote_terminal::outln;
 use serde_json::Value;
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -152,7 +153,7 @@ pub async fn main(root: Command, arguments: NamesArguments) -> anyhow::Result<()
         .await??;
 
     let prefix = arguments.words.last().map_or("", String::as_str);
-    names.iter().filter(|name| name.starts_with(prefix)).for_each(|name| println!("{name}"));
+    names.iter().filter(|name| name.starts_with(prefix)).for_each(|name| outln!("{name}"));
     Ok(())
 }
 

@@ -12,6 +12,7 @@ use lote_api::job_filter::TaskDetail;
 use lote_api::resource_usage::MachineUse;
 use lote_jobs::submit::getopt::ValueKind::{Nothing, Value};
 use lote_jobs::submit::getopt::{alias, works};
+use lote_terminal::errln;
 use std::process::ExitCode;
 
 pub const COMMAND: SlurmCommand = SlurmCommand {
@@ -87,7 +88,7 @@ async fn report(invocation: SlurmInvocation) -> anyhow::Result<String> {
     let client = invocation::client()?;
     let rows = selection.fetch_rows_once_started(&client, TaskDetail::Open).await?;
     for id in selection.ids.iter().filter(|id| !rows.iter().any(|row| id.matches(row))) {
-        eprintln!(
+        errln!(
             "sstat: error: no steps running for job {}; for a job that has ended, use sacct or \
              seff",
             id.job

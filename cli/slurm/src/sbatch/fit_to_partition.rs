@@ -14,6 +14,7 @@ use lote_jobs::submit::slurm::{Directives, JobRequest, JobSize, RequestDefaults}
 use lote_jobs::submit::slurm_settings::SlurmSettings;
 use lote_shared::clock;
 use lote_steps::placement::Distribution;
+use lote_terminal::errln;
 use lote_types::model::{OutputTo, PoolState, Ranks, RemoteChoice, RemoteName, is_qos_among};
 use lote_types::spec::slurm::SlurmJobOptions;
 use lote_types::spec::slurm::mail::MailEvent;
@@ -75,7 +76,7 @@ pub async fn prepare(
 
     let command = if let SubmitMode::Attached(command) = mode { command } else { COMMAND.name };
     for warning in &job.request.warnings {
-        eprintln!("{command}: warning: {warning}");
+        errln!("{command}: warning: {warning}");
     }
 
     job.size.order.partition = pool.clone().unwrap_or_default();

@@ -9,6 +9,7 @@ use lote_jobs::submit::stdin::{self, StdinOwnership};
 use lote_steps::inherited_environment::variable;
 use lote_steps::launcher::terminal_size;
 use lote_steps::request::{StepRequest, StreamTarget};
+use lote_terminal::errln;
 use std::process::ExitCode;
 
 /// The job's script, which calls `srun` again to start the step.
@@ -95,7 +96,7 @@ pub fn take_input(
         _ => "standard input is shared with the calling script",
     };
 
-    eprintln!("{command}: warning: the program gets no input, because {reason}; {remedy}");
+    errln!("{command}: warning: the program gets no input, because {reason}; {remedy}");
     Ok(None)
 }
 

@@ -7,6 +7,7 @@ use lote_api::task_table::{TaskRow, TaskStatus};
 use lote_client::jobs::latest_runs;
 use lote_client::{Client, api_error};
 use lote_terminal::output::one_line;
+use lote_terminal::{Output, note};
 use std::io::{self, BufWriter, Write};
 
 /// Maximum number of outputs that are prefetched.
@@ -32,9 +33,7 @@ pub(super) async fn print(client: &Client, arguments: &CatArguments) -> anyhow::
         // A task that was cancelled while it waited has no output.
         rows.retain(|row| row.status == TaskStatus::Failed && row.run_ms.is_some());
         if rows.is_empty() {
-            eprintln!(
-                "lote: no task of this job failed while running, so there is no output to show"
-            );
+            note!("no task of this job failed while running, so there is no output to show");
         }
     }
 
@@ -44,7 +43,8 @@ pub(super) async fn print(client: &Client, arguments: &CatArguments) -> anyhow::
     let mut missing = 0;
     while let Some((row, prefetched)) = fetched.next().await {
         let tag = arguments.tag.then(|| one_line(row.input_or_id()));
-        let mut out = TaggingWriter { tag, is_mid_line: false, out: BufWriter::new(io::stdout()) };
+        let mut out =
+            TaggingWriter { tag, is_mid_line: false, out: BufWriter::new(Output::Stdout) };
         if arguments.failed && !arguments.tag {
             writeln!(out, "==> {} <==", heading(row))?;
         }
@@ -66,9 +66,9 @@ pub(super) async fn print(client: &Client, arguments: &CatArguments) -> anyhow::
             let reason = api_error::format_error(&error);
             // Some errors name the task themselves.
             if reason.starts_with(&format!("{task} ")) {
-                eprintln!("lote: {reason}");
+                note!("{reason}");
             } else {
-                eprintln!("lote: {task}: {reason}");
+                note!("{task}: {reason}");
             }
         }
     }

@@ -8,6 +8,7 @@ use crate::submit::start_conditions::AfterSpec;
 use lote_api::task_table::TaskRow;
 use lote_client::jobs::latest_runs;
 use lote_client::{Client, error_status};
+use lote_terminal::note;
 use lote_types::model::{JobId, TaskId};
 use lote_types::parse::parallel_placeholders::SweepEntry;
 use lote_types::spec::table_row::RowKey;
@@ -39,9 +40,9 @@ impl EarlierStage {
                 // The submission reports a job that does not exist.
                 Err(error) if error_status(&error) == Some(404) => {}
                 // A user may follow a job without the right to read it.
-                Err(error) if error_status(&error) == Some(403) => eprintln!(
-                    "lote: warning: you do not have permission to read the tasks of job `{job}`, \
-                     so your rows are paired with that job's tasks by task number only"
+                Err(error) if error_status(&error) == Some(403) => note!(
+                    "warning: you do not have permission to read the tasks of job `{job}`, so your \
+                     rows are paired with that job's tasks by task number only"
                 ),
                 Err(error) => {
                     return Err(error.context(format!("could not read the tasks of job `{job}`")));
