@@ -120,12 +120,13 @@ fn find_processes(keeper: &Keeper, keys: &[String]) -> Vec<u32> {
     find_processes_by_key(keeper, keys).into_values().flatten().collect()
 }
 
-/// Finds the processes of each of these attempts that has any.
+/// Finds the processes of each of these attempts that has any. They include zombies, whose
+/// processor time would otherwise leave the sum, and count again when their parent waits for them.
 pub(super) fn find_processes_by_key(
     keeper: &Keeper,
     keys: &[String],
 ) -> BTreeMap<String, BTreeSet<u32>> {
-    let processes = process_tree::list_processes();
+    let (processes, mut zombies) = process_tree::list_with_zombies();
     let (owners, has_container) = {
         let table = &keeper.lock().table;
         (
@@ -154,6 +155,11 @@ pub(super) fn find_processes_by_key(
                 found.entry(key.clone()).or_default().insert(*id);
             }
         }
+    }
+
+    for ids in found.values_mut() {
+        let ended: Vec<u32> = ids.iter().filter_map(|id| zombies.remove(id)).flatten().collect();
+        ids.extend(ended);
     }
     found
 }

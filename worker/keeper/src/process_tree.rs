@@ -49,7 +49,13 @@ pub struct ProcessOwner {
 
 /// Every living process of the machine, zombies left out.
 pub fn list_processes() -> BTreeMap<u32, ProcessInfo> {
+    list_with_zombies().0
+}
+
+/// The living processes, and the zombies of each parent.
+pub(crate) fn list_with_zombies() -> (BTreeMap<u32, ProcessInfo>, BTreeMap<u32, Vec<u32>>) {
     let mut processes = BTreeMap::new();
+    let mut zombies: BTreeMap<u32, Vec<u32>> = BTreeMap::new();
     let entries = match fs::read_dir("/proc") {
         Ok(entries) => entries,
         Err(error) => {
@@ -60,7 +66,7 @@ pub fn list_processes() -> BTreeMap<u32, ProcessInfo> {
                     "could not list /proc; processes of tasks may escape their limits"
                 )
             });
-            return processes;
+            return (processes, zombies);
         }
     };
 
@@ -68,16 +74,21 @@ pub fn list_processes() -> BTreeMap<u32, ProcessInfo> {
         let Some(pid) = entry.file_name().to_str().and_then(|name| name.parse::<u32>().ok()) else {
             continue;
         };
-        if let Some(process) = read_process(pid) {
-            processes.insert(pid, process);
+        let Some(stat) = ProcessStat::read(pid) else { continue };
+        match living_process(&stat) {
+            Some(process) => _ = processes.insert(pid, process),
+            None => zombies.entry(stat.parent).or_default().push(pid),
         }
     }
-    processes
+    (processes, zombies)
 }
 
 fn read_process(pid: u32) -> Option<ProcessInfo> {
-    let ProcessStat { has_exited, parent, group, session, start_ticks, .. } =
-        ProcessStat::read(pid)?;
+    living_process(&ProcessStat::read(pid)?)
+}
+
+fn living_process(stat: &ProcessStat) -> Option<ProcessInfo> {
+    let ProcessStat { has_exited, parent, group, session, start_ticks, .. } = *stat;
     (!has_exited).then_some(ProcessInfo { parent, group, session, start_ticks })
 }
 

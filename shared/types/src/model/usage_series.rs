@@ -63,7 +63,8 @@ pub struct UsageSample<'a> {
     /// The processor time so far.
     pub cpu_ms: u64,
     pub memory_mib: u64,
-    /// The highest resident size that one of the processes has had.
+    /// The highest resident size that one of the processes has had. It includes files that were
+    /// mapped at the time, so the points do not use it.
     pub high_water_mib: u64,
     /// The mapped files in that process's present resident size. They do not count as its memory.
     pub mapped_mib: u64,
@@ -94,11 +95,6 @@ impl UsageSeries {
         self.gpu_memory_mib =
             sample.gpus.iter().filter_map(|gpu| gpu.all_mib).min().or(self.gpu_memory_mib);
 
-        // A new high-water mark reveals a peak between two samples.
-        let mut peak_mib = sample.memory_mib;
-        if sample.high_water_mib > self.high_water_mib {
-            peak_mib = peak_mib.max(sample.high_water_mib.saturating_sub(sample.mapped_mib));
-        }
         self.high_water_mib = sample.high_water_mib;
 
         let loads = sample.gpus.iter().filter_map(|gpu| gpu.load_percent).map(u64::from);
@@ -108,7 +104,7 @@ impl UsageSeries {
         let point = UsagePoint {
             length_ms,
             cpu_percent: level(cpu_ms.saturating_mul(100) / length_ms),
-            memory_mib: UsageLevel { peak: peak_mib, ..level(sample.memory_mib) },
+            memory_mib: level(sample.memory_mib),
             gpu_percent: gpu_percent.map(level).unwrap_or_default(),
             gpu_memory_mib: gpu_memory_mib.map(level).unwrap_or_default(),
         };
@@ -207,14 +203,14 @@ mod tests {
     }
 
     #[test]
-    fn a_peak_between_two_samples_counts_once() {
+    fn a_file_that_was_mapped_between_two_samples_is_no_peak() {
         let mut series = UsageSeries::default();
         for (at_ms, high_water_mib) in [(2_000, 130), (4_000, 930), (6_000, 930)] {
             series.add(UsageSample { high_water_mib, mapped_mib: 30, ..sample(at_ms, 0, 100) });
         }
 
         let peaks: Vec<u64> = series.points.iter().map(|point| point.memory_mib.peak).collect();
-        assert_eq!((peaks, series.total().memory_mib.mean()), (vec![100, 900, 100], Some(100)));
+        assert_eq!((peaks, series.total().memory_mib.mean()), (vec![100, 100, 100], Some(100)));
     }
 
     #[test]
