@@ -19,8 +19,7 @@ impl LocalTerminal {
              run a command without a terminal",
         )?;
         // Use a default for a size of 0, which some terminals without a window report.
-        let or_default =
-            |or_default: u16, default: u16| if or_default == 0 { default } else { or_default };
+        let or_default = |value: u16, default: u16| if value == 0 { default } else { value };
         Ok(LocalTerminal {
             rows: or_default(size.ws_row, 24),
             columns: or_default(size.ws_col, 80),

@@ -119,7 +119,7 @@ fn print_bug_table(seeds: u64) -> ExitCode {
         outln!("| `{bug}` | {about} | {scenario} | {seed} | `{invariant}` |");
     };
     let first_invariant = |violations: &[OracleViolation]| {
-        violations.first().map_or("not finished", |first_invariant| first_invariant.invariant)
+        violations.first().map_or("not finished", |violation| violation.invariant)
     };
 
     for bug in Sabotage::ALL.iter().copied() {

@@ -235,6 +235,7 @@ fn render_table(
 
     // Rows are split only by the columns that are shown.
     let is_by_state = ["statecompact", "statelong"].iter().any(|name| shows(name));
+    let is_by_cores = shows("cpus") || shows("cores") || shows("socketcorethread");
     let is_by_host = invocation.has("Node") || shows("nodehost") || shows("nodeaddr");
 
     let mut groups: Vec<NodeGroup<'_>> = Vec::new();
@@ -254,7 +255,7 @@ fn render_table(
                     && (!shows("freemem") || other.unused_memory_mib() == host.unused_memory_mib())
                     && (!shows("cpusload") || other.load_hundredths() == host.load_hundredths())
                     && (!shows("features") || other.labels == host.labels)
-                    && (!shows("cpus") || other.cores == host.cores)
+                    && (!is_by_cores || other.cores == host.cores)
                     && (!shows("memory") || other.memory_mib == host.memory_mib)
             };
             match groups[first_group..].iter_mut().find(fits) {

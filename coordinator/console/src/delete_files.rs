@@ -1,20 +1,22 @@
 //! Deletes files and folders of a container, after a confirmation page that counts them.
 
 use super::button_actions::{ActionOutcome, SubmittedForm};
-use super::layout::{FormAction, HtmlPage, button};
+use super::layout::{FormAction, HtmlPage, button, not_found_page};
 use super::page_url::{PageUrl, link};
 use super::{PageRequest, format};
 use futures::{StreamExt, stream};
 use lote_coordinator::api::batch::errors::{Code, Error};
 use lote_coordinator::auth::rights::{ResourceRef, Right, refusal_message};
-use lote_core::state::Action;
 use lote_core::state::blobs::{BlobAction, BlobListEntry};
+use lote_core::state::{Action, Refusal};
 use lote_types::format::size;
 use maud::html;
 
 /// Number of files listed per batch.
 const BATCH_SIZE: usize = 1_000;
 const CONCURRENT_DELETES_MAX: usize = 64;
+
+type FileWithLength = (String, u64);
 
 /// Lists one batch of the files with `prefix`, starting at `marker` inclusive. Also returns the
 /// next batch's marker.
@@ -23,22 +25,17 @@ fn list_batch(
     container: &str,
     prefix: &str,
     marker: &str,
-) -> (Vec<(String, u64)>, Option<String>) {
+) -> Result<(Vec<FileWithLength>, Option<String>), Refusal> {
     request.console.api.engine.read(|cluster| {
         let account = request.visitor.caller.account;
-        let Ok(page) =
-            cluster.blobs().list_blobs(account, container, prefix, None, marker, BATCH_SIZE)
-        else {
-            return (Vec::new(), None);
-        };
+        let page =
+            cluster.blobs().list_blobs(account, container, prefix, None, marker, BATCH_SIZE)?;
 
         let name_and_length = |item: BlobListEntry| match item {
-            BlobListEntry::Blob(name, name_and_length) => {
-                Some((name.to_owned(), name_and_length.content.length))
-            }
+            BlobListEntry::Blob(name, blob) => Some((name.to_owned(), blob.content.length)),
             BlobListEntry::Prefix(_) => None,
         };
-        (page.items.into_iter().filter_map(name_and_length).collect(), page.next)
+        Ok((page.items.into_iter().filter_map(name_and_length).collect(), page.next))
     })
 }
 
@@ -56,7 +53,10 @@ pub async fn page(request: &PageRequest, address: &PageUrl, container: &str) -> 
     let mut bytes = 0;
     let mut marker = String::new();
     loop {
-        let (found, next) = list_batch(request, container, name, &marker);
+        // A listing fails only if the container does not exist.
+        let Ok((found, next)) = list_batch(request, container, name, &marker) else {
+            return not_found_page();
+        };
         let matching = found.iter().filter(|(found, _)| is_folder(name) || found == name);
         matching.for_each(|(_, length)| (files, bytes) = (files + 1, bytes + length));
 
@@ -125,7 +125,7 @@ pub async fn delete_files(
     let mut deleted = 0;
     let mut marker = String::new();
     loop {
-        let (found, next) = list_batch(request, container, name, &marker);
+        let (found, next) = list_batch(request, container, name, &marker)?;
         let matching = found
             .into_iter()
             .map(|(found, _)| found)

@@ -11,7 +11,7 @@ pub fn node(id: &str) -> String {
         let (_, rest) = id.strip_prefix("tvm-")?.split_once('_')?;
         rest.split_once('-')?.0.parse::<u32>().ok()
     };
-    parse_number().map_or_else(|| id.to_owned(), |parse_number| format!("node-{parse_number}"))
+    parse_number().map_or_else(|| id.to_owned(), |number| format!("node-{number}"))
 }
 
 /// The cores of a known node size, and otherwise its name.

@@ -43,10 +43,12 @@ pub async fn receive<T: DeserializeOwned>(
     stream: &mut (impl AsyncRead + Unpin),
 ) -> Result<Option<T>, DataStreamError> {
     let mut prefix = [0; 4];
-    match stream.read_exact(&mut prefix).await {
+    let (first, rest) = prefix.split_at_mut(1);
+    match stream.read_exact(first).await {
         Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => return Ok(None),
         other => other.map(|_| ())?,
     }
+    stream.read_exact(rest).await?;
 
     let length = u32::from_be_bytes(prefix);
     match length {
@@ -63,4 +65,15 @@ pub async fn receive<T: DeserializeOwned>(
     }
 
     Ok(Some(codec::decode(VERSION, &body, u64::from(FRAME_MAX))?))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn a_part_of_a_length_is_no_clean_end() {
+        assert!(matches!(receive::<u8>(&mut &[][..]).await, Ok(None)));
+        assert!(matches!(receive::<u8>(&mut &[0, 0][..]).await, Err(DataStreamError::Io(_))));
+    }
 }

@@ -76,6 +76,7 @@ impl<'a> WriteBack<'a> {
         let conflict_folder = ConflictFolder::new(&self.target.job, &origin.author.task);
         let mut folder = DiskFolder::new(&self.root, tree, &conflict_folder);
         let report = deliver(&mut folder, self.ledger.ledger(), arrival);
+        let report = folder.adjust_error.take().map_or(report, Err);
         let report = report.map(|report| self.add_notices(report, arrival, &conflict_folder));
 
         // A recorded file of a round that is missing counts as deleted by the user. So a power cut

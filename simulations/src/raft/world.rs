@@ -88,40 +88,34 @@ impl RaftWorld {
 
     /// Checks an applied entry: the state must match that of other members at this index, and time
     /// must not go backwards.
-    pub fn applied(&self, member: MemberId, check_applied: &Applied) {
-        let index = check_applied.index().unwrap_or(0);
-        self.trace(TraceSource::Member(member), "applied", &check_applied.hash, || {
-            format!("entry {:?} at {} ms", check_applied.id, check_applied.now.0)
+    pub fn applied(&self, member: MemberId, applied: &Applied) {
+        let index = applied.index().unwrap_or(0);
+        self.trace(TraceSource::Member(member), "applied", &applied.hash, || {
+            format!("entry {:?} at {} ms", applied.id, applied.now.0)
         });
         self.count(|counts| counts.applied += 1);
 
         let (other, previous_time) = {
             let mut inner = self.inner.lock();
-            let previous_time = inner
-                .applied
-                .range(..index)
-                .next_back()
-                .map(|(_, check_applied)| check_applied.now);
-            (
-                inner.applied.entry(index).or_insert_with(|| check_applied.clone()).clone(),
-                previous_time,
-            )
+            let previous_time =
+                inner.applied.range(..index).next_back().map(|(_, applied)| applied.now);
+            (inner.applied.entry(index).or_insert_with(|| applied.clone()).clone(), previous_time)
         };
 
-        if other != *check_applied {
+        if other != *applied {
             let message = format!(
-                "log entry {index} is {check_applied:?} on member {member}, but {other:?} on \
+                "log entry {index} is {applied:?} on member {member}, but {other:?} on \
                  another member"
             );
             self.report_violation("replicas_identical_at_same_index", message);
         }
         if let Some(previous_time) =
-            previous_time.filter(|previous_time| *previous_time > check_applied.now)
+            previous_time.filter(|previous_time| *previous_time > applied.now)
         {
             let message = format!(
                 "log entry {index} has the timestamp {}, which is earlier than the previous \
                  entry's timestamp {previous_time}",
-                check_applied.now
+                applied.now
             );
             self.report_violation("time_never_runs_backwards", message);
         }

@@ -303,11 +303,7 @@ fn find_matches(file: &OutputFile, context: &UploadContext) -> OutputMatches {
     // Report unreadable paths only inside these folders. Elsewhere they are common, and are not the
     // task's output.
     let is_task_path = |path: &Path| {
-        context
-            .folder
-            .iter()
-            .chain([&context.node_root])
-            .any(|is_task_path| is_within(path, is_task_path))
+        context.folder.iter().chain([&context.node_root]).any(|folder| is_within(path, folder))
     };
     let is_pattern_base = |obstacle: &SearchProblem| obstacle.path == pattern.base;
     matches.obstacles.extend(

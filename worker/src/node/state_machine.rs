@@ -253,8 +253,7 @@ impl NodeMachine {
 
     /// Whether nothing runs and no report waits to be sent or acknowledged.
     pub fn is_quiet(&self) -> bool {
-        let is_start_task_active =
-            self.start.as_ref().is_some_and(|is_start_task_active| is_start_task_active.active);
+        let is_start_task_active = self.start.as_ref().is_some_and(|start| start.active);
         self.running.is_empty()
             && self.unacknowledged.is_empty()
             && self.pending.is_empty()

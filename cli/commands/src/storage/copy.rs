@@ -208,17 +208,19 @@ async fn download(client: &Client, from: &RemotePath, to: &Path) -> anyhow::Resu
 
     let total = files.len();
     let is_unchanged = |path: &Path, fingerprint: Option<BlobFingerprint>| {
-        let has_length = fs::metadata(path).is_ok_and(|blobs| {
-            Some(blobs.len()) == fingerprint.map(|fingerprint| fingerprint.length)
+        let has_length = fs::metadata(path).is_ok_and(|local| {
+            Some(local.len()) == fingerprint.map(|fingerprint| fingerprint.length)
         });
         Ok::<_, anyhow::Error>(has_length && Some(fingerprint_file(path)?) == fingerprint)
     };
     let missing = tokio::task::spawn_blocking(move || {
-        let compared = files.into_iter().map(|file| Ok((is_unchanged(&file.1, file.3)?, file)));
-        let compared = compared.filter_map(|blobs: anyhow::Result<_>| {
-            blobs.map(|(is_unchanged, file)| (!is_unchanged).then_some(file)).transpose()
-        });
-        compared.collect::<anyhow::Result<Vec<_>>>()
+        let mut missing = Vec::new();
+        for (name, target, length, fingerprint) in files {
+            if !is_unchanged(&target, fingerprint)? {
+                missing.push((name, target, length, fingerprint));
+            }
+        }
+        anyhow::Ok(missing)
     })
     .await??;
 
@@ -301,6 +303,9 @@ async fn copy_remote(
     to: &RemotePath,
 ) -> anyhow::Result<CopyTotals> {
     let blobs = list_remote(client, from).await?;
+    // An empty container exists, but an empty folder does not.
+    ensure!(!blobs.is_empty() || from.name.is_empty(), "there is no `{from}` on the cluster");
+
     client.ensure_container(&to.container).await?;
     let totals = CopyTotals {
         files: blobs.len(),

@@ -87,15 +87,16 @@ async fn find_socket_path(client: &Client, id: &str) -> anyhow::Result<String> {
     let path = exec_path(&job, &task);
     // Send a local worker's proof of the user's identity if available, and let the coordinator
     // decide whether the job needs the proof.
-    Ok(match VouchedSubmitter::find(client).await.ok().flatten() {
+    Ok(match VouchedSubmitter::find(client).await {
         // The client encodes the query, except for `&`.
-        Some(person) => {
+        Ok(Some(person)) => {
             format!(
                 "{path}?voucher={}",
                 person.vouched(path.clone()).await?.to_string().replace('&', "%26")
             )
         }
-        None => path,
+        Err(error) if lote_client::is_transient(&error) => return Err(error),
+        Ok(None) | Err(_) => path,
     })
 }
 

@@ -208,7 +208,7 @@ impl Cluster {
         }
 
         let is_past_retention =
-            |expired: &&TokenRecord| context.now.since_ms(expired.expires) > TOKEN_RETENTION_MS;
+            |token: &&TokenRecord| context.now.since_ms(token.expires) > TOKEN_RETENTION_MS;
         let expired: Vec<TokenId> = tokens
             .values()
             .filter(is_past_retention)

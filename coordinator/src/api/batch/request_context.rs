@@ -159,14 +159,14 @@ impl Query {
 pub fn parse_preconditions(headers: &HeaderMap) -> Result<Precondition, Error> {
     let text_value = |name: &str| headers.get(name).and_then(|value| value.to_str().ok());
     let tags = |name: &str| {
-        text_value(name).map(|text_value| text_value.split(',').map(bare_etag).collect::<Vec<_>>())
+        text_value(name).map(|text| text.split(',').map(bare_etag).collect::<Vec<_>>())
     };
     let date = |name: &str| {
-        let parse = |text_value: &str| {
+        let parse = |text: &str| {
             let error = Error::new(Code::InvalidHeaderValue)
                 .with("HeaderName", name)
-                .with("HeaderValue", text_value);
-            Timestamp::parse(text_value).ok_or(error)
+                .with("HeaderValue", text);
+            Timestamp::parse(text).ok_or(error)
         };
         text_value(name).map(parse).transpose()
     };

@@ -72,12 +72,9 @@ fn write_url_with_identity(object: &mut ObjectWriter, name: &str, url: &str) {
 
 /// Writes `containerSettings` for a start, job preparation or job release task. Other tasks store
 /// theirs as raw JSON (`others`).
-fn container(object: &mut ObjectWriter, write_container_settings: Option<&Container>) {
-    if let Some(write_container_settings) = write_container_settings {
-        object.echo(
-            &serde_json::json!({ "containerSettings": to_json(write_container_settings) })
-                .to_string(),
-        );
+fn container(object: &mut ObjectWriter, settings: Option<&Container>) {
+    if let Some(settings) = settings {
+        object.echo(&serde_json::json!({ "containerSettings": to_json(settings) }).to_string());
     }
 }
 
@@ -149,19 +146,19 @@ fn write_failure_info(object: &mut ObjectWriter, info: Option<&FailureInfo>) {
     failure(object, "failureInfo", info);
 }
 
-fn failure(object: &mut ObjectWriter, name: &str, write_failure: Option<&FailureInfo>) {
-    let Some(write_failure) = write_failure else { return };
+fn failure(object: &mut ObjectWriter, name: &str, failure: Option<&FailureInfo>) {
+    let Some(failure) = failure else { return };
     object.object(name, |object| {
         object.text(
             "category",
-            match write_failure.category {
+            match failure.category {
                 FailureCategory::UserError => "usererror",
                 FailureCategory::ServerError => "servererror",
             },
         );
-        object.text("code", &write_failure.code);
-        object.text("message", &write_failure.message);
-        object.list("details", &write_failure.details, name_value);
+        object.text("code", &failure.code);
+        object.text("message", &failure.message);
+        object.list("details", &failure.details, name_value);
     });
 }
 

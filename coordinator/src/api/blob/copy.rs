@@ -508,7 +508,8 @@ fn root_cause(error: &dyn std::error::Error) -> String {
     format!("The source cannot be reached: {cause}.")
 }
 
-/// Extracts a blob's headers and metadata from the source's response.
+/// Extracts a blob's headers and metadata from the source's response. Leaves out what Lote would
+/// refuse in an upload, because the caller cannot change what another server sends.
 fn headers_and_metadata(response: &reqwest::Response) -> (Headers, Metadata) {
     let value = |name: &str| {
         let value = response.headers().get(name)?.to_str().ok()?;
@@ -529,7 +530,8 @@ fn headers_and_metadata(response: &reqwest::Response) -> (Headers, Metadata) {
         let name = name.as_str().strip_prefix("x-ms-meta-")?;
         Some((name.to_owned(), value.to_str().ok()?.to_owned()))
     });
-    let mut metadata: Metadata = entries.collect();
+    let mut metadata: Metadata =
+        entries.filter(|(name, _)| super::request_context::is_metadata_name(name)).collect();
     metadata.sort();
     let size: usize = metadata.iter().map(|(name, value)| name.len() + value.len()).sum();
     if size > super::request_context::METADATA_MAX {

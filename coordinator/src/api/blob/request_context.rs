@@ -58,6 +58,12 @@ impl<'a> BlobRequestHead<'a> {
     }
 }
 
+/// Listings use the names of metadata as XML elements, so only identifiers are allowed.
+pub(super) fn is_metadata_name(name: &str) -> bool {
+    name.starts_with(|first: char| !first.is_ascii_digit())
+        && name.bytes().all(|byte| byte.is_ascii_alphanumeric() || byte == b'_')
+}
+
 pub struct BlobCall<'a> {
     pub api: &'a BlobApi,
     pub head: BlobRequestHead<'a>,
@@ -299,9 +305,7 @@ impl<'a> BlobCall<'a> {
         let mut metadata = Metadata::new();
         for (name, value) in self.head.headers {
             let Some(name) = name.as_str().strip_prefix("x-ms-meta-") else { continue };
-            let mut bytes = name.bytes();
-            let starts_validly = bytes.next().is_some_and(|b| b.is_ascii_alphabetic() || b == b'_');
-            if !starts_validly || !bytes.all(|b| b.is_ascii_alphanumeric() || b == b'_') {
+            if !is_metadata_name(name) {
                 let reason = format!(
                     "`{name}` may contain only letters, digits and `_`, and must not begin with \
                      a digit."

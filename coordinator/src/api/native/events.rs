@@ -246,17 +246,17 @@ async fn list(
     })
 }
 
-fn failure(render_failure: &FailureInfo) -> EventFailure {
-    let category = match render_failure.category {
+fn failure(failure: &FailureInfo) -> EventFailure {
+    let category = match failure.category {
         FailureCategory::UserError => "UserError",
         FailureCategory::ServerError => "ServerError",
     };
 
     EventFailure {
         category: category.to_owned(),
-        code: render_failure.code.clone(),
-        end_cause: render_failure.end_cause(),
-        message: render_failure.message.clone(),
+        code: failure.code.clone(),
+        end_cause: failure.end_cause(),
+        message: failure.message.clone(),
     }
 }
 

@@ -25,6 +25,8 @@ pub struct DiskFolder<'a, R> {
     writers: WriterDetector,
     /// The metadata of the paths at the time when they were judged.
     inspected: BTreeMap<Vec<u8>, Metadata>,
+    /// Why a time or a mode could not be set. This fails the delivery at its end.
+    pub adjust_error: Option<io::Error>,
 }
 
 pub fn growing_version(file: &File) -> io::Result<DeliveredVersion> {
@@ -44,6 +46,7 @@ impl<'a, R: Read + Seek> DiskFolder<'a, R> {
             conflict_folder,
             writers: WriterDetector::default(),
             inspected: BTreeMap::new(),
+            adjust_error: None,
         }
     }
 
@@ -54,6 +57,24 @@ impl<'a, R: Read + Seek> DiskFolder<'a, R> {
             Err(error) if is_obstruction(&error) => Ok(None),
             Err(error) => Err(self.root.error_at(path, &error)),
         }
+    }
+
+    fn try_adjust(&self, entry: &TreeEntry, mode: ModeChange) -> io::Result<()> {
+        if let Some(EntryContent::Link { .. }) = entry.content {
+            let (folder, name) = split(&entry.path);
+            return entry.stamp_time_at(self.root.open_folder(folder)?, name);
+        }
+
+        let file = self.root.open_file(&entry.path, OFlags::RDONLY)?;
+        let metadata = file.metadata()?;
+        if entry.is_folder() && metadata.is_dir() {
+            entry.stamp_time_at(&file, b".").and(change_mode(&file, mode))?;
+        } else if !entry.is_folder() && metadata.is_file() && metadata.nlink() == 1 {
+            // `make` relies on the time of a file that was written with the same content.
+            entry.stamp_time(&file)?;
+            change_mode(&file, mode)?;
+        }
+        Ok(())
     }
 
     fn write_entry(
@@ -224,22 +245,12 @@ impl<R: Read + Seek> DestinationFolder for DiskFolder<'_, R> {
     }
 
     fn adjust(&mut self, entry: &TreeEntry, mode: ModeChange) {
-        // Errors are expected on another user's files, whose time and mode the task could not have
-        // set in place either.
-        if let Some(EntryContent::Link { .. }) = entry.content {
-            let (folder, name) = split(&entry.path);
-            let _ = self.root.open_folder(folder).and_then(|at| entry.stamp_time_at(at, name));
-            return;
-        }
-
-        let Ok(file) = self.root.open_file(&entry.path, OFlags::RDONLY) else { return };
-        let Ok(metadata) = file.metadata() else { return };
-        if entry.is_folder() && metadata.is_dir() {
-            let _ = entry.stamp_time_at(&file, b".");
-            let _ = change_mode(&file, mode);
-        } else if !entry.is_folder() && metadata.is_file() && metadata.nlink() == 1 {
-            // `make` relies on the time of a file that was written with the same content.
-            let _ = entry.stamp_time(&file).and_then(|()| change_mode(&file, mode));
+        // An obstruction is expected on another user's files, whose time and mode the task could
+        // not have set in place either. The same holds for a file system without them.
+        if let Err(error) = self.unless_obstructed(&entry.path, self.try_adjust(entry, mode))
+            && error.kind() != io::ErrorKind::Unsupported
+        {
+            self.adjust_error.get_or_insert(error);
         }
     }
 

@@ -16,7 +16,7 @@ use lote_types::spec::{
 /// Writes a job's manager, preparation and release tasks.
 pub fn write(object: &mut ObjectWriter, job: &JobSpec) {
     if let Some(task) = &job.manager {
-        object.object("jobManagerTask", |object| manager(object, task));
+        object.object("jobManagerTask", |object| write_manager(object, task));
     }
     if let Some(task) = &job.preparation {
         object.object("jobPreparationTask", |object| write_preparation(object, task));
@@ -49,40 +49,40 @@ fn write_auto_pool(object: &mut ObjectWriter, version: &str, auto: &AutoPool) {
     object.object("pool", |object| pool::write_spec(object, version, &auto.pool));
 }
 
-fn spec(object: &mut ObjectWriter, write_task_spec: &TaskSpec) {
-    object.text("id", write_task_spec.id.as_str());
-    object.maybe_text("displayName", write_task_spec.display_name.as_deref());
-    object.text("commandLine", &write_task_spec.command_line);
-    write_resource_files(object, &write_task_spec.resource_files);
-    write_environment(object, "environmentSettings", &write_task_spec.environment);
-    write_user_identity(object, &write_task_spec.user_identity);
-    object.echo(write_task_spec.others.as_str());
+fn write_task_spec(object: &mut ObjectWriter, spec: &TaskSpec) {
+    object.text("id", spec.id.as_str());
+    object.maybe_text("displayName", spec.display_name.as_deref());
+    object.text("commandLine", &spec.command_line);
+    write_resource_files(object, &spec.resource_files);
+    write_environment(object, "environmentSettings", &spec.environment);
+    write_user_identity(object, &spec.user_identity);
+    object.echo(spec.others.as_str());
 }
 
-fn constraints(object: &mut ObjectWriter, write_constraints: &TaskConstraints) {
+fn constraints(object: &mut ObjectWriter, constraints: &TaskConstraints) {
     object.object("constraints", |object| {
-        object.span("maxWallClockTime", write_constraints.max_wall_clock);
-        object.span("retentionTime", write_constraints.retention);
-        object.number("maxTaskRetryCount", write_constraints.max_retry_count.into());
+        object.span("maxWallClockTime", constraints.max_wall_clock);
+        object.span("retentionTime", constraints.retention);
+        object.number("maxTaskRetryCount", constraints.max_retry_count.into());
     });
 }
 
-fn manager(object: &mut ObjectWriter, write_manager: &ManagerTask) {
-    spec(object, &write_manager.spec);
-    object.list("outputFiles", &write_manager.spec.output_files, task::output_file);
+fn write_manager(object: &mut ObjectWriter, manager: &ManagerTask) {
+    write_task_spec(object, &manager.spec);
+    object.list("outputFiles", &manager.spec.output_files, task::output_file);
     object.object("constraints", |object| {
-        object.span("maxWallClockTime", write_manager.max_wall_clock);
-        object.span("retentionTime", write_manager.retention);
-        object.maybe_number("maxTaskRetryCount", write_manager.max_retry_count.map(i64::from));
+        object.span("maxWallClockTime", manager.max_wall_clock);
+        object.span("retentionTime", manager.retention);
+        object.maybe_number("maxTaskRetryCount", manager.max_retry_count.map(i64::from));
     });
-    object.count("requiredSlots", write_manager.slots.into());
-    object.boolean("killJobOnCompletion", write_manager.kill_job_on_completion);
-    object.boolean("runExclusive", write_manager.run_exclusive);
-    object.boolean("allowLowPriorityNode", write_manager.allow_low_priority_node);
+    object.count("requiredSlots", manager.slots.into());
+    object.boolean("killJobOnCompletion", manager.kill_job_on_completion);
+    object.boolean("runExclusive", manager.run_exclusive);
+    object.boolean("allowLowPriorityNode", manager.allow_low_priority_node);
 }
 
 fn write_preparation(object: &mut ObjectWriter, task: &PreparationTask) {
-    spec(object, &task.spec);
+    write_task_spec(object, &task.spec);
     container(object, task.spec.container.as_deref());
     constraints(object, &task.constraints);
     object.boolean("waitForSuccess", task.wait_for_success);
@@ -90,7 +90,7 @@ fn write_preparation(object: &mut ObjectWriter, task: &PreparationTask) {
 }
 
 fn write_release(object: &mut ObjectWriter, task: &ReleaseTask) {
-    spec(object, &task.spec);
+    write_task_spec(object, &task.spec);
     container(object, task.spec.container.as_deref());
     object.span("maxWallClockTime", task.max_wall_clock);
     object.span("retentionTime", task.retention);

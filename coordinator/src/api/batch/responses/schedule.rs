@@ -44,13 +44,13 @@ pub fn write(object: &mut ObjectWriter, base: &str, version: &str, schedule: &Sc
     write_metadata(object, &schedule.record.spec.metadata);
 }
 
-fn recurrence(object: &mut ObjectWriter, write_recurrence: &Recurrence) {
-    object.maybe_time("doNotRunUntil", write_recurrence.not_before);
-    object.maybe_time("doNotRunAfter", write_recurrence.not_after);
-    if let Some(window) = write_recurrence.start_window {
+fn recurrence(object: &mut ObjectWriter, recurrence: &Recurrence) {
+    object.maybe_time("doNotRunUntil", recurrence.not_before);
+    object.maybe_time("doNotRunAfter", recurrence.not_after);
+    if let Some(window) = recurrence.start_window {
         object.span("startWindow", window);
     }
-    if let Some(interval) = write_recurrence.interval {
+    if let Some(interval) = recurrence.interval {
         object.span("recurrenceInterval", interval);
     }
 }
