@@ -84,6 +84,8 @@ def test_a_crash_is_explained_to_its_owner_alone(people):
     assert "KeyError" not in anna.ok(f"job show {job}")
     with promise(RIGHTS_ARE_KEPT):
         assert "KeyError" not in ben.sees("queue") + ben.sees(f"job show {job}") + str(ben.show(job))
+        assert re.fullmatch(r"FAILED.*\n1( +-){4} +only the job's owner.*\n", ben.ok(f"job failures {job}"))
+    assert re.search(r"(?m)^1 +ended ", ben.ok(f"job tasks {job}"))
 
 
 def test_every_command_takes_a_number(lab, people, gate):

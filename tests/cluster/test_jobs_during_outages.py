@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import itertools
+import json
 import os
 import subprocess
 import time
@@ -117,6 +118,9 @@ def test_a_worker_is_cut_off_for_more_than_the_wait(lab):
     lab = lab()
     lab.cluster.network.cut(lab.submit().host)
     cut = time.time()
+    show = ("show", f"@{lab.job}", "--output", "json")
+    silent = wait_for("the silence", lambda: json.loads(lab.lote(*show))["overview"].get("silentMachine"))
+    assert silent["name"] in lab.cluster.workers and silent["restartsTasks"] and 0 < silent["lostInMs"] <= WAIT * 1000
     wait_for("the second run", lambda: len(lab.runs()) == 2, WAIT + 30)
     assert lab.runs()[1][0] - cut > WAIT - LEASE
     lab.cluster.network.heal()

@@ -34,8 +34,8 @@ struct ReleasedBuild {
     /// Whether a root worker of this release ran tasks as root. The release's tests rely on that
     /// (`tests/released/before_task_users.py`).
     is_before_task_users: bool,
-    /// The release's skipped tests, each with the reason. Most of them assert behaviour that was
-    /// wrong.
+    /// The release's skipped tests, each with the reason. A changed exit code, id, state or JSON
+    /// value is a reason only if the result was wrong, or if a later release disagrees with it.
     skipped_tests: &'static [(&'static str, &'static str)],
 }
 
@@ -69,7 +69,7 @@ const USELESS_PAUSE: (&str, &str) = (
 
 const HELD_WHILE_RUNNING: (&str, &str) = (
     "test_retry.py::test_a_large_retry_is_held_and_cancelled_by_the_name_of_its_job",
-    "a job whose tasks still run is not shown as held",
+    "the later release da4d1c04 shows a held job as running while one of its tasks runs",
 );
 
 const PEER_ID_IN_HINT: (&str, &str) = (

@@ -212,7 +212,7 @@ impl ApiError {
                  line, and `--array 1-1000` creates a task for each number"
                     .to_owned()
             }
-            "TaskFilesUnavailable" => {
+            "TaskFilesUnavailable" if detail(code, &self.message).is_empty() => {
                 "the task's node has been removed or is not responding (see `lote node list \
                  POOL`). Removing a node deletes its files, so have your tasks upload the files \
                  that you need"

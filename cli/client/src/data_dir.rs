@@ -22,6 +22,8 @@ pub const CLUSTER_FILE: &str = "cluster.json";
 pub const CA_FILE: &str = "ca.pem";
 pub const JOINABLE_FILE: &str = "joinable.json";
 pub const ACCOUNT_FILE: &str = "account.json";
+/// Holds the bare process id, by which systemd finds the process of `lote up --detach`.
+pub const PID_FILE: &str = "lote.pid";
 /// Marks the folder of a coordinator that the cluster of its machine's worker does not list.
 pub const SUPERSEDED_FILE: &str = "superseded";
 /// Where commands look for the cluster if no folder is named.
@@ -142,12 +144,15 @@ fn is_own_or_roots(metadata: &fs::Metadata, uid: u32) -> bool {
     [0, uid].contains(&metadata.uid())
 }
 
+/// `HOME`, or else the user's entry in `passwd`, because a web server's scripts have no `HOME`.
+pub fn home_dir() -> Option<PathBuf> {
+    std::env::home_dir().filter(|home| home.is_absolute())
+}
+
 /// The folder in which programs keep this user's state.
 pub fn state_home() -> Option<PathBuf> {
-    let absolute_path_from_env =
-        |name| std::env::var_os(name).map(PathBuf::from).filter(|path| path.is_absolute());
-    absolute_path_from_env("XDG_STATE_HOME")
-        .or_else(|| Some(absolute_path_from_env("HOME")?.join(".local/state")))
+    let from_env = std::env::var_os("XDG_STATE_HOME").map(PathBuf::from);
+    from_env.filter(|path| path.is_absolute()).or_else(|| Some(home_dir()?.join(".local/state")))
 }
 
 /// Searches the folders above `current_dir` for a data folder. Skips other users' folders, which

@@ -2,8 +2,9 @@
 //! followed by one line of JSON with a stable code; standard output stays as it is.
 
 use crate::api_error::{ApiError, format_error};
+use crate::jobs::reference::NameInsteadOfId;
 use crate::sign_in::LoginEnded;
-use crate::{UnansweredKind, unanswered_kind};
+use crate::{UnansweredKind, hidden_queue, unanswered_kind};
 use lote_api::command_codes::CommandCode;
 use lote_api::errors::Code;
 use lote_terminal::output::OutputFormat;
@@ -61,8 +62,10 @@ impl<'a> CodedMessage<'a> {
         CodedMessage { job: Some(job), ..self }
     }
 
-    /// Prints the line of JSON if `output` asks for it. The caller has printed the error's text.
+    /// Ends the report of an error, whose text the caller has printed: names a hidden queue, and
+    /// prints the line of JSON if `output` asks for it.
     pub fn report_as_error(&self, output: OutputFormat) {
+        hidden_queue::point_out();
         if output == OutputFormat::Json {
             errln!("{}", json!({ "error": self }));
         }
@@ -80,6 +83,9 @@ impl<'a> CodedMessage<'a> {
 fn stable_code(error: &anyhow::Error) -> &str {
     if let Some(coded) = error.downcast_ref::<CodedError>() {
         return coded.code;
+    }
+    if error.is::<NameInsteadOfId>() {
+        return Code::JobNotFound.as_str();
     }
     if let Some(refused) = error.downcast_ref::<ApiError>()
         && !refused.specific_code().is_empty()

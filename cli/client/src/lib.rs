@@ -18,6 +18,7 @@ pub mod env_file;
 pub mod error_report;
 mod filtered_jobs;
 pub mod find_members;
+pub mod hidden_queue;
 pub mod hints;
 pub mod interrupts;
 pub mod jobs;

@@ -82,7 +82,9 @@ pub mod jobs_labels {
 }
 
 pub mod jobs_reference {
-    pub use crate::jobs::reference::{resolve_exact as exact, resolve_lenient as to_read};
+    pub use crate::jobs::reference::{
+        resolve_any as resolve_for_logs, resolve_exact as exact, resolve_lenient as to_read,
+    };
 }
 
 pub mod jobs_runs {

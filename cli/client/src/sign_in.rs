@@ -330,7 +330,7 @@ pub fn delete_login() -> anyhow::Result<bool> {
 
 fn config_folder() -> Option<PathBuf> {
     let base = absolute_path_from_env("XDG_CONFIG_HOME")
-        .or_else(|| Some(absolute_path_from_env("HOME")?.join(".config")))?;
+        .or_else(|| Some(crate::data_dir::home_dir()?.join(".config")))?;
     is_owned_by_user(&base).then(|| base.join("lote"))
 }
 

@@ -21,6 +21,9 @@ pub fn read_up_to(file: &Path, bytes_max: u64) -> anyhow::Result<String> {
 pub fn read_bytes(file: &Path, bytes_max: u64) -> anyhow::Result<Vec<u8>> {
     let mut bytes = Vec::new();
     let has_more = File::open(file).and_then(|mut opened| {
+        if opened.metadata()?.len() > bytes_max {
+            return Ok(true);
+        }
         (&mut opened).take(bytes_max).read_to_end(&mut bytes)?;
         // One more byte in `bytes` would double its memory.
         Ok(bytes.len() as u64 == bytes_max && opened.read(&mut [0])? > 0)

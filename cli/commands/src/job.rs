@@ -141,7 +141,7 @@ pub fn main(command: JobCommand) -> anyhow::Result<ExitCode> {
             JobCommand::Submit(submit) => return submit::submit(*submit).await,
             JobCommand::Wait { all: true, common, .. } => return wait::wait_for_own(&common).await,
             JobCommand::Wait { job, common, .. } => {
-                return wait::wait_for_named(&common, &job).await;
+                return wait::wait_for_named(&common, &job, false).await;
             }
             JobCommand::List(list) => list::main(&list).await?,
             JobCommand::Show { job, common } => {
@@ -180,6 +180,11 @@ pub fn main(command: JobCommand) -> anyhow::Result<ExitCode> {
 
         Ok(ExitCode::SUCCESS)
     })?
+}
+
+/// Runs `lote wait JOB…`.
+pub fn wait_for(jobs: &[String], common: &ClientOptions) -> anyhow::Result<ExitCode> {
+    lote_client::async_runtime::block_on(wait::wait_for_named(common, jobs, true))?
 }
 
 /// The newest job, ignoring the notification jobs that `--notify` creates.

@@ -26,8 +26,7 @@ lote_terminal::wordings! {
          {gpu_cores} cores";
 
     no_snapshots(reason):
-        "cannot run tasks in folder snapshots: {reason}",
-        "no snapshots: {reason}";
+        "cannot run tasks in folder snapshots: {reason}", "no snapshots: {reason}";
     reboot_waiting: "waiting until the machine is idle", "waits until the machine is idle";
     reboot_in_progress: "in progress", "under way";
     host_rebooting(host):
@@ -55,8 +54,7 @@ lote_terminal::wordings! {
     wait_reason_label: "reason for waiting", "waits because";
     current_usage(usage): "current usage on {usage}", "uses on {usage}";
     large_inputs(files, bytes):
-        "large input files: {files} ({bytes} bytes)",
-        "takes {files} large files, {bytes} bytes";
+        "large input files: {files} ({bytes} bytes)", "takes {files} large files, {bytes} bytes";
     no_node_has_inputs:
         "no node of the pool is known to have a copy of these files",
         "no node of the pool is known to hold any of it";
@@ -69,14 +67,12 @@ lote_terminal::wordings! {
     accepts_tasks_heading: "ACCEPTS TASKS", "TAKES TASKS";
     scheduler_instance_label: "scheduler instance number", "group generation";
     scheduler_restarts_label:
-        "scheduler restarts in the last minute",
-        "restarts in the last minute";
+        "scheduler restarts in the last minute", "restarts in the last minute";
     scheduler_backoff_label: "scheduler is waiting to restart", "waits for its back-off";
     scheduler_failure_label: "last scheduler failure", "last failure";
     uncommitted_changes_label: "state changes not yet committed", "proposals in flight";
     scheduler_assignments_label:
-        "tasks assigned since the scheduler started",
-        "tasks assigned by this generation";
+        "tasks assigned since the scheduler started", "tasks assigned by this generation";
     accepts_tasks_label: "accepts tasks", "takes tasks";
     node_has_no_tasks: "the node has no tasks", "it holds no task";
 
@@ -87,8 +83,7 @@ lote_terminal::wordings! {
         "the limit `{name}` is now {per_user} for each user",
         "each person may have {per_user} of `{name}` at a time";
     user_limit_removed(name):
-        "`{name}` is no longer limited per user",
-        "each person may have all of `{name}`";
+        "`{name}` is no longer limited per user", "each person may have all of `{name}`";
     maximum_heading: "MAXIMUM", "MOST";
     per_user_heading: "PER USER", "EACH PERSON";
     limit_removed(name): "limit {name} has been removed", "limit {name} is removed";
@@ -106,8 +101,7 @@ lote_terminal::wordings! {
         "{host} is drained; `{resume_command}` gives it tasks again";
     host_resumed(host): "{host} is accepting tasks again", "{host} gets tasks again";
     chunks_to_copy(count):
-        "{count} chunks of stored files",
-        "{count} chunks that lie on too few others";
+        "{count} chunks of stored files", "{count} chunks that lie on too few others";
     uncounted_chunks_to_copy: "its chunks of stored files", "chunks that lie on too few others";
     coordinator_leaving(host, peer, chunks):
         "{host} ({peer}) is leaving the cluster. Before it can leave, {chunks} must be copied to \
@@ -165,11 +159,9 @@ lote_terminal::wordings! {
     no_jobs_to_cancel: "there are no jobs to cancel", "no job is left to end";
     job_released(job): "job {job} has been released", "job {job} is released";
     no_restored_jobs_held:
-        "no jobs are on hold because of a restore",
-        "no job is held since a restore";
+        "no jobs are on hold because of a restore", "no job is held since a restore";
     tasks_cancelled(count, job):
-        "cancelling {count} of the tasks of job {job}",
-        "{count} task(s) of job {job} end";
+        "cancelling {count} of the tasks of job {job}", "{count} task(s) of job {job} end";
 
     retention_set(period):
         "jobs are deleted {period} after they end, except those that are marked with --keep",
@@ -209,8 +201,7 @@ lote_terminal::wordings! {
          nodes",
         "pool {pool} gets {target} node(s); `lote pool list` shows how many it has";
     pool_ready(pool, target):
-        "pool {pool} is ready (nodes: {target})",
-        "pool {pool} has {target} node(s)";
+        "pool {pool} is ready (nodes: {target})", "pool {pool} has {target} node(s)";
 
     default_cut_off_rule:
         "run (jobs from signed-in users and Slurm commands), stop (all other jobs)",

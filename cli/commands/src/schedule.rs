@@ -210,9 +210,13 @@ async fn create(arguments: ScheduleCreateArguments) -> anyhow::Result<()> {
 
     if let Some(FutureTime(at)) = times.start_after {
         note!("the schedule starts at {}", local_time::format_local(at));
+        let is_in_days = times.every.is_some_and(|Seconds(every)| every % (24 * 3_600) == 0);
+        if is_in_days && local_time::has_clock_change(at) {
+            note!("the interval is fixed, so the local time shifts with daylight saving time");
+        }
     }
     for warning in &receipt.warnings {
-        note!("{}", output::plain(warning));
+        note!("{warning}");
     }
     if let Some(container) = &receipt.replaced_files {
         sent_files::delete_container_if_unused(&client, container).await.context(

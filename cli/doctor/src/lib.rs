@@ -22,11 +22,10 @@ use anyhow::anyhow;
 use lote_client::async_runtime::block_on_current_thread;
 use lote_client::common_options::{ClientOptions, client};
 use lote_client::interrupts::Interrupts;
-use lote_terminal::{note, output};
+use lote_terminal::{Output, note, output};
 use lote_types::spec::slurm::mail::{Mail, MailEvent};
 use probe_jobs::ProbeRunner;
 use report::{DoctorReport, Topic};
-use std::io::IsTerminal;
 use std::pin::pin;
 use std::process::ExitCode;
 
@@ -66,7 +65,7 @@ async fn run(arguments: &DoctorArguments) -> anyhow::Result<ExitCode> {
     let client = client(&arguments.common)?;
     let cluster = find_machines::find(&client, arguments).await?;
     let runner = ProbeRunner::new(client);
-    if std::io::stderr().is_terminal() {
+    if Output::Stderr.is_terminal() {
         note!("running a few short tasks on each machine");
     }
 

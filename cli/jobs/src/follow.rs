@@ -4,6 +4,7 @@ mod failure_origin;
 pub mod failures;
 pub(crate) mod gpu_note;
 pub mod progress;
+mod silence;
 pub mod task;
 mod time_left;
 pub mod usage_summary;

@@ -36,6 +36,13 @@ pub fn format_local(at: Timestamp) -> String {
     to_local(at).map_or_else(|| at.to_string(), |at| at.format("%Y-%m-%d %H:%M %:z").to_string())
 }
 
+/// Whether the local clocks change within a year after `at`, as for daylight saving time.
+pub fn has_clock_change(at: Timestamp) -> bool {
+    const MONTH_MS: u64 = 30 * 24 * 3_600_000;
+    let offset = |months: u64| to_local(at.plus_ms(months * MONTH_MS)).map(|at| *at.offset());
+    (1..=12).any(|months| offset(months) != offset(0))
+}
+
 fn to_local(at: Timestamp) -> Option<DateTime<Local>> {
     DateTime::from_timestamp_millis(at.0.try_into().ok()?).map(DateTime::from)
 }

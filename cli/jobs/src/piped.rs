@@ -2,6 +2,7 @@
 //! first; the second one must not change.
 
 lote_terminal::wordings! {
+    no_failures: "no tasks have failed", "no groups";
     retries_group: "runs the tasks of group N again", "runs those of one again";
     failed_tasks_hint(job):
         "`lote logs {job} --failed` shows the output of the failed tasks, and `lote retry {job}` \

@@ -57,9 +57,17 @@ pub mod follow {
 
 pub mod follow_failures {
     pub use crate::follow::failures::{
-        failed_tasks_json as json, fetch_groups as groups, fetch_task_ids as tasks,
-        render_table as text,
+        failed_tasks_json as json, fetch_task_ids as tasks, render_table as text,
     };
+    use crate::follow::failures::{fetch_rows, only_groups};
+    pub use fetch_groups as groups;
+
+    pub async fn fetch_groups(
+        client: &lote_client::Client,
+        job: &str,
+    ) -> anyhow::Result<Vec<lote_api::jobs::FailureSummary>> {
+        Ok(only_groups(&fetch_rows(client, job, true).await?))
+    }
 }
 
 pub mod follow_task {

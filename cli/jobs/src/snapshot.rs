@@ -6,7 +6,7 @@ pub mod cancelled_files;
 pub mod doctor_folder;
 mod hash_cache;
 mod ignore_rules;
-mod missing_program;
+pub(crate) mod missing_program;
 mod needed_libc;
 mod placement;
 mod probe_hosts;
@@ -24,10 +24,11 @@ use clap::ValueEnum;
 use lote_api::submission::{Submission, SubmissionTasks};
 use lote_api::submitter_folder::{FolderProbeResults, HostProbeResult};
 use lote_client::Client;
+use lote_client::data_dir::home_dir;
 use lote_client::run_as_submitter::VouchedSubmitter;
 use lote_shared::snapshots::sync_patterns::SyncPatterns;
-use lote_terminal::note;
 use lote_terminal::output::plain;
+use lote_terminal::{Output, note};
 use lote_types::protocol::folder::FolderVisibility;
 use lote_types::spec::folder_snapshot::{SNAPSHOT_VARIABLE, SameFolder, Snapshot};
 use placement::{
@@ -35,7 +36,7 @@ use placement::{
     is_silent, lacks_folder,
 };
 use std::fs;
-use std::io::IsTerminal;
+use std::io;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use take_snapshot::SnapshotListing;
@@ -108,10 +109,6 @@ impl SnapshotArguments {
     }
 }
 
-fn home_dir() -> Option<PathBuf> {
-    std::env::home_dir().filter(|home| home.is_absolute())
-}
-
 /// A path as the user would type it.
 fn display_path(path: impl AsRef<Path>) -> String {
     let path = path.as_ref();
@@ -152,7 +149,7 @@ pub async fn find_tree_container(client: &Client, pool: &str) -> anyhow::Result<
 /// Prints a note. Slurm's commands print it only to a terminal, because programs parse the output
 /// of `sbatch`.
 fn print_note(submission: &Submission, text: &str) {
-    if submission.process.slurm.is_none() || std::io::stderr().is_terminal() {
+    if submission.process.slurm.is_none() || Output::Stderr.is_terminal() {
         note!("{text}");
     }
 }
@@ -238,8 +235,20 @@ pub async fn choose_placement(
             && (probe.after.is_empty() || hosts.iter().any(lacks_folder));
         match list_snapshot(&folder, options, &probe, submission) {
             Ok(listing) => {
-                return upload_snapshot(client, listing, sync_patterns, &needs, &probe, submission)
-                    .await;
+                let sent =
+                    upload_snapshot(client, listing, sync_patterns, &needs, &probe, submission)
+                        .await;
+                match sent {
+                    Err(error)
+                        if has_alternative
+                            && needs.needs_new_machine(&probe)
+                            && is_unreadable(&error) =>
+                    {
+                        submission.process.folder = Some(folder.clone());
+                        obstacle = Some(format!("the folder cannot be copied: {error:#}"));
+                    }
+                    sent => return sent,
+                }
             }
             Err(error) if has_alternative => {
                 obstacle = Some(format!("the folder cannot be copied: {error:#}"))
@@ -282,6 +291,10 @@ pub async fn choose_placement(
     }
 
     Ok(())
+}
+
+fn is_unreadable(error: &anyhow::Error) -> bool {
+    error.downcast_ref().map(io::Error::kind) == Some(io::ErrorKind::PermissionDenied)
 }
 
 /// Takes the snapshot of a job that names remotes, whichever machines have the folder.

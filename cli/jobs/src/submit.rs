@@ -40,6 +40,7 @@ use anyhow::{bail, ensure};
 use clap::builder::TypedValueParser;
 use lote_client::common_options::{ClientOptions, choose_wording, client, print_json_value};
 use lote_client::jobs::{labels, reference};
+use lote_client::outage_retry::with_retries;
 use lote_client::{Client, error_code, hints};
 use lote_shared::clock;
 use lote_terminal::output::OutputFormat;
@@ -338,13 +339,13 @@ impl SubmitArguments {
     /// Replaces `@17`, `@last` and names in the options that refer to an existing job.
     async fn resolve_jobs(&mut self, client: &Client) -> anyhow::Result<()> {
         for after in &mut self.after {
-            after.id = reference::resolve_exact_or_name(client, &after.id).await?;
+            after.id = with_retries(|| reference::resolve_dependency(client, &after.id)).await?;
         }
 
         if self.resume
             && let Some(id) = &mut self.id
         {
-            *id = reference::resolve_exact(client, id).await?;
+            *id = reference::resolve_exact(client, id).await.or_else(reference::keep_as_id)?;
         }
         Ok(())
     }

@@ -10,6 +10,7 @@ use crate::{allow_join, other_instances, piped};
 use anyhow::{Context, ensure};
 use lote_client::data_dir::{self, ACCOUNT_FILE};
 use lote_client::env_file::{ENV_FILE, read_env};
+use lote_client::hidden_queue;
 use lote_client::personal_queue::{self, PersonalQueue};
 use lote_terminal::{Output, note, outln};
 use std::fs::{self, File, OpenOptions, Permissions};
@@ -63,6 +64,7 @@ pub fn main(arguments: &UpArguments) -> anyhow::Result<ExitCode> {
         let preposition = piped::with_data_folder();
         outln!("lote is already up {preposition} {}", data_dir.display());
         print_export_choice(arguments.export_choice());
+        hidden_queue::point_out();
         return Ok(ExitCode::SUCCESS);
     }
 
@@ -169,6 +171,9 @@ fn print_banner(data_dir: &Path, settings: &UpSettings) -> anyhow::Result<()> {
         data_dir.display()
     );
     print_how_to_select(data_dir)?;
+    if !Output::Stdout.is_terminal() {
+        hidden_queue::point_out();
+    }
 
     outln!(
         "  lote submit COMMAND   queues a command for one core; --cores, --gpus and --exclusive \

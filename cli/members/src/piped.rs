@@ -3,8 +3,7 @@
 
 lote_terminal::wordings! {
     counts_match:
-        "all counts match those computed locally",
-        "every count equals the local computation";
+        "all counts match those computed locally", "every count equals the local computation";
     with_data_folder: "with the data folder", "on";
     with_process_id: "with process id", "in process";
     with_all_machines: "with all machines", "of all machines";

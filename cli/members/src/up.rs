@@ -20,13 +20,12 @@ use lote_coordinator::join::{PublicEndpoints, base_url};
 use lote_coordinator::service::{Coordinator, CoordinatorConfig};
 use lote_core::state::AdmissionRequest;
 use lote_shared::network::PeerIdentity;
-use lote_terminal::{note, outln};
+use lote_terminal::{Output, note, outln};
 use lote_types::model::MemberRole;
 use lote_worker::Worker;
 use lote_worker::users::TaskUsers;
 use std::collections::BTreeMap;
 use std::ffi::OsString;
-use std::io::IsTerminal;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
@@ -105,6 +104,7 @@ pub fn main(arguments: UpArguments) -> anyhow::Result<ExitCode> {
             outln!("ready");
         } else {
             cluster.print_banner(allows_join).await;
+            lote_client::hidden_queue::point_out();
         }
 
         let failure = loop {
@@ -287,7 +287,7 @@ impl EmbeddedCluster {
     /// Tells the user how to open the console. Redirected output gets no sign-in link, because
     /// others may read logs.
     async fn console_hint(&self) -> String {
-        if std::io::stdout().is_terminal()
+        if Output::Stdout.is_terminal()
             && let Some(path) = self.coordinator.console_link(&self.account.name).await
         {
             let link = format!("{}{path}", self.batch_endpoint);

@@ -9,9 +9,9 @@ use rustix::process::{Pid, Signal, getpid, kill_process};
 use serde::{Deserialize, Serialize};
 use std::path::Path;
 
+pub use lote_client::data_dir::PID_FILE;
+
 const PROCESS_FILE: &str = "process.json";
-/// Holds the bare process id, by which systemd finds the process of `lote up --detach`.
-pub const PID_FILE: &str = "lote.pid";
 
 /// A process id alone could mean another process: after a crash, after a reboot, or on another
 /// machine that shares the folder.

@@ -6,10 +6,9 @@ use lote_client::api_error::ApiError;
 use lote_client::error_report::CodedMessage;
 use lote_jobs::submit::send::UnconfirmedSubmission;
 use lote_shared::manual::Manual;
-use lote_terminal::output::OutputFormat;
+use lote_terminal::output::{OutputFormat, plain};
 use lote_terminal::{Output, note};
 use std::ffi::OsString;
-use std::io::IsTerminal;
 
 /// The `--output` of the command, which may belong to any level of subcommands.
 pub fn output_format(matches: &ArgMatches) -> OutputFormat {
@@ -29,8 +28,12 @@ fn guess_output_format(argv: &[OsString]) -> OutputFormat {
 
 /// Prints the help or the error that parsing `argv` has led to, and returns the exit code.
 pub fn print_usage_error(error: &clap::Error, argv: &[OsString]) -> u8 {
-    // clap chooses the stream and the colours, so it writes the text itself.
-    if let Err(failure) = error.print() {
+    if error.use_stderr()
+        && argv.iter().any(|word| word.as_encoded_bytes().iter().any(u8::is_ascii_control))
+    {
+        Output::Stderr.print(&plain(&error.to_string()));
+    } else if let Err(failure) = error.print() {
+        // clap chooses the stream and the colours, so it has written the text itself.
         Output::record_failure(failure);
     }
 
@@ -52,7 +55,7 @@ pub fn print_error(error: &anyhow::Error, output: OutputFormat) {
     }
 
     note!("{}", report.message);
-    if std::io::stderr().is_terminal() && Manual::installed().explains(&report.message) {
+    if Output::Stderr.is_terminal() && Manual::installed().explains(&report.message) {
         note!("`lote docs troubleshooting` explains this");
     }
     if let Some(hint) = error.downcast_ref::<ApiError>().and_then(ApiError::next_step) {

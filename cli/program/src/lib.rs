@@ -13,7 +13,7 @@ use clap::parser::ValueSource;
 use clap::{ArgMatches, CommandFactory, FromArgMatches, Parser, Subcommand};
 use help::{docs_command, name_completion};
 use lote_client::common_options::{ClientOptions, stdout_is_terminal};
-use lote_client::interrupts;
+use lote_client::{hidden_queue, interrupts};
 use lote_commands::admin::{
     account, events, fairshare, inspect, limit, members, node, person, status, upgrade, usage,
 };
@@ -240,6 +240,23 @@ impl LoteCommand {
         )
     }
 
+    /// Outside a terminal, most commands mention a hidden queue only after an error.
+    fn point_out_hidden_queue(&self, has_default_folder: bool) {
+        use LoteCommand::{Down, Init, Job, Queue, Recover, Restore, Status, Up};
+        let is_due_now = match self {
+            Up(_) | Down(_) => false,
+            Init(_) | Restore(_) | Recover(_) => return,
+            _ if !has_default_folder => return,
+            Queue(_) | Job(job::JobCommand::List(_)) | Status(_) => true,
+            _ => Output::Stderr.is_terminal(),
+        };
+
+        hidden_queue::enable_note();
+        if is_due_now {
+            hidden_queue::point_out();
+        }
+    }
+
     /// Whether Ctrl-C also stops the calling script, once the command has cleaned up.
     fn dies_of_ctrl_c(&self) -> bool {
         use LoteCommand::{Job, Retry, Run, Submit, Wait};
@@ -254,22 +271,25 @@ fn parse(argv: &[OsString]) -> Result<(LoteArguments, OutputFormat), clap::Error
         .or_else(|_| help::command_for_arguments(argv).try_get_matches_from(argv))?;
 
     // A script whose variable is empty must fail, and not read another job.
-    if has_default_job(&matches) && !stdout_is_terminal() {
+    if is_default(&matches, "job") && !stdout_is_terminal() {
         let message = "specify a job; the job defaults to @last only in a terminal\n";
         return Err(clap::Error::raw(ErrorKind::MissingRequiredArgument, message));
     }
 
     let output = failure::output_format(&matches);
-    Ok((LoteArguments::from_arg_matches_mut(&mut matches)?, output))
+    let has_default_folder = is_default(&matches, "data_dir");
+    let arguments = LoteArguments::from_arg_matches_mut(&mut matches)?;
+    arguments.command.point_out_hidden_queue(has_default_folder);
+    Ok((arguments, output))
 }
 
-/// Whether the command's job is the default one, because the command line names none.
-fn has_default_job(matches: &ArgMatches) -> bool {
+/// Whether the command has this argument, and the user has given it no value.
+fn is_default(matches: &ArgMatches, argument: &str) -> bool {
     match matches.subcommand() {
-        Some((_, below)) => has_default_job(below),
+        Some((_, below)) => is_default(below, argument),
         None => {
-            matches.ids().any(|id| id.as_str() == "job")
-                && matches.value_source("job") == Some(ValueSource::DefaultValue)
+            matches.ids().any(|id| id.as_str() == argument)
+                && matches.value_source(argument) == Some(ValueSource::DefaultValue)
         }
     }
 }
@@ -388,6 +408,7 @@ fn run_command(command: LoteCommand, slurm: ExternalSubcommands) -> anyhow::Resu
         LoteCommand::Queue(list) => job::main(job::JobCommand::List(list)),
         LoteCommand::Logs(cat) => job::main(job::JobCommand::Cat(cat)),
         LoteCommand::Show { job, common } => job::main(job::JobCommand::Show { job, common }),
+        LoteCommand::Wait { job, all: false, common } => job::wait_for(&job, &common),
         LoteCommand::Wait { job, all, common } => {
             job::main(job::JobCommand::Wait { job, all, common })
         }

@@ -17,9 +17,8 @@ use lote_jobs::submit::shell::submit_and_attach;
 use lote_jobs::submit::slurm::OPTIONS;
 use lote_steps::inherited_environment::variable;
 use lote_steps::launcher::terminal_size;
-use lote_terminal::errln;
+use lote_terminal::{Output, errln};
 use lote_types::spec::process::INPUT_FILE;
-use std::io::IsTerminal;
 use std::ops::ControlFlow;
 use std::process::ExitCode;
 
@@ -106,7 +105,7 @@ fn build_allocation(mut invocation: SlurmInvocation) -> Result<InteractiveAlloca
     let mut command_line = invocation.operands.clone();
     command_line
         .extend(is_shell.then(|| variable("SHELL").unwrap_or_else(|| "/bin/sh".to_owned())));
-    let mode = if terminal_size().is_some() && (is_shell || std::io::stdout().is_terminal()) {
+    let mode = if terminal_size().is_some() && (is_shell || Output::Stdout.is_terminal()) {
         AttachMode::Terminal
     } else {
         AttachMode::Command(take_input(

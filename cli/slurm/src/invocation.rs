@@ -3,10 +3,9 @@
 
 use crate::VERSION;
 use anyhow::anyhow;
-use lote_client::{Client, UnansweredKind, api_error, unanswered_kind};
+use lote_client::{Client, UnansweredKind, api_error, hidden_queue, unanswered_kind};
 use lote_jobs::submit::getopt::{self, OptionSpec, OptionSupport, ParsedArgument, ValueKind};
 use lote_terminal::{Output, errln};
-use std::io::IsTerminal;
 use std::process::ExitCode;
 
 /// A command with its options.
@@ -124,7 +123,7 @@ impl SlurmCommand {
             }
         }
 
-        if !ignored.is_empty() && std::io::stderr().is_terminal() {
+        if !ignored.is_empty() && Output::Stderr.is_terminal() {
             errln!("{}: these options have no effect in Lote: {}", self.name, ignored.join(", "));
         }
         Ok(())
@@ -230,6 +229,12 @@ impl SlurmInvocation {
 
 /// A client for the default cluster, for commands that have no `--data-dir`.
 pub fn client() -> anyhow::Result<Client> {
+    // Programs match the errors of Slurm's commands, so only a terminal gets this note.
+    if Output::Stderr.is_terminal() {
+        hidden_queue::enable_note();
+        hidden_queue::point_out();
+    }
+
     lote_jobs::submit::slurm_settings::default_client()
         .map_err(|error| anyhow!("{CONNECT_FAILURE}: {error:#}"))
 }
@@ -245,7 +250,7 @@ pub fn finish(result: Result<String, EarlyExit>) -> ExitCode {
     let text = match result {
         Ok(text) | Err(EarlyExit::Printed(text)) => text,
         Err(EarlyExit::Failed(reason) | EarlyExit::NotSubmitted(reason)) => {
-            errln!("{reason}");
+            Output::Stderr.print_message("", &reason);
             return ExitCode::FAILURE;
         }
     };

@@ -83,6 +83,7 @@ impl SlurmJob {
             Resources { cores: view.cores, memory_mib: view.memory_mib, gpus: view.gpus };
         let slurm_options = view.slurm.take().unwrap_or_else(|| SlurmJobOptions {
             array: view.array.take().map(Box::new),
+            gid: view.owner.as_deref().and_then(crate::user_names::find_gid).unwrap_or_default(),
             ..SlurmJobOptions::of_other_job(resources)
         });
         SlurmJob { view, slurm_options }

@@ -49,6 +49,12 @@ pub fn group_name(gid: u32) -> String {
     find_group(&gid.to_string()).map_or_else(|| gid.to_string(), |group| group.name)
 }
 
+/// The primary group of a user. The machine may have no entry for the caller, as in a container.
+pub(crate) fn find_gid(name: &str) -> Option<u32> {
+    let own = || (current().1 == name).then(|| rustix::process::getgid().as_raw());
+    find_user(name).map(|user| user.gid).or_else(own)
+}
+
 pub fn find_uid(name: &str) -> Option<u32> {
     find_user(name).map(|user| user.uid)
 }

@@ -8,6 +8,11 @@ use std::borrow::Cow;
 #[doc(hidden)]
 pub use crate::released_paths::output::*;
 
+const GAP: &str = "  ";
+/// A long cell is cut to this width before any column is dropped.
+const CUT_WIDTH: usize = 24;
+const UNCUT_WORDS_WIDTH_MAX: usize = 40;
+
 /// The output format of a command.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, clap::ValueEnum)]
 pub enum OutputFormat {
@@ -55,16 +60,16 @@ pub fn plain(text: &str) -> String {
     text.chars().map(escape).collect()
 }
 
-/// A table column with its heading. The variant decides how it is truncated in a narrow terminal.
+/// A table column with its heading. The variant decides what happens to it in a narrow terminal.
 #[derive(Debug, Clone, Copy)]
 pub enum TableColumn<'a> {
-    /// A column that is never truncated.
+    /// A column that is always shown in full.
     Whole(&'a str),
-    /// An id that users pass to other commands, so it is cut last.
+    /// What identifies a row, so it is never dropped. A long value may be cut.
     Name(&'a str),
-    /// Free text, which is truncated first.
+    /// Text that is dropped if it does not fit. Only a long text is cut.
     Words(&'a str),
-    /// A right-aligned number, which is never truncated.
+    /// A right-aligned number, which is dropped if it does not fit.
     Number(&'a str),
 }
 
@@ -78,12 +83,12 @@ impl<'a> TableColumn<'a> {
         }
     }
 
-    /// The round in which the column is truncated, and its minimum width.
-    fn truncation(self) -> Option<(usize, usize)> {
+    /// The width that the column needs if its widest cell has `width`.
+    fn needed_width(self, width: usize) -> usize {
         match self {
-            TableColumn::Words(_) => Some((0, 8)),
-            TableColumn::Name(_) => Some((1, 16)),
-            TableColumn::Whole(_) | TableColumn::Number(_) => None,
+            TableColumn::Name(_) => width.min(CUT_WIDTH),
+            TableColumn::Words(_) if width > UNCUT_WORDS_WIDTH_MAX => CUT_WIDTH,
+            _ => width,
         }
     }
 }
@@ -109,11 +114,43 @@ pub fn visible_rows() -> Option<usize> {
     terminal_size().map(|(lines, _)| lines.saturating_sub(4).max(10))
 }
 
-/// Formats a table whose columns fit their content. In a terminal, some columns are truncated to
-/// fit its width.
+/// Formats a table whose columns fit their content. A terminal gets only the columns that it has
+/// room for, preferring those on the left.
 pub fn table<'a, C: Copy + Into<TableColumn<'a>>>(headings: &[C], rows: &[Vec<String>]) -> String {
     let columns: Vec<TableColumn<'a>> = headings.iter().map(|heading| (*heading).into()).collect();
     render_fitted(&columns, rows, terminal_width())
+}
+
+/// Chooses the widths of the columns from those of their content. A dropped column gets `None`.
+fn fit_widths(
+    columns: &[TableColumn<'_>],
+    widths: &[usize],
+    width_max: usize,
+) -> Vec<Option<usize>> {
+    let is_optional = |index: usize| {
+        index > 0 && matches!(columns[index], TableColumn::Words(_) | TableColumn::Number(_))
+    };
+    let mut order: Vec<usize> = (0..columns.len()).collect();
+    order.sort_by_key(|index| is_optional(*index));
+
+    let mut fitted = vec![None; columns.len()];
+    let mut room = width_max.saturating_add(GAP.len());
+    for &index in &order {
+        let needed = columns[index].needed_width(widths[index]);
+        if needed + GAP.len() <= room || !is_optional(index) {
+            fitted[index] = Some(needed);
+            room = room.saturating_sub(needed + GAP.len());
+        }
+    }
+
+    // The columns that were cut get the room that is left.
+    for index in order {
+        let Some(width) = &mut fitted[index] else { continue };
+        let growth = room.min(widths[index] - *width);
+        *width += growth;
+        room -= growth;
+    }
+    fitted
 }
 
 fn render_fitted(
@@ -121,39 +158,24 @@ fn render_fitted(
     rows: &[Vec<String>],
     width_max: Option<usize>,
 ) -> String {
-    const GAP: &str = "  ";
-
     let width = |(index, column): (usize, &TableColumn<'_>)| {
         let cells =
             rows.iter().filter_map(|row| row.get(index)).map(|cell| measure_text_width(cell));
         cells.chain([measure_text_width(column.heading())]).max().unwrap_or(0)
     };
-    let mut widths: Vec<usize> = columns.iter().enumerate().map(width).collect();
-
-    let total_width = widths.iter().sum::<usize>() + GAP.len() * widths.len().saturating_sub(1);
-    let mut excess = width_max.map_or(0, |width_max| total_width.saturating_sub(width_max));
-    for round in 0..2 {
-        // Shrink the widest column first.
-        while excess > 0 {
-            let shrinkable = columns.iter().zip(&mut widths).filter(|(column, width)| {
-                column.truncation().is_some_and(|(column_round, width_min)| {
-                    column_round == round && **width > width_min
-                })
-            });
-            let Some((_, widest)) = shrinkable.max_by_key(|(_, width)| **width) else { break };
-            (*widest, excess) = (*widest - 1, excess - 1);
-        }
-    }
+    let widths: Vec<usize> = columns.iter().enumerate().map(width).collect();
+    let widths = fit_widths(columns, &widths, width_max.unwrap_or(usize::MAX));
 
     let render_line = |cells: Vec<&str>| {
-        let padded = cells.iter().zip(columns).zip(&widths).map(|((cell, column), width)| {
-            let alignment = if matches!(column, TableColumn::Number(_)) {
-                Alignment::Right
-            } else {
-                Alignment::Left
-            };
-            pad_str(cell, *width, alignment, Some("…"))
-        });
+        let padded =
+            cells.iter().zip(columns).zip(&widths).filter_map(|((cell, column), width)| {
+                let alignment = if matches!(column, TableColumn::Number(_)) {
+                    Alignment::Right
+                } else {
+                    Alignment::Left
+                };
+                width.map(|width| pad_str(cell, width, alignment, Some("…")))
+            });
         padded.collect::<Vec<Cow<'_, str>>>().join(GAP).trim_end().to_owned()
     };
 
@@ -205,18 +227,23 @@ mod tests {
             "POOL       STATE\np1         active\nlong-name  x"
         );
     }
+
     #[test]
-    fn in_a_narrow_terminal_words_are_cut_first_and_numbers_never() {
+    fn a_narrow_terminal_drops_columns_and_cuts_only_long_cells() {
         let columns =
             [TableColumn::Name("JOB"), TableColumn::Words("STATE"), TableColumn::Number("DONE")];
-        let rows = [["nightly-report-2026", "waiting for frames", "7"].map(str::to_owned).to_vec()];
-        let shown = |most| {
-            render_fitted(&columns, &rows, most).lines().last().unwrap_or_default().to_owned()
-        };
-        assert_eq!(shown(None), "nightly-report-2026  waiting for frames     7");
-        assert_eq!(shown(Some(45)), "nightly-report-2026  waiting for frames     7");
-        assert_eq!(shown(Some(40)), "nightly-report-2026  waiting for …     7");
-        assert_eq!(shown(Some(32)), "nightly-report-…  waiting…     7");
-        assert_eq!(shown(Some(1)), "nightly-report-…  waiting…     7");
+        let rows = [["nightly-report-of-2026-12-31", "waiting for frames", "7"]
+            .map(str::to_owned)
+            .to_vec()];
+        for (width, shown) in [
+            (None, "nightly-report-of-2026-12-31  waiting for frames     7"),
+            (Some(54), "nightly-report-of-2026-12-31  waiting for frames     7"),
+            (Some(50), "nightly-report-of-2026-…  waiting for frames     7"),
+            (Some(49), "nightly-report-of-2026-12-31  waiting for frames"),
+            (Some(40), "nightly-report-of-2026-12-31     7"),
+            (Some(1), "nightly-report-of-2026-…"),
+        ] {
+            assert_eq!(render_fitted(&columns, &rows, width).lines().last(), Some(shown));
+        }
     }
 }

@@ -13,7 +13,7 @@ use maud::{Markup, html};
 /// been deleted.
 pub fn read(request: &PageRequest, job: JobKey) -> JobOverview {
     let mut job_overview =
-        job_overview::job_overview(&request.console.api.engine, &request.visitor.caller, job)
+        job_overview::with_silent_machine(&request.console.api, &request.visitor.caller, job)
             .unwrap_or_default();
     let redaction = SpecRedaction::for_job(request, job);
     let JobOverview { command, command_template, last_error, .. } = &mut job_overview;
@@ -37,6 +37,7 @@ pub fn render(job_overview: &JobOverview, has_one_task: bool) -> Markup {
             deadline_in_ms: job_overview.deadline_in_ms,
             max_failures: job_overview.max_failures,
             has_reached_max_failures: job_overview.has_reached_max_failures,
+            silent_machine: job_overview.silent_machine,
             ..JobOverview::default()
         };
     }

@@ -72,6 +72,8 @@ const REQUEST_TIMEOUT_S: u64 = 30;
 #[derive(Clone)]
 pub struct BatchApi {
     pub engine: Engine,
+    /// The length of a worker's lease in this coordinator's settings, for estimates.
+    pub lease_ms: u64,
     pub files: Arc<dyn NodeFileAccess>,
     pub metrics: Arc<PrometheusMetrics>,
     /// Wall-clock time, for the age of signatures and the times in errors; never for anything that
@@ -111,6 +113,7 @@ impl BatchApi {
     ) -> BatchApi {
         BatchApi {
             engine,
+            lease_ms: 0,
             files,
             metrics,
             clock: Arc::new(clock::wall),

@@ -9,6 +9,7 @@
 mod clone_specs;
 mod corrected_rows;
 mod notification;
+mod stale_stages;
 mod task_selection;
 
 use super::batch::access::{self, AccessProperties};
@@ -146,6 +147,7 @@ pub async fn retry(
     let mut retried = retrier.run(&job, RetryScope::Requested(&request.which)).await?;
     if retrier.is_same_job && retried.tasks > 0 && !request.dry_run {
         retrier.revive_dependents(&job, &mut retried).await;
+        retried.warnings.extend(stale_stages::warnings(&api.engine, &job, &request.which).await);
     }
     Ok(retried)
 }

@@ -98,6 +98,8 @@ pub struct EventFailure {
 #[serde(rename_all = "camelCase", default)]
 pub struct AuditEntries {
     pub entries: Vec<AuditEntry>,
+    /// The number of stored entries that could not be read, and may be missing from the list.
+    pub unreadable: u64,
 }
 
 /// A change, or `count` equal changes from `first` to `time`.

@@ -1,8 +1,9 @@
 //! The facts by which a person recognises a job: the answer of [`path`], and a part of job lists.
 
-use lote_types::format::duration;
+use lote_types::format::{age, duration};
 use lote_types::model::Resources;
 use serde::{Deserialize, Serialize};
+use std::fmt;
 
 /// Maximum number of machines that a text names.
 const NAMED_MACHINES_MAX: usize = 2;
@@ -19,7 +20,7 @@ pub fn path(job: &str) -> String {
 pub struct JobOverview {
     /// The job's name, or else its id if the submitter chose that.
     pub name: Option<String>,
-    /// The command of the first task. A long one is cut.
+    /// The command of the first task of the latest submission. A long one is cut.
     pub command: Option<String>,
     /// The command of a sweep with its placeholders. A long one is cut.
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -47,6 +48,38 @@ pub struct JobOverview {
     /// Whether that limit has cancelled tasks that no retry has taken up.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub has_reached_max_failures: bool,
+    /// Of the machines that run the job's tasks, the one that has not responded for longest.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub silent_machine: Option<SilentMachine>,
+}
+
+/// A machine that has stopped responding while it runs tasks of a job.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
+pub struct SilentMachine {
+    pub name: String,
+    /// The time since the cluster noticed the silence.
+    pub silent_ms: u64,
+    /// An estimate of the time until the cluster stops waiting for these tasks.
+    pub lost_in_ms: u64,
+    /// Whether the tasks then start again. Otherwise they fail.
+    pub restarts_tasks: bool,
+}
+
+impl fmt::Display for SilentMachine {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let outcome = if self.restarts_tasks { "restart" } else { "fail" };
+        let when = match self.lost_in_ms {
+            0 => "shortly".to_owned(),
+            ms => format!("in about {}", age(ms)),
+        };
+        write!(
+            f,
+            "{} has not responded for {}; unless it returns, its tasks will {outcome} {when}",
+            self.name,
+            age(self.silent_ms)
+        )
+    }
 }
 
 impl JobOverview {
@@ -80,6 +113,7 @@ impl JobOverview {
             ("folder", self.folder.clone()),
             ("resources", (!self.resources.is_nothing()).then(|| self.resources.to_string())),
             ("machine", self.machines_text()),
+            ("problem", self.silent_machine.as_ref().map(ToString::to_string)),
             ("run time", self.run_ms.map(duration)),
             ("time limit", self.time_limit_ms.map(duration)),
             ("deadline", self.deadline_in_ms.map(|ms| format!("in {}", duration(ms)))),

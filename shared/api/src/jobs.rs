@@ -136,12 +136,16 @@ pub fn estimate_left_ms(elapsed_ms: u64, done: u64, remaining: u64) -> Option<u6
 pub struct FailureGroupList {
     pub failed: u64,
     pub groups: Vec<FailureSummary>,
+    /// The latest failed tasks that are in no group, such as cancelled ones, by their cause.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub ungrouped: Vec<FailureSummary>,
 }
 
 /// Tasks that failed in the same way.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub struct FailureSummary {
+    /// Groups are numbered from 1. Tasks that are in no group have 0.
     pub group: u32,
     pub count: u64,
     pub exit_code: Option<i32>,

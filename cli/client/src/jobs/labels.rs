@@ -41,11 +41,20 @@ pub fn remember_retry(retry: &str, job: &str) {
 /// Asks which jobs a word may stand for. There are none if the coordinator is too old to know, or
 /// if the caller may not list jobs, as with a task's token.
 pub(super) async fn fetch_matches(client: &Client, word: &str) -> anyhow::Result<JobMatches> {
-    let path = format!("{PATH}?word={}", word.replace('&', "%26"));
-    let matches: JobMatches = match client.fetch(&path).await {
+    read_matches(client.get(&matches_path(word)).await)
+}
+
+pub(super) fn matches_path(word: &str) -> String {
+    format!("{PATH}?word={}", word.replace('&', "%26"))
+}
+
+pub(super) fn read_matches(
+    response: anyhow::Result<serde_json::Value>,
+) -> anyhow::Result<JobMatches> {
+    let matches = match response {
         Err(error) if UNKNOWN_ROUTE_CODES.contains(&error_code(&error)) => JobMatches::default(),
         Err(error) if error_status(&error) == Some(403) => JobMatches::default(),
-        response => response?,
+        response => serde_json::from_value(response?)?,
     };
 
     matches.by_id.iter().chain(&matches.by_name).for_each(remember);

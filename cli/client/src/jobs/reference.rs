@@ -25,6 +25,21 @@ pub use crate::released_paths::jobs_reference::*;
 /// The latest job is looked for among this many, and then among the larger number.
 const LATEST_SEARCH_LIMITS: [usize; 2] = [20, lote_api::jobs::LISTED_JOBS_MAX];
 
+/// A command that takes only ids here was given the name of a job.
+#[derive(Debug, thiserror::Error)]
+#[error("there is no job with the id `{word}`; {advice}")]
+pub(crate) struct NameInsteadOfId {
+    word: String,
+    advice: String,
+}
+
+/// Turns the refusal of a name into a note, for a command that continues without such a job.
+pub fn keep_as_id(error: anyhow::Error) -> anyhow::Result<String> {
+    let refusal = error.downcast::<NameInsteadOfId>()?;
+    note!("{refusal}");
+    Ok(refusal.word)
+}
+
 /// Returns the id for a command that reads or waits. A bare number that is no job's id counts as a
 /// job's number, and in a terminal a name selects its job.
 pub async fn resolve_lenient(client: &Client, argument: &str) -> anyhow::Result<String> {
@@ -32,15 +47,22 @@ pub async fn resolve_lenient(client: &Client, argument: &str) -> anyhow::Result<
 }
 
 /// Like [`resolve_lenient`], but takes a name in a pipe too, as in `lote logs align | less`.
-pub async fn resolve_for_logs(client: &Client, argument: &str) -> anyhow::Result<String> {
+pub async fn resolve_any(client: &Client, argument: &str) -> anyhow::Result<String> {
     resolve_to_read(client, argument, true).await
 }
 
 /// Like [`resolve_exact`], but in a terminal a name selects its job.
 pub async fn resolve_exact_or_name(client: &Client, argument: &str) -> anyhow::Result<String> {
-    if stdout_is_terminal()
-        && let Some(id) = find_by_name(client, argument).await?
-    {
+    if stdout_is_terminal() {
+        resolve_dependency(client, argument).await
+    } else {
+        resolve_exact(client, argument).await
+    }
+}
+
+/// Like [`resolve_exact`], but a name selects its job, wherever the output goes.
+pub async fn resolve_dependency(client: &Client, argument: &str) -> anyhow::Result<String> {
+    if let Some(id) = find_by_name(client, argument).await? {
         return Ok(id);
     }
     resolve_exact(client, argument).await
@@ -80,7 +102,7 @@ pub async fn resolve_exact(client: &Client, argument: &str) -> anyhow::Result<St
         let job = labels::label(&id);
         note!("`{argument}` is treated as a job id; write `@{argument}` if you mean the job {job}");
     } else if stdout_is_terminal() || JobLabel::generated_stem(argument).is_none() {
-        suggest_numbers(client, argument).await;
+        refuse_name(client, argument).await?;
     }
     Ok(argument.to_owned())
 }
@@ -91,7 +113,7 @@ async fn find_by_name(client: &Client, word: &str) -> anyhow::Result<Option<Stri
         return Ok(None);
     }
 
-    let matches = labels::fetch_matches(client, word).await?;
+    let matches = labels::read_matches(client.get_patiently(&labels::matches_path(word)).await)?;
     match matches.by_name.as_slice() {
         [] => Ok(matches.by_id.is_some().then(|| word.to_owned())),
         [job] => Ok(Some(job.job.clone())),
@@ -106,21 +128,21 @@ async fn find_by_name(client: &Client, word: &str) -> anyhow::Result<Option<Stri
     }
 }
 
-/// Says what to write instead, if `word` is a name. The command's own request reports that no job
-/// has this id, and any failure of the cluster.
-async fn suggest_numbers(client: &Client, word: &str) {
+/// Says what to write instead, if `word` is a name. The command's own request reports any failure
+/// of the cluster.
+async fn refuse_name(client: &Client, word: &str) -> Result<(), NameInsteadOfId> {
     let lookup = timeout(OPTIONAL_LOOKUP_TIMEOUT, labels::fetch_matches(client, word));
-    let Ok(Ok(matches)) = lookup.await else { return };
+    let Ok(Ok(matches)) = lookup.await else { return Ok(()) };
 
     let advice = match matches.by_name.as_slice() {
-        [] => return,
+        [] => return Ok(()),
         [job] => format!("write `@{}` to refer to your job with that name", job.number),
         _ => format!(
             "to refer to a job with that name, use its number: {}",
             list_namesakes(&matches)
         ),
     };
-    note!("`{}` is treated as a job id, not as a name; {advice}", one_line(word));
+    Err(NameInsteadOfId { word: word.to_owned(), advice })
 }
 
 /// Lists jobs that have the same name: `@5 (running), @3 (failed)`.

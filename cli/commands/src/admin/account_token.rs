@@ -52,7 +52,8 @@ pub async fn main(command: AccountTokenCommand) -> anyhow::Result<ExitCode> {
         AccountTokenCommand::Issue { name, read_only, mut job, expires, common } => {
             let client = client(&common)?;
             if let Some(job) = &mut job {
-                *job = reference::resolve_exact(&client, job).await?;
+                *job =
+                    reference::resolve_exact(&client, job).await.or_else(reference::keep_as_id)?;
             }
 
             let rights = match (&job, read_only) {

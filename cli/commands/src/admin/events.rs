@@ -52,7 +52,7 @@ pub fn main(mut arguments: EventsArguments) -> anyhow::Result<ExitCode> {
     lote_client::async_runtime::block_on(async move {
         let client = client(&arguments.common)?;
         if let Some(job) = &mut arguments.job {
-            *job = reference::resolve_lenient(&client, job).await?;
+            *job = reference::resolve_lenient(&client, job).await.or_else(reference::keep_as_id)?;
         }
 
         if arguments.audit {
@@ -98,13 +98,19 @@ async fn print_audit_log(client: &Client, arguments: &EventsArguments) -> anyhow
         path.push_str(&format!("&job={job}"));
     }
 
-    let AuditEntries { entries } = client.fetch(&path).await?;
+    let AuditEntries { entries, unreadable } = client.fetch(&path).await?;
     for entry in entries.iter().rev() {
         match arguments.common.output {
             OutputFormat::Json => outln!("{}", serde_json::to_value(entry)?),
             OutputFormat::Text => outln!("{}", format_audit_entry(entry)),
         }
     }
+
+    anyhow::ensure!(
+        unreadable == 0,
+        "the list may be incomplete, because the coordinator could not read {unreadable} of the \
+         audit log's entries; its log has the reason"
+    );
     Ok(ExitCode::SUCCESS)
 }
 

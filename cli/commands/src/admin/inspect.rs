@@ -18,7 +18,7 @@ use lote_client::jobs::{details, labels, latest_runs, reference};
 use lote_client::{Client, api_error, encode_segment, error_code};
 use lote_jobs::follow::failures;
 use lote_terminal::output::{OutputFormat, one_line, or_dash, plain, print_result, table};
-use lote_terminal::{errln, outln, say};
+use lote_terminal::{errln, note, outln, say};
 use lote_types::model::{JobLabel, JobState};
 use serde::Deserialize;
 use serde_json::Value;
@@ -156,7 +156,13 @@ async fn print_job(client: &Client, id: &str, output: OutputFormat) -> anyhow::R
         }
         _ => [render_job_counts(&job), render_waiting_tasks(&job, active_in_run)].concat(),
     };
-    if overview.is_some_and(|overview| overview.has_reached_max_failures) {
+    let overview = overview.unwrap_or_default();
+    if let Some(silence) = &overview.silent_machine
+        && !stdout_is_terminal()
+    {
+        note!("{silence}");
+    }
+    if overview.has_reached_max_failures {
         lines.push(plain_sentence(&wording::failure_limit_reached(&job.job)));
     }
     outln!("{}", lines.join("\n"));
@@ -191,12 +197,9 @@ async fn fetch_failure_table(
 
     // Cancelled tasks never join a group, so only a job that has failed by itself is worth a wait.
     let status = job.with_retries.as_ref().and_then(|summary| summary.standing.as_ref());
-    let groups = if status.is_some_and(|status| *status == JobStatus::Failed) {
-        failures::fetch_groups(client, &job.job).await?
-    } else {
-        failures::fetch_groups_so_far(client, &job.job).await?
-    };
-    Ok((!groups.is_empty()).then(|| failures::render_table(&groups)))
+    let is_patient = status.is_some_and(|status| *status == JobStatus::Failed);
+    let rows = failures::fetch_rows(client, &job.job, is_patient).await?;
+    Ok((!rows.is_empty()).then(|| failures::render_table(&rows)))
 }
 
 /// The properties of a task that only the Batch API has.

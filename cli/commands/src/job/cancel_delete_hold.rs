@@ -190,10 +190,11 @@ pub async fn cancel(arguments: &JobCancelArguments) -> anyhow::Result<ExitCode> 
         return Ok(exit_code);
     };
 
-    let job = &reference::resolve_exact(&client, job).await?;
+    let job = reference::resolve_exact(&client, job).await;
     let Some(first) = arguments.tasks.first() else {
-        return apply_to_one(&client, output, JobAction::Cancel, job).await;
+        return apply_to_one(&client, output, JobAction::Cancel, &job?).await;
     };
+    let job = &job.or_else(reference::keep_as_id)?;
 
     if !first.starts_with('@') && is_task(&client, job, first).await? {
         return cancel_tasks(&client, output, job, &arguments.tasks).await;

@@ -74,7 +74,7 @@ pub struct CatArguments {
 pub async fn main(arguments: &CatArguments) -> anyhow::Result<()> {
     let client = Client::from_data_dir(&arguments.data_dir)?;
     let arguments = &CatArguments {
-        job: reference::resolve_for_logs(&client, &arguments.job).await?,
+        job: reference::resolve_any(&client, &arguments.job).await?,
         ..arguments.clone()
     };
     if arguments.all || arguments.failed || arguments.tag {

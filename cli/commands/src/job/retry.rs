@@ -208,7 +208,7 @@ async fn retry_with_changed_files(
 async fn print_notes(client: &Client, retried: &RetryResponse) {
     for note in retried.notes() {
         labels::look_up_mentioned(client, &note).await;
-        note!("{}", output::plain(&note));
+        note!("{note}");
     }
 }
 

@@ -172,6 +172,9 @@ fn build_table(
         let state =
             task["state"].as_str().and_then(TaskState::from_name).unwrap_or(TaskState::Active);
         let status = TaskStatus::from_state(state, info["result"] == "failure", job_has_ended);
+        // Only a user who may read the job is told the result of each task.
+        let status =
+            if status == TaskStatus::Done && info.is_null() { "ended" } else { status.word() };
         let node = cell(&task["nodeInfo"]["nodeId"]);
         let machine = plain_sentence(machines.get(&node).unwrap_or(&node));
         // A requeued task still has the start time of its previous attempt.
@@ -180,7 +183,7 @@ fn build_table(
 
         let mut row = vec![
             cell(&task["id"]),
-            status.word().to_owned(),
+            status.to_owned(),
             cell(&info["exitCode"]),
             machine,
             time(times::ago(&info["startTime"])),
@@ -199,8 +202,8 @@ fn build_table(
         TableColumn::Number("STARTED"),
         TableColumn::Number("TOOK"),
     ];
-    columns.extend(has_reasons.then_some(TableColumn::Words("WHY")));
-    columns.extend(has_names.then_some(TableColumn::Words("INPUT")));
+    columns.extend(has_reasons.then_some(TableColumn::Whole("WHY")));
+    columns.extend(has_names.then_some(TableColumn::Name("INPUT")));
     (columns, tasks.iter().map(row).collect())
 }
 

@@ -8,23 +8,20 @@ use lote_terminal::output::{self, TableColumn, or_dash};
 use lote_types::format;
 use serde_json::json;
 
-/// In a narrower terminal, the age column is left out to make space for the command.
-const AGE_COLUMN_WIDTH_MIN: usize = 100;
-
 type CellFormatter = fn(&JobSummary, &JobOverview) -> Option<String>;
 
 const COLUMNS: [(TableColumn<'_>, CellFormatter); 9] = [
     (TableColumn::Whole("JOB"), |job, _| Some(format!("@{}", job.number))),
-    (TableColumn::Words("NAME OR COMMAND"), title),
+    (TableColumn::Name("NAME OR COMMAND"), title),
     (TableColumn::Words("OWNER"), |job, _| job.owner.clone()),
-    (TableColumn::Words("STATE"), |job, _| Some(state_label(job))),
+    (TableColumn::Name("STATE"), state),
     (TableColumn::Words("PROGRESS"), progress),
     (TableColumn::Number("GPUS"), |_, overview| {
         (overview.resources.gpus > 0).then(|| overview.resources.gpus.to_string())
     }),
     (TableColumn::Words("MACHINE"), |_, overview| overview.machines_text()),
     (TableColumn::Number("RUN TIME"), |_, overview| overview.run_ms.map(format::duration)),
-    (TableColumn::Number("AGE"), age),
+    (TableColumn::Number("AGE"), |job, _| Some(times::age(&json!(job.created)))),
 ];
 
 /// Formats the jobs that have an overview. A column appears only if some job has a value for it.
@@ -56,10 +53,12 @@ pub(super) fn name<'a>(job: &'a JobSummary, overview: &'a JobOverview) -> Option
     }
 }
 
-fn age(job: &JobSummary, _: &JobOverview) -> Option<String> {
-    output::terminal_width()
-        .is_none_or(|width| width >= AGE_COLUMN_WIDTH_MIN)
-        .then(|| times::age(&json!(job.created)))
+fn state(job: &JobSummary, overview: &JobOverview) -> Option<String> {
+    let silence = overview.silent_machine.as_ref();
+    Some(
+        silence
+            .map_or_else(|| state_label(job), |machine| format!("{} not responding", machine.name)),
+    )
 }
 
 /// The place in the queue until the job starts, and then the counts of a job with several tasks:

@@ -18,14 +18,21 @@ use std::process::ExitCode;
 const UNFINISHED: [JobStatus; 4] =
     [JobStatus::Running, JobStatus::Waiting, JobStatus::Disabled, JobStatus::Ending];
 
+/// Scripts test for an id with `lote job wait`, so only `lote wait` always takes names.
 pub(super) async fn wait_for_named(
     common: &ClientOptions,
     jobs: &[String],
+    always_takes_names: bool,
 ) -> anyhow::Result<ExitCode> {
     let client = client(common)?;
     let mut ids = Vec::new();
     for argument in jobs {
-        ids.push(reference::resolve_lenient(&client, argument).await?);
+        let id = if always_takes_names {
+            reference::resolve_any(&client, argument).await
+        } else {
+            reference::resolve_lenient(&client, argument).await
+        };
+        ids.push(if jobs.len() > 1 { id.or_else(reference::keep_as_id)? } else { id? });
     }
     wait_for_all(&client, &ids, common.output).await
 }

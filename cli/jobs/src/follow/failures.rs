@@ -2,14 +2,16 @@
 
 use crate::piped;
 use lote_api::jobs::{FailedTasks, FailureGroupList, FailureSummary};
+use lote_client::api_error::UNKNOWN_ROUTE_CODES;
 use lote_client::common_options::{ClientOptions, client, plain_failure_with_cause};
 use lote_client::jobs::latest_runs::LatestRuns;
-use lote_client::jobs::{python_calls, reference};
-use lote_client::{Client, encode_segment, error_code};
-use lote_terminal::output::{self, cell, one_line, table};
+use lote_client::jobs::{details, python_calls, reference};
+use lote_client::{Client, encode_segment, error_code, error_status};
+use lote_terminal::output::{self, cell, one_line, or_dash, table};
 use lote_terminal::{outln, say};
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
+use std::num::NonZeroU32;
 use std::time::Duration;
 
 #[doc(hidden)]
@@ -23,43 +25,62 @@ const NAMED_GROUPS_MAX: usize = 20;
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 const POLLS_MAX: u32 = 20;
 
-/// The failure groups of a job, largest first. Cancelled tasks belong to no group, and clusters of
-/// earlier builds have no groups.
-pub async fn fetch_groups(client: &Client, job: &str) -> anyhow::Result<Vec<FailureSummary>> {
-    poll_groups(client, job, POLLS_MAX).await
+/// The rows of a job's table of failures, which add up to its failed tasks: the groups, largest
+/// first, and then the tasks that are in none. `is_patient` gives those a moment to join theirs.
+pub async fn fetch_rows(
+    client: &Client,
+    job: &str,
+    is_patient: bool,
+) -> anyhow::Result<Vec<FailureSummary>> {
+    let path = format!("/lote/jobs/{}/failures", encode_segment(job));
+    let mut polls = 0;
+    let (list, reason) = loop {
+        let list: FailureGroupList = match client.get_patiently(&path).await {
+            Err(error) if error_status(&error) == Some(403) => {
+                break (fetch_count(client, job).await?, "only the job's owner can see this");
+            }
+            Err(error) if UNKNOWN_ROUTE_CODES.contains(&error_code(&error)) => {
+                return Ok(Vec::new());
+            }
+            response => serde_json::from_value(response?)?,
+        };
+
+        polls += 1;
+        if !is_patient || polls == POLLS_MAX || task_count(&list.groups) >= list.failed {
+            break (list, "see `lote job tasks`");
+        }
+        tokio::time::sleep(POLL_INTERVAL).await;
+    };
+
+    let mut rows = add_task_names(client, job, [list.groups, list.ungrouped].concat()).await?;
+    let count = list.failed.saturating_sub(task_count(&rows));
+    if count > 0 {
+        rows.push(FailureSummary { count, said: reason.to_owned(), ..FailureSummary::default() });
+    }
+    Ok(rows)
 }
 
-/// Like [`fetch_groups`], but does not wait for failed tasks that are in no group yet.
+/// The number of failed tasks, which every user may see.
+async fn fetch_count(client: &Client, job: &str) -> anyhow::Result<FailureGroupList> {
+    let job = details(client, job).await?;
+    let counts = job.with_retries.and_then(|summary| summary.counts).unwrap_or(job.counts);
+    Ok(FailureGroupList { failed: counts.failed, ..FailureGroupList::default() })
+}
+
+fn task_count(rows: &[FailureSummary]) -> u64 {
+    rows.iter().map(|row| row.count).sum()
+}
+
+pub(crate) fn only_groups(rows: &[FailureSummary]) -> Vec<FailureSummary> {
+    rows.iter().filter(|row| row.group > 0).cloned().collect()
+}
+
+/// The failure groups of a job, without the failed tasks that are in no group yet.
 pub async fn fetch_groups_so_far(
     client: &Client,
     job: &str,
 ) -> anyhow::Result<Vec<FailureSummary>> {
-    poll_groups(client, job, 1).await
-}
-
-async fn poll_groups(
-    client: &Client,
-    job: &str,
-    polls_max: u32,
-) -> anyhow::Result<Vec<FailureSummary>> {
-    let path = format!("/lote/jobs/{}/failures", encode_segment(job));
-    for poll in 1.. {
-        let response = match client.get(&path).await {
-            Err(error) if error_code(&error) == "JobNotFound" => return Err(error),
-            // An older cluster does not group failures.
-            Err(_) => break,
-            Ok(response) => response,
-        };
-
-        let FailureGroupList { failed, groups } = serde_json::from_value(response)?;
-        let counted: u64 = groups.iter().map(|group| group.count).sum();
-        if poll == polls_max || counted >= failed {
-            return add_task_names(client, job, groups).await;
-        }
-
-        tokio::time::sleep(POLL_INTERVAL).await;
-    }
-    Ok(Vec::new())
+    Ok(only_groups(&fetch_rows(client, job, false).await?))
 }
 
 /// Adds the display names of the tasks that the groups list. A task from a list is named after its
@@ -131,10 +152,14 @@ fn row(group: &FailureSummary) -> Vec<String> {
 
     vec![
         group.count.to_string(),
-        group.group.to_string(),
-        one_line(&tasks),
+        or_dash(NonZeroU32::new(group.group)),
+        or_dash((!labels.is_empty()).then_some(tasks)),
         format_exit_code(group.exit_code, &group.code),
-        plain_failure_with_cause(&group.code, group.end_cause, &group.said),
+        if group.code.is_empty() {
+            "-".to_owned()
+        } else {
+            plain_failure_with_cause(&group.code, group.end_cause, &group.said)
+        },
         one_line(&group.said),
     ]
 }
@@ -179,9 +204,12 @@ pub async fn failed_tasks_json(
 pub async fn show(common: &ClientOptions, job: &str) -> anyhow::Result<()> {
     let client = client(common)?;
     let job = &reference::resolve_lenient(&client, job).await?;
-    let groups = fetch_groups(&client, job).await?;
+    let rows = fetch_rows(&client, job, true).await?;
+    let groups = only_groups(&rows);
 
-    output::print_list(common.output, "groups", &groups, &HEADINGS, row)?;
+    let text = if rows.is_empty() { piped::no_failures().to_owned() } else { render_table(&rows) };
+    let answer = json!({ "groups": groups, "failed": task_count(&rows) });
+    output::print_result(common.output, &answer, &text)?;
     if !groups.is_empty() && common.output == output::OutputFormat::Text {
         if python_calls::is_executor_job(&client, job).await? {
             outln!("{}", python_calls::RETRY_ADVICE);

@@ -2,8 +2,7 @@
 
 use lote_api::resource_usage::{JobUse, SEES_NO_GPU_NOTE};
 use lote_client::{Client, encode_segment};
-use lote_terminal::note;
-use std::io::IsTerminal;
+use lote_terminal::{Output, note};
 use std::pin::pin;
 use std::time::Duration;
 
@@ -14,7 +13,7 @@ const POLL_INTERVAL_MAX: Duration = Duration::from_secs(10);
 /// Runs `following`, and prints the note to a terminal as soon as the cluster has it. Scripts get
 /// it from `lote job show`.
 pub async fn print_during<T>(client: &Client, job: &str, following: impl Future<Output = T>) -> T {
-    if !std::io::stderr().is_terminal() {
+    if !Output::Stderr.is_terminal() {
         return following.await;
     }
 

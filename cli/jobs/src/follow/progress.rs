@@ -1,5 +1,6 @@
 //! Waits for a job with a progress bar, and reports its outcome.
 
+use super::silence::SilenceWatch;
 use super::time_left::Countdown;
 use super::{failure_origin, failures, usage_summary};
 use crate::piped;
@@ -112,7 +113,8 @@ async fn wait_and_report(
     };
 
     let failed = counts.failed;
-    let groups = if failed > 0 { failures::fetch_groups(client, job).await? } else { Vec::new() };
+    let rows = if failed > 0 { failures::fetch_rows(client, job, true).await? } else { Vec::new() };
+    let groups = failures::only_groups(&rows);
     match output {
         OutputFormat::Json => {
             let failed = if failed > 0 {
@@ -133,8 +135,10 @@ async fn wait_and_report(
             outln!("job {label}: {} succeeded, {failed} failed{not_run}", counts.succeeded);
             usage_summary::print(client, job).await;
 
+            if !rows.is_empty() {
+                outln!("{}", failures::render_table(&rows));
+            }
             if !groups.is_empty() {
-                outln!("{}", failures::render_table(&groups));
                 let hint = failure_hint(client, job, &groups).await?;
                 say!("{}", hints::next_step(hint, &format!("tasks/{job}")));
             }
@@ -230,6 +234,7 @@ async fn poll_until_complete(
     let mut idle_polls = 0;
     let mut pause = FIRST_POLL_INTERVAL / 2;
     let mut last_reason = String::new();
+    let mut silence_watch = SilenceWatch::new();
     let mut countdown = Countdown::default();
     loop {
         let JobProgressReport { run, state, terminate_reason, counts } =
@@ -297,6 +302,10 @@ async fn poll_until_complete(
                 );
             }
             return Err(command_error(code, message));
+        }
+
+        if let Some(silence) = silence_watch.poll(client, job).await {
+            bar.suspend(|| note!("{silence}"));
         }
 
         let has_moved = bar.position() != completed;

@@ -1,5 +1,6 @@
 //! Follows one task: waits for its start or its end, and prints its output.
 
+use super::silence::SilenceWatch;
 use anyhow::{bail, ensure};
 use futures::future::LocalBoxFuture;
 use lote_api::events::EventPage;
@@ -240,11 +241,16 @@ async fn may_become_readable(client: &Client, task: &Value, error: &anyhow::Erro
 struct WaitReporter {
     since: Instant,
     last_reason: String,
+    silence_watch: SilenceWatch,
 }
 
 impl Default for WaitReporter {
     fn default() -> WaitReporter {
-        WaitReporter { since: Instant::now(), last_reason: String::new() }
+        WaitReporter {
+            since: Instant::now(),
+            last_reason: String::new(),
+            silence_watch: SilenceWatch::new(),
+        }
     }
 }
 
@@ -256,6 +262,9 @@ impl WaitReporter {
         (job, task): (&str, &str),
         task_json: &Value,
     ) -> anyhow::Result<()> {
+        if let Some(silence) = self.silence_watch.poll(client, job).await {
+            note!("{silence}");
+        }
         if task_json["state"] == "active" && self.since.elapsed() < REASON_DELAY {
             return Ok(());
         }

@@ -7,10 +7,9 @@ use super::abbreviated_list;
 use futures::{StreamExt, stream};
 use lote_api::submitter_folder::{FolderResults, results_path};
 use lote_client::{Client, api_error, encode_segment};
-use lote_terminal::note;
 use lote_terminal::output::one_line;
+use lote_terminal::{Output, note};
 use lote_types::model::JobLabel;
-use std::io::IsTerminal;
 use std::time::Duration;
 use tokio::time::{Instant, sleep};
 
@@ -31,7 +30,7 @@ pub async fn wait_for(client: &Client, jobs: &[String]) {
     }
 
     let started = Instant::now();
-    let mut is_note_due = std::io::stderr().is_terminal();
+    let mut is_note_due = Output::Stderr.is_terminal();
     let mut busy = find_busy(client, jobs.to_vec()).await;
 
     while !busy.is_empty() && started.elapsed() < TIMEOUT {

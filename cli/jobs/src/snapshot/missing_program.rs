@@ -27,17 +27,22 @@ pub fn warning(submission: &Submission, folder: &Path) -> Option<String> {
     describe_problem(program, search_path, folder).map(|problem| plain(&problem).to_string())
 }
 
+pub(crate) fn is_executable(file: &Path) -> bool {
+    file.metadata().is_ok_and(|file| file.is_file() && file.permissions().mode() & 0o111 != 0)
+}
+
+pub(crate) fn is_in_search_path(program: &str, search_path: &str, folder: &Path) -> bool {
+    search_path.split(':').any(|entry| is_executable(&folder.join(entry).join(program)))
+}
+
 fn describe_problem(program: &str, search_path: &str, folder: &Path) -> Option<String> {
-    let is_executable = |file: &Path| {
-        file.metadata().is_ok_and(|file| file.is_file() && file.permissions().mode() & 0o111 != 0)
-    };
     let in_folder = folder.join(program);
 
     let is_path = program.contains('/');
     let is_found = if is_path {
         is_executable(&in_folder)
     } else {
-        search_path.split(':').any(|entry| is_executable(&folder.join(entry).join(program)))
+        is_in_search_path(program, search_path, folder)
     };
     if is_found {
         return None;

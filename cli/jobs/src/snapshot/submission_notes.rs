@@ -28,6 +28,9 @@ pub fn snapshot_note(
     };
 
     let mut note = format!("{subject} is copied{missing_results} {summary}");
+    if !probe.unseen.is_empty() {
+        note.push_str("\nlote: those results are not in the folder yet; --after waits for them");
+    }
     if needs.fits_only_own_machine(probe) {
         note.push_str(
             "\nlote: only this machine can run the job; `--bring never` or LOTE_BRING=never runs \

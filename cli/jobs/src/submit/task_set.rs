@@ -4,16 +4,17 @@ use super::command_source::{CommandSource, is_empty_command};
 use super::lists::{self, SweepList};
 use super::table::Header;
 use super::{SubmitArguments, column_names, stdin, sweep_checks, table_rows};
+use crate::snapshot::missing_program::{is_executable, is_in_search_path};
 use anyhow::{bail, ensure};
 use clap::Args;
 use lote_api::submission::SubmissionTasks;
-use lote_terminal::note;
 use lote_terminal::output::one_line;
+use lote_terminal::{Output, note};
 use lote_types::model::OutputTo;
 use lote_types::parse::parallel_placeholders::{SweepEntry, fill_path, placeholders};
 use lote_types::parse::script::ShellLine;
 use lote_types::spec::table_row::TableVersion;
-use std::io::IsTerminal;
+use std::path::Path;
 
 /// The tasks of a job, and the command that they share.
 pub(super) struct TasksToSubmit {
@@ -40,7 +41,7 @@ impl TasksToSubmit {
         if let Some(mut sweep) = Sweep::read(arguments)? {
             print_warnings(&sweep_checks::check_list(arguments, &sweep)?);
             print_pipefail_hint(arguments, Some(&sweep));
-            let mut entries = sweep.entries(arguments.command_source())?;
+            let mut entries = sweep.entries(arguments)?;
             sweep.move_rows_into(&mut entries, arguments)?;
             return Ok(TasksToSubmit {
                 tasks: SubmissionTasks::List { first: 1, entries },
@@ -71,7 +72,7 @@ fn print_warnings(warnings: &[String]) {
 
 /// The line does what a shell does, so the hint is left out of the logs of scripts.
 fn print_pipefail_hint(arguments: &SubmitArguments, sweep: Option<&Sweep>) {
-    if std::io::stderr().is_terminal()
+    if Output::Stderr.is_terminal()
         && let Some(hint) = sweep_checks::pipefail_hint(arguments, sweep)
     {
         note!("hint: {hint}");
@@ -104,6 +105,26 @@ fn read_input_lines(arguments: &SubmitArguments) -> anyhow::Result<Option<SweepL
         note!("skipped {skipped_count} {inputs}");
     }
     Ok(Some(SweepList { command: arguments.shell_command("{}"), ..list }))
+}
+
+/// The line of shell for the inputs of a task without a command. If the first one is, as a whole,
+/// the path of an executable file, the line runs that file.
+fn input_as_line(values: &[String], folder: &Path) -> String {
+    let mut words = values.to_vec();
+    if let Some(program) = words.first_mut()
+        && is_executable(&folder.join(&program))
+    {
+        let search_path = std::env::var("PATH").unwrap_or_default();
+        if !program.contains('/') && !is_in_search_path(program, &search_path, folder) {
+            program.insert_str(0, "./");
+        }
+        // `--resume` compares commands, so a line that needs no quotes must not get any.
+        if !program.chars().all(|letter| letter.is_alphanumeric() || "/._-+,=%@:".contains(letter))
+        {
+            *program = format!("'{}'", program.replace('\'', r"'\''"));
+        }
+    }
+    words.join(" ")
 }
 
 /// Refuses `:::` lists that would not be read as the user means them.
@@ -190,13 +211,14 @@ impl Sweep {
         Ok(list.map(|list| Sweep { list, output, names: Vec::new(), table: None }))
     }
 
-    fn entries(&self, source: CommandSource) -> anyhow::Result<Vec<SweepEntry>> {
-        let mut entries = match (source, self.list.command.split_last()) {
+    fn entries(&self, arguments: &SubmitArguments) -> anyhow::Result<Vec<SweepEntry>> {
+        let mut entries = match (arguments.command_source(), self.list.command.split_last()) {
             (CommandSource::ShellLine, Some((line, shell))) => {
                 self.shell_line_entries(shell, line)?
             }
             (CommandSource::InputLines, Some((_, shell))) => {
-                self.entries_in_shell(shell, |values, _| values.join(" "))
+                let folder = arguments.place.cwd.as_deref().unwrap_or(Path::new("."));
+                self.entries_in_shell(shell, |values, _| input_as_line(values, folder))
             }
             _ => self.list.entries().collect(),
         };
@@ -220,7 +242,7 @@ impl Sweep {
 
         // Fill in a marked row to see which columns the templates use.
         let rows = std::mem::replace(&mut self.list.entries, vec![table_rows::marked_row(width)]);
-        let marked = self.entries(arguments.command_source())?;
+        let marked = self.entries(arguments)?;
         let mut used_columns = table_rows::marked_columns(&marked[0]);
         // The cluster fills the whole row into `--input`.
         if arguments.files.inputs.iter().any(|input| input.contains("{}")) {

@@ -20,7 +20,7 @@ pub struct PlaceArguments {
     here: bool,
     /// Run in this folder, which must exist on the task's machine
     #[arg(long, value_name = "FOLDER", conflicts_with = "here")]
-    cwd: Option<PathBuf>,
+    pub(super) cwd: Option<PathBuf>,
     /// Set an environment variable for the tasks. If you give only the name, the value is copied
     /// from your environment
     #[arg(long = "env", value_name = "NAME[=VALUE]")]

@@ -185,7 +185,7 @@ impl JobLog {
             memory_mib: (parse_number(kib_per_core)? * cores / 1_024.0) as u64,
             gpus: 0,
         };
-        let limit_ms = Some(parse_ms(limit)?).filter(|parse_ms| *parse_ms > 0);
+        let limit_ms = Some(parse_ms(limit)?).filter(|ms| *ms > 0);
 
         Ok(Some(LoggedJob {
             user: user.to_owned(),

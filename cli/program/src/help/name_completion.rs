@@ -5,11 +5,14 @@
 
 use anyhow::Context;
 use clap::{Arg, Command};
+use lote_api::jobs::JobSummary;
 use lote_api::usage::LimitList;
 use lote_client::common_options::{ClientOptions, client};
+use lote_client::jobs::reference;
 use lote_client::{Client, encode_segment};
 use lote_commands::job::list::{JobListFilter, fetch_newest};
 use lote_terminal::outln;
+use lote_types::model::{JobId, JobLabel};
 use serde_json::Value;
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -17,6 +20,9 @@ use std::time::Duration;
 /// Timeout for fetching names. It is short, because the user's shell blocks during completion.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(2);
 const NAMES_MAX: usize = 2_000;
+/// The commands that change a job, and so never take its name.
+const REFUSING_NAMES: [&str; 8] =
+    ["cancel", "kill", "delete", "rm", "hold", "release", "signal", "set"];
 
 const BASH: &str = r#"
 _lote_names() {
@@ -109,6 +115,7 @@ async fn fetch_names(
     client: &Client,
     id: &str,
     earlier_values: &BTreeMap<String, String>,
+    words: &[String],
 ) -> anyhow::Result<Vec<String>> {
     let path_segment = |name: &str| {
         earlier_values.get(name).map(|name| encode_segment(name)).context("it is not there yet")
@@ -122,10 +129,12 @@ async fn fetch_names(
         "schedule" => ids(client.list("/jobschedules", NAMES_MAX).await?),
         "job" | "after" | "attach" => {
             let (newest, _) = fetch_newest(client, &JobListFilter::default(), NAMES_MAX).await?;
-            newest.into_iter().map(|job| job.job).collect()
+            newest.into_iter().flat_map(|job| job_words(job, words)).collect()
         }
         "task" | "tasks" => {
-            ids(client.list(&format!("/jobs/{}/tasks", path_segment("job")?), NAMES_MAX).await?)
+            let job = earlier_values.get("job").context("it is not there yet")?;
+            let job = encode_segment(&reference::resolve_any(client, job).await?);
+            ids(client.list(&format!("/jobs/{job}/tasks"), NAMES_MAX).await?)
         }
         "node" => {
             ids(client.list(&format!("/pools/{}/nodes", path_segment("pool")?), NAMES_MAX).await?)
@@ -143,16 +152,32 @@ async fn fetch_names(
     })
 }
 
+/// The words by which the command in `words` can refer to a job.
+fn job_words(job: JobSummary, words: &[String]) -> impl Iterator<Item = String> {
+    let takes_names = !words.iter().take(2).any(|word| REFUSING_NAMES.contains(&word.as_str()));
+    let name = job.label.and_then(|label| label.name);
+    let name = name.filter(|name| takes_names && JobId::new(name).is_ok());
+
+    // `lote queue` does not show a generated id, so it is offered only once it has been begun.
+    let is_id_wanted = JobLabel::generated_stem(&job.job)
+        .is_none_or(|stem| words.last().is_some_and(|typed| typed.len() > stem.len()));
+    [Some(format!("@{}", job.number)), name, is_id_wanted.then_some(job.job)].into_iter().flatten()
+}
+
 /// `lote names`: prints the names that start with the last word.
 pub async fn main(root: Command, arguments: NamesArguments) -> anyhow::Result<()> {
-    let Some((id, earlier_values)) = find_current_argument(&root, &arguments.words) else {
+    // Bash splits `@3` into two words.
+    let words = arguments.words.chunk_by(|word, _| word == "@");
+    let words: Vec<String> = words.map(<[String]>::concat).collect();
+    let Some((id, earlier_values)) = find_current_argument(&root, &words) else {
         return Ok(());
     };
     let client = client(&arguments.common)?;
-    let names = tokio::time::timeout(RESPONSE_TIMEOUT, fetch_names(&client, &id, &earlier_values))
-        .await??;
+    let names = fetch_names(&client, &id, &earlier_values, &words);
+    let mut names = tokio::time::timeout(RESPONSE_TIMEOUT, names).await??;
+    names.dedup();
 
-    let prefix = arguments.words.last().map_or("", String::as_str);
+    let prefix = words.last().map_or("", String::as_str);
     names.iter().filter(|name| name.starts_with(prefix)).for_each(|name| outln!("{name}"));
     Ok(())
 }

@@ -14,7 +14,7 @@ use lote_jobs::submit::slurm::{Directives, JobRequest, JobSize, RequestDefaults}
 use lote_jobs::submit::slurm_settings::SlurmSettings;
 use lote_shared::clock;
 use lote_steps::placement::Distribution;
-use lote_terminal::errln;
+use lote_terminal::{Output, errln};
 use lote_types::model::{OutputTo, PoolState, Ranks, RemoteChoice, RemoteName, is_qos_among};
 use lote_types::spec::slurm::SlurmJobOptions;
 use lote_types::spec::slurm::mail::MailEvent;
@@ -318,6 +318,13 @@ impl JobDraft {
         }
     }
 
+    /// Slurm would accept the job in silence, and scripts read its number from `sbatch 2>&1`.
+    fn warn_in_terminal(&mut self, warning: &str) {
+        if Output::Stderr.is_terminal() {
+            self.warn(warning);
+        }
+    }
+
     /// Warns if the job's mail cannot be sent. Returns whether a separate job has to send the mail
     /// about the end of this array.
     fn check_mail(&mut self, partition: Option<&Partition>, has_remotes: bool) -> bool {
@@ -327,14 +334,14 @@ impl JobDraft {
             && mail.is_for_any(&[MailEvent::End, MailEvent::Fail]);
 
         if has_remotes {
-            self.warn(
+            self.warn_in_terminal(
                 "if the job runs on a remote, mail is sent only if the remote machine has \
                  `sendmail`",
             );
         } else if let Some(Partition { pool, hosts, .. }) = partition
             && !hosts.iter().any(|host| host.sends_mail)
         {
-            self.warn(format!(
+            self.warn_in_terminal(&format!(
                 "no mail is sent for this job, because no machine in partition `{pool}` has a \
                  sendmail program"
             ));

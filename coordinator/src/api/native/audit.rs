@@ -43,21 +43,27 @@ async fn list(
     let engine = api.engine.clone();
     let query = query.into_inner();
     match web::block(move || find_entries(&engine, &caller, &query)).await {
-        Ok(entries) => HttpResponse::Ok().json(AuditEntries { entries }),
+        Ok(entries) => HttpResponse::Ok().json(entries),
         Err(error) => refuse(&Error::new(Code::InternalError).because(error.to_string())),
     }
 }
 
 /// Reads the matching audit entries from the store, newest first.
-fn find_entries(engine: &Engine, caller: &BatchCaller, query: &AuditQuery) -> Vec<AuditEntry> {
+fn find_entries(engine: &Engine, caller: &BatchCaller, query: &AuditQuery) -> AuditEntries {
     let limit = query.most.unwrap_or(ENTRIES_MAX).min(ENTRIES_MAX);
     let (principal, numbers) = engine.read(|cluster| {
         (caller.who(cluster), cluster.audit_rows().take(ROWS_MAX).collect::<Vec<_>>())
     });
 
+    let mut unreadable = 0;
     let entries = numbers.into_iter().filter_map(|number| {
-        let row = engine.cold(&keys::audit(number)).ok()??;
-        codec::decode::<AuditRow>(ROW_VERSION, &row, ROW_BYTES_MAX).ok()
+        read_row(engine, number).unwrap_or_else(|error| {
+            if unreadable == 0 {
+                tracing::warn!(number, %error, "could not read an entry of the audit log");
+            }
+            unreadable += 1;
+            None
+        })
     });
 
     let matches_job = |entry: &AuditRow| {
@@ -65,26 +71,52 @@ fn find_entries(engine: &Engine, caller: &BatchCaller, query: &AuditQuery) -> Ve
         query.job.as_ref().is_none_or(|query| jobs.any(|job| job.eq_ignore_ascii_case(query)))
     };
 
-    let is_visible = |entry: &AuditRow| match &principal {
-        Principal::Operator => true,
-        Principal::Account => entry.account == caller.account,
-        Principal::Person(person) => {
-            let owns = |cluster: &Cluster| {
-                let job =
-                    cluster.job_by_id(entry.account, &JobId::new(&entry.deed.object).ok()?)?;
-                cluster.exact_owner(job.key).map(|owner| owner == *person)
-            };
-            entry.deed.agent == AuditActor::Person(person.name.clone())
-                || (is_about_jobs(entry) && engine.read(owns) == Some(true))
+    let visible_part = |entry: AuditRow| match &principal {
+        Principal::Operator => Some(entry),
+        Principal::Account => (entry.account == caller.account).then_some(entry),
+        Principal::Person(person)
+            if entry.deed.agent == AuditActor::Person(person.name.clone()) =>
+        {
+            Some(entry)
         }
+        Principal::Person(person) => engine.read(|cluster| {
+            let account = entry.account;
+            let owner = |id: &str| {
+                cluster.exact_owner(cluster.job_by_id(account, &JobId::new(id).ok()?)?.key)
+            };
+            keep_jobs(entry, |id| owner(id).as_ref() == Some(person))
+        }),
     };
 
-    entries
+    let entries = entries
+        .filter_map(visible_part)
         .filter(matches_job)
-        .filter(is_visible)
         .take(limit)
         .map(|entry| render_entry(engine, &entry))
-        .collect()
+        .collect();
+    AuditEntries { entries, unreadable }
+}
+
+/// Returns `None` for an entry that has expired since its number was listed.
+fn read_row(engine: &Engine, number: u64) -> Result<Option<AuditRow>, Box<dyn std::error::Error>> {
+    match engine.cold(&keys::audit(number))? {
+        Some(row) => Ok(Some(codec::decode(ROW_VERSION, &row, ROW_BYTES_MAX)?)),
+        None if engine.read(|cluster| cluster.audit_rows().any(|listed| listed == number)) => {
+            Err("its row is missing".into())
+        }
+        None => Ok(None),
+    }
+}
+
+/// Narrows an entry to some of the jobs that it is about; `None` if it is about none of them.
+fn keep_jobs(mut entry: AuditRow, is_kept: impl Fn(&str) -> bool) -> Option<AuditRow> {
+    if !is_about_jobs(&entry) {
+        return None;
+    }
+
+    let jobs: Vec<&str> = entry.deed.object.split(',').filter(|id| is_kept(id)).collect();
+    entry.deed.object = jobs.join(",");
+    (!entry.deed.object.is_empty()).then_some(entry)
 }
 
 /// Whether the audit entry is about a job or a comma-separated list of jobs.
@@ -120,4 +152,58 @@ fn machine_name(cluster: &Cluster, entry: &AuditRow) -> Option<String> {
     let peer = &entry.deed.object;
     let host_name = cluster.host_by_peer(peer).map(|host| &host.name);
     host_name.or_else(|| Some(&cluster.member(peer)?.name)).cloned()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::remotes::tests::engine_of;
+    use lote_core::state::Action;
+    use lote_core::state::audit::AuditedChange;
+    use lote_core::state::testing::World;
+    use lote_types::model::{AccountId, Timestamp};
+
+    #[test]
+    fn a_damaged_or_missing_row_is_an_error_and_an_expired_one_is_not() {
+        let mut world = World::new();
+        for name in ["sound", "damaged", "missing"] {
+            let deed = AuditedChange {
+                agent: AuditActor::Key,
+                action: "set limit".to_owned(),
+                object: name.to_owned(),
+            };
+            let action = Action::LimitSet { name: name.to_owned(), most: Some(1) };
+            world.ok(Action::By { deed: Box::new(deed), action: Box::new(action) });
+        }
+
+        let engine = engine_of(&world);
+        let numbers: Vec<u64> = world.cluster.audit_rows().collect();
+        let key = |index: usize| keys::audit(numbers[index]).to_vec();
+        engine.store().write(&[(key(0), None), (key(1), Some(vec![255]))]).unwrap();
+
+        assert!(read_row(&engine, numbers[0]).is_err());
+        assert!(read_row(&engine, numbers[1]).is_err());
+        assert_eq!(read_row(&engine, numbers[2]).unwrap().unwrap().deed.object, "sound");
+        assert_eq!(read_row(&engine, u64::MAX).unwrap(), None);
+    }
+
+    #[test]
+    fn an_owner_sees_only_their_own_jobs_in_an_entry() {
+        for (action, object, seen) in [
+            ("create job", "hers,his,hers-notify", Some("hers,hers-notify")),
+            ("create job", "his", None),
+            ("create pool", "hers", None),
+        ] {
+            let deed = AuditedChange {
+                agent: AuditActor::Key,
+                action: action.to_owned(),
+                object: object.to_owned(),
+            };
+            let time = Timestamp(0);
+            let entry = AuditRow { account: AccountId(1), deed, first: time, last: time, count: 1 };
+
+            let kept = keep_jobs(entry, |job| job.starts_with("hers"));
+            assert_eq!(kept.map(|entry| entry.deed.object).as_deref(), seen);
+        }
+    }
 }

@@ -11,9 +11,12 @@ use lote_api::jobs::{FailedTasks, FailureGroupList, FailureSummary};
 use lote_core::state::Cluster;
 use lote_types::model::{AccountId, JobId, JobKey, TaskKey};
 use serde::Deserialize;
+use std::collections::BTreeMap;
 
 /// Maximum number of tasks on a page.
 const PAGE_SIZE: usize = 1_000;
+/// Maximum number of failed tasks that are searched for those without a group.
+const EXAMINED_MAX: usize = 2_000;
 /// Maximum number of example tasks named for each failure group.
 const EXAMPLE_TASKS_MAX: usize = 5;
 
@@ -54,7 +57,39 @@ fn summarize_failures(cluster: &Cluster, job: JobKey) -> FailureGroupList {
 
     let mut groups: Vec<FailureSummary> = summaries.collect();
     groups.sort_by_key(|group| std::cmp::Reverse(group.count));
-    FailureGroupList { failed, groups }
+    let grouped: u64 = groups.iter().map(|group| group.count).sum();
+    let ungrouped = if grouped < failed { summarize_ungrouped(cluster, job) } else { Vec::new() };
+    FailureGroupList { failed, groups, ungrouped }
+}
+
+/// A task joins its group when its last output arrives. That never happens if it was cancelled or
+/// ended during an outage, or if the job has too many groups.
+fn summarize_ungrouped(cluster: &Cluster, job: JobKey) -> Vec<FailureSummary> {
+    let failed = cluster.runs(job).rev().flat_map(|run| cluster.latest_failures(run.key, None));
+    let mut tasks: Vec<_> = failed
+        .take(EXAMINED_MAX)
+        .filter(|task| !cluster.is_superseded(task) && cluster.failure_group(task).is_none())
+        .collect();
+    tasks.sort_by_key(|task| task.key);
+
+    let mut by_cause = BTreeMap::new();
+    for task in tasks {
+        let Some(failure) = task.failure.as_deref() else { continue };
+        let cause = (&failure.code, task.exit_code, failure.end_cause().map(|cause| cause as u8));
+        let summary = by_cause.entry(cause).or_insert_with(|| FailureSummary {
+            exit_code: task.exit_code,
+            code: failure.code.clone(),
+            end_cause: failure.end_cause(),
+            said: failure.message.clone(),
+            ..FailureSummary::default()
+        });
+
+        summary.count += 1;
+        if summary.tasks.len() < EXAMPLE_TASKS_MAX {
+            summary.tasks.push(task.id.to_string());
+        }
+    }
+    by_cause.into_values().collect()
 }
 
 fn find_job(api: &BatchApi, account: AccountId, job: &str) -> Result<JobKey, Error> {

@@ -215,10 +215,14 @@ pub fn describe_wait(
             let detail = error.or_else(|| explain_no_capacity(cluster, pool?));
             detail.map_or_else(|| reason.to_string(), |detail| format!("{reason} ({detail})"))
         }
-        WaitReason::NoReadyNode { failed: 1.., .. } => {
+        WaitReason::NoReadyNode { nodes, failed: 1.., .. } => {
             let detail =
                 job.and_then(|job| node_failures::first_pool_failure(cluster, caller, job));
-            detail.map_or_else(|| reason.to_string(), |detail| format!("{reason}; {detail}"))
+            match detail {
+                Some(detail) if *nodes == 1 => detail,
+                Some(detail) => format!("{reason}; {detail}"),
+                None => reason.to_string(),
+            }
         }
         WaitReason::PreparationFailed { .. } => {
             let detail =

@@ -4,15 +4,17 @@
 use super::{inspect, queue, refuse};
 use crate::api::batch::errors::{Code, Error};
 use crate::api::batch::{BatchApi, BatchCaller, GuardedRoutes, RouteAccess, lookup};
+use crate::api::retries;
 use crate::auth::rights::Right;
 use crate::clock;
 use crate::engine::Engine;
 use actix_web::http::Method;
 use actix_web::{HttpResponse, web};
-use lote_api::job_overview::{JobOverview, path};
+use lote_api::job_overview::{JobOverview, SilentMachine, path};
 use lote_api::wording;
-use lote_core::state::{Cluster, JobRecord, TaskRecord};
+use lote_core::state::{Cluster, HostState, JobRecord, TaskRecord};
 use lote_types::model::{EndCause, FailureInfo, JobKey, TaskKey, TaskState, Timestamp};
+use lote_types::protocol::session::lost_after_ms;
 use lote_types::spec::{FailureLimit, TaskSpec};
 use std::collections::BTreeSet;
 
@@ -38,10 +40,21 @@ async fn get(
     api: web::Data<BatchApi>,
 ) -> HttpResponse {
     let key = api.engine.read(|cluster| lookup::job_key(cluster, caller.account, &job));
-    match key.and_then(|key| job_overview(&api.engine, &caller, key)) {
+    match key.and_then(|key| with_silent_machine(&api, &caller, key)) {
         Ok(overview) => HttpResponse::Ok().json(overview),
         Err(error) => refuse(&error),
     }
+}
+
+/// Like [`job_overview`], and also names a machine of the job that has stopped responding.
+pub fn with_silent_machine(
+    api: &BatchApi,
+    caller: &BatchCaller,
+    key: JobKey,
+) -> Result<JobOverview, Error> {
+    let silent_machine =
+        api.engine.read(|cluster| silent_machine(cluster, key, api.lease_ms, clock::wall()));
+    Ok(JobOverview { silent_machine, ..job_overview(&api.engine, caller, key)? })
 }
 
 /// Describes a job as far as the caller may see it. Reads one task's spec from disk.
@@ -63,7 +76,11 @@ pub fn job_overview(
             overview.last_error = last_error(cluster, job, task);
         }
 
-        Ok((overview, first_tasks(cluster, key).next().map(|task| task.key)))
+        // `--resume` may have corrected the command.
+        let parts = retries::parts(cluster, key).rev();
+        let mut readable = parts.filter(|part| caller.may_read(cluster, part.id.as_str()));
+        let task = readable.find_map(|part| first_tasks(cluster, part.key).next());
+        Ok((overview, task.map(|task| task.key)))
     })?;
 
     if let Some(task) = readable_task
@@ -198,6 +215,38 @@ fn machine_names(cluster: &Cluster, run: &JobRecord) -> Vec<String> {
 
     let names = nodes.into_iter().map(|node| wording::node(&inspect::machine_name(cluster, node)));
     names.collect::<BTreeSet<_>>().into_iter().collect()
+}
+
+/// Only the leader knows when it last heard from a machine. Every coordinator answers this, so the
+/// times count from when the silence was recorded, which is up to half a lease later.
+fn silent_machine(
+    cluster: &Cluster,
+    job: JobKey,
+    configured_lease_ms: u64,
+    now: Timestamp,
+) -> Option<SilentMachine> {
+    let run = cluster.current_run(cluster.job(job)?);
+    let placed = running_tasks(cluster, run.key).flat_map(|task| {
+        let other_nodes = cluster.subtasks_of(task.key).map(|subtask| subtask.node);
+        task.last_node.into_iter().chain(other_nodes).map(|node| (task.key, node))
+    });
+    let (task, node, host) = placed
+        .filter_map(|(task, node)| Some((task, node, cluster.host(cluster.node(node)?.host)?)))
+        .filter(|(.., host)| host.state == HostState::Unknown)
+        .min_by_key(|(.., host)| host.changed)?;
+
+    let mut wait_ms = lost_after_ms(cluster.lease_terms(configured_lease_ms).longest_ms);
+    if cluster.outlives_lease(task, node) {
+        wait_ms = wait_ms.max(cluster.wait_for_host_ms(host.key).unwrap_or(0));
+    }
+
+    let silent_ms = now.since_ms(host.changed);
+    Some(SilentMachine {
+        name: host.name.clone(),
+        silent_ms,
+        lost_in_ms: wait_ms.saturating_sub(silent_ms),
+        restarts_tasks: !run.spec.faults.runs_once,
+    })
 }
 
 fn last_failed<'a>(cluster: &'a Cluster, job: &JobRecord) -> Option<&'a TaskRecord> {

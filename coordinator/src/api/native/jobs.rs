@@ -303,7 +303,7 @@ async fn list(
 
     if query.overview {
         for job in &mut list.jobs {
-            match job_overview::job_overview(&api.engine, &caller, JobKey(job.number)) {
+            match job_overview::with_silent_machine(&api, &caller, JobKey(job.number)) {
                 Ok(overview) => job.overview = Some(Box::new(overview)),
                 Err(error) if error.code == Code::JobNotFound => {}
                 Err(error) => return refuse(&error),

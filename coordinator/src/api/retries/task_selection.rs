@@ -316,7 +316,7 @@ fn group_into_units(tasks: &[TaskToRetry]) -> Vec<CopyUnit> {
     };
 
     let to_units = |group: &[TaskToRetry]| match as_array(group) {
-        Some(as_array) => vec![as_array],
+        Some(array) => vec![array],
         None => group.iter().map(|task| CopyUnit::One(task.key)).collect(),
     };
 

@@ -151,6 +151,7 @@ impl HttpServers {
 fn batch_api(context: &StartContext, files: &Arc<HostFiles>) -> BatchApi {
     let metrics = Arc::new(PrometheusMetrics::default());
     BatchApi {
+        lease_ms: context.config.lease_ms,
         is_alone: context.config.joinable.is_none(),
         is_personal_queue: context.config.is_personal_queue,
         domain: context.config.front.domain.clone(),

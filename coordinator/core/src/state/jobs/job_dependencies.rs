@@ -82,6 +82,17 @@ impl Followers {
     }
 }
 
+impl JobRecord {
+    /// The ids or numbers of the jobs whose end this job has waited for. A dependency that is met
+    /// leaves no other trace than its line from [`Cluster::describe_outcome`].
+    pub fn past_dependencies(&self) -> impl Iterator<Item = &str> {
+        let outcomes =
+            self.spec.environment.iter().filter(|setting| setting.name == AFTER_VARIABLE);
+        let lines = outcomes.flat_map(|setting| setting.value.lines());
+        lines.filter_map(|line| Some(line.split_once(": ")?.0))
+    }
+}
+
 fn invalid(reason: impl Into<String>) -> Refusal {
     Refusal::new(RefusalCode::InvalidPropertyValue).because(reason.into())
 }

@@ -1,0 +1,101 @@
+"""Commands name what would otherwise go unnoticed: a hidden queue, a stale stage, a failure without a group."""
+
+from __future__ import annotations
+
+import os
+import re
+
+import pytest
+from lote_cluster import wait_for
+from test_personal_queue import ann, in_terminal, new_desk, queue, show, start
+from test_workstation import QUEUE
+
+__all__ = ["ann", "queue"]
+pytestmark = [pytest.mark.once, pytest.mark.skipif(os.geteuid() != 0, reason="makes a machine out of namespaces")]
+
+
+def test_a_hidden_queue_is_pointed_out():
+    with new_desk() as ann:
+        remedy = f"LOTE_DATA_DIR={ann.home / QUEUE}"
+        assert remedy not in ann("lote up --detach; lote submit --id mine true; lote queue")
+
+        ann("lote up --detach --data-dir $PWD/.lote")
+        for command in ("queue", "status", "up --detach", "show mine"):
+            assert ann(f"lote {command} >/dev/null || true").count(remedy) == 1, command
+        assert remedy in in_terminal(ann, "lote pool list")
+        assert remedy not in ann(f"lote pool list; lote queue --data-dir .lote; {remedy} lote queue")
+        assert ann("lote show mine --output json", 1).splitlines()[-1].startswith('{"error"')
+
+        ann(f"{remedy} lote down --force")
+        assert remedy not in ann("lote queue")
+
+
+def test_a_retry_names_the_stale_stages(ann):
+    ann("""
+        lote submit --id render --array 1-2 --notify true true
+        lote submit --id compose --array 1-2 --after render:each true
+        lote submit --id film --after compose --wait true
+    """)
+    said = ann("lote retry render --tasks 2 --wait")
+    assert re.findall(r"stale; .*`lote retry (.*)`", said) == ["compose --tasks 2", "film --tasks 1"], said
+    assert "stale" not in ann("lote retry film --tasks 1")
+
+
+def test_a_failure_during_a_restart_is_in_the_table(gate):
+    with new_desk() as ann:
+        ann("lote up --detach")
+        start(ann, "fit", "--shell", f"'{gate.wait}; exit 4'")
+        wait_for("the task", gate.waiting)
+        ann(f"kill -9 $(cat ~/{QUEUE}/lote.pid)")
+        gate.open()
+        wait_for("the task's end", lambda: not gate.waiting())
+
+        wait_for("the queue", lambda: "lote is up" in ann("lote up --detach || true"))
+        assert re.search(r"(?m)^1 +\S+ +1 +4 ", ann("lote wait fit", 1))
+
+
+def test_an_input_that_is_an_executable_file_is_run(ann):
+    ann("echo 'echo ran' | tee 'my tool' plain.sh; chmod +x 'my tool' plain.sh")
+    ann("lote submit --id tools --wait ::: './my tool' plain.sh 'echo a line'")
+    assert ann("lote logs tools --all") == "ran\nran\na line\n"
+
+
+def test_a_job_that_fits_no_machine_is_accepted_from_an_unreadable_folder(ann):
+    submit = "cd ~/closed; lote submit --cores 9999"
+    ann("mkdir ~/closed; echo text >~/closed/file; chmod 0 ~/closed/file")
+    assert "tasks will fail on any machine that does not have" in ann(f"{submit} true")
+    assert "Permission denied" in ann(f"{submit} --bring always true", 1)
+
+
+def test_slurm_commands_in_a_script(ann):
+    sbatch = "lote slurm sbatch --hold --mail-type=END --mail-user=ann@example.org --wrap true"
+    assert re.fullmatch(r"Submitted batch job \d+\n", ann(sbatch))
+    assert ("sendmail" in in_terminal(ann, sbatch)) != os.path.exists("/usr/sbin/sendmail")
+    assert set(ann("lote slurm sacct -XnP -o GID").split()) == {str(ann.user)}
+
+
+def test_completion_offers_numbers_and_names(ann):
+    ann("lote submit --name align --hold true")
+    number = show(ann, "@last")["number"]
+    assert ann("lote names -- logs ali") == "align\n"
+    assert ann("lote names -- cancel ali") == ""
+    assert ann(f"lote names -- cancel @ {number}") == f"@{number}\n"
+    assert ann("lote job wait align", 1).count("\n") == 1
+
+
+def test_a_corrected_command_is_shown(ann):
+    ann("lote submit --id typo --wait ehco hello", 1)
+    ann("lote submit --id typo --wait --resume echo hello")
+    assert show(ann, "typo")["overview"]["command"] == "echo hello"
+
+
+def test_unusual_surroundings_and_arguments(ann):
+    assert "machine" in ann("env -u HOME lote pool list")
+    assert "is larger than" in ann("truncate -s 1025M ~/env; ulimit -d 900000; lote submit --env-file ~/env true", 1)
+
+    nightly = "lote schedule create nightly --replace --every 1d --start-after 2099-07-01T00:30Z true"
+    assert "daylight" in ann(f"TZ=CET-1CEST,M3.5.0,M10.5.0/3 {nightly}")
+    assert "daylight" not in ann(f"TZ=UTC0 {nightly}")
+
+    for option in ("--table", "--needs", "--pool", "--hold"):
+        assert "\x1b[5m" not in in_terminal(ann, f"lote submit {option} '\x1b[5m' true || true"), option
