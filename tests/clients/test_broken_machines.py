@@ -7,6 +7,7 @@ import os
 import shlex
 import signal
 import subprocess
+import uuid
 
 import pytest
 from lote_cluster import binary, free_ports, wait_for
@@ -115,3 +116,25 @@ def test_one_start_with_a_clock_that_is_ahead_spoils_nothing(members, lote, monk
     assert problems(members) == "OK\n"
     created = {job["id"]: job["creationTime"] for job in json.loads(lote("job", "list", "--output", "json"))["jobs"]}
     assert created["old"] < created["new"] <= members.operate("host", "clock")["clock"]
+
+
+@pytest.mark.skipif(os.geteuid() != 0, reason="gives a worker another machine's id by a mount")
+def test_retries_leave_the_machine_that_fails_every_task(members, lote, gate):
+    token = members.token("--uses", "2")
+    machine_id = members.home / "machine-id"
+    machine_id.write_text(f"{uuid.uuid4()}\n")
+    mounts = 'for id in /proc/sys/kernel/random/boot_id /etc/machine-id; do mount --bind "$0" $id; done; exec "$@"'
+    worker = [binary(), "worker", "--data-dir", members.data("bad"), "--name", "bad", "--cores", "4", "--join", token]
+    command = ["unshare", "--mount", "sh", "-c", mounts, machine_id, *worker]
+    members.running["bad"] = subprocess.Popen(command, env=members.environment(), stdout=subprocess.DEVNULL)
+    members.worker("good", "--join", token)
+    pool_on(members, "good", "bad")
+    tasks = ["--array", "1-4", "--shell", f"[ $LOTE_HOST = good ] || exit 3; {gate.wait}"]
+
+    lote("submit", "--id", "retried", "--retries", "1", *tasks)
+    wait_for("the reason", lambda: "it failed within seconds on bad" in lote("show", "retried"))
+    members.run("submit", "--id", "once", "--wait", *tasks)
+    assert "all 4 tasks of group 1 failed on bad" in lote("job", "failures", "once")
+
+    gate.open()
+    assert "4 succeeded" in lote("job", "wait", "retried")

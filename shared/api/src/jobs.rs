@@ -155,6 +155,9 @@ pub struct FailureSummary {
     pub end_cause: Option<EndCause>,
     /// The tasks' last output.
     pub said: String,
+    /// The machine on which all of several tasks failed, although their pool has other machines.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub machine: Option<String>,
     /// The ids of the first tasks.
     pub tasks: Vec<String>,
     /// The display names of `tasks`. The CLI fills in this field.

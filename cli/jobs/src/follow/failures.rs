@@ -211,6 +211,12 @@ pub async fn show(common: &ClientOptions, job: &str) -> anyhow::Result<()> {
     let answer = json!({ "groups": groups, "failed": task_count(&rows) });
     output::print_result(common.output, &answer, &text)?;
     if !groups.is_empty() && common.output == output::OutputFormat::Text {
+        for FailureSummary { group, count, machine, .. } in &rows {
+            if let Some(machine) = machine {
+                outln!("all {count} tasks of group {group} failed on {}", one_line(machine));
+            }
+        }
+
         if python_calls::is_executor_job(&client, job).await? {
             outln!("{}", python_calls::RETRY_ADVICE);
         } else {

@@ -31,7 +31,7 @@ use super::locality_rank::NodesByLocality;
 use crate::state::query::{ReadyJob, ReadyPool};
 use crate::state::{Action, Cluster, DispatchNode, NodeRequirements, held_slots_max, task_set};
 use lote_types::model::{
-    AccountId, AttemptRef, FillType, JobKey, NodeKey, PoolKey, TaskKey, Timestamp,
+    AccountId, AttemptRef, FillType, HostKey, JobKey, NodeKey, PoolKey, TaskKey, Timestamp,
 };
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
@@ -45,6 +45,8 @@ pub const IN_FLIGHT_MAX: usize = 4_096;
 /// Maximum number of attempts recalled in one dispatch step; also caps the count of waiting tasks
 /// per job and slot count.
 const RECALL_MAX: usize = 256;
+/// Maximum number of waiting retries that the later tasks of their job may overtake.
+const SKIPPED_RETRIES_MAX: usize = 64;
 /// Interval between rechecks of a batch of nodes, in case the dispatcher missed a notification
 /// about them.
 const RESYNC_INTERVAL_MS: u64 = 1_000;
@@ -187,6 +189,8 @@ struct PreferredNodes<'a> {
     /// Nodes whose hosts hold most of the task's input, at most
     /// [`RANKED_NODES_MAX`](super::locality_rank::RANKED_NODES_MAX).
     near: &'a [NodeKey],
+    /// The machine that a retry must not use. Only [`Dispatcher::find_constrained_node`] reads it.
+    avoided_machine: Option<HostKey>,
 }
 
 impl PreferredNodes<'_> {
@@ -216,6 +220,8 @@ struct ReadyTaskCursor<'a> {
     is_constrained: bool,
     /// How many more tasks the job may start.
     starts_left: u64,
+    /// How many retries were skipped because they wait for another machine.
+    skipped_retries: usize,
 }
 
 impl Dispatcher {
@@ -650,13 +656,29 @@ impl ReadyTaskCursor<'_> {
             return;
         }
 
+        self.drop_next(slots);
+        self.starts_left = self.starts_left.saturating_sub(1);
+    }
+
+    /// Skips the next task that needs `slots` slots: a retry that waits for another machine.
+    fn skip_retry(&mut self, slots: u16) {
+        self.skipped_retries += 1;
+        if self.skipped_retries > SKIPPED_RETRIES_MAX {
+            self.skip_at_least(slots);
+        } else {
+            self.drop_next(slots);
+        }
+    }
+
+    fn drop_next(&mut self, slots: u16) {
         let class = self.classes.iter_mut().find(|(class, _)| *class == slots);
         if let Some((_, tasks)) = class {
             tasks.next();
         }
-        self.starts_left = self.starts_left.saturating_sub(1);
     }
 }
 
+#[cfg(test)]
+mod retry_tests;
 #[cfg(test)]
 mod tests;

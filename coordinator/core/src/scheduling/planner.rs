@@ -201,9 +201,12 @@ impl<'a> ResourcePlanner<'a> {
     /// Starts the job's next task, or notes why the task waits.
     fn serve(&mut self, entry: OrderEntry) -> TurnOutcome {
         let view = self.pools[entry.pool];
-        let Some(task) = self.ready.next(self.cluster, &view, entry.job) else {
+        let Some(mut task) = self.ready.next(self.cluster, &view, entry.job) else {
             return TurnOutcome::Finished;
         };
+        if let Some(machine) = view.avoided_machine(task.record, self.now) {
+            task.avoid(machine);
+        }
 
         let too_wide = TurnOutcome::TooWide(task.width());
         if task.is_typical && self.order.is_known_too_wide(entry, task.width()) {

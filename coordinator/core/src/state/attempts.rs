@@ -19,6 +19,7 @@
 //! | `node_loss` | what happens to the runs of a node that leaves, fails or is lost |
 //! | `disconnected` | what happens to the runs that outlive their host's lease |
 //! | `restarts` | why a task starts again, and whether it may |
+//! | `quick_failures` | which machine a retry avoids |
 //! | `prepare_release` | the rules that only preparations and releases have |
 //! | `gangs` | the rules that only multi-node tasks have |
 //! | `divisions` | whether a task may start in unequal parts on several nodes |
@@ -42,6 +43,7 @@ mod node_loss;
 mod node_reports;
 pub mod preemption;
 pub(super) mod prepare_release;
+mod quick_failures;
 pub(super) mod rank_divisions;
 mod recall;
 pub(super) mod restarts;

@@ -57,10 +57,18 @@ pub struct WaitingTask<'a> {
     /// Whether the task ran out of memory before, and asks for more than the other tasks of its
     /// job.
     pub has_grown: bool,
+    /// The machine on which the task must not start; see [`WaitingTask::avoid`].
+    pub(crate) avoided_machine: Option<HostKey>,
     job: &'a IndexedJob,
 }
 
 impl WaitingTask<'_> {
+    /// Keeps the task off a machine, which sets it apart from the other tasks of its job.
+    pub(crate) fn avoid(&mut self, machine: HostKey) {
+        self.avoided_machine = Some(machine);
+        self.is_typical = false;
+    }
+
     /// `count` of the task's ranks, as a task for one machine. A task without ranks stays whole.
     #[must_use]
     pub fn part(&self, count: u32) -> Self {
@@ -204,6 +212,7 @@ impl<'a> ReadyPool<'a> {
         };
 
         task.fits_in(node, &node.has)
+            && task.avoided_machine != Some(node.machine)
             && task.needs.slots <= node.record.slots
             && (node.record.dedicated || !task.needs.dedicated)
             && is_allowed()
@@ -331,11 +340,16 @@ impl<'a> ReadyPool<'a> {
 }
 
 impl Cluster {
+    /// Identifies a host's machine by the first host on that machine.
+    pub(crate) fn machine_key(&self, host: HostKey) -> HostKey {
+        self.resource_accounting.hosts_of_machine(host).next().unwrap_or(host)
+    }
+
     fn planned_node<'a>(&'a self, node: &'a IndexedNode) -> PlannedNode<'a> {
         let host = node.record.host;
         PlannedNode {
             record: &node.record,
-            machine: self.resource_accounting.hosts_of_machine(host).next().unwrap_or(host),
+            machine: self.machine_key(host),
             has: self.resource_accounting.total_resources(host),
             taken: self.resource_accounting.taken_on(host, &TakenResources::default()),
             held_slots: node.load.slots(),
@@ -363,6 +377,7 @@ impl Cluster {
             yields_to_later_jobs: self.yields_to_later_jobs(job),
             ranks: if pool.follows_machines { self.ranks_of(job, record) } else { None },
             has_grown: self.has_raised_memory(task),
+            avoided_machine: None,
             is_typical: !is_manager
                 && !self.has_raised_memory(task)
                 && job.record.spec.preparation.is_none()

@@ -467,6 +467,9 @@ impl Cluster {
                 Some(needs),
                 WaitReason::NoFreeSlots { .. } | WaitReason::Dispatching | WaitReason::InLine,
             ) => self.explain_gang(job, needs),
+            (None, WaitReason::Dispatching | WaitReason::InLine) => {
+                self.explain_avoidance(task).unwrap_or(reason)
+            }
             _ => reason,
         })
     }

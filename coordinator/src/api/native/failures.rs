@@ -50,6 +50,7 @@ fn summarize_failures(cluster: &Cluster, job: JobKey) -> FailureGroupList {
             code: group.code.clone(),
             end_cause: tasks.first().and_then(|task| task.failure.as_ref()?.end_cause()),
             said: group.line.clone(),
+            machine: cluster.machine_of_failure_group(job, number).map(str::to_owned),
             tasks: tasks.iter().map(|task| task.id.as_str().to_owned()).collect(),
             names: None,
         }

@@ -1,5 +1,6 @@
 //! Node selection for tasks that only some nodes suit: job managers, which may need a node to
-//! themselves, and tasks of jobs that have a preparation task or choose their hosts.
+//! themselves, retries that avoid a machine, and tasks of jobs that have a preparation task or
+//! choose their hosts.
 
 use super::{Dispatcher, PreferredNodes, SpareSlots};
 use crate::state::query::ReadyPool;
@@ -25,6 +26,11 @@ impl Dispatcher {
         may_prefetch: bool,
     ) -> Option<NodeKey> {
         let is_manager = view.manager(job).is_some();
+        let is_avoided = |node: NodeKey| {
+            preferred.avoided_machine.is_some_and(|machine| {
+                cluster.node(node).is_some_and(|node| cluster.machine_key(node.host) == machine)
+            })
+        };
         let fits = |node: NodeKey, spare: &SpareSlots, prefetches: bool| {
             let slots = needs.slots(spare.slots);
             let has_free = spare.free >= i64::from(slots);
@@ -34,6 +40,7 @@ impl Dispatcher {
                 && (has_free || (prefetches && !is_manager && is_prepared))
                 && needs.allows(is_dedicated, cluster.node_load(node))
                 && !view.is_barred(job, node)
+                && !is_avoided(node)
         };
 
         let in_order = || {

@@ -31,6 +31,7 @@ pub(super) struct UnplacedSummary {
 /// The working state of one dispatch step.
 struct DispatchRound<'a, 'step> {
     dispatcher: &'step mut Dispatcher,
+    now: Timestamp,
     cluster: &'a Cluster,
     view: ReadyPool<'a>,
     order: QueueOrder<'a>,
@@ -63,6 +64,7 @@ impl Dispatcher {
     ) -> UnplacedSummary {
         let mut round = DispatchRound {
             dispatcher: self,
+            now,
             cluster,
             view: *view,
             order: QueueOrder::new(now, cluster),
@@ -119,6 +121,7 @@ impl<'a> DispatchRound<'a, '_> {
             is_planned: view.requests(job),
             is_constrained: manager.is_some() || view.chooses_nodes(job),
             starts_left: view.parallel_left(job).saturating_sub(in_flight),
+            skipped_retries: 0,
         }
     }
 
@@ -186,16 +189,24 @@ impl<'a> DispatchRound<'a, '_> {
         slots: u16,
     ) -> TurnOutcome {
         let needs = cursor.needs(slots);
-        let affinity = self.cluster.task(task).and_then(|task| task.preferred_node());
-        let preferred = PreferredNodes { affinity, near: self.dispatcher.locality.for_task(task) };
-        let node = if cursor.is_constrained {
+        let record = self.cluster.task(task);
+        let preferred = PreferredNodes {
+            affinity: record.and_then(|task| task.preferred_node()),
+            near: self.dispatcher.locality.for_task(task),
+            avoided_machine: record.and_then(|task| self.view.avoided_machine(task, self.now)),
+        };
+
+        // A retry that avoids a machine is never prefetched: once recalled, it would no longer know
+        // where it had failed.
+        let avoids_machine = preferred.avoided_machine.is_some();
+        let node = if cursor.is_constrained || avoids_machine {
             self.dispatcher.find_constrained_node(
                 self.cluster,
                 &self.view,
                 entry.job,
                 needs,
                 preferred,
-                self.may_prefetch,
+                self.may_prefetch && !avoids_machine,
             )
         } else {
             self.dispatcher.find_node(
@@ -207,7 +218,9 @@ impl<'a> DispatchRound<'a, '_> {
         };
 
         let Some(node) = node else {
-            if cursor.is_constrained {
+            if avoids_machine {
+                self.wait_for_other_machine(cursor, slots);
+            } else if cursor.is_constrained {
                 self.wait_for_slots(entry, cursor, slots);
                 cursor.skip_at_least(slots);
             } else {
@@ -223,6 +236,15 @@ impl<'a> DispatchRound<'a, '_> {
         self.assignments.entry(node).or_default().push(task);
         self.charge(entry.job, slots, 1);
         TurnOutcome::Started { slots: slots.into() }
+    }
+
+    /// Lets later tasks use the machine that a retry avoids, but not queue ahead of the retry on
+    /// other machines.
+    fn wait_for_other_machine(&mut self, cursor: &mut ReadyTaskCursor, slots: u16) {
+        self.may_prefetch = false;
+        // Plan again soon, because no event signals that the retry has waited long enough.
+        self.dispatcher.lacks_resources = true;
+        cursor.skip_retry(slots);
     }
 
     /// Stops prefetching for a task that needs free slots, because prefetched tasks would take each

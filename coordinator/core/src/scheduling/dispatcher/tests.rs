@@ -461,23 +461,6 @@ fn where_nothing_is_free_a_task_queues_on_a_near_node() {
 }
 
 #[test]
-fn a_retry_goes_back_to_its_node() {
-    let mut rig = Rig::new(3, 1, |_| ());
-    rig.w.job("j", "p");
-    let a = rig.w.task_with("j", TaskAdd { max_retry_count: Some(1), ..task_add("a") });
-    let nodes = rig.w.nodes("p");
-    rig.dispatcher.on_ask(nodes[2], 1);
-    rig.step();
-    rig.ask_all(1);
-    let attempt = rig.w.record(a).attempt_ref();
-    rig.w.exit(nodes[2], attempt, 1);
-    rig.dispatcher.on_node_changed(nodes[2]);
-    rig.step();
-    assert_eq!(rig.w.record(a).last_node, Some(nodes[2]));
-    assert_eq!(rig.w.record(a).attempt, Attempt(2));
-}
-
-#[test]
 fn nothing_is_proposed_twice_and_a_failed_proposal_is_made_again() {
     let mut rig = Rig::new(2, 1, |_| ());
     rig.w.job("j", "p");

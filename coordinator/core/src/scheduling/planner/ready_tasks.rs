@@ -112,7 +112,8 @@ impl<'a> ReadyTasks<'a> {
     pub fn skip(&mut self, task: &WaitingTask) {
         let mut queue = self.take_queue(task);
         let Some(tasks) = self.jobs.get_mut(&task.record.job) else { return };
-        if (task.has_grown || task.machines > 1) && tasks.skipped < SKIPPED_MAX {
+        let has_own_needs = task.has_grown || task.machines > 1 || task.avoided_machine.is_some();
+        if has_own_needs && tasks.skipped < SKIPPED_MAX {
             tasks.skipped += 1;
             queue.0.next();
             tasks.queues.push(queue);

@@ -49,6 +49,13 @@ impl Cluster {
             .map(|restarts| restarts.cause)
     }
 
+    /// When the task's latest attempt failed, if it did and the task is to run again.
+    pub(super) fn failed_at(&self, task: &TaskRecord) -> Option<Timestamp> {
+        let restart = self.restarts.get(&task.key)?;
+        (restart.attempt == task.attempt && restart.cause == RestartCause::Failed)
+            .then_some(restart.ended)
+    }
+
     pub(in crate::state) fn charged_until(&self, task: TaskKey) -> Timestamp {
         self.restarts.get(&task).map(|restarts| restarts.charged_until).unwrap_or_default()
     }

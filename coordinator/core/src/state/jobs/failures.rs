@@ -9,7 +9,7 @@ use crate::state::cluster::Cluster;
 use crate::state::cluster_version::ClusterVersion;
 use crate::state::index::IndexedJob;
 use crate::state::keys;
-use crate::state::records::{TaskPlace, TaskRecord};
+use crate::state::records::{HostRecord, TaskPlace, TaskRecord};
 use crate::state::tasks::task_set::TaskBitSet;
 use lote_types::format::printable;
 use lote_types::model::{AccountId, AttemptOutcome, AttemptRef, JobKey, TaskKey, TaskResult};
@@ -255,6 +255,23 @@ impl Cluster {
                 .filter(move |task| !has_retries || !run.superseded.tasks.contains(*task))
         });
         group_tasks.into_iter().flatten().filter_map(|task| self.tasks.get(task))
+    }
+
+    /// The name of the machine on which all tasks of a failure group have failed. `None` if that
+    /// says nothing, because the group has one task or the pool has no other machine.
+    pub fn machine_of_failure_group(&self, job: JobKey, group: u32) -> Option<&str> {
+        let tasks = self.tasks_in_failure_group(job, group, TaskKey::default());
+        let mut hosts = tasks.map(|task| self.host_of_node(task.last_node?)).peekable();
+        let first = hosts.next()??;
+        hosts.peek()?;
+
+        let machine = self.machine_key(first.key);
+        let is_on_machine = |host: Option<&HostRecord>| {
+            host.is_some_and(|host| self.machine_key(host.key) == machine)
+        };
+        let nodes = &self.pools.get(&self.pool_of(job)?)?.nodes;
+        let has_other_machine = nodes.iter().any(|node| !is_on_machine(self.host_of_node(*node)));
+        (has_other_machine && hosts.all(is_on_machine)).then_some(&first.name)
     }
 
     /// The number of a failed task's group among the [`Cluster::failure_groups`] of `job`.

@@ -146,6 +146,7 @@ impl ReadyPool<'_> {
         cluster.jobs.get(&record.job).is_some_and(|job| {
             cluster.accepts_tasks(node_entry)
                 && !self.is_barred(record.job, node)
+                && self.avoided_machine(record, cluster.clock()).is_none()
                 && cluster.may_prefetch(job, record, node_entry)
                 && cluster.owner_exceeds_on_node(job, node_entry, 1, count).is_none()
         })

@@ -155,6 +155,11 @@ pub enum WaitReason {
     },
     /// Only temporary workers suit the task, and they end before it is expected to.
     WorkersEndTooSoon,
+    /// The task has just failed within seconds on this machine, so its retry waits for another.
+    AvoidsMachine {
+        machine: String,
+        minutes_max: u64,
+    },
 }
 
 impl WaitReason {
@@ -355,6 +360,11 @@ impl fmt::Display for WaitReason {
                 "the suitable temporary workers will exit before the task could finish. The \
                  estimate is the task's time limit or, without one, the longest successful run in \
                  its job",
+            ),
+            WaitReason::AvoidsMachine { machine, minutes_max } => write!(
+                f,
+                "it failed within seconds on {machine}, so its retry waits up to {minutes_max} \
+                 minutes for another machine"
             ),
             WaitReason::Dispatching => f.write_str("it is about to be assigned to a node"),
         }
