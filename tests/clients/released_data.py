@@ -192,6 +192,11 @@ def add_lending_and_tables(user: User) -> None:
     user.lote("job set resized --task-time-limit 3h --cores 2 --memory 1G --may-idle true")
 
 
+def add_failure_limits_and_lines(user: User) -> None:
+    user.lote("job submit --pool lab --id stops --array 1-4 --max-parallel 1 --max-failures 2 --wait -- false", code=1)
+    user.lote("job submit --pool lab --id lines --hold :::", "echo a | cat", "echo b")
+
+
 # What each release stores beyond the earlier ones, oldest first.
 ADDITIONS = {
     "07d097f": add_azure_resources,
@@ -199,6 +204,7 @@ ADDITIONS = {
     "8974e15": add_slurm_jobs,
     "7732dae": add_snapshots_and_steps,
     "5a9d32bd": add_lending_and_tables,
+    "da4d1c04": add_failure_limits_and_lines,
 }
 
 
@@ -240,6 +246,9 @@ def read_contents(user: User, release: str) -> dict:
         for job in ["rows", "resized"]:
             overview = user.get(f"/lote/jobs/{job}/overview")
             contents[f"overview {job}"] = {name: overview[name] for name in ("name", "command", "timeLimitMs")}
+    if "da4d1c04" in releases_up_to(release):
+        paths = ["/lote/jobs/stops/failures", "/lote/jobs/Graph/failures"]
+        contents |= {path: user.get(path) for path in paths}
     return without_transient(contents)
 
 

@@ -12,6 +12,7 @@ These are not pinned:
 - `lote sim run` and `lote sim sweep` are those of another program, `lote-sim`.
 - `lote logout --everywhere` and `lote login --token` without `--person` need a worker that is root.
 - The routes of a snapshot's results and `lote job pull`, a task's `/guest`, and `/use` need mounts or measurements.
+- The routes and commands of a single remote need an SSH server. Only the empty list of remotes is pinned.
 - `lote sim replay` needs no cluster.
 - `lote doctor` reports on the machine that it runs on, and `lote host reboot` needs a worker that may reboot it.
 - `/lote/join` is on a port of its own, for members and not for programs.
@@ -405,6 +406,24 @@ def operating_of_5a9d32bd(c: Calls):
     c.lote("backup rotated --keep 2")
 
 
+def jobs_of_da4d1c04(c: Calls):
+    c.lote("submit --id twice --name flaky --retries 1 --max-failures 1 --wait -- false", fails=True)
+    c.route("GET /lote/jobs/twice/history")
+    c.route("GET /lote/jobs/twice/tasks/1/attempts")
+    c.lote("queue --search flaky")
+
+    (job,) = c.route("GET /lote/job-names?word=flaky")["byName"]
+    c.route("POST /lote/clean-jobs", {"jobs": [job["number"]], "dryRun": True})
+    c.lote("job clean --name flaky --yes")
+
+
+def operating_of_da4d1c04(c: Calls):
+    c.lote("backup daily --every 1d")
+    c.route("POST /lote/backup/schedule", {"coordinator": c.members.members()["c1"]["peer"], "event": "forget"})
+    c.route("GET /lote/remotes")
+    c.lote("remote list")
+
+
 PARTS_OF_8974E15 = (
     hosts,
     pools,
@@ -424,8 +443,10 @@ PARTS_OF_8974E15 = (
     upkeep,
 )
 PARTS_OF_7732DAE = (*PARTS_OF_8974E15, jobs_of_7732dae, operating_of_7732dae)
+PARTS_OF_5A9D32BD = (*PARTS_OF_7732DAE, jobs_of_5a9d32bd, operating_of_5a9d32bd)
 PARTS = {
     "8974e15": PARTS_OF_8974E15,
     "7732dae": PARTS_OF_7732DAE,
-    "5a9d32bd": (*PARTS_OF_7732DAE, jobs_of_5a9d32bd, operating_of_5a9d32bd),
+    "5a9d32bd": PARTS_OF_5A9D32BD,
+    "da4d1c04": (*PARTS_OF_5A9D32BD, jobs_of_da4d1c04, operating_of_da4d1c04),
 }

@@ -34,7 +34,7 @@ def check_new_tasks(lab: FaultLab) -> None:
     assert said.split() == ["0", "1"]
 
 
-@pytest.mark.parametrize("name", ["07d097f", "430dd06", "8974e15", "7732dae", "5a9d32bd"])
+@pytest.mark.parametrize("name", ["07d097f", "430dd06", "8974e15", "7732dae", "5a9d32bd", "da4d1c04"])
 def test_the_keeper_of_a_release_serves_this_worker(lab, folder, name):
     release = unpack_release(name, folder)
 
@@ -42,8 +42,8 @@ def test_the_keeper_of_a_release_serves_this_worker(lab, folder, name):
     lab.install(release)
     send([lab.keeper()], signal.SIGKILL)
     wait_for("the release's keeper", lambda: keeper_is(lab, release), PATIENCE)
-    # The keeper of 5a9d32bd has all features of the current one, so it is not reported.
-    if name != "5a9d32bd":
+    # The keepers of these releases have all features of the current one, so they are not reported.
+    if name not in ("5a9d32bd", "da4d1c04"):
         wait_for("its report", lambda: "keeper on n2 is older" in lab.operate(f"{binary()} status || true"), PATIENCE)
     lab.install(binary())
 

@@ -44,7 +44,9 @@ class Workspace:
             kind = kind_of(item)
             inner = item["inner"][kind]
             if kind == "use":
-                target = "::".join(crate["paths"][str(inner["id"])]["path"])
+                # Private modules have no path. The old names in `released_paths` are in the earlier lists.
+                known = crate["paths"].get(str(inner["id"]))
+                target = "::".join(known["path"]) if known else inner["source"]
                 if inner["is_glob"]:
                     self.globs.append((path, target))
                 else:

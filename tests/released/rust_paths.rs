@@ -1,5 +1,5 @@
-//! Compiles only if every public Rust path of release 5a9d32bd still resolves, with the methods,
-//! fields and variants of its types. That release still had the paths of the earlier ones.
+//! Compiles only if every public Rust path of the releases still resolves, with the methods, fields
+//! and variants of its types. Release 5a9d32bd still had the paths of the earlier ones.
 //!
 //! `cargo xtask verify` checks this program; it does nothing when it runs. To fix an error here,
 //! add the old name to `released_paths.rs` in its crate.
@@ -43,5 +43,6 @@ macro_rules! variants {
 }
 
 include!("5a9d32bd/rust-paths.in");
+include!("da4d1c04/rust-paths.in");
 
 fn main() {}

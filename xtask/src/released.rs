@@ -122,7 +122,7 @@ const SKIPPED_BEFORE_TASK_USERS: [(&str, &str); 7] = [
 ];
 
 /// All releases, oldest first.
-const RELEASES: [ReleasedBuild; 5] = [
+const RELEASES: [ReleasedBuild; 6] = [
     ReleasedBuild {
         commit: "07d097f",
         is_before_task_users: true,
@@ -277,6 +277,7 @@ const RELEASES: [ReleasedBuild; 5] = [
             ),
         ],
     },
+    ReleasedBuild { commit: "da4d1c04", is_before_task_users: false, skipped_tests: &[] },
 ];
 
 /// The commits of all releases, oldest first.
