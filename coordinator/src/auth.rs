@@ -8,6 +8,7 @@ pub mod blob;
 mod jwt;
 pub mod own_clock;
 pub mod person_token;
+pub(crate) mod pool_identity;
 pub mod rights;
 pub mod task_token;
 

@@ -130,6 +130,18 @@ pub fn base_url(join_config: Option<&JoinConfig>, https: bool, bound: SocketAddr
     format!("{scheme}://{}", public_address(advertise, bound))
 }
 
+/// The [`base_url`]s of the Batch and the Blob interface. If both have the same port, one
+/// advertised name cannot lead to both, so each is known by the address that it is bound to.
+pub fn batch_and_blob_urls(
+    join_config: Option<&JoinConfig>,
+    https: bool,
+    batch: SocketAddr,
+    blob: SocketAddr,
+) -> (String, String) {
+    let join_config = if batch.port() == blob.port() { None } else { join_config };
+    (base_url(join_config, https, batch), base_url(join_config, https, blob))
+}
+
 fn public_address(advertise: Option<&str>, bound: SocketAddr) -> String {
     // Ignore the advertised name for a port bound to loopback, which cannot be reached under that
     // name.

@@ -17,7 +17,7 @@ pub use stored_log::StoredLog;
 
 use crate::actors::message_builder::MessageBuilder;
 use crate::actors::signed_urls::TaskIdentity;
-use crate::auth::bearer;
+use crate::auth::{bearer, pool_identity};
 use crate::engine::Engine;
 use crate::leadership::Leadership;
 use async_trait::async_trait;
@@ -380,11 +380,13 @@ impl NodeFileAccess for HostFiles {
         let LogUploadRequest { mut container, directory, from, until } = logs;
         let pool_access = self.engine.read(|cluster| {
             let node = cluster.node(node)?;
-            Some((node.account, bearer::containers_from_metadata(cluster.pool_metadata(node.pool))))
+            let containers = bearer::containers_from_metadata(cluster.pool_metadata(node.pool));
+            Some((node.account, containers, pool_identity::applies_to_pool(cluster, node.pool)))
         });
-        let (account, containers) = pool_access.ok_or(Error::NodeUnavailable)?;
+        let (account, containers, has_pool_identity) = pool_access.ok_or(Error::NodeUnavailable)?;
 
-        let identity = TaskIdentity { account, person: None, containers: &containers };
+        let identity =
+            TaskIdentity { account, person: None, containers: &containers, has_pool_identity };
         identity.sign_url(&self.builder, &self.engine, &mut container, "racwl");
         match self
             .send_request(node, NodeFileOperation::UploadLogs { container, directory, from, until })

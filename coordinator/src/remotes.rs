@@ -16,7 +16,7 @@ pub(crate) mod tests;
 
 use lote_core::state::{Cluster, ClusterVersion};
 use lote_shared::protocol_io::members::{Member, PeerRole};
-use lote_types::model::{RemoteName, USERS_LABEL};
+use lote_types::model::RemoteName;
 
 /// Checks that the cluster can have remotes. The error is a message for the user.
 pub fn check_cluster(cluster: &Cluster) -> Result<(), String> {
@@ -61,11 +61,10 @@ fn sign_of_other_users(cluster: &Cluster, own_id: u32) -> Option<&'static str> {
     }
 
     // A remote's worker chooses its labels itself, so they prove nothing.
-    let local_hosts =
+    let mut local_hosts =
         cluster.present_hosts().filter(|host| cluster.remote_of_host(host.key).is_none());
-    let mut labels = local_hosts.flat_map(|host| &host.capacity.labels);
-    labels
-        .any(|(name, value)| name == USERS_LABEL && value == "people")
+    local_hosts
+        .any(|host| host.capacity.runs_people())
         .then_some("a worker runs tasks as their owners")
 }
 

@@ -4,22 +4,26 @@
 //! reject every other site.
 
 use std::os::unix::fs::PermissionsExt;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::{fs, io};
 
 /// The maximum plausible size of a CA bundle.
 const BYTES_MAX: u64 = 8 * 1024 * 1024;
 
+/// The common name of every cluster's CA.
+pub const CLUSTER_AUTHORITY_NAME: &str = "Lote cluster authority";
+
+/// The file with the CAs that this machine trusts: `SSL_CERT_FILE`, or the system's bundle.
+pub fn machine_file() -> Option<PathBuf> {
+    let file = openssl_probe::probe().cert_file?;
+    fs::metadata(&file).is_ok_and(|metadata| metadata.len() <= BYTES_MAX).then_some(file)
+}
+
 /// Writes the CA bundle as a world-readable file. `authority` is the cluster's CA certificate in
 /// PEM format.
 pub fn write(path: &Path, authority: &str) -> io::Result<()> {
-    let system_bundle =
-        openssl_probe::probe().cert_file.filter(|system_bundle| system_bundle != path);
-    let is_plausible = |system_bundle: &Path| {
-        fs::metadata(system_bundle).is_ok_and(|metadata| metadata.len() <= BYTES_MAX)
-    };
-    let mut text = match system_bundle.filter(|system_bundle| is_plausible(system_bundle)) {
-        Some(system_bundle) => String::from_utf8_lossy(&fs::read(system_bundle)?).into_owned(),
+    let mut text = match machine_file().filter(|file| file != path) {
+        Some(file) => String::from_utf8_lossy(&fs::read(file)?).into_owned(),
         None => String::new(),
     };
 

@@ -98,6 +98,19 @@ def test_a_task_runs_in_its_container(job):
     contained(task.execution_info)
 
 
+def test_a_container_has_azures_paths_and_its_options_are_expanded(job):
+    options = "-e NAME=$AZ_BATCH_TASK_ID --mount type=bind,source=$AZ_BATCH_NODE_SHARED_DIR,target=/data"
+    script = "echo $NAME > /data/name; cat /mnt/batch/tasks/shared/name"
+    task = job.run(shell(script), container_settings=job.sdk.container(IMAGE, options), timeout=60)
+    assert job.succeeded(task) == f"{task.id}\n"
+
+    own = job.sdk.container(IMAGE, "-v $AZ_BATCH_NODE_SHARED_DIR:/mnt/batch/tasks")
+    assert job.succeeded(job.run("cat /mnt/batch/tasks/name", container_settings=own, timeout=60)) == f"{task.id}\n"
+
+    missing = job.sdk.container(IMAGE, "--mount type=bind,source=$AZ_BATCH_TASK_DIR/none,target=/data")
+    failure_of(job.run("/bin/true", container_settings=missing, timeout=60), "ContainerInvalidSettings")
+
+
 def test_the_command_of_the_image_and_exit_codes(job):
     assert job.succeeded(job.run("", container_settings=job.sdk.container(IMAGE), timeout=60)) == "by itself\n"
     # 125 is also what the runtime says of itself.
@@ -165,6 +178,9 @@ def test_a_container_on_a_machine_that_trusts_nobody(runtime):
             )
             assert job.succeeded(task).split() == ["/etc/ssl/certs", "NoNewPrivs:", "1", "/bin:/mine", "hello"]
             assert blobs.get("file") == b"x\n"
+        script = "cd /mnt/batch/tasks; for name in shared startup applications; do echo > $name/x && echo $name; done; true"
+        with promise(RIGHTS_ARE_KEPT):
+            assert job.succeeded(job.run(shell(script), container_settings=sdk.container(IMAGE), timeout=60)) == "shared\n"
         for option in ("--privileged", "--volume=/:/host", "--pid=host"):
             refused = job.run("/bin/true", container_settings=sdk.container(IMAGE, option), timeout=60)
             with promise(RIGHTS_ARE_KEPT):

@@ -222,11 +222,12 @@ class TestPaths:
 
 
 @pytest.mark.once
-def test_what_is_not_built_is_refused_by_name(raw, unchanged, job_id):
-    registry = {"identityReference": {"resourceId": "r"}}
-    body = {**TASK, "containerSettings": {"imageName": "x", "registry": registry}}
-    answer = raw.send("POST", f"/jobs/{job_id}/tasks", body=body).expect(501, "NotImplemented")
-    assert "containerSettings" in json.dumps(answer.json()), answer.body
+def test_what_is_not_built_is_refused_by_name(raw, pool, unchanged):
+    containers = {"type": "dockerCompatible", "containerRegistries": [{"registryServer": "registry.example"}]}
+    machine = {"imageReference": {"virtualMachineImageId": "i"}, "nodeAgentSKUId": "a"}
+    body = {"virtualMachineConfiguration": {**machine, "containerConfiguration": containers}}
+    answer = raw.send("PATCH", f"/pools/{pool}", body=body).expect(501, "NotImplemented")
+    assert "containerRegistries" in json.dumps(answer.json()), answer.body
 
 
 def test_on_task_failure_is_obeyed_or_refused(sdk, pool, make_job):

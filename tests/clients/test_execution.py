@@ -44,8 +44,8 @@ def test_a_program_of_the_working_directory(job, container):
     sdk = job.sdk
     file = sdk.resource_file(http_url=container.blob_url("tool.sh"), file_path="tool.sh", file_mode="0750")
     assert job.succeeded(job.run("./tool.sh x", resource_files=[file])) == "tool x\n"
-    # Without a slash it is looked up in PATH alone.
-    failure_of(job.run("tool.sh x", resource_files=[file]), "CommandProgramNotFound")
+    # As on Azure, PATH ends with the working directory.
+    assert job.succeeded(job.run("tool.sh x", resource_files=[file])) == "tool x\n"
 
 
 @pytest.mark.parametrize("command", ["no-such-program-here -x", "/no/such/program", "./missing"])
@@ -54,6 +54,7 @@ def test_spec_e_e3_a_program_that_does_not_exist(job, command):
     failure_of(task, "CommandProgramNotFound")
     assert (job.stdout("t1"), job.stderr("t1")) == ("", "")
     info = task.execution_info
+    assert job.id not in info.failure_info.message, "equal failures have equal messages"
     assert (info.exit_code, info.retry_count) == (None, 0)
 
 
@@ -123,6 +124,8 @@ def test_the_table_of_variables(job, pool, cluster):
         "AZ_BATCH_TASK_WORKING_DIR": f"{directory}/wd",
         "AZ_BATCH_JOB_ID": job.id,
         "AZ_BATCH_TASK_ID": "t1",
+        "AZ_BATCH_TASK_USER": seen["USER"],
+        "AZ_BATCH_TASK_USER_IDENTITY": "PoolNonAdmin",
         "HOME": f"{directory}/wd",
         "LANG": "C.UTF-8",
     }

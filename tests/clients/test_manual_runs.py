@@ -124,7 +124,7 @@ def test_the_first_screen(tmp_path):
 
 def test_from_the_shell(person):
     person("lote run -- true")
-    for line in lines_of("docs/azure-batch.md", "lote account token issue"):
+    for line in lines_of("docs/azure-batch.md", "lote account token issue dashboard"):
         person(line)
     person("lote pool delete machine")
     (create,) = lines_of("docs/azure-batch.md", "--containers input:read")

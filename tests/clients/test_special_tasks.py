@@ -31,7 +31,7 @@ def own_pool(sdk, make_pool):
 def test_spec_e_pr2_tasks_wait_in_preparing_and_see_what_was_prepared(sdk, make_job, own_pool, gate):
     job = make_job(
         own_pool,
-        job_preparation_task=sdk.job_preparation(shell(f"{gate.wait}; echo ready > note; pwd")),
+        job_preparation_task=sdk.job_preparation(shell(f"{gate.wait}; echo ready > ${{AZ_BATCH_JOB_PREP_WORKING_DIR:?}}/note; pwd")),
         job_release_task=sdk.job_release(shell("cat $AZ_BATCH_JOB_PREP_WORKING_DIR/note > seen; exit 3")),
     )
     tasks = [job.add_shell("cat $AZ_BATCH_JOB_PREP_WORKING_DIR/note; env | grep JOB_PREP") for _ in range(4)]

@@ -1,7 +1,8 @@
-"""Terraform's state in Lote: written, locked and removed by Terraform itself."""
+"""Terraform keeps and locks its state in Lote, and its provider `azurerm` manages a pool."""
 
 from __future__ import annotations
 
+import json
 import os
 import shutil
 import subprocess
@@ -14,6 +15,8 @@ from manual import lines_of
 
 DOMAIN = "core.lote.example"
 TERRAFORM = shutil.which("terraform")
+#: Where conda-forge's `terraform-provider-azurerm` is, if it is installed beside Terraform.
+PLUGINS = Path(TERRAFORM or "/bin/terraform").parents[1] / "plugins"
 
 pytestmark = [
     pytest.mark.once,
@@ -35,3 +38,37 @@ def test_terraform_keeps_its_state(tmp_path):
     apart = ["unshare", "--net", "--mount", "sh", "-c", ALONE, "sh"]
     done = subprocess.run([*apart, *command], cwd=tmp_path, capture_output=True, text=True, timeout=100, check=False)
     assert done.returncode == 0, done.stderr
+
+
+PROVIDER_STEPS = """
+terraform init -plugin-dir="$PLUGINS"
+for nodes in 1 2; do
+    terraform apply -auto-approve -var nodes=$nodes
+    lote pool list --output json > $nodes.json
+done
+terraform plan -detailed-exitcode -var nodes=2
+terraform destroy -auto-approve -var nodes=2
+lote pool list --output json > destroyed.json
+"""
+
+
+@pytest.mark.timeout(400)
+@pytest.mark.skipif(not any(PLUGINS.glob("*/hashicorp/azurerm")), reason="there is no terraform-provider-azurerm")
+def test_the_provider_creates_resizes_and_destroys_a_pool(tmp_path):
+    (tmp_path / "hosts").write_text("127.0.0.1 localhost\n")
+    shutil.copy(Path(__file__).parent / "programs/pool.tf", tmp_path)
+    *variables, last = lines_of("docs/azure-batch.md", "ARM_RESOURCE_PROVIDER_REGISTRATIONS")
+    assert last == "terraform apply"
+
+    command = ["unshare", "--net", "--mount", "sh", "-c", ALONE, "sh"]
+    command += [binary(), "up", "--tls", "--", "sh", "-ec", "\n".join([*variables, PROVIDER_STEPS])]
+    environment = os.environ | {
+        "CHECKPOINT_DISABLE": "1",
+        "PATH": f"{binary().parent}:{os.environ['PATH']}",
+        "PLUGINS": str(PLUGINS),
+    }
+    subprocess.run(command, cwd=tmp_path, env=environment, stdin=subprocess.DEVNULL, timeout=380, check=True)
+
+    for step, targets in [("1", [1]), ("2", [2]), ("destroyed", [])]:
+        pools = json.loads((tmp_path / f"{step}.json").read_text())["pools"]
+        assert [pool["targetDedicatedNodes"] for pool in pools] == targets

@@ -4,6 +4,7 @@
 //! own storage and hands everything else on. Content is streamed between network and disk; nothing
 //! here ever holds a whole file.
 
+mod authorities;
 pub mod cache;
 pub mod chunk_folder;
 pub mod cluster_store;

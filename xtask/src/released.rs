@@ -121,6 +121,19 @@ const SKIPPED_BEFORE_TASK_USERS: [(&str, &str); 7] = [
     ("test_users.py", "tasks run as the worker's own user here"),
 ];
 
+/// Tests that are skipped for all releases up to da4d1c04, because they assert failures that Azure
+/// does not have.
+const FAILURES_UNLIKE_AZURE: [(&str, &str); 2] = [
+    (
+        "test_execution.py::test_a_program_of_the_working_directory",
+        "its result was wrong: `PATH` includes the working directory, as on Azure",
+    ),
+    (
+        "test_errors.py::test_what_is_not_built_is_refused_by_name",
+        "its result was wrong: a registry may name an identity, as on Azure",
+    ),
+];
+
 /// All releases, oldest first.
 const RELEASES: [ReleasedBuild; 6] = [
     ReleasedBuild {
@@ -373,6 +386,7 @@ pub fn client_tests(
             .parallel("loadfile");
 
         let mut skipped_tests = release.skipped_tests.to_vec();
+        skipped_tests.extend(FAILURES_UNLIKE_AZURE);
         if release.is_before_task_users {
             pytest = pytest.plugin("before_task_users");
             skipped_tests.extend(SKIPPED_BEFORE_TASK_USERS);

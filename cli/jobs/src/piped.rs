@@ -3,7 +3,6 @@
 
 lote_terminal::wordings! {
     no_failures: "no tasks have failed", "no groups";
-    retries_group: "runs the tasks of group N again", "runs those of one again";
     failed_tasks_hint(job):
         "`lote logs {job} --failed` shows the output of the failed tasks, and `lote retry {job}` \
          runs them again",

@@ -16,7 +16,7 @@ use lote_client::secret_arguments;
 use lote_coordinator::join::client::JoiningMember;
 use lote_coordinator::join::message::check_name;
 use lote_coordinator::join::token::JoinToken;
-use lote_coordinator::join::{HttpsConfig, JoinConfig, PublicEndpoints, base_url};
+use lote_coordinator::join::{HttpsConfig, JoinConfig, PublicEndpoints, batch_and_blob_urls};
 use lote_coordinator::service::{Coordinator, CoordinatorConfig};
 use lote_core::state::AdmissionRequest;
 use lote_shared::network::{PeerIdentity, multiaddr};
@@ -201,7 +201,12 @@ impl CoordinatorSetup {
     /// The addresses that clients find in `lote.env`.
     fn client_endpoints(&self, coordinator: &Coordinator) -> ClientEndpoints {
         let CoordinatorSetup { settings, data_dir, account, joinable, .. } = self;
-        let url = |bound| base_url(Some(joinable), settings.https, bound);
+        let (batch, blob) = batch_and_blob_urls(
+            Some(joinable),
+            settings.https,
+            coordinator.batch_address(),
+            coordinator.blob_address(),
+        );
 
         let blob = match &settings.domain {
             Some(domain) => {
@@ -209,11 +214,11 @@ impl CoordinatorSetup {
                 let port = coordinator.blob_address().port();
                 format!("{scheme}://{}.blob.{domain}:{port}", account.name)
             }
-            None => format!("{}/{}", url(coordinator.blob_address()), account.name),
+            None => format!("{blob}/{}", account.name),
         };
 
         ClientEndpoints {
-            batch: url(coordinator.batch_address()),
+            batch,
             blob,
             ca_file: settings.https.then(|| data_dir.path().join(CA_FILE)),
             others: coordinator.others(),

@@ -435,9 +435,8 @@ impl CoordinatorArguments {
 
         let binds = [batch_bind, blob_bind, p2p_bind, settings.join_bind];
         let fixed = binds.iter().filter(|bind| bind.port() != 0);
-        let distinct: std::collections::BTreeSet<u16> =
-            fixed.clone().map(SocketAddr::port).collect();
-        ensure!(distinct.len() == fixed.count(), "the four ports must differ: {binds:?}");
+        let distinct: std::collections::BTreeSet<_> = fixed.clone().collect();
+        ensure!(distinct.len() == fixed.count(), "the four addresses must differ: {binds:?}");
         Ok(settings)
     }
 }
@@ -583,6 +582,16 @@ mod tests {
                 None => assert!(peers.unwrap_err().to_string().contains("HOST:PORT"), "{given}"),
             }
         }
+    }
+
+    #[test]
+    fn two_addresses_may_have_the_same_port() {
+        let both_on_443 = CoordinatorArguments {
+            batch_bind: Some("127.0.0.1:443".parse().unwrap()),
+            blob_bind: Some("127.0.0.2:443".parse().unwrap()),
+            ..arguments()
+        };
+        assert!(both_on_443.resolve().is_ok());
     }
 
     #[test]

@@ -140,14 +140,7 @@ fn resolve_storage_url(
     endpoints: &[String],
     url: &str,
 ) -> Option<(AccountId, String, String)> {
-    let endpoint = endpoints
-        .iter()
-        .find(|endpoint| url.strip_prefix(*endpoint).is_some_and(|rest| rest.starts_with('/')))?;
-    let (_, name) = endpoint.rsplit_once('/')?;
-    let (account, _) = cluster.account_by_name(name)?;
-
-    let parts = blob_address::split(url)?;
-    let hints = blob_address::AccountHints { host: None, claimed: None, default: name };
-    let located = blob_address::locate(parts.path, hints, |candidate| candidate == name).ok()?;
+    let located = blob_address::locate_below(endpoints, url)?;
+    let (account, _) = cluster.account_by_name(&located.account)?;
     Some((account, located.container?, located.blob.unwrap_or_default()))
 }

@@ -7,10 +7,11 @@
 
 use super::signed_urls::TaskIdentity;
 use super::{azure_urls, packages, pool_mounts, task_users};
-use crate::auth::bearer;
 use crate::auth::blob::sas::{self, ContainerSas};
 use crate::auth::rights::Right;
 use crate::auth::task_token::{self, JobToken};
+use crate::auth::{bearer, pool_identity};
+use crate::chunks::blob_address;
 use crate::engine::Engine;
 use crate::join::PublicEndpoints;
 use lote_api::credentials::pin;
@@ -56,24 +57,24 @@ struct MessageBuilderInner {
 }
 
 impl MessageBuilderInner {
-    /// Returns alternative URLs for the account's storage at `base`: one under the account's own
-    /// domain name, and two for each load balancer (with the port of `base`, and with the scheme's
-    /// default port).
+    /// Returns alternative URLs for the account's storage at `base`: under the account's own domain
+    /// name and under each load balancer, both with the port of `base` and with the default port.
     fn alternative_urls(&self, base: &str, account: &str) -> Vec<String> {
         let Some((scheme, host_and_port)) = base.split_once("://") else { return Vec::new() };
         let port = host_and_port.rsplit_once(':').filter(|(_, port)| port.parse::<u16>().is_ok());
         let port = port.map(|(_, port)| format!(":{port}")).unwrap_or_default();
+        let ports = [port.as_str(), ""];
 
-        let account_domain_urls =
-            self.domain.iter().map(|domain| format!("{scheme}://{account}.blob.{domain}{port}"));
+        let account_domain_urls = self.domain.iter().flat_map(|domain| {
+            ports.map(|port| format!("{scheme}://{account}.blob.{domain}{port}"))
+        });
 
         // Skip wildcard names: the concrete names that they stand for are unknown.
         let names =
             self.names.iter().filter(|name| !name.starts_with('*')).map(|name| name.to_lowercase());
         let hosts = names.map(|name| if name.contains(':') { format!("[{name}]") } else { name });
-        let load_balancer_urls = hosts.flat_map(|host| {
-            [port.as_str(), ""].map(|port| format!("{scheme}://{host}{port}/{account}"))
-        });
+        let load_balancer_urls =
+            hosts.flat_map(|host| ports.map(|port| format!("{scheme}://{host}{port}/{account}")));
         account_domain_urls.chain(load_balancer_urls).collect()
     }
 }
@@ -189,6 +190,8 @@ impl MessageBuilder {
                 account: task.account,
                 person: owner.as_ref(),
                 containers: &containers,
+                has_pool_identity: engine
+                    .read(|cluster| pool_identity::applies_to_job(cluster, task.job)),
             };
             self.sign_auto_storage(engine, identity, &mut spec.resource_files);
             identity.sign(self, engine, &mut spec.resource_files, &mut spec.output_files);
@@ -259,8 +262,13 @@ impl MessageBuilder {
             let containers = engine.read(|cluster| {
                 bearer::containers_from_metadata(cluster.pool_metadata(record.pool))
             });
-            let identity =
-                TaskIdentity { account: record.account, person: None, containers: &containers };
+            let identity = TaskIdentity {
+                account: record.account,
+                person: None,
+                containers: &containers,
+                has_pool_identity: engine
+                    .read(|cluster| pool_identity::applies_to_pool(cluster, record.pool)),
+            };
             self.sign_auto_storage(engine, identity, &mut start.resource_files);
             identity.sign(self, engine, &mut start.resource_files, &mut []);
 
@@ -279,6 +287,7 @@ impl MessageBuilder {
             {
                 start.user_identity = identity;
             }
+            start.has_shared_on_path = !engine.read(Cluster::may_have_users);
 
             let packages = engine
                 .read(|cluster| packages::resolve(cluster, node, &[], None))
@@ -321,6 +330,7 @@ impl MessageBuilder {
                     .iter()
                     .map(|base| format!("{base}/{name}"))
                     .chain(alternatives)
+                    .filter_map(|url| blob_address::normalise_endpoint(&url))
                     .collect::<BTreeSet<_>>()
             };
             accounts.flat_map(account_urls).collect()
@@ -489,8 +499,11 @@ fn load_task_spec(
     }
 
     let has_token = spec.has_token;
-    let has_identity =
-        has_token || engine.read(|cluster| !bearer::job_containers(cluster, job).is_empty());
+    let has_identity = has_token
+        || engine.read(|cluster| {
+            pool_identity::applies_to_job(cluster, job)
+                || !bearer::job_containers(cluster, job).is_empty()
+        });
     if has_identity {
         let key = engine.read(|cluster| cluster.account(account)?.keys.first().cloned())?;
         let token = JobToken { account, job, attempt }.sign(&key);
@@ -535,6 +548,7 @@ mod tests {
             builder.0.alternative_urls("https://10.0.0.1:2", "lote"),
             [
                 "https://lote.blob.core.lote.example:2",
+                "https://lote.blob.core.lote.example",
                 "https://lb.example:2/lote",
                 "https://lb.example/lote",
                 "https://[fd00::9]:2/lote",

@@ -3,9 +3,9 @@
 
 use super::message_builder::MessageBuilder;
 use crate::auth::bearer::AllowedContainer;
+use crate::auth::pool_identity;
 use crate::auth::rights::Right;
-use crate::chunks::blob_address::{self, AccountHints};
-use crate::chunks::{container_rights, identity_url};
+use crate::chunks::{blob_address, container_rights, identity_url};
 use crate::engine::Engine;
 use lote_types::model::{AccountId, OutputFile, Owner, ResourceFile, ResourceSource};
 
@@ -16,6 +16,8 @@ pub struct TaskIdentity<'a> {
     /// The user who owns the job, if any.
     pub person: Option<&'a Owner>,
     pub containers: &'a [AllowedContainer],
+    /// Whether the task acts as its pool's managed identity.
+    pub has_pool_identity: bool,
 }
 
 impl TaskIdentity<'_> {
@@ -69,30 +71,34 @@ impl TaskIdentity<'_> {
         url: &str,
         permissions: &str,
     ) -> Option<String> {
-        if !builder.storage_endpoints(engine).iter().any(|endpoint| url.starts_with(endpoint)) {
+        let located = blob_address::locate_below(&builder.storage_endpoints(engine), url)?;
+        let container = located.container?;
+        let account = engine.read(|cluster| Some(cluster.account_by_name(&located.account)?.0))?;
+        let old_query = blob_address::split(url)?.query;
+        let is_signed = old_query.split('&').any(|parameter| parameter.starts_with("sig="));
+        if account != self.account || is_signed {
             return None;
         }
 
-        let name = engine
-            .read(|cluster| cluster.account(self.account).map(|account| account.name.clone()))?;
-        let parts = blob_address::split(url)?;
-        let hints = AccountHints { host: Some(parts.host), claimed: None, default: &name };
-        let located =
-            blob_address::locate(parts.path, hints, |candidate| candidate == name).ok()?;
-        let container = located.container.filter(|_| located.account == name)?;
-
-        let is_allowed = |candidate: &&AllowedContainer| {
-            candidate.name == container && !(candidate.read_only && permissions != "rl")
-        };
         let right = if permissions == "rl" { Right::Read } else { Right::Change };
-        if !self.containers.iter().any(|candidate| is_allowed(&candidate))
-            && !self.owns(engine, &container, right)
-        {
-            return None;
+        let query = if self.may_use(engine, &container, right) {
+            builder.container_query(engine, self.account, &container, permissions)
+        } else {
+            identity_url::REFUSED_PARAMETER.to_owned()
+        };
+        let separator = if old_query.is_empty() { "?" } else { "&" };
+        Some(format!("{}{separator}{query}", url.trim_end_matches('?')))
+    }
+
+    fn may_use(self, engine: &Engine, container: &str, right: Right) -> bool {
+        if self.has_pool_identity {
+            return engine
+                .read(|cluster| pool_identity::opens(cluster.blobs(), self.account, container));
         }
 
-        let query = builder.container_query(engine, self.account, &container, permissions);
-        let separator = if parts.query.is_empty() { "?" } else { "&" };
-        Some(format!("{}{separator}{query}", url.trim_end_matches('?')))
+        let allows = |listed: &AllowedContainer| {
+            listed.name == container && (right == Right::Read || !listed.read_only)
+        };
+        self.containers.iter().any(allows) || self.owns(engine, container, right)
     }
 }

@@ -2,9 +2,7 @@
 //! replaces a user name with the pool's user account of that name.
 
 use lote_core::state::Cluster;
-use lote_types::model::{
-    ElevationLevel, ExtraProperties, NodeKey, USERS_LABEL, UserAccount, UserIdentity,
-};
+use lote_types::model::{ElevationLevel, ExtraProperties, NodeKey, UserAccount, UserIdentity};
 use lote_types::versions::host::is_first_release;
 use serde_json::Value;
 
@@ -34,9 +32,7 @@ pub(super) fn resolve(
 /// Whether the node's worker runs tasks as the people who submit them.
 pub(super) fn runs_people(cluster: &Cluster, node: NodeKey) -> bool {
     let host = cluster.node(node).and_then(|node| cluster.host(node.host));
-    host.is_some_and(|host| {
-        host.capacity.labels.iter().any(|(name, users)| name == USERS_LABEL && users == "people")
-    })
+    host.is_some_and(|host| host.capacity.runs_people())
 }
 
 /// Looks up `name` in the pool's `userAccounts`.

@@ -11,7 +11,7 @@
 
 use super::person_token::PersonToken;
 use super::task_token::JobToken;
-use super::{is_valid_signature, jwt};
+use super::{is_valid_signature, jwt, pool_identity};
 use lote_core::state::Cluster;
 use lote_core::state::access_tokens::{AccessToken, Rights};
 use lote_core::state::audit::AuditActor;
@@ -155,6 +155,8 @@ pub struct Bearer {
     pub agent: AuditActor,
     /// The containers that a task may use in addition to its job, as listed in its pool's metadata.
     pub containers: Vec<AllowedContainer>,
+    /// Whether the caller is a task that acts as its pool's managed identity.
+    pub has_pool_identity: bool,
 }
 
 impl Bearer {
@@ -177,7 +179,16 @@ impl Bearer {
             (None, None) => AuditActor::Key,
         };
         let person = rights.user().map(|user| cluster.as_owner(&user.name, user.id));
-        Some(Bearer { account, name, number, rights, agent, person, containers: Vec::new() })
+        Some(Bearer {
+            account,
+            name,
+            number,
+            rights,
+            agent,
+            person,
+            containers: Vec::new(),
+            has_pool_identity: false,
+        })
     }
 
     /// Returns the caller if `text` is valid for the APIs at `now`. Accepts access tokens, person
@@ -202,6 +213,7 @@ impl Bearer {
                 rights,
                 agent,
                 containers: Vec::new(),
+                has_pool_identity: false,
             });
         }
 
@@ -217,6 +229,7 @@ impl Bearer {
             person: None,
             agent,
             containers,
+            has_pool_identity: pool_identity::applies_to_job(cluster, job),
         })
     }
 }

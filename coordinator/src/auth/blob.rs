@@ -57,7 +57,8 @@ pub enum Denied {
     #[error(
         "this job's tasks may not use the container `{0}`; they may use only the containers that \
          are listed in the pool's `lote-containers` metadata (set with `lote pool create \
-         --containers`)"
+         --containers`). Without such a list, the identity of a new pool opens the containers \
+         that belong neither to a user nor to Lote, but not for the jobs of signed-in users"
     )]
     Container(String),
     /// `AuthorizationPermissionMismatch`: the container belongs to another person, or its name is
@@ -129,6 +130,11 @@ impl BlobAccess {
         BlobAccess::Signature(sas::SasGrant { permissions, scope, overrides: Default::default() })
     }
 
+    /// Returns the access of a task to a container that it may change.
+    pub(crate) fn for_writing_task() -> BlobAccess {
+        BlobAccess::limited("racwdlf", "co")
+    }
+
     pub fn check(&self, required: RequiredPermissions) -> Result<AccessVerdict, Denied> {
         match self {
             BlobAccess::Owner | BlobAccess::Container => Ok(AccessVerdict::Allowed),
@@ -198,7 +204,7 @@ pub fn bearer_access(
             match bearer.containers.iter().find(|allowed| allowed.name == container) {
                 None => Err(Denied::Container(container.to_owned())),
                 Some(allowed) if allowed.read_only => grant("rlf", "co"),
-                Some(_) => grant("racwdlf", "co"),
+                Some(_) => Ok(BlobAccess::for_writing_task()),
             }
         }
     }

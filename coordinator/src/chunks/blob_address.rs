@@ -1,6 +1,7 @@
 //! Finds the account, container and blob that a URL names (`blob-wire.md` §1). Pure.
 
 use percent_encoding::percent_decode_str;
+use reqwest::Url;
 
 /// The percent-decoded names of account, container and blob.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -68,6 +69,27 @@ pub fn locate(
         return parse_in_account(first, rest);
     }
     parse_in_account(hints.claimed.unwrap_or(hints.default).to_owned(), path)
+}
+
+/// Spells an endpoint as HTTP clients and workers do: with a lower-case host, and without a default
+/// port or a final slash.
+pub(crate) fn normalise_endpoint(endpoint: &str) -> Option<String> {
+    Some(Url::parse(endpoint).ok()?.as_str().trim_end_matches('/').to_owned())
+}
+
+/// Locates a URL that lies below one of these normalised endpoints of accounts.
+pub(crate) fn locate_below(endpoints: &[String], url: &str) -> Option<BlobAddress> {
+    let url = Url::parse(url).ok()?;
+    let is_below = |endpoint: &String| {
+        url.as_str().strip_prefix(endpoint).is_some_and(|rest| rest.starts_with('/'))
+    };
+    if !endpoints.iter().any(is_below) {
+        return None;
+    }
+
+    // Every endpoint names its account, either in its host or in its path.
+    let hints = AccountHints { host: url.host_str(), claimed: None, default: "" };
+    locate(url.path(), hints, |_| true).ok()
 }
 
 fn parse_in_account(account: String, path: &str) -> Result<BlobAddress, PathNotUtf8> {
@@ -157,6 +179,26 @@ mod tests {
         for bad in ["ab", "Abc", "a--b", "-abc", "abc-", "a_b", "a/b", "ä-ö-ü", &"a".repeat(64)]
         {
             assert!(!is_container_name(bad), "{bad}");
+        }
+    }
+
+    #[test]
+    fn an_endpoint_is_recognised_however_its_host_and_port_are_spelled() {
+        let endpoints = ["https://Head:443/acct", "https://acct.blob.example:443"]
+            .map(|endpoint| normalise_endpoint(endpoint).unwrap());
+
+        for (url, is_ours) in [
+            ("https://head/acct/data/a", true),
+            ("https://HEAD:443/acct/data/a", true),
+            ("https://acct.blob.example/data?sig=x", true),
+            ("https://head:444/acct/data/a", false),
+            ("https://head/acct2/data/a", false),
+            ("https://acct.blob.example.invalid/data/a", false),
+            ("https://acct.blob.example@other.invalid/data/a", false),
+        ] {
+            let found = locate_below(&endpoints, url)
+                .map(|address| format!("{}/{}", address.account, address.container.unwrap()));
+            assert_eq!(found.as_deref(), is_ours.then_some("acct/data"), "{url}");
         }
     }
 }

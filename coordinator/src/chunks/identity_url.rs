@@ -7,6 +7,9 @@
 use percent_encoding::{NON_ALPHANUMERIC, percent_decode_str, utf8_percent_encode};
 
 const IDENTITY_FRAGMENT: &str = "#identity=";
+/// The query parameter that takes the place of a signature if the identity may not use the
+/// container. The host sends it back, and so gets a refusal that gives the true reason.
+pub(crate) const REFUSED_PARAMETER: &str = "lote-identity=refused";
 
 /// Returns the stored form of a URL that is accessed with the identity `resource`.
 pub fn join(url: &str, resource: &str) -> String {

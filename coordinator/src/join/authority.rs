@@ -3,6 +3,7 @@
 //! authority's fingerprint ([`super::pin`]). Their host names are only for clients that check by
 //! name.
 
+use lote_shared::ca_bundle::CLUSTER_AUTHORITY_NAME;
 use lote_types::model::Timestamp;
 use rcgen::{
     BasicConstraints, CertificateParams, DnType, ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair,
@@ -109,7 +110,7 @@ fn validity_period(now: Timestamp, days: u64) -> (Timestamp, Timestamp) {
 /// certificates.
 fn authority_parameters(now: Timestamp) -> Result<CertificateParams, Error> {
     let mut params = parameters(validity_period(now, AUTHORITY_DAYS), &[])?;
-    params.distinguished_name.push(DnType::CommonName, "Lote cluster authority");
+    params.distinguished_name.push(DnType::CommonName, CLUSTER_AUTHORITY_NAME);
     params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
     params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
     Ok(params)

@@ -2,6 +2,7 @@
 //! original names.
 
 use lote_types::model::EndCause;
+use lote_types::model::pool::WHOLE_MACHINE;
 use lote_types::model::size_catalogue::Catalogue;
 
 /// The short name of a node, which is unique in its pool: `node-3` for
@@ -14,17 +15,18 @@ pub fn node(id: &str) -> String {
     parse_number().map_or_else(|| id.to_owned(), |number| format!("node-{number}"))
 }
 
-/// The cores of a known node size, and otherwise its name.
+/// The cores of a node size. An unknown size is shown by its name and what it counts as.
 pub fn size(name: &str) -> String {
-    let sizes = Catalogue::common();
-    if !sizes.lists(name) {
+    if name.eq_ignore_ascii_case(WHOLE_MACHINE) {
         return name.to_owned();
     }
 
-    match sizes.size(name).cores {
+    let sizes = Catalogue::common();
+    let cores = match sizes.size(name).cores {
         1 => "1 core".to_owned(),
         cores => format!("{cores} cores"),
-    }
+    };
+    if sizes.lists(name) { cores } else { format!("{name} (counts as {cores})") }
 }
 
 /// Says why a task failed, given the code and the message of its failure.
@@ -102,7 +104,7 @@ mod tests {
         );
         assert_eq!(
             [size("standard_b1s"), size("3cores"), size("mine")],
-            ["1 core", "3 cores", "mine"]
+            ["1 core", "3 cores", "mine (counts as 1 core)"]
         );
 
         let ends = [FailureInfo::wall_clock(), FailureInfo::ended_by_user()];

@@ -210,8 +210,7 @@ fn find_program(spec: &ProcessSpec, name: Option<&String>) -> Result<PathBuf, Sp
         };
     }
 
-    let search_path =
-        spec.environment.iter().rev().find(|(n, _)| n == "PATH").map_or("", |(_, v)| v.as_str());
+    let search_path = variable(spec, "PATH").unwrap_or_default();
     let mut denied = None;
     for directory in search_path.split(':') {
         let path = Path::new(&spec.directory).join(directory).join(name);
@@ -227,7 +226,19 @@ fn find_program(spec: &ProcessSpec, name: Option<&String>) -> Result<PathBuf, Sp
     match denied {
         Some(path) => Err((SpawnError::Launch, format!("`{}` is not executable", path.display()))),
         None => {
-            Err((SpawnError::NotFound, format!("there is no program `{name}` in `{search_path}`")))
+            // Leave out the node's own directories. They differ for each task, so that equal
+            // failures would not be grouped.
+            let node_root = variable(spec, "AZ_BATCH_NODE_ROOT_DIR");
+            let mut directories: Vec<&str> = search_path.split(':').collect();
+            directories.retain(|path| node_root.is_none_or(|root| !path.starts_with(root)));
+
+            let searched = directories.join(":");
+            Err((SpawnError::NotFound, format!("there is no program `{name}` in `{searched}`")))
         }
     }
+}
+
+fn variable<'a>(spec: &'a ProcessSpec, wanted: &str) -> Option<&'a str> {
+    let (_, value) = spec.environment.iter().rfind(|(name, _)| name == wanted)?;
+    Some(value)
 }

@@ -6,6 +6,7 @@
 //! ends them all. The file to which the runtime writes the container's id shows whether a container
 //! was created at all.
 
+mod azure_paths;
 mod ca_bundle;
 mod gpus;
 mod options;
@@ -22,9 +23,8 @@ use ca_bundle::RegistryAccess;
 pub use gpus::GpuAccess;
 use lote_keeper::MARKER;
 use lote_types::model::{Container, FailureInfo, Mount, MountSource, NO_RUNTIME};
-use lote_types::parse::shell;
 pub(super) use options::has_host_network;
-use options::{HostTraits, confine, take_options};
+use options::{HostTraits, confine, split_and_expand, take_options};
 use std::collections::BTreeMap;
 use std::fs::{File, OpenOptions};
 use std::io::{self, Read};
@@ -267,8 +267,13 @@ pub fn command(
         !JOB_DIRECTORY_VARIABLES.contains(&name.as_str()) || paths.belongs_to_job(Path::new(value))
     });
 
-    let mut volumes =
-        volume_options(container.mounts.as_deref(), trust, &mut environment, paths.node);
+    let options = split_and_expand(&container.settings.run_options, &environment)?;
+    let mounted = node_volumes(container.mounts.as_deref(), trust, &mut environment, paths.node);
+    let mut volumes: Vec<String> =
+        mounted.iter().flat_map(|volume| volume.option(&volume.directory)).collect();
+    if container.mounts.is_none() {
+        volumes.extend(azure_paths::volume_options(&mounted, &paths.node.root, &options));
+    }
     if let Some(shared) = environment.get_mut(SHARED_VARIABLE) {
         volumes.extend(["--volume".to_owned(), format!("{shared}:{SHARED_MOUNT_POINT}")]);
         SHARED_MOUNT_POINT.clone_into(shared);
@@ -280,7 +285,7 @@ pub fn command(
         ContainerRole::Alone | ContainerRole::Coordinates(_) => {
             let new_container =
                 NewContainer { runtime, container, role, paths, trust, limits, volumes, variables };
-            new_container.run_command(arguments)?
+            new_container.run_command(options, arguments)?
         }
     };
     Ok((command, environment))
@@ -319,8 +324,12 @@ struct NewContainer<'a> {
 
 impl NewContainer<'_> {
     /// Returns the command that creates the container and runs `arguments` in it. Also prepares the
-    /// private files that the command names.
-    fn run_command(self, arguments: Vec<String>) -> Result<Vec<String>, String> {
+    /// private files that the command names. `options` are the user's.
+    fn run_command(
+        self,
+        mut options: Vec<String>,
+        arguments: Vec<String>,
+    ) -> Result<Vec<String>, String> {
         let paths = self.paths;
         let settings = &self.container.settings;
         let host = HostTraits::detect(self.runtime);
@@ -353,8 +362,6 @@ impl NewContainer<'_> {
         }
         command.extend(self.variables);
 
-        let mut options = shell::split(&settings.run_options)
-            .ok_or("containerRunOptions has an unclosed quote")?;
         command.extend(self.limits.options(host, &mut options)?);
         command.extend(confine(options.clone(), self.trust, host)?);
 
@@ -448,14 +455,28 @@ fn path_to_string(path: &Path) -> String {
     path.to_string_lossy().into_owned()
 }
 
-/// Returns the options that mount the listed node directories at the same paths. Removes the
-/// variables that name any other directory.
-fn volume_options(
+/// A directory of the node that a container gets.
+struct NodeVolume {
+    directory: PathBuf,
+    read_only: bool,
+}
+
+impl NodeVolume {
+    /// Returns the option that mounts the directory at `target`.
+    fn option(&self, target: &Path) -> [String; 2] {
+        let rights = if self.read_only { ":ro" } else { "" };
+        let volume = format!("{}:{}{rights}", self.directory.display(), target.display());
+        ["--volume".to_owned(), volume]
+    }
+}
+
+/// Returns the node directories to mount. Removes the variables that name any other directory.
+fn node_volumes(
     mounts: Option<&[Mount]>,
     trust: ContainerTrust,
     environment: &mut BTreeMap<String, String>,
     node: &NodeLayout,
-) -> Vec<String> {
+) -> Vec<NodeVolume> {
     let mounts = match (mounts, trust) {
         (Some(mounts), _) => {
             environment.remove("AZ_BATCH_NODE_ROOT_DIR");
@@ -463,8 +484,7 @@ fn volume_options(
         }
         (None, ContainerTrust::OnlyMember(_)) => &DEFAULT_MOUNTS,
         (None, ContainerTrust::Full | ContainerTrust::Member(_)) => {
-            let root = path_to_string(&node.root);
-            return vec!["--volume".to_owned(), format!("{root}:{root}")];
+            return vec![NodeVolume { directory: node.root.clone(), read_only: false }];
         }
     };
 
@@ -498,8 +518,8 @@ fn volume_options(
             (Some(_), Some(directory))
                 if source != MountSource::Task && task_dir.as_ref() == Some(&directory) => {}
             (Some(mount), Some(directory)) => {
-                let rights = if mount.read_only { ":ro" } else { "" };
-                volumes.extend(["--volume".to_owned(), format!("{directory}:{directory}{rights}")]);
+                volumes
+                    .push(NodeVolume { directory: directory.into(), read_only: mount.read_only });
             }
             // A job without a preparation task has no preparation directory.
             (Some(_), None) => {}
@@ -543,6 +563,9 @@ pub fn failure(exit_code: i32, stderr_tail: &str, id_path: &Path) -> Option<Fail
                 "unknown shorthand flag",
                 "invalid argument",
                 "invalid reference format",
+                // The source of a mount is missing, in the words of podman and of docker.
+                "statfs ",
+                "bind source path does not exist",
             ])
         {
             FailureInfo::user("ContainerInvalidSettings", message)
@@ -581,6 +604,16 @@ fn open_regular_file(path: &Path) -> io::Result<File> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    fn volume_options(
+        mounts: Option<&[Mount]>,
+        trust: ContainerTrust,
+        environment: &mut BTreeMap<String, String>,
+        node: &NodeLayout,
+    ) -> Vec<String> {
+        let volumes = node_volumes(mounts, trust, environment, node);
+        volumes.iter().flat_map(|volume| volume.option(&volume.directory)).collect()
+    }
 
     #[test]
     fn what_is_not_mounted_is_not_named() {

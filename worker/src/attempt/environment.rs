@@ -6,7 +6,7 @@
 //! through.
 
 use crate::disk::layout::{NodeLayout, TaskLayout};
-use lote_types::model::EnvironmentSetting;
+use lote_types::model::{AutoUserScope, ElevationLevel, EnvironmentSetting, UserIdentity};
 use lote_types::protocol::host::NodeGrant;
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -14,7 +14,7 @@ use std::path::Path;
 #[doc(hidden)]
 pub use crate::released_paths::attempt_environment::*;
 
-/// The search path when the user sets none.
+/// The system's part of the search path, for when the user sets none.
 pub const DEFAULT_PATH: &str = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";
 
 /// The inputs from which the environment is built.
@@ -30,6 +30,12 @@ pub struct EnvironmentSources<'a> {
     /// The user that the process runs as; `None` in a container, whose image sets the default
     /// variables.
     pub user: Option<&'a str>,
+    /// The identity that the task asked for.
+    pub identity: &'a UserIdentity,
+    /// The machine's user for that identity, even if the task runs in a container.
+    pub identity_user: &'a str,
+    /// Whether the default `PATH` includes the node's shared directory.
+    pub has_shared_on_path: bool,
     /// Free space below which the node becomes unusable.
     pub reserved_disk_bytes: u64,
 }
@@ -53,6 +59,8 @@ pub fn environment(sources: &EnvironmentSources<'_>) -> BTreeMap<String, String>
     service.insert("AZ_BATCH_NODE_STARTUP_WORKING_DIR", text(&root.join("startup/wd")));
     service.insert("AZ_BATCH_NODE_MOUNTS_DIR", text(&root.join("fsmounts")));
     service.insert("AZ_BATCH_TASK_DIR", text(&sources.directories.directory));
+    service.insert("AZ_BATCH_TASK_USER", sources.identity_user.to_owned());
+    service.insert("AZ_BATCH_TASK_USER_IDENTITY", identity_name(sources.identity).to_owned());
     service.insert("AZ_BATCH_TASK_WORKING_DIR", working_dir.clone());
     service.insert(
         "AZ_BATCH_TASK_RESERVED_EPHEMERAL_DISK_SPACE_BYTES",
@@ -82,9 +90,10 @@ pub fn environment(sources: &EnvironmentSources<'_>) -> BTreeMap<String, String>
         })
         .collect();
 
+    let path = default_path(sources);
     let defaults = sources.user.map(|user| {
         [
-            ("PATH", DEFAULT_PATH),
+            ("PATH", path.as_str()),
             ("HOME", working_dir.as_str()),
             ("LANG", "C.UTF-8"),
             ("USER", user),
@@ -104,6 +113,37 @@ pub fn environment(sources: &EnvironmentSources<'_>) -> BTreeMap<String, String>
 
     variables.extend(service.into_iter().map(|(name, value)| (name.to_owned(), value)));
     variables
+}
+
+/// As on Azure, the shared and the working directory come last, where they can shadow no program.
+fn default_path(sources: &EnvironmentSources<'_>) -> String {
+    let shared = sources.has_shared_on_path.then(|| sources.node.root.join("shared"));
+
+    let mut path = DEFAULT_PATH.to_owned();
+    for directory in shared.into_iter().chain([sources.directories.working()]) {
+        let directory = directory.to_string_lossy();
+        // A name with a colon would put two unrelated directories on the path.
+        if !directory.contains(':') {
+            path.push(':');
+            path.push_str(&directory);
+        }
+    }
+    path
+}
+
+/// Azure's name for an auto user, and otherwise the user's own name.
+fn identity_name(identity: &UserIdentity) -> &str {
+    match identity {
+        UserIdentity::AutoUser { scope, elevation } => match (scope, elevation) {
+            (AutoUserScope::Pool, ElevationLevel::NonAdmin) => "PoolNonAdmin",
+            (AutoUserScope::Pool, ElevationLevel::Admin) => "PoolAdmin",
+            (AutoUserScope::Task, ElevationLevel::NonAdmin) => "TaskNonAdmin",
+            (AutoUserScope::Task, ElevationLevel::Admin) => "TaskAdmin",
+        },
+        UserIdentity::UserName(name) | UserIdentity::NoAccount(name) => name,
+        UserIdentity::Account(account) => &account.name,
+        UserIdentity::Person(person) => &person.name,
+    }
 }
 
 /// Replaces `$NAME` and `${NAME}` where `lookup` knows the name; everything else, other `$`
@@ -183,6 +223,9 @@ mod tests {
             task: task.then_some(("j", "t", job.as_slice())),
             settings: &own,
             user: Some("root"),
+            identity: &UserIdentity::default(),
+            identity_user: "root",
+            has_shared_on_path: !task,
             reserved_disk_bytes: 1_000_000,
         })
     }
@@ -190,7 +233,7 @@ mod tests {
     fn check(found: &BTreeMap<String, String>, expected: Expect) {
         let lines: Vec<String> =
             found.iter().map(|(name, value)| format!("{name}={value}\n")).collect();
-        expected.assert_eq(&lines.concat());
+        expected.assert_eq(&lines.concat().replace(DEFAULT_PATH, "…"));
     }
 
     #[test]
@@ -212,11 +255,13 @@ mod tests {
                 AZ_BATCH_TASK_DIR=/r/workitems/j/job-1/t
                 AZ_BATCH_TASK_ID=t
                 AZ_BATCH_TASK_RESERVED_EPHEMERAL_DISK_SPACE_BYTES=1000000
+                AZ_BATCH_TASK_USER=root
+                AZ_BATCH_TASK_USER_IDENTITY=PoolNonAdmin
                 AZ_BATCH_TASK_WORKING_DIR=/r/workitems/j/job-1/t/wd
                 HOME=/r/workitems/j/job-1/t/wd
                 LANG=C.UTF-8
                 LOGNAME=root
-                PATH=/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin
+                PATH=…:/r/workitems/j/job-1/t/wd
                 USER=root
             "#]],
         );
@@ -229,6 +274,7 @@ mod tests {
         assert_eq!(found.get("AZ_BATCH_TASK_ID"), None);
         assert_eq!(found["AZ_BATCH_TASK_DIR"], "/r/startup");
         assert_eq!(found["HOME"], "/r/startup/wd");
+        assert_eq!(found["PATH"], format!("{DEFAULT_PATH}:/r/shared:/r/startup/wd"));
     }
 
     #[test]

@@ -129,6 +129,7 @@ mod tests {
             resource_files: Vec::new(),
             environment: Vec::new(),
             user_identity: UserIdentity::default(),
+            has_shared_on_path: false,
             max_retry_count: 0,
             wait_for_success: false,
             azure_route: None,

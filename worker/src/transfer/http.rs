@@ -5,7 +5,9 @@
 //! (`http://host/account/container?sas`) URLs, since it only appends to the path and the query.
 //! Requests carry no credentials other than the URL's.
 
-use super::{ContainerListPage, DownloadSource, Error, FileToFetch, ListedBlob, UploadSink};
+use super::{
+    ContainerListPage, DownloadSource, Error, FileToFetch, ListedBlob, UploadSink, authorities,
+};
 use crate::disk::space;
 use base64::Engine;
 use futures::future::BoxFuture;
@@ -87,7 +89,11 @@ impl HttpStore {
             }
         });
 
-        let client = Client::builder()
+        let mut builder = Client::builder();
+        for authority in authorities::of_machine() {
+            builder = builder.add_root_certificate(authority);
+        }
+        let client = builder
             .redirect(redirects)
             .connect_timeout(limits.connect)
             .read_timeout(limits.idle)

@@ -59,6 +59,7 @@ pub fn start_task(command_line: &str) -> StartTask {
         resource_files: vec![],
         environment: vec![],
         user_identity: UserIdentity::default(),
+        has_shared_on_path: false,
         max_retry_count: 0,
         wait_for_success: true,
         azure_route: None,

@@ -82,7 +82,10 @@ pub async fn main(arguments: &CatArguments) -> anyhow::Result<()> {
     }
 
     let job = &arguments.job;
-    let task = arguments.task.as_deref().unwrap_or("1");
+    let task = &match &arguments.task {
+        Some(task) => task.clone(),
+        None => default_task(&client, job).await?,
+    };
     let run = latest_runs::find_latest_run(&client, job, task).await?;
 
     // The note follows the log, where the reader looks first, unless the log has no end yet.
@@ -116,6 +119,18 @@ pub async fn main(arguments: &CatArguments) -> anyhow::Result<()> {
     }
 
     printed
+}
+
+/// The job's only task, whatever a program has called it, and otherwise the task `1`.
+async fn default_task(client: &Client, job: &str) -> anyhow::Result<String> {
+    let path = format!("/jobs/{}/tasks?$select=id&maxresults=2", encode_segment(job));
+    let tasks = client.list(&path, 2).await?;
+
+    let only_id = match &tasks[..] {
+        [only] => only["id"].as_str(),
+        _ => None,
+    };
+    Ok(only_id.unwrap_or("1").to_owned())
 }
 
 /// Tells the user if the log that was printed is not the task's only one.

@@ -220,7 +220,7 @@ pub async fn show(common: &ClientOptions, job: &str) -> anyhow::Result<()> {
         if python_calls::is_executor_job(&client, job).await? {
             outln!("{}", python_calls::RETRY_ADVICE);
         } else {
-            say!("`lote job retry {job} --group N` {}", piped::retries_group());
+            say!("`lote job retry {job} --group N` runs the tasks of group N again");
         }
     }
     Ok(())

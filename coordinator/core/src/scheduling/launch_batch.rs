@@ -20,10 +20,6 @@ use lote_types::spec::slurm::SlurmJobOptions;
 /// task.
 const PREPARATION_VARIABLES: [&str; 2] = ["AZ_BATCH_JOB_PREP_DIR", "AZ_BATCH_JOB_PREP_WORKING_DIR"];
 
-/// Key of a job's shared launch data: the job, and whether the data is for its preparation task,
-/// which gets a separate copy.
-type SharedDataKey = (JobKey, bool);
-
 /// Environment variable that tells a task how often it has started before; unset the first time.
 const RESTARTS_VARIABLE: &str = "LOTE_RESTARTS";
 
@@ -33,9 +29,6 @@ pub struct AttemptLaunch {
     pub launch: AttemptRef,
     pub account: AccountId,
     pub job: JobKey,
-    /// Whether the attempt is the job's preparation task, which does not get the
-    /// `AZ_BATCH_JOB_PREP_*` variables.
-    is_preparation: bool,
     slots: u16,
     wall_clock_ms: Option<u64>,
     retention_ms: Option<u64>,
@@ -67,7 +60,7 @@ impl AttemptLaunch {
 pub struct LaunchBatch {
     launches: Vec<AttemptLaunch>,
     /// The launch data shared per job. A list is enough, because a batch has few jobs.
-    shared_data: Vec<(SharedDataKey, SharedDataRef)>,
+    shared_data: Vec<(JobKey, SharedDataRef)>,
 }
 
 /// A job's shared launch data, or its index in the message once it has been moved there.
@@ -85,13 +78,12 @@ impl LaunchBatch {
             attempts.iter().filter_map(|attempt| attempt_launch(cluster, *attempt)).collect();
         state_owner_slots(cluster, &mut launches);
 
-        let mut shared_data: Vec<(SharedDataKey, SharedDataRef)> = Vec::with_capacity(1);
+        let mut shared_data: Vec<(JobKey, SharedDataRef)> = Vec::with_capacity(1);
         for launch in &launches {
-            let key = (launch.job, launch.is_preparation);
-            if shared_data.iter().all(|(known, _)| *known != key) {
+            if shared_data.iter().all(|(known, _)| *known != launch.job) {
                 shared_data.extend(
-                    shared_job_data(cluster, key.0, key.1)
-                        .map(|data| (key, SharedDataRef::Pending(data))),
+                    shared_job_data(cluster, launch.job)
+                        .map(|data| (launch.job, SharedDataRef::Pending(data))),
                 );
             }
         }
@@ -137,8 +129,8 @@ impl LaunchBatch {
                 assignment.azure_route = stored.azure_route;
             }
 
-            let key = (launch.job, launch.is_preparation);
-            let Some((_, data_ref)) = self.shared_data.iter_mut().find(|(known, _)| *known == key)
+            let Some((_, data_ref)) =
+                self.shared_data.iter_mut().find(|(known, _)| *known == launch.job)
             else {
                 continue;
             };
@@ -192,12 +184,12 @@ fn remove_preparation_variables(environment: &mut Vec<EnvironmentSetting>) {
 }
 
 /// Builds the launch data that all attempts of a job share: the job's id and environment.
-fn shared_job_data(cluster: &Cluster, job: JobKey, is_preparation: bool) -> Option<SharedJobData> {
+fn shared_job_data(cluster: &Cluster, job: JobKey) -> Option<SharedJobData> {
     let JobRecord { id, spec, .. } = cluster.job(job)?;
     let mut environment = spec.environment.clone();
     remove_preparation_variables(&mut environment);
 
-    if let Some(preparation) = spec.preparation.as_ref().filter(|_| !is_preparation) {
+    if let Some(preparation) = &spec.preparation {
         // The node expands `$AZ_BATCH_NODE_ROOT_DIR`.
         let directory =
             format!("$AZ_BATCH_NODE_ROOT_DIR/{}", task_directory(id, &preparation.spec.id));
@@ -237,7 +229,6 @@ fn task_launch(cluster: &Cluster, task: &TaskRecord, attempt: AttemptRef) -> Opt
         launch: attempt,
         account: task.account,
         job: task.job,
-        is_preparation: false,
         // A multi-node task's main command needs no slot: its subtask on the same node already
         // holds one.
         slots: if member.is_some() { 0 } else { task.slots },
@@ -323,6 +314,7 @@ fn job_assignment(cluster: &Cluster, job: JobKey, node: NodeKey) -> Option<Assig
         is_of_slurm: spec.slurm.is_some(),
         runs_once: spec.faults.runs_once,
         forbids_containers,
+        has_shared_on_path: !cluster.may_have_users(),
         ..Assignment::default()
     })
 }
@@ -340,7 +332,6 @@ fn subtask_launch(cluster: &Cluster, attempt: AttemptRef) -> Option<AttemptLaunc
         launch: attempt,
         account: subtask.account,
         job: subtask.job,
-        is_preparation: false,
         slots: 1,
         wall_clock_ms: task
             .constraints
@@ -382,7 +373,6 @@ fn chore_launch(cluster: &Cluster, attempt: AttemptRef) -> Option<AttemptLaunch>
         launch: attempt,
         account: chore.account,
         job: chore.job,
-        is_preparation: chore.kind == ChoreKind::Preparation,
         slots: 0,
         wall_clock_ms: wall_clock.as_limit_ms(),
         retention_ms: retention.as_limit_ms(),

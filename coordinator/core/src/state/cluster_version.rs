@@ -63,6 +63,7 @@ impl ClusterVersion {
     pub const V13: ClusterVersion = ClusterVersion(13);
     /// Adds: pools and jobs that use Azure's host names.
     /// A snapshot says which of its files came from rounds of `--sync`.
+    /// A pool's new identity opens the account's blob containers.
     pub const V14: ClusterVersion = ClusterVersion(14);
     /// The version of the simulated [next build](play_next_build). Tests recognise it by its
     /// behaviour: ETags go up by two, and it has one extra command.

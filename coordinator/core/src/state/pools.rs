@@ -36,6 +36,12 @@ use std::sync::Arc;
 
 pub use lote_types::model::pool::POOLS_MAX;
 
+/// Decides [`PoolSpec::identity_opens_containers`] for a pool that is created, or that gains or
+/// loses its identity.
+fn new_identity_opens_containers(spec: &PoolSpec, version: ClusterVersion) -> bool {
+    version >= ClusterVersion::V14 && spec.has_identity() && !spec.lists_containers()
+}
+
 impl Cluster {
     pub(super) fn add_pool(&mut self, context: &mut ApplyContext, spec: &PoolSpec) -> Reply {
         self.insert_pool(context, context.account, spec.clone())
@@ -73,6 +79,7 @@ impl Cluster {
         }
 
         spec.task_slots_per_node = spec.task_slots_per_node.max(1);
+        spec.identity_opens_containers = new_identity_opens_containers(&spec, self.version());
         let scaling = AutoscaleState::new(spec.auto_scale.take(), version);
         let is_steady = spec.target_dedicated == 0 && spec.target_low_priority == 0;
         let record = PoolRecord {
@@ -160,6 +167,9 @@ impl Cluster {
         spec.task_slots_per_node = spec.task_slots_per_node.max(1);
         // Mark the image as servable: a patch only ever names an image that hosts can serve.
         spec.image_servable |= supports_images && patch.others.as_ref().is_some_and(names_image);
+        if spec.has_identity() != pool.record.spec.has_identity() {
+            spec.identity_opens_containers = new_identity_opens_containers(&spec, context.version);
+        }
         pool.record.spec = Arc::new(spec);
         pool.record.version = version;
 

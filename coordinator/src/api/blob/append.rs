@@ -60,7 +60,9 @@ pub async fn append(call: &BlobCall<'_>, body: &mut BodyStream) -> Result<HttpRe
 pub async fn append_from_url(call: &BlobCall<'_>) -> Result<HttpResponse, Error> {
     call.api.storage.backend.linearize().await?;
     find_target(call)?;
-    let source = copy::load_source(call, call.header("x-ms-source-range"), BLOCK_MAX).await?;
+    let source = copy::load_source(call, call.header("x-ms-source-range"), BLOCK_MAX)
+        .await
+        .map_err(copy::condition_as_unverified)?;
     append_block(call, source.stored).await
 }
 

@@ -104,7 +104,7 @@ pub async fn put(call: &BlobCall<'_>) -> Result<HttpResponse, Error> {
     let metadata = call.stored_metadata()?;
     check_target(call, Some(&condition)).await?;
 
-    let source = load_source(call, None, PUT_MAX).await?;
+    let source = load_source(call, None, PUT_MAX).await.map_err(condition_as_unverified)?;
     let copies_properties = call.header("x-ms-copy-source-blob-properties") != Some("false");
     let source_headers = if copies_properties { source.headers } else { Headers::default() };
     let checksums = source.stored.checksums;
@@ -171,10 +171,22 @@ pub async fn load_source(
 /// Whether the source is a blob of this cluster. Its URL must either have the request's host, or be
 /// an unsigned Azure URL of the caller's own account, as `az storage blob copy start` sends it.
 fn is_in_cluster(call: &BlobCall, parts: UrlParts) -> bool {
-    let same_host = call.head.host.is_some_and(|host| host.eq_ignore_ascii_case(parts.host));
+    let endpoint = |host| blob_address::normalise_endpoint(&format!("{}://{host}", parts.scheme));
+    let own_endpoint = call.head.host.and_then(endpoint);
+    let same_host = own_endpoint.is_some() && own_endpoint == endpoint(parts.host);
+
     let after_account = parts.host.strip_prefix(call.account.name.as_str());
     same_host
         || (parts.query.is_empty() && after_account.is_some_and(|rest| rest.starts_with(".blob.")))
+}
+
+/// Reports a failed condition on the source as Azure does for Put Blob From URL and Append Block
+/// From URL.
+pub(super) fn condition_as_unverified(error: Error) -> Error {
+    if error.code != Code::SourceConditionNotMet {
+        return error;
+    }
+    source_denied(error.status, Some(Code::ConditionNotMet.name()), error.code.sentence())
 }
 
 fn unverified_source(reason: impl Into<String>) -> Error {

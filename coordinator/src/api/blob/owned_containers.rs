@@ -3,6 +3,7 @@
 
 use super::{BlobApi, reserved_containers};
 use crate::auth::blob::{BlobAccess, Denied};
+use crate::auth::pool_identity;
 use crate::auth::rights::{Principal, ResourceRef, Right, refusal_message};
 use crate::chunks::container_rights::allows;
 use crate::engine::Unavailable;
@@ -22,15 +23,9 @@ pub async fn person_access(
     (person, user): (&Owner, u32),
 ) -> Result<Result<BlobAccess, Denied>, Unavailable> {
     let Some(name) = name else { return Ok(Ok(BlobAccess::limited("lf", "s"))) };
-    let backend = &api.storage.backend;
+    catch_up_if_unknown(api, account, name).await?;
 
-    // If the container is unknown, catch up with the leader: another coordinator may have just
-    // created it.
-    if backend.read(|blobs| blobs.container(account, name).is_ok()) != Some(true) {
-        backend.linearize().await?;
-    }
-
-    let result = backend.read(|blobs| match blobs.container(account, name) {
+    let result = api.storage.backend.read(|blobs| match blobs.container(account, name) {
         Err(_) => reserved_containers::check_new(name, Some(user))
             .map(|()| BlobAccess::Container)
             .map_err(Denied::Others),
@@ -46,4 +41,32 @@ pub async fn person_access(
         ))),
     });
     Ok(result.unwrap_or(Err(Denied::Permission)))
+}
+
+/// The permissions of a pool's managed identity on a container.
+pub(super) async fn pool_identity_access(
+    api: &BlobApi,
+    account: AccountId,
+    name: &str,
+) -> Result<Result<BlobAccess, Denied>, Unavailable> {
+    catch_up_if_unknown(api, account, name).await?;
+
+    if api.storage.backend.read(|blobs| pool_identity::opens(blobs, account, name)) != Some(true) {
+        return Ok(Err(Denied::Container(name.to_owned())));
+    }
+    Ok(Ok(BlobAccess::for_writing_task()))
+}
+
+/// Catches up with the leader if the container is unknown: a user may just have created it through
+/// another coordinator.
+async fn catch_up_if_unknown(
+    api: &BlobApi,
+    account: AccountId,
+    name: &str,
+) -> Result<(), Unavailable> {
+    let backend = &api.storage.backend;
+    if backend.read(|blobs| blobs.container(account, name).is_ok()) != Some(true) {
+        backend.linearize().await?;
+    }
+    Ok(())
 }

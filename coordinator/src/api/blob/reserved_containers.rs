@@ -3,12 +3,12 @@
 //! Lote writes to these containers by default, so a person who owned one would get other users'
 //! files.
 
+use crate::auth::pool_identity::RESERVED_PREFIX as PREFIX;
 pub use lote_core::state::blobs::owners::SNAPSHOTS;
 use lote_types::model::file::FILES_PREFIX;
 
 pub use lote_types::model::application::APPLICATIONS_CONTAINER;
 
-const PREFIX: &str = "lote-";
 /// Where the account's results are stored by default.
 pub const RESULTS: &str = "results";
 

@@ -91,9 +91,10 @@ impl ResolvedTarget {
                 _ => Ok(()),
             });
 
-        let person = bearer
-            .filter(|bearer| bearer.account == account_access.id)
-            .and_then(|bearer| Some((bearer.person.as_ref()?, bearer.rights.user()?.id)));
+        let own_bearer = bearer.filter(|bearer| bearer.account == account_access.id);
+        let has_pool_identity = own_bearer.is_some_and(|bearer| bearer.has_pool_identity);
+        let person =
+            own_bearer.and_then(|bearer| Some((bearer.person.as_ref()?, bearer.rights.user()?.id)));
         let access =
             match delegate.and_then(|()| auth::named_policy(&credentials, &account_access.keys)) {
                 Err(denied) => Err(denied),
@@ -105,6 +106,9 @@ impl ResolvedTarget {
                         person,
                     )
                     .await?
+                }
+                Ok(_) if has_pool_identity && let Some(name) = &container => {
+                    owned_containers::pool_identity_access(api, account_access.id, name).await?
                 }
                 Ok(_) if token_check.is_some() => {
                     auth::bearer_access(bearer, account_access.id, container.as_deref())

@@ -5,6 +5,7 @@ use crate::api::blob::resolve_target::{ResolvedTarget, TargetError};
 use crate::api::blob::{BlobApi, BlobRequestHead};
 use crate::auth::blob::{AccessVerdict, Denied};
 use crate::chunks::blob_address::{self, UrlParts};
+use crate::chunks::identity_url::REFUSED_PARAMETER;
 use actix_web::http::header::HeaderMap;
 use lote_shared::protocol_io::data::Error;
 use lote_types::model::AccountId;
@@ -51,6 +52,10 @@ pub async fn authorize(
     let ResolvedTarget { account, container, blob, access, .. } = target;
 
     let denied = |denied: Denied| Error::Denied(denied.to_string());
+    if query.split('&').any(|parameter| parameter == REFUSED_PARAMETER) {
+        return Err(denied(Denied::Container(container.unwrap_or_default())));
+    }
+
     let access = access.map_err(denied)?;
     let needs = operation.required_permissions(level);
     let verdict = access.check(needs).map_err(denied)?;

@@ -25,8 +25,9 @@ pub async fn get(
     let authentication = json!({
         "loginEndpoint": format!("{base}/adfs"),
         "audiences": [base, "https://management.azure.com/"],
-        "tenant": "adfs",
-        "identityProvider": "ADFS",
+        // Terraform's provider takes any other values for Azure Stack, which it refuses.
+        "tenant": "common",
+        "identityProvider": "AAD",
     });
     let cloud = json!({
         "name": "Lote",
@@ -43,7 +44,9 @@ pub async fn get(
         "vmImageAliasDoc": "",
         "suffixes": {
             "storage": storage,
-            "keyVaultDns": "",
+            // Terraform's provider needs a domain. This one never resolves, so no token reaches a
+            // real vault.
+            "keyVaultDns": "vault.invalid",
             "sqlServerHostname": "",
             "acrLoginServer": "",
         },

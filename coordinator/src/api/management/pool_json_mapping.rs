@@ -210,13 +210,12 @@ pub fn to_batch(body: &Value) -> Result<Value, Error> {
 
         let fixed = &scale["fixedScale"];
         let auto_scale = &scale["autoScale"];
-        for name in [
-            "targetDedicatedNodes",
-            "targetLowPriorityNodes",
-            "resizeTimeout",
-            "nodeDeallocationOption",
-        ] {
+        for name in ["targetDedicatedNodes", "targetLowPriorityNodes", "resizeTimeout"] {
             copy_property(fixed, name, name);
+        }
+        // Terraform's provider sends an empty option if the user has chosen none.
+        if fixed["nodeDeallocationOption"] != "" {
+            copy_property(fixed, "nodeDeallocationOption", "nodeDeallocationOption");
         }
         copy_property(auto_scale, "formula", "autoScaleFormula");
         copy_property(auto_scale, "evaluationInterval", "autoScaleEvaluationInterval");
@@ -542,5 +541,14 @@ mod tests {
             to_batch(&json!({"properties": {"certificates": [{"id": "c"}], "displayName": null}}))
                 .unwrap();
         assert_eq!(back, json!({"certificates": [{"id": "c"}]}));
+    }
+
+    #[test]
+    fn an_empty_deallocation_option_is_absent() {
+        for (option, expected) in [("", Value::Null), ("requeue", json!("requeue"))] {
+            let scale = json!({"fixedScale": {"nodeDeallocationOption": option}});
+            let batch = to_batch(&json!({"properties": {"scaleSettings": scale}})).unwrap();
+            assert_eq!(batch["nodeDeallocationOption"], expected);
+        }
     }
 }

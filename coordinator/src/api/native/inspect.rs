@@ -200,6 +200,12 @@ fn format_resize_error(error: &ResizeError) -> String {
     format!("{}: {}", error.code, error.message)
 }
 
+fn explain_failed_formula(cluster: &Cluster, pool: PoolKey) -> Option<String> {
+    let scaling = cluster.pool_scaling(pool).filter(|scaling| scaling.settings.is_some())?;
+    let error = scaling.last_run.as_ref()?.error.as_ref()?;
+    Some(format!("its autoscale formula failed: {}", error.detail))
+}
+
 /// Formats a wait reason with the node's name instead of its number, and adds why a pool has no
 /// nodes or no working ones.
 pub fn describe_wait(
@@ -212,7 +218,9 @@ pub fn describe_wait(
         WaitReason::NoReadyNode { nodes: 0, .. } => {
             let pool = job.and_then(|job| cluster.pool_by_id(job.account, &job.spec.pool));
             let error = pool.and_then(|pool| pool.resize_errors.first().map(format_resize_error));
-            let detail = error.or_else(|| explain_no_capacity(cluster, pool?));
+            let detail = error
+                .or_else(|| explain_failed_formula(cluster, pool?.key))
+                .or_else(|| explain_no_capacity(cluster, pool?));
             detail.map_or_else(|| reason.to_string(), |detail| format!("{reason} ({detail})"))
         }
         WaitReason::NoReadyNode { nodes, failed: 1.., .. } => {

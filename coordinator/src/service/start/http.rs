@@ -67,10 +67,11 @@ impl HttpAddresses {
     /// The addresses at which others reach these sockets.
     pub(super) fn advertised(&self, config: &CoordinatorConfig) -> CoordinatorEndpoints {
         let joinable = config.joinable.as_ref();
-        let url = |address| join::base_url(joinable, config.front.https.is_some(), address);
+        let https = config.front.https.is_some();
+        let (batch, blob) = join::batch_and_blob_urls(joinable, https, self.batch, self.blob);
         CoordinatorEndpoints {
-            batch: url(self.batch),
-            blob: url(self.blob),
+            batch,
+            blob,
             join: self.join.zip(joinable).map(|(bound, joinable)| joinable.join_address(bound)),
         }
     }

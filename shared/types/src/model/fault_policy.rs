@@ -177,6 +177,10 @@ pub struct Assignment {
     /// is not configured for containers.
     #[serde(skip_serializing_if = "is_default")]
     pub forbids_containers: bool,
+    /// Whether the default `PATH` includes the node's shared directory. Every task can write there,
+    /// so in a cluster with users, one of them could supply a command to another's task.
+    #[serde(skip_serializing_if = "is_default")]
+    pub has_shared_on_path: bool,
     /// Whether the task gets its own `/tmp` and `/dev/shm`; see
     /// [`PoolRules::private_tmp`](super::PoolRules::private_tmp).
     #[serde(skip_serializing_if = "is_default")]

@@ -1,5 +1,6 @@
 //! The users that processes run as (`pools-and-nodes.md` §12).
 
+use super::HostCapacity;
 use serde::{Deserialize, Serialize};
 
 /// Name of the host label that shows support for [`UserAccount`]. Its value says which users the
@@ -9,6 +10,13 @@ pub const USERS_LABEL: &str = "lote.users";
 /// Name of the host label that is set if tasks run as the worker's own OS user. Its value is that
 /// user's id and name.
 pub const USER_LABEL: &str = "lote.user";
+
+impl HostCapacity {
+    /// Whether the worker runs tasks as the users who submit them (`--task-users people`).
+    pub fn runs_people(&self) -> bool {
+        self.labels.iter().any(|(name, users)| name == USERS_LABEL && users == "people")
+    }
+}
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum AutoUserScope {

@@ -2,6 +2,7 @@
 
 use super::is_default;
 use crate::model::azure_names::AzureRoute;
+use crate::model::pool::CONTAINERS_METADATA;
 use crate::model::{
     Container, EnvironmentSetting, ExtraProperties, FillType, JobOrder, MetadataItem,
     PackageReference, PoolId, PoolRules, Registry, ResourceFile, Span, UserIdentity,
@@ -48,6 +49,10 @@ pub struct PoolSpec {
     /// The registries from which the pool's nodes may pull images.
     #[serde(default, skip_serializing_if = "is_default")]
     pub registries: Vec<Registry>,
+    /// Whether the pool's identity may use the account's blob containers. The cluster sets this
+    /// from version 14 on, so that older pools with an identity gain no rights.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub identity_opens_containers: bool,
     #[serde(default, skip_serializing_if = "is_default")]
     pub metadata: Vec<MetadataItem>,
     /// Properties stored as raw JSON: `userAccounts`, `mountConfiguration`, and those that only
@@ -68,6 +73,17 @@ impl PoolSpec {
     pub fn has_container_configuration(&self) -> bool {
         let machine = self.others.get::<serde_json::Value>("virtualMachineConfiguration");
         machine.is_some_and(|machine| !machine["containerConfiguration"].is_null())
+    }
+
+    /// Whether the pool was given a managed identity.
+    pub fn has_identity(&self) -> bool {
+        let identity = self.others.get::<serde_json::Value>("identity").unwrap_or_default();
+        identity["type"].as_str().is_some_and(|kind| !kind.eq_ignore_ascii_case("none"))
+    }
+
+    /// Whether the pool's metadata lists the blob containers that its tasks may use.
+    pub fn lists_containers(&self) -> bool {
+        self.metadata.iter().any(|item| item.name == CONTAINERS_METADATA)
     }
 
     /// Returns the spec of a pool with no nodes and the API's default values.
@@ -91,6 +107,7 @@ impl PoolSpec {
             start_task: None,
             packages: Vec::new(),
             registries: Vec::new(),
+            identity_opens_containers: false,
             metadata: Vec::new(),
             others: ExtraProperties::default(),
         }
@@ -118,6 +135,10 @@ pub struct StartTask {
     pub environment: Vec<EnvironmentSetting>,
     #[serde(default, skip_serializing_if = "is_default")]
     pub user_identity: UserIdentity,
+    /// See [`Assignment::has_shared_on_path`](crate::model::Assignment::has_shared_on_path). Only
+    /// sent to nodes, never stored.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub has_shared_on_path: bool,
     /// The maximum number of retries; −1 means unlimited.
     #[serde(default, skip_serializing_if = "is_default")]
     pub max_retry_count: i32,

@@ -84,6 +84,7 @@ pub fn full_pool() -> PoolSpec {
             scope: AutoUserScope::Task,
             elevation: ElevationLevel::Admin,
         },
+        has_shared_on_path: false,
         max_retry_count: -1,
         wait_for_success: true,
         azure_route: None,

@@ -180,6 +180,7 @@ impl From<StartTask> for spec::StartTask {
             resource_files,
             environment: task.environment,
             user_identity: task.user_identity,
+            has_shared_on_path: false,
             max_retry_count: task.max_retry_count,
             wait_for_success: task.wait_for_success,
             azure_route: None,

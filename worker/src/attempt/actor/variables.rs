@@ -22,6 +22,15 @@ impl AttemptActor {
         user.map_or(self.host.user.as_str(), |user| &user.name)
     }
 
+    fn has_shared_on_path(&self) -> bool {
+        match &self.subject {
+            AttemptSubject::Start { task, .. } => task.has_shared_on_path,
+            AttemptSubject::Task(_) => {
+                self.subject.assignment().is_some_and(|assignment| assignment.has_shared_on_path)
+            }
+        }
+    }
+
     pub(super) fn environment_for(&self, spec: Option<&TaskSpec>) -> BTreeMap<String, String> {
         let job_environment: Vec<EnvironmentSetting>;
         let (task, settings): (_, &[EnvironmentSetting]) = match &self.subject {
@@ -52,6 +61,9 @@ impl AttemptActor {
             task,
             settings,
             user: (!self.is_in_container()).then_some(self.user_name()),
+            identity: self.subject.identity(),
+            identity_user: self.user_name(),
+            has_shared_on_path: self.has_shared_on_path(),
             reserved_disk_bytes: self.host.reserved_disk_bytes,
         });
 

@@ -1,9 +1,11 @@
 //! Checks a job's `containerRunOptions`, and adds the options that this machine needs.
 
 use super::ContainerTrust;
+use crate::attempt::environment::expand;
 use lote_types::model::Container;
 use lote_types::parse::shell;
 use rustix::process::geteuid;
+use std::collections::BTreeMap;
 use std::fs;
 use std::path::Path;
 
@@ -102,6 +104,24 @@ const ALLOWED_NETWORKS: [&str; 3] = ["host", "bridge", "none"];
 const NETWORK_OPTIONS: [&str; 2] = ["--network", "--net"];
 /// The prefix of NVIDIA's GPUs in the Container Device Interface (CDI).
 pub const CDI_GPU_PREFIX: &str = "nvidia.com/gpu=";
+
+/// Splits `containerRunOptions` into words, and replaces `$AZ_BATCH_…` in each. Call this before
+/// [`confine`], which must see the final words.
+pub fn split_and_expand(
+    text: &str,
+    environment: &BTreeMap<String, String>,
+) -> Result<Vec<String>, String> {
+    let words = shell::split(text).ok_or("containerRunOptions has an unclosed quote")?;
+
+    let lookup = |name: &str| {
+        // Every user of the machine can read the runtime's arguments, so they must hold no token.
+        if !name.starts_with("AZ_BATCH_") || name == "AZ_BATCH_AUTHENTICATION_TOKEN" {
+            return None;
+        }
+        environment.get(name).map(String::as_str)
+    };
+    Ok(words.iter().map(|word| expand(word, lookup)).collect())
+}
 
 /// Removes the options in `names` whose value satisfies `predicate`.
 pub fn take_options(
@@ -432,5 +452,21 @@ mod tests {
     fn an_ordinary_user_mostly_has_no_say_in_cores() {
         assert!(has_cpuset("cpuset cpu io memory pids\n"));
         assert!(!has_cpuset("memory pids\n"));
+    }
+
+    #[test]
+    fn the_services_variables_are_expanded_within_their_words() {
+        let environment = [
+            ("AZ_BATCH_TASK_DIR", "/my data/t"),
+            ("AZ_BATCH_AUTHENTICATION_TOKEN", "secret"),
+            ("HOME", "/h"),
+        ];
+        let environment = environment.map(|(name, value)| (name.into(), value.into())).into();
+
+        let text = "-v ${AZ_BATCH_TASK_DIR}:$HOME -e T=$AZ_BATCH_AUTHENTICATION_TOKEN";
+        assert_eq!(
+            split_and_expand(text, &environment).unwrap(),
+            ["-v", "/my data/t:$HOME", "-e", "T=$AZ_BATCH_AUTHENTICATION_TOKEN"]
+        );
     }
 }

@@ -38,6 +38,7 @@ fn start_task(max_retry_count: i32, wait_for_success: bool) -> Option<StartTask>
         resource_files: vec![],
         environment: Vec::<EnvironmentSetting>::new(),
         user_identity: UserIdentity::default(),
+        has_shared_on_path: false,
         max_retry_count,
         wait_for_success,
         azure_route: None,

@@ -66,6 +66,14 @@ impl Cluster {
         self.person_records.iter().map(|(name, record)| (name.as_str(), *record))
     }
 
+    /// Whether users may have left files on the nodes, or soon will: one has signed in, or a worker
+    /// runs tasks as their owners. Clusters below version 11 do not record who signs in.
+    pub fn may_have_users(&self) -> bool {
+        !self.person_records.is_empty()
+            || !self.resource_accounting.hosts_for_people.is_empty()
+            || self.version() < ClusterVersion::V11
+    }
+
     pub fn is_removed(&self, name: &str) -> bool {
         self.person_records.get(name).is_some_and(|record| record.is_removed)
     }
@@ -95,7 +103,8 @@ pub fn removed_user_message(name: &str) -> String {
 mod tests {
     use super::*;
     use crate::state::Action;
-    use crate::state::testing::World;
+    use crate::state::testing::{World, admit_worker, capacity, host_joined};
+    use lote_types::model::USERS_LABEL;
 
     fn change(change: PersonChange) -> Action {
         Action::PersonChange { name: "ann".to_owned(), change }
@@ -124,5 +133,23 @@ mod tests {
         assert!(!w.reload().admits_user(account, &ann));
         w.ok(change(PersonChange::Allow));
         assert!(w.reload().admits_user(account, &ann));
+    }
+
+    #[test]
+    fn a_sign_in_or_a_worker_for_people_shows_that_there_are_users() {
+        let mut for_people = capacity(1);
+        for_people.labels.push((USERS_LABEL.to_owned(), "people".to_owned()));
+
+        for action in
+            [change(PersonChange::SignIn { id: 1_001 }), host_joined("w", "w", 1, for_people)]
+        {
+            let mut w = World::new();
+            w.ok(admit_worker("w"));
+            assert!(!w.cluster.may_have_users());
+
+            w.ok(action);
+            assert!(w.cluster.may_have_users());
+            assert!(w.reload().may_have_users());
+        }
     }
 }

@@ -255,6 +255,7 @@ pub fn start_task(object: &mut ValidatedObject) -> Result<Option<StartTask>, Err
         resource_files: resource_files(&mut task)?,
         environment: environment(&mut task, "environmentSettings")?,
         user_identity: user_identity(&mut task)?,
+        has_shared_on_path: false,
         max_retry_count,
         wait_for_success: task.boolean("waitForSuccess").unwrap_or(true),
         azure_route: None,

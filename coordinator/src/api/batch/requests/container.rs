@@ -61,7 +61,8 @@ fn mount(mut mount: ValidatedObject) -> Result<Mount, Error> {
 
 /// Parses a task's registry, or an entry of a pool's `containerRegistries`.
 pub fn registry(mut registry: ValidatedObject) -> Result<Registry, Error> {
-    registry.refuse_unimplemented(&["identityReference"])?;
+    // No registry knows Lote's identities, so the runtime pulls with the machine's own login.
+    registry.ignore(&["identityReference"]);
 
     let server = registry.text("registryServer").unwrap_or_default();
     let server = server.trim_start_matches("https://").trim_end_matches('/');

@@ -109,6 +109,7 @@ pub fn spec(pool: &mut ValidatedObject, id: PoolId) -> Result<PoolSpec, Error> {
         start_task: start_task(pool)?,
         packages,
         registries,
+        identity_opens_containers: false,
         metadata: metadata(pool)?,
         others: pool.extra_properties(&EXTRA_PROPERTIES),
     })
@@ -269,8 +270,8 @@ fn registries(pool: &mut ValidatedObject) -> Result<Vec<Registry>, Error> {
     registries.unwrap_or_default().into_iter().map(registry).collect()
 }
 
-/// Whether a Linux host can stand in for the VM image. Refuses images that exist only in a cloud
-/// account.
+/// Whether a Linux host can stand in for the VM image. For an image that is given by its id, only
+/// the node agent tells.
 fn check_image(pool: &mut ValidatedObject) -> Result<bool, Error> {
     const NAME: &str = "virtualMachineConfiguration";
     let mut machine = pool.object(NAME).ok_or_else(|| Error::missing(NAME))?;
@@ -287,20 +288,16 @@ fn check_image(pool: &mut ValidatedObject) -> Result<bool, Error> {
 
     let mut image =
         machine.object("imageReference").ok_or_else(|| Error::missing("imageReference"))?;
-    for property in ["virtualMachineImageId", "sharedGalleryImageId", "communityGalleryImageId"] {
-        if let Some(id) = image.text(property) {
-            let reason = "custom and gallery images from Azure are not available in Lote; specify \
-                          publisher, offer and sku instead";
-            return Err(Error::property(&image.path(property), &id, reason));
+    let id_properties =
+        ["virtualMachineImageId", "sharedGalleryImageId", "communityGalleryImageId"];
+    if !id_properties.iter().any(|property| image.has(property)) {
+        for property in ["publisher", "offer", "sku"] {
+            if !image.has(property) {
+                return Err(Error::missing(&image.path(property)));
+            }
         }
+        image.set_default("version", "latest".into());
     }
-
-    for property in ["publisher", "offer", "sku"] {
-        if !image.has(property) {
-            return Err(Error::missing(&image.path(property)));
-        }
-    }
-    image.set_default("version", "latest".into());
 
     let names = ["publisher", "offer"].map(|property| {
         image.peek(property).and_then(Value::as_str).unwrap_or_default().to_ascii_lowercase()

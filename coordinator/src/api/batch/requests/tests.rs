@@ -45,6 +45,20 @@ fn pool_body() -> Value {
 }
 
 #[test]
+fn an_image_id_is_served_unless_its_node_agent_is_for_windows() {
+    for property in ["virtualMachineImageId", "sharedGalleryImageId", "communityGalleryImageId"] {
+        for (agent, is_served) in [("batch.node.el 9", true), ("batch.node.windows amd64", false)] {
+            let machine = json!({"imageReference": {property: "/i"}, "nodeAgentSKUId": agent});
+            let body = with(pool_body(), json!({"virtualMachineConfiguration": machine}));
+
+            let spec = pool::add(&body).unwrap();
+            assert_eq!(spec.image_servable, is_served, "{property} {agent}");
+            assert_eq!(spec.others.get("virtualMachineConfiguration"), Some(machine));
+        }
+    }
+}
+
+#[test]
 fn a_plain_pool_gets_every_default() {
     let spec = pool::add(&with(pool_body(), json!({}))).unwrap();
     let expected = PoolSpec {
@@ -91,11 +105,6 @@ fn pools_are_refused_by_code_and_member() {
             json!({"cloudServiceConfiguration": {"osFamily": "5"}}),
             Code::InvalidPropertyValue,
             "virtualMachineConfiguration",
-        ),
-        (
-            vm(json!({"imageReference": {"virtualMachineImageId": "/subscriptions/s"}})),
-            Code::InvalidPropertyValue,
-            "virtualMachineConfiguration.imageReference.virtualMachineImageId",
         ),
         (
             vm(json!({"imageReference": {"publisher": "p", "offer": "o"}})),
@@ -629,8 +638,7 @@ fn a_collection_fails_whole_or_by_item() {
             ("a", None),
             ("b c", Some(Code::InvalidPropertyValue)),
             ("d", Some(Code::MissingRequiredProperty)),
-            // Only the item fails: clients would retry a 501 for the whole request forever.
-            ("e", Some(Code::NotImplemented)),
+            ("e", None),
         ]
     );
     assert_eq!(task::collection(&body(json!([]))), Ok(Vec::new()));

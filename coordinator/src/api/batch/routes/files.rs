@@ -15,7 +15,7 @@ use crate::node_files::StoredLog;
 use crate::node_files::host_requests::NodeFileContent;
 use futures::StreamExt;
 use lote_core::state::{Cluster, TaskPlace};
-use lote_types::model::{AttemptRef, NodeKey, task_directory};
+use lote_types::model::{AttemptRef, NodeKey, TaskState, task_directory};
 use lote_types::protocol::files::{
     AttemptRecord, Error as FileError, NodeFileEntry, NodeFileProperties,
 };
@@ -62,7 +62,7 @@ pub async fn locate_for_task(call: &BatchCall<'_>) -> Result<FileLocation, Error
         .as_ref()
         .and_then(|node| node.key)
         .or(last_node)
-        .ok_or(Code::TaskFilesUnavailable)?;
+        .ok_or_else(|| no_node_error(task.record.state()))?;
 
     let ended = task.record.ended.filter(|_| is_completed);
     let retention_ms = task.record.constraints.retention.as_limit_ms();
@@ -78,6 +78,19 @@ pub async fn locate_for_task(call: &BatchCall<'_>) -> Result<FileLocation, Error
         is_retention_over: ended.is_some_and(has_expired),
         path: normalise_path(call.parameter(2))?,
     })
+}
+
+/// The error for the files of a task that is on no node.
+fn no_node_error(state: TaskState) -> Error {
+    let error = Error::new(Code::TaskFilesUnavailable);
+    if state != TaskState::Active {
+        return error;
+    }
+
+    // These are Azure's words. Programs look for them to decide whether to wait.
+    let reason =
+        "The files of the specified task cannot be accessed as the task state is still active";
+    error.because(format!("{reason}.")).with("Reason", reason)
 }
 
 /// Locates a node's files: its root directory.

@@ -226,11 +226,12 @@ const fn with_containers(image: VmImage) -> VmImage {
     VmImage { has_containers: true, ..image }
 }
 
-const IMAGES: [VmImage; 11] = [
+const IMAGES: [VmImage; 12] = [
     image("canonical", "ubuntu-24_04-lts", "server", "batch.node.ubuntu 24.04"),
     image("canonical", "0001-com-ubuntu-server-jammy", "22_04-lts", "batch.node.ubuntu 22.04"),
     image("canonical", "0001-com-ubuntu-server-focal", "20_04-lts", "batch.node.ubuntu 20.04"),
     image("canonical", "ubuntuserver", "18.04-lts", "batch.node.ubuntu 18.04"),
+    image("canonical", "ubuntuserver", "16.04-lts", "batch.node.ubuntu 16.04"),
     image("debian", "debian-12", "12", "batch.node.debian 12"),
     image("debian", "debian-11", "11", "batch.node.debian 11"),
     image("almalinux", "almalinux-x86_64", "9-gen2", "batch.node.el 9"),

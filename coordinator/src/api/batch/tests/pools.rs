@@ -294,6 +294,7 @@ async fn images_that_programs_look_for() {
         conforms("BatchSupportedImage", image);
     }
     for (offer, sku) in [
+        ("ubuntuserver", "16.04-lts"),
         ("ubuntuserver", "18.04-lts"),
         ("0001-com-ubuntu-server-jammy", "22_04-lts"),
         ("ubuntu-hpc", "2404"),

@@ -180,6 +180,11 @@ async fn who_may_copy_what() {
             (412, code)
         );
     }
+    let put_from_url = [("x-ms-blob-type", "BlockBlob"), ("x-ms-source-if-match", "\"0x1\"")];
+    assert_eq!(
+        copy(&rig, "/acct/cont/x", &source, &put_from_url).await.outcome(),
+        (412, "CannotVerifyCopySource")
+    );
     let new = [("if-none-match", "*")];
     assert_eq!(
         copy(&rig, "/acct/cont/x", &source, &new).await.outcome(),

@@ -75,6 +75,7 @@ impl Backend for Local {
             person: None,
             agent,
             containers,
+            has_pool_identity: false,
         })
     }
 

@@ -1,0 +1,90 @@
+//! Mounts a node's directories a second time, at the paths that they have on Azure. Many programs
+//! write these paths out instead of reading the variables.
+
+use super::NodeVolume;
+use super::options::take_options;
+use std::path::Path;
+
+/// The root directory of a Linux node on Azure.
+const AZURE_ROOT: &str = "/mnt/batch/tasks";
+
+/// Returns the options that mount `volumes` below Azure's root, unless another mount is there.
+pub(super) fn volume_options(
+    volumes: &[NodeVolume],
+    node_root: &Path,
+    user_options: &[String],
+) -> Vec<String> {
+    // A runtime refuses two mounts at one path. For nested mounts, it would create directories in
+    // the outer one.
+    let azure_root = Path::new(AZURE_ROOT);
+    let overlaps = |path: &Path| path.starts_with(azure_root) || azure_root.starts_with(path);
+    let targets = mount_targets(user_options.to_vec());
+    if overlaps(node_root) || targets.iter().any(|target| overlaps(Path::new(target))) {
+        return Vec::new();
+    }
+
+    let option = |volume: &NodeVolume| {
+        let mut target = azure_root.to_owned();
+        target.extend(volume.directory.strip_prefix(node_root).ok()?);
+        Some(volume.option(&target))
+    };
+    volumes.iter().filter_map(option).flatten().collect()
+}
+
+/// The paths in the container at which these options mount something.
+fn mount_targets(mut options: Vec<String>) -> Vec<String> {
+    let mounts = take_options(&mut options, &["--mount"], |_| true);
+    let tmpfs_mounts = take_options(&mut options, &["--tmpfs"], |_| true);
+    let mut volumes = take_options(&mut options, &["--volume", "-v"], |_| true);
+    volumes.extend(options.iter().filter_map(|word| word.strip_prefix("-v")).map(str::to_owned));
+
+    let mut targets = Vec::new();
+    for field in mounts.iter().flat_map(|mount| mount.split(',')) {
+        if let Some(("target" | "destination" | "dest" | "dst", path)) = field.split_once('=') {
+            targets.push(path);
+        }
+    }
+    targets.extend(tmpfs_mounts.iter().filter_map(|mount| mount.split(':').next()));
+    targets.extend(volumes.iter().map(|volume| volume.split(':').nth(1).unwrap_or(volume)));
+    targets.into_iter().map(str::to_owned).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn options(directory: &str, read_only: bool, user_options: &str) -> String {
+        let volume = NodeVolume { directory: directory.into(), read_only };
+        let user_options: Vec<String> = user_options.split(' ').map(str::to_owned).collect();
+        volume_options(&[volume], Path::new("/r"), &user_options).join(" ")
+    }
+
+    #[test]
+    fn a_directory_keeps_its_rights() {
+        assert_eq!(options("/r", false, "--rm"), "--volume /r:/mnt/batch/tasks");
+        assert_eq!(
+            options("/r/startup", true, "--rm"),
+            "--volume /r/startup:/mnt/batch/tasks/startup:ro"
+        );
+    }
+
+    #[test]
+    fn the_users_own_mounts_win() {
+        for (user_options, is_mounted) in [
+            ("-v /data:/mnt/batch/tasks/shared:ro", false),
+            ("-v/data:/mnt", false),
+            ("--volume=/mnt/batch/tasks/", false),
+            ("--mount type=bind,src=/data,dst=/mnt/batch", false),
+            ("--tmpfs /mnt:size=1g", false),
+            ("-v /mnt/batch/tasks:/data", true),
+            ("-v /data:/mnt/data", true),
+            ("--workdir /mnt/batch/tasks/shared", true),
+        ] {
+            assert_eq!(
+                !options("/r", false, user_options).is_empty(),
+                is_mounted,
+                "{user_options}"
+            );
+        }
+    }
+}
