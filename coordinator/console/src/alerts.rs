@@ -5,10 +5,10 @@ use super::format::count;
 use super::job_failures::result_text;
 use super::page_url::link;
 use super::specs::SpecRedaction;
+use super::wait_reasons;
 use super::{PageRequest, job_labels};
 use lote_coordinator::api::batch::BatchCaller;
 use lote_coordinator::api::native::health::{self, ProblemKind};
-use lote_coordinator::api::native::inspect::describe_wait;
 use lote_coordinator::api::native::job_names;
 use lote_coordinator::api::native::jobs::{JobListOrder, jobs_after};
 use lote_coordinator::api::native::status::StatusViewer;
@@ -124,7 +124,7 @@ impl JobProblems {
                 }
                 _ => ("See job", link(&["jobs", id])),
             };
-            let reason_text = describe_wait(cluster, caller, Some(job), &first.reason);
+            let reason_text = wait_reasons::describe(cluster, caller, job, &first.reason);
             let reason_text = job_names::label_jobs(cluster, caller, &reason_text);
             self.blocked.entry(reason_text).or_insert_with(|| (0, label(), button)).0 += 1;
         }

@@ -7,11 +7,12 @@ use super::layout::{self, HtmlPage};
 use super::page_url::link;
 use super::retry::retry_tasks;
 use super::{
-    PageRequest, ROOT, admin_actions, delete_files, job_resources, schedules, task_selection,
-    with_security_headers,
+    PageRequest, ROOT, admin_actions, applications, delete_files, job_resources, schedules,
+    task_selection, with_security_headers,
 };
 use actix_web::http::{StatusCode, header};
 use actix_web::{HttpRequest, HttpResponse, web};
+use lote_api::azure_pool;
 use lote_api::retry::{RetryResponse, RetrySelection};
 use lote_coordinator::api::batch::errors::{Code, Error};
 use lote_coordinator::api::batch::operations::Operation;
@@ -176,6 +177,9 @@ async fn perform_action(
         "pool-start" => set_start_task(request, form, pool).await,
         "pool-reboot-failed" => reboot_failed_nodes(request, pool).await,
         "pool-delete" => delete_pool(request, pool).await,
+
+        "package-activate" => applications::activate(request, form).await,
+        "package-default" => applications::set_default(request, form).await,
 
         "container-make" => create_container(request, form).await,
         "blobs-delete" => delete_files::delete_files(request, form).await,
@@ -369,13 +373,10 @@ async fn set_start_task(
     form: &SubmittedForm,
     pool: &str,
 ) -> Result<ActionOutcome, Error> {
-    let mut task =
-        request.perform(Operation::PoolGet, &[pool], &Value::Null).await?["startTask"].take();
-    if !task.is_object() {
-        task = json!({ "waitForSuccess": true });
-    }
+    let current = request.perform(Operation::PoolGet, &[pool], &Value::Null).await?;
+    let command = form.get("command").replace("\r\n", "\n");
+    let task = azure_pool::start_task_with_command(&current, &command);
 
-    task["commandLine"] = json!(form.get("command"));
     request.perform(Operation::PoolPatch, &[pool], &json!({ "startTask": task })).await?;
     ActionOutcome::message(
         "The start task will run on new nodes, and on existing nodes when you reboot them.",

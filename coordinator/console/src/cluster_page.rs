@@ -2,7 +2,7 @@
 
 use super::PageRequest;
 use super::format::{optional_timestamp, sentence, state};
-use super::layout::{FormAction, HtmlPage, button, form};
+use super::layout::{FormAction, HtmlPage, button, form, unseen_heading};
 use lote_api::members::LoadSummary;
 use lote_api::remotes::RemoteStatus;
 use lote_api::states::{MemberState, TokenState};
@@ -36,7 +36,15 @@ pub async fn page(request: &PageRequest) -> HtmlPage {
             }
         } @else {
             table {
-                thead { tr { th { "Name" } th { "Voter" } th { "Leader" } th { "Build" } th {} } }
+                thead {
+                    tr {
+                        th { "Name" }
+                        th { "Voter" }
+                        th { "Leader" }
+                        th { "Build" }
+                        (unseen_heading("Actions"))
+                    }
+                }
                 tbody {
                     @for (member, raft) in &coordinators {
                         tr {
@@ -75,7 +83,7 @@ pub async fn page(request: &PageRequest) -> HtmlPage {
                     th { "Disk" }
                     th.number { "Nodes" }
                     th { "Build" }
-                    th {}
+                    (unseen_heading("Actions"))
                 }
             }
             tbody {
@@ -247,7 +255,7 @@ fn render_tokens(request: &PageRequest) -> Markup {
                         th.number { "Uses left" }
                         th { "Valid until" }
                         th { "Note" }
-                        th {}
+                        (unseen_heading("Actions"))
                     }
                 }
                 tbody { @for token in &tokens { tr {
@@ -306,6 +314,11 @@ fn render_version(request: &PageRequest, version: &UpgradeStatus) -> Markup {
             }
         }
         @if version.current.held_since.is_none() {
+            p.note {
+                "The version rises once all coordinators run a newer build, and older builds \
+                 cannot run after that. Hold the version before an upgrade if you want to be able \
+                 to switch back."
+            }
             (button(request, "Hold", &FormAction {
                 kind: "upgrade-hold",
                 targets: &[],

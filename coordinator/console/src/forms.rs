@@ -10,6 +10,7 @@
 mod copy;
 mod job;
 pub mod new_job;
+mod packages;
 mod pool;
 mod schedule;
 
@@ -174,14 +175,14 @@ impl FormKind {
         match self {
             FormKind::Job => job::initial_values(request, address),
             FormKind::Pool => pool::initial_values(),
-            FormKind::Schedule => FormValues::default(),
+            FormKind::Schedule => job::with_default_pool(request),
         }
     }
 
     fn fields(self, request: &PageRequest, values: &FormValues) -> Markup {
         match self {
             FormKind::Job => job::fields(request, values),
-            FormKind::Pool => pool::fields(values),
+            FormKind::Pool => pool::fields(request, values),
             FormKind::Schedule => schedule::fields(request, values),
         }
     }
@@ -318,6 +319,7 @@ fn field_for_error(error: &Error) -> &'static str {
             _,
         )
         | (_, Some("id")) => "id",
+        (Code::InvalidApplicationPackageReferences, _) => packages::FIELD,
         _ => "",
     }
 }

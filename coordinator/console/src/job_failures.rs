@@ -5,7 +5,7 @@ use super::format::{count, counted, machine};
 use super::job_charts::group_letter;
 use super::job_tasks::{TaskFilter, parse_filter};
 use super::jobs::job_wording;
-use super::layout::{FormAction, button};
+use super::layout::{FormAction, button, unseen_heading};
 use super::page_url::PageUrl;
 use super::retry::Retryable;
 use super::specs::SpecRedaction;
@@ -95,7 +95,7 @@ pub fn render(
                 th.number { "Tasks" }
                 th { "Task ids" }
                 th { "Machines" }
-                th {}
+                (unseen_heading("Actions"))
             } }
             tbody {
                 @for FailureRow { number, cause, tasks, task_names, host_names } in groups {

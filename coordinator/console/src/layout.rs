@@ -60,19 +60,20 @@ pub async fn asset(name: web::Path<String>) -> HttpResponse {
     }
 }
 
-const TABS: [(&str, &str); 7] = [
+const TABS: [(&str, &str); 9] = [
     ("", "Jobs"),
+    ("pools", "Pools"),
+    ("applications", "Applications"),
+    ("storage", "Storage"),
     ("timeline", "Timeline"),
     ("schedules", "Schedules"),
     ("stuck", "Stuck"),
     ("cluster", "Machines"),
-    ("storage", "Storage"),
     ("usage", "Usage"),
 ];
 
 /// The pages under the tab Machines.
-const MACHINE_VIEWS: [(&str, &str); 3] =
-    [("cluster", "Overview"), ("pools", "Pools"), ("nodes", "Nodes")];
+const MACHINE_VIEWS: [(&str, &str); 2] = [("cluster", "Overview"), ("nodes", "Nodes")];
 
 fn head(title: &str, extra_head: &Markup) -> Markup {
     html! {
@@ -97,7 +98,7 @@ pub fn respond(
     let tab = match first_segment {
         "jobs" => "",
         "silent" => "stuck",
-        "pools" | "nodes" => "cluster",
+        "nodes" => "cluster",
         other => other,
     };
 
@@ -258,6 +259,11 @@ pub fn redirect_page(path: &str) -> String {
         &body,
         &html! { meta http-equiv="refresh" content=(format!("0;url={path}")); },
     )
+}
+
+/// The heading of a column that needs a name only for screen readers.
+pub fn unseen_heading(name: &str) -> Markup {
+    html! { th { span.unseen { (name) } } }
 }
 
 /// The action that a form submits, with the names of its targets.

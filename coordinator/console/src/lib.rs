@@ -11,6 +11,7 @@
 
 mod admin_actions;
 mod alerts;
+mod applications;
 mod button_actions;
 mod cluster_page;
 mod delete_files;
@@ -140,6 +141,7 @@ fn register(config: &mut web::ServiceConfig, console: Console) {
         )
         .route("/lote/ui/blob/{container}/{path:.*}", web::get().to(task_files::serve_blob))
         .route("/lote/ui/blob/{container}/{path:.*}", web::put().to(upload::receive))
+        .route("/lote/ui/package/{id}/{version}", web::put().to(upload::receive_package))
         .route(
             "/lote/ui/attempt/{job}/{task}/{number}/{name}",
             web::get().to(task_attempts::serve_log),
@@ -221,13 +223,14 @@ impl PageRequest {
     }
 
     /// Returns a copy of this request with `may_act` restricted for the given page: users may
-    /// change only their own jobs and containers.
+    /// change only their own jobs, applications and containers.
     fn for_page(&self, address: &PageUrl, parts: &[&str]) -> PageRequest {
         let mut request = self.clone();
         request.visitor.may_act &= match (&self.visitor.caller.person, parts) {
             (_, ["jobs", job, ..]) => self.check(Right::Change, job).is_ok(),
             (_, ["schedules", id]) => self.may_change_schedule(id),
-            (None, _) => true,
+            (_, ["applications", id]) => applications::may_change(self, id),
+            (None, _) | (_, ["applications"]) => true,
             (_, ["storage"]) => match address.get("container") {
                 "" => true,
                 container => self.has_container_right(Right::Change, container),
@@ -352,6 +355,8 @@ async fn render_page(request: &PageRequest) -> Option<HtmlPage> {
         ["nodes", pool, node] => nodes::detail_page(request, pool, node).await,
         ["pools"] => Some(pools::page(request)),
         ["pools", pool] => pools::detail_page(request, pool).await,
+        ["applications"] => Some(applications::page(request)),
+        ["applications", id] => applications::detail_page(request, id),
         ["timeline"] => timeline::page(request, &address).await,
         ["usage"] => Some(usage::page(request, &address).await),
         ["storage"] => Some(storage::page(request, &address).await),

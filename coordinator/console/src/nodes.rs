@@ -446,7 +446,7 @@ fn start_task_section(details: &NodeDetails, pool: &str) -> Markup {
                 }
             }
             p.note data-obstacle role="status" {}
-            pre tabindex="0" aria-label="Output of the start task" { "…" }
+            pre tabindex="0" role="region" aria-label="Output of the start task" { "…" }
         }
     }
 }

@@ -2,7 +2,7 @@
 
 use super::PageRequest;
 use super::format::{self, counted, state};
-use super::layout::{FormAction, HtmlPage, button, form};
+use super::layout::{FormAction, HtmlPage, button, form, unseen_heading};
 use super::page_url::link;
 use lote_api::inspect_pool_and_node::{NodeSummary, PoolDetails};
 use lote_api::wording;
@@ -37,7 +37,7 @@ pub fn page(request: &PageRequest) -> HtmlPage {
                             th.number { "Busy" }
                             th.number { "Slots per node" }
                             th { "Size" }
-                            th {}
+                            (unseen_heading("Problems"))
                         }
                     }
                     tbody {
@@ -55,7 +55,10 @@ pub fn page(request: &PageRequest) -> HtmlPage {
                                     (pool.spec.target_dedicated + pool.spec.target_low_priority)
                                 }
                                 td.number { (count_in_state(NodeState::Running)) }
-                                td.number { (pool.spec.task_slots_per_node) }
+                                td.number {
+                                    @if pool.spec.follows_machines { "by cores" }
+                                    @else { (pool.spec.task_slots_per_node) }
+                                }
                                 td { (wording::size(&pool.spec.vm_size)) }
                                 td {
                                     @for error in pool.resize_errors.iter().take(1) {
@@ -100,8 +103,10 @@ pub async fn detail_page(request: &PageRequest, id: &str) -> Option<HtmlPage> {
             p.note {
                 (details.allocation.as_str())
                 " · " (nodes.len()) " of " (counted(details.target.into(), "node"))
-                " · " (counted(pool["taskSlotsPerNode"].as_u64().unwrap_or(1), "slot")) " each · "
-                (wording::size(text(&pool["vmSize"])))
+                @if pool["vmSize"] != WHOLE_MACHINE {
+                    " · " (counted(pool["taskSlotsPerNode"].as_u64().unwrap_or(1), "slot")) " each"
+                }
+                " · " (wording::size(text(&pool["vmSize"])))
             }
             div.deeds {
                 (button(request, "Delete …", &FormAction {
@@ -111,6 +116,7 @@ pub async fn detail_page(request: &PageRequest, id: &str) -> Option<HtmlPage> {
                 }))
             }
         }
+        (render_packages(&pool))
         @for error in &details.resize_errors { p.warning { (error) } }
         @if let Some(first) = failed.first() {
             p.warning {
@@ -131,9 +137,26 @@ pub async fn detail_page(request: &PageRequest, id: &str) -> Option<HtmlPage> {
         vec![
             ("head", head),
             ("size", render_size(request, id, &details, &pool)),
-            ("nodes", render_nodes(id, nodes)),
+            ("nodes", render_nodes(id, nodes, pool["vmSize"] == WHOLE_MACHINE)),
         ],
     ))
+}
+
+fn render_packages(pool: &Value) -> Markup {
+    let references = pool["applicationPackageReferences"].as_array();
+    html! {
+        @if let Some(references) = references.filter(|references| !references.is_empty()) {
+            p.long-words {
+                "Applications: "
+                @for (index, reference) in references.iter().enumerate() {
+                    @let id = text(&reference["applicationId"]);
+                    @if index > 0 { ", " }
+                    a href=(link(&["applications", id])) { (id) }
+                    " (" (reference["version"].as_str().unwrap_or("default version")) ")"
+                }
+            }
+        }
+    }
 }
 
 fn render_size(request: &PageRequest, id: &str, details: &PoolDetails, pool: &Value) -> Markup {
@@ -212,7 +235,7 @@ fn render_size(request: &PageRequest, id: &str, details: &PoolDetails, pool: &Va
     }
 }
 
-fn render_nodes(pool: &str, nodes: &[NodeSummary]) -> Markup {
+fn render_nodes(pool: &str, nodes: &[NodeSummary], is_machine_pool: bool) -> Markup {
     html! {
         h2 { "Nodes" }
         @if nodes.len() > 100 {
@@ -245,7 +268,8 @@ fn render_nodes(pool: &str, nodes: &[NodeSummary]) -> Markup {
                             (format::node_state(node.state.known().unwrap_or(NodeState::Unknown)))
                         }
                         td { (node.host.as_deref().unwrap_or_default()) }
-                        td.number { (node.running_slots) } td.number { (node.slots) }
+                        td.number { (node.running_slots) }
+                        td.number { @if is_machine_pool { "by cores" } @else { (node.slots) } }
                     }
                 }
             }

@@ -1,11 +1,12 @@
 //! The storage page: containers, their blobs, and whether all copies exist.
 
 use super::format::{counted, state, timestamp};
-use super::layout::{FormAction, HtmlPage, button, form};
+use super::layout::{FormAction, HtmlPage, button, form, unseen_heading};
 use super::page_url::{PageUrl, encode, encode_path, link};
 use super::results::{ResultFile, ResultLocation, preview};
 use super::{PageRequest, ROOT, delete_files};
 use lote_api::storage::{CoordinatorStorage, StorageStatus};
+use lote_coordinator::api::blob::reserved_containers;
 use lote_coordinator::api::native::chunk_status::{CoordinatorStores, storage_status};
 use lote_coordinator::auth::rights::Right;
 use lote_coordinator::chunks::container_rights;
@@ -79,27 +80,17 @@ fn render_containers(request: &PageRequest, address: &PageUrl) -> Markup {
             address.get("after"),
             PAGE_SIZE,
         );
+        let readable = page.items.iter().copied().filter(|container| may_read(container));
+        let (internal, own): (Vec<_>, Vec<_>) =
+            readable.partition(|container| reserved_containers::is_internal(&container.name));
+
         html! {
-            @if page.items.is_empty() { p { "No containers." } }
-            @else {
-                table {
-                    thead { tr { th { "Container" } th { "Changed" } } }
-                    tbody {
-                        @for container in page.items.iter().filter(|container| may_read(container))
-                        {
-                            tr {
-                                th scope="row" {
-                                    a href=(
-                                        address.with(&[
-                                            ("container", &container.name),
-                                            ("after", "")
-                                        ])
-                                    ) { (container.name) }
-                                }
-                                td { (timestamp(container.version.modified)) }
-                            }
-                        }
-                    }
+            @if !own.is_empty() { (container_table(address, &own)) }
+            @else if page.next.is_none() { p { "No containers." } }
+            @if !internal.is_empty() {
+                details.internal {
+                    summary { "Lote's own containers, for packages, snapshots and sent files" }
+                    (container_table(address, &internal))
                 }
             }
             (next_page_link(address, page.next.as_ref()))
@@ -117,6 +108,23 @@ fn render_containers(request: &PageRequest, address: &PageUrl) -> Markup {
                 button { "Create" }
             }
         ))
+    }
+}
+
+fn container_table(address: &PageUrl, containers: &[&BlobContainer]) -> Markup {
+    html! {
+        table {
+            thead { tr { th { "Container" } th { "Changed" } } }
+            tbody {
+                @for container in containers {
+                    @let url = address.with(&[("container", &container.name), ("after", "")]);
+                    tr {
+                        th scope="row" { a href=(url) { (container.name) } }
+                        td { (timestamp(container.version.modified)) }
+                    }
+                }
+            }
+        }
     }
 }
 
@@ -227,7 +235,14 @@ fn render_rows(
 
     html! {
         table {
-            thead { tr { th { "Blob" } th.number { "Size" } th { "Changed" } th {} } }
+            thead {
+                tr {
+                    th { "Blob" }
+                    th.number { "Size" }
+                    th { "Changed" }
+                    (unseen_heading("Actions"))
+                }
+            }
             tbody { @for item in items { tr {
                 @match item {
                     BlobListEntry::Prefix(name) => {

@@ -2,7 +2,7 @@
 //! longest-running tasks, the page asks the hosts when the logs last grew.
 
 use super::format::{self, count};
-use super::layout::{FormAction, HtmlPage, button};
+use super::layout::{FormAction, HtmlPage, button, unseen_heading};
 use super::page_url::{PageUrl, link};
 use super::retry::Retryable;
 use super::{PageRequest, job_labels, task_inputs};
@@ -145,8 +145,8 @@ pub async fn page(request: &PageRequest, address: &PageUrl) -> HtmlPage {
                         th.number { "No output for" }
                         th.number { "Running for" }
                         th.number { "Other tasks took" }
-                        th {}
-                        th {}
+                        (unseen_heading("Retry"))
+                        (unseen_heading("Cancel"))
                     }
                 }
                 tbody {

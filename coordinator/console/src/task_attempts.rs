@@ -5,6 +5,7 @@ use super::page_url::{PageUrl, encode};
 use super::specs::SpecRedaction;
 use super::task_files::{self, FileContentQuery};
 use super::{PageRequest, ROOT};
+use crate::layout::unseen_heading;
 use actix_web::{HttpResponse, web};
 use lote_api::task_history::TaskAttempt;
 use lote_api::wording;
@@ -73,7 +74,7 @@ impl<'a> TaskAttempts<'a> {
                             th { "Outcome" }
                             th.number { "Exit code" }
                             th.number { "Peak memory" }
-                            @if has_choice { th {} }
+                            @if has_choice { (unseen_heading("Log")) }
                         }
                     }
                     tbody {

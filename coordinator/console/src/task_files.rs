@@ -52,7 +52,7 @@ pub fn render_log_in(folder_url: &str, name: &str, is_running: bool) -> Markup {
                 a data-whole href=(format!("{}?whole=yes", file_url("stderr.txt"))) { "whole file" }
             }
             p.note data-obstacle role="status" {}
-            pre tabindex="0" aria-label="Output of the task" { "…" }
+            pre tabindex="0" role="region" aria-label="Output of the task" { "…" }
         }
     }
 }

@@ -6,6 +6,8 @@ use actix_web::http::header;
 use actix_web::{HttpResponse, web};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
+use futures::StreamExt;
+use lote_coordinator::api::native::applications;
 use lote_coordinator::auth::rights::Right;
 use serde::Deserialize;
 use serde_json::json;
@@ -37,19 +39,52 @@ pub async fn receive(
     query: web::Query<UploadQuery>,
     body: web::Payload,
 ) -> HttpResponse {
-    if !request.visitor.may_act || !is_same_origin(&request.http) {
+    let (container, name) = path.into_inner();
+    if !may_upload(&request) || !request.has_container_right(Right::Change, &container) {
+        return HttpResponse::Forbidden().finish();
+    }
+    store(&request, &container, &name, &query, body).await
+}
+
+/// Receives the zip of an application's new version. A separate action activates the version.
+pub async fn receive_package(
+    request: PageRequest,
+    path: web::Path<(String, String)>,
+    query: web::Query<UploadQuery>,
+    mut body: web::Payload,
+) -> HttpResponse {
+    if !may_upload(&request) {
         return HttpResponse::Forbidden().finish();
     }
 
+    let (id, version) = path.into_inner();
+    let caller = &request.visitor.caller;
+    match applications::prepare_upload(&request.console.api, caller, &id, &version).await {
+        Ok((container, name)) => store(&request, &container, &name, &query, body).await,
+        Err(error) => {
+            // A browser reads the answer only after it has sent the whole request.
+            while let Some(Ok(_)) = body.next().await {}
+            with_security_headers(HttpResponse::Conflict()).json(json!({ "said": error.text() }))
+        }
+    }
+}
+
+fn may_upload(request: &PageRequest) -> bool {
+    request.visitor.may_act && is_same_origin(&request.http)
+}
+
+async fn store(
+    request: &PageRequest,
+    container: &str,
+    name: &str,
+    query: &UploadQuery,
+    body: web::Payload,
+) -> HttpResponse {
     let header = |name| request.http.headers().get(name).and_then(|value| value.to_str().ok());
     let length = header(header::CONTENT_LENGTH).and_then(|length| length.parse().ok());
     let content_type = header(header::CONTENT_TYPE).map(str::to_owned);
-    let (container, name) = path.into_inner();
-    if !request.has_container_right(Right::Change, &container) {
-        return HttpResponse::Forbidden().finish();
-    }
 
-    let destination = (request.visitor.caller.account, container.as_str(), name.as_str());
+    let destination = (request.visitor.caller.account, container, name);
     let blobs = &request.console.blobs;
     let stored = match (query.part, query.parts) {
         (Some(part), _) => blobs.put_part(destination, query.part_id(part), (body, length)).await,

@@ -1,10 +1,11 @@
 //! Tells why jobs wait and when they start: in the table of waiting jobs, and on a job's own page.
 
 use super::PageRequest;
-use super::format::{count, planned_time, sentence};
+use super::format::{count, counted, planned_time, sentence};
 use super::jobs::is_over;
 use super::page_url::{PageUrl, link};
 use lote_api::jobs::QueuePosition;
+use lote_coordinator::api::batch::BatchCaller;
 use lote_coordinator::api::native::inspect::describe_wait;
 use lote_coordinator::api::native::job_names;
 use lote_coordinator::api::native::jobs::{JobListOrder, find};
@@ -13,7 +14,7 @@ use lote_core::scheduling::{Forecast, TaskReservation};
 use lote_core::state::query::WaitReason;
 use lote_core::state::{Cluster, JobRecord};
 use lote_types::format::duration;
-use lote_types::model::{JobKey, Timestamp};
+use lote_types::model::{JobKey, NodeState, Timestamp};
 use maud::{Markup, html};
 use std::cell::{OnceCell, RefCell};
 use std::collections::{BTreeMap, BTreeSet};
@@ -55,7 +56,7 @@ impl<'a> PageForecast<'a> {
         let reason = if Forecast::explains(&first) {
             self.forecast(cluster).explain(cluster, run.key, &first)
         } else {
-            describe_wait(cluster, caller, Some(run), &first)
+            describe(cluster, caller, run, &first)
         };
         let remotes = &self.request.console.status.remotes;
         let reason = remotes.extend_wait_reason(cluster, run, &first, reason);
@@ -207,6 +208,28 @@ impl<'a> PageForecast<'a> {
             }
         }
     }
+}
+
+/// Says why a job waits. For a failed start task, a terminal names the commands that show the log;
+/// here the pool's page links to it.
+pub fn describe(
+    cluster: &Cluster,
+    caller: &BatchCaller,
+    job: &JobRecord,
+    reason: &WaitReason,
+) -> String {
+    if let WaitReason::NoReadyNode { .. } = reason
+        && let Some(pool) = cluster.pool_by_id(job.account, &job.spec.pool)
+    {
+        let counts = cluster.node_counts(pool.key);
+        let state = NodeState::StartTaskFailed;
+        let failed = counts.count(true, state) + counts.count(false, state);
+        if failed > 0 {
+            let nodes = counted(failed.into(), "node");
+            return format!("the start task failed on {nodes} of the pool `{}`", pool.id);
+        }
+    }
+    describe_wait(cluster, caller, Some(job), reason)
 }
 
 fn has_waiting_tasks(cluster: &Cluster, job: &JobRecord) -> bool {

@@ -1,5 +1,6 @@
-//! Builds the Batch API's request for a new pool, for commands and the console.
+//! Builds the Batch API's requests that create and change a pool, for commands and the console.
 
+use lote_types::model::PackageReference;
 use lote_types::model::pool::WHOLE_MACHINE;
 use lote_types::model::size_catalogue::{Catalogue, name_for_cores};
 use lote_types::parse::shell;
@@ -34,4 +35,43 @@ pub fn set_cores(pool: &mut Value, cores: u32) {
 /// Builds the start task, which each node of a pool runs before it takes tasks.
 pub fn start_task(command: &str) -> Value {
     json!({ "commandLine": shell::command_line(command), "waitForSuccess": true })
+}
+
+/// Returns the start task of `pool` with another command. Its files, variables and user stay.
+pub fn start_task_with_command(pool: &Value, command: &str) -> Value {
+    let mut task = pool["startTask"].clone();
+    if !task.is_object() {
+        return start_task(command);
+    }
+
+    task["commandLine"] = shell::command_line(command).into();
+    task
+}
+
+/// Builds the `applicationPackageReferences` of a pool or task.
+pub fn package_references(packages: &[PackageReference]) -> Value {
+    packages.iter().map(package_reference).collect()
+}
+
+fn package_reference(package: &PackageReference) -> Value {
+    let mut reference = json!({ "applicationId": package.application.as_str() });
+    if let Some(version) = &package.version {
+        reference["version"] = version.as_str().into();
+    }
+    reference
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_new_command_changes_nothing_else_in_a_start_task() {
+        let pool = json!({ "startTask": { "commandLine": "a", "waitForSuccess": false } });
+        let changed = json!({ "commandLine": "/bin/sh -c 'b; c'", "waitForSuccess": false });
+
+        assert_eq!(start_task_with_command(&pool, "b; c"), changed);
+        assert_eq!(start_task_with_command(&pool, "/bin/sh -c 'b; c'"), changed);
+        assert_eq!(start_task_with_command(&json!({}), "b"), start_task("b"));
+    }
 }

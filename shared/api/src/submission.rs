@@ -1,8 +1,8 @@
 //! A job as a user submits it. Every command fills one [`Submission`] and posts it to [`PATH`].
 
 use lote_types::model::{
-    EnvironmentSetting, HostChoice, IfCutOff, NOTIFY_SUFFIX, RemoteChoice, TaskResources, Terminal,
-    WarnBefore,
+    EnvironmentSetting, HostChoice, IfCutOff, NOTIFY_SUFFIX, PackageReference, RemoteChoice,
+    TaskResources, Terminal, WarnBefore,
 };
 use lote_types::parse::array_ranges::NumberRange;
 use lote_types::parse::parallel_placeholders::SweepEntry;
@@ -60,6 +60,9 @@ pub struct Submission {
     /// The container image in which the tasks run.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub image: Option<String>,
+    /// The application packages that each task gets, in addition to those of its pool.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub packages: Vec<PackageReference>,
     pub process: ProcessSettings,
     /// The snapshot of the submitter's folder, if the job runs in one.
     pub snapshot: Option<Snapshot>,
@@ -210,6 +213,18 @@ pub struct SubmissionReceipt {
     pub tasks_to_come: u64,
     /// Warnings to show to the user although the job was accepted.
     pub warnings: Vec<String>,
+    /// The first few inputs of this request's tasks that match no stored file.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub unmatched_inputs: Vec<UnmatchedInput>,
+}
+
+/// A value of [`Submission::inputs`] that gives a task no file.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct UnmatchedInput {
+    pub container: String,
+    /// The prefix, with the task's value in the place of `{}`. `None` if the container does not
+    /// exist, or the caller may not read it.
+    pub prefix: Option<String>,
 }
 
 impl SubmissionTasks {

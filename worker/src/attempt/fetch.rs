@@ -248,7 +248,12 @@ fn fetch_failure(error: &Error, url: &str, path: &Path) -> FailureInfo {
 fn list_failure(error: &Error, container: &str) -> FailureInfo {
     let message = format!("could not list the resource files in a storage container: {error}");
     let failure = match error {
-        Error::NotFound => FailureInfo::user("ResourceContainerNotFound", message),
+        Error::NotFound => {
+            let url = redact_url(container);
+            let name = url.trim_end_matches('/').rsplit('/').next().unwrap_or_default();
+            let message = format!("the storage container `{name}` does not exist");
+            FailureInfo::user("ResourceContainerNotFound", message)
+        }
         Error::Denied(..) => FailureInfo::user("ResourceContainerAccessDenied", message),
         Error::TimedOut => FailureInfo::server("ResourceContainerListTimedOut", message),
         _ => FailureInfo::server("ResourceContainerListMiscError", message),

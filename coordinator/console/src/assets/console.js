@@ -4,7 +4,7 @@ import { drawNodes } from "./drawing.js";
 import "./forms.js";
 import { chooseTo, readGrid, tally, taskAt } from "./grid.js";
 import { chooseLog, isRead, readLog, showLog } from "./log.js";
-import "./upload.js";
+import { uploadPackage } from "./upload.js";
 
 let unsaid;
 const say = (text) => {
@@ -37,7 +37,7 @@ const times = (part) => {
 /** Copies the headings of wide tables to their cells, so that the style sheet can wrap the rows on a phone. */
 const labelCells = (part) => {
   for (const table of part.querySelectorAll("table:not(.data):has(thead th:nth-child(4))")) {
-    const headings = [...table.tHead.rows[0].cells].map((cell) => cell.textContent);
+    const headings = [...table.tHead.rows[0].cells].map((cell) => (cell.querySelector(".unseen") ? "" : cell.textContent));
     table.classList.add("wrapped");
     for (const cell of table.querySelectorAll("td")) if (headings[cell.cellIndex]) cell.dataset.label = headings[cell.cellIndex];
   }
@@ -305,8 +305,11 @@ document.addEventListener("submit", async (event) => {
   const tasks = chosen === 1 ? "1 task" : `${chosen.toLocaleString()} tasks`;
   if (ask && !confirm(chosen ? ask.replace("the chosen tasks", tasks) : ask)) return;
   say("…");
+  const body = new URLSearchParams(new FormData(form, event.submitter));
+  const refusal = await uploadPackage(form, say).catch(String);
+  if (refusal) return say(refusal);
   const headers = { accept: "application/json" };
-  const { said, to } = await send(form.action, { method: "POST", body: new URLSearchParams(new FormData(form, event.submitter)), headers });
+  const { said, to } = await send(form.action, { method: "POST", body, headers });
   if (to) {
     // This page's subject may be deleted now, and the stream would ask for it again.
     stream?.close();

@@ -96,6 +96,21 @@ const bring = async (part, files) => {
   failed.append(again);
 };
 
+/** Uploads the zip file of a form for a new package, if this is such a form. Returns the reason if that failed. */
+export const uploadPackage = async (form, say) => {
+  const input = form.querySelector("[data-package]");
+  if (!input) return undefined;
+  const [file] = input.files;
+  if ((await file.slice(0, 2).text()) !== "PK") return `${file.name} is not a zip file. Create one with \`zip -r\`.`;
+
+  const names = [form.elements.application, form.elements.version].map((field) => encodeURIComponent(field.value.trim()));
+  let sent = 0;
+  return store([input.dataset.package, ...names].join("/"), file, (bytes) => {
+    sent += bytes;
+    if (sent < file.size) say(`Uploading: ${size(sent)} of ${size(file.size)}`);
+  });
+};
+
 const place = () => document.querySelector("[data-upload]");
 
 document.addEventListener("change", async (event) => {

@@ -125,6 +125,9 @@ impl OriginalJob {
         if !job_fits_form(job) || !tasks.iter().all(task_fits_form) {
             return Err(NotCopyable::HasMore);
         }
+        if tasks.iter().any(|task| task.packages != first.packages) {
+            return Err(NotCopyable::Differ);
+        }
 
         let (task_values, line) =
             self.array.or_else(|| infer_task_values(tasks)).ok_or(NotCopyable::Differ)?;
@@ -151,6 +154,7 @@ impl OriginalJob {
             variables: variables
                 .map(|variable| (variable.name.clone(), variable.value.clone()))
                 .collect(),
+            packages: first.packages.clone(),
             inputs: input_containers(tasks)?,
             stores: stored_outputs(job, first).ok_or(NotCopyable::HasMore)?,
             copied: first
@@ -197,7 +201,6 @@ fn task_fits_form(task: &TaskSpec) -> bool {
         task.is_person_optional || (has_default_user && task.environment.iter().all(is_per_task));
 
     is_plain
-        && task.packages.is_empty()
         && task.container.is_none()
         && task.multi_instance.is_none()
         && task.output_to().is_none()
@@ -387,6 +390,7 @@ mod tests {
         assert!(numbered.command().ends_with(options), "{}", numbered.command());
 
         let listed = JobFormData {
+            packages: vec![lote_api::applications::parse_reference("tool:1.0").unwrap()],
             inputs: vec!["tools".to_owned(), "scenes/{}".to_owned()],
             ..form("x {} -o {}.png", TaskValues::Lines(vec!["a b".to_owned(), "c".to_owned()]))
         };

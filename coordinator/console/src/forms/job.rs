@@ -1,17 +1,17 @@
 //! The form for a new job, which can also start as a copy of an existing job.
 
 use super::new_job::{JobFormData, TaskValues};
-use super::{FormValues, TextField, copy_job};
+use super::{FormValues, TextField, copy_job, packages};
 use crate::PageRequest;
 use crate::page_url::{PageUrl, link};
 use crate::results::{BLOBS_MAX, BlobListing, list_stored_blobs};
 use lote_api::submission::{ResultUpload, Submission};
 use lote_coordinator::api::batch::errors::Error;
+use lote_coordinator::api::blob::reserved_containers;
 use lote_coordinator::api::native::results_container;
 use lote_coordinator::api::native::submission::specs::ENTRY_VARIABLE;
 use lote_coordinator::api::native::submission::{self};
 use lote_coordinator::auth::rights::Right;
-use lote_types::model::file::FILES_PREFIX;
 use lote_types::model::{JobId, Resources, TaskResources};
 use lote_types::parse::array_ranges::TaskNumbers;
 use lote_types::parse::duration::Seconds;
@@ -20,13 +20,19 @@ use maud::{Markup, html};
 
 const CONTAINER_CHOICES_MAX: usize = 200;
 
-pub fn initial_values(request: &PageRequest, address: &PageUrl) -> FormValues {
+/// An empty form with the pool that `lote submit` would choose.
+pub fn with_default_pool(request: &PageRequest) -> FormValues {
     let mut values = FormValues::default();
-    let pools = pool_ids(request);
-    if let [only] = &pools[..] {
-        values.set("pool", only);
-    }
+    request.console.api.engine.read(|cluster| {
+        if let Some(pool) = cluster.default_pool(request.visitor.caller.account) {
+            values.set("pool", &pool.id);
+        }
+    });
+    values
+}
 
+pub fn initial_values(request: &PageRequest, address: &PageUrl) -> FormValues {
+    let mut values = with_default_pool(request);
     values.set("many", "one");
     if let Ok(id) = JobId::new(address.get("like"))
         && let Some(job) = read_original(request, &mut values, &id)
@@ -90,6 +96,7 @@ fn fill(values: &mut FormValues, job: &JobFormData) {
         job.limit_s.map_or_else(String::new, |seconds| Seconds(seconds).to_string()),
     );
 
+    packages::fill(values, &job.packages);
     values.set("inputs", job.inputs.join(", "));
     values.set("store", job.stores.0.join(", "));
     values.set("store_in", &job.stores.1);
@@ -191,6 +198,7 @@ pub fn parse_common_fields(values: &mut FormValues) -> JobFormData {
         retries: i32::try_from(values.number("retries", (-1, i32::MAX.into()), 0)).unwrap_or(0),
         limit_s: limit.map(|Seconds(seconds)| seconds),
         variables,
+        packages: packages::parse(values),
         request: parse_resources(values),
         ..JobFormData::default()
     }
@@ -205,7 +213,7 @@ pub fn pool_ids(request: &PageRequest) -> Vec<String> {
         .read(|cluster| cluster.pools(account, None).map(|pool| pool.id.to_string()).collect())
 }
 
-/// The containers that the visitor may read, except the containers of files sent with jobs.
+/// The containers that the visitor may read, except Lote's own.
 fn readable_containers(request: &PageRequest) -> Vec<String> {
     let account = request.visitor.caller.account;
     let names: Vec<String> = request.console.api.engine.read(|cluster| {
@@ -214,7 +222,7 @@ fn readable_containers(request: &PageRequest) -> Vec<String> {
     });
 
     let is_offered = |name: &String| {
-        !name.starts_with(FILES_PREFIX) && request.has_container_right(Right::Read, name)
+        !reserved_containers::is_internal(name) && request.has_container_right(Right::Read, name)
     };
     names.into_iter().filter(is_offered).collect()
 }
@@ -267,7 +275,7 @@ fn list_files(request: &PageRequest, values: &mut FormValues, job: &mut JobFormD
     job.inputs.push(format!("{container}/{{}}"));
 }
 
-/// Renders the fields for the command and the pool.
+/// Renders the fields for the command, the pool and the applications.
 pub fn command_fields(request: &PageRequest, values: &FormValues) -> Markup {
     let command = TextField {
         name: "command",
@@ -284,6 +292,7 @@ pub fn command_fields(request: &PageRequest, values: &FormValues) -> Markup {
             choices: &pool_ids(request),
             ..TextField::default()
         }.render(values))
+        (packages::field(request, values))
     }
 }
 

@@ -1,10 +1,10 @@
-//! The description of a new job, as entered in a form or passed to `lote job submit`. This module
-//! does no I/O.
+//! The description of a new job, as entered in a form or passed to `lote submit`. This module does
+//! no I/O.
 
 use lote_api::submission::{ResultUpload, Submission, SubmissionTasks};
 use lote_coordinator::api::blob::reserved_containers::RESULTS;
 use lote_types::model::file::FILES_PREFIX;
-use lote_types::model::{EnvironmentSetting, JobId, TaskResources};
+use lote_types::model::{EnvironmentSetting, JobId, PackageReference, TaskResources};
 use lote_types::parse::array_ranges::TaskNumbers;
 use lote_types::parse::duration::Seconds;
 use lote_types::parse::parallel_placeholders::SweepList;
@@ -40,6 +40,7 @@ pub struct JobFormData {
     pub max_parallel: Option<u32>,
     pub request: TaskResources,
     pub variables: Vec<(String, String)>,
+    pub packages: Vec<PackageReference>,
     /// The input files, as `CONTAINER` or `CONTAINER/PREFIX`.
     pub inputs: Vec<String>,
     /// The patterns of the output files to store, and the target container. An empty container name
@@ -63,7 +64,7 @@ impl JobFormData {
         let number = |number: i64, default: i64| (number != default).then(|| number.to_string());
 
         let mut options = vec![
-            ("--pool", Some(self.pool.clone())),
+            ("--pool", Some(self.pool.clone()).filter(|pool| !pool.is_empty())),
             ("--priority", number(self.priority.into(), 0)),
             ("--slots", number(self.slots.max(1).into(), 1)),
             ("--cores", number(resources.cores.into(), 0)),
@@ -78,6 +79,7 @@ impl JobFormData {
         options.extend(
             self.variables.iter().map(|(name, value)| ("--env", Some(format!("{name}={value}")))),
         );
+        options.extend(self.packages.iter().map(|package| ("--app", Some(package.to_string()))));
         options.extend(self.inputs.iter().map(|input| ("--input", Some(input.clone()))));
 
         let given = options.into_iter().filter_map(|(name, value)| Some([name.to_owned(), value?]));
@@ -114,10 +116,10 @@ impl JobFormData {
             add_option("--max-parallel", max.to_string());
         }
 
-        let mut words = ["lote", "job", "submit"].map(str::to_owned).to_vec();
+        let mut words = ["lote", "submit"].map(str::to_owned).to_vec();
         let options = self.options();
         // Put the pool option first on the command line.
-        let (pool, other_options) = options.split_at(2);
+        let (pool, other_options) = options.split_at(if self.pool.is_empty() { 0 } else { 2 });
         words.extend(pool.iter().chain(&submit_options).chain(other_options).cloned());
         words.push("--".to_owned());
         words.extend(self.words.iter().cloned());
@@ -168,6 +170,7 @@ impl JobFormData {
                 .collect(),
             sent: self.inputs.iter().find(|input| input.starts_with(FILES_PREFIX)).cloned(),
             inputs: self.inputs.clone(),
+            packages: self.packages.clone(),
             store,
             slots: Some(self.slots.max(1)),
             request: Some(self.request.clone()).filter(|request| *request != Default::default()),

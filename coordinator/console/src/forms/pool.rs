@@ -1,6 +1,6 @@
 //! The form for a new pool.
 
-use super::{FormValues, TextField};
+use super::{FormValues, TextField, packages};
 use crate::PageRequest;
 use crate::page_url::link;
 use lote_api::azure_pool;
@@ -20,7 +20,7 @@ pub fn initial_values() -> FormValues {
     values
 }
 
-pub fn fields(values: &FormValues) -> Markup {
+pub fn fields(request: &PageRequest, values: &FormValues) -> Markup {
     let field =
         |name, label, hint| TextField { name, label, hint, ..TextField::default() }.render(values);
     let choice = |value: &str, label: &str| {
@@ -50,6 +50,7 @@ pub fn fields(values: &FormValues) -> Markup {
             (field("nodes", "Number of nodes", ""))
             (field("cores", "Cores per node", "A node has one task slot per core; 1 if empty"))
         }
+        (packages::field(request, values))
         (start.render(values))
     }
 }
@@ -72,6 +73,9 @@ pub fn command(values: &mut FormValues) -> String {
         words.push("--machines".to_owned());
     }
 
+    for package in packages::parse(values) {
+        words.extend(["--app".to_owned(), package.to_string()]);
+    }
     if !values.get("start").is_empty() {
         words.extend(["--start".to_owned(), start_command(values)]);
     }
@@ -105,6 +109,7 @@ pub async fn create(
     if !values.get("start").is_empty() {
         pool["startTask"] = azure_pool::start_task(&start_command(values));
     }
+    pool["applicationPackageReferences"] = azure_pool::package_references(&packages::parse(values));
 
     request.perform(Operation::PoolAdd, &[], &pool).await?;
     Ok(Some(link(&["pools", &id])))

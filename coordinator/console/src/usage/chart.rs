@@ -1,6 +1,7 @@
 //! Renders each user's usage over time as a stacked area chart and as tables. Does no I/O.
 
 use super::super::format::{count, timestamp};
+use crate::layout::unseen_heading;
 use lote_types::model::Timestamp;
 use maud::{Markup, html};
 use std::cmp::Reverse;
@@ -258,7 +259,13 @@ impl Chart {
         html! {
             @if !top_users.is_empty() {
                 table.who {
-                    thead { tr { th { "User" } th.number { (heading) } th {} } }
+                    thead {
+                        tr {
+                            th { "User" }
+                            th.number { (heading) }
+                            (unseen_heading("Share"))
+                        }
+                    }
                     tbody {
                         @for (rank, (user, sum)) in people
                             .filter(|(_, (user, sum))| **user != ChartUser::Others || *sum > 0)

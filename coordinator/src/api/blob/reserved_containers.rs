@@ -30,6 +30,11 @@ pub fn applications_container(user: Option<u32>) -> String {
     )
 }
 
+/// Whether Lote fills this container itself, with packages, snapshots or the files sent with a job.
+pub fn is_internal(name: &str) -> bool {
+    [APPLICATIONS_CONTAINER, SNAPSHOTS, FILES_PREFIX].iter().any(|prefix| name.starts_with(prefix))
+}
+
 /// Refuses a name that a person may not give to a new container. `user` is the person's id, if it
 /// is known.
 pub fn check_new(name: &str, user: Option<u32>) -> Result<(), String> {

@@ -3,6 +3,7 @@
 //! activates the package here.
 
 use super::refuse;
+use super::results_container::{check_container_access, create_container};
 use crate::api::batch::access::{self, AccessProperties};
 use crate::api::batch::errors::{Code, Error};
 use crate::api::batch::{self, BatchApi, BatchCaller, GuardedRoutes, RouteAccess};
@@ -115,54 +116,91 @@ async fn list(caller: BatchCaller, api: web::Data<BatchApi>) -> HttpResponse {
         .json(ApplicationList { applications, container: Some(package_container(&caller)) })
 }
 
-async fn propose_change(
-    caller: BatchCaller,
-    api: &BatchApi,
-    id: &str,
-    build_change: impl FnOnce(&BatchCaller, &ApplicationId) -> Result<PackageChange, Error>,
-) -> HttpResponse {
-    let account = caller.account;
-    let prepared = parse_id(id).and_then(|application| {
-        api.engine.read(|cluster| {
-            // An application without packages has no owner, so no ownership check applies.
-            let record = cluster
-                .application(account, &application)
-                .filter(|record| !record.packages.is_empty());
-            record.map_or(Ok(()), |record| {
-                let owner = owner(cluster, account, record);
-                let principal = caller.who(cluster);
-                let subject = AccessProperties { owner, ..AccessProperties::default() };
-                access::check(&principal, Right::Change, ResourceRef::Application(id), &subject)
-            })
-        })?;
-        Ok((build_change(&caller, &application)?, application))
-    });
-    let (change, application) = match prepared {
-        Ok(prepared) => prepared,
-        Err(error) => return refuse(&error),
-    };
+/// Refuses a caller who may not change the application.
+pub fn check_may_change(
+    cluster: &Cluster,
+    caller: &BatchCaller,
+    id: &ApplicationId,
+) -> Result<(), Error> {
+    // An application without packages has no owner, so no ownership check applies.
+    let record = cluster.application(caller.account, id);
+    let Some(record) = record.filter(|record| !record.packages.is_empty()) else { return Ok(()) };
 
-    match api.engine.propose(account, Action::ApplicationChange { application, change }).await {
-        Ok(Ok(_)) => HttpResponse::Ok().json(json!({})),
-        Ok(Err(refusal)) => refuse(&refusal.into()),
-        Err(error) => refuse(&error.into()),
+    let owner = owner(cluster, caller.account, record);
+    let subject = AccessProperties { owner, ..AccessProperties::default() };
+    access::check(
+        &caller.who(cluster),
+        Right::Change,
+        ResourceRef::Application(id.as_str()),
+        &subject,
+    )
+}
+
+async fn propose_change(
+    api: &BatchApi,
+    caller: &BatchCaller,
+    id: &str,
+    build_change: impl FnOnce(&ApplicationId) -> Result<PackageChange, Error>,
+) -> Result<(), Error> {
+    let application = parse_id(id)?;
+    api.engine.read(|cluster| check_may_change(cluster, caller, &application))?;
+
+    let change = build_change(&application)?;
+    api.engine.propose(caller.account, Action::ApplicationChange { application, change }).await??;
+    Ok(())
+}
+
+fn respond(result: Result<(), Error>) -> HttpResponse {
+    match result {
+        Ok(()) => HttpResponse::Ok().json(json!({})),
+        Err(error) => refuse(&error),
     }
 }
 
-async fn activate(
-    caller: BatchCaller,
-    path: web::Path<(String, String)>,
-    batch::SignedJson(body): batch::SignedJson<ActivationRequest>,
-    api: web::Data<BatchApi>,
-) -> HttpResponse {
-    let (id, version_text) = path.into_inner();
-    propose_change(caller, &api, &id, |caller, application| {
-        let version = parse_version(&version_text)?;
+/// Returns the container and the blob to which the caller uploads the zip of a new version.
+pub async fn prepare_upload(
+    api: &BatchApi,
+    caller: &BatchCaller,
+    id: &str,
+    version: &str,
+) -> Result<(String, String), Error> {
+    let application = parse_id(id)?;
+    let version = parse_version(version)?;
+    let container = package_container(caller);
+
+    api.engine.linearize().await?;
+    if api.engine.read(|cluster| cluster.blobs().container(caller.account, &container).is_err()) {
+        create_container(api, caller, &container).await?;
+    }
+
+    api.engine.read(|cluster| {
+        check_may_change(cluster, caller, &application)?;
+        check_container_access(cluster, caller, &container)?;
+
+        let record = cluster.application(caller.account, &application);
+        if record.is_some_and(|record| record.package(&version).is_some()) {
+            return Err(Error::new(Code::OperationInvalidForCurrentState).because(format!(
+                "`{id}` already has a version `{version}`. Choose a new version, because nodes \
+                 keep the copies that they have installed."
+            )));
+        }
+        Ok((container, blob_name(&application, &version)))
+    })
+}
+
+/// Makes an uploaded zip a version of the application.
+pub async fn activate_package(
+    api: &BatchApi,
+    caller: &BatchCaller,
+    id: &str,
+    version: &str,
+    is_default: bool,
+) -> Result<(), Error> {
+    propose_change(api, caller, id, |application| {
+        let version = parse_version(version)?;
         let container = package_container(caller);
         let blob = blob_name(application, &version);
-        api.engine.read(|cluster| {
-            super::results_container::check_container_access(cluster, caller, &container)
-        })?;
+        api.engine.read(|cluster| check_container_access(cluster, caller, &container))?;
 
         let is_uploaded = api
             .engine
@@ -175,9 +213,33 @@ async fn activate(
             return Err(Error::new(Code::OperationInvalidForCurrentState).because(reason));
         }
 
-        Ok(PackageChange::Activate { version, container, blob, is_default: body.is_default })
+        Ok(PackageChange::Activate { version, container, blob, is_default })
     })
     .await
+}
+
+/// Chooses the version for the pools and tasks that name none.
+pub async fn set_default_version(
+    api: &BatchApi,
+    caller: &BatchCaller,
+    id: &str,
+    version: &str,
+) -> Result<(), Error> {
+    propose_change(api, caller, id, |_| {
+        let default_version = Some(Some(parse_version(version)?));
+        Ok(PackageChange::Settings { display_name: None, allow_updates: None, default_version })
+    })
+    .await
+}
+
+async fn activate(
+    caller: BatchCaller,
+    path: web::Path<(String, String)>,
+    batch::SignedJson(body): batch::SignedJson<ActivationRequest>,
+    api: web::Data<BatchApi>,
+) -> HttpResponse {
+    let (id, version) = path.into_inner();
+    respond(activate_package(&api, &caller, &id, &version, body.is_default).await)
 }
 
 async fn delete_version(
@@ -185,11 +247,11 @@ async fn delete_version(
     path: web::Path<(String, String)>,
     api: web::Data<BatchApi>,
 ) -> HttpResponse {
-    let (id, version_text) = path.into_inner();
-    propose_change(caller, &api, &id, |_, _| {
-        Ok(PackageChange::Delete { version: parse_version(&version_text)? })
-    })
-    .await
+    let (id, version) = path.into_inner();
+    let deletion = propose_change(&api, &caller, &id, |_| {
+        Ok(PackageChange::Delete { version: parse_version(&version)? })
+    });
+    respond(deletion.await)
 }
 
 async fn update_settings(
@@ -198,7 +260,7 @@ async fn update_settings(
     batch::SignedJson(body): batch::SignedJson<ApplicationSettingsRequest>,
     api: web::Data<BatchApi>,
 ) -> HttpResponse {
-    propose_change(caller, &api, &path, |_, _| {
+    let update = propose_change(&api, &caller, &path, |_| {
         Ok(PackageChange::Settings {
             display_name: body.display_name.map(Some),
             allow_updates: body.allow_updates,
@@ -209,8 +271,8 @@ async fn update_settings(
                 .transpose()?
                 .map(Some),
         })
-    })
-    .await
+    });
+    respond(update.await)
 }
 
 async fn remove_application(
@@ -218,5 +280,5 @@ async fn remove_application(
     path: web::Path<String>,
     api: web::Data<BatchApi>,
 ) -> HttpResponse {
-    propose_change(caller, &api, &path, |_, _| Ok(PackageChange::Remove)).await
+    respond(propose_change(&api, &caller, &path, |_| Ok(PackageChange::Remove)).await)
 }

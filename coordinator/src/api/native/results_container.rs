@@ -62,14 +62,7 @@ pub async fn grant(
             reserved_containers::check_new(&container, Some(user.id)).map_err(forbidden)?;
         }
 
-        let metadata = owners::with_owner(Vec::new(), caller.person.as_ref());
-        let create = BlobAction::ContainerCreate { name: container.clone(), metadata };
-        match api.engine.propose(account, Action::Blob(Box::new(create))).await? {
-            Err(refusal) if refusal.code != RefusalCode::ContainerAlreadyExists => {
-                return Err(refusal.into());
-            }
-            _ => {}
-        }
+        create_container(api, caller, &container).await?;
     }
 
     api.engine.read(|cluster| {
@@ -83,6 +76,20 @@ pub async fn grant(
         let query = store_query((&record.name, key), &container, owner, (api.clock)());
         Ok(StoreGrant { container: container.clone(), query })
     })
+}
+
+/// Creates a container that belongs to the caller, unless the container exists.
+pub(super) async fn create_container(
+    api: &BatchApi,
+    caller: &BatchCaller,
+    name: &str,
+) -> Result<(), Error> {
+    let metadata = owners::with_owner(Vec::new(), caller.person.as_ref());
+    let create = BlobAction::ContainerCreate { name: name.to_owned(), metadata };
+    match api.engine.propose(caller.account, Action::Blob(Box::new(create))).await? {
+        Err(refusal) if refusal.code != RefusalCode::ContainerAlreadyExists => Err(refusal.into()),
+        _ => Ok(()),
+    }
 }
 
 /// Refuses a container if the caller may not change it, or if a person owns it although its name is

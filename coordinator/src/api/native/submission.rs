@@ -12,6 +12,7 @@ mod resume;
 pub mod schedule;
 pub mod specs;
 mod template;
+mod unmatched_inputs;
 mod versions;
 
 use super::refuse;
@@ -164,10 +165,12 @@ pub async fn submit(
     }
 
     let job = writer.job_key()?;
+    let unmatched_inputs = unmatched_inputs::find(api, caller, submission);
     let mut receipt = api.engine.read(|cluster| SubmissionReceipt {
         number: job.0.into(),
         tasks_to_come: cluster.array_left(job),
         warnings: if submission.has_more { Vec::new() } else { warnings(cluster, job) },
+        unmatched_inputs,
     });
 
     if !submission.has_more {

@@ -189,7 +189,8 @@ pub(crate) fn run_as(
     if !spec.packages.is_empty() && principal.person().is_none() {
         return Err(invalid_body(
             "A task that is added with an account key cannot both run as the submitting user and \
-             use application packages, because anyone with the key could change the packages.",
+             use application packages, because anyone with the key could change the packages. \
+             Run the task in a scratch folder instead, for example with --input or --file.",
         ));
     }
 

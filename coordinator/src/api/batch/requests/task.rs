@@ -9,6 +9,7 @@ use super::dependencies::parse_ties;
 use super::process_settings::parse_extensions;
 use super::{ValidatedObject, checks, parse_body, parse_json};
 use crate::api::batch::errors::{Code, Error};
+use lote_api::azure_pool;
 use lote_core::state::command::TaskAdd;
 use lote_types::model::{
     Container, ExtraProperties, PackageReference, Span, TaskConstraints, TaskId, Terminal,
@@ -174,7 +175,7 @@ impl CommandSetup {
         if !packages.is_empty() {
             echoed.insert(
                 "applicationPackageReferences".into(),
-                packages.iter().map(package_to_json).collect(),
+                azure_pool::package_references(&packages),
             );
         }
         if has_token {
@@ -198,14 +199,6 @@ pub fn command_line(task: &mut ValidatedObject, may_be_empty: bool) -> Result<St
     } else {
         task.required_text(NAME)
     }
-}
-
-fn package_to_json(reference: &PackageReference) -> Value {
-    let mut value = serde_json::json!({ "applicationId": reference.application.as_str() });
-    if let Some(version) = &reference.version {
-        value["version"] = version.as_str().into();
-    }
-    value
 }
 
 fn has_token(task: &mut ValidatedObject) -> Result<bool, Error> {

@@ -18,12 +18,17 @@ const INPUT_MODE: u32 = 0o755;
 /// Builds a task's resource file from `CONTAINER` or `CONTAINER/PREFIX`. The files keep their
 /// names.
 pub fn input_file(location: &str) -> Result<ResourceFile, Error> {
-    let (container, prefix) = location.split_once('/').unwrap_or((location, ""));
+    let (container, prefix) = split_location(location);
     checks::required_text("resourceFiles", "autoStorageContainerName", container)?;
 
     let source =
         ResourceSource::AutoStorage { container: container.to_owned(), prefix: prefix.to_owned() };
     Ok(ResourceFile { source, file_path: String::new(), file_mode: INPUT_MODE })
+}
+
+/// Splits an input into its container and its prefix, which may be empty.
+pub(super) fn split_location(location: &str) -> (&str, &str) {
+    location.split_once('/').unwrap_or((location, ""))
 }
 
 /// The inverse of [`input_file`]; `None` if the file has another form.

@@ -198,7 +198,7 @@ fn task_spec(submission: &Submission) -> Result<TaskSpec, Error> {
     // `scontrol requeue` inside the job authenticates with this token.
     let has_token = submission.process.slurm.is_some();
     let setup = CommandSetup::new(
-        Vec::new(),
+        submission.packages.clone(),
         has_token,
         submission.image.as_deref().map(container_spec).transpose()?,
     );
@@ -206,6 +206,7 @@ fn task_spec(submission: &Submission) -> Result<TaskSpec, Error> {
     let mut spec = TaskSpec {
         process: process_settings(submission),
         container: setup.container,
+        packages: setup.packages,
         has_token,
         resource_files: submission
             .inputs
@@ -319,6 +320,7 @@ mod tests {
             "timeLimitS": 90,
             "outputTimeS": 60,
             "image": "alpine",
+            "packages": [{ "application": "tool", "version": "1.0" }],
             "store": { "url": "http://h/c?s", "patterns": ["*.png"] },
         }))
         .unwrap();
@@ -342,6 +344,7 @@ mod tests {
             "id": "1",
             "commandLine": "echo 'a b'",
             "requiredSlots": 2,
+            "applicationPackageReferences": [{ "applicationId": "tool", "version": "1.0" }],
             "containerSettings": { "imageName": "alpine" },
             "constraints": {
                 "maxTaskRetryCount": -1,
