@@ -19,7 +19,7 @@ def blocks_of(page: Path) -> list[str]:
 def lines_of(page: str, block: str) -> list[str]:
     """The commands of the block of shell in which this text stands."""
     (found,) = [one for one in blocks_of(PROJECT / page) if block in one]
-    return [line for line in found.splitlines() if line.strip()]
+    return [line for line in found.replace("\\\n", "").splitlines() if line.strip()]
 
 
 def lab_set_up() -> list[str]:

@@ -73,7 +73,7 @@ def test_jobs(farm, page, gate):
     settled(page, "/jobs/long?view=events")
     playwright.expect(page.locator("#events")).to_contain_text("started")
     settled(page, "/jobs/long?view=settings")
-    again = f"lote job submit --pool farm --array 1-101 --priority 7 -- /bin/sh -c '{gate.wait}'"
+    again = f"lote submit --pool farm --array 1-101 --priority 7 -- /bin/sh -c '{gate.wait}'"
     assert again in page.inner_text("#settings")
     press(page, "Delete …")
     wait_for("its deletion", lambda: sdk.is_gone(lambda: sdk.get_job("long")))

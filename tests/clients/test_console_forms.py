@@ -68,7 +68,7 @@ def test_a_job_and_the_same_with_changes(farm, visit):
     assert written(farm, first, "3") == "it's 3\n"
     # The command makes the same.
     environment = {**os.environ, "LOTE_DATA_DIR": str(farm.data_dir)}
-    pasted = pasted.replace("lote job submit", f"{binary()} job submit --id pasted", 1)
+    pasted = pasted.replace("lote submit", f"{binary()} submit --id pasted", 1)
     subprocess.run(["/bin/bash", "-c", pasted], env=environment, check=True, timeout=60)
     assert written(farm, "pasted", "2") == "it's 2\n"
     for job in (first, "pasted"):
@@ -119,7 +119,7 @@ def test_without_javascript(farm, browser):
     page.get_by_label("Time limit of a task").fill("5m")
     page.get_by_role("button", name="Show the command").click()
     playwright.expect(page.locator("#as-command pre")).to_contain_text("echo closed")
-    assert page.inner_text("#as-command pre") == "lote job submit --pool farm --time-limit 5m -- echo closed"
+    assert page.inner_text("#as-command pre") == "lote submit --pool farm --time-limit 5m -- echo closed"
     create(page)
     assert written(farm, job_of(page), "1") == "closed\n"
     context.close()

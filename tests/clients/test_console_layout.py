@@ -98,8 +98,8 @@ def test_a_phone_has_all_pages_behind_one_button(farm, visit):
     playwright.expect(machines).to_be_hidden()
     page.get_by_role("button", name="Menu").click()
     machines.click()
-    page.get_by_role("link", name="Pools", exact=True).click()
-    playwright.expect(page.get_by_role("heading", name="Pools")).to_be_visible()
+    page.get_by_role("link", name="Nodes", exact=True).click()
+    playwright.expect(page.get_by_role("heading", name="Nodes")).to_be_visible()
 
 
 def test_messages_do_not_move_the_page(farm, visit):

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import importlib.metadata
 import os
 import re
 import shlex
@@ -18,6 +17,9 @@ from member_processes import Members, voters
 from transcript import follow
 
 pytestmark = pytest.mark.once
+
+NEWEST_SDK = "py16"
+SORTED_TEXTS = "fruit: apple pear\ncolours: blue red\n"
 
 #: Builds nothing: the program that is tested is what cargo would run and install.
 CARGO = """#!/bin/sh
@@ -70,25 +72,31 @@ def person(tmp_path, gate):
         cluster.remove()
 
 
+def with_newest_sdk(install: str, variables: dict[str, str]) -> dict[str, str]:
+    """Activates the tests' virtualenv that has the packages of the line `install`."""
+    pinned = (PROJECT / f"tests/clients/requirements/{NEWEST_SDK}.txt").read_text()
+    for package in install.removeprefix("pip install").split():
+        assert re.search(rf"(?m)^{package}(==|$)", pinned), package
+    return variables | {"PATH": f"{Path(sys.prefix).with_name(NEWEST_SDK)}/bin:{variables['PATH']}"}
+
+
 def try_the_other_interfaces(clone: Path, variables: dict[str, str]) -> None:
-    """The tests' own virtualenv has the packages that the README's first line installs."""
-    (clone / "deploy").symlink_to(PROJECT / "deploy")
+    """The tests' own virtualenv has the dependencies of the package that the README installs."""
     virtualenv = {
         "PATH": f"{Path(sys.executable).parent}:{variables['PATH']}",
         "PYTHONPATH": str(PROJECT / "deploy/python"),
         "PYTHONDONTWRITEBYTECODE": "1",
     }
     type_in = shell(clone, variables | virtualenv)
-    install, azure, sbatch, python, simulation = lines_of("README.md", "lote sim run")
+    _, sbatch, python, simulation = lines_of("README.md", "lote sim run")
 
-    assert f"azure-batch=={importlib.metadata.version('azure-batch')} " in install
-    assert type_in(azure) == "fruit: apple pear\ncolours: blue red\n"
     type_in(sbatch)
     assert (clone / "hello.out").read_text() == "hello\n"
     assert type_in(python) == "1 2\n"
     assert "leader-storm" in type_in(simulation)
 
 
+@pytest.mark.timeout(300)
 def test_the_first_screen(tmp_path):
     """In the terminal of a user who has Rust and a clone, and has never had Lote."""
     if os.geteuid() != 0 and any(Path("/run/lote").glob("*.people")):
@@ -97,6 +105,7 @@ def test_the_first_screen(tmp_path):
     programs, clone = tmp_path / "home/.cargo/bin", tmp_path / "clone"
     programs.mkdir(parents=True)
     clone.mkdir()
+    (clone / "deploy").symlink_to(PROJECT / "deploy")
     (clone / "count.sh").write_text("wc -w *.txt\n")
     (programs / "cargo").write_text(CARGO.format(lote=binary()))
     (programs / "cargo").chmod(0o755)
@@ -105,21 +114,41 @@ def test_the_first_screen(tmp_path):
     first = shell(clone, fresh)
     demo, _ = lines_of("README.md", "-- demo")
     (install,) = re.findall(r"`(cargo install .*?)`", (PROJECT / "README.md").read_text())
-    up, submit, queue = lines_of("README.md", "lote up --detach")
+    up, *workflow = lines_of("README.md", "lote up --detach")
+    install_sdk, azure = lines_of("README.md", "lote azure")
+    submit, queue = lines_of("README.md", "lote queue")
     assert "every count equals the local computation" in first(demo)
     first(install)
     try:
         # Other tests have the usual ports.
         first(f"LOTE_BATCH_PORT=0 LOTE_BLOB_PORT=0 {up}")
-        (clone / "fit.py").write_text("print('fitted')")
+        for line in workflow:
+            first(line)
+        assert first("cat out/*/*.out") == "GOOD MORNING\nGOOD EVENING\nGOOD NIGHT\n"
+        assert shell(clone, with_newest_sdk(install_sdk, fresh))(azure) == SORTED_TEXTS
+
+        (clone / "fit.py").write_text("open('fitted', 'w')")
         first(submit)
-        wait_for("the job's end", lambda: "done" in first(queue))
+        wait_for("the job's end", lambda: "done" in first(queue).splitlines()[1])
+        assert (clone / "fitted").exists()
         follow("README.md", first)
         try_the_other_interfaces(clone, fresh)
         _, planned, _, changed, _ = [first(line) for line in lines_of("docs/starting.md", "schedule create")]
         assert "nightly" in planned and "1d" in planned and "its next job in" in changed, planned + changed
     finally:
         first("lote down --force")
+
+
+def test_the_tutorial_of_the_azure_sdk(tmp_path):
+    page = (PROJECT / "docs/azure-getting-started.md").read_text()
+    program = "\n".join(re.findall(r"```python\n(.*?)```", page, re.DOTALL))
+    example = (PROJECT / "deploy/examples/azure_workflow.py").read_text()
+    assert re.sub(r"(?m)^#.*\n", "", example).endswith(f'"""\n\n{program}')
+
+    (tmp_path / "azure_workflow.py").write_text(program)
+    install, run = lines_of("docs/azure-getting-started.md", "lote azure")
+    variables = os.environ | {"PATH": f"{binary().parent}:{os.environ['PATH']}"}
+    assert shell(tmp_path, with_newest_sdk(install, variables))(run) == SORTED_TEXTS
 
 
 def test_from_the_shell(person):
@@ -136,9 +165,7 @@ def test_from_the_shell(person):
 
 def test_clusters_of_ones_own(tmp_path):
     """`lote up` in a shell, around a command, and behind a script."""
-    up, read = lines_of("docs/azure-getting-started.md", "# leave it running")
-    (again,) = lines_of("docs/azure-batch.md", "set -a")
-    assert read.startswith(again)
+    (read,) = lines_of("docs/azure-batch.md", "set -a")
     around, ready = lines_of("docs/temporary.md", "--ready-file")
     (tmp_path / "tests").mkdir()
     (tmp_path / "tests/test_own.py").write_text(
@@ -146,7 +173,7 @@ def test_clusters_of_ones_own(tmp_path):
         "def test_own():\n    assert urllib.request.urlopen(os.environ['AZURE_BATCH_ENDPOINT'] + '/healthz').status == 200\n"
     )
     script = f"""
-{{ {up}
+{{ lote up
 }} &
 until test -e .lote/lote.env; do sleep 0.1; done
 {read}

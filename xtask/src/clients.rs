@@ -113,6 +113,11 @@ fn run_for_conformance(
 }
 
 pub fn pytest(steps: &mut Steps, generation: &str, tools: &TestTools) -> Option<Pytest> {
+    // The README's test runs its example for Azure with the newest SDK.
+    if generation == OLDEST {
+        python(steps, NEWEST)?;
+    }
+
     let python = python(steps, generation)?;
     Some(tools.pass_to(Pytest::new(python, root().join("tests/clients"))))
 }

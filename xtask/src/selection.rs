@@ -149,8 +149,10 @@ pub const LONG_CLIENT_TESTS: &[&str] = &[
     "test_storage.py::test_content_without_a_file_goes_and_what_is_met_again_stays",
     "test_storage.py::test_the_space_of_deleted_files_is_freed_on_request",
     "test_unauthenticated_connections.py::test_who_has_no_key_is_refused_before_anything_is_read",
+    "test_workflow_commands.py::test_a_formula",
     // A browser keeps a core busy. CI runs the console's other tests.
     "test_console.py",
+    "test_console_applications.py",
     "test_console_forms.py",
     "test_console_inputs.py",
     "test_console_layout.py",

@@ -1,0 +1,86 @@
+"""Application packages in the console: uploading versions, choosing the default, and giving one to pools and jobs."""
+
+from __future__ import annotations
+
+import shutil
+import zipfile
+from pathlib import Path
+
+import pytest
+from browsing import expect, faults, link, press, settled
+from harness.promises import RIGHTS_ARE_KEPT, promise
+from test_console_forms import create, farm, job_of, written
+from test_console_inputs import link as link_of_user
+from test_showing_and_changing_jobs import lab, people
+
+__all__ = ["farm", "lab", "people"]
+pytestmark = [pytest.mark.once, pytest.mark.skipif(not shutil.which("chromium"), reason="there is no Chromium")]
+
+#: The page uploads a file of this size in two parts.
+LARGE = 17 << 20
+
+
+def upload(page, folder: Path, version: str, padding: int = 0) -> None:
+    with zipfile.ZipFile(folder / "tool.zip", "w") as archive:
+        archive.writestr("version", f"{version}\n")
+        archive.writestr("padding", bytes(padding))
+    page.get_by_label("Version", exact=True).fill(version)
+    page.get_by_label("Zip file").set_input_files(folder / "tool.zip")
+    page.get_by_role("button", name="Upload").click()
+    expect(page.locator("#said")).to_have_text(f"Version {version} has been uploaded.", timeout=60_000)
+
+
+def put(page, path: str):
+    return page.request.put(page.base + path, data="PK", headers={"origin": page.base.removesuffix("/lote/ui")})
+
+
+def test_two_versions_reach_a_pool_and_a_job(farm, visit, tmp_path):
+    page = settled(visit(link(farm)), "/applications")
+    page.get_by_label("Name").fill("tool")
+    page.get_by_label("Version", exact=True).fill("1")
+    page.get_by_label("Zip file").set_input_files(__file__)
+    assert "is not a zip file" in press(page, "Upload")
+    upload(page, tmp_path, "1")
+    upload(page, tmp_path, "2", LARGE)
+    assert "already has a version" in put(page, "/package/tool/1").text()
+    assert "Version 1 is the default" in press(page, "Make default")
+
+    settled(page, "/new/pool")
+    page.get_by_label("Name").fill("tooled")
+    page.get_by_label("Applications").fill("tool:3")
+    create(page)
+    expect(page.locator(".wrong")).to_contain_text("has no version `3`")
+    page.get_by_label("Applications").fill("tool")
+    create(page)
+    page.get_by_role("link", name="tool", exact=True).click()
+    expect(page.locator("tbody tr", has_text="tooled").locator("th")).to_have_text("1")
+    assert not faults(page)
+
+    settled(page, "/new/job")
+    expect(page.get_by_label("Pool")).to_have_value("farm")
+    page.get_by_label("Pool").fill("tooled")
+    page.get_by_label("Applications").fill("tool:2")
+    page.get_by_label("Command").fill("cat $AZ_BATCH_APP_PACKAGE_tool/version $AZ_BATCH_APP_PACKAGE_tool_2/version")
+    expect(page.locator("#as-command pre")).to_contain_text("lote submit --pool tooled --app tool:2")
+    create(page)
+    assert written(farm, job_of(page), "1") == "1\n2\n"
+
+    with promise(RIGHTS_ARE_KEPT):
+        assert put(visit(link(farm, "--read-only")), "/package/tool/3").status == 403
+
+
+def test_only_its_owner_changes_an_application(people, visit, tmp_path):
+    anna, ben = people
+    page = settled(visit(link_of_user(anna)), "/applications")
+    page.get_by_label("Name").fill("hers")
+    upload(page, tmp_path, "1")
+    upload(page, tmp_path, "2")
+    anna.waits_until(anna.submit("--app hers", "grep 2 $AZ_BATCH_APP_PACKAGE_hers/version"), "done")
+
+    page = settled(visit(link_of_user(ben)), "/applications/hers")
+    form = {"what": "package-default", "application": "hers", "version": "1"}
+    origin = {"origin": page.base.removesuffix("/lote/ui")}
+    with promise(RIGHTS_ARE_KEPT):
+        expect(page.locator("main form")).to_have_count(0)
+        assert not put(page, "/package/hers/3").ok
+        assert page.request.post(f"{page.base}/do", form=form, headers=origin).status == 403

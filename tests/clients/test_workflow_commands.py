@@ -1,0 +1,71 @@
+"""Packages, pools and stored files with `lote` alone, in the personal queue of an ordinary user."""
+
+from __future__ import annotations
+
+import json
+import os
+
+import pytest
+from harness.promises import RIGHTS_ARE_KEPT, promise
+from lote_cluster import wait_for
+from test_workstation import ann
+from transcript import follow
+
+__all__ = ["ann"]
+pytestmark = [pytest.mark.once, pytest.mark.skipif(os.geteuid() != 0, reason="makes a machine out of namespaces")]
+
+
+def test_the_page_of_the_workflow(ann):
+    follow("docs/workflow.md", ann, in_terminal=True)
+
+
+def test_a_folder_is_a_package_for_jobs_and_pools(ann):
+    ann("lote up --detach; mkdir -p tool/bin; touch tool/lote.env")
+    assert "has no files" in ann("lote app package add tool 1 tool", 1)
+    ann("printf '#!/bin/sh\\necho one' >tool/bin/say; chmod +x tool/bin/say")
+    assert "lote.env" in ann("lote app package add tool 1 tool --default")
+    assert "keep the old" in ann("lote app package add tool 1 tool")
+
+    ann("lote app set tool --allow-updates false; echo ' more' >>tool/bin/say")
+    assert "--allow-updates" in ann("lote app package add tool 1 tool", 1)
+    ann("lote run --app tool:1 --shell '$AZ_BATCH_APP_PACKAGE_tool_1/bin/say >said'")
+    assert ann("cat said") == "one\n"
+    assert "no version `2`" in ann("lote submit --app tool:2 true", 1)
+
+    ann("lote pool set machine --app tool")
+    with promise(RIGHTS_ARE_KEPT):
+        assert ann("lote run --shell 'ls $AZ_BATCH_APP_PACKAGE_tool' 2>/dev/null") == "bin\n"
+    ann("lote pool set machine --app none; lote run --shell 'test -z $AZ_BATCH_APP_PACKAGE_tool'")
+
+
+def test_trying_a_pool_does_no_harm(ann):
+    ann("lote up --detach --cores 1; lote pool create first --nodes 1 --wait")
+    assert "scratch folder of the pool `first`" in ann("lote submit --wait touch lost")
+    assert "scratch" not in ann("lote run --here touch kept; lote run --pool first true")
+
+    ann("lote pool delete first; lote run true; lote pool create trial --nodes 1 --wait")
+    assert "scratch" not in ann("lote submit --wait touch later")
+    assert ann("ls").split() == ["kept", "later"]
+    assert "no other machine can join" in ann("lote pool create large --nodes 2 --wait", 1)
+
+
+def test_files_that_match_nothing_are_reported(ann):
+    ann("lote up --detach; mkdir in; touch in/01.txt in/02.txt; lote storage cp in texts")
+    said = ann("lote submit --array 01-03 --input 'texts/{}.txt' --store '*.out' --wait true")
+    assert "`texts/03.txt`" in said and "02.txt" not in said and "no file matched --store" in said, said
+    assert "warning" not in ann("lote submit --input 'texts/{}' --store '*.out' --wait cp {} a.out ::: 01.txt")
+
+    said = ann("lote submit --input text --wait true", 1)
+    assert "no storage container `text`" in said and "`text` does not exist" in said, said
+
+
+def test_a_formula_is_corrected_and_turned_off(ann):
+    ann("lote up --detach")
+    broken = "$TargetDedicatedNodes = avg($CPUPercent.GetSample(TimeInterval_Hour))"
+    assert "formula failed" in ann(f"lote pool create auto --autoscale '{broken}' --wait", 1)
+    assert "auto: its autoscale formula failed" in ann("lote pool list")
+    assert "--autoscale none" in ann("lote pool resize auto --nodes 1", 1)
+
+    ann("lote pool set auto --autoscale '$TargetDedicatedNodes = 1'")
+    wait_for("a node", lambda: json.loads(ann("lote pool list --output json"))["pools"][0]["currentDedicatedNodes"], 60)
+    ann("lote pool set auto --autoscale none; lote pool resize auto --nodes 0 --wait")
