@@ -27,7 +27,7 @@ def test_a_folder_is_a_package_for_jobs_and_pools(ann):
     assert "keep the old" in ann("lote app package add tool 1 tool")
 
     ann("lote app set tool --allow-updates false; echo ' more' >>tool/bin/say")
-    assert "--allow-updates" in ann("lote app package add tool 1 tool", 1)
+    assert "cannot be replaced" in ann("lote app package add tool 1 tool", 1)
     ann("lote run --app tool:1 --shell '$AZ_BATCH_APP_PACKAGE_tool_1/bin/say >said'")
     assert ann("cat said") == "one\n"
     assert "no version `2`" in ann("lote submit --app tool:2 true", 1)
@@ -47,6 +47,7 @@ def test_trying_a_pool_does_no_harm(ann):
     assert "scratch" not in ann("lote submit --wait touch later")
     assert ann("ls").split() == ["kept", "later"]
     assert "no other machine can join" in ann("lote pool create large --nodes 2 --wait", 1)
+    assert "still being resized" in ann("lote pool set large --autoscale '$TargetDedicatedNodes = 0'", 1)
 
 
 def test_files_that_match_nothing_are_reported(ann):
@@ -67,5 +68,6 @@ def test_a_formula_is_corrected_and_turned_off(ann):
     assert "--autoscale none" in ann("lote pool resize auto --nodes 1", 1)
 
     ann("lote pool set auto --autoscale '$TargetDedicatedNodes = 1'")
+    assert "once in 30 seconds" in ann("lote pool set auto --autoscale '$TargetDedicatedNodes = 2'", 1)
     wait_for("a node", lambda: json.loads(ann("lote pool list --output json"))["pools"][0]["currentDedicatedNodes"], 60)
     ann("lote pool set auto --autoscale none; lote pool resize auto --nodes 0 --wait")

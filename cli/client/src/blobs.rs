@@ -313,6 +313,19 @@ impl Client {
         Ok(Some(blobs.into_iter().map(to_entry).collect()))
     }
 
+    /// Whether the name of any blob starts with this prefix.
+    pub async fn has_blobs(&self, container: &str, prefix: &str) -> anyhow::Result<bool> {
+        let query =
+            [("comp", "list"), ("maxresults", "1"), ("prefix", prefix), ("restype", "container")];
+        let response =
+            self.blob_request(Method::GET, &format!("/{container}"), &query, None).await?;
+
+        let response = String::from_utf8(self.read_body(response).await?)?;
+        let page =
+            blob_list::read(&response).context("could not parse the list of stored files")?;
+        Ok(!page.entries.is_empty())
+    }
+
     /// Lists the names of the containers with this prefix.
     pub async fn list_containers(&self, prefix: &str) -> anyhow::Result<Vec<String>> {
         let containers = self.list_entries("/", &[("prefix", prefix)]).await?;

@@ -1,12 +1,14 @@
 //! `lote app`: application packages, which pools and tasks request and nodes install.
 
+mod pack_folder;
+
 use crate::piped;
 use anyhow::{Context, ensure};
 use lote_api::applications::ApplicationList;
 use lote_client::common_options::{ClientOptions, client, print_json_value};
 use lote_client::{Client, error_code};
-use lote_terminal::outln;
 use lote_terminal::output::{OutputFormat, one_line, print_result, table};
+use lote_terminal::{note, outln};
 use lote_types::model::application::{APPLICATIONS_CONTAINER, blob_name};
 use lote_types::model::{ApplicationId, PackageReference, PackageVersion};
 use serde::Deserialize;
@@ -60,14 +62,16 @@ pub enum AppCommand {
 
 #[derive(Debug, clap::Subcommand)]
 pub enum PackageCommand {
-    /// Upload a zip file as a version of an application, replacing that version if it exists.
+    /// Upload a folder or a zip file as a version of an application, replacing that version if it
+    /// exists. Pools and jobs get it with `--app`.
     Add {
         /// Id of the application
         name: ApplicationId,
         /// Version of the package
         #[arg(id = "package-version", value_name = "VERSION")]
         version: PackageVersion,
-        /// Zip archive to upload
+        /// Folder or zip archive to upload
+        #[arg(value_name = "PATH")]
         zip: PathBuf,
         /// Make this the application's default version.
         #[arg(long)]
@@ -175,8 +179,38 @@ async fn upload(
     client: &Client,
     name: &ApplicationId,
     version: &PackageVersion,
-    zip: &Path,
+    source: &Path,
 ) -> anyhow::Result<()> {
+    let list: ApplicationList = client.fetch("/lote/applications").await?;
+    let replaced = list.applications.iter().find(|application| {
+        let mut versions = application.packages.iter().map(|package| &package.version);
+        application.id.eq_ignore_ascii_case(name.as_str())
+            && versions.any(|known| known.eq_ignore_ascii_case(version.as_str()))
+    });
+    // The cluster will refuse the activation, so the stored content must stay as it is.
+    if replaced.is_some_and(|application| !application.allow_updates) {
+        return Ok(());
+    }
+
+    let packed = source.is_dir().then(|| pack_folder::pack(source)).transpose()?;
+    let zip = packed.as_ref().map_or(source, |archive| archive.path());
+    let length = check_zip(zip)?;
+
+    let container = list.container.as_deref().unwrap_or(APPLICATIONS_CONTAINER);
+    client.ensure_container(container).await?;
+    client.put_blob_file(container, &blob_name(name, version), zip, length).await?;
+
+    if replaced.is_some() {
+        note!(
+            "nodes that have installed {name}:{version} keep the old files; to update them, add a \
+             new version"
+        );
+    }
+    Ok(())
+}
+
+/// Refuses a file that nodes could not unpack, and returns its length.
+fn check_zip(zip: &Path) -> anyhow::Result<u64> {
     let context = || format!("could not read {}", zip.display());
     let length = std::fs::metadata(zip).with_context(context)?.len();
     ensure!(
@@ -191,8 +225,8 @@ async fn upload(
         && ZIP_SIGNATURES.contains(&&signature[..]);
     ensure!(
         is_zip,
-        "there is no zip header in {}; a package must be a zip file, created for example with `zip \
-         -r app.zip bin lib`",
+        "there is no zip header in {}; a package must be a folder or a zip file, created for \
+         example with `zip -r app.zip bin lib`",
         zip.display()
     );
     lote_shared::package_zip::check(zip).with_context(|| {
@@ -202,10 +236,7 @@ async fn upload(
         )
     })?;
 
-    let list: ApplicationList = client.fetch("/lote/applications").await?;
-    let container = list.container.as_deref().unwrap_or(APPLICATIONS_CONTAINER);
-    client.ensure_container(container).await?;
-    client.put_blob_file(container, &blob_name(name, version), zip, length).await
+    Ok(length)
 }
 
 /// The container that holds a package's zip. It is looked up because each person has separate

@@ -1,20 +1,26 @@
 //! `lote pool`: the nodes that jobs run on.
 
+mod node_setup;
 pub mod rules;
 
+use crate::admin::inspect::render_node_failures;
 use crate::admin::node::RunningTaskPolicy;
 use crate::piped;
 use anyhow::{Context, bail, ensure};
 use indicatif::{ProgressBar, ProgressStyle};
 use lote_api::azure_pool::{self, vm_configuration};
+use lote_api::inspect_pool_and_node::PoolDetails;
 use lote_api::wording;
 use lote_client::common_options::{ClientOptions, choose_wording, client};
-use lote_client::{Client, data_dir, encode_segment, error_code, hints};
+use lote_client::{
+    Client, data_dir, encode_segment, error_code, error_status, hints, personal_queue,
+};
 use lote_jobs::local_pool::{HERE_METADATA_KEY, local_cores, pool_definition};
 use lote_terminal::output::{self, OutputFormat, cell, print_result};
 use lote_terminal::{note, outln};
 use lote_types::model::pool::{CONTAINERS_METADATA, GIVES_WAY_METADATA, WHOLE_MACHINE};
 use lote_types::model::size_catalogue::{Catalogue, parse_cores};
+use node_setup::NodeSetupOptions;
 use serde_json::{Value, json};
 use std::process::ExitCode;
 use std::time::Duration;
@@ -40,8 +46,8 @@ pub enum PoolCommand {
         #[command(flatten)]
         common: ClientOptions,
     },
-    /// Change a pool's settings, such as its time limits and default memory. Without options, show
-    /// the current settings.
+    /// Change a pool's settings, such as its applications, start task and time limits. Without
+    /// options, show its scheduling settings.
     Set(rules::PoolSetArguments),
     /// Change the number of nodes in a pool. This replaces any resize that is still in progress.
     Resize {
@@ -126,7 +132,7 @@ pub struct PoolCreateArguments {
     )]
     cores: Option<u32>,
     /// Task slots of each node, at most four per core [default: 1; with --cores, one per core;
-    /// without --nodes, one per core of the machine]
+    /// without --nodes or --autoscale, one per core of the machine]
     #[arg(long, value_parser = clap::value_parser!(u16).range(1..=256))]
     slots: Option<u16>,
     /// Create a pool of equally sized nodes for multi-node jobs. Each node has one slot, and
@@ -137,9 +143,8 @@ pub struct PoolCreateArguments {
     /// Let the users of a shared cluster run container images in this pool (`lote run --image`)
     #[arg(long)]
     allow_images: bool,
-    /// Start task: a shell command that each node runs before it accepts tasks
-    #[arg(long, value_name = "COMMAND")]
-    start: Option<String>,
+    #[command(flatten)]
+    setup: NodeSetupOptions,
     /// Run this pool's jobs in the folder that they are submitted from, as with
     /// `lote submit --here`
     #[arg(long)]
@@ -170,14 +175,18 @@ pub fn main(command: PoolCommand) -> anyhow::Result<ExitCode> {
                 nodes.add_to_request(&mut body);
 
                 let client = client(&common)?;
+                let current = client.get(&format!("/pools/{}", encode_segment(&pool))).await?;
                 if data_dir::is_embedded_cluster(&common.data_dir) {
-                    let size =
-                        &client.get(&format!("/pools/{}", encode_segment(&pool))).await?["vmSize"];
-                    check_cores(&cell(size), nodes.total(), local_cores())?;
+                    check_cores(&cell(&current["vmSize"]), nodes.total(), local_cores())?;
                 }
 
-                resize(&client, &pool, &body).await?;
-                report_or_wait(&client, &pool, wait, common.output).await?;
+                let mut resized = resize(&client, &pool, &body).await;
+                if current["enableAutoScale"] == true {
+                    resized = resized
+                        .context(format!("run `lote pool set {pool} --autoscale none` first"));
+                }
+                resized?;
+                report_or_wait(&client, &pool, wait, &common).await?;
             }
             PoolCommand::Delete { pool, common } => {
                 match client(&common)?.delete(&format!("/pools/{}", encode_segment(&pool))).await {
@@ -235,11 +244,17 @@ fn check_cores(size: &str, nodes: u64, local_cores: u64) -> anyhow::Result<()> {
 }
 
 async fn create(arguments: &PoolCreateArguments) -> anyhow::Result<()> {
+    let has_formula = arguments.setup.formula().is_some();
+    ensure!(
+        !has_formula || (arguments.nodes.is_empty() && !arguments.machines),
+        "--autoscale sets the number of nodes, so leave out --nodes, --low-priority and --machines"
+    );
+
     let sizes = Catalogue::default();
     let is_embedded = data_dir::is_embedded_cluster(&arguments.common.data_dir);
     let mut pool = if arguments.machines {
         azure_pool::pool_of_machines(&arguments.pool)
-    } else if arguments.nodes.is_empty() {
+    } else if arguments.nodes.is_empty() && !has_formula {
         ensure!(
             is_embedded,
             "specify how many nodes the pool has: --machines for one on each machine, or --nodes N \
@@ -305,9 +320,7 @@ async fn create(arguments: &PoolCreateArguments) -> anyhow::Result<()> {
         );
     }
 
-    if let Some(command) = &arguments.start {
-        pool["startTask"] = azure_pool::start_task(command);
-    }
+    arguments.setup.add_to_new_pool(&mut pool)?;
 
     let here = arguments.here.then(|| (HERE_METADATA_KEY, "true".to_owned()));
     let containers = (!arguments.containers.is_empty())
@@ -319,7 +332,7 @@ async fn create(arguments: &PoolCreateArguments) -> anyhow::Result<()> {
 
     let client = client(&arguments.common)?;
     client.post("/pools", &pool).await?;
-    report_or_wait(&client, &arguments.pool, arguments.wait, arguments.common.output).await
+    report_or_wait(&client, &arguments.pool, arguments.wait, &arguments.common).await
 }
 
 /// Reports that the nodes are requested. With `should_wait`, waits for them and explains any delay.
@@ -327,8 +340,13 @@ async fn report_or_wait(
     client: &Client,
     pool: &str,
     should_wait: bool,
-    output: OutputFormat,
+    common: &ClientOptions,
 ) -> anyhow::Result<()> {
+    let output = common.output;
+    let is_closed_queue = personal_queue::is_personal(&common.data_dir)
+        && data_dir::is_embedded_cluster(&common.data_dir)
+        && !common.data_dir.join(data_dir::JOINABLE_FILE).try_exists()?;
+
     let bar = ProgressBar::new(0);
     bar.set_style(ProgressStyle::with_template("{bar:40} {pos}/{len} nodes")?);
 
@@ -341,10 +359,15 @@ async fn report_or_wait(
         };
         let current = sum("current");
         let target = sum("target");
+        let has_formula = details["enableAutoScale"] == true;
 
         if !should_wait {
             let text = if details["vmSize"] == WHOLE_MACHINE {
                 piped::pool_on_each_machine(pool)
+            } else if has_formula {
+                format!(
+                    "pool {pool} will be sized by its formula; `lote pool list` shows the result"
+                )
             } else {
                 piped::pool_resizing(pool, target)
             };
@@ -354,10 +377,17 @@ async fn report_or_wait(
         if let Some(error) = details["resizeErrors"].as_array().and_then(|errors| errors.first()) {
             bail!("pool {pool}: {}: {}", cell(&error["code"]), cell(&error["message"]));
         }
+        if let Some(failure) = formula_failure(&details) {
+            bail!("pool {pool}: {failure}");
+        }
+        if is_closed_queue && current < target {
+            check_room(client, pool).await?;
+        }
 
+        let awaits_formula = has_formula && details["autoScaleRun"].is_null();
         // A pool of whole machines has no target size, and its first machine may be about to join.
         let awaits_machines = target == 0 && details["vmSize"] == WHOLE_MACHINE;
-        if details["allocationState"] == "steady" && !awaits_machines {
+        if details["allocationState"] == "steady" && !awaits_machines && !awaits_formula {
             bar.finish_and_clear();
             break target;
         }
@@ -387,6 +417,50 @@ async fn report_or_wait(
     wait_until_ready(client, pool).await?;
     let text = piped::pool_ready(pool, target);
     print_result(output, &json!({ "pool": pool, "nodes": target }), &text)
+}
+
+async fn fetch_details(client: &Client, pool: &str) -> anyhow::Result<PoolDetails> {
+    client.fetch(&format!("/lote/inspect/pools/{}", encode_segment(pool))).await
+}
+
+/// Fails if a queue's only machine has no room for the pool's missing nodes, and no other pool is
+/// going to release any.
+async fn check_room(client: &Client, pool: &str) -> anyhow::Result<()> {
+    let pools = client.list("/pools", usize::MAX).await?;
+    let mut others = pools.iter().filter(|other| !cell(&other["id"]).eq_ignore_ascii_case(pool));
+    if others.any(may_release_nodes) {
+        return Ok(());
+    }
+
+    let details = fetch_details(client, pool).await?;
+    ensure!(
+        details.no_room.is_none(),
+        "this machine has room for only {} of the {} nodes of the pool `{pool}`, and no other \
+         machine can join your queue; delete another pool, or run `lote pool delete {pool}` and \
+         ask for fewer or smaller nodes (`lote host list` shows the room for nodes)",
+        details.nodes.len(),
+        details.target
+    );
+    Ok(())
+}
+
+fn may_release_nodes(pool: &Value) -> bool {
+    let dedicated = pool["currentDedicatedNodes"].as_u64();
+    pool["state"] == "deleting"
+        || pool["enableAutoScale"] == true
+        || pool["currentLowPriorityNodes"].as_u64() > Some(0)
+        || dedicated > pool["targetDedicatedNodes"].as_u64()
+}
+
+/// Says why the last run of the pool's formula failed, if it did.
+fn formula_failure(pool: &Value) -> Option<String> {
+    let error = pool["autoScaleRun"].get("error")?;
+    let reason = error["values"][0].get("value").unwrap_or(&error["message"]);
+    Some(format!(
+        "its autoscale formula failed: {}; correct it with `lote pool set {} --autoscale FORMULA`",
+        cell(reason),
+        cell(&pool["id"])
+    ))
 }
 
 fn describe_node_failure(node: &Value) -> String {
@@ -431,7 +505,8 @@ async fn wait_until_ready(client: &Client, pool: &str) -> anyhow::Result<()> {
 }
 
 async fn list(common: &ClientOptions) -> anyhow::Result<()> {
-    let pools = client(common)?.list("/pools", usize::MAX).await.context("could not list pools")?;
+    let client = client(common)?;
+    let pools = client.list("/pools", usize::MAX).await.context("could not list pools")?;
     let current_and_target = |pool: &Value, kind: &str| {
         format!("{} of {}", pool[format!("current{kind}Nodes")], pool[format!("target{kind}Nodes")])
     };
@@ -456,8 +531,27 @@ async fn list(common: &ClientOptions) -> anyhow::Result<()> {
 
     if common.output == OutputFormat::Text {
         pools.iter().flat_map(shortfall_reasons).for_each(|line| outln!("{line}"));
+        for pool in &pools {
+            print_failures(&client, pool).await;
+        }
     }
     Ok(())
+}
+
+/// Prints the failures of a pool's formula and nodes. They go to standard error, because scripts
+/// read the table.
+async fn print_failures(client: &Client, pool: &Value) {
+    let id = cell(&pool["id"]);
+    let node_failures = match fetch_details(client, &id).await {
+        Ok(details) => render_node_failures(&details),
+        // The pool has just been deleted.
+        Err(error) if error_status(&error) == Some(404) => Vec::new(),
+        Err(error) => vec![format!("could not check its nodes: {error:#}")],
+    };
+
+    for failure in formula_failure(pool).into_iter().chain(node_failures) {
+        note!("pool {id}: {failure}");
+    }
 }
 
 /// The reasons why a pool has fewer nodes than its target.

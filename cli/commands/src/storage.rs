@@ -1,7 +1,7 @@
 //! `lote storage`: manages files and folders on the cluster, and verifies and repairs the chunks of
 //! all coordinators.
 
-mod copy;
+pub(crate) mod copy;
 mod files;
 mod location;
 mod maintenance;

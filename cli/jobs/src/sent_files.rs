@@ -48,7 +48,8 @@ pub struct FileOptions {
     folder: Option<PathBuf>,
     /// Download the files in this storage container into each task's working directory, e.g.
     /// `scenes`. Add a prefix to download only some of them, e.g. `scenes/shot-12/`. `{}` stands
-    /// for the task's number or input line
+    /// for the task's number or input line. Write `frames/{}.png` or `frames/{}/`, because
+    /// `frames/{}` also gives task 1 the files of tasks 10 and 11
     #[arg(long = "input", value_name = "CONTAINER[/PREFIX]")]
     pub inputs: Vec<String>,
 }

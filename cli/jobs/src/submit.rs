@@ -38,6 +38,7 @@ use crate::sent_files::{FileOptions, collect, origin_record};
 use crate::{follow, local_time, piped, snapshot};
 use anyhow::{bail, ensure};
 use clap::builder::TypedValueParser;
+use lote_api::applications::parse_reference;
 use lote_client::common_options::{ClientOptions, choose_wording, client, print_json_value};
 use lote_client::jobs::{labels, reference};
 use lote_client::outage_retry::with_retries;
@@ -45,7 +46,7 @@ use lote_client::{Client, error_code, hints};
 use lote_shared::clock;
 use lote_terminal::output::OutputFormat;
 use lote_terminal::{note, say};
-use lote_types::model::{JobLabel, Terminal};
+use lote_types::model::{JobLabel, PackageReference, Terminal};
 use lote_types::parse::array_ranges::TaskNumbers;
 use lote_types::parse::duration::Seconds;
 use prepare::{PreparedJob, SubmitDestination};
@@ -75,8 +76,8 @@ pub struct SubmitArguments {
     // This field is the first, because clap removes each value that it stores in a field.
     #[command(flatten)]
     options_with_braces: OptionsWithBraces,
-    /// Pool to run the job in, which does not have to exist yet [default: the default pool, or else
-    /// the oldest]
+    /// Pool to run the job in, which does not have to exist yet [default: the pool marked with
+    /// `lote pool set --default`, or else the oldest that a user created]
     #[arg(long)]
     pub pool: Option<String>,
     /// Name to show in the queue; it does not have to be unique
@@ -129,6 +130,10 @@ pub struct SubmitArguments {
     /// that are sent with the job are available in the container
     #[arg(long, conflicts_with_all = ["here", "cwd", "stdout", "stderr"])]
     image: Option<String>,
+    /// Give each task this application package (`lote app`); can be repeated. Its folder is in the
+    /// variable AZ_BATCH_APP_PACKAGE_NAME, or AZ_BATCH_APP_PACKAGE_NAME_1_0 for NAME:1.0
+    #[arg(long = "app", value_name = "NAME[:VERSION]", value_parser = parse_reference)]
+    packages: Vec<PackageReference>,
     /// Number of slots that each task occupies on its node.
     #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u16).range(1..))]
     slots: u16,
@@ -254,6 +259,9 @@ pub async fn submit(mut arguments: SubmitArguments) -> anyhow::Result<ExitCode> 
         let exit_code = follow::progress::wait(&client, &id, arguments.common.output).await;
         collect::collect_files(&client, &id, &arguments.collect, Path::new("."), Some(started_at))
             .await?;
+        if exit_code.as_ref().is_ok_and(|code| *code == ExitCode::SUCCESS) {
+            arguments.store.warn_if_nothing_is_stored(&client, &id).await;
+        }
         return exit_code;
     }
 

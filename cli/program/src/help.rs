@@ -21,18 +21,22 @@ const ABOUT_INDENT: usize = 15;
 const LAST_DISPLAY_ORDER: usize = 1_000;
 
 /// All commands that are shown, each in one group.
-const COMMAND_GROUPS: [(&str, &[&str]); 7] = [
+const COMMAND_GROUPS: [(&str, &[&str]); 8] = [
+    (
+        "Run the workflow of Azure Batch (`lote docs workflow`)",
+        &["storage", "app", "pool", "submit", "wait", "azure"],
+    ),
     (
         "Run commands",
         &[
-            "submit", "run", "queue", "logs", "show", "wait", "retry", "cancel", "job", "shell",
-            "forward", "schedule", "storage", "slurm", "azure",
+            "run", "queue", "logs", "show", "retry", "cancel", "job", "shell", "forward",
+            "schedule", "slurm",
         ],
     ),
     ("Start and extend a queue", &["up", "down", "remote", "demo"]),
     ("Monitor and troubleshoot", &["status", "doctor", "usage", "events", "inspect", "console"]),
     ("Sign in", &["login", "logout", "whoami"]),
-    ("Share the machines", &["pool", "fairshare", "limit", "person", "app"]),
+    ("Share the machines", &["fairshare", "limit", "person"]),
     (
         "Run a cluster of several machines",
         &[
@@ -66,7 +70,10 @@ const OPTION_GROUPS: [(&str, &[&str]); 10] = [
         &["cores", "memory", "gpus", "time_limit", "exclusive", "slots", "needs"],
     ),
     ("Choose the working directory", &["here", "with", "bring", "sync", "cwd"]),
-    ("Set up the environment", &["image", "variables", "env_file", "export_all", "no_export_all"]),
+    (
+        "Set up the environment",
+        &["packages", "image", "variables", "env_file", "export_all", "no_export_all"],
+    ),
     ("Send input", &["files", "folder", "inputs", "stdin", "no_stdin"]),
     (
         "Save output and results",
@@ -198,8 +205,8 @@ lote up -- pytest",
     ),
     (
         "app package add",
-        "zip -r tools.zip bin lib
-lote app package add tools 1.0 tools.zip --default",
+        "lote app package add tools 1.0 ./tools --default
+lote run --app tools --shell '$AZ_BATCH_APP_PACKAGE_tools/render'",
     ),
     (
         "limit set",

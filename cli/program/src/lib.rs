@@ -43,8 +43,8 @@ pub use {
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
-/// Run commands on your own machines: `lote up --detach` starts a queue, and `lote submit COMMAND`
-/// adds a job to it.
+/// Run Azure Batch's workflow, or any command, on your own machines: `lote up --detach` starts a
+/// queue, and `lote submit COMMAND` adds a job to it.
 #[derive(Debug, Parser)]
 #[command(name = "lote", version = build_name::name(), propagate_version = true)]
 struct LoteArguments {

@@ -1,5 +1,6 @@
-//! `lote pool set`: the scheduling rules of a pool.
+//! `lote pool set`: changes a pool, and shows its scheduling rules.
 
+use super::node_setup::NodeSetupOptions;
 use crate::piped;
 use lote_api::pools::{PATH, PoolRulesView};
 use lote_client::common_options::{ClientOptions, client};
@@ -54,6 +55,8 @@ fn parse_if_cut_off(text: &str) -> Result<RuleValue<IfCutOff>, String> {
 pub struct PoolSetArguments {
     /// Id of the pool
     pool: String,
+    #[command(flatten)]
+    setup: NodeSetupOptions,
     /// Use this pool for jobs that do not specify one; `--default=false` undoes this
     #[arg(
         long,
@@ -139,7 +142,12 @@ pub async fn main(arguments: PoolSetArguments) -> anyhow::Result<()> {
     };
 
     let client = client(&arguments.common)?;
-    let view: PoolRulesView = if patch == PoolRulesPatch::default() {
+    if !arguments.setup.is_empty() {
+        arguments.setup.apply(&client, &arguments.pool).await?;
+    }
+
+    let keeps_rules = patch == PoolRulesPatch::default();
+    let view: PoolRulesView = if keeps_rules {
         let views: Vec<PoolRulesView> = serde_json::from_value(client.get(PATH).await?)?;
         let found = views.into_iter().find(|view| view.pool.eq_ignore_ascii_case(&arguments.pool));
         found.ok_or_else(|| {
@@ -156,7 +164,12 @@ pub async fn main(arguments: PoolSetArguments) -> anyhow::Result<()> {
         )?
     };
 
-    print_result(arguments.common.output, &serde_json::to_value(&view)?, &render_rules(&view))
+    let text = if keeps_rules && !arguments.setup.is_empty() {
+        format!("pool {} has been updated", view.pool)
+    } else {
+        render_rules(&view)
+    };
+    print_result(arguments.common.output, &serde_json::to_value(&view)?, &text)
 }
 
 fn render_rules(PoolRulesView { pool, is_default, rules }: &PoolRulesView) -> String {

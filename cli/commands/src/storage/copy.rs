@@ -98,7 +98,7 @@ fn progress_bar(bytes: u64) -> anyhow::Result<ProgressBar> {
 }
 
 /// Lists a local folder's files by relative name, except cluster keys.
-fn list_local(folder: &Path) -> anyhow::Result<BTreeMap<String, PathBuf>> {
+pub(crate) fn list_local(folder: &Path) -> anyhow::Result<BTreeMap<String, PathBuf>> {
     withhold_credentials::refuse_key_folder(folder, "copy the files that you need one by one")?;
 
     let mut files = BTreeMap::new();

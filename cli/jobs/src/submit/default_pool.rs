@@ -9,6 +9,7 @@ use lote_client::run_as_submitter::VouchedSubmitter;
 use lote_client::{Client, data_dir, error_code, find_members, personal_queue};
 use lote_terminal::note;
 use lote_types::model::pool::FIRST_POOL as FIRST;
+use lote_types::spec::PoolRulesPatch;
 use serde_json::Value;
 use std::path::Path;
 use std::time::Duration;
@@ -27,7 +28,12 @@ pub async fn find_or_create(client: &Client, data_dir: &Path) -> anyhow::Result<
         1 => Ok(existing.remove(0)),
         0 if data_dir::is_embedded_cluster(data_dir) => {
             let is_joinable = data_dir.join(data_dir::JOINABLE_FILE).try_exists()?;
-            create_first_pool(client, is_joinable || personal_queue::is_personal(data_dir)).await
+            let is_personal = personal_queue::is_personal(data_dir);
+            let pool = create_first_pool(client, is_joinable || is_personal).await?;
+            if is_personal {
+                make_first_pool_default(client).await?;
+            }
+            Ok(pool)
         }
         0 => bail!(
             "there is no pool; `lote pool create main --machines --wait` creates one from all \
@@ -76,6 +82,16 @@ async fn create_first_pool(client: &Client, may_grow: bool) -> anyhow::Result<Va
         }
     }
     Ok(body)
+}
+
+/// Keeps a pool that the user creates later from taking the queue's ordinary jobs.
+async fn make_first_pool_default(client: &Client) -> anyhow::Result<()> {
+    let patch = PoolRulesPatch { is_default: Some(true), ..PoolRulesPatch::default() };
+    let path = format!("{PATH}/{FIRST}/rules");
+    client.post(&path, &serde_json::to_value(patch)?).await.with_context(|| {
+        format!("could not make the new pool the default; run `lote pool set {FIRST} --default`")
+    })?;
+    Ok(())
 }
 
 /// Whether tasks run as the current user. Waits briefly for the workers of a cluster that has just

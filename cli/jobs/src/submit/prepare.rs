@@ -14,6 +14,7 @@ use anyhow::{Context, ensure};
 use lote_api::submission::{Submission, SubmissionTasks};
 use lote_client::run_as_submitter::VouchedSubmitter;
 use lote_client::{Client, encode_segment, personal_queue};
+use lote_terminal::note;
 use lote_terminal::output::cell;
 use lote_types::model::{EnvironmentSetting, RemoteChoice};
 use lote_types::parse::duration::Seconds;
@@ -66,6 +67,15 @@ impl SubmitDestination {
         };
 
         let data_dir = &arguments.common.data_dir;
+        let is_scratch_unexpected =
+            arguments.pool.is_none() && !wants_scratch_folder && !place.is_shared();
+        if is_scratch_unexpected && personal_queue::is_personal(data_dir) {
+            note!(
+                "the job runs in a scratch folder of the pool `{pool}`; add --here to run it in \
+                 your folder"
+            );
+        }
+
         let exports_all = if place.prefers_export_all() {
             !personal_queue::has_turned_off_export(data_dir)?
         } else {
@@ -195,6 +205,7 @@ impl PreparedJob {
             tasks,
             has_output_per_entry,
             image: arguments.image.clone(),
+            packages: arguments.packages.clone(),
             process: ProcessSettings { functions, ..process },
             environment,
             sent: arguments.files.earlier().cloned(),

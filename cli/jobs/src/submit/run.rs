@@ -67,6 +67,7 @@ pub async fn main(mut arguments: SubmitArguments) -> anyhow::Result<ExitCode> {
     let job = arguments.id.as_deref().unwrap_or_default();
     collect::collect_files(&client, job, &arguments.collect, Path::new("."), Some(started_at))
         .await?;
+    arguments.store.warn_if_nothing_is_stored(&client, job).await;
     follow::usage_summary::print(&client, job).await;
     task_exit_code(&task)
 }

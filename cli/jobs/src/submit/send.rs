@@ -4,7 +4,7 @@ use super::start_conditions;
 use anyhow::{Context, anyhow};
 use indicatif::{ProgressBar, ProgressStyle};
 use lote_api::jobs::ArrayProgress;
-use lote_api::submission::{PATH, Submission, SubmissionReceipt};
+use lote_api::submission::{PATH, Submission, SubmissionReceipt, UnmatchedInput};
 use lote_client::api_error::{self, UNKNOWN_ROUTE_CODES};
 use lote_client::jobs::labels;
 use lote_client::outage_retry::{EXPLAIN_AFTER, RETRY_INTERVAL, with_retries};
@@ -16,6 +16,8 @@ use tokio::time::{sleep, timeout};
 
 #[doc(hidden)]
 pub use crate::released_paths::submit_send::*;
+
+const UNMATCHED_SHOWN_MAX: usize = 3;
 
 /// The error for a submission that the cluster did not confirm, so that the job may or may not
 /// exist.
@@ -54,6 +56,7 @@ pub async fn send_submission(
         if count > 1 { ProgressBar::new(count).with_style(style) } else { ProgressBar::hidden() };
 
     let mut receipt = SubmissionReceipt::default();
+    let mut unmatched_inputs = Vec::new();
     for request in submission.into_requests() {
         receipt = match send_request(client, person, &request).await {
             Ok(receipt) => receipt,
@@ -74,6 +77,12 @@ pub async fn send_submission(
         for warning in &receipt.warnings {
             labels::look_up_mentioned(client, warning).await;
             bar.suspend(|| Output::Stderr.print_message(prefix, warning));
+        }
+
+        for input in &receipt.unmatched_inputs {
+            if unmatched_inputs.len() <= UNMATCHED_SHOWN_MAX && !unmatched_inputs.contains(input) {
+                unmatched_inputs.push(input.clone());
+            }
         }
 
         if request.dry_run {
@@ -102,7 +111,27 @@ pub async fn send_submission(
     }
 
     bar.finish_and_clear();
+    warn_about_inputs(&unmatched_inputs);
     Ok(receipt)
+}
+
+fn warn_about_inputs(unmatched: &[UnmatchedInput]) {
+    for UnmatchedInput { container, prefix } in unmatched.iter().take(UNMATCHED_SHOWN_MAX) {
+        match prefix {
+            Some(prefix) => note!(
+                "warning: --input `{container}/{prefix}` matches no file, but the job runs anyway; \
+                 `lote storage ls {container}` lists the files"
+            ),
+            None => note!(
+                "warning: --input: there is no storage container `{container}` that you may read; \
+                 `lote storage ls` lists the containers"
+            ),
+        }
+    }
+
+    if unmatched.len() > UNMATCHED_SHOWN_MAX {
+        note!("warning: more values of --input match no file");
+    }
 }
 
 /// Shows the progress until the cluster has added all tasks of the job's array.

@@ -3,7 +3,7 @@
 use clap::Command;
 
 const ROOT_HELP: &str = "\
-Run commands on your own machines.
+Run Azure Batch's workflow, or any command, on your own machines.
 
 Usage: lote COMMAND [OPTIONS]
 

@@ -1,0 +1,44 @@
+//! Packs a folder as the zip file of an application package.
+
+use crate::storage::copy::list_local;
+use anyhow::{Context, ensure};
+use std::fs::File;
+use std::io::{self, BufWriter, Seek, Write};
+use std::os::unix::fs::PermissionsExt;
+use std::path::Path;
+use tempfile::NamedTempFile;
+use zip::write::{SimpleFileOptions, ZipWriter};
+
+/// Larger files get 64-bit sizes. This is well below the format's limit of 4 GiB, because
+/// compression can enlarge a file.
+const SMALL_FILE_BYTES_MAX: u64 = 2 * 1024 * 1024 * 1024;
+
+/// Packs the files that `lote storage cp` would upload. That leaves out the keys of clusters, which
+/// matters because every user may read an operator's package.
+pub(super) fn pack(folder: &Path) -> anyhow::Result<NamedTempFile> {
+    let files = list_local(folder)?;
+    ensure!(!files.is_empty(), "the folder {} has no files for a package", folder.display());
+
+    let archive = NamedTempFile::new().context("could not create a temporary zip file")?;
+    let mut zip = ZipWriter::new(BufWriter::new(archive.reopen()?));
+    for (name, path) in &files {
+        add_file(&mut zip, name, path).with_context(|| {
+            format!("could not pack {} into {}", path.display(), archive.path().display())
+        })?;
+    }
+
+    zip.finish()?.flush()?;
+    Ok(archive)
+}
+
+fn add_file(zip: &mut ZipWriter<impl Write + Seek>, name: &str, path: &Path) -> anyhow::Result<()> {
+    let mut file = File::open(path)?;
+    let metadata = file.metadata()?;
+    let options = SimpleFileOptions::default()
+        .unix_permissions(metadata.permissions().mode() & 0o755)
+        .large_file(metadata.len() > SMALL_FILE_BYTES_MAX);
+
+    zip.start_file(name, options)?;
+    io::copy(&mut file, zip)?;
+    Ok(())
+}
