@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import subprocess
+import threading
 import urllib.error
 import urllib.request
 from pathlib import Path
@@ -64,6 +65,7 @@ def test_a_folder_goes_up_and_down(storage, unique):
     for words, said in [
         (("cp", f"{box}/in", "down"), "`down` could be here or on the cluster"),
         (("cp", "nothing", box), "there is no `nothing`"),
+        (("cp", "lote:nothing", f"lote:{box}"), "there is no `nothing`"),
         (("ls", f"{box}/nothing"), "there is nothing at"),
         (("rm", f"{box}/nothing"), "there is nothing at"),
     ]:
@@ -96,6 +98,37 @@ def test_a_large_file_continues_where_it_broke_off(storage, unique):
     storage("cp", f"{box}/large", "./down")
     subprocess.run(["cmp", large, down], check=True)
     storage("rm", box)
+
+
+def test_a_path_on_the_cluster_makes_the_other_one_local(storage, unique):
+    box = unique("same-name")
+    (storage.folder / box).mkdir()
+    (storage.folder / box / "a").write_text("a")
+    storage("cp", box, box)
+    assert storage("cp", box, f"lote:{box}")["same"] == 1
+    storage("cp", f"lote:{box}", "down")
+    assert files(storage.folder / "down") == {"a": b"a"}
+
+
+def test_a_file_that_changes_during_its_upload_is_not_stored(storage, unique):
+    box = unique("changing")
+    (storage.folder / "quiet").write_text("quiet")
+    is_over = threading.Event()
+
+    def keep_writing(file) -> None:
+        while not is_over.wait(0.001):
+            file.write(b"more")
+
+    with (storage.folder / "busy").open("wb", buffering=0) as file:
+        file.truncate(65 * MIB)
+        writer = threading.Thread(target=keep_writing, args=[file])
+        writer.start()
+        try:
+            assert "busy changed during the upload" in storage("cp", ".", box, code=1)
+        finally:
+            is_over.set()
+            writer.join()
+    assert [one["name"] for one in storage("ls", box)] == ["quiet"]
 
 
 def test_a_link_opens_one_file_until_it_is_revoked(storage, unique):

@@ -14,6 +14,7 @@ use lote_shared::blob_list;
 use lote_shared::sign_in::CoordinatorUrls;
 use reqwest::Method;
 use std::collections::{BTreeMap, BTreeSet};
+use std::fs::Metadata;
 use std::io::Write;
 use std::path::Path;
 use tokio::io::AsyncReadExt;
@@ -129,14 +130,19 @@ impl Client {
 
     /// Uploads a large file in blocks. Block ids contain checksums, so the blocks of an interrupted
     /// upload are not sent again.
-    pub async fn send_blocks(
+    ///
+    /// `hashed` is the file's metadata from before `fingerprint` was computed. If the file has
+    /// changed since, the checksum may not fit the blocks, so this commits nothing and returns
+    /// false.
+    pub async fn send_blocks_if_unchanged(
         &self,
         container: &str,
         name: &str,
         file: &Path,
         fingerprint: &BlobFingerprint,
+        hashed: &Metadata,
         bar: &ProgressBar,
-    ) -> anyhow::Result<()> {
+    ) -> anyhow::Result<bool> {
         let stored_ids = self.block_ids(container, name).await.unwrap_or_default();
         let mut source = tokio::fs::File::open(file).await?;
 
@@ -145,6 +151,11 @@ impl Client {
             let mut block = Vec::new();
             (&mut source).take(BLOCK_SIZE).read_to_end(&mut block).await?;
             let length = block.len() as u64;
+
+            let current = source.metadata().await?;
+            if current.len() != hashed.len() || current.modified()? != hashed.modified()? {
+                return Ok(false);
+            }
 
             let id =
                 STANDARD.encode(format!("{number:05}{}", &blake3::hash(&block).to_hex()[..32]));
@@ -161,8 +172,8 @@ impl Client {
             &ids,
             &[("x-ms-blob-content-md5", &STANDARD.encode(fingerprint.md5))],
         )
-        .await
-        .map(drop)
+        .await?;
+        Ok(true)
     }
 
     /// Lists the ids of a blob's committed and staged blocks. The blob need not exist.

@@ -196,3 +196,21 @@ mod methods {
         }
     }
 }
+
+impl crate::Client {
+    #[doc(hidden)]
+    pub async fn send_blocks(
+        &self,
+        container: &str,
+        name: &str,
+        file: &std::path::Path,
+        fingerprint: &crate::BlobFingerprint,
+        bar: &indicatif::ProgressBar,
+    ) -> anyhow::Result<()> {
+        let hashed = tokio::fs::metadata(file).await?;
+        let upload =
+            self.send_blocks_if_unchanged(container, name, file, fingerprint, &hashed, bar);
+        anyhow::ensure!(upload.await?, "{} changed during its upload", file.display());
+        Ok(())
+    }
+}

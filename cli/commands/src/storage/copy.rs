@@ -135,42 +135,77 @@ async fn upload(client: &Client, from: &Path, to: &RemotePath) -> anyhow::Result
 
     client.ensure_container(&to.container).await?;
     let existing = client.blobs_from(&to.container, "").await?.unwrap_or_default();
-    let hashed = tokio::task::spawn_blocking(move || {
-        let hash_file =
-            |(name, path): (String, PathBuf)| Ok((fingerprint_file(&path)?, name, path));
-        files
-            .into_iter()
-            .map(hash_file)
-            .collect::<anyhow::Result<Vec<(BlobFingerprint, String, PathBuf)>>>()
+    let mut files = tokio::task::spawn_blocking(move || {
+        let hashed = files.into_iter().map(|(name, path)| HashedFile::read(name, path));
+        hashed.collect::<anyhow::Result<Vec<_>>>()
     })
     .await??;
 
-    let total = hashed.len();
-    let is_unchanged = |fingerprint: &BlobFingerprint, name: &str| {
-        existing.get(name).is_some_and(|(_, known)| *known == Some(*fingerprint))
-    };
-    let missing: Vec<_> = hashed
-        .into_iter()
-        .filter(|(fingerprint, name, _)| !is_unchanged(fingerprint, name))
-        .collect();
-    let bytes = missing.iter().map(|(fingerprint, ..)| fingerprint.length).sum();
-    let totals = CopyTotals { files: missing.len(), bytes, unchanged: total - missing.len() };
+    let total = files.len();
+    files.retain(|file| {
+        existing.get(&file.name).is_none_or(|(_, stored)| *stored != Some(file.fingerprint))
+    });
+    let bytes = files.iter().map(|file| file.fingerprint.length).sum();
+    let totals = CopyTotals { files: files.len(), bytes, unchanged: total - files.len() };
 
     let bar = progress_bar(bytes)?;
-    let container = &to.container;
     let shared_bar = &bar;
-    let uploads = stream::iter(missing).map(|(fingerprint, name, path)| async move {
-        if fingerprint.length > SINGLE_UPLOAD_BYTES_MAX {
-            client.send_blocks(container, &name, &path, &fingerprint, shared_bar).await
-        } else {
-            client.send_file(container, &name, &path, fingerprint.length, shared_bar).await
-        }
-        .with_context(|| format!("could not copy {}", path.display()))
-    });
+    let mut uploads = stream::iter(files)
+        .map(
+            |file| async move { (file.upload(client, &to.container, shared_bar).await, file.path) },
+        )
+        .buffer_unordered(CONCURRENT_TRANSFERS_MAX);
 
-    uploads.buffer_unordered(CONCURRENT_TRANSFERS_MAX).try_collect::<Vec<()>>().await?;
+    let mut changed = Vec::new();
+    while let Some((is_stored, path)) = uploads.next().await {
+        if !is_stored.with_context(|| format!("could not copy {}", path.display()))? {
+            changed.push(path.display().to_string());
+        }
+    }
+
     bar.finish_and_clear();
+    ensure!(
+        changed.is_empty(),
+        "{} changed during the upload, and could not be stored; all other files were copied, so \
+         run the command again once the writing has finished",
+        changed.join(", ")
+    );
     Ok(totals)
+}
+
+/// A local file with its checksum.
+struct HashedFile {
+    /// The name of its blob.
+    name: String,
+    path: PathBuf,
+    /// The metadata from before the file was hashed.
+    metadata: fs::Metadata,
+    fingerprint: BlobFingerprint,
+}
+
+impl HashedFile {
+    fn read(name: String, path: PathBuf) -> anyhow::Result<HashedFile> {
+        let metadata =
+            fs::metadata(&path).with_context(|| format!("could not read {}", path.display()))?;
+        let fingerprint = fingerprint_file(&path)?;
+        Ok(HashedFile { name, path, metadata, fingerprint })
+    }
+
+    /// Returns false if the file has changed, and was therefore not stored.
+    async fn upload(
+        &self,
+        client: &Client,
+        container: &str,
+        bar: &ProgressBar,
+    ) -> anyhow::Result<bool> {
+        let HashedFile { name, path, metadata, fingerprint } = self;
+        if fingerprint.length > SINGLE_UPLOAD_BYTES_MAX {
+            client.send_blocks_if_unchanged(container, name, path, fingerprint, metadata, bar).await
+        } else {
+            client.send_file(container, name, path, fingerprint.length, bar).await?;
+            Ok(true)
+        }
+    }
 }
 
 async fn download(client: &Client, from: &RemotePath, to: &Path) -> anyhow::Result<CopyTotals> {
@@ -304,7 +339,9 @@ async fn copy_remote(
 ) -> anyhow::Result<CopyTotals> {
     let blobs = list_remote(client, from).await?;
     // An empty container exists, but an empty folder does not.
-    ensure!(!blobs.is_empty() || from.name.is_empty(), "there is no `{from}` on the cluster");
+    let exists = !blobs.is_empty()
+        || (from.name.is_empty() && client.blobs_from(&from.container, "").await?.is_some());
+    ensure!(exists, "there is no `{from}` on the cluster");
 
     client.ensure_container(&to.container).await?;
     let totals = CopyTotals {

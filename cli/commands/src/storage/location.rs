@@ -69,8 +69,13 @@ pub async fn decide_direction<F: Future<Output = anyhow::Result<bool>>>(
         ([true, false], _) => CopyDirection::Upload(from.into(), parse_remote(to)?),
         ([false, true], _) => CopyDirection::Download(parse_remote(from)?, to.into()),
         (_, [true, true]) => CopyDirection::WithinCluster(parse_remote(from)?, parse_remote(to)?),
+        // If only one path is marked as remote, the other one is local, as with scp.
+        (_, [true, false]) => CopyDirection::Download(parse_remote(from)?, to.into()),
+        (_, [false, true]) if Path::new(from).exists() => {
+            CopyDirection::Upload(from.into(), parse_remote(to)?)
+        }
         _ => {
-            let is_found_locally = !is_remote[0] && Path::new(from).exists();
+            let is_found_locally = Path::new(from).exists();
             let is_found_remotely = match parse_remote(from) {
                 Ok(remote) => exists_remotely(remote).await?,
                 Err(_) => false,
