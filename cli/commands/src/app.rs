@@ -5,10 +5,10 @@ mod pack_folder;
 use crate::piped;
 use anyhow::{Context, ensure};
 use lote_api::applications::ApplicationList;
-use lote_client::common_options::{ClientOptions, client, print_json_value};
+use lote_client::common_options::{ClientOptions, client};
 use lote_client::{Client, error_code};
-use lote_terminal::output::{OutputFormat, one_line, print_result, table};
-use lote_terminal::{note, outln};
+use lote_terminal::note;
+use lote_terminal::output::{one_line, print_result, table};
 use lote_types::model::application::{APPLICATIONS_CONTAINER, blob_name};
 use lote_types::model::{ApplicationId, PackageReference, PackageVersion};
 use serde::Deserialize;
@@ -118,12 +118,8 @@ pub fn main(command: AppCommand) -> anyhow::Result<ExitCode> {
             }
             AppCommand::List { common } => {
                 let response = client(&common)?.get("/lote/applications").await?;
-                match common.output {
-                    OutputFormat::Json => print_json_value(&response)?,
-                    OutputFormat::Text => {
-                        outln!("{}", render_table(&ApplicationList::deserialize(&response)?))
-                    }
-                }
+                let text = render_table(&ApplicationList::deserialize(&response)?);
+                print_result(common.output, &response, &text)?;
             }
             AppCommand::Set { name, default_version, allow_updates, display_name, common } => {
                 let body = json!({
@@ -135,19 +131,13 @@ pub fn main(command: AppCommand) -> anyhow::Result<ExitCode> {
                 let changed = client.post(&format!("/lote/applications/{name}"), &body).await;
                 explain_missing_version(&client, &name, default_version.as_ref(), changed).await?;
 
-                print_result(
-                    common.output,
-                    &json!({ "changed": name.to_string() }),
-                    &piped::application_updated(name),
-                )?;
+                let text = piped::application_updated(&name);
+                print_result(common.output, &json!({ "changed": name.to_string() }), &text)?;
             }
             AppCommand::Delete { name, common } => {
                 client(&common)?.delete(&format!("/lote/applications/{name}")).await?;
-                print_result(
-                    common.output,
-                    &json!({ "deleted": name.to_string() }),
-                    &piped::deleted(name),
-                )?;
+                let text = piped::deleted(&name);
+                print_result(common.output, &json!({ "deleted": name.to_string() }), &text)?;
             }
         }
 

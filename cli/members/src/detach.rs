@@ -61,8 +61,7 @@ pub fn main(arguments: &UpArguments) -> anyhow::Result<ExitCode> {
         );
         save_export_choice(data_dir, arguments.export_choice())?;
 
-        let preposition = piped::with_data_folder();
-        outln!("lote is already up {preposition} {}", data_dir.display());
+        outln!("lote is already up {} {}", piped::with_data_folder(), data_dir.display());
         print_export_choice(arguments.export_choice());
         hidden_queue::point_out();
         return Ok(ExitCode::SUCCESS);

@@ -36,8 +36,7 @@ pub fn main(arguments: DownArguments) -> anyhow::Result<ExitCode> {
             check_nothing_runs(&data_dir)?;
             remote::stop_remaining(&data_dir);
         }
-        let preposition = piped::with_data_folder();
-        outln!("lote is not running {preposition} {}", data_dir.display());
+        outln!("lote is not running {} {}", piped::with_data_folder(), data_dir.display());
         return Ok(ExitCode::SUCCESS);
     };
 

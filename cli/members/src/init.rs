@@ -5,6 +5,7 @@ use crate::locked_data_dir::LockedDataDir;
 use crate::saved_membership::{self, SavedCoordinator};
 use anyhow::{bail, ensure};
 use clap::builder::{PathBufValueParser, TypedValueParser};
+use lote_client::common_options::print_json_value;
 use lote_client::data_dir;
 use lote_coordinator::join::authority::hex;
 use lote_coordinator::join::message::check_name;
@@ -61,15 +62,12 @@ pub fn main(arguments: InitArguments) -> anyhow::Result<ExitCode> {
 
     let authority = hex(&saved.authority.fingerprint()?);
     match arguments.output {
-        OutputFormat::Json => outln!(
-            "{}",
-            serde_json::to_string_pretty(&json!({
-                "clusterId": saved.cluster_id,
-                "name": saved.name,
-                "dataDir": data_dir.path(),
-                "authority": authority,
-            }))?
-        ),
+        OutputFormat::Json => print_json_value(&json!({
+            "clusterId": saved.cluster_id,
+            "name": saved.name,
+            "dataDir": data_dir.path(),
+            "authority": authority,
+        }))?,
         OutputFormat::Text => {
             if was_embedded {
                 outln!(

@@ -3,8 +3,7 @@
 
 use anyhow::{Context, bail};
 use lote_coordinator::replication::recover::{Recovery, force_single};
-use lote_terminal::outln;
-use lote_terminal::output::OutputFormat;
+use lote_terminal::output::{OutputFormat, print_result};
 use serde_json::json;
 use std::path::PathBuf;
 use std::process::ExitCode;
@@ -43,12 +42,7 @@ pub fn main(arguments: RecoverArguments) -> anyhow::Result<ExitCode> {
 
     let recovery =
         force_single(&folder).with_context(|| format!("could not recover {}", folder.display()))?;
-    match arguments.output {
-        OutputFormat::Json => {
-            outln!("{}", serde_json::to_string_pretty(&render_json(&recovery))?)
-        }
-        OutputFormat::Text => outln!("{}", render_text(&recovery)),
-    }
+    print_result(arguments.output, &render_json(&recovery), &render_text(&recovery))?;
     Ok(ExitCode::SUCCESS)
 }
 

@@ -448,11 +448,8 @@ fn run_command(command: LoteCommand, slurm: ExternalSubcommands) -> anyhow::Resu
         LoteCommand::Completion { shell } => {
             let mut script = Vec::new();
             clap_complete::generate(shell, &mut help::command(), "lote", &mut script);
-            Output::Stdout.print(&format!(
-                "{}{}",
-                String::from_utf8_lossy(&script),
-                name_completion::script(shell)
-            ));
+            Output::Stdout.print(&String::from_utf8_lossy(&script));
+            Output::Stdout.print(name_completion::script(shell));
             Ok(ExitCode::SUCCESS)
         }
         LoteCommand::Slurm { words: argv } => slurm(&argv).with_context(|| {

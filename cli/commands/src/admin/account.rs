@@ -5,12 +5,12 @@ use crate::piped;
 use anyhow::{Context, ensure};
 use lote_api::accounts::{AccountKeys, AccountList, AccountSummary, NewAccount, NewKey};
 use lote_client::Client;
-use lote_client::common_options::{ClientOptions, client, print_json_value};
+use lote_client::common_options::{ClientOptions, client};
 use lote_client::data_dir::{self, CA_FILE, write_gitignore};
 use lote_client::env_file::{self, ClientEndpoints, ENV_FILE, format_env};
 use lote_client::private_file::write_private;
+use lote_terminal::note;
 use lote_terminal::output::{self, OutputFormat, one_line, print_result, table};
-use lote_terminal::{note, outln};
 use serde::Deserialize;
 use serde_json::{Value, json};
 use std::path::{Path, PathBuf};
@@ -145,11 +145,8 @@ pub fn main(command: AccountCommand) -> anyhow::Result<ExitCode> {
                 client(&common)?
                     .delete(&format!("/lote/accounts/{}", lote_client::encode_segment(&name)))
                     .await?;
-                print_result(
-                    common.output,
-                    &json!({ "removed": name }),
-                    &piped::account_removed(name),
-                )?;
+                let text = piped::account_removed(&name);
+                print_result(common.output, &json!({ "removed": name }), &text)?;
                 return Ok(ExitCode::SUCCESS);
             }
         };
@@ -173,12 +170,8 @@ pub fn main(command: AccountCommand) -> anyhow::Result<ExitCode> {
                     let mark = if key.is_newest { "newest" } else { "" };
                     vec![key.id, mark.to_owned()]
                 });
-                match common.output {
-                    OutputFormat::Json => print_json_value(&response)?,
-                    OutputFormat::Text => {
-                        outln!("{}", table(&["KEY", ""], &rows.collect::<Vec<_>>()))
-                    }
-                }
+                let text = table(&["KEY", ""], &rows.collect::<Vec<_>>());
+                print_result(common.output, &response, &text)?;
             }
             AccountKeyCommand::Remove { id, common } => {
                 client(&common)?

@@ -90,11 +90,8 @@ pub async fn main(command: AccountTokenCommand) -> anyhow::Result<ExitCode> {
         }
         AccountTokenCommand::Revoke { name, common } => {
             client(&common)?.delete(&format!("/lote/access/{}", encode_segment(&name))).await?;
-            output::print_result(
-                common.output,
-                &json!({ "revoked": name }),
-                &piped::token_revoked(name),
-            )?;
+            let text = piped::token_revoked(&name);
+            output::print_result(common.output, &json!({ "revoked": name }), &text)?;
         }
     }
 

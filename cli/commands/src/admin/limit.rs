@@ -148,11 +148,8 @@ pub fn main(command: LimitCommand) -> anyhow::Result<ExitCode> {
             }
             LimitCommand::Remove { name, common } => {
                 client(&common)?.delete(&format!("/lote/limits/{}", encode_segment(&name))).await?;
-                output::print_result(
-                    common.output,
-                    &json!({ "removed": name }),
-                    &piped::limit_removed(name),
-                )?;
+                let text = piped::limit_removed(&name);
+                output::print_result(common.output, &json!({ "removed": name }), &text)?;
             }
         }
 

@@ -9,12 +9,12 @@ use lote_api::members::{
 use lote_api::states::MemberState;
 use lote_api::status::shared_mark;
 use lote_client::Client;
-use lote_client::common_options::{ClientOptions, client, print_json_value};
+use lote_client::common_options::{ClientOptions, client};
 use lote_client::find_members::{
     DRAIN_POLL_INTERVAL, find, members, prefer_workers, request_maintenance, role_and_state,
 };
 use lote_terminal::output::{self, OutputFormat, TableColumn, one_line, or_dash};
-use lote_terminal::{errln, note, outln};
+use lote_terminal::{errln, note};
 use lote_types::model::{MemberRole, TokenId};
 use lote_types::parse::duration::Seconds;
 use serde::Deserialize;
@@ -175,13 +175,9 @@ pub fn token(command: JoinTokenCommand) -> anyhow::Result<ExitCode> {
                 let created: Value =
                     serde_json::from_slice(&client(&common)?.post("/lote/tokens", &body).await?)?;
 
-                match common.output {
-                    OutputFormat::Json => print_json_value(&created)?,
-                    // Print only the token, so that a script can capture it.
-                    OutputFormat::Text => {
-                        outln!("{}", CreatedJoinToken::deserialize(&created)?.token)
-                    }
-                }
+                // Print only the token, so that a script can capture it.
+                let token = CreatedJoinToken::deserialize(&created)?.token;
+                output::print_result(common.output, &created, &token)?;
             }
             JoinTokenCommand::List { common } => {
                 let listing = client(&common)?.get("/lote/tokens").await?;
@@ -218,10 +214,8 @@ pub fn token(command: JoinTokenCommand) -> anyhow::Result<ExitCode> {
             }
             JoinTokenCommand::Revoke { id, common } => {
                 client(&common)?.delete(&format!("/lote/tokens/{id}")).await?;
-                match common.output {
-                    OutputFormat::Json => print_json_value(&json!({ "revoked": id.to_string() }))?,
-                    OutputFormat::Text => outln!("{}", piped::token_revoked(id)),
-                }
+                let answer = json!({ "revoked": id.to_string() });
+                output::print_result(common.output, &answer, &piped::token_revoked(id))?;
             }
         }
 
@@ -330,11 +324,7 @@ async fn remove(common: &ClientOptions, host: &str, force: bool) -> anyhow::Resu
         response = json!(MemberRemoval { removed, revoked_token, ..MemberRemoval::default() });
     }
 
-    match common.output {
-        OutputFormat::Json => print_json_value(&response)?,
-        OutputFormat::Text => outln!("{}", describe_removal(host, &peer, &removal)),
-    }
-    Ok(())
+    output::print_result(common.output, &response, &describe_removal(host, &peer, &removal))
 }
 
 fn describe_removal(host: &str, peer: &str, removal: &MemberRemoval) -> String {

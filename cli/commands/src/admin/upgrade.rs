@@ -3,9 +3,8 @@
 
 use lote_api::status::{ClusterStatus, PATH};
 use lote_api::upgrade::{BlockingCoordinator, UpgradeStatus};
-use lote_client::common_options::{ClientOptions, choose_wording, client, print_json_value};
-use lote_terminal::outln;
-use lote_terminal::output::OutputFormat;
+use lote_client::common_options::{ClientOptions, choose_wording, client};
+use lote_terminal::output::print_result;
 use serde_json::json;
 use std::process::ExitCode;
 
@@ -45,12 +44,8 @@ pub fn main(command: UpgradeCommand) -> anyhow::Result<ExitCode> {
         }
 
         let status: ClusterStatus = client.fetch(PATH).await?;
-        match common.output {
-            OutputFormat::Json => print_json_value(&json!(status.version))?,
-            OutputFormat::Text => {
-                outln!("the cluster is at version {}", describe_version(&status))
-            }
-        }
+        let text = format!("the cluster is at version {}", describe_version(&status));
+        print_result(common.output, &json!(status.version), &text)?;
         Ok(ExitCode::SUCCESS)
     })?
 }

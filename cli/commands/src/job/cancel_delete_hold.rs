@@ -288,10 +288,7 @@ async fn apply_to_each(
                 exit_code = ExitCode::FAILURE;
                 match error_code(&error) {
                     "JobNotFound" => note!("there is no job {job}"),
-                    _ => {
-                        let reason = api_error::format_error(&error);
-                        note!("job {}: {reason}", labels::label(&job));
-                    }
+                    _ => note!("job {}: {}", labels::label(&job), api_error::format_error(&error)),
                 }
                 CodedMessage::from_error(&error).about_job(&job).report_as_error(output);
             }

@@ -69,9 +69,6 @@ pub async fn main(arguments: &JobSignalArguments) -> anyhow::Result<()> {
         "no task of job {label} is running; `lote job tasks {id}` shows the state of each task"
     );
 
-    output::print_result(
-        common.output,
-        &json!({ "tasks": count }),
-        &piped::signal_sent(count, label),
-    )
+    let text = piped::signal_sent(count, label);
+    output::print_result(common.output, &json!({ "tasks": count }), &text)
 }

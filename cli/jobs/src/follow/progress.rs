@@ -71,8 +71,7 @@ pub async fn wait_for_each(client: &Client, jobs: &[String], output: OutputForma
             Ok(WaitOutcome::Failed) => code = ExitCode::FAILURE,
             Ok(WaitOutcome::Interrupted) => return ExitCode::from(INTERRUPTED_EXIT_CODE),
             Err(error) => {
-                let reason = api_error::format_error(&error);
-                note!("job {}: {reason}", labels::label(job));
+                note!("job {}: {}", labels::label(job), api_error::format_error(&error));
                 CodedMessage::from_error(&error).about_job(job).report_as_error(output);
                 code = ExitCode::FAILURE;
             }
