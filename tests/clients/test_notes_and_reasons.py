@@ -89,6 +89,15 @@ def test_a_corrected_command_is_shown(ann):
     assert show(ann, "typo")["overview"]["command"] == "echo hello"
 
 
+def test_a_child_that_was_not_waited_for_counts_as_used_time(ann, gate):
+    busy = "ulimit -t 1; while :; do :; done"
+    start(ann, "parent", "--shell", f"'({busy}) & echo $! >child; exec {gate.wait}'")
+    wait_for("the zombie", lambda: ") Z " in ann("cat /proc/$(cat child)/stat || true"))
+    used_ms = re.search(r'"cpu_?[mM]s": (\d+)', ann("lote inspect task parent 1 --output json"))[1]
+    child_ticks = sum(map(int, ann("cut -d' ' -f14,15 /proc/$(cat child)/stat").split()))
+    assert int(used_ms) >= child_ticks * 10 > 100
+
+
 def test_unusual_surroundings_and_arguments(ann):
     assert "machine" in ann("env -u HOME lote pool list")
     assert "is larger than" in ann("truncate -s 1025M ~/env; ulimit -d 900000; lote submit --env-file ~/env true", 1)
