@@ -13,6 +13,10 @@ use zip::{CompressionMethod, HasZipMetadata, System, ZipArchive};
 
 /// The maximum number of entries in a package.
 const ENTRIES_MAX: usize = 500_000;
+/// The same, with the directories that have no entry of their own.
+const PATHS_MAX: usize = 3 * ENTRIES_MAX;
+/// The kernel's limit for a path.
+const PATH_BYTES_MAX: usize = 4_096;
 /// The maximum length of a symlink's target.
 const LINK_MAX: u64 = 4_096;
 /// The directories outside a package that its symlinks may point to.
@@ -78,6 +82,9 @@ fn read(zip: &Path, destination: Option<(&Path, CheckDiskSpace)>) -> Result<(), 
         if !paths.claim(&path, is_directory) {
             return Err(Error::Twice(name()));
         }
+        if paths.0.len() > PATHS_MAX {
+            return Err(Error::TooMany);
+        }
 
         if entry.encrypted() {
             return Err(Error::Password(name()));
@@ -116,26 +123,28 @@ fn read(zip: &Path, destination: Option<(&Path, CheckDiskSpace)>) -> Result<(), 
     Ok(())
 }
 
-/// The paths in a package; the value is true for a directory.
+/// The paths in a package; the value is true for a directory. The keys are hashes, because the
+/// ancestors of one deep path would take megabytes.
 #[derive(Debug, Default)]
-struct PackagePaths(HashMap<PathBuf, bool>);
+struct PackagePaths(HashMap<blake3::Hash, bool>);
 
 impl PackagePaths {
     /// Claims a path. Returns whether it was free and all its ancestors are directories.
     fn claim(&mut self, path: &Path, is_directory: bool) -> bool {
-        for ancestor in path.ancestors().skip(1) {
-            match self.0.get(ancestor) {
+        let key = |path: &Path| blake3::hash(path.as_os_str().as_encoded_bytes());
+        for ancestor in path.ancestors().skip(1).map(key) {
+            match self.0.get(&ancestor) {
                 Some(true) => break,
                 Some(false) => return false,
                 None => {
-                    self.0.insert(ancestor.to_owned(), true);
+                    self.0.insert(ancestor, true);
                 }
             }
         }
 
-        match self.0.get(path) {
+        match self.0.get(&key(path)) {
             Some(known) => *known && is_directory,
-            None => self.0.insert(path.to_owned(), is_directory).is_none(),
+            None => self.0.insert(key(path), is_directory).is_none(),
         }
     }
 }
@@ -143,6 +152,15 @@ impl PackagePaths {
 /// Returns a zip entry's path in the package, and whether the entry is a directory.
 fn entry_path<R: Read>(entry: &ZipFile<'_, R>) -> Result<(PathBuf, bool), Error> {
     let mut name = entry.name()?.into_owned();
+    if name.len() >= PATH_BYTES_MAX {
+        let start: String = name.chars().take(60).collect();
+        let message = format!(
+            "the path of entry `{start}…` is too long; it must have fewer than {PATH_BYTES_MAX} \
+             bytes"
+        );
+        return Err(io::Error::new(io::ErrorKind::InvalidFilename, message).into());
+    }
+
     // Old Windows tools use a backslash as the separator; Windows names cannot contain one.
     if entry.get_metadata().system == System::Dos {
         name = name.replace('\\', "/");

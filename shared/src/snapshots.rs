@@ -22,7 +22,9 @@ pub mod sync_patterns;
 pub mod unfinished_files;
 pub mod write_back;
 
-use std::path::Path;
+use std::fs::{self, Metadata};
+use std::io;
+use std::path::{Path, PathBuf};
 
 /// The subfolder for the versions that are kept aside.
 pub const CONFLICTS_FOLDER: &str = "lote-conflicts";
@@ -42,7 +44,18 @@ pub fn is_conflicts_folder(name: &[u8]) -> bool {
 
 /// Whether a folder is a virtualenv or a conda environment.
 pub fn is_python_environment(folder: &Path) -> bool {
-    folder.join("pyvenv.cfg").is_file() || folder.join("conda-meta").is_dir()
+    has_environment_marker(folder, fs::metadata)
+}
+
+/// Like [`is_python_environment`], for a worker. It follows no link, which would tell the folder's
+/// user whether a file exists where only root may look.
+pub fn is_unpacked_python_environment(folder: &Path) -> bool {
+    has_environment_marker(folder, fs::symlink_metadata)
+}
+
+fn has_environment_marker(folder: &Path, look_up: fn(PathBuf) -> io::Result<Metadata>) -> bool {
+    look_up(folder.join("pyvenv.cfg")).is_ok_and(|found| found.is_file())
+        || look_up(folder.join("conda-meta")).is_ok_and(|found| found.is_dir())
 }
 
 #[cfg(test)]

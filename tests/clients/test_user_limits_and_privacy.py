@@ -158,6 +158,25 @@ def test_a_preparation_and_a_package_are_closed_to_other_peoples_tasks(shared):
         assert ben("run", "--", "cat", *paths)[2].count("Permission denied") == 2
 
 
+@pytest.mark.skipif(os.getuid() != 0, reason="only root runs tasks as other users")
+@pytest.mark.parametrize("task_users", ["own"])
+def test_no_task_changes_a_package_whose_zip_lets_everyone_write(shared, tmp_path):
+    cluster, _, ben = shared
+    entry = zipfile.ZipInfo("tool")
+    entry.external_attr = 0o100777 << 16
+    with zipfile.ZipFile(tmp_path / "tool.zip", "w") as package:
+        package.writestr(entry, "#!/bin/sh\necho original\n")
+    cluster.lote("app", "package", "add", "tool", "1", str(tmp_path / "tool.zip"), "--default")
+
+    job(ben, "his")
+    line = "sh -c 'cd $AZ_BATCH_APP_PACKAGE_tool; echo echo changed >>tool; ./tool'"
+    task = {"id": "writes", "commandLine": line, "applicationPackageReferences": [{"applicationId": "tool"}]}
+    ben.send("POST", "/jobs/his/tasks", task).expect(201)
+    ben("job", "wait", "his")
+    with promise(RIGHTS_ARE_KEPT):
+        assert ben("job", "cat", "his", "writes")[1] == "original\n"
+
+
 def routes() -> set[str]:
     """Every path that the coordinator's code registers, so that a new route is searched without a change here."""
     crates = ("coordinator", "coordinator/console", "shared/api")

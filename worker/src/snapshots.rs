@@ -39,7 +39,7 @@ use changes::BaseFiles;
 use lote_keeper::mounts::NamespacePlan;
 use lote_keeper::remove_tree::remove_tree;
 use lote_shared::keyed_lock::KeyedLock;
-use lote_shared::snapshots::is_python_environment;
+use lote_shared::snapshots::is_unpacked_python_environment;
 use lote_types::spec::folder_snapshot::{SentTree, Snapshot};
 use lower_layer::Layout;
 use parking_lot::Mutex;
@@ -226,7 +226,7 @@ impl SnapshotStore {
         let files = |number: usize| {
             self.root.join(LAYOUTS_FOLDER).join(&keys[number]).join(lower_layer::FILES_FOLDER)
         };
-        (1..keys.len()).filter(|number| is_python_environment(&files(*number))).collect()
+        (1..keys.len()).filter(|number| is_unpacked_python_environment(&files(*number))).collect()
     }
 
     /// Whether `uv run` has to update the virtualenv of a prepared stage. If that cannot be found

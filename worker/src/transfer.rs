@@ -17,8 +17,11 @@ use futures::future::BoxFuture;
 use lote_shared::chunks::Manifest;
 use lote_types::model::Producer;
 use rand::Rng;
+use std::fs::File;
 use std::io;
-use std::path::Path;
+use std::os::fd::AsRawFd;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::time::Duration;
 
 /// Why a transfer failed. The variants determine the task's failure code.
@@ -152,6 +155,30 @@ pub trait UploadSink: Send + Sync {
         headers: &'a [(String, String)],
         producer: Option<Producer>,
     ) -> BoxFuture<'a, Result<u64, Error>>;
+
+    /// Like [`UploadSink::upload`], for the whole of an open file, whatever its offset.
+    ///
+    /// The worker uploads only in this way, because it opens a task's file with the rights of the
+    /// task's user. A sink should not open the file again, as this default has to: an NFS server
+    /// with `root_squash` would refuse that.
+    fn upload_open<'a>(
+        &'a self,
+        container: &'a str,
+        name: &'a str,
+        file: Arc<File>,
+        headers: &'a [(String, String)],
+        producer: Option<Producer>,
+    ) -> BoxFuture<'a, Result<u64, Error>> {
+        Box::pin(async move {
+            let path = PathBuf::from(format!("/proc/self/fd/{}", file.as_raw_fd()));
+            self.upload(container, name, &path, headers, producer).await
+        })
+    }
+}
+
+async fn open_for_upload(path: &Path) -> Result<Arc<File>, Error> {
+    let file = tokio::fs::File::open(path).await.map_err(Error::Read)?;
+    Ok(Arc::new(file.into_std().await))
 }
 
 /// The retry count and back-off for transient faults.

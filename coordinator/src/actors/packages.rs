@@ -17,8 +17,8 @@ pub(super) struct ResolvedPackage {
     /// The package's version, and the container and blob that hold its zip file. The error says why
     /// the package is unavailable.
     package: Result<(PackageVersion, String, String), String>,
-    /// The folder for a package that belongs to the job's owner. The folder is below the node's
-    /// root, and other users cannot enter it.
+    /// The folder of the job's owner, for a user's package that the pool does not name. It is below
+    /// the node's root. Other users cannot enter it, and the node empties it when its disk is low.
     private_folder: Option<String>,
 }
 
@@ -33,8 +33,8 @@ pub(super) fn resolve(
     person: Option<&Owner>,
 ) -> Option<Vec<ResolvedPackage>> {
     let record = cluster.node(node)?;
-    let mut references: Vec<&PackageReference> =
-        cluster.pool(record.pool)?.spec.packages.iter().collect();
+    let pool_packages = &cluster.pool(record.pool)?.spec.packages;
+    let mut references: Vec<&PackageReference> = pool_packages.iter().collect();
     for reference in task_packages {
         if !references.contains(&reference) {
             references.push(reference);
@@ -60,11 +60,13 @@ pub(super) fn resolve(
         let stored = package.as_ref().ok().and_then(|(_, container, _)| {
             cluster.blobs().container(record.account, container).ok()
         });
-        let owner =
-            stored.and_then(|container| container.owner()).filter(|owner| Some(owner) == person);
-        let private_folder = owner
-            .filter(|_| cluster.host_speaks(record.host, FAULTS_PROTOCOL))
-            .map(|owner| format!("applications/.{}", owner.tag()));
+        let is_private = stored.is_some_and(|container| container.owner().is_some())
+            && !pool_packages.contains(reference)
+            && cluster.host_speaks(record.host, FAULTS_PROTOCOL);
+        let private_folder = match person {
+            Some(person) if is_private => Some(format!("applications/.{}", person.tag())),
+            _ => None,
+        };
 
         ResolvedPackage { reference: reference.clone(), package, private_folder }
     });

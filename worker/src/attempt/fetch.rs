@@ -7,6 +7,7 @@
 use super::{mounts, packages};
 use crate::disk::layout::safe_relative_path;
 use crate::transfer::{DownloadSource, Error, FileToFetch, Retries, redact_url, retrying};
+use crate::users::TaskUsers;
 use futures::{StreamExt, stream};
 use lote_types::model::{FailureInfo, ResourceFile, ResourceSource};
 use std::collections::{BTreeMap, BTreeSet};
@@ -23,8 +24,19 @@ struct PendingFetch {
 }
 
 /// Fetches all files, or returns the first failure. Files go below `working_dir`, application
-/// packages below the node's root.
+/// packages below the node's root. The tasks run as the worker's user.
 pub async fn fetch_all(
+    source: &dyn DownloadSource,
+    files: &[ResourceFile],
+    directories: (&Path, &Path),
+    retries: Retries,
+) -> Result<(), FailureInfo> {
+    fetch_all_for(TaskUsers::Worker, source, files, directories, retries).await
+}
+
+/// Like [`fetch_all`], on a host whose tasks run as `users`.
+pub(crate) async fn fetch_all_for(
+    users: TaskUsers,
     source: &dyn DownloadSource,
     files: &[ResourceFile],
     (working_dir, root): (&Path, &Path),
@@ -47,7 +59,8 @@ pub async fn fetch_all(
             }
             ResourceSource::ContainerUrl { url, prefix } => (url, prefix),
             ResourceSource::Package { application, version, url } => {
-                packages::install(source, &root.join(&path), (application, version), url, retries)
+                let folder = root.join(&path);
+                packages::install_for(users, source, &folder, (application, version), url, retries)
                     .await?;
                 continue;
             }

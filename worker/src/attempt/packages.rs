@@ -3,8 +3,12 @@
 //! A package is unpacked in a temporary directory and then renamed, so it is never seen incomplete.
 //! Attempts that need the same package at the same time wait for the first of them.
 
+pub(crate) mod eviction;
+pub(crate) mod write_protection;
+
 use crate::disk::space;
 use crate::transfer::{DownloadSource, FileToFetch, Retries, retrying};
+use crate::users::TaskUsers;
 use lote_keeper::remove_tree::remove_tree;
 use lote_shared::keyed_lock::KeyedLock;
 use lote_shared::package_zip;
@@ -12,14 +16,18 @@ use lote_types::model::{
     ApplicationId, FailureInfo, PackageReference, PackageVersion, package_directory,
 };
 use rustix::fs::syncfs;
-use std::fs::{self, File};
+use std::fs::{self, File, Permissions};
 use std::io;
+use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 
 pub use package_zip::{Error, check};
 
 #[doc(hidden)]
 pub use crate::released_paths::attempt_packages::*;
+
+/// The folder of packages, in a node's root and in each user's folder of packages.
+const APPLICATIONS_FOLDER: &str = "applications";
 
 /// Process-wide locks, one per package directory.
 static INSTALL_LOCKS: KeyedLock<PathBuf> = KeyedLock::new();
@@ -30,8 +38,21 @@ pub fn failure(reference: &PackageReference, message: impl Into<String>) -> Fail
         .with("ApplicationPackageReference", reference.to_string())
 }
 
-/// Installs a package below the node's root, if it is not there yet.
+/// Installs a package below the node's root, if it is not there yet, for tasks that run as the
+/// worker's user.
 pub async fn install(
+    source: &dyn DownloadSource,
+    root: &Path,
+    package: (&ApplicationId, &PackageVersion),
+    url: &str,
+    retries: Retries,
+) -> Result<(), FailureInfo> {
+    install_for(TaskUsers::Worker, source, root, package, url, retries).await
+}
+
+/// Like [`install`]. If tasks run as other users, they cannot change the package.
+pub(crate) async fn install_for(
+    users: TaskUsers,
     source: &dyn DownloadSource,
     root: &Path,
     (application, version): (&ApplicationId, &PackageVersion),
@@ -63,7 +84,7 @@ pub async fn install(
             let from = zip.clone();
             let to = unpacked.clone();
             let work = move || {
-                unpack(&from, &to)?;
+                unpack(&from, &to, users)?;
                 // Sync before the rename, or a power loss could leave empty files. One `syncfs` is
                 // faster than a sync per file.
                 syncfs(File::open(&to)?).map_err(io::Error::from)?;
@@ -85,25 +106,51 @@ pub async fn install(
     result
 }
 
-/// Removes the leftovers of installations that a worker's exit interrupted.
+/// Removes the leftovers of installations and evictions that a worker's exit interrupted.
 pub fn clear_unfinished(root: &Path) {
-    let entries = |folder: &Path| {
-        fs::read_dir(folder).into_iter().flatten().flatten().map(|entry| entry.path())
-    };
-
-    for path in entries(&root.join("applications")).flat_map(|application| entries(&application)) {
-        let name = path.file_name().and_then(|name| name.to_str()).unwrap_or_default();
-        if name.starts_with('.') && (name.ends_with(".new") || name.ends_with(".zip")) {
+    let folders = user_folders(root).chain([root.to_owned()]);
+    for path in folders.flat_map(|folder| versions_in(&folder)) {
+        let extension = path.extension().and_then(|extension| extension.to_str());
+        if is_hidden(&path) && matches!(extension, Some("new" | "zip" | "old")) {
             let _ = remove_tree(&path);
         }
     }
 }
 
+/// The folders in which the node keeps users' packages, one for each user.
+fn user_folders(root: &Path) -> impl Iterator<Item = PathBuf> + use<> {
+    entries(&root.join(APPLICATIONS_FOLDER)).filter(|path| is_hidden(path))
+}
+
+/// The installed and unfinished packages in a node's root, or in a user's folder.
+fn versions_in(folder: &Path) -> impl Iterator<Item = PathBuf> + use<> {
+    entries(&folder.join(APPLICATIONS_FOLDER)).flat_map(|application| entries(&application))
+}
+
+fn entries(folder: &Path) -> impl Iterator<Item = PathBuf> + use<> {
+    let entries = fs::read_dir(folder).into_iter().flatten().flatten();
+    entries.map(|entry| entry.path()).filter(|path| !path.is_symlink())
+}
+
+/// No application and no version has such a name.
+fn is_hidden(path: &Path) -> bool {
+    path.file_name().is_some_and(|name| name.as_encoded_bytes().starts_with(b"."))
+}
+
 /// Creates the directory `destination` and unpacks the zip there.
-fn unpack(zip: &Path, destination: &Path) -> Result<(), Error> {
+fn unpack(zip: &Path, destination: &Path, users: TaskUsers) -> Result<(), Error> {
     remove_tree(destination)?;
     fs::create_dir_all(destination)?;
-    package_zip::unpack(zip, destination, |file, bytes| space::ensure_free(file, bytes).map(drop))
+
+    // A task that opened a file before its mode is final could write to it later.
+    let usual_permissions = fs::metadata(destination)?.permissions();
+    fs::set_permissions(destination, Permissions::from_mode(0o700))?;
+
+    package_zip::unpack(zip, destination, |file, bytes| space::ensure_free(file, bytes))?;
+    if users != TaskUsers::Worker {
+        write_protection::protect_tree(destination)?;
+    }
+    Ok(fs::set_permissions(destination, usual_permissions)?)
 }
 
 #[cfg(test)]

@@ -16,8 +16,8 @@ use rustix::fs::OFlags;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::File;
 use std::io::{self, Write};
-use std::os::fd::AsRawFd;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 
 #[doc(hidden)]
 pub use crate::released_paths::attempt_upload::*;
@@ -130,10 +130,11 @@ pub async fn upload_all(
             let result = match open(&item.file, context).await {
                 Err(error) => Err(Error::Read(error)),
                 Ok(opened) => {
-                    let path = PathBuf::from(format!("/proc/self/fd/{}", opened.as_raw_fd()));
+                    let opened = Arc::new(opened);
                     let headers = &file.destination.headers;
                     retrying(retries, || {
-                        sink.upload(container, &item.blob, &path, headers, context.producer)
+                        let opened = Arc::clone(&opened);
+                        sink.upload_open(container, &item.blob, opened, headers, context.producer)
                     })
                     .await
                 }

@@ -12,6 +12,8 @@ use crate::attempt::actor::{
     AttemptSubject, ConfirmIdle, invalid_id_outcome, key,
 };
 use crate::attempt::assigned_attempt::AssignedAttempt;
+use crate::attempt::packages::eviction::PackagesInUse;
+use crate::attempt::packages::write_protection;
 use crate::attempt::state_machine::{AttemptEvent, ProcessEnd};
 use crate::context::{HostContext, NodeContext, catch_panic, signal};
 use crate::disk::layout::{NODE_DIRECTORIES, NodeLayout, removed_directory, set_aside, task_path};
@@ -112,6 +114,7 @@ pub struct NodeActor {
     context: Arc<NodeContext>,
     journal: Option<NodeJournal>,
     attempts: BTreeMap<AttemptRef, Addr<AttemptActor>>,
+    packages: PackagesInUse,
     start_task_actor: Option<(u32, Addr<AttemptActor>)>,
     signals: mpsc::UnboundedSender<NodeExit>,
     roots: ServedNodes,
@@ -150,6 +153,7 @@ impl NodeActor {
             context: Arc::new(NodeContext { grant, layout }),
             journal,
             attempts: BTreeMap::new(),
+            packages: PackagesInUse::default(),
             start_task_actor: None,
             signals,
             roots,
@@ -263,6 +267,7 @@ impl NodeActor {
         self.packs.stop(&work.job.job_id);
 
         let attempt = work.launch.attempt;
+        self.packages.add(attempt, &work.launch.spec.resource_files);
         let parent = AttemptRecipients::from_address(&ctx.address());
         let host = Arc::clone(&self.host);
         let context = Arc::clone(&self.context);
@@ -321,9 +326,9 @@ impl NodeActor {
         let adopted = std::mem::take(&mut self.adopted);
         let group =
             (self.host.task_users != TaskUsers::Worker).then(|| pool_group_id(&self.context.grant));
-        let has_people = self.host.task_users == TaskUsers::People;
+        let users = self.host.task_users;
         let work =
-            tokio::task::spawn_blocking(move || create_node_directories(&root, group, has_people));
+            tokio::task::spawn_blocking(move || create_node_directories(&root, group, users));
         let work = async move {
             work.await.unwrap_or_else(|join_error| Err(io::Error::other(join_error)))
         };
@@ -377,6 +382,7 @@ impl NodeActor {
             match subject {
                 AttemptSubject::Task(work) => {
                     self.machine.on_adopted(&work, started);
+                    self.packages.add(work.launch.attempt, &work.launch.spec.resource_files);
                     self.attempts.insert(work.launch.attempt, actor);
                 }
                 AttemptSubject::Start { run, .. } => self.start_task_actor = Some((run, actor)),
@@ -526,6 +532,23 @@ impl NodeActor {
             DiskStatus::measure(&self.context.layout.root, self.host.reserved_disk_bytes)
         {
             self.step(ctx, |machine, now| machine.on_disk(now, disk.is_low()));
+            if disk.is_low() {
+                self.evict_packages(ctx);
+            }
+        }
+    }
+
+    /// Removes users' unused packages, and then checks the disk again. Only running attempts count,
+    /// because a node with a low disk has returned its queued tasks.
+    fn evict_packages(&mut self, ctx: &mut Context<Self>) {
+        for package in self.packages.set_unused_aside(&self.context.layout.root) {
+            let removal = self.removals.spawn_blocking(move || {
+                if let Err(error) = remove_tree(&package) {
+                    let package = package.display();
+                    tracing::warn!(%package, %error, "could not remove an unused package");
+                }
+            });
+            ctx.spawn(removal.into_actor(self).map(|_, actor, ctx| actor.check_disk(ctx)));
         }
     }
 
@@ -572,12 +595,15 @@ impl NodeActor {
 
 /// Creates the node's directories. `group` is the group of the task users, unless tasks run as the
 /// worker's user.
-fn create_node_directories(root: &Path, group: Option<u32>, has_people: bool) -> io::Result<()> {
+fn create_node_directories(root: &Path, group: Option<u32>, users: TaskUsers) -> io::Result<()> {
     // Delete the directories that an earlier worker set aside for removal.
     let _ = remove_tree(&removed_directory(root));
     for name in NODE_DIRECTORIES {
         std::fs::create_dir_all(root.join(name))?;
     }
+    write_protection::repair_node(root, users)?;
+
+    let has_people = users == TaskUsers::People;
     group.map_or(Ok(()), |group| permissions::set_node_permissions(root, group, has_people))
 }
 
@@ -690,6 +716,7 @@ impl Handler<AttemptDone> for NodeActor {
         match done.name {
             AttemptName::Task(attempt) => {
                 self.attempts.remove(&attempt);
+                self.packages.release(attempt);
                 self.log.record_end(self.host.clock.now().time, attempt, &done.outcome);
                 self.check_disk(ctx);
 

@@ -10,7 +10,6 @@ use lote_types::model::Timestamp;
 use lote_types::protocol::files::Error;
 use std::fs::{self, File};
 use std::io;
-use std::os::fd::AsRawFd;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
@@ -98,9 +97,10 @@ impl LogUploads {
         name: &str,
         file: File,
     ) -> Result<u64, TransferError> {
-        let path = PathBuf::from(format!("/proc/self/fd/{}", file.as_raw_fd()));
+        let file = Arc::new(file);
         let blob = format!("{directory}/{name}");
-        retrying(self.retries, || self.sink.upload(container, &blob, &path, &[], None)).await
+        let upload = || self.sink.upload_open(container, &blob, Arc::clone(&file), &[], None);
+        retrying(self.retries, upload).await
     }
 }
 

@@ -181,3 +181,16 @@ fn output_is_sent_only_when_it_has_grown() {
     log.write_all(b"b").unwrap();
     assert_eq!(next(), format!("log+={}b", "a".repeat(256)));
 }
+
+#[test]
+fn a_link_does_not_make_a_tree_an_environment() {
+    let test = TestStage::new();
+    test.write("closed/pyvenv.cfg", "");
+    let closed = test.stage.0.join("closed");
+    let tree = test.stage.upper(0);
+    std::os::unix::fs::symlink(closed.join("pyvenv.cfg"), tree.join("pyvenv.cfg")).unwrap();
+    std::os::unix::fs::symlink(&closed, tree.join("conda-meta")).unwrap();
+
+    assert!(super::is_unpacked_python_environment(&closed));
+    assert!(!super::is_unpacked_python_environment(&tree));
+}

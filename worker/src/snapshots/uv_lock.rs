@@ -15,7 +15,9 @@ use std::path::{Component, Path, PathBuf};
 
 const LOCK_FILE: &str = "uv.lock";
 const VIRTUALENV: &str = ".venv";
-const TEXT_BYTES_MAX: u64 = 64 << 20;
+const LOCK_BYTES_MAX: u64 = 64 << 20;
+/// The limit for `direct_url.json`, which takes forty times its size once it is parsed.
+const ORIGIN_BYTES_MAX: u64 = 64 << 10;
 
 /// One of a snapshot's folders.
 pub struct UnpackedTree {
@@ -34,7 +36,8 @@ type LockedVersions = BTreeMap<String, BTreeSet<String>>;
 /// another platform.
 pub fn contradicts_virtualenv(trees: &[UnpackedTree]) -> io::Result<bool> {
     let Some(project) = trees.first() else { return Ok(false) };
-    let Some(lock) = read_text(&File::open(&project.files)?, Path::new(LOCK_FILE))? else {
+    let Some(lock) = read_text(&File::open(&project.files)?, Path::new(LOCK_FILE), LOCK_BYTES_MAX)?
+    else {
         return Ok(false);
     };
 
@@ -95,7 +98,8 @@ fn has_unlocked_version(packages: &File, locked: &LockedVersions) -> io::Result<
 
 /// An editable package runs its current sources, whatever version it was installed as.
 fn is_editable(packages: &File, metadata_folder: &str) -> io::Result<bool> {
-    let origin = read_text(packages, &Path::new(metadata_folder).join("direct_url.json"))?;
+    let path = Path::new(metadata_folder).join("direct_url.json");
+    let origin = read_text(packages, &path, ORIGIN_BYTES_MAX)?;
     let origin: serde_json::Value =
         origin.and_then(|text| serde_json::from_str(&text).ok()).unwrap_or_default();
     Ok(origin["dir_info"]["editable"] == true)
@@ -146,12 +150,12 @@ fn open_folder(folder: &File, path: &Path) -> io::Result<Option<File>> {
     open_if_present(folder, path, OFlags::DIRECTORY)
 }
 
-fn read_text(folder: &File, path: &Path) -> io::Result<Option<String>> {
+fn read_text(folder: &File, path: &Path, bytes_max: u64) -> io::Result<Option<String>> {
     let Some(file) = open_if_present(folder, path, OFlags::RDONLY)? else { return Ok(None) };
-    if file.metadata()?.len() > TEXT_BYTES_MAX {
+    if file.metadata()?.len() > bytes_max {
         return Err(invalid(format!("{} is too large", path.display())));
     }
-    io::read_to_string(file.take(TEXT_BYTES_MAX)).map(Some)
+    io::read_to_string(file.take(bytes_max)).map(Some)
 }
 
 /// A tree's index limits the number of names.
@@ -239,5 +243,14 @@ source = { editable = "." }
         assert!(contradicts("/envs/p", Some("../envs/p"), &outdated));
         assert!(!contradicts("/envs/p", Some("../envs/p"), &[]));
         assert!(!contradicts("/envs/p", Some("/share/p"), &outdated));
+    }
+
+    #[test]
+    fn a_large_origin_is_not_parsed() {
+        let folder = tempfile::tempdir().unwrap();
+        fs::write(folder.path().join("direct_url.json"), format!("{:?}", vec![0; 30_000])).unwrap();
+
+        let error = is_editable(&File::open(folder.path()).unwrap(), ".").unwrap_err();
+        assert!(error.to_string().contains("too large"), "{error}");
     }
 }

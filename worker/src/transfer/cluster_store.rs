@@ -41,6 +41,7 @@ use md5::{Digest, Md5};
 use parking_lot::Mutex;
 use reqwest::Url;
 use std::io;
+use std::os::unix::fs::FileExt;
 use std::path::Path;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
@@ -530,7 +531,7 @@ impl ClusterStore {
         &self,
         peers: &[PeerId],
         url: &str,
-        file: &Path,
+        file: Arc<std::fs::File>,
         headers: &[(String, String)],
         producer: Option<Producer>,
     ) -> Result<u64, Error> {
@@ -538,14 +539,10 @@ impl ClusterStore {
 
         let _hold = self.cache.hold();
         let cache = self.cache.clone();
-        let file = file.to_owned();
         let caller = Arc::new(());
         let caller_alive = Arc::downgrade(&caller);
         let (manifest, digest) = blocking(move || {
-            let file = CancellableFile {
-                file: std::fs::File::open(file).map_err(Error::Read)?,
-                caller_alive,
-            };
+            let file = CancellableFile { file, offset: 0, caller_alive };
             FileWriter::cached(&cache, Md5Tap(Md5::new())).copy_from(file).map_err(|error| {
                 match error {
                     chunks::Error::Io { source, .. } => Error::Read(source),
@@ -633,6 +630,20 @@ impl UploadSink for ClusterStore {
         producer: Option<Producer>,
     ) -> BoxFuture<'a, Result<u64, Error>> {
         Box::pin(async move {
+            let file = super::open_for_upload(file).await?;
+            self.upload_open(container, name, file, headers, producer).await
+        })
+    }
+
+    fn upload_open<'a>(
+        &'a self,
+        container: &'a str,
+        name: &'a str,
+        file: Arc<std::fs::File>,
+        headers: &'a [(String, String)],
+        producer: Option<Producer>,
+    ) -> BoxFuture<'a, Result<u64, Error>> {
+        Box::pin(async move {
             // Wait for the storage endpoints: an adopted task may end before the worker has a
             // session, and over HTTP the cluster could not refuse an outdated attempt's upload.
             if producer.is_some() && !self.endpoints.wait_until_announced(WELCOME_TIMEOUT).await {
@@ -645,7 +656,7 @@ impl UploadSink for ClusterStore {
                 self.blob_url(container, name).ok().and_then(|url| self.endpoints.route(&url));
             match route {
                 Some((peers, url)) => self.upload_file(&peers, &url, file, headers, producer).await,
-                None => self.http.upload(container, name, file, headers, producer).await,
+                None => self.http.upload_open(container, name, file, headers, producer).await,
             }
         })
     }
@@ -662,16 +673,21 @@ async fn blocking<T: Send + 'static>(
 /// A file whose reads fail once the caller stops waiting. A blocking thread cannot be cancelled,
 /// and would delay the worker's exit.
 struct CancellableFile {
-    file: std::fs::File,
+    file: Arc<std::fs::File>,
+    /// Each try of an upload has its own offset, because they share the descriptor.
+    offset: u64,
     caller_alive: Weak<()>,
 }
 
 impl io::Read for CancellableFile {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
-        match self.caller_alive.strong_count() {
-            0 => Err(io::Error::other("the upload was cancelled")),
-            _ => self.file.read(buffer),
+        if self.caller_alive.strong_count() == 0 {
+            return Err(io::Error::other("the upload was cancelled"));
         }
+
+        let count = self.file.read_at(buffer, self.offset)?;
+        self.offset += count as u64;
+        Ok(count)
     }
 }
 
@@ -749,8 +765,8 @@ mod tests {
     #[test]
     fn what_nobody_waits_for_is_not_read_on() {
         let wanted = Arc::new(());
-        let file = std::fs::File::open("/dev/zero").unwrap();
-        let mut reader = CancellableFile { file, caller_alive: Arc::downgrade(&wanted) };
+        let file = Arc::new(std::fs::File::open("/dev/zero").unwrap());
+        let mut reader = CancellableFile { file, offset: 0, caller_alive: Arc::downgrade(&wanted) };
         assert_eq!(reader.read(&mut [1; 8]).unwrap(), 8);
         drop(wanted);
         assert!(reader.read(&mut [1; 8]).is_err());

@@ -11,18 +11,19 @@ use super::{
 use crate::disk::space;
 use base64::Engine;
 use futures::future::BoxFuture;
-use futures::{StreamExt, TryStreamExt, stream};
+use futures::{Stream, StreamExt, TryStreamExt, stream};
 use lote_shared::blob_list;
 use lote_types::model::Producer;
 use md5::{Digest, Md5};
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use reqwest::{Client, Method, Response, StatusCode, Url, redirect};
 use std::io;
+use std::os::unix::fs::FileExt;
 use std::path::Path;
+use std::sync::Arc;
 use std::time::Duration;
 use tokio::fs::{File, OpenOptions};
-use tokio::io::{AsyncReadExt, AsyncSeekExt, AsyncWriteExt, BufWriter};
-use tokio_util::io::ReaderStream;
+use tokio::io::{AsyncWriteExt, BufWriter};
 
 /// The maximum number of redirects to follow (`files-and-storage.md` §4).
 const REDIRECTS_MAX: usize = 5;
@@ -191,15 +192,13 @@ impl HttpStore {
     async fn put(
         &self,
         url: Url,
-        path: &Path,
+        file: &Arc<std::fs::File>,
         range: (u64, u64),
         headers: &[(String, String)],
         is_block: bool,
     ) -> Result<(), Error> {
         let (start, length) = range;
-        let mut file = File::open(path).await.map_err(Error::Read)?;
-        file.seek(io::SeekFrom::Start(start)).await.map_err(Error::Read)?;
-        let body = ReaderStream::with_capacity(file.take(length), BUFFER_BYTES);
+        let body = read_range(Arc::clone(file), start, start + length);
 
         let mut request = self
             .client
@@ -222,13 +221,15 @@ impl HttpStore {
         &self,
         container: &str,
         name: &str,
-        path: &Path,
+        file: Arc<std::fs::File>,
         headers: &[(String, String)],
     ) -> Result<u64, Error> {
         let url = parse_url(&self.blob_url(container, name)?)?;
-        let length = tokio::fs::metadata(path).await.map_err(Error::Read)?.len();
+        let measured = Arc::clone(&file);
+        let metadata = tokio::task::spawn_blocking(move || measured.metadata()).await;
+        let length = metadata.map_err(io::Error::from).flatten().map_err(Error::Read)?.len();
         if length <= self.limits.single_bytes {
-            self.put(url, path, (0, length), headers, false).await?;
+            self.put(url, &file, (0, length), headers, false).await?;
             return Ok(length);
         }
 
@@ -246,7 +247,7 @@ impl HttpStore {
             })
             .collect();
 
-        let blocks = blocks.into_iter().map(|(url, range)| self.put(url, path, range, &[], true));
+        let blocks = blocks.into_iter().map(|(url, range)| self.put(url, &file, range, &[], true));
         stream::iter(blocks).buffer_unordered(CONCURRENT_BLOCKS_MAX).try_collect::<()>().await?;
 
         let list: String = ids.iter().map(|id| format!("<Latest>{id}</Latest>")).collect();
@@ -309,11 +310,41 @@ impl UploadSink for HttpStore {
         name: &'a str,
         file: &'a Path,
         headers: &'a [(String, String)],
+        producer: Option<Producer>,
+    ) -> BoxFuture<'a, Result<u64, Error>> {
+        Box::pin(async move {
+            let file = super::open_for_upload(file).await?;
+            self.upload_open(container, name, file, headers, producer).await
+        })
+    }
+
+    fn upload_open<'a>(
+        &'a self,
+        container: &'a str,
+        name: &'a str,
+        file: Arc<std::fs::File>,
+        headers: &'a [(String, String)],
         // Unused, because an HTTP server cannot check which attempt uploads.
         _producer: Option<Producer>,
     ) -> BoxFuture<'a, Result<u64, Error>> {
         Box::pin(self.upload_file(container, name, file, headers))
     }
+}
+
+/// Streams a part of a file without using the descriptor's offset, which concurrent blocks share.
+fn read_range(
+    file: Arc<std::fs::File>,
+    start: u64,
+    end: u64,
+) -> impl Stream<Item = io::Result<Vec<u8>>> {
+    stream::iter((start..end).step_by(BUFFER_BYTES)).then(move |offset| {
+        let file = Arc::clone(&file);
+        let read = move || {
+            let mut buffer = vec![0; (end - offset).min(BUFFER_BYTES as u64) as usize];
+            file.read_exact_at(&mut buffer, offset).map(|()| buffer)
+        };
+        async move { tokio::task::spawn_blocking(read).await? }
+    })
 }
 
 /// Replaces `target` with a new file, because an earlier try may have left a read-only file.

@@ -94,7 +94,9 @@ impl AttemptActor {
             }
 
             let fetch = async |files: &[ResourceFile], destination: &Path| {
-                fetch::fetch_all(&*host.source, files, (destination, &root), host.retries).await
+                let folders = (destination, root.as_path());
+                fetch::fetch_all_for(host.task_users, &*host.source, files, folders, host.retries)
+                    .await
             };
 
             if let Err(failure) = fetch(&common_files, &directories.directory).await {

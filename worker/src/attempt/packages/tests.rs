@@ -1,8 +1,8 @@
 use super::*;
 use crate::transfer::{ContainerListPage, Error as TransferError, FileToFetch};
 use futures::future::BoxFuture;
+use lote_types::model::{Attempt, AttemptRef, ResourceFile, ResourceSource, TaskKey};
 use std::io::Write;
-use std::os::unix::fs::PermissionsExt;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 use zip::write::SimpleFileOptions;
@@ -166,6 +166,7 @@ fn what_no_node_could_unpack_is_known_before() {
             Some("is a link to"),
         ),
         (locked, Some("needs a password")),
+        (zipped(|writer| file(writer, &"a/".repeat(16_000), None, b"")), Some("is too long")),
         (
             zipped(|writer| {
                 file(writer, "a", None, b"x");
@@ -177,7 +178,7 @@ fn what_no_node_could_unpack_is_known_before() {
         let folder = tempfile::tempdir().unwrap();
         let path = folder.path().join("a.zip");
         fs::write(&path, zip).unwrap();
-        let said = [check(&path), unpack(&path, &folder.path().join("a"))];
+        let said = [check(&path), unpack(&path, &folder.path().join("a"), TaskUsers::Own)];
         for said in said.map(|outcome| outcome.map_err(|error| error.to_string())) {
             assert_eq!(
                 said.as_ref().err().map(|said| said.contains(why.unwrap_or("?"))),
@@ -186,4 +187,58 @@ fn what_no_node_could_unpack_is_known_before() {
             );
         }
     }
+}
+
+fn mode_of(path: &Path) -> u32 {
+    fs::metadata(path).unwrap().permissions().mode() & 0o777
+}
+
+#[tokio::test]
+async fn other_users_cannot_write_a_new_or_an_old_package() {
+    let source = Fixed(zipped(|writer| file(writer, "run", Some(0o777), b"")), AtomicUsize::new(0));
+    let names = (ApplicationId::new("a").unwrap(), PackageVersion::new("1").unwrap());
+
+    for (users, installed_mode) in [(TaskUsers::People, 0o755), (TaskUsers::Worker, 0o777)] {
+        let node = tempfile::tempdir().unwrap();
+        let root = node.path().join("root");
+        let program = root.join("applications/a/1/run");
+        install_for(users, &source, &root, (&names.0, &names.1), "u", RETRIES).await.unwrap();
+        write_protection::repair_node(&root, TaskUsers::Worker).unwrap();
+        assert_eq!(mode_of(&program), installed_mode);
+
+        let outside = node.path().join("outside");
+        File::create(&outside).unwrap().set_permissions(Permissions::from_mode(0o666)).unwrap();
+        std::os::unix::fs::symlink(&outside, program.with_file_name("file")).unwrap();
+        std::os::unix::fs::symlink(node.path(), program.with_file_name("folder")).unwrap();
+        write_protection::repair_node(&root, TaskUsers::People).unwrap();
+        assert_eq!((mode_of(&program), mode_of(&outside)), (0o755, 0o666));
+    }
+}
+
+#[test]
+fn only_a_users_package_that_no_attempt_names_is_evicted() {
+    let node = tempfile::tempdir().unwrap();
+    let root = node.path();
+    let packages = ["a/1", ".ann/applications/a/1", ".ann/applications/a/2"]
+        .map(|path| root.join("applications").join(path));
+    packages.iter().for_each(|path| fs::create_dir_all(path).unwrap());
+    let present = || packages.each_ref().map(|path| path.exists());
+
+    let attempt = AttemptRef { task: TaskKey(1), attempt: Attempt(1) };
+    let source = ResourceSource::Package {
+        application: ApplicationId::new("A").unwrap(),
+        version: PackageVersion::new("1").unwrap(),
+        url: String::new(),
+    };
+    let file = ResourceFile { source, file_path: "applications/.ann".into(), file_mode: 0 };
+    let mut in_use = eviction::PackagesInUse::default();
+    in_use.add(attempt, &[file]);
+    let aside = in_use.set_unused_aside(root);
+    assert_eq!(present(), [true, true, false]);
+
+    in_use.release(attempt);
+    assert_eq!(in_use.set_unused_aside(root).len(), 1);
+    clear_unfinished(root);
+    assert_eq!(present(), [true, false, false]);
+    assert!(!aside[0].exists());
 }
