@@ -8,6 +8,7 @@
 //! * [`replicas`] makes the second copy of every chunk, and fetches missing chunks.
 //! * [`maintenance`] removes and copies chunks in the background. [`gc`] and [`repair`] decide for
 //!   it, and [`referenced_chunks`] lists the chunks in use.
+//! * [`lost_files`] names the files that a lost chunk belongs to.
 //! * [`sweeper`] drives the removal of detached records.
 //!
 //! Apart from the status file of [`copies_status`], nothing here survives a crash, and nothing
@@ -18,6 +19,7 @@ pub mod container_rights;
 pub mod copies_status;
 pub mod gc;
 pub mod identity_url;
+pub mod lost_files;
 pub mod maintenance;
 pub mod peer_coordinators;
 pub mod quota;

@@ -111,6 +111,8 @@ pub const LONG_CLIENT_TESTS: &[&str] = &[
     "test_blob_others.py",
     "test_storage_command.py::test_a_large_file_continues_where_it_broke_off",
     "test_disk_faults.py::test_what_comes_for_tasks_does_not_fill_the_disk",
+    // This test starts sixteen clusters.
+    "test_lost_files.py::test_a_random_chunk_costs_one_file",
     // These tests need packages, Terraform or workflow engines.
     "test_manual_examples.py::test_python",
     "test_packages.py",

@@ -10,6 +10,7 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
 use indicatif::{ProgressBar, ProgressStyle};
+use lote_api::storage::INCLUDE_ONLY_INTACT;
 use lote_shared::blob_list;
 use lote_shared::sign_in::CoordinatorUrls;
 use reqwest::Method;
@@ -26,6 +27,12 @@ const BLOCK_SIZE: u64 = 16 * 1024 * 1024;
 /// The header that names a copy's source. Callers give a path relative to the account, because the
 /// full URL must name the coordinator that gets the request.
 const COPY_SOURCE_HEADER: &str = "x-ms-copy-source";
+
+/// Makes a listing omit lost content, so that an upload does not skip it as unchanged.
+const ONLY_INTACT: (&str, &str) = ("include", INCLUDE_ONLY_INTACT);
+
+/// The length and any known checksum of each blob, by name.
+type BlobsByName = BTreeMap<String, (u64, Option<BlobFingerprint>)>;
 
 /// The properties of a blob that a container listing returns.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
@@ -176,9 +183,10 @@ impl Client {
         Ok(true)
     }
 
-    /// Lists the ids of a blob's committed and staged blocks. The blob need not exist.
+    /// Lists the ids of a blob's committed and staged blocks, except lost ones. The blob need not
+    /// exist.
     pub async fn block_ids(&self, container: &str, name: &str) -> anyhow::Result<BTreeSet<String>> {
-        let query = [("blocklisttype", "all"), ("comp", "blocklist")];
+        let query = [("blocklisttype", "all"), ("comp", "blocklist"), ONLY_INTACT];
         let list = match self
             .blob_request(Method::GET, &format!("/{container}/{}", encode_path(name)), &query, None)
             .await
@@ -288,13 +296,13 @@ impl Client {
         self.blob_request_with_headers(Method::PUT, &target, &[], None, &headers).await.map(drop)
     }
 
-    /// The blobs of a container by name.
+    /// The blobs of a container by name, except lost ones.
     pub async fn list_blobs(
         &self,
         container: &str,
     ) -> anyhow::Result<BTreeMap<String, BlobFingerprint>> {
-        let blobs =
-            self.list_entries(&format!("/{container}"), &[("restype", "container")]).await?;
+        let query = [("restype", "container"), ONLY_INTACT];
+        let blobs = self.list_entries(&format!("/{container}"), &query).await?;
         let to_entry = |blob: blob_list::ListingEntry| {
             let md5 = STANDARD.decode(blob.md5).ok()?.try_into().ok()?;
             Some((blob.name, BlobFingerprint { length: blob.length, md5 }))
@@ -308,9 +316,27 @@ impl Client {
         &self,
         container: &str,
         prefix: &str,
-    ) -> anyhow::Result<Option<BTreeMap<String, (u64, Option<BlobFingerprint>)>>> {
+    ) -> anyhow::Result<Option<BlobsByName>> {
+        self.list_with_prefix(container, prefix, &[]).await
+    }
+
+    /// Like [`Client::blobs_from`], without the blobs whose content is lost.
+    pub async fn intact_blobs_from(
+        &self,
+        container: &str,
+        prefix: &str,
+    ) -> anyhow::Result<Option<BlobsByName>> {
+        self.list_with_prefix(container, prefix, &[ONLY_INTACT]).await
+    }
+
+    async fn list_with_prefix(
+        &self,
+        container: &str,
+        prefix: &str,
+        options: &[(&str, &str)],
+    ) -> anyhow::Result<Option<BlobsByName>> {
         let query: &[_] = if prefix.is_empty() { &[] } else { &[("prefix", prefix)] };
-        let query = [query, &[("restype", "container")]].concat();
+        let query = [query, options, &[("restype", "container")]].concat();
         let blobs = match self.list_entries(&format!("/{container}"), &query).await {
             Ok(blobs) => blobs,
             Err(error) if error_status(&error) == Some(404) => return Ok(None),

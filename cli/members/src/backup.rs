@@ -10,6 +10,7 @@
 //! content/         the chunks that the state refers to, each named by its content
 //! ```
 
+mod content;
 mod room;
 pub(crate) mod rotation;
 mod schedule;
@@ -17,18 +18,17 @@ mod schedule;
 use crate::locked_data_dir::LockedDataDir;
 use crate::saved_membership::{self, SavedCoordinator};
 use anyhow::{Context, anyhow, bail, ensure};
-use futures::{StreamExt, TryStreamExt};
+use content::{copy_content, fetch_content};
+use lote_api::storage::LostFile;
 use lote_client::api_error::UNKNOWN_ROUTE_CODES;
 use lote_client::common_options::stdout_is_terminal;
-use lote_client::{Client, error_code, is_transient};
+use lote_client::{Client, error_code};
+use lote_coordinator::chunks::lost_files;
 use lote_coordinator::hold_after_restore;
 use lote_coordinator::replication::recover::{read_snapshot, restore as restore_state};
 use lote_core::state::{Cluster, ClusterVersion};
 use lote_keeper::remove_tree::remove_tree;
-use lote_shared::chunks::file_trailer::{self, Seal};
-use lote_shared::chunks::read::{references, references_with_lengths};
-use lote_shared::chunks::store::DiskReservation;
-use lote_shared::chunks::{self, ChunkId, ChunkStore, Manifest};
+use lote_shared::chunks::ChunkStore;
 use lote_shared::clock;
 use lote_terminal::output::OutputFormat;
 use lote_terminal::{errln, note, outln};
@@ -36,21 +36,22 @@ use lote_types::parse::duration::Seconds;
 use room::BackupRoom;
 use schedule::Schedule;
 use serde::{Deserialize, Serialize};
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::fs;
 use std::num::NonZeroUsize;
 use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 use std::sync::Arc;
-use std::time::Duration;
 
-/// The version of the backup layout that this build writes.
-const FORMAT_VERSION: u32 = 1;
+/// The format number of a backup that has all stored files.
+const COMPLETE_FORMAT: u32 = 1;
+/// The format number of a backup that lacks lost files, which earlier releases cannot restore.
+const INCOMPLETE_FORMAT: u32 = 2;
 const SNAPSHOT_FILE: &str = "state.snapshot";
 const CONTENT_DIR: &str = "content";
 const INFO_FILE: &str = "backup.json";
-/// Marker file in an incomplete backup.
+/// Marker file in a backup that is being written.
 const UNFINISHED_FILE: &str = "unfinished";
 /// Small files of the data folder that describe the cluster rather than this machine. Some may be
 /// missing.
@@ -58,12 +59,8 @@ const CLUSTER_FILES: [&str; 4] =
     ["account.json", "cluster.json", "ca.pem", lote_client::data_dir::JOINABLE_FILE];
 /// Size limit for each file in `CLUSTER_FILES`.
 const FILE_BYTES_MAX: u64 = 1024 * 1024;
-/// Maximum number of chunks that are fetched concurrently.
-const CONCURRENT_FETCHES: usize = 8;
-/// How long to retry a chunk that no coordinator sends, because a coordinator may have just died.
-const FETCH_TIMEOUT: Duration = Duration::from_secs(60);
-/// The pause between two tries to fetch a chunk.
-const FETCH_RETRY_DELAY: Duration = Duration::from_secs(1);
+/// How many lost files a message names.
+const NAMED_FILES_MAX: usize = 20;
 
 #[derive(Debug, clap::Args)]
 pub struct BackupArguments {
@@ -101,6 +98,9 @@ pub struct RestoreArguments {
     /// Data folder to make; it must not exist, or be empty.
     #[arg(long)]
     data_dir: PathBuf,
+    /// Restore everything else if stored files are damaged or missing in the backup
+    #[arg(long)]
+    allow_lost_files: bool,
     #[arg(long, value_enum, default_value_t)]
     output: OutputFormat,
 }
@@ -119,6 +119,36 @@ struct BackupInfo {
     chunks: u64,
     /// BLAKE3 of each file in hex, by name.
     files: BTreeMap<String, String>,
+    /// The stored files of which the backup lacks a chunk.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    lost_files: Vec<LostFile>,
+}
+
+impl BackupInfo {
+    fn is_complete(&self) -> bool {
+        self.lost_files.is_empty()
+    }
+
+    /// Why the backup counts as failed, although it was made.
+    fn failure(&self) -> Option<String> {
+        if self.is_complete() {
+            return None;
+        }
+        Some(format!(
+            "the backup is incomplete, because the cluster has lost these files: {}; upload them \
+             again, or delete them",
+            name_files(&self.lost_files)
+        ))
+    }
+}
+
+/// Names the first of these files, and counts the others.
+pub(crate) fn name_files(files: &[LostFile]) -> String {
+    let mut names: Vec<_> = files.iter().take(NAMED_FILES_MAX).map(ToString::to_string).collect();
+    if files.len() > names.len() {
+        names.push(format!("and {} more", files.len() - names.len()));
+    }
+    names.join(", ")
 }
 
 pub fn backup(arguments: BackupArguments) -> anyhow::Result<ExitCode> {
@@ -140,14 +170,20 @@ pub fn backup(arguments: BackupArguments) -> anyhow::Result<ExitCode> {
         Some(period) => Schedule::of(&arguments.data_dir)?.run(period, make_backup)?,
         None => make_backup()?,
     };
-    print_summary(arguments.output, "backed up", &info)
+    let code = print_summary(arguments.output, "backed up", &info)?;
+
+    let Some(failure) = info.failure() else { return Ok(code) };
+    note!("{failure}");
+    Ok(ExitCode::FAILURE)
 }
 
 pub fn restore(arguments: RestoreArguments) -> anyhow::Result<ExitCode> {
     let backup = VerifiedBackup::open(&arguments.source)?;
-    backup.restore_into(&arguments.data_dir, |_| Ok(()))?;
+    let lost_files =
+        backup.restore_into(&arguments.data_dir, arguments.allow_lost_files, |_| Ok(()))?;
+    let info = BackupInfo { lost_files, ..backup.info };
 
-    let code = print_summary(arguments.output, "restored", &backup.info)?;
+    let code = print_summary(arguments.output, "restored", &info)?;
     if arguments.output == OutputFormat::Text {
         print_held_jobs(&backup.cluster);
     }
@@ -281,6 +317,7 @@ async fn create_backup(
     cluster.blobs().for_each_manifest(|manifest| manifests.push(*manifest));
     let previous = previous.and_then(open_previous_content);
     let chunks = fetch_content(&client, &store, previous.as_ref(), room, &manifests).await?;
+    let lost_files = lost_files::missing_from(&store, &cluster)?;
 
     let mut files = BTreeMap::from([(SNAPSHOT_FILE.to_owned(), hash_file(&snapshot)?)]);
     for name in CLUSTER_FILES.into_iter().filter(|name| arguments.data_dir.join(name).exists()) {
@@ -289,13 +326,14 @@ async fn create_backup(
     }
 
     let info = BackupInfo {
-        format: FORMAT_VERSION,
+        format: if lost_files.is_empty() { COMPLETE_FORMAT } else { INCOMPLETE_FORMAT },
         software: lote_types::build_name::name().to_owned(),
         created: clock::wall().to_string(),
         index,
         state_hash,
         chunks,
         files,
+        lost_files,
     };
     lote_client::private_file::write_private(
         &folder.join(INFO_FILE),
@@ -305,7 +343,9 @@ async fn create_backup(
     let unfinished = folder.join(UNFINISHED_FILE);
     fs::remove_file(&unfinished)
         .with_context(|| format!("could not remove {}", unfinished.display()))?;
-    record_in_cluster(&client).await;
+    if info.is_complete() {
+        record_in_cluster(&client).await;
+    }
     Ok(info)
 }
 
@@ -323,45 +363,6 @@ async fn record_in_cluster(client: &Client) {
     }
 }
 
-/// Fetches every chunk that the manifests need, chunk lists first. Returns the number of chunks.
-async fn fetch_content(
-    client: &Client,
-    store: &ChunkStore,
-    previous: Option<&ChunkStore>,
-    room: Option<BackupRoom>,
-    manifests: &[Manifest],
-) -> anyhow::Result<u64> {
-    let mut needed = BTreeMap::new();
-    for manifest in manifests {
-        loop {
-            match references_with_lengths(store, manifest, &mut |id, length| {
-                needed.insert(id, length);
-            }) {
-                Ok(()) => break,
-                // A chunk list is missing; its children are known only after it is fetched.
-                Err(chunks::Error::Missing(id)) => fetch_chunk(client, store, id).await?,
-                Err(error) => return Err(error.into()),
-            }
-        }
-    }
-
-    if let Some(previous) = previous {
-        needed.keys().try_for_each(|id| link_chunk(previous, store, *id))?;
-    }
-
-    let missing: Vec<_> = needed.iter().filter(|(id, _)| !store.contains(**id)).collect();
-    if let Some(room) = room {
-        room.ask(missing.iter().map(|(_, length)| **length).sum())?;
-    }
-
-    futures::stream::iter(missing)
-        .map(|(id, _)| fetch_chunk(client, store, *id))
-        .buffer_unordered(CONCURRENT_FETCHES)
-        .try_collect::<()>()
-        .await?;
-    Ok(needed.len() as u64)
-}
-
 fn open_previous_content(backup: &Path) -> Option<ChunkStore> {
     let opened = ChunkStore::open(&backup.join(CONTENT_DIR));
     opened
@@ -375,47 +376,6 @@ fn open_previous_content(backup: &Path) -> Option<ChunkStore> {
         .ok()
 }
 
-/// Hard-links an intact chunk. A chunk that cannot be linked stays missing, and is fetched.
-fn link_chunk(from: &ChunkStore, to: &ChunkStore, id: ChunkId) -> anyhow::Result<()> {
-    if fs::hard_link(from.path(id), to.path(id)).is_ok() && to.read(id).is_err() {
-        crate::locked_data_dir::remove_if_exists(&to.path(id))?;
-    }
-    Ok(())
-}
-
-async fn fetch_chunk(client: &Client, store: &ChunkStore, id: ChunkId) -> anyhow::Result<()> {
-    let deadline = clock::monotonic() + FETCH_TIMEOUT;
-    let bytes = loop {
-        match client.get_bytes(&format!("/lote/backup/chunks/{id}")).await {
-            Err(error) if is_transient(&error) && clock::monotonic() < deadline => {
-                tokio::time::sleep(FETCH_RETRY_DELAY).await;
-            }
-            response => {
-                break response.map_err(|error| {
-                    anyhow!(
-                        "the backup is not finished: {error:#}; run the same command again to \
-                         continue the backup"
-                    )
-                })?;
-            }
-        }
-    };
-
-    let tail = &bytes[bytes.len().saturating_sub(file_trailer::MAX)..];
-    let damaged =
-        |reason: &str| anyhow::anyhow!("the downloaded data chunk {id} is corrupt: {reason}");
-    let seal = Seal::decode(id, tail, bytes.len() as u64).map_err(damaged)?;
-    let is_intact = |index: usize| {
-        bytes.get(seal.unit_range(index)).is_some_and(|unit| seal.check_unit(index, unit))
-    };
-    ensure!((0..seal.units.len()).all(is_intact), damaged("checksum mismatch"));
-
-    let data = bytes.get(..seal.length).ok_or_else(|| damaged("the data is truncated"))?;
-    let mut group = store.group();
-    group.add_sealed(id, &seal, data)?;
-    Ok(group.commit()?)
-}
-
 /// A backup whose state and settings match their hashes. Its content is checked as it is copied.
 pub(crate) struct VerifiedBackup {
     folder: PathBuf,
@@ -426,7 +386,11 @@ pub(crate) struct VerifiedBackup {
 impl VerifiedBackup {
     pub fn open(folder: &Path) -> anyhow::Result<VerifiedBackup> {
         let info = read_verified_info(folder)?;
-        let (_, _, cluster) = read_snapshot(&folder.join(SNAPSHOT_FILE))?;
+        let (index, state_hash, cluster) = read_snapshot(&folder.join(SNAPSHOT_FILE))?;
+        ensure!(
+            index == info.index && state_hash == info.state_hash,
+            "{INFO_FILE} in the backup is damaged: it does not describe {SNAPSHOT_FILE}"
+        );
         Ok(VerifiedBackup { folder: folder.to_owned(), info, cluster })
     }
 
@@ -451,17 +415,33 @@ impl VerifiedBackup {
         saved_membership::read_membership(&self.folder)
     }
 
-    /// Fills a data folder. `adjust` may change it before a cluster can start on it.
+    /// Fills a data folder. `adjust` may change it before a cluster can start on it. Returns the
+    /// stored files that could not be restored.
     pub fn restore_into(
         &self,
         data_dir: &Path,
+        allow_lost_files: bool,
         adjust: impl FnOnce(&LockedDataDir) -> anyhow::Result<()>,
-    ) -> anyhow::Result<()> {
+    ) -> anyhow::Result<Vec<LostFile>> {
         let destination = LockedDataDir::open_to_fill(data_dir)?;
-        let filled = fill_data_dir(&destination, &self.folder, &self.info, &self.cluster)
-            .and_then(|()| adjust(&destination))
-            .and_then(|()| destination.set_filled());
-        filled.with_context(|| {
+        let fill = || {
+            let lost = fill_data_dir(&destination, &self.folder, &self.info, &self.cluster)?;
+            if !lost.is_empty() {
+                let names = name_files(&lost);
+                ensure!(
+                    allow_lost_files,
+                    "these stored files are damaged or missing in the backup: {names}; to restore \
+                     everything else, add --allow-lost-files"
+                );
+                note!("warning: these stored files could not be restored: {names}");
+            }
+
+            adjust(&destination)?;
+            destination.set_filled()?;
+            anyhow::Ok(lost)
+        };
+
+        fill().with_context(|| {
             format!(
                 "the restore into {} is incomplete, so Lote cannot start from that folder yet",
                 data_dir.display()
@@ -482,7 +462,7 @@ fn read_verified_info(source: &Path) -> anyhow::Result<BackupInfo> {
     let info: BackupInfo =
         serde_json::from_slice(&text).with_context(|| format!("{} is damaged", path.display()))?;
 
-    if info.format > FORMAT_VERSION {
+    if info.format > INCOMPLETE_FORMAT {
         bail!(
             "{} was made by a newer lote (backup format {}); use that version of Lote to restore \
              it",
@@ -496,8 +476,12 @@ fn read_verified_info(source: &Path) -> anyhow::Result<BackupInfo> {
         "{} is damaged: it does not list the backup's state file",
         path.display()
     );
-    let names = CLUSTER_FILES.into_iter().chain([SNAPSHOT_FILE]);
-    for (name, expected) in names.filter_map(|name| Some((name, info.files.get(name)?))) {
+    for (name, expected) in &info.files {
+        ensure!(
+            name == SNAPSHOT_FILE || CLUSTER_FILES.contains(&name.as_str()),
+            "{} is damaged: it lists the unknown file {name:?}",
+            path.display()
+        );
         let actual = hash_file(&source.join(name))?;
         ensure!(
             actual == *expected,
@@ -507,12 +491,13 @@ fn read_verified_info(source: &Path) -> anyhow::Result<BackupInfo> {
     Ok(info)
 }
 
+/// Returns the stored files that are damaged or missing in the backup.
 fn fill_data_dir(
     data_dir: &LockedDataDir,
     source: &Path,
     info: &BackupInfo,
     cluster: &Cluster,
-) -> anyhow::Result<()> {
+) -> anyhow::Result<Vec<LostFile>> {
     let coordinator_dir = data_dir.path().join("coordinator");
     // Delete files that an earlier attempt may have restored from another backup.
     for old in CLUSTER_FILES
@@ -530,7 +515,8 @@ fn fill_data_dir(
     create_private_dir(&coordinator_dir)?;
     let mut manifests = Vec::new();
     cluster.blobs().for_each_manifest(|manifest| manifests.push(*manifest));
-    copy_content(&source.join(CONTENT_DIR), &coordinator_dir.join("chunks"), &manifests)?;
+    let store = ChunkStore::open(&coordinator_dir.join("chunks"))?;
+    copy_content(&ChunkStore::open(&source.join(CONTENT_DIR))?, &store, &manifests)?;
 
     let restored = restore_state(&source.join(SNAPSHOT_FILE), &coordinator_dir)?;
     ensure!(
@@ -544,29 +530,8 @@ fn fill_data_dir(
     );
 
     hold_after_restore::mark(&coordinator_dir)
-        .with_context(|| format!("could not mark {} as restored", coordinator_dir.display()))
-}
-
-/// Copies and verifies the chunks that the manifests refer to.
-fn copy_content(from: &Path, to: &Path, manifests: &[Manifest]) -> anyhow::Result<()> {
-    let from = ChunkStore::open(from)?;
-    let to = ChunkStore::open(to)?;
-
-    let mut needed = BTreeSet::new();
-    for manifest in manifests {
-        references(&from, manifest, &mut |id| {
-            needed.insert(id);
-        })
-        .context("could not read the stored files in the backup")?;
-    }
-
-    let mut group = to.group();
-    for id in needed {
-        let (bytes, seal) =
-            from.read(id).context("could not read the stored files in the backup")?;
-        group.add_sealed(id, &seal, &bytes)?;
-    }
-    Ok(group.commit()?)
+        .with_context(|| format!("could not mark {} as restored", coordinator_dir.display()))?;
+    Ok(lost_files::missing_from(&store, cluster)?)
 }
 
 #[cfg(test)]

@@ -21,6 +21,7 @@ mod verify_pass;
 
 use super::copies_status::CopiesStatus;
 use super::gc::Pace;
+use super::lost_files::LossReport;
 use super::peer_coordinators::{LeavingCoordinators, PeerCoordinators, PeerCoordinatorsFn};
 use crate::chunks::storage::FileStorage;
 use crate::clock;
@@ -181,6 +182,7 @@ impl ChunkMaintenance {
         tokio::spawn(self.clone().gc_loop());
         tokio::spawn(self.clone().repair_loop());
         tokio::spawn(self.clone().verify_loop());
+        tokio::spawn(self.clone().damage_loop());
     }
 
     /// Stops the running passes after about one more chunk.
@@ -189,6 +191,7 @@ impl ChunkMaintenance {
         [&self.inner.free_requested, &self.inner.repair_requested, &self.inner.verify_requested]
             .into_iter()
             .for_each(Notify::notify_one);
+        self.inner.storage.losses.rewritten.notify_one();
     }
 
     /// Starts a pass at once, or right after the running pass.
@@ -230,20 +233,27 @@ impl ChunkMaintenance {
             *forwarded = Some(now);
         }
 
-        let peers = (self.inner.peers)().all();
-        let forward = |peer| rpc::request_once(&self.inner.network, peer, &StorageRequest::Defer);
-        for (peer, forwarded) in peers
-            .iter()
-            .zip(futures::future::join_all(peers.iter().map(|peer| forward(*peer))).await)
-        {
-            if let Err(error) = forwarded {
+        self.notify_others(StorageRequest::Defer).await;
+    }
+
+    async fn notify_others(&self, request: StorageRequest) {
+        let request = &request;
+        let notify = |peer| async move {
+            if let Err(error) = rpc::request_once(&self.inner.network, peer, request).await {
                 tracing::info!(
                     %peer,
                     %error,
-                    "could not notify another coordinator that a backup is running"
+                    ?request,
+                    "could not send a storage request to another coordinator"
                 );
             }
-        }
+        };
+        futures::future::join_all((self.inner.peers)().all().into_iter().map(notify)).await;
+    }
+
+    /// What the last pass of repair has found on no coordinator.
+    pub(crate) fn losses(&self) -> Arc<LossReport> {
+        self.inner.storage.losses.get()
     }
 
     /// The status of maintenance on this coordinator.
@@ -356,12 +366,28 @@ impl ChunkMaintenance {
                 return;
             }
 
-            let damaged_before = self.inner.status.lock().damaged;
             let pass = verify_pass::pass(&self, std::mem::take(&mut is_requested));
             self.run_pass(|status| &mut status.verification, pass).await;
-            if self.inner.status.lock().damaged > damaged_before {
-                self.begin(MaintenanceKind::Repair);
+        }
+    }
+
+    /// Starts repair when any read has found a damaged chunk, or a lost file was uploaded again.
+    /// All coordinators take part, because the chunk's hash decides which of them makes the copy.
+    async fn damage_loop(self) {
+        let storage = &self.inner.storage;
+        loop {
+            tokio::select! {
+                () = storage.chunks.quarantined() => {}
+                () = storage.losses.rewritten.notified() => {}
             }
+            if self.is_stopping() {
+                return;
+            }
+
+            self.inner.status.lock().damaged = storage.chunks.damaged_count();
+            self.begin(MaintenanceKind::Repair);
+            self.notify_others(StorageRequest::Begin(MaintenanceKind::Repair)).await;
+            tokio::time::sleep(RETRY_PAUSE_MIN).await;
         }
     }
 

@@ -33,19 +33,31 @@ pub fn for_each(
     mut on_unreadable: impl FnMut(Error) -> Result<(), Error>,
     mut visit: impl FnMut(ChunkId, u8),
 ) -> Result<(), Error> {
+    for_each_file(backend, is_stopping, |file| {
+        let ReferencedContent { content, account, container, blob, copies } = file;
+        read::references(store, &content, &mut |id| visit(id, copies)).or_else(|source| {
+            let account = backend.account_name(account).unwrap_or_default();
+            on_unreadable(Error::List { account, container, blob, source })
+        })
+    })
+}
+
+/// Calls `visit` with the content of every blob, block list and staged block.
+pub(super) fn for_each_file(
+    backend: &dyn Backend,
+    is_stopping: &dyn Fn() -> bool,
+    mut visit: impl FnMut(ReferencedContent) -> Result<(), Error>,
+) -> Result<(), Error> {
     let mut cursor = ManifestCursor::default();
     loop {
         let page = backend.read(|blobs| blobs.manifests(&cursor, BATCH_SIZE));
         let (manifests, next) = page.ok_or(Error::NoState)?;
 
-        for ReferencedContent { content, account, container, blob, copies } in manifests {
+        for file in manifests {
             if is_stopping() {
                 return Err(Error::Stopping);
             }
-            if let Err(source) = read::references(store, &content, &mut |id| visit(id, copies)) {
-                let account = backend.account_name(account).unwrap_or_default();
-                on_unreadable(Error::List { account, container, blob, source })?;
-            }
+            visit(file)?;
         }
 
         match next {

@@ -1,5 +1,6 @@
 //! The storage of files: their records, their chunks, and the copies on other coordinators.
 
+use super::lost_files::KnownLosses;
 use super::peer_coordinators::PeerCoordinators;
 use super::quota::{QuotaReservation, StorageQuota};
 use super::replicas::{self, ReplicaClient};
@@ -31,6 +32,7 @@ pub struct FileStorage {
     replicas: Option<ReplicaClient>,
     /// `None` for a backend without people.
     pub quota: Option<Arc<StorageQuota>>,
+    pub(crate) losses: Arc<KnownLosses>,
 }
 
 impl FileStorage {
@@ -39,7 +41,14 @@ impl FileStorage {
         chunks: ChunkStore,
         clock: impl Fn() -> Timestamp + Send + Sync + 'static,
     ) -> FileStorage {
-        FileStorage { backend, chunks, clock: Arc::new(clock), replicas: None, quota: None }
+        FileStorage {
+            backend,
+            chunks,
+            clock: Arc::new(clock),
+            replicas: None,
+            quota: None,
+            losses: Arc::default(),
+        }
     }
 
     /// Adds the other coordinators. Content is copied there before its commit, and missing chunks
@@ -93,6 +102,7 @@ impl FileStorage {
         if reply.is_ok() && self.peer_coordinators() != peers_before {
             self.replicate(account, &contents).await?;
         }
+        self.losses.note_write(&contents);
         Ok(reply)
     }
 

@@ -6,6 +6,9 @@ use serde::{Deserialize, Serialize};
 /// The answer is `false` if the cluster's version cannot record it.
 pub const SCHEDULE_PATH: &str = "/lote/backup/schedule";
 
+/// The error code for a chunk that the cluster has found on none of its coordinators.
+pub const CHUNK_LOST_CODE: &str = "ChunkLost";
+
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct BackupScheduleReport {

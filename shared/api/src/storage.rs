@@ -1,6 +1,8 @@
 //! The answers of `/lote/storage`. Times are in RFC 3339.
 
+use lote_types::format::printable;
 use serde::{Deserialize, Serialize};
+use std::fmt;
 
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
@@ -20,6 +22,32 @@ pub struct StorageStatus {
     pub damaged: u64,
     pub deduplication_ratio: Option<f64>,
     pub coordinators: Vec<CoordinatorStorage>,
+    /// The first 1 000 of the files that have a lost chunk.
+    pub lost_files: Vec<LostFile>,
+    pub lost_file_count: usize,
+}
+
+/// With this value of the parameter `include`, List Blobs and Get Block List omit lost content. A
+/// client that skips what is already stored then uploads it again.
+pub const INCLUDE_ONLY_INTACT: &str = "lote-only-intact";
+
+/// A stored file of which some data is lost.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub struct LostFile {
+    pub account: String,
+    pub container: String,
+    pub name: String,
+    /// Whether the list of the file's chunks is lost. Any chunk may then belong to the file, so
+    /// garbage collection removes none.
+    pub blocks_collection: bool,
+}
+
+impl fmt::Display for LostFile {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let name = printable(&self.name, 1_024);
+        write!(f, "{}/{name} (account {})", self.container, self.account)
+    }
 }
 
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]

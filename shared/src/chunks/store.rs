@@ -71,6 +71,8 @@ pub(super) struct ChunkStoreInner {
     holds: Mutex<LiveHolds>,
     /// Notified when a chunk is refused for lack of disk space.
     refused: Notify,
+    /// Notified when a damaged chunk has been moved aside.
+    quarantined: Notify,
     pub(super) borrowed: BorrowedChunks,
 }
 
@@ -140,6 +142,7 @@ impl ChunkStore {
             rename_lock: Mutex::new(()),
             holds: Mutex::default(),
             refused: Notify::new(),
+            quarantined: Notify::new(),
             borrowed: BorrowedChunks::default(),
         };
         Ok(ChunkStore {
@@ -322,6 +325,8 @@ impl ChunkStore {
                     %error,
                     "could not move a damaged chunk file out of the chunk store"
                 );
+            } else {
+                self.inner.quarantined.notify_one();
             }
         }
 
@@ -378,6 +383,11 @@ impl ChunkStore {
     /// too.
     pub async fn refused(&self) {
         self.inner.refused.notified().await;
+    }
+
+    /// Waits until a read has moved a damaged chunk aside. One since the last call counts too.
+    pub async fn quarantined(&self) {
+        self.inner.quarantined.notified().await;
     }
 
     /// Counts the chunks in `damaged/`.

@@ -134,7 +134,7 @@ async fn upload(client: &Client, from: &Path, to: &RemotePath) -> anyhow::Result
     };
 
     client.ensure_container(&to.container).await?;
-    let existing = client.blobs_from(&to.container, "").await?.unwrap_or_default();
+    let existing = client.intact_blobs_from(&to.container, "").await?.unwrap_or_default();
     let mut files = tokio::task::spawn_blocking(move || {
         let hashed = files.into_iter().map(|(name, path)| HashedFile::read(name, path));
         hashed.collect::<anyhow::Result<Vec<_>>>()

@@ -67,10 +67,11 @@ pub async fn show_status(options: &ClientOptions) -> anyhow::Result<()> {
 /// are lost.
 pub async fn run(options: &ClientOptions, operation: StorageOperation) -> anyhow::Result<ExitCode> {
     let client = client(options)?;
-    let before = client.post(&format!("{PATH}/{}", operation.route()), &json!({})).await?;
-    let before =
-        serde_json::from_slice(&before).context("could not read the coordinator's response")?;
-    let response = wait_until_finished(&client, operation, &before).await?;
+    let (before, mut response) = perform(&client, operation).await?;
+    // Only repair finds out whether a damaged chunk has another copy.
+    if operation == StorageOperation::Verify && StorageStatus::deserialize(&response)?.damaged > 0 {
+        (_, response) = perform(&client, StorageOperation::Repair).await?;
+    }
 
     let status = StorageStatus::deserialize(&response)?;
     let mut text = render_status(&status);
@@ -80,6 +81,18 @@ pub async fn run(options: &ClientOptions, operation: StorageOperation) -> anyhow
     }
     print_result(options.output, &response, &text)?;
     Ok(if status.lost == 0 { ExitCode::SUCCESS } else { ExitCode::FAILURE })
+}
+
+/// Returns the status before the work, and the answer after it.
+async fn perform(
+    client: &Client,
+    operation: StorageOperation,
+) -> anyhow::Result<(StorageStatus, Value)> {
+    let before = client.post(&format!("{PATH}/{}", operation.route()), &json!({})).await?;
+    let before =
+        serde_json::from_slice(&before).context("could not read the coordinator's response")?;
+    let response = wait_until_finished(client, operation, &before).await?;
+    Ok((before, response))
 }
 
 /// The bytes that garbage collection has freed since the coordinators started.
@@ -170,7 +183,26 @@ fn render_status(status: &StorageStatus) -> String {
             );
         }
     }
+    lines.extend(describe_lost_files(status));
     lines.join("\n")
+}
+
+fn describe_lost_files(status: &StorageStatus) -> Vec<String> {
+    if status.lost_files.is_empty() {
+        return Vec::new();
+    }
+
+    let mut lines = vec!["\nthese files are lost; upload them again, or delete them:".to_owned()];
+    for file in &status.lost_files {
+        let remark = if file.blocks_collection { ", which blocks garbage collection" } else { "" };
+        lines.push(format!("  {file}{remark}"));
+    }
+
+    let unnamed = status.lost_file_count.saturating_sub(status.lost_files.len());
+    if unnamed > 0 {
+        lines.push(format!("  and {unnamed} more"));
+    }
+    lines
 }
 
 fn passes(storage: &ChunkStoreStatus) -> [(&str, &MaintenancePass); 3] {

@@ -267,7 +267,7 @@ async fn try_upload(
 ) -> anyhow::Result<UploadedTree> {
     let (trailer, id) = archive::encode_trailer(&index)?;
     let bytes = index.length() + trailer.len() as u64;
-    match client.blobs_from(container, &id).await? {
+    match client.intact_blobs_from(container, &id).await? {
         Some(blobs) if blobs.contains_key(&id) => {
             return Ok(UploadedTree { id, bytes, new_bytes: 0, index });
         }

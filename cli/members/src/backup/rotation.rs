@@ -1,9 +1,9 @@
 //! `lote backup --keep`: a folder with a series of backups, such as `lote-000012-2026-12-29`.
 //!
-//! A backup has such a name only while it is complete. The number orders the backups, because a
-//! clock can be wrong.
+//! A backup has such a name only once it is finished. The number orders the backups, because a
+//! clock can be wrong. The name of a backup that lacks lost files ends in `-incomplete`.
 
-use super::{INFO_FILE, create_private_dir, hash_file};
+use super::{BackupInfo, INFO_FILE, create_private_dir, hash_file};
 use anyhow::Context;
 use lote_client::data_dir::{ACCOUNT_FILE, CA_FILE};
 use lote_client::private_file::sync_directory;
@@ -16,17 +16,18 @@ use std::num::NonZeroUsize;
 use std::path::{Path, PathBuf};
 
 const PREFIX: &str = "lote-";
+const INCOMPLETE_SUFFIX: &str = "-incomplete";
 /// The backup that is being written or deleted.
 const PARTIAL_DIR: &str = ".lote-partial";
 const LOCK_FILE: &str = ".lote-lock";
 
 /// Adds a backup, and then deletes the oldest ones. `take` gets the folder to fill and the previous
 /// backup.
-pub fn add<T>(
+pub(super) fn add(
     series: &Path,
     keep: NonZeroUsize,
-    take: impl FnOnce(&Path, Option<&Path>) -> anyhow::Result<T>,
-) -> anyhow::Result<T> {
+    take: impl FnOnce(&Path, Option<&Path>) -> anyhow::Result<BackupInfo>,
+) -> anyhow::Result<BackupInfo> {
     create_private_dir(series)?;
     let write_context = || format!("could not write to {}", series.display());
     let lock = File::options()
@@ -43,20 +44,21 @@ pub fn add<T>(
     let partial = series.join(PARTIAL_DIR);
     remove_tree(&partial).with_context(write_context)?;
     let result = take(&partial, earlier.last().map(|(_, folder)| folder.as_path()));
-    if result.is_err() {
+    let Ok(info) = result else {
         // The attempt may have filled the coordinator's disk.
         remove_tree(&partial).with_context(write_context)?;
         return result;
-    }
+    };
 
+    let suffix = if info.is_complete() { "" } else { INCOMPLETE_SUFFIX };
     let mut number = earlier.last().map_or(1, |(number, _)| u64::from(*number) + 1);
-    while series.join(backup_name(number)).exists() {
+    while series.join(backup_name(number) + suffix).exists() {
         number += 1;
     }
 
     let cluster = cluster_fingerprint(&partial)?;
     rustix::fs::syncfs(&lock).with_context(write_context)?;
-    fs::rename(&partial, series.join(backup_name(number)))
+    fs::rename(&partial, series.join(backup_name(number) + suffix))
         .and_then(|()| sync_directory(series))
         .with_context(write_context)?;
 
@@ -64,11 +66,20 @@ pub fn add<T>(
     let same_cluster = earlier
         .iter()
         .filter(|(_, old)| cluster_fingerprint(old).is_ok_and(|other| other == cluster));
-    for (_, old) in same_cluster.rev().skip(keep.get() - 1) {
+    let mut newer_complete = usize::from(info.is_complete());
+    for (newer, (_, old)) in (1..).zip(same_cluster.rev()) {
+        // A complete backup may have the only copy of a file, so no incomplete one displaces it.
+        let is_complete = !old.to_string_lossy().ends_with(INCOMPLETE_SUFFIX);
+        let successors = if is_complete { newer_complete } else { newer };
+        newer_complete += usize::from(is_complete);
+        if successors < keep.get() {
+            continue;
+        }
+
         let removed = fs::rename(old, &partial).and_then(|()| remove_tree(&partial));
         removed.with_context(|| format!("could not delete the old backup {}", old.display()))?;
     }
-    result
+    Ok(info)
 }
 
 /// Identifies a backup's cluster by its authority, or by the key of a `lote up` that has none.
@@ -83,6 +94,7 @@ fn backup_name(number: u64) -> String {
 }
 
 fn parse_number(name: &str) -> Option<u32> {
+    let name = name.strip_suffix(INCOMPLETE_SUFFIX).unwrap_or(name);
     let (number, day) = name.strip_prefix(PREFIX)?.split_once('-')?;
     Timestamp::parse(&format!("{day}T00:00:00Z"))?;
     number.parse().ok()

@@ -1,6 +1,7 @@
 //! `lote backup --every`: tells the cluster about each run, so that `lote status` reports a backup
 //! that has failed or is late. Lote does not start the runs; a timer or cron does.
 
+use super::BackupInfo;
 use anyhow::{Context, ensure};
 use lote_api::backups::{BackupEvent, BackupScheduleReport, SCHEDULE_PATH};
 use lote_client::api_error::UNKNOWN_ROUTE_CODES;
@@ -31,11 +32,11 @@ impl Schedule {
     }
 
     /// Makes one backup, and reports its start and its result.
-    pub(super) fn run<T>(
+    pub(super) fn run(
         &self,
         period: Seconds,
-        make_backup: impl FnOnce() -> anyhow::Result<T>,
-    ) -> anyhow::Result<T> {
+        make_backup: impl FnOnce() -> anyhow::Result<BackupInfo>,
+    ) -> anyhow::Result<BackupInfo> {
         ensure!(
             period.0 > 0,
             "--every must not be 0; give the time between two backups, such as 1d"
@@ -51,7 +52,10 @@ impl Schedule {
         let result = make_backup();
         if has_started {
             let end = match &result {
-                Ok(_) => BackupEvent::Succeeded,
+                Ok(info) => match info.failure() {
+                    Some(reason) => BackupEvent::Failed { reason },
+                    None => BackupEvent::Succeeded,
+                },
                 Err(error) => BackupEvent::Failed { reason: format!("{error:#}") },
             };
             self.report(end).unwrap_or_else(warn);

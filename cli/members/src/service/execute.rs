@@ -46,7 +46,9 @@ pub fn step(execute_step: &InstallStep) -> anyhow::Result<()> {
         InstallStep::StopProcess(_, id) => running_members::stop(*id, Signal::TERM),
         InstallStep::HandOverFolder => hand_over_folder(),
         InstallStep::CreateCluster => create_cluster(),
-        InstallStep::RestoreBackup(backup) => restore_backup(backup),
+        InstallStep::RestoreBackup { backup, allow_lost_files } => {
+            restore_backup(backup, *allow_lost_files)
+        }
         InstallStep::MarkSuccessor => {
             Ok(replaced_coordinators::mark(&install_paths::coordinator_state_dir())?)
         }
@@ -192,7 +194,7 @@ fn create_cluster() -> anyhow::Result<()> {
 }
 
 /// Restores the backup as the cluster's first coordinator, under this machine's name.
-fn restore_backup(folder: &Path) -> anyhow::Result<()> {
+fn restore_backup(folder: &Path, allow_lost_files: bool) -> anyhow::Result<()> {
     let name = read_settings(Coordinator)?.remove("LOTE_NAME");
     let name = name.unwrap_or_else(saved_membership::machine_name);
     check_name(&name).map_err(anyhow::Error::msg)?;
@@ -205,11 +207,12 @@ fn restore_backup(folder: &Path) -> anyhow::Result<()> {
     claim_data_folder()?;
     fs::create_dir_all(install_paths::member_dir(Coordinator))?;
 
-    backup.restore_into(install_paths::member_dir(Coordinator), |data_dir| {
+    backup.restore_into(install_paths::member_dir(Coordinator), allow_lost_files, |data_dir| {
         SavedCoordinator { name, joined: None, ..membership }.write(data_dir)?;
         let marker = Path::new(install_paths::RESTORE_MARKER);
         system_tools::write(marker, backup.state_hash().as_bytes(), 0o644)
-    })
+    })?;
+    Ok(())
 }
 
 /// Removes each other worker that has the name of this machine's worker. Its node would keep the

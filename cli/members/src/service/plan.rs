@@ -25,6 +25,7 @@ pub struct InstallRequest {
 #[derive(Debug)]
 pub struct RestoreRequest {
     pub backup: PathBuf,
+    pub allow_lost_files: bool,
     pub state_hash: String,
     pub cluster_id: String,
     pub advertise: Option<String>,
@@ -51,7 +52,7 @@ pub enum InstallStep {
     StopProcess(MemberRole, i32),
     HandOverFolder,
     CreateCluster,
-    RestoreBackup(PathBuf),
+    RestoreBackup { backup: PathBuf, allow_lost_files: bool },
     MarkSuccessor,
     Join(JoinToken),
     JoinOwnCluster,
@@ -138,7 +139,10 @@ pub fn restore(survey: &Survey, request: &RestoreRequest) -> anyhow::Result<Inst
     let coordinator = Service {
         member: &survey.coordinator,
         advertise: request.advertise.as_deref(),
-        entry: (!is_copied).then(|| InstallStep::RestoreBackup(request.backup.clone())),
+        entry: (!is_copied).then(|| InstallStep::RestoreBackup {
+            backup: request.backup.clone(),
+            allow_lost_files: request.allow_lost_files,
+        }),
     };
     let worker = Service {
         member: &survey.worker,
@@ -408,7 +412,7 @@ fn start_steps_for(
     has_changes: bool,
 ) -> Vec<InstallStep> {
     let role = member.role;
-    if let Some(restore @ InstallStep::RestoreBackup(_)) = entry {
+    if let Some(restore @ InstallStep::RestoreBackup { .. }) = entry {
         return vec![
             // A service that has lost its folder keeps restarting, and would hold the lock.
             InstallStep::Disable(install_paths::unit(role)),
@@ -476,7 +480,7 @@ impl fmt::Display for InstallStep {
                 )
             }
             Self::CreateCluster => write!(f, "create the cluster"),
-            Self::RestoreBackup(backup) => write!(f, "restore {}", backup.display()),
+            Self::RestoreBackup { backup, .. } => write!(f, "restore {}", backup.display()),
             Self::MarkSuccessor => {
                 write!(
                     f,

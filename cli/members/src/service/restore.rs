@@ -19,17 +19,20 @@ pub struct RestoreArguments {
     /// Folder that contains the backup. If the folder contains several backups, as
     /// /var/backups/lote does, Lote uses the newest one
     backup: PathBuf,
+    /// Restore everything else if stored files are damaged or missing in the backup
+    #[arg(long)]
+    allow_lost_files: bool,
     #[command(flatten)]
     options: SetUpOptions,
 }
 
 pub fn main(arguments: RestoreArguments) -> anyhow::Result<()> {
-    let RestoreArguments { backup, options } = arguments;
+    let RestoreArguments { backup, allow_lost_files, options } = arguments;
     options.check()?;
     let _lock = system_tools::lock()?;
 
     let backup = VerifiedBackup::open(&choose_backup(&backup)?)?;
-    let request = describe_request(&backup, &options)?;
+    let request = describe_request(&backup, allow_lost_files, &options)?;
     outln!("The backup {} was made at {}.", backup.folder().display(), backup.created());
 
     let plan = plan::restore(&Survey::collect()?, &request)?;
@@ -52,6 +55,7 @@ fn choose_backup(source: &Path) -> anyhow::Result<PathBuf> {
 /// Fails for a backup that cannot become a lab in one command.
 fn describe_request(
     backup: &VerifiedBackup,
+    allow_lost_files: bool,
     options: &SetUpOptions,
 ) -> anyhow::Result<RestoreRequest> {
     let folder = backup.folder().display();
@@ -70,6 +74,7 @@ fn describe_request(
 
     Ok(RestoreRequest {
         backup: backup.folder().to_owned(),
+        allow_lost_files,
         state_hash: backup.state_hash().to_owned(),
         cluster_id: membership.cluster_id,
         advertise: options.advertise.clone(),

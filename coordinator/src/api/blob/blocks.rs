@@ -7,7 +7,7 @@
 use super::blobs::{check_target, outcome_version};
 use super::body::{BodyStream, StoredBody};
 use super::checksums::{BlobChecksums, ChecksumKinds};
-use super::containers::xml_response;
+use super::containers::{losses_to_omit, xml_response};
 use super::error::{Code, Error};
 use super::request_context::BlobCall;
 use super::xml::{self, BlockSource};
@@ -307,6 +307,7 @@ pub async fn list(call: &BlobCall<'_>) -> Result<HttpResponse, Error> {
                 .because("The parameter blocklisttype must be committed, uncommitted or all."));
         }
     };
+    let omitted = losses_to_omit(call);
 
     call.api.storage.backend.linearize().await?;
     let result = call.api.storage.backend.read(|blobs| {
@@ -316,7 +317,7 @@ pub async fn list(call: &BlobCall<'_>) -> Result<HttpResponse, Error> {
         let staged_set = blobs.staged(account, container, blob)?;
         let blob = match blobs.blob(account, container, blob) {
             Err(missing) if staged_set.is_none() => return Err(Error::from(missing)),
-            other => other.ok(),
+            other => other.ok().filter(|blob| omitted.is_blob_intact(blob)),
         };
 
         let staged: BlockLengths = staged_set
@@ -325,6 +326,7 @@ pub async fn list(call: &BlobCall<'_>) -> Result<HttpResponse, Error> {
                 staged_set
                     .blocks
                     .iter()
+                    .filter(|(_, block)| omitted.is_intact(&block.content))
                     .map(|(id, block)| (id.to_string(), block.content.length))
                     .collect()
             })

@@ -8,13 +8,16 @@ use super::respond::{self, BlobInfo};
 use super::xml::{self, BlobListQuery, ContainerEntry};
 use crate::auth::rights::Right;
 use crate::chunks::container_rights;
+use crate::chunks::lost_files::LossReport;
 use actix_web::HttpResponse;
 use actix_web::http::StatusCode;
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
+use lote_api::storage::INCLUDE_ONLY_INTACT;
 use lote_core::state::CommandOutcome;
 use lote_core::state::blobs::{BlobAction, BlobContainer, BlobListEntry, owners};
 use lote_core::state::reply::RecordVersion;
+use std::sync::Arc;
 
 /// Maximum number of entries per page.
 const PAGE_MAX: usize = 5_000;
@@ -129,6 +132,7 @@ pub async fn list_blobs(call: &BlobCall<'_>) -> Result<HttpResponse, Error> {
     let (prefix, marker, max) = page_parameters(&query)?;
     // Clients also send `startFrom` with the marker of a later page, so take the later position.
     let marker = marker.max(call.query_text("startFrom").unwrap_or_default());
+    let omitted = losses_to_omit(call);
 
     call.api.storage.backend.linearize().await?;
     let result = call.api.storage.backend.read(|blobs| {
@@ -141,12 +145,25 @@ pub async fn list_blobs(call: &BlobCall<'_>) -> Result<HttpResponse, Error> {
             }
             BlobListEntry::Prefix(name) => ((*name).to_owned(), None),
         };
-        Ok::<_, Error>((page.items.iter().map(entry).collect::<Vec<_>>(), page.next))
+        let listed = page.items.iter().filter(|item| match item {
+            BlobListEntry::Blob(_, blob) => omitted.is_blob_intact(blob),
+            BlobListEntry::Prefix(_) => true,
+        });
+        Ok::<_, Error>((listed.map(entry).collect::<Vec<_>>(), page.next))
     });
 
     let (entries, next) = result.unwrap_or_else(|| Err(Code::InternalError.into()))?;
     let next = next.map(|name| URL_SAFE_NO_PAD.encode(name)).unwrap_or_default();
     Ok(xml_response(xml::blobs(&call.account_url(), &call.container, &query, &entries, &next)))
+}
+
+/// The lost content that a listing leaves out: none, unless the client asks for that.
+pub(super) fn losses_to_omit(call: &BlobCall) -> Arc<LossReport> {
+    if call.query("include") == Some(INCLUDE_ONLY_INTACT) {
+        call.api.storage.losses.get()
+    } else {
+        Arc::default()
+    }
 }
 
 pub fn list_query(call: &BlobCall) -> Result<BlobListQuery, Error> {

@@ -14,11 +14,12 @@ use crate::replication::recover::newest_snapshot;
 use actix_web::http::Method;
 use actix_web::{HttpResponse, web};
 use bytes::Bytes;
-use lote_api::backups::{BackupEvent, BackupScheduleReport, SCHEDULE_PATH};
+use lote_api::backups::{BackupEvent, BackupScheduleReport, CHUNK_LOST_CODE, SCHEDULE_PATH};
 use lote_api::status::BACKUP_TAKEN_PATH;
 use lote_core::state::{Action, BackupScheduleChange, ClusterVersion};
-use lote_shared::chunks::{ChunkId, ChunkStore};
+use lote_shared::chunks::{self, ChunkId, ChunkStore};
 use lote_types::format::printable;
+use lote_types::protocol::storage::MaintenanceKind;
 use std::io::Read;
 use std::path::PathBuf;
 use std::time::Duration;
@@ -59,9 +60,11 @@ pub fn service(config: &mut web::ServiceConfig, sources: BackupSources) {
 }
 
 fn failure_response(reason: impl std::fmt::Display) -> HttpResponse {
-    let body =
-        serde_json::json!({ "code": "BackupFailed", "message": { "value": reason.to_string() } });
-    HttpResponse::ServiceUnavailable().json(body)
+    HttpResponse::ServiceUnavailable().json(error_body("BackupFailed", reason))
+}
+
+fn error_body(code: &str, reason: impl std::fmt::Display) -> serde_json::Value {
+    serde_json::json!({ "code": code, "message": { "value": reason.to_string() } })
 }
 
 /// Records a complete backup, and answers whether the cluster's version can do so.
@@ -172,7 +175,23 @@ async fn get_chunk(path: web::Path<String>, sources: web::Data<BackupSources>) -
             bytes.extend_from_slice(&seal.encode());
             HttpResponse::Ok().content_type("application/octet-stream").body(bytes)
         }
-        Ok(Err(error)) => failure_response(format!("could not read the file chunk {id}: {error}")),
+        Ok(Err(error)) => unreadable_chunk_response(&sources.upkeep, id, &error),
         Err(error) => failure_response(error),
     }
+}
+
+/// Only repair may call a chunk lost, because a read also fails while the chunk's holder is away.
+fn unreadable_chunk_response(
+    upkeep: &ChunkMaintenance,
+    id: ChunkId,
+    error: &chunks::Error,
+) -> HttpResponse {
+    if matches!(error, chunks::Error::Missing(_)) {
+        if upkeep.losses().chunks.contains(&id) {
+            let reason = format!("the file chunk {id} is lost; see `lote storage status`");
+            return HttpResponse::Gone().json(error_body(CHUNK_LOST_CODE, reason));
+        }
+        upkeep.begin(MaintenanceKind::Repair);
+    }
+    failure_response(format!("could not read the file chunk {id}: {error}"))
 }

@@ -201,6 +201,7 @@ pub async fn storage_status(stores: &CoordinatorStores, account: AccountId) -> S
         known.iter().map(|status| field(status)).sum::<u64>()
     };
 
+    let losses = stores.upkeep.losses();
     StorageStatus {
         files: files as u64,
         file_bytes: bytes,
@@ -214,6 +215,8 @@ pub async fn storage_status(stores: &CoordinatorStores, account: AccountId) -> S
         are_whole: Some(copy_status.are_whole),
         under_replicated: copy_status.missing,
         lost: copy_status.lost,
+        lost_files: losses.files.clone(),
+        lost_file_count: losses.file_count,
         damaged: sum(|status| status.damaged),
         deduplication_ratio: ratio,
         coordinators: statuses

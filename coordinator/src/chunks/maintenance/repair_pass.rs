@@ -2,6 +2,7 @@
 //! on leaving coordinators.
 
 use super::super::copies_status::RepairCounts;
+use super::super::lost_files::LossReport;
 use super::super::peer_coordinators::PeerCoordinators;
 use super::super::referenced_chunks;
 use super::super::repair::{ChunkPresence, RepairVerdict, UnreachableSince, decide, is_needed};
@@ -24,6 +25,8 @@ const SAMPLE_MAX: usize = 16 * 1024;
 /// Maximum number of missing chunks that are checked again before they count as lost. Further
 /// chunks count as lost at once.
 const SUSPECTS_MAX: usize = 64 * 1024;
+/// Maximum number of lost chunks whose files are looked up.
+const LOST_CHUNKS_MAX: usize = 1024 * 1024;
 /// Maximum number of unreadable files that the report names.
 const REPORTED_FILES_MAX: usize = 8;
 
@@ -88,8 +91,7 @@ struct RepairPass<'a> {
     /// Whether to report a chunk that no coordinator has as lost, instead of adding it to
     /// `suspects` for a second check.
     is_second_check: bool,
-    /// The first chunk that is lost.
-    first_lost: Option<ChunkId>,
+    lost: BTreeSet<ChunkId>,
     sample: ReferenceSample,
     references: u64,
     counts: RepairCounts,
@@ -154,7 +156,7 @@ impl<'a> RepairPass<'a> {
             batch: Vec::with_capacity(HOLDS_MAX),
             suspects: BTreeSet::new(),
             is_second_check: false,
-            first_lost: None,
+            lost: BTreeSet::new(),
             sample: ReferenceSample::default(),
             references: 0,
             counts: RepairCounts::default(),
@@ -190,8 +192,10 @@ impl<'a> RepairPass<'a> {
 
         self.counts.lost += unreadable.unusable;
         self.counts.unclear += unreadable.unclear;
-        if let Some(chunk) =
-            self.first_lost.filter(|_| self.counts.lost > self.maintenance.inner.copies.get().lost)
+        if let Some(chunk) = self
+            .lost
+            .first()
+            .filter(|_| self.counts.lost > self.maintenance.inner.copies.get().lost)
         {
             let lost = self.counts.lost;
             tracing::error!(
@@ -201,6 +205,7 @@ impl<'a> RepairPass<'a> {
             );
         }
 
+        self.publish_lost_files()?;
         self.publish_counts(true);
         self.maintenance.inner.leaving.set(self.leaving);
 
@@ -212,6 +217,21 @@ impl<'a> RepairPass<'a> {
             Some(error) => Err(error),
             None => Ok(()),
         }
+    }
+
+    fn publish_lost_files(&mut self) -> Result<(), String> {
+        let storage = &self.maintenance.inner.storage;
+        if self.counts.lost == 0 {
+            storage.losses.set(LossReport::default());
+            return Ok(());
+        }
+
+        let lost = std::mem::take(&mut self.lost);
+        let is_stopping = || self.maintenance.is_stopping();
+        let chunks = storage.chunks.without_keeping();
+        let report = LossReport::collect(&*storage.backend, &chunks, &is_stopping, lost);
+        storage.losses.set(report.map_err(|error| error.to_string())?);
+        Ok(())
     }
 
     /// Calls `visit` for every referenced chunk.
@@ -387,7 +407,9 @@ impl<'a> RepairPass<'a> {
                     if self.is_second_check || self.suspects.len() >= SUSPECTS_MAX =>
                 {
                     self.counts.lost += 1;
-                    self.first_lost.get_or_insert(*id);
+                    if self.lost.len() < LOST_CHUNKS_MAX {
+                        self.lost.insert(*id);
+                    }
                 }
                 RepairVerdict::Lost => _ = self.suspects.insert(*id),
                 RepairVerdict::Copy(copiers) => {

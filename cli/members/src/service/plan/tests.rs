@@ -57,6 +57,7 @@ fn install_on(survey: &Survey, joins_as: Option<MemberRole>) -> anyhow::Result<I
 fn restore_on(survey: &Survey) -> anyhow::Result<InstallPlan> {
     let request = RestoreRequest {
         backup: "/backup".into(),
+        allow_lost_files: false,
         state_hash: "monday".to_owned(),
         cluster_id: "lab".to_owned(),
         advertise: None,
