@@ -66,13 +66,17 @@ impl fmt::Display for OldCoordinator {
 impl OldCoordinator {
     /// Calls the coordinator with a throwaway identity. It turns a stranger away, but only after a
     /// handshake that proves its own peer id. Any other outcome means that it is stopped.
-    async fn is_running(&self) -> Result<bool, network::Error> {
+    /// With `discover`, it is also found at a new address on the local network.
+    async fn is_running(&self, discover: bool) -> Result<bool, network::Error> {
         let Ok(peer) = self.peer.parse() else { return Ok(false) };
         let config = NetworkConfig::new(PeerIdentity::ephemeral(), Vec::new());
         let network = Network::start(config).await?;
         network.set_allowed([(peer, PeerRole::Coordinator)].into());
         for address in self.addresses.iter().filter_map(|address| address.parse().ok()) {
             network.add_address(peer, address);
+        }
+        if discover {
+            network.search_by_multicast().await;
         }
 
         let mut events = network.connections();
@@ -88,8 +92,15 @@ impl OldCoordinator {
 pub async fn find_running(
     coordinators: Vec<OldCoordinator>,
 ) -> Result<Vec<OldCoordinator>, network::Error> {
+    call_all(coordinators, false).await
+}
+
+async fn call_all(
+    coordinators: Vec<OldCoordinator>,
+    discover: bool,
+) -> Result<Vec<OldCoordinator>, network::Error> {
     let calls = coordinators.into_iter().map(|coordinator| async move {
-        let is_running = coordinator.is_running().await?;
+        let is_running = coordinator.is_running(discover).await?;
         Ok::<_, network::Error>(is_running.then_some(coordinator))
     });
     let answers = futures::future::try_join_all(calls).await?;
@@ -170,11 +181,11 @@ impl ReplacedCoordinators {
     }
 
     /// Calls the coordinators of the folder's list. Never returns.
-    pub async fn watch(self, folder: PathBuf) {
+    pub async fn watch(self, folder: PathBuf, discover: bool) {
         loop {
             let list = read_list(&folder, clock::wall());
             let coordinators = list.into_iter().map(|replacement| replacement.coordinator);
-            match find_running(coordinators.collect()).await {
+            match call_all(coordinators.collect(), discover).await {
                 Ok(running) => self.update(running),
                 Err(error) => {
                     tracing::error!(%error, "could not contact the replaced coordinators")

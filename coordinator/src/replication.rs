@@ -126,6 +126,10 @@ pub enum StartMode {
     Resume,
 }
 
+/// Ends each error about a damaged data folder. A recovery would split a cluster that still works.
+const DAMAGE_REMEDY: &str = "replace this coordinator if the others still run (`lote docs \
+                             cluster`), and otherwise see `lote recover`";
+
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
     #[error(
@@ -153,7 +157,7 @@ pub enum Error {
     Unversioned { path: PathBuf },
     #[error(
         "this coordinator has run before, but the file with its member id, `{path}`, is missing or \
-         unreadable; see `lote recover`"
+         unreadable; {DAMAGE_REMEDY}"
     )]
     MemberUnknown { path: PathBuf },
     #[error("a recovery of `{path}` was interrupted; finish it with `lote recover`")]
@@ -175,7 +179,7 @@ pub enum Error {
     Log(#[from] log::Error),
     #[error(
         "the cluster's state cannot be rebuilt: the log begins after entry {purged}, and no \
-         snapshot reaches that far (last entry in a snapshot: {}); see `lote recover`",
+         snapshot reaches that far (last entry in a snapshot: {}); {DAMAGE_REMEDY}",
         format_index(*snapshot)
     )]
     StateLost { snapshot: Option<u64>, purged: u64 },
@@ -189,7 +193,7 @@ pub enum Error {
     LogOlder { last: Option<u64>, applied: u64 },
     #[error(transparent)]
     Snapshot(#[from] snapshot::Error),
-    #[error("the cluster's state cannot be loaded: {0}; see `lote recover`")]
+    #[error("the cluster's state cannot be loaded: {0}; {DAMAGE_REMEDY}")]
     Load(#[from] LoadError),
     #[error(transparent)]
     Apply(#[from] applier::Error),

@@ -2,14 +2,18 @@
 
 import itertools
 import json
+import os
 import signal
+import subprocess
 
 import pytest
 
 import sdk as sdk_module
 from harness.promises import NOTHING_IS_LOST, promise
 from jobs import Job, ready_nodes
-from lote_cluster import Cluster, wait_for
+from harness.unix_users import new_user_id
+from lote_cluster import Cluster, binary, wait_for
+from manual import lines_of
 from test_up import run
 
 pytestmark = pytest.mark.once
@@ -147,3 +151,40 @@ def test_an_embedded_cluster_is_recovered_and_restored_with_its_workers(folders,
     listed = said_as_json("host", "list", "--data-dir", str(second.data_dir))["members"]
     assert sorted(member["name"] for member in listed) == ["coordinator", "worker-0", "worker-1"]
     second.stop()
+
+
+@pytest.mark.skipif(os.geteuid() != 0, reason="only root recovers another user's folder")
+def test_the_manuals_procedure_keeps_the_owner_and_names_what_runs_and_what_is_lost(members):
+    _, recover, _, verify = lines_of("docs/cluster.md", "lote recover")
+    members.found()
+    for name in ("c2", "c3"):
+        members.coordinator(name, "--join", members.token("--role", "coordinator"))
+    wait_for("three voters", lambda: "SetVoters({1, 2, 3})" in members.log("c1"), 60)
+    (members.home / "thesis").write_text("text")
+    folder = members.data("c3")
+    members.ok("storage", "cp", "thesis", "lote:box", "--data-dir", str(folder))
+    members.ok("storage", "ls", "box", "--data-dir", str(folder))
+
+    members.kill("c1", "c3")
+    for chunk in folder.glob("coordinator/chunks/chunks/*/*"):
+        chunk.unlink()
+    service = new_user_id()
+    for path in folder.rglob("*"):
+        os.chown(path, service, service)
+    recover = recover.replace("/var/lib/lote/coordinator", str(folder)).split()[1:]
+
+    keyboard, terminal = os.openpty()
+    os.write(keyboard, b"n\n")
+    assert subprocess.run([binary(), *recover], stdin=terminal, stderr=terminal, timeout=90).returncode == 1
+    assert b"Recover anyway?" in os.read(keyboard, 4096)
+    assert not (folder / "coordinator/replaced").exists()
+    os.close(keyboard)
+    os.close(terminal)
+
+    said = members.ok(*recover)
+    assert "still running: c2 at" in said and "box/thesis" in said
+    assert {path.stat().st_uid for path in folder.rglob("*")} == {service}
+
+    members.kill("c2")
+    members.coordinator("c3")
+    wait_for("the file's name", lambda: "box/thesis" in members.run(*verify.split()[1:], "--data-dir", str(folder))[1])

@@ -294,3 +294,17 @@ def test_a_hundred_lost_workers_send_few_packets(lote_cluster, network, folder):
 
     figures.tell(f"100 lost workers sent {packets} multicast packets in a minute")
     assert 100 <= packets <= 3_000
+
+
+def test_a_replaced_coordinator_is_reported_at_a_new_address(network, folder):
+    lab = DhcpLab(network, folder)
+    restored = lab.folder / "restored"
+    lab.operate(f"lote backup {lab.folder}/backup; lote restore {lab.folder}/backup --data-dir {restored}")
+    # This is the mark of `lote service restore`.
+    (restored / "coordinator/replaces").touch()
+    move(lab.head.host)
+    lab.wait_for_workers()
+
+    log = lab.folder / "restored.log"
+    lab.machines[1].start(f"lote coordinator --data-dir {restored}", log, lab.operator)
+    wait_for("the report", lambda: "a replaced coordinator is still running" in log.read_text(), 150, 0.5)

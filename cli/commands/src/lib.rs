@@ -4,7 +4,6 @@
 
 pub mod admin;
 pub mod app;
-mod confirmation;
 pub mod console;
 pub mod job;
 pub mod login;

@@ -185,12 +185,21 @@ pub fn restore(arguments: RestoreArguments) -> anyhow::Result<ExitCode> {
 
     let code = print_summary(arguments.output, "restored", &info)?;
     if arguments.output == OutputFormat::Text {
-        print_held_jobs(&backup.cluster);
+        print_follow_up(&backup.cluster);
     }
     Ok(code)
 }
 
-pub(crate) fn print_held_jobs(cluster: &Cluster) {
+/// Prints what the operator has to do after any restore.
+pub(crate) fn print_follow_up(cluster: &Cluster) {
+    note!(
+        "users, keys, tokens and machines that you removed after the backup was made are \
+         valid again; remove them once more"
+    );
+    print_held_jobs(cluster);
+}
+
+fn print_held_jobs(cluster: &Cluster) {
     let mut jobs = cluster.jobs_to_hold_after_restore().peekable();
     if jobs.peek().is_none() {
         return;

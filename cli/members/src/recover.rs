@@ -1,12 +1,22 @@
 //! `lote recover`: builds a single-coordinator cluster from the best state left in a folder that is
 //! damaged or has lost its quorum.
 
-use anyhow::{Context, bail};
-use lote_coordinator::replication::recover::{Recovery, force_single};
+use crate::backup::name_files;
+use anyhow::{Context, bail, ensure};
+use lote_api::storage::LostFile;
+use lote_coordinator::chunks::lost_files;
+use lote_coordinator::replaced_coordinators::{OldCoordinator, find_running};
+use lote_coordinator::replication::recover::{Recovery, prepare};
+use lote_core::state::Cluster;
+use lote_shared::chunks::ChunkStore;
+use lote_shared::network::PeerIdentity;
 use lote_terminal::output::{OutputFormat, print_result};
+use lote_terminal::{confirmation, note};
 use serde_json::json;
-use std::path::PathBuf;
-use std::process::ExitCode;
+use std::io::IsTerminal;
+use std::os::unix::fs::MetadataExt;
+use std::path::{Path, PathBuf};
+use std::process::{Command, ExitCode};
 
 #[doc(hidden)]
 pub use crate::released_paths::recover::*;
@@ -40,13 +50,91 @@ pub fn main(arguments: RecoverArguments) -> anyhow::Result<ExitCode> {
         );
     }
 
-    let recovery =
-        force_single(&folder).with_context(|| format!("could not recover {}", folder.display()))?;
-    print_result(arguments.output, &render_json(&recovery), &render_text(&recovery))?;
+    let (recovery, lost) =
+        recover(&folder).with_context(|| format!("could not recover {}", folder.display()))?;
+    print_result(arguments.output, &render_json(&recovery, &lost), &render_text(&recovery, &lost))?;
     Ok(ExitCode::SUCCESS)
 }
 
-fn render_json(recovery: &Recovery) -> serde_json::Value {
+fn recover(folder: &Path) -> anyhow::Result<(Recovery, Vec<LostFile>)> {
+    // Even reading the state creates files, and the user may interrupt the question.
+    let (prepared, lost) = keeping_owner(folder, || {
+        let prepared = prepare(folder)?;
+        let lost = find_lost_files(folder, &prepared.cluster);
+        Ok((prepared, lost))
+    })?;
+
+    if !prepared.recovery.unchanged {
+        check_other_coordinators(folder, &prepared.cluster)?;
+    }
+    let recovery = keeping_owner(folder, || Ok(prepared.commit()?))?;
+    Ok((recovery, lost))
+}
+
+/// Runs `work`, and then gives the files that root has created to the folder's owner. In a lab that
+/// is the service's user.
+fn keeping_owner<T>(folder: &Path, work: impl FnOnce() -> anyhow::Result<T>) -> anyhow::Result<T> {
+    let result = work();
+
+    // A mistyped path, such as a home folder, must not change hands.
+    let is_coordinators =
+        ["raft", "recovering", "identity"].iter().any(|name| folder.join(name).exists());
+    if !is_coordinators || !rustix::process::geteuid().is_root() {
+        return result;
+    }
+
+    // The owner of a link could have pointed it anywhere, so the target's owner counts.
+    let folder = folder.canonicalize()?;
+    let metadata = folder.symlink_metadata()?;
+    if metadata.uid() != 0 {
+        let owner = format!("{}:{}", metadata.uid(), metadata.gid());
+        let status = Command::new("chown").args(["-hR", &owner]).arg(&folder).status();
+        ensure!(
+            status.context("could not run `chown`")?.success(),
+            "some files may now belong to root; run `chown -hR {owner} {}`",
+            folder.display()
+        );
+    }
+    result
+}
+
+/// A failure here must not keep the state from being recovered.
+fn find_lost_files(folder: &Path, cluster: &Cluster) -> Vec<LostFile> {
+    let store = ChunkStore::open(&folder.join("chunks"));
+    store.and_then(|store| lost_files::missing_from(&store, cluster)).unwrap_or_else(|error| {
+        note!(
+            "warning: could not check the stored files: {error}; run `lote storage verify` \
+             once the coordinator runs"
+        );
+        Vec::new()
+    })
+}
+
+/// Warns if the recovery would split a cluster, and asks in a terminal whether to continue.
+fn check_other_coordinators(folder: &Path, cluster: &Cluster) -> anyhow::Result<()> {
+    let identity = PeerIdentity::load(&folder.join("identity")).ok();
+    let own_peer = identity.map(|identity| identity.peer().to_string());
+    let others = cluster.coordinators().filter(|member| Some(&member.peer) != own_peer.as_ref());
+    let running = crate::block_on(find_running(others.map(OldCoordinator::from).collect()))?
+        .context("could not check whether the other coordinators still run")?;
+    if running.is_empty() {
+        return Ok(());
+    }
+
+    let names: Vec<String> = running.iter().map(ToString::to_string).collect();
+    note!(
+        "warning: other coordinators of this cluster are still running: {}. A recovery \
+         splits the cluster, and both parts may run the same jobs. If the others are a majority, \
+         replace this coordinator instead (`lote docs cluster`); otherwise stop them first",
+        names.join(", ")
+    );
+    if std::io::stdin().is_terminal() && std::io::stderr().is_terminal() {
+        ensure!(confirmation::ask("Recover anyway?")?, "nothing was changed");
+    }
+    Ok(())
+}
+
+fn render_json(recovery: &Recovery, lost: &[LostFile]) -> serde_json::Value {
     json!({
         "member": recovery.member,
         "index": recovery.index,
@@ -55,13 +143,21 @@ fn render_json(recovery: &Recovery) -> serde_json::Value {
         "knownUntil": recovery.known_until,
         "flaws": recovery.flaws,
         "unchanged": recovery.unchanged,
+        "lostFiles": lost,
     })
 }
 
-fn render_text(recovery: &Recovery) -> String {
+fn render_text(recovery: &Recovery, lost: &[LostFile]) -> String {
     let mut lines: Vec<String> =
         recovery.flaws.iter().map(|flaw| format!("found: {flaw}")).collect();
     let index = recovery.index.map_or("nothing".to_owned(), |index| format!("entry {index}"));
+
+    if !lost.is_empty() {
+        lines.push(format!(
+            "lost: the content of these stored files, which this coordinator does not have: {}",
+            name_files(lost)
+        ));
+    }
 
     if recovery.unchanged {
         lines.push(format!(
@@ -122,6 +218,6 @@ mod tests {
             lost: entries 71 to 90, and any later entries that were stored only in the damaged files
             this is now the only coordinator (member 4); start it as usual
             the previous files are kept in the subfolder `replaced` until the next recovery"]]
-        .assert_eq(&render_text(&recovery));
+        .assert_eq(&render_text(&recovery, &[]));
     }
 }

@@ -178,7 +178,8 @@ impl HealthChecks {
 
     /// Call this after [`membership::register`], which writes down the replaced coordinators.
     fn watch_replaced_coordinators(&self, context: &StartContext) {
-        let watching = self.own.replaced().clone().watch(context.config.data_dir.clone());
+        let config = &context.config;
+        let watching = self.own.replaced().clone().watch(config.data_dir.clone(), config.discover);
         context.background.spawn("checking for replaced coordinators", watching);
     }
 }

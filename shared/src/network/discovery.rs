@@ -91,7 +91,7 @@ impl Discovery {
         lost
     }
 
-    async fn search_by_multicast(&mut self) {
+    pub(super) async fn search_by_multicast(&mut self) {
         // The library sends a query only at its start, so a running announcement starts again.
         self.announcement = None;
         self.keep_announcing(Instant::now());

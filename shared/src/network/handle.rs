@@ -164,6 +164,13 @@ impl Network {
         Ok(network)
     }
 
+    /// Asks the local network once for the addresses of the admitted coordinators, whatever
+    /// [`NetworkConfig::discover`] says.
+    pub async fn search_by_multicast(&self) {
+        let mode = super::DiscoveryMode::Worker;
+        Discovery::new(self.shared.clone(), self.peer, mode).search_by_multicast().await;
+    }
+
     /// The addresses that discovery has found; empty if discovery is disabled.
     pub fn neighbours(&self) -> Vec<Multiaddr> {
         self.shared.addresses.all_discovered()

@@ -3,7 +3,6 @@
 
 use super::list::{self, JobListFilter, fetch_newest};
 use super::terminal_table;
-use crate::confirmation;
 use anyhow::{Context, ensure};
 use clap::builder::NonEmptyStringValueParser;
 use lote_api::job_cleanup::{CleanRequest, CleanResponse, JOBS_MAX, PATH, SpareReason};
@@ -14,7 +13,7 @@ use lote_client::Client;
 use lote_client::common_options::{ClientOptions, client};
 use lote_shared::clock;
 use lote_terminal::output::{self, OutputFormat};
-use lote_terminal::{errln, note, outln};
+use lote_terminal::{confirmation, errln, note, outln};
 use lote_types::model::Timestamp;
 use lote_types::parse::duration::Seconds;
 use serde_json::{Value, json};

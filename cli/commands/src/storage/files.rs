@@ -2,12 +2,13 @@
 
 use super::copy::list_remote;
 use super::location::{RemotePath, parse_remote};
-use crate::{confirmation, piped};
+use crate::piped;
 use anyhow::{bail, ensure};
 use futures::{StreamExt, TryStreamExt, stream};
 use indicatif::BinaryBytes;
 use lote_api::storage::SignedLink;
 use lote_client::{Client, encode_path};
+use lote_terminal::confirmation;
 use lote_terminal::outln;
 use lote_terminal::output::{self, OutputFormat, TableColumn};
 use lote_types::parse::duration::Seconds;

@@ -110,6 +110,6 @@ fn print_next_steps(cluster: &Cluster) -> anyhow::Result<()> {
 
     outln!("All other machines have to join again. Those that were trusted stay trusted.");
     invite::print(install_paths::member_dir(MemberRole::Coordinator), false)?;
-    backup::print_held_jobs(cluster);
+    backup::print_follow_up(cluster);
     Ok(())
 }

@@ -19,6 +19,7 @@ pub use folder::{SnapshotFile, Snapshots};
 pub use writer::SnapshotWriter;
 
 use super::applied_position::Applied;
+use crate::replication::DAMAGE_REMEDY;
 use crate::replication::data_dir::disk_space::DiskSpaceCheck;
 use crate::sled_store::{self, Row, RowStore, RowWrite};
 use std::fs::File;
@@ -41,7 +42,7 @@ const BATCH_BYTES: usize = 1024 * 1024;
 pub enum Error {
     #[error("could not read or write snapshot `{path}`: {source}")]
     Io { path: PathBuf, source: io::Error },
-    #[error("snapshot `{path}` is damaged: {why}; see `lote recover`")]
+    #[error("snapshot `{path}` is damaged: {why}; {DAMAGE_REMEDY}")]
     Damaged { path: PathBuf, why: String },
     #[error(
         "snapshot `{path}` has format version {found}, but this build of Lote supports only \

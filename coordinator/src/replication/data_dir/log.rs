@@ -33,6 +33,7 @@ pub use disk::{FolderDisk, LogDisk};
 pub use manual_writer::ManualWriter;
 pub use record::{EntryId, LogEntry, RaftLogState, Vote};
 
+use crate::replication::DAMAGE_REMEDY;
 use crate::replication::format_index;
 use bytes::Bytes;
 use disk::LogFile;
@@ -53,16 +54,16 @@ pub type WriteCallback = Box<dyn FnOnce(Result<(), Error>) + Send>;
 pub enum Error {
     #[error("could not {what} log file `{file}`: {why}")]
     Io { file: String, what: &'static str, why: String, full: bool },
-    #[error("log file `{file}` is damaged at offset {offset}: {why}; see `lote recover`")]
+    #[error("log file `{file}` is damaged at offset {offset}: {why}; {DAMAGE_REMEDY}")]
     Damaged { file: String, offset: u64, why: String },
     #[error(
         "log file `{file}` is truncated: it ends at offset {end}, but {mark} bytes had been \
-         written to disk, so acknowledged writes are lost; see `lote recover`"
+         written to disk, so acknowledged writes are lost; {DAMAGE_REMEDY}"
     )]
     BehindMark { file: String, end: u64, mark: u64 },
-    #[error("log file `{file}` is missing, so acknowledged writes are lost; see `lote recover`")]
+    #[error("log file `{file}` is missing, so acknowledged writes are lost; {DAMAGE_REMEDY}")]
     MissingSegment { file: String },
-    #[error("this coordinator has run before, but its Raft log is missing; see `lote recover`")]
+    #[error("this coordinator has run before, but its Raft log is missing; {DAMAGE_REMEDY}")]
     Missing,
     #[error(
         "the Raft log has format version {found}, but this build of Lote supports only versions up \

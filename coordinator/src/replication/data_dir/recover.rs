@@ -64,6 +64,37 @@ enum RowSource {
 
 /// Recovers the folder of a coordinator that is not running.
 pub fn force_single(root: &Path) -> Result<Recovery, Error> {
+    prepare(root)?.commit()
+}
+
+/// A recovered state that has not replaced the folder's state yet. The folder stays locked.
+pub struct PreparedRecovery {
+    pub recovery: Recovery,
+    pub cluster: Cluster,
+    root: PathBuf,
+    term: u64,
+    applied: Applied,
+    // The store is closed before its folder is removed, and the lock is released last.
+    store: Arc<dyn RowStore>,
+    _scratch: RecoveryScratchDir,
+    _data_dir: CoordinatorDataDir,
+}
+
+impl PreparedRecovery {
+    /// Makes the folder a cluster of its own, with the recovered state.
+    pub fn commit(self) -> Result<Recovery, Error> {
+        if !self.recovery.unchanged {
+            let root = &self.root;
+            // Mark first: a repeated recovery finds a complete one unchanged.
+            replaced_coordinators::mark(root).map_err(io_error(root))?;
+            create_cluster(root, self.recovery.member, self.term, &self.applied, &*self.store)?;
+        }
+        Ok(self.recovery)
+    }
+}
+
+/// Finds the newest readable state in the folder of a coordinator that is not running.
+pub fn prepare(root: &Path) -> Result<PreparedRecovery, Error> {
     if !root.is_dir() {
         let source = std::io::Error::from(std::io::ErrorKind::NotFound);
         return Err(Error::Io { path: root.to_owned(), source });
@@ -127,6 +158,7 @@ pub fn force_single(root: &Path) -> Result<Recovery, Error> {
     let members = bootstrap::members(&applied);
     let stored_member = stored_member.ok().flatten();
     let is_intact = flaws.is_empty() && greatest_index <= applied.index();
+    let is_alone = stored_member.is_some_and(|stored_member| members.iter().eq([&stored_member]));
     let state_hash = applied.hash.iter().map(|byte| format!("{byte:02x}")).collect();
 
     let mut recovery = Recovery {
@@ -136,28 +168,32 @@ pub fn force_single(root: &Path) -> Result<Recovery, Error> {
         source,
         known_until: greatest_index.filter(|_| greatest_index > applied.index()),
         flaws,
-        unchanged: true,
+        unchanged: is_intact && is_alone,
     };
-    if is_intact && stored_member.is_some_and(|stored_member| members.iter().eq([&stored_member])) {
-        return Ok(recovery);
-    }
 
-    let voted_for = salvaged.vote.map(|vote| vote.node);
-    // Include the last member number recorded in the cluster state, which Raft may not know: an
-    // admitted member may have left before Raft added it.
-    let last_assigned = load_cluster(&*store).map_err(load_error(root))?.last_member();
-    let numbers = members.into_iter().chain(stored_member).chain(voted_for).chain([last_assigned]);
-    let next = numbers.max().unwrap_or(0).checked_add(1);
-    recovery.member =
-        next.ok_or_else(|| Error::Raft("all member ids have been used up".to_owned()))?;
-    recovery.unchanged = false;
+    let cluster = load_cluster(&*store).map_err(load_error(root))?;
+    if !recovery.unchanged {
+        let voted_for = salvaged.vote.map(|vote| vote.node);
+        // Include the last member number recorded in the cluster state, which Raft may not know: an
+        // admitted member may have left before Raft added it.
+        let numbers = members.into_iter().chain(stored_member).chain(voted_for);
+        let next = numbers.fold(cluster.last_member(), MemberId::max).checked_add(1);
+        recovery.member =
+            next.ok_or_else(|| Error::Raft("all member ids have been used up".to_owned()))?;
+    }
 
     let term =
         salvaged.vote.map_or(0, |vote| vote.term).max(salvaged.greatest.map_or(0, |id| id.term));
-    // Mark first: a repeated recovery finds a complete one unchanged.
-    replaced_coordinators::mark(root).map_err(io_error(root))?;
-    create_cluster(root, recovery.member, term, &applied, &*store)?;
-    Ok(recovery)
+    Ok(PreparedRecovery {
+        recovery,
+        cluster,
+        root: root.to_owned(),
+        term,
+        applied,
+        store,
+        _scratch: scratch,
+        _data_dir: data_dir,
+    })
 }
 
 /// Creates a single-member cluster from a snapshot file. The folder `root` must not exist yet.

@@ -1,9 +1,9 @@
-//! Asks the user before a deletion.
+//! Asks the user before a step that cannot be undone.
 
-use lote_terminal::Output;
+use crate::Output;
 
 /// Asks a question on the terminal, and returns whether the answer is yes.
-pub(crate) fn ask(question: &str) -> anyhow::Result<bool> {
+pub fn ask(question: &str) -> anyhow::Result<bool> {
     Output::Stderr.print(&format!("{question} [y/N] "));
 
     let mut answer = String::new();
