@@ -11,11 +11,13 @@ import zipfile
 
 import pytest
 from harness.promises import NOTHING_IS_LOST, promise
+from harness.unix_users import new_user_id
 from jobs import Job, ready_nodes, shell
 from lote_cluster import binary, processes_naming, wait_for
 from raw import RawBatch
 from sdk import Output
 from sdk import load as load_sdk
+from test_rights import Person
 
 pytestmark = pytest.mark.once
 
@@ -78,10 +80,52 @@ def test_what_comes_for_tasks_does_not_fill_the_disk(small_disk, tmp_path):
     assert job.succeeded(job.run("/bin/echo goes on")) == "goes on\n"
 
 
+@pytest.mark.parametrize("command", ["yes", "while :; do yes; done"])
+def test_a_runaway_log_costs_only_its_task(small_disk, gate, command):
+    small_disk.start()
+    job = with_a_job(small_disk)
+    job.add(gate.wait, id="quiet")
+    wait_for("the quiet task", gate.waiting)
+
+    job.run(shell(f"echo first; echo 42 >result; {command}"), id="loud", timeout=90)
+    wait_for("the reason", lambda: "has filled the node's disk" in small_disk.lote("job", "failures", "j"))
+    log = small_disk.lote("job", "cat", "j", "loud")
+    assert log.startswith("first\n") and "were removed here" in log and len(log) < 3 << 20
+    with promise(NOTHING_IS_LOST):
+        assert [path.read_text() for path in small_disk.data_dir.glob("**/loud/wd/result")] == ["42\n"]
+
+    assert job.succeeded(job.run("/bin/echo next", timeout=90)) == "next\n"
+    assert gate.waiting()
+
+
+def test_a_users_package_does_not_close_the_machine(small_disk, tmp_path):
+    small_disk.start()
+    job = with_a_job(small_disk)
+    anna = Person(small_disk, tmp_path, "anna", new_user_id())
+    with zipfile.ZipFile(anna.folder / "big.zip", "w", zipfile.ZIP_DEFLATED) as made:
+        made.writestr("zeros", bytes(30 << 20))
+    assert anna("app", "package", "add", "big", "1", "big.zip", "--default")[0] == 0
+
+    anna.send("POST", "/jobs", {"id": "hers", "poolInfo": {"poolId": "p"}}).expect(201)
+    task = {"id": "t", "commandLine": "true", "applicationPackageReferences": [{"applicationId": "big"}]}
+    anna.send("POST", "/jobs/hers/tasks", task).expect(201)
+    assert anna("job", "wait", "hers")[0] == 0
+    (installed,) = small_disk.data_dir.glob("**/big/1/zeros")
+
+    # The node needs 64 MiB.
+    with (small_disk.home / "filler").open("w") as filler:
+        os.posix_fallocate(filler.fileno(), 0, shutil.disk_usage(small_disk.home).free - (60 << 20))
+    assert job.succeeded(job.run("/bin/echo next", timeout=90)) == "next\n"
+    assert not installed.exists()
+
+
 def test_a_full_disk_is_named_and_can_be_emptied(small_disk, gate):
     small_disk.start()
     job = with_a_job(small_disk)
-    job.add(shell(f"cat /dev/zero > out.bin; {gate.wait}"), id="fills")
+    job.add(shell(f"touch out.bin; {gate.wait}"), id="fills")
+    # The test writes the file, because the worker may stop a task before the disk is full.
+    (file,) = wait_for("the file", lambda: gate.waiting() and list(small_disk.data_dir.glob("**/wd/out.bin")))
+    subprocess.run(["/bin/sh", "-c", f"cat /dev/zero > {file}"], check=False, stderr=subprocess.DEVNULL)
     command = [str(binary()), "job", "submit", "--pool", "p", "--data-dir", str(small_disk.data_dir), "--", "/bin/true"]
 
     def refused() -> str:

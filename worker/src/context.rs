@@ -2,6 +2,7 @@
 
 use crate::azure_proxy::TaskProxies;
 use crate::disk::layout::NodeLayout;
+use crate::disk::runaway::DiskWatch;
 use crate::hooks::HookRunner;
 use crate::machine::MachineResources;
 use crate::machine::address::AnnouncedAddress;
@@ -66,6 +67,7 @@ pub struct HostContext {
     pub trust: ClusterCaFile,
     pub(crate) azure_proxies: TaskProxies,
     pub reserved_disk_bytes: u64,
+    pub(crate) disk_watch: Arc<DiskWatch>,
     /// The directory to which logs are copied before they are deleted.
     pub kept_logs: Option<PathBuf>,
     pub hooks: Arc<HookRunner>,

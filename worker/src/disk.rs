@@ -1,5 +1,6 @@
 //! The worker's data folder: its layout, its free space, and how to open files that tasks control.
 
 pub mod layout;
+pub(crate) mod runaway;
 pub(crate) mod safe_open;
 pub(crate) mod space;

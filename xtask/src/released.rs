@@ -134,6 +134,13 @@ const FAILURES_UNLIKE_AZURE: [(&str, &str); 2] = [
     ),
 ];
 
+/// A test, in both files that have had it, that needs a task to fill the coordinator's disk.
+const TASK_LOCKS_QUEUE: [(&str, &str); 2] = [
+    ("test_disk_faults.py::test_a_full_disk_is_named_and_can_be_emptied", RUNAWAY_REASON),
+    ("test_hosts_as_they_are.py::test_a_full_disk_is_named_and_can_be_emptied", RUNAWAY_REASON),
+];
+const RUNAWAY_REASON: &str = "its result was wrong: a task is stopped before it locks the queue";
+
 /// All releases, oldest first.
 const RELEASES: [ReleasedBuild; 6] = [
     ReleasedBuild {
@@ -387,6 +394,7 @@ pub fn client_tests(
 
         let mut skipped_tests = release.skipped_tests.to_vec();
         skipped_tests.extend(FAILURES_UNLIKE_AZURE);
+        skipped_tests.extend(TASK_LOCKS_QUEUE);
         if release.is_before_task_users {
             pytest = pytest.plugin("before_task_users");
             skipped_tests.extend(SKIPPED_BEFORE_TASK_USERS);

@@ -9,6 +9,7 @@
 mod azure_names;
 mod checks_before_start;
 mod ending;
+mod full_disk;
 mod history;
 mod launching;
 mod log_ends;
@@ -32,6 +33,7 @@ use crate::attempt::assigned_attempt::AssignedAttempt;
 use crate::azure_proxy::TaskProxy;
 use crate::context::{HostContext, NodeContext, catch_panic};
 use crate::disk::layout::{TaskLayout, safe_relative_path};
+use crate::disk::runaway::WatchedTask;
 use crate::machine::ResourceReservation;
 use crate::machine::clock::HostTime;
 use crate::node_files::usage_recorder::RecordingGuard;
@@ -202,6 +204,8 @@ pub struct AttemptActor {
     recording: Option<RecordingGuard>,
     /// Set while the process runs on a temporary worker.
     counted_process: Option<CountedProcess>,
+    /// Set while the process runs, and so could fill the disk.
+    watched: Option<Arc<WatchedTask>>,
     is_done: bool,
 }
 
@@ -322,6 +326,7 @@ impl AttemptActor {
             has_launched: false,
             recording: None,
             counted_process: None,
+            watched: None,
             is_done: false,
         })
     }
@@ -360,6 +365,13 @@ impl AttemptActor {
             {
                 return self.prepare_azure_proxy(route.clone(), ctx);
             }
+        }
+
+        if matches!(input, AttemptEvent::Process(_))
+            && let Some(task) = self.watched.take()
+            && (task.verdict.get().is_some() || self.host.disk_watch.is_nearly_full())
+        {
+            return self.settle_disk(task, input, ctx);
         }
 
         if !diagnose::needs_diagnosis(&input) {
@@ -434,7 +446,10 @@ impl AttemptActor {
                         ctx.cancel_future(transfer);
                     }
                 }
-                AttemptEffect::Launch => self.launch(ctx),
+                AttemptEffect::Launch => {
+                    self.watch_disk(ctx);
+                    self.launch(ctx);
+                }
                 AttemptEffect::EndProcess { grace_ms } => {
                     self.host.send_to_keeper(KeeperRequest::End { key: self.key(), grace_ms });
                 }
@@ -707,6 +722,7 @@ impl Actor for AttemptActor {
             self.watch_container(ctx);
             self.watch_terminal();
             self.watch_idleness(ctx);
+            self.watch_disk(ctx);
             self.record_usage(ctx);
             self.follow_output(ctx);
         } else if let AttemptSubject::Task(work) = &self.subject

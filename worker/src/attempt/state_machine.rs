@@ -134,6 +134,8 @@ pub enum AttemptEvent {
         why: String,
         survivors: u32,
     },
+    /// The attempt's own files are about to fill the disk, so it is killed and fails.
+    FillsDisk,
     /// Time passed.
     Tick,
 }
@@ -172,6 +174,7 @@ enum EndReason {
     WallClock,
     HostStopping,
     ShutDown,
+    FillsDisk,
 }
 
 /// The result to report once the uploads are done.
@@ -374,6 +377,11 @@ impl AttemptMachine {
                     .map_or_else(|| lost(reason), |end_reason| outcome_for(end_reason, None));
                 self.finish(outcome, survivors)
             }
+            (AttemptPhase::Running, AttemptEvent::FillsDisk) => {
+                // An attempt that is already ending keeps its reason, but loses its grace period.
+                self.end_reason.get_or_insert(EndReason::FillsDisk);
+                smallvec![AttemptEffect::EndProcess { grace_ms: 0 }]
+            }
             (AttemptPhase::Running, AttemptEvent::Coordinated) if self.end_reason.is_none() => {
                 self.coordinated = true;
                 smallvec![AttemptEffect::Coordinated]
@@ -395,6 +403,7 @@ impl AttemptMachine {
                 | AttemptEvent::Process(_)
                 | AttemptEvent::Coordinated
                 | AttemptEvent::NoRoom { .. }
+                | AttemptEvent::FillsDisk
                 | AttemptEvent::Uploaded(_),
             ) => AttemptEffects::new(),
         }
@@ -544,6 +553,9 @@ impl AttemptMachine {
             (ExitCause::Asked, Some(EndReason::WallClock)) => {
                 ProcessResult::WallClock(Some(exit_code))
             }
+            (ExitCause::Asked, Some(EndReason::FillsDisk)) => {
+                ProcessResult::Exited(SIGKILL_EXIT_CODE)
+            }
             // The keeper of a release was stopped; it announces no shutdown.
             (ExitCause::Asked, None) => {
                 return self.finish(
@@ -613,6 +625,9 @@ fn outcome_for(end_reason: EndReason, exit_code: Option<i32>) -> AttemptOutcome 
         EndReason::Killed => AttemptOutcome::Killed { exit_code },
         EndReason::HostStopping => interrupted(exit_code, RestartCause::WorkerStopped),
         EndReason::ShutDown => interrupted(exit_code, RestartCause::HostRestarted),
+        EndReason::FillsDisk => {
+            AttemptOutcome::Exited { exit_code: SIGKILL_EXIT_CODE, upload: None }
+        }
         EndReason::WallClock => AttemptOutcome::WallClock { exit_code },
     }
 }

@@ -3,6 +3,7 @@
 
 use rustix::fs::{fstatvfs, statvfs};
 use std::collections::VecDeque;
+use std::fs::Metadata;
 use std::io;
 use std::ops::Add;
 use std::os::fd::AsFd;
@@ -18,7 +19,12 @@ const RESERVE_MIN: u64 = 96 * MIB;
 pub const RECHECK_BYTES: u64 = 8 * MIB;
 
 fn reserve_for(total: u64) -> u64 {
-    (total / 20).min(RESERVE_MAX).max((total / 32 * 3).min(RESERVE_MIN))
+    (total / 20).min(RESERVE_MAX).max(last_reserve_for(total))
+}
+
+/// Half as much again as the free space at which a coordinator on this disk pauses.
+pub(super) fn last_reserve_for(total: u64) -> u64 {
+    (total / 32 * 3).min(RESERVE_MIN)
 }
 
 /// Checks that `bytes` more fit on the disk of this open file or directory; otherwise returns a
@@ -127,13 +133,22 @@ impl DiskStatus {
 /// Returns a directory's disk usage, without following symlinks. Stops counting at
 /// `COUNTED_FILES_MAX` files.
 pub fn disk_usage(directory: &Path) -> DiskSpace {
+    usage_by(directory, allocated_bytes)
+}
+
+pub(super) fn allocated_bytes(metadata: &Metadata) -> u64 {
+    metadata.blocks().saturating_mul(512)
+}
+
+/// Like [`disk_usage`], but `bytes_of` says how much of each file counts.
+pub(super) fn usage_by(directory: &Path, bytes_of: impl Fn(&Metadata) -> u64) -> DiskSpace {
     let mut usage = DiskSpace::default();
     let mut pending: VecDeque<PathBuf> = [directory.to_owned()].into();
     while let Some(directory) = pending.pop_front() {
         // Skip unreadable entries, which have just been deleted.
         for entry in std::fs::read_dir(directory).into_iter().flatten().flatten() {
             let Ok(metadata) = entry.metadata() else { continue };
-            usage = usage + DiskSpace { bytes: metadata.blocks().saturating_mul(512), files: 1 };
+            usage = usage + DiskSpace { bytes: bytes_of(&metadata), files: 1 };
             if usage.files >= COUNTED_FILES_MAX {
                 return usage;
             }

@@ -12,6 +12,7 @@ use super::{GenerationEnd, HostLoop, Supervisor, health_report};
 use crate::attempt::container::orphans;
 use crate::azure_proxy::TaskProxies;
 use crate::context::{ClusterCaFile, HostContext};
+use crate::disk::runaway::DiskWatch;
 use crate::hooks::HookRunner;
 use crate::machine::clock::HostClock;
 use crate::machine::known_folders::KnownFolders;
@@ -180,6 +181,7 @@ impl Supervisor {
             trust: ClusterCaFile::new(&config.data_dir),
             azure_proxies: TaskProxies::new(&config.data_dir, keeper_process, self.task_users()),
             reserved_disk_bytes: config.reserved_disk_bytes,
+            disk_watch: DiskWatch::start(config.data_dir.clone(), config.reserved_disk_bytes),
             kept_logs: config.kept_logs.clone(),
             hooks: Arc::new(hooks),
             known_folders: KnownFolders::open(&config.data_dir),

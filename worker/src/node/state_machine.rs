@@ -395,6 +395,7 @@ impl NodeMachine {
                 .filter(|report| !already_pending.contains(&report.attempt));
             let to_resend: Vec<AttemptReport> = to_resend.cloned().collect();
             self.pending.extend(to_resend);
+            self.pending_details.resend_failures(keep);
             self.requested_slots = 0;
             effects.push(self.phase_report());
         }

@@ -9,7 +9,7 @@ use lote_types::model::{
     Usage,
 };
 use lote_types::protocol::host::HostMessage;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 /// How long attempt details (such as resource usage) are batched before they are sent, in
 /// milliseconds.
@@ -22,6 +22,8 @@ pub(super) struct PendingDetails {
     batched: BTreeMap<AttemptRef, ReportedAttemptDetails>,
     due_ms: u64,
     failures: Vec<(AttemptRef, ReportedAttemptDetails)>,
+    /// The error lines that were sent after an end which the leader has not acknowledged yet.
+    pub sent_failures: BTreeMap<AttemptRef, ReportedAttemptDetails>,
     /// All properties of each running attempt's result so far, because a later report replaces an
     /// earlier one.
     pub results: BTreeMap<AttemptRef, ExtraProperties>,
@@ -30,6 +32,13 @@ pub(super) struct PendingDetails {
 impl PendingDetails {
     pub fn due_ms(&self) -> Option<u64> {
         (!self.batched.is_empty()).then_some(self.due_ms)
+    }
+
+    /// Sends the error lines of `unfinished` attempts again. The leader has not recorded their
+    /// ends, as on a full disk, so it cannot have counted these lines either.
+    pub fn resend_failures(&mut self, unfinished: &BTreeSet<AttemptRef>) {
+        let sent = std::mem::take(&mut self.sent_failures);
+        self.failures.extend(sent.into_iter().filter(|(attempt, _)| unfinished.contains(attempt)));
     }
 
     fn entry(&mut self, now: HostTime, attempt: AttemptRef) -> &mut ReportedAttemptDetails {
@@ -126,6 +135,11 @@ impl NodeMachine {
         let details = &mut self.pending_details;
         if self.pending.is_empty() && !details.failures.is_empty() {
             let attempts = std::mem::take(&mut details.failures);
+            for (attempt, line) in &attempts {
+                if self.unacknowledged.contains_key(attempt) {
+                    details.sent_failures.insert(*attempt, line.clone());
+                }
+            }
             effects.push(NodeEffect::Tell(HostMessage::Facts { node, attempts }));
         }
 

@@ -155,6 +155,10 @@ impl NodeMachine {
             .filter(|attempt| self.unacknowledged.remove(attempt).is_some())
             .copied()
             .collect();
+        for attempt in &acknowledged {
+            self.pending_details.sent_failures.remove(attempt);
+        }
+
         let effects =
             if acknowledged.is_empty() { vec![] } else { vec![NodeEffect::Forget(acknowledged)] };
         self.finish_step(now, effects)
