@@ -57,6 +57,7 @@ const LAYOUTS_FOLDER: &str = "layouts";
 const STAGES_FOLDER: &str = "stages";
 const EMPTY_FOLDER: &str = "empty";
 const UNSENT_FOLDER: &str = "unsent";
+const APPARMOR_SETTING: &str = "/proc/sys/kernel/apparmor_restrict_unprivileged_userns";
 /// An attempt that ends sooner than this has stored its files, and never waits for its record to be
 /// synced.
 const RECORD_SYNC_DELAY: Duration = Duration::from_millis(250);
@@ -115,6 +116,9 @@ fn describe_obstacle(error: &io::Error) -> String {
     let cause = error.get_ref().map_or_else(|| error.kind().to_string(), |own| own.to_string());
     let remedy = if rustix::process::geteuid().is_root() {
         "this requires Linux 5.11 or later, permission to mount, and a data folder on a local disk"
+    } else if fs::read_to_string(APPARMOR_SETTING).is_ok_and(|value| value.trim() == "1") {
+        "AppArmor restricts user namespaces (kernel.apparmor_restrict_unprivileged_userns is 1); \
+         see `lote docs install`"
     } else {
         "this requires Linux 5.11 or later, user namespaces or root, and a data folder on a local \
          disk"

@@ -38,19 +38,27 @@ pub(super) async fn check() -> Result<(), String> {
     let unknown = |error| {
         format!("its worker could not ask systemd whether a program is blocking shutdown: {error}")
     };
-    let answer = list().await.map_err(unknown)?;
-    match describe_blocker(&answer).map_err(|error| unknown(error.to_string()))? {
-        Some(blocker) => {
-            Err(format!("{blocker} is blocking shutdown; try again when that process has finished"))
-        }
-        None => Ok(()),
+    let blocked = ask_logind(&["get-property"], "BlockInhibited").await.map_err(unknown)?;
+    if !includes_shutdown(&String::from_utf8_lossy(&blocked)) {
+        return Ok(());
     }
+
+    // Only the program's name needs JSON, which `busctl` lacks before systemd 240.
+    let list = ask_logind(&["--json=short", "call"], "ListInhibitors").await;
+    let blocker = list.ok().and_then(|list| describe_blocker(&list).ok()?);
+    let blocker = blocker.as_deref().unwrap_or("a program that `systemd-inhibit --list` shows");
+    Err(format!("{blocker} is blocking shutdown; try again when that process has finished"))
 }
 
-async fn list() -> Result<Vec<u8>, String> {
+/// Reads a list such as `sleep:shutdown`, which `busctl` prints in quotes.
+fn includes_shutdown(actions: &str) -> bool {
+    actions.split([':', '"']).any(|action| action == "shutdown")
+}
+
+async fn ask_logind(verb: &[&str], member: &str) -> Result<Vec<u8>, String> {
     let mut command = Command::new("busctl");
-    command.args(["--json=short", "call", "org.freedesktop.login1", "/org/freedesktop/login1"]);
-    command.args(["org.freedesktop.login1.Manager", "ListInhibitors"]);
+    command.args(verb).args(["org.freedesktop.login1", "/org/freedesktop/login1"]);
+    command.args(["org.freedesktop.login1.Manager", member]);
 
     let output = tokio::time::timeout(ANSWER_TIMEOUT, command.kill_on_drop(true).output()).await;
     let output = output.map_err(|_| "busctl timed out")?.map_err(|error| error.to_string())?;
@@ -65,9 +73,9 @@ async fn list() -> Result<Vec<u8>, String> {
 fn describe_blocker(answer: &[u8]) -> serde_json::Result<Option<String>> {
     let Answer { data: (inhibitors,) } = serde_json::from_slice(answer)?;
 
-    let blocker = inhibitors.into_iter().find(|inhibitor| {
-        inhibitor.mode == "block" && inhibitor.what.split(':').any(|action| action == "shutdown")
-    });
+    let blocker = inhibitors
+        .into_iter()
+        .find(|inhibitor| inhibitor.mode == "block" && includes_shutdown(&inhibitor.what));
     Ok(blocker.map(|it| format!("{} (process {}: {})", it.who, it.process, it.why)))
 }
 
@@ -92,5 +100,13 @@ mod tests {
             blocker(&format!("{delay},{apt}")).as_deref(),
             Some("APT (process 9: installing packages)")
         );
+    }
+
+    #[test]
+    fn the_blocked_actions_are_read_without_json() {
+        assert!(includes_shutdown("s \"shutdown\"\n"));
+        assert!(includes_shutdown("s \"shutdown:sleep\"\n"));
+        assert!(!includes_shutdown("s \"handle-power-key\"\n"));
+        assert!(!includes_shutdown("s \"\"\n"));
     }
 }
