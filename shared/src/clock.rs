@@ -42,3 +42,14 @@ pub fn monotonic() -> Duration {
 pub fn monotonic_ms() -> u64 {
     u64::try_from(monotonic().as_millis()).unwrap_or(u64::MAX)
 }
+
+/// The time since the machine's boot. Unlike [`monotonic`], it includes the time of a suspend.
+#[expect(unsafe_code, reason = "the standard library does not have this clock")]
+pub fn since_boot() -> Duration {
+    let mut now = libc::timespec { tv_sec: 0, tv_nsec: 0 };
+    // SAFETY: `now` is a valid timespec for the call to fill in.
+    let result = unsafe { libc::clock_gettime(libc::CLOCK_BOOTTIME, &raw mut now) };
+    assert_eq!(result, 0, "CLOCK_BOOTTIME exists since Linux 2.6.39");
+    Duration::from_secs(now.tv_sec.unsigned_abs())
+        + Duration::from_nanos(now.tv_nsec.unsigned_abs())
+}

@@ -266,6 +266,23 @@ def test_packages_belong_to_people(shared):
     cluster.lote("app", "package", "delete", "tool", "1")
 
 
+def test_the_next_user_of_an_id_gets_containers_of_her_own(shared, tmp_path):
+    cluster, anna, _ = shared
+    cleo = Person(cluster, tmp_path, "cleo", anna.user)
+    for name, person in [("earlier", anna), ("later", cleo)]:
+        with zipfile.ZipFile(person.folder / "tool.zip", "w") as zip:
+            zip.writestr("said.txt", name)
+        for line in (f"app package add {name} 1 tool.zip", f"submit --id {name} --wait --store out -- touch out"):
+            code, _, complaint = person(*line.split())
+            assert code == 0, complaint
+
+    usual = f"lote-results-{anna.user}"
+    assert f"{usual}-" in complaint
+    with promise(RIGHTS_ARE_KEPT):
+        assert cleo("storage", "ls", usual)[0] != 0
+        assert "later" not in cluster.lote("storage", "ls", usual)
+
+
 def test_each_cell_by_command(shared):
     cluster, anna, ben = shared
     (anna.folder / "data.txt").write_text("hers\n")

@@ -75,6 +75,16 @@ def test_a_copied_identity_gets_no_work(lote_cluster, folder):
     assert host_states(cluster) == {"w1": "joined"}
 
 
+def test_a_clone_cannot_join_in_the_place_of_its_original(lote_cluster):
+    cluster = lote_cluster(coordinators=1, workers=1, lease=10)
+    wait_for("the original", lambda: host_states(cluster) == {"w1": "joined"}, 60)
+    copied = copy_of(cluster, cluster.workers["w1"], "copy")
+    copied.start(cluster.token("worker"))
+    wait_for("the refusal", lambda: said_since(copied, 0, "is a copy of that of `w1`"), 60)
+    with promise(RIGHTS_ARE_KEPT):
+        assert "copy" not in [member["name"] for member in cluster.leader().status()["members"]]
+
+
 def test_a_removed_host_gets_nothing(lote_cluster, folder, gate):
     """Its session ends, it is let in no more, neither as it is nor after a restart, and its tasks run elsewhere."""
     cluster = lote_cluster(coordinators=3, workers=2, lease=4, cores=1)

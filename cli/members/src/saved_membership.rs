@@ -155,7 +155,7 @@ pub fn tls(
             created
         }
     };
-    Ok(authority.tls(&certificate)?)
+    Ok(authority.renewing_tls(certificate)?)
 }
 
 impl SavedWorker {

@@ -3,6 +3,8 @@
 //! authority's fingerprint ([`super::pin`]). Their host names are only for clients that check by
 //! name.
 
+mod renewal;
+
 use lote_shared::ca_bundle::CLUSTER_AUTHORITY_NAME;
 use lote_types::model::Timestamp;
 use rcgen::{

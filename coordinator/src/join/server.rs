@@ -17,7 +17,7 @@ use base64::engine::general_purpose::STANDARD;
 use futures::future::BoxFuture;
 use lote_core::state::cluster_version::{SupportedVersions, Unsupported};
 use lote_core::state::{
-    Action, AdmissionRequest, Cluster, ClusterSettings, ClusterVersion, CommandOutcome,
+    Action, AdmissionRequest, Cluster, ClusterSettings, ClusterVersion, CommandOutcome, HostState,
     MemberRecord, MembershipCode, Refusal, RefusalCode, ReplacementMode, TokenClaim,
     cluster_version, keys,
 };
@@ -216,6 +216,7 @@ async fn admit_member(
     let authority =
         join_port.authority.fingerprint().map_err(|error| internal(error.to_string()))?;
     verify_identity(&request, &authority)?;
+    join_port.engine.read(|cluster| refuse_clone(cluster, &admission))?;
 
     if admission.role == MemberRole::Coordinator {
         if join_port.is_embedded {
@@ -296,6 +297,26 @@ async fn admit_member(
             account,
         })
     })
+}
+
+/// Refuses the identity of a worker that is connected from another machine. A copy of its disk
+/// would take its place and its trust, whereas a disk that was moved may join.
+fn refuse_clone(cluster: &Cluster, admission: &AdmissionRequest) -> Result<(), JoinRefusal> {
+    let Some(original) = cluster.member(&admission.peer) else { return Ok(()) };
+    let is_elsewhere = !original.machine.is_empty() && original.machine != admission.machine;
+    let is_connected =
+        cluster.host_by_peer(&admission.peer).is_some_and(|host| host.state == HostState::Joined);
+    if !is_elsewhere || !is_connected {
+        return Ok(());
+    }
+
+    let reason = format!(
+        "this worker's data folder is a copy of that of `{}`, which is connected from another \
+         machine; delete the folder on this machine (/var/lib/lote/worker in a lab), and join \
+         again. If you moved the disk, try again in a minute",
+        original.name
+    );
+    Err(join_refusal(StatusCode::CONFLICT, "HostIdentityCopied", reason))
 }
 
 /// Checks that a joining coordinator's build supports the cluster version, since all coordinators

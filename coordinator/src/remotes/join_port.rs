@@ -125,7 +125,7 @@ impl OpenPort {
         let credentials = RemoteCredentials::load_or_create(&sources.data_dir)?;
         let authority = &credentials.authority;
         let certificate = authority.server(&["localhost".to_owned()], clock::wall())?;
-        let tls = authority.tls(&certificate)?;
+        let tls = authority.renewing_tls(certificate)?;
 
         let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0))?;
         let ports = RemotePorts {

@@ -2,10 +2,11 @@
 //!
 //! This logic is pure: the driver passes in the readings of the wall clock and the monotonic clock.
 
+use lote_shared::clock::since_boot;
 use lote_types::model::Timestamp;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, Ordering};
-use std::time::Instant;
+use std::time::Duration;
 
 /// When cluster time catches up with the wall clock, each timestamp may gain at most this much
 /// beyond the elapsed time.
@@ -73,22 +74,23 @@ pub trait TimeSource: Send + Sync + 'static {
     fn read(&self) -> TimeReading;
 }
 
-/// The clocks of this machine.
+/// The clocks of this machine. The monotonic one counts a suspend, which would otherwise look like
+/// a jump of the wall clock. Leases do not use it.
 #[derive(Debug)]
 pub struct SystemClocks {
-    start: Instant,
+    start: Duration,
 }
 
 impl Default for SystemClocks {
-    #[expect(clippy::disallowed_methods, reason = "Raft's driver reads time through this door")]
     fn default() -> SystemClocks {
-        SystemClocks { start: Instant::now() }
+        SystemClocks { start: since_boot() }
     }
 }
 
 impl TimeSource for SystemClocks {
     fn read(&self) -> TimeReading {
-        let monotonic_us = u64::try_from(self.start.elapsed().as_micros()).unwrap_or(u64::MAX);
+        let elapsed = since_boot().saturating_sub(self.start);
+        let monotonic_us = u64::try_from(elapsed.as_micros()).unwrap_or(u64::MAX);
         TimeReading { wall: crate::clock::wall(), monotonic_us }
     }
 }

@@ -26,7 +26,7 @@ pub async fn person_access(
     catch_up_if_unknown(api, account, name).await?;
 
     let result = api.storage.backend.read(|blobs| match blobs.container(account, name) {
-        Err(_) => reserved_containers::check_new(name, Some(user))
+        Err(_) => reserved_containers::check_new_for(blobs, account, (person, user), name)
             .map(|()| BlobAccess::Container)
             .map_err(Denied::Others),
         Ok(container) if allows(container, Right::Change, person) => Ok(BlobAccess::Container),

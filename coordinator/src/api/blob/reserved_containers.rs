@@ -4,11 +4,14 @@
 //! files.
 
 use crate::auth::pool_identity::RESERVED_PREFIX as PREFIX;
+use lote_core::state::blobs::BlobCatalog;
 pub use lote_core::state::blobs::owners::SNAPSHOTS;
 use lote_types::model::file::FILES_PREFIX;
+use lote_types::model::{AccountId, Owner};
 
 pub use lote_types::model::application::APPLICATIONS_CONTAINER;
 
+const SUBSTITUTE_TAG_LENGTH: usize = 8;
 /// Where the account's results are stored by default.
 pub const RESULTS: &str = "results";
 
@@ -33,6 +36,36 @@ pub fn applications_container(user: Option<u32>) -> String {
 /// Whether Lote fills this container itself, with packages, snapshots or the files sent with a job.
 pub fn is_internal(name: &str) -> bool {
     [APPLICATIONS_CONTAINER, SNAPSHOTS, FILES_PREFIX].iter().any(|prefix| name.starts_with(prefix))
+}
+
+/// Returns the container that `person` uses in place of `usual`, which is named by a user id.
+/// `useradd` gives a freed id to the next user, and the earlier user's container stays untouched.
+pub(crate) fn for_person(
+    blobs: &BlobCatalog,
+    account: AccountId,
+    person: &Owner,
+    usual: String,
+) -> String {
+    let owner_of = |name: &str| blobs.container(account, name).ok()?.owner();
+    let substitute = format!("{usual}-{}", &person.tag()[..SUBSTITUTE_TAG_LENGTH]);
+
+    // The person keeps the substitute after the earlier user's container has been deleted.
+    let is_taken = owner_of(&usual).is_some_and(|owner| owner != *person);
+    if is_taken || owner_of(&substitute).as_ref() == Some(person) { substitute } else { usual }
+}
+
+/// Like [`check_new`], for a person who may need the substitutes of [`for_person`].
+pub(crate) fn check_new_for(
+    blobs: &BlobCatalog,
+    account: AccountId,
+    (person, user): (&Owner, u32),
+    name: &str,
+) -> Result<(), String> {
+    let usual = [applications_container(Some(user)), snapshots_container(Some(user))];
+    if usual.into_iter().any(|usual| for_person(blobs, account, person, usual) == name) {
+        return Ok(());
+    }
+    check_new(name, Some(user))
 }
 
 /// Refuses a name that a person may not give to a new container. `user` is the person's id, if it

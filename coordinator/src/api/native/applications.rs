@@ -3,7 +3,7 @@
 //! activates the package here.
 
 use super::refuse;
-use super::results_container::{check_container_access, create_container};
+use super::results_container::{check_container_access, create_container, default_container};
 use crate::api::batch::access::{self, AccessProperties};
 use crate::api::batch::errors::{Code, Error};
 use crate::api::batch::{self, BatchApi, BatchCaller, GuardedRoutes, RouteAccess};
@@ -21,8 +21,10 @@ use serde_json::json;
 pub use lote_types::model::application::blob_name;
 
 /// The container for this caller's package zips.
-fn package_container(caller: &BatchCaller) -> String {
-    reserved_containers::applications_container(caller.rights.user().map(|user| user.id))
+fn package_container(api: &BatchApi, caller: &BatchCaller) -> String {
+    api.engine.read(|cluster| {
+        default_container(cluster, caller, reserved_containers::applications_container)
+    })
 }
 
 /// The user who owns an application: the owner of the container that holds its first package.
@@ -113,7 +115,7 @@ async fn list(caller: BatchCaller, api: web::Data<BatchApi>) -> HttpResponse {
     });
 
     HttpResponse::Ok()
-        .json(ApplicationList { applications, container: Some(package_container(&caller)) })
+        .json(ApplicationList { applications, container: Some(package_container(&api, &caller)) })
 }
 
 /// Refuses a caller who may not change the application.
@@ -166,7 +168,7 @@ pub async fn prepare_upload(
 ) -> Result<(String, String), Error> {
     let application = parse_id(id)?;
     let version = parse_version(version)?;
-    let container = package_container(caller);
+    let container = package_container(api, caller);
 
     api.engine.linearize().await?;
     if api.engine.read(|cluster| cluster.blobs().container(caller.account, &container).is_err()) {
@@ -198,7 +200,7 @@ pub async fn activate_package(
 ) -> Result<(), Error> {
     propose_change(api, caller, id, |application| {
         let version = parse_version(version)?;
-        let container = package_container(caller);
+        let container = package_container(api, caller);
         let blob = blob_name(application, &version);
         api.engine.read(|cluster| check_container_access(cluster, caller, &container))?;
 

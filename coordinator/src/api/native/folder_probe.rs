@@ -104,7 +104,7 @@ async fn probe_folder(
         // Results delivered before this moment are already in the folder.
         Ok::<_, Error>(FolderProbeResults {
             hosts,
-            container: Some(snapshot_container(&caller)),
+            container: Some(api.engine.read(|cluster| snapshot_container(cluster, &caller))),
             now: now.plus_ms(1),
             lost,
             has_node_per_machine,

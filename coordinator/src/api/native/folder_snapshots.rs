@@ -51,8 +51,8 @@ pub fn service(config: &mut web::ServiceConfig, chunks: ChunkStore) {
     }
 }
 
-pub(super) fn snapshot_container(caller: &BatchCaller) -> String {
-    reserved_containers::snapshots_container(caller.rights.user().map(|user| user.id))
+pub(super) fn snapshot_container(cluster: &Cluster, caller: &BatchCaller) -> String {
+    results_container::default_container(cluster, caller, reserved_containers::snapshots_container)
 }
 
 /// Checks a submitted snapshot, and sets the fields that a request cannot set.
@@ -63,7 +63,7 @@ pub(crate) async fn accept(
     person: Option<&Person>,
 ) -> Result<Snapshot, Error> {
     let mut snapshot = Snapshot {
-        container: snapshot_container(caller),
+        container: api.engine.read(|cluster| snapshot_container(cluster, caller)),
         person: person.cloned(),
         ..submitted.clone()
     };

@@ -45,7 +45,9 @@ pub async fn grant(
 ) -> Result<StoreGrant, Error> {
     let account = caller.account;
     let user = caller.rights.user();
-    let default = reserved_containers::results_container(user.map(|user| user.id));
+    let default = api
+        .engine
+        .read(|cluster| default_container(cluster, caller, reserved_containers::results_container));
     let container = requested_container.unwrap_or(&default).to_owned();
 
     if !is_container_name(&container) {
@@ -89,6 +91,24 @@ pub(super) async fn create_container(
     match api.engine.propose(caller.account, Action::Blob(Box::new(create))).await? {
         Err(refusal) if refusal.code != RefusalCode::ContainerAlreadyExists => Err(refusal.into()),
         _ => Ok(()),
+    }
+}
+
+/// The caller's container of one kind. `usual_name` names that kind for a user id.
+pub(super) fn default_container(
+    cluster: &Cluster,
+    caller: &BatchCaller,
+    usual_name: fn(Option<u32>) -> String,
+) -> String {
+    let user = caller.rights.user().map(|user| user.id);
+    match &caller.person {
+        Some(person) if user.is_some() => reserved_containers::for_person(
+            cluster.blobs(),
+            caller.account,
+            person,
+            usual_name(user),
+        ),
+        _ => usual_name(user),
     }
 }
 
