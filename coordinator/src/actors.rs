@@ -35,6 +35,7 @@ mod pool_mounts;
 pub(crate) mod saved_ends;
 mod session_codec;
 pub mod signed_urls;
+mod store_urls;
 mod task_users;
 mod term_actors;
 

@@ -10,6 +10,7 @@ pub mod own_clock;
 pub mod person_token;
 pub(crate) mod pool_identity;
 pub mod rights;
+pub(crate) mod store_grant;
 pub mod task_token;
 
 use base64::Engine as _;

@@ -6,7 +6,7 @@
 //! storage gets a URL with a SAS here, so nodes never hold an account key.
 
 use super::signed_urls::TaskIdentity;
-use super::{azure_urls, packages, pool_mounts, task_users};
+use super::{azure_urls, packages, pool_mounts, store_urls, task_users};
 use crate::auth::blob::sas::{self, ContainerSas};
 use crate::auth::rights::Right;
 use crate::auth::task_token::{self, JobToken};
@@ -195,6 +195,13 @@ impl MessageBuilder {
             };
             self.sign_auto_storage(engine, identity, &mut spec.resource_files);
             identity.sign(self, engine, &mut spec.resource_files, &mut spec.output_files);
+
+            if !spec.output_files.is_empty() {
+                let now = crate::clock::wall();
+                engine.read(|cluster| {
+                    store_urls::renew(cluster, task.job, &self.0.blob, now, &mut spec)
+                });
+            }
 
             let task_packages = std::mem::take(&mut spec.packages);
             let packages = engine

@@ -108,3 +108,14 @@ pub struct NewAccessToken {
 pub struct ConsoleLink {
     pub link: String,
 }
+
+/// The answer of `DELETE /lote/account/keys/{id}`.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub struct RemovedKey {
+    pub removed: String,
+    /// The jobs with `--store` that have running tasks. A task whose launch was signed with the
+    /// removed key cannot store its results.
+    #[serde(default)]
+    pub storing_jobs: Vec<String>,
+}

@@ -63,7 +63,8 @@ pub mod table_row;
 mod task;
 
 pub use job::{
-    AutoPool, FailureLimit, JobSpec, ManagerTask, PoolLifetime, PreparationTask, ReleaseTask,
+    AutoPool, FailureLimit, GrantedStore, JobSpec, ManagerTask, PoolLifetime, PreparationTask,
+    ReleaseTask,
 };
 pub use patch::{JobPatch, PoolPatch, PoolRulesPatch, SchedulePatch};
 pub use pool::{AutoScale, PoolSpec, StartTask};

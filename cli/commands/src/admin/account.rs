@@ -189,8 +189,8 @@ warn_of_storing_jobs(&response.storing_jobs);
 fn warn_of_storing_jobs(jobs: &[String]) {
     if !jobs.is_empty() {
         note!(
-            "warning: these jobs use --store, and their tasks that started with the removed \
-             key will fail to store their results: {}; `lote retry JOB` then runs those tasks again",
+            "warning: these jobs use --store, and their tasks that started with the removed key \
+             will fail to store their results: {}; `lote retry JOB` then runs those tasks again",
             jobs.join(", ")
         );
     }

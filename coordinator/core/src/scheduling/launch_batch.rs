@@ -127,6 +127,7 @@ impl LaunchBatch {
                 assignment.mounted = stored.mounted;
                 assignment.needed_folder = stored.needed_folder;
                 assignment.azure_route = stored.azure_route;
+                assignment.store_refusal = stored.store_refusal;
             }
 
             let Some((_, data_ref)) =

@@ -64,6 +64,7 @@ impl ClusterVersion {
     /// Adds: pools and jobs that use Azure's host names.
     /// A snapshot says which of its files came from rounds of `--sync`.
     /// A pool's new identity opens the account's blob containers.
+    /// A job keeps the container that was granted for `--store`.
     pub const V14: ClusterVersion = ClusterVersion(14);
     /// The version of the simulated [next build](play_next_build). Tests recognise it by its
     /// behaviour: ETags go up by two, and it has one extra command.
@@ -281,8 +282,13 @@ impl Action {
     fn own_since(&self) -> ClusterVersion {
         match self {
             Action::PoolAdd { spec } if spec.uses_azure_names => ClusterVersion::V14,
-            Action::JobAdd { spec } if spec.uses_azure_names => ClusterVersion::V14,
             Action::ScheduleAdd { spec } if spec.job.uses_azure_names => ClusterVersion::V14,
+            Action::JobAdd { spec } if needs_v14(spec) => ClusterVersion::V14,
+            Action::JobsMake { jobs } | Action::JobsCheck { jobs }
+                if jobs.iter().any(|job| needs_v14(&job.spec)) =>
+            {
+                ClusterVersion::V14
+            }
             Action::JobAdd { spec } if needs_v13(spec) => ClusterVersion::V13,
             Action::JobsMake { jobs } | Action::JobsCheck { jobs }
                 if jobs.iter().any(|job| needs_v13(&job.spec)) =>
@@ -482,6 +488,10 @@ fn needs_v12(job: &JobSpec) -> bool {
 
 fn needs_v13(job: &JobSpec) -> bool {
     job.failure_limit.is_some() || job.remotes.is_some()
+}
+
+fn needs_v14(job: &JobSpec) -> bool {
+    job.uses_azure_names || job.store.is_some()
 }
 
 fn has_process(tasks: &[TaskAdd]) -> bool {

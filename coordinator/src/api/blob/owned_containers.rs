@@ -9,11 +9,7 @@ use crate::chunks::container_rights::allows;
 use crate::engine::Unavailable;
 use lote_types::model::{AccountId, Owner};
 
-/// Returns the name of an implicit access policy that all containers of `owner` have. A signature
-/// with this policy stops working if another owner recreates the container.
-pub fn owner_policy_name(owner: &Owner) -> String {
-    format!("lote-{}", owner.tag())
-}
+pub use crate::auth::store_grant::owner_policy_name;
 
 /// A person's permissions on a container, or on the list of containers.
 pub async fn person_access(

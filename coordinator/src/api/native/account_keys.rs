@@ -9,11 +9,11 @@ use actix_web::{HttpResponse, web};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use lote_api::accounts::{
-    AccountKeys, AccountList, AccountSummary, KeySummary, NewAccount, NewKey,
+    AccountKeys, AccountList, AccountSummary, KeySummary, NewAccount, NewKey, RemovedKey,
 };
 use lote_core::state::access_tokens::AccessChange;
 use lote_core::state::command::KeyChange;
-use lote_core::state::{AccountRecord, Action, keys};
+use lote_core::state::{AccountRecord, Action, Cluster, keys};
 use lote_types::model::AccountId;
 use rand::RngCore;
 use serde_json::{Value, json};
@@ -96,7 +96,9 @@ async fn remove_key(
 ) -> HttpResponse {
     match account_keys(&api, account).into_iter().find(|key| key_id(key) == *id) {
         Some(key) => {
-            change_keys(&api, account, KeyChange::Remove(key), json!({ "removed": *id })).await
+            let storing_jobs = api.engine.read(|cluster| storing_jobs(cluster, account));
+            let answer = RemovedKey { removed: id.into_inner(), storing_jobs };
+            change_keys(&api, account, KeyChange::Remove(key), json!(answer)).await
         }
         None => refuse(&Error::property(
             "id",
@@ -104,6 +106,16 @@ async fn remove_key(
             "The account has no such key; `lote account key list` shows its keys.",
         )),
     }
+}
+
+/// See [`RemovedKey::storing_jobs`]. A retry goes by the id of its first run.
+fn storing_jobs(cluster: &Cluster, account: AccountId) -> Vec<String> {
+    cluster
+        .all_jobs()
+        .filter(|job| job.account == account && job.spec.store.is_some())
+        .filter(|job| cluster.task_counts(job).running > 0)
+        .map(|job| cluster.job(job.first_run()).unwrap_or(job).id.to_string())
+        .collect()
 }
 
 fn new_key() -> Vec<u8> {

@@ -5,9 +5,7 @@ use super::refuse;
 use crate::api::batch::access::{self, AccessProperties};
 use crate::api::batch::errors::{Code, Error};
 use crate::api::batch::{BatchApi, BatchCaller, GuardedRoutes, RouteAccess, SignedJson};
-use crate::api::blob::owned_containers::owner_policy_name;
 use crate::api::blob::reserved_containers;
-use crate::auth::blob::sas::{ContainerSas, sign_container, sign_under_policy};
 use crate::auth::rights::{ResourceRef, Right};
 use crate::chunks::blob_address::is_container_name;
 use actix_web::http::Method;
@@ -15,10 +13,8 @@ use actix_web::{HttpResponse, web};
 use lote_api::submission::{StoreGrant, StoreRequest};
 use lote_core::state::blobs::{BlobAction, owners};
 use lote_core::state::{Action, Cluster, ClusterVersion, RefusalCode};
-use lote_types::model::{Owner, Timestamp};
 
-/// Lifetime of the signature with which tasks store their results; tasks may wait for a long time.
-const SIGNATURE_LIFETIME_MS: u64 = 400 * 24 * 60 * 60 * 1_000;
+pub use crate::auth::store_grant::store_query;
 
 /// Registers the route. Call this before registering a catch-all route.
 pub fn service(config: &mut web::ServiceConfig) {
@@ -130,20 +126,4 @@ pub(crate) fn check_container_access(
 
 fn forbidden(reason: String) -> Error {
     Error::new(Code::InsufficientAccountPermissions).because(reason)
-}
-
-/// Returns a signed URL query that gives tasks write-only access to a container. With `owner`, the
-/// signature is valid only while that person owns the container.
-pub fn store_query(
-    (account, key): (&str, &[u8]),
-    container: &str,
-    owner: Option<&Owner>,
-    now: Timestamp,
-) -> String {
-    let expiry = now.plus_ms(SIGNATURE_LIFETIME_MS);
-    let sas = ContainerSas { account, key, container, permissions: "cw", expiry, protocol: None };
-    owner.map_or_else(
-        || sign_container(&sas),
-        |owner| sign_under_policy(&sas, &owner_policy_name(owner)),
-    )
 }

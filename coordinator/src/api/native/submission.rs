@@ -22,6 +22,7 @@ use crate::api::batch::{self, BatchApi, BatchCaller, GuardedRoutes, RouteAccess}
 use crate::api::retries;
 use crate::audit;
 use crate::auth::rights::{Principal, Right};
+use crate::auth::store_grant;
 use actix_web::http::Method;
 use actix_web::{HttpResponse, web};
 use futures::{StreamExt, TryStreamExt, stream};
@@ -33,7 +34,7 @@ use lote_core::state::{
 };
 use lote_types::model::{AccountId, AllTasksAction, JobId, JobKey, Person};
 use lote_types::spec::process::TREE_FILE;
-use lote_types::spec::{JobPatch, JobSpec};
+use lote_types::spec::{GrantedStore, JobPatch, JobSpec};
 use serde::Serialize;
 use serde_json::Value;
 use specs::SubmissionSpecs;
@@ -108,6 +109,9 @@ pub async fn submit(
     specs.job.is_interactive = submission.terminal.is_some() && version >= ClusterVersion::V12;
     specs.task.retention = template::retention(submission, api.is_personal_queue);
     specs.describes_sweep = version >= ClusterVersion::V13;
+    if version >= ClusterVersion::V14 {
+        specs.job.store = granted_store(api, caller, submission).map(Box::new);
+    }
     if let Some(snapshot) = &submission.snapshot {
         specs
             .set_snapshot(super::folder_snapshots::accept(api, caller, snapshot, person).await?)?;
@@ -188,6 +192,17 @@ pub async fn submit(
     }
 
     Ok(receipt)
+}
+
+fn granted_store(
+    api: &BatchApi,
+    caller: &BatchCaller,
+    submission: &Submission,
+) -> Option<GrantedStore> {
+    let url = &submission.store.as_ref()?.url;
+    let account = api.engine.read(|cluster| cluster.account(caller.account).cloned())?;
+    let owner = caller.person.as_ref();
+    store_grant::recognize((&account.name, &account.keys), url, owner, (api.clock)())
 }
 
 fn check_key(submission: &Submission) -> Result<(), Error> {

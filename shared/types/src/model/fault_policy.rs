@@ -208,6 +208,9 @@ pub struct Assignment {
     /// Set if the task reaches the cluster by Azure's host names.
     #[serde(skip_serializing_if = "is_default")]
     pub azure_route: Option<Box<AzureRoute>>,
+    /// Why the task could not store its results. It then fails before it runs.
+    #[serde(skip_serializing_if = "is_default")]
+    pub store_refusal: Option<String>,
 }
 
 /// The GPUs that are visible to a task that has requested no GPUs.

@@ -98,6 +98,9 @@ pub struct JobSpec {
     /// The limit of `--max-failures`. Since cluster version 13.
     #[serde(default, skip_serializing_if = "is_default")]
     pub failure_limit: Option<FailureLimit>,
+    /// The container that was granted for `--store`. Since cluster version 14.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub store: Option<Box<GrantedStore>>,
     /// The remotes on which the job may run; `None` if it runs only on the cluster's own machines.
     /// Such a job has a snapshot, or needs no folder. Since cluster version 13.
     #[serde(default, skip_serializing_if = "is_default")]
@@ -112,6 +115,19 @@ pub struct JobSpec {
     pub others: ExtraProperties,
 }
 stored_as_text!(JobSpec);
+
+/// The right of a job's tasks to store results in a container. The leader signs it at each launch,
+/// so it outlasts the account's key and the coordinator's address.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub struct GrantedStore {
+    pub container: String,
+    /// The container's URL in the specs of the tasks, without its signature.
+    pub address: String,
+    /// The right lasts only while this user owns the container; `None` if the account has it.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub owner: Option<Owner>,
+}
 
 impl JobSpec {
     /// A preemptible job of this priority uses only idle resources: it preempts no task, and does
@@ -175,6 +191,7 @@ impl JobSpec {
             is_interactive: false,
             may_idle: false,
             failure_limit: None,
+            store: None,
             remotes: None,
             faults: FaultRules::default(),
             later_owner_id: None,

@@ -6,7 +6,7 @@ use crate::attempt::state_machine::AttemptEvent;
 use crate::attempt::{directories, fetch, redirect_output, sent_files, unpack};
 use crate::users::output_files;
 use actix::{ActorFutureExt, AsyncContext, Context, WrapFuture};
-use lote_types::model::ResourceFile;
+use lote_types::model::{FailureInfo, ResourceFile};
 use lote_types::protocol::host::AttemptRole;
 use lote_types::spec::process::FileSums;
 use std::path::Path;
@@ -20,12 +20,12 @@ impl AttemptActor {
         let is_filled = self.is_filled_when_created();
         let owner = self.owner();
         let packages = self.private_packages();
-        let user_failure = self.user.as_ref().err().cloned();
+        let refusal = self.user.as_ref().err().cloned().or_else(|| self.store_refusal());
         let is_application = self.role() == AttemptRole::Application;
         let save_earlier_logs = self.save_earlier_logs();
 
         let work = tokio::task::spawn_blocking(move || {
-            user_failure.map_or(Ok(()), Err)?;
+            refusal.map_or(Ok(()), Err)?;
             if is_application {
                 // Nothing to prepare: the task's coordination attempt has already created and
                 // filled the directories.
@@ -60,6 +60,11 @@ impl AttemptActor {
             }))
         };
         self.spawn_step(work, |input| input, ctx);
+    }
+
+    fn store_refusal(&self) -> Option<FailureInfo> {
+        let reason = self.subject.assignment()?.store_refusal.clone()?;
+        Some(FailureInfo::user("FileUploadAccessDenied", reason))
     }
 
     /// Whether the worker has no files to put into the new directories, so that it can hand them to

@@ -64,6 +64,7 @@ pub fn spec(job: &mut ValidatedObject, id: JobId) -> Result<JobSpec, Error> {
         notification: None,
         may_idle: false,
         failure_limit: None,
+        store: None,
         remotes: None,
         manager,
         preparation,

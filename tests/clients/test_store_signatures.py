@@ -1,0 +1,58 @@
+"""`--store` is signed at each launch."""
+
+from __future__ import annotations
+
+import json
+
+import pytest
+from harness.promises import RIGHTS_ARE_KEPT, promise
+from harness.unix_users import new_user_id
+from lote_cluster import wait_for
+from test_rights import Person
+from test_up import run
+
+pytestmark = pytest.mark.once
+
+
+@pytest.fixture
+def own(own_cluster):
+    cluster = own_cluster("store", workers=1)
+    cluster.start()
+    cluster.lote("pool", "create", "p", "--nodes", "1", "--wait")
+    return cluster
+
+
+def test_a_new_key_costs_only_the_running_tasks_and_they_are_named(own, gate):
+    own.lote("submit", "--id", "waiting", "--hold", "--store", "out", "--shell", "touch out")
+    own.lote("submit", "--id", "begun", "--store", "out", "--shell", f"touch out; {gate.wait}")
+    wait_for("the task", lambda: gate.waiting() and "begun" in own.lote("queue", "--state", "running"))
+
+    (old,) = json.loads(own.lote("account", "key", "list", "--output", "json"))["keys"]
+    new = own.lote("account", "key", "add").strip()
+    wait_for("the new key", lambda: new in (own.data_dir / "lote.env").read_text())
+    code, said = run("account", "key", "remove", old["id"], "--data-dir", str(own.data_dir))
+    assert code == 0
+    assert "begun" in said
+    assert "waiting" not in said
+
+    gate.open()
+    with promise(RIGHTS_ARE_KEPT):
+        assert run("job", "wait", "begun", "--data-dir", str(own.data_dir))[0] == 1
+    own.lote("retry", "begun")
+    own.lote("job", "release", "waiting")
+    for job in ("begun", "waiting"):
+        own.lote("job", "wait", job)
+        assert "out" in own.lote("storage", "ls", f"results/{job}/1/")
+
+
+def test_a_task_whose_container_has_a_new_owner_does_not_run(own, tmp_path):
+    anna, ben = (Person(own, tmp_path, name, new_user_id()) for name in ("anna", "ben"))
+    assert anna("submit", "--id", "hers", "--hold", "--store", "out", "--store-in", "box", "--", "touch", "out")[0] == 0
+    assert anna.store("DELETE", "/box?restype=container").status == 202
+    assert ben.store("PUT", "/box?restype=container").status == 201
+
+    anna("job", "release", "hers")
+    assert anna("job", "wait", "hers")[0] == 1
+    execution = anna.send("GET", "/jobs/hers/tasks/1").json()["executionInfo"]
+    assert "exitCode" not in execution
+    assert "belongs to another user" in execution["failureInfo"]["message"]
