@@ -50,6 +50,7 @@ def replaced(check: str, path: str, command: str, says: str, blamed: str | None 
 
 FIREWALL = "blackhole iif lo ipproto tcp sport 11100-11999"
 NO_COMMANDS = "blackhole iif lo ipproto tcp dport 11000"
+NO_FILES = "blackhole iif lo ipproto tcp dport 11001"
 #: Without segmentation offload, the card sends frames of the full size, which the switch drops.
 JUMBO_FRAMES = "ip link set eth0 mtu 9000 gso_max_segs 1"
 READ_ONLY_HOME = "mount --bind -o ro $LAB/home $LAB/home"
@@ -72,6 +73,16 @@ FAULTS = {
     "users_miss_the_coordinator": Fault(
         "network.coordinator", f"ip rule add {NO_COMMANDS}", f"ip rule del {NO_COMMANDS}", "at https://n1:11000"
     ),
+    "users_miss_the_storage": Fault(
+        "network.coordinator", f"ip rule add {NO_FILES}", f"ip rule del {NO_FILES}", "at https://n1:11001"
+    ),
+    "script_in_noexec_home": Fault(
+        "folder.script", "mount --bind -o noexec $LAB/home $LAB/home", "umount -l $LAB/home", "project/.lote-doctor"
+    ),
+    "script_in_noexec_data": Fault(
+        "folder.script", "mount -o remount,bind,noexec $DATA", "mount -o remount,bind,exec $DATA", "ermission denied"
+    ),
+    "script_without_bash": Fault("folder.script", "mount --bind /dev/null /bin/bash", "umount /bin/bash", "/bin/bash"),
     "home_is_read_only": Fault("folder.write", READ_ONLY_HOME, "umount -l $LAB/home", "project: Read-only file"),
     "shared_memory_is_closed": Fault(
         "folder.write", "chmod 755 /dev/shm", "chmod 1777 /dev/shm", "/dev/shm: Permission"
@@ -168,6 +179,30 @@ def test_a_failed_backup(lab):
     assert systemd.says in only_failure(report, "n2", systemd.check)
 
 
+def test_a_stopped_backup_timer(lab):
+    timer = "/etc/systemd/system/lote-backup.timer"
+    enable = f"cp {WANTED_UNIT} {timer}; ln -s {timer} /etc/systemd/system/multi-user.target.wants"
+    stand_in = """printf '#!/bin/sh\\n[ $1 != is-active ] || exec echo inactive; exec /run/original "$@"'"""
+    systemd = replaced("services.units", "/usr/bin/systemctl", stand_in, "systemctl start lote-backup.timer")
+
+    disable = f"rm {timer} /etc/systemd/system/*.wants/lote-backup.timer"
+    with lab.broken("n2", enable, disable), lab.broken("n2", systemd.damage, systemd.repair):
+        report = lab.doctor("--only services")
+    assert systemd.says in only_failure(report, "n2", systemd.check)
+
+
+def test_a_worker_with_a_misspelt_setting_for_its_users(network, folder):
+    class MisspeltLab(DoctorLab):
+        HOSTS = ("n1", "bad")
+
+        def worker_line(self, name: str, line: str) -> str:
+            return f"env LOTE_TASKUSERS=people {line.replace('--task-users people', '')}" if name == "bad" else line
+
+    lab = MisspeltLab(network, folder)
+    assert "rename it to LOTE_TASK_USERS" in lab.workers["bad"].log.read_text()
+    assert "--task-users people" in lab.doctor("--only people").having("warning")["bad", "people.ids"]
+
+
 def test_a_failing_prolog(network, folder):
     class PrologLab(DoctorLab):
         HOSTS = ("n1", "bad")
@@ -181,7 +216,7 @@ def test_a_failing_prolog(network, folder):
 
     said = lab.type("anna", "lote doctor --only folder --host bad")[1].splitlines()
     assert "its prolog" in said[1]
-    assert said[2:] == ["0 passed, 0 failed, 0 with a warning, 4 not made"]
+    assert said[2:] == ["0 passed, 0 failed, 0 with a warning, 5 not made"]
 
 
 def test_a_driver_that_does_not_match_its_library(lab):

@@ -8,6 +8,7 @@ mod machine_setup;
 mod memory_limit;
 mod mpi;
 mod network;
+mod scripts;
 mod shared_folder;
 mod user_ids;
 mod writable_folders;
@@ -158,6 +159,7 @@ async fn check_machine(target: &CheckTarget<'_>, arguments: &DoctorArguments) {
     }
     if arguments.includes(Topic::Folder) {
         target.record(DoctorCheck::Write, writable_folders::check(target).await);
+        target.record(DoctorCheck::Script, scripts::check(target).await);
         target.record(DoctorCheck::Snapshot, shared_folder::check_snapshot(target).await);
     }
 

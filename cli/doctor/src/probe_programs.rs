@@ -16,6 +16,7 @@ pub(crate) mod writable_folders;
 
 use anyhow::{Context, anyhow};
 use lote_client::async_runtime::block_on_current_thread;
+use lote_client::sign_in::accepts_connections;
 use lote_terminal::{Output, note};
 use serde::{Deserialize, Serialize};
 use std::io::Write;
@@ -44,6 +45,8 @@ pub(crate) enum Probe {
     Addresses,
     Connections(network::ConnectionTest),
     Coordinator,
+    /// Whether this URL accepts connections.
+    Reach(String),
     Write(Vec<PathBuf>),
 }
 
@@ -69,6 +72,7 @@ impl Probe {
             Probe::Addresses => print_answer(&network::probe_addresses().await),
             Probe::Connections(meeting) => network::run_connection_test(meeting).await,
             Probe::Coordinator => print_answer(&network::probe_coordinator()?),
+            Probe::Reach(url) => print_answer(&accepts_connections(&url)),
             Probe::Write(folders) => print_answer(&writable_folders::probe(&folders)),
         }
     }

@@ -34,6 +34,7 @@ const PROGRESS_INTERVAL: Duration = Duration::from_secs(3);
 
 pub fn main(mut arguments: CoordinatorArguments) -> anyhow::Result<ExitCode> {
     arguments.join = secret_arguments::take_token(arguments.join)?;
+    crate::misspelt_settings::warn();
     let settings = arguments.resolve()?;
     let token = settings.join.clone();
 

@@ -21,6 +21,7 @@ mod leave_cluster;
 mod local_networks;
 pub mod locked_data_dir;
 pub mod member_settings;
+mod misspelt_settings;
 mod other_instances;
 mod piped;
 pub mod recover;

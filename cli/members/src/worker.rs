@@ -42,6 +42,7 @@ const CORES_PER_THREAD: usize = 8;
 
 pub fn main(mut arguments: WorkerArguments) -> anyhow::Result<ExitCode> {
     arguments.join = secret_arguments::take_token(arguments.join)?;
+    crate::misspelt_settings::warn();
 
     // Leave the cores to the tasks. One thread handles several Gbit/s, and extra threads mostly
     // wake each other.

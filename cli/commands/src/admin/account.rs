@@ -3,7 +3,9 @@
 use crate::admin::account_token::{self, AccountTokenCommand};
 use crate::piped;
 use anyhow::{Context, ensure};
-use lote_api::accounts::{RemovedKey, AccountKeys, AccountList, AccountSummary, NewAccount, NewKey};
+use lote_api::accounts::{
+    AccountKeys, AccountList, AccountSummary, NewAccount, NewKey, RemovedKey,
+};
 use lote_client::Client;
 use lote_client::common_options::{ClientOptions, client};
 use lote_client::data_dir::{self, CA_FILE, write_gitignore};
@@ -174,10 +176,10 @@ pub fn main(command: AccountCommand) -> anyhow::Result<ExitCode> {
                 print_result(common.output, &response, &text)?;
             }
             AccountKeyCommand::Remove { id, common } => {
-let path = format!("/lote/account/keys/{}", lote_client::encode_segment(&id));
-let response = client(&common)?.delete(&path).await?;
-let response: RemovedKey = serde_json::from_slice(&response)?;
-warn_of_storing_jobs(&response.storing_jobs);
+                let path = format!("/lote/account/keys/{}", lote_client::encode_segment(&id));
+                let response = client(&common)?.delete(&path).await?;
+                let response: RemovedKey = serde_json::from_slice(&response)?;
+                warn_of_storing_jobs(&response.storing_jobs);
                 print_result(common.output, &json!(response), &piped::key_removed(id))?;
             }
         }

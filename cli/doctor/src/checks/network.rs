@@ -81,9 +81,29 @@ pub async fn check(targets: &[CheckTarget<'_>]) {
 /// Whether the commands of this machine's users and tasks reach the coordinator. The worker's own
 /// connection does not show that, because it may use another address.
 pub async fn check_coordinator(target: &CheckTarget<'_>) -> CheckOutcome {
-    let answer = target.runner.run_probe(&target.job(&Probe::Coordinator)).await;
+    let answer = probe_coordinator(target).await;
     let judge = |result| judge_coordinator(result, target.machine.serves_people);
     answer.map_or_else(CheckOutcome::from, judge)
+}
+
+/// Tries the port for jobs, and then the port for files.
+async fn probe_coordinator(target: &CheckTarget<'_>) -> Result<CoordinatorProbeResult, ProbeError> {
+    let runner = target.runner;
+    let jobs: CoordinatorProbeResult = runner.run_probe(&target.job(&Probe::Coordinator)).await?;
+
+    // The caller may reach the cluster by a name or a tunnel that this machine does not have.
+    let url = runner.client.blob_endpoint.clone();
+    let host_of = |url: &str| Some(url.rsplit_once(':')?.0.to_owned());
+    if !jobs.is_reachable || host_of(&url) != host_of(&jobs.url) {
+        return Ok(jobs);
+    }
+
+    match runner.run_probe(&target.job(&Probe::Reach(url.clone()))).await {
+        Ok(false) => Ok(CoordinatorProbeResult { url, is_reachable: false }),
+        // The result names only the first port, which is all that an earlier worker can try.
+        Ok(true) | Err(ProbeError::NotRun(_)) => Ok(jobs),
+        Err(error) => Err(error),
+    }
 }
 
 fn judge_coordinator(

@@ -30,6 +30,11 @@ pub async fn check(targets: &[CheckTarget<'_>]) {
         target.record(DoctorCheck::Directory, judge_lookup(result));
 
         let outcome = match &result.local_ids {
+            _ if !target.machine.serves_people && !all_ids.is_empty() => CheckOutcome::warning(
+                "unlike the other workers, this one does not run tasks as the users who submit \
+                 them, so `--here` and `sbatch` do not work here",
+                "start the worker as root, with `--task-users people`",
+            ),
             _ if !target.machine.serves_people => {
                 CheckOutcome::skipped("the worker does not run tasks as the users who submit them")
             }

@@ -37,7 +37,8 @@ pub struct ServiceProbeResult {
 #[derive(Debug, Serialize, Deserialize)]
 pub struct UnitStatus {
     pub name: String,
-    /// `None` for a timer, of which systemd keeps no file.
+    /// `None` for a timer, of which systemd keeps no file, unless systemd says that it is stopped
+    /// although it is enabled.
     pub is_running: Option<bool>,
     /// `None` if the unit is not installed.
     pub is_enabled: Option<bool>,
@@ -84,7 +85,16 @@ async fn units() -> anyhow::Result<Vec<UnitStatus>> {
             is_enabled: state.map(|state| state == "enabled"),
         }
     };
-    Ok(UNITS.map(describe).into())
+
+    let mut units = UNITS.map(describe);
+    for timer in units.iter_mut().filter(|unit| unit.name == BACKUP_TIMER) {
+        if timer.is_enabled == Some(true) {
+            let state = run_tool("systemctl", &["is-active", BACKUP_TIMER]).await?.stdout;
+            timer.is_running =
+                matches!(state.trim_ascii(), b"inactive" | b"failed").then_some(false);
+        }
+    }
+    Ok(units.into())
 }
 
 /// The file in [`LOCAL_UNITS_DIR`] that hides the installed unit of this name, if there is one.

@@ -110,7 +110,7 @@ fn add_settings(role: MemberRole, added: &Variables) -> anyhow::Result<()> {
     system_tools::write(&path, text.as_bytes(), 0o600)
 }
 
-fn read_settings(role: MemberRole) -> anyhow::Result<Variables> {
+pub(super) fn read_settings(role: MemberRole) -> anyhow::Result<Variables> {
     Ok(environment_file::parse(
         &system_tools::read_if_present(&install_paths::settings_file(role))?.unwrap_or_default(),
     ))

@@ -1,9 +1,11 @@
-//! Reports settings in `/etc/default` with which a service of this machine would not start again.
+//! Reports settings in `/etc/default` with which a service of this machine would not start again,
+//! and misspelt ones.
 //!
 //! Such a mistake shows only at the next restart, possibly weeks later. Only root can read the
 //! files, so the worker checks them, and `lote doctor` shows its findings.
 
 use super::{execute, install_paths};
+use crate::misspelt_settings;
 use lote_client::data_dir;
 use lote_terminal::note;
 use lote_types::model::{FaultSubject, MachineFault, MemberRole};
@@ -32,8 +34,7 @@ async fn check_after_changes(faults: watch::Sender<Vec<MachineFault>>) {
         let files = settings_in_use();
         if files != checked {
             checked.clone_from(&files);
-            let check =
-                move || files.into_iter().filter_map(|(role, _)| check_role(role)).collect();
+            let check = move || files.into_iter().flat_map(|(role, _)| check_role(role)).collect();
             let Ok(found) = tokio::task::spawn_blocking(check).await else { return };
             faults.send_replace(found);
         }
@@ -55,8 +56,18 @@ fn settings_in_use() -> Vec<(MemberRole, SystemTime)> {
         .collect()
 }
 
+fn check_role(role: MemberRole) -> Vec<MachineFault> {
+    // `check_start` reports a file that cannot be read.
+    let names = execute::read_settings(role).unwrap_or_default().into_keys();
+    let file = install_paths::settings_file(role).display().to_string();
+    let misspelt = misspelt_settings::describe(names).into_iter().map(|message| {
+        MachineFault::warning(FaultSubject::Settings, &format!("{message} in {file}"))
+    });
+    check_start(role).into_iter().chain(misspelt).collect()
+}
+
 /// The error stays in the log, because it may quote a secret and every user can read a fault.
-fn check_role(role: MemberRole) -> Option<MachineFault> {
+fn check_start(role: MemberRole) -> Option<MachineFault> {
     let error = execute::prepare(role, None).err()?;
     let file = install_paths::settings_file(role).display().to_string();
     note!("warning: the {role} will not start again with the settings in {file}: {error:#}");
