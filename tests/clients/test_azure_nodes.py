@@ -35,7 +35,9 @@ POOL = {
         "nodeAgentSKUId": "batch.node.ubuntu 22.04",
         "containerConfiguration": {
             "type": "dockerCompatible",
-            "containerRegistries": [{"registryServer": "registry.example", "identityReference": IDENTITY}],
+            "containerRegistries": [
+                {"registryServer": "registry.example", "username": "r", "identityReference": IDENTITY}
+            ],
         },
     },
 }

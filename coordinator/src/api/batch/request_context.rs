@@ -20,7 +20,10 @@ pub use crate::released_paths::api_batch_call::*;
 
 /// Supported API versions (`batch-wire.md` §1). They differ only in the shape of their messages, so
 /// one superset serves them all.
-pub const VERSIONS: [&str; 16] = [
+pub const VERSIONS: [&str; 19] = [
+    "2017-05-01.5.0",
+    "2017-06-01.5.1",
+    "2017-09-01.6.0",
     "2018-03-01.6.1",
     "2018-08-01.7.0",
     "2018-12-01.8.0",

@@ -62,7 +62,10 @@ fn mount(mut mount: ValidatedObject) -> Result<Mount, Error> {
 /// Parses a task's registry, or an entry of a pool's `containerRegistries`.
 pub fn registry(mut registry: ValidatedObject) -> Result<Registry, Error> {
     // No registry knows Lote's identities, so the runtime pulls with the machine's own login.
-    registry.ignore(&["identityReference"]);
+    // Programs send placeholders for the user name and password beside an identity.
+    if registry.has("identityReference") {
+        registry.ignore(&["identityReference", "username", "password"]);
+    }
 
     let server = registry.text("registryServer").unwrap_or_default();
     let server = server.trim_start_matches("https://").trim_end_matches('/');
