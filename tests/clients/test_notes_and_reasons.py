@@ -54,10 +54,26 @@ def test_a_failure_during_a_restart_is_in_the_table(gate):
         assert re.search(r"(?m)^1 +\S+ +1 +4 ", ann("lote wait fit", 1))
 
 
+def test_a_job_on_a_silent_machine_names_it(gate):
+    with new_desk() as ann:
+        ann("lote up --detach --allow-join --advertise 127.0.0.1; lote run true")
+        ann("cd; lote worker --data-dir w --name spare --join $(lote token create) >log 2>&1 & echo $! >pid")
+        wait_for("the worker", lambda: ann("lote host list").count("joined") == 2)
+        ann(f"lote submit --id far --cwd / --host spare {gate.wait}; lote wait far >waited 2>&1 &")
+        wait_for("the task", gate.waiting)
+        ann("kill -9 $(cat ~/pid)")
+
+        sentence = re.compile(r"spare has not responded for .* will restart in about \d")
+        wait_for("the note", lambda: sentence.search(ann("cat waited")), 60)
+        assert sentence.search(ann("lote show far")) and sentence.search(in_terminal(ann, "lote show far"))
+        assert "spare not responding" in in_terminal(ann, "lote queue")
+
+
 def test_an_input_that_is_an_executable_file_is_run(ann):
     ann("echo 'echo ran' | tee 'my tool' plain.sh; chmod +x 'my tool' plain.sh")
     ann("lote submit --id tools --wait ::: './my tool' plain.sh 'echo a line'")
     assert ann("lote logs tools --all") == "ran\nran\na line\n"
+    ann("lote pool create scratch --nodes 1; lote submit --pool scratch --wait ::: './my tool'")
 
 
 def test_a_job_that_fits_no_machine_is_accepted_from_an_unreadable_folder(ann):

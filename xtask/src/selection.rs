@@ -142,6 +142,7 @@ pub const LONG_CLIENT_TESTS: &[&str] = &[
     // These tests wait for leases, grace periods or time limits.
     "test_clock.py",
     "test_closed_output.py::test_a_command_does_its_work_without_a_reader[upkeep]",
+    "test_notes_and_reasons.py::test_a_job_on_a_silent_machine_names_it",
     "test_coordinators.py::test_of_a_coordinator_and_its_copy_only_one_runs",
     "test_reboots_and_monitoring.py::test_the_status_command",
     "test_join.py::test_a_removed_host_never_runs_what_runs_elsewhere",

@@ -1,10 +1,12 @@
 //! Builds the command line that nodes run, and finds the files that it needs.
 
 use super::SubmitArguments;
+use super::command_source::CommandSource;
 use super::workdir_and_env::PlaceArguments;
 use crate::find_script::find_script;
 use crate::sent_files::FileSet;
 use crate::sent_files::collect::matches_pattern;
+use crate::snapshot::missing_program::is_executable;
 use anyhow::Context;
 use lote_client::text_encoding;
 use lote_terminal::note;
@@ -72,6 +74,10 @@ impl CommandWithFiles {
         if !place.is_shared() && arguments.files.earlier().is_none() {
             for file in named_files(command, &arguments.collect, arguments.files.is_nothing()) {
                 files.add(file)?;
+            }
+            if arguments.command_source() == CommandSource::InputLines {
+                let inputs = named_files(&arguments.command, &[], true).into_iter();
+                inputs.filter(|file| is_executable(file)).try_for_each(|file| files.add(file))?;
             }
         }
 

@@ -226,7 +226,9 @@ fn silent_machine(
     now: Timestamp,
 ) -> Option<SilentMachine> {
     let run = cluster.current_run(cluster.job(job)?);
-    let placed = running_tasks(cluster, run.key).flat_map(|task| {
+    // A task whose start has not been reported waits for its machine too.
+    let tasks = cluster.tasks_on_nodes(run.key, TaskKey::default()).take(EXAMINED_MAX);
+    let placed = tasks.flat_map(|task| {
         let other_nodes = cluster.subtasks_of(task.key).map(|subtask| subtask.node);
         task.last_node.into_iter().chain(other_nodes).map(|node| (task.key, node))
     });
