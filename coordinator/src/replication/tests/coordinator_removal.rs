@@ -11,8 +11,8 @@ use lote_shared::network::{PeerId, PeerRole};
 use lote_types::model::MemberRole;
 use std::collections::{BTreeMap, BTreeSet};
 
-/// Starts `count` members, all voters and all recorded in the cluster state. From then on, Raft's
-/// membership and the allowed peers follow the state.
+/// Starts `count` members, all voters and all recorded in the cluster state. From then on, the
+/// allowed peers follow the state.
 async fn cluster(count: u64) -> Vec<Node> {
     let (nodes, desired) = voting(count).await;
     for node in &nodes {
@@ -39,9 +39,6 @@ async fn cluster(count: u64) -> Vec<Node> {
     introduce(&nodes.iter().collect::<Vec<_>>());
     for node in &nodes {
         let engine = node.engine.clone();
-        let leadership = node.replica.leadership();
-        node.replica.keep_membership(CoordinatorRoster { engine, leadership, farewells: None });
-        let engine = node.engine.clone();
         let network = node.network.clone();
         tokio::spawn(async move {
             let mut known = BTreeMap::new();
@@ -65,6 +62,13 @@ async fn cluster(count: u64) -> Vec<Node> {
     nodes
 }
 
+/// Makes Raft's membership follow the state while this member leads.
+fn keep_membership(node: &Node) {
+    let engine = node.engine.clone();
+    let leadership = node.replica.leadership();
+    node.replica.keep_membership(CoordinatorRoster { engine, leadership, farewells: None });
+}
+
 fn leave(node: &Node) -> Action {
     Action::CoordinatorLeave { peer: node.network.peer().to_string() }
 }
@@ -77,6 +81,7 @@ fn known(node: &Node) -> BTreeSet<MemberId> {
 /// leave one after the other, and the cluster must keep working.
 async fn two_are_taken_out_at_once(count: u64, voters_left: usize) {
     let nodes = cluster(count).await;
+    nodes.iter().for_each(keep_membership);
     let first = leader(nodes.iter()).await;
     let place = nodes.iter().position(|node| node.id == first).unwrap();
     let others: Vec<&Node> = nodes.iter().filter(|node| node.id != first).collect();
@@ -146,6 +151,9 @@ async fn a_leader_that_dies_leaves_a_removal_that_goes_on() {
     let first = leader(nodes.iter()).await;
     let place = nodes.iter().position(|node| node.id == first).unwrap();
     let mut leads = nodes.remove(place);
+    // The first leader must not carry out the removal. If it did so before it dies, it would be the
+    // only voter, and there could be no next leader.
+    nodes.iter().for_each(keep_membership);
     let leaving = nodes.pop().unwrap();
     let stays = nodes.pop().unwrap();
     propose_removal(&stays.engine, leave(&leaving)).await.unwrap().unwrap();
