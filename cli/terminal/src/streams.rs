@@ -131,7 +131,7 @@ impl Output {
         own.is_some_and(|OutputError(cause)| cause.kind() == ErrorKind::BrokenPipe)
     }
 
-    /// Turns a command's success into a failure if output was lost that somebody wanted to read.
+    /// Turns a command's success into a failure if output was lost while it still had a reader.
     pub fn finish(code: ExitCode) -> ExitCode {
         match FIRST_FAILURE.get() {
             Some(failure) if code == ExitCode::SUCCESS => {

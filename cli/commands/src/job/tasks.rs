@@ -172,7 +172,7 @@ fn build_table(
         let state =
             task["state"].as_str().and_then(TaskState::from_name).unwrap_or(TaskState::Active);
         let status = TaskStatus::from_state(state, info["result"] == "failure", job_has_ended);
-        // Only a user who may read the job is told the result of each task.
+        // Only a user who may read the job sees the result of each task.
         let status =
             if status == TaskStatus::Done && info.is_null() { "ended" } else { status.word() };
         let node = cell(&task["nodeInfo"]["nodeId"]);
