@@ -57,7 +57,7 @@ def test_a_recovered_coordinator_reports_one_that_it_has_dropped(members):
     members.coordinator("c2", "--join", members.token("--role", "coordinator"))
     stop(members, "c2")
 
-    members.operate("recover", "--force-single", at="c2")
+    assert "still running: c1" in members.operate("recover", "--force-single", at="c2")["warning"]
     members.coordinator("c2")
     wait_for("the report", lambda: "the replaced coordinator c1 at 127.0.0.1 is running" in problems(members, "c2"), 90)
 

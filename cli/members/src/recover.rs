@@ -50,13 +50,25 @@ pub fn main(arguments: RecoverArguments) -> anyhow::Result<ExitCode> {
         );
     }
 
-    let (recovery, lost) =
-        recover(&folder).with_context(|| format!("could not recover {}", folder.display()))?;
-    print_result(arguments.output, &render_json(&recovery, &lost), &render_text(&recovery, &lost))?;
+    let RecoveryOutcome { recovery, lost, warning } = recover(&folder, arguments.output)
+        .with_context(|| format!("could not recover {}", folder.display()))?;
+    let mut answer = render_json(&recovery, &lost);
+    if let Some(warning) = warning {
+        answer["warning"] = json!(warning);
+    }
+
+    print_result(arguments.output, &answer, &render_text(&recovery, &lost))?;
     Ok(ExitCode::SUCCESS)
 }
 
-fn recover(folder: &Path) -> anyhow::Result<(Recovery, Vec<LostFile>)> {
+struct RecoveryOutcome {
+    recovery: Recovery,
+    lost: Vec<LostFile>,
+    /// Set if other coordinators of the cluster still run.
+    warning: Option<String>,
+}
+
+fn recover(folder: &Path, output: OutputFormat) -> anyhow::Result<RecoveryOutcome> {
     // Even reading the state creates files, and the user may interrupt the question.
     let (prepared, lost) = keeping_owner(folder, || {
         let prepared = prepare(folder)?;
@@ -64,11 +76,14 @@ fn recover(folder: &Path) -> anyhow::Result<(Recovery, Vec<LostFile>)> {
         Ok((prepared, lost))
     })?;
 
-    if !prepared.recovery.unchanged {
-        check_other_coordinators(folder, &prepared.cluster)?;
+    let warning =
+        if prepared.recovery.unchanged { None } else { split_warning(folder, &prepared.cluster)? };
+    if let Some(warning) = &warning {
+        warn_and_confirm(warning, output)?;
     }
+
     let recovery = keeping_owner(folder, || Ok(prepared.commit()?))?;
-    Ok((recovery, lost))
+    Ok(RecoveryOutcome { recovery, lost, warning })
 }
 
 /// Runs `work`, and then gives the files that root has created to the folder's owner. In a lab that
@@ -110,25 +125,34 @@ fn find_lost_files(folder: &Path, cluster: &Cluster) -> Vec<LostFile> {
     })
 }
 
-/// Warns if the recovery would split a cluster, and asks in a terminal whether to continue.
-fn check_other_coordinators(folder: &Path, cluster: &Cluster) -> anyhow::Result<()> {
+/// Returns a warning if the recovery would split a cluster.
+fn split_warning(folder: &Path, cluster: &Cluster) -> anyhow::Result<Option<String>> {
     let identity = PeerIdentity::load(&folder.join("identity")).ok();
     let own_peer = identity.map(|identity| identity.peer().to_string());
     let others = cluster.coordinators().filter(|member| Some(&member.peer) != own_peer.as_ref());
     let running = crate::block_on(find_running(others.map(OldCoordinator::from).collect()))?
         .context("could not check whether the other coordinators still run")?;
     if running.is_empty() {
-        return Ok(());
+        return Ok(None);
     }
 
     let names: Vec<String> = running.iter().map(ToString::to_string).collect();
-    note!(
-        "warning: other coordinators of this cluster are still running: {}. A recovery \
+    Ok(Some(format!(
+        "other coordinators of this cluster are still running: {}. A recovery \
          splits the cluster, and both parts may run the same jobs. If the others are a majority, \
          replace this coordinator instead (`lote docs cluster`); otherwise stop them first",
         names.join(", ")
-    );
-    if std::io::stdin().is_terminal() && std::io::stderr().is_terminal() {
+    )))
+}
+
+/// Asks in a terminal whether to continue. A script that reads JSON finds the warning there,
+/// because it may parse both streams together.
+fn warn_and_confirm(warning: &str, output: OutputFormat) -> anyhow::Result<()> {
+    let can_ask = std::io::stdin().is_terminal() && std::io::stderr().is_terminal();
+    if can_ask || output == OutputFormat::Text {
+        note!("warning: {warning}");
+    }
+    if can_ask {
         ensure!(confirmation::ask("Recover anyway?")?, "nothing was changed");
     }
     Ok(())
