@@ -143,7 +143,7 @@ def test_the_tutorial_of_the_azure_sdk(tmp_path):
     page = (PROJECT / "docs/azure-getting-started.md").read_text()
     program = "\n".join(re.findall(r"```python\n(.*?)```", page, re.DOTALL))
     example = (PROJECT / "deploy/examples/azure_workflow.py").read_text()
-    assert re.sub(r"(?m)^#.*\n", "", example).endswith(f'"""\n\n{program}')
+    assert re.sub(r'(?s)^""".*?"""\n\n', "", re.sub(r"(?m)^#.*\n", "", example)) == program
 
     (tmp_path / "azure_workflow.py").write_text(program)
     install, run = lines_of("docs/azure-getting-started.md", "lote azure")
