@@ -49,7 +49,7 @@ bugs! { Sabotage:
     AcknowledgeBeforeDurable in "storm",
     /// If tasks are assigned to a reconnecting host after the leader has checked what the host is
     /// running, but before the new session begins, they are never sent.
-    ReconcileTooEarly in "slow-log",
+    ReconcileTooEarly in "half-open",
     /// A connecting host counts as unresponsive until its handshake is complete, so it may be
     /// declared lost while it joins.
     LoseWhoJoins in "slow-log",

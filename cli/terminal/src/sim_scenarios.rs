@@ -9,7 +9,7 @@ macro_rules! scenarios {
 }
 
 /// The name and the TOML text of each scenario.
-pub const BUILT_IN: [(&str, &str); 25] = scenarios![
+pub const BUILT_IN: [(&str, &str); 26] = scenarios![
     "quiet",
     "first-light",
     "machines",
@@ -26,6 +26,7 @@ pub const BUILT_IN: [(&str, &str); 25] = scenarios![
     "sawtooth",
     "big-file",
     "slow-log",
+    "half-open",
     "rolling-restart",
     "leader-storm",
     "reboots",

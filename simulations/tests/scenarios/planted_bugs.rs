@@ -47,6 +47,11 @@ fn outages_without_a_bug_are_clean() {
 }
 
 #[test]
+fn half_open_sessions_without_a_bug_are_clean() {
+    check_clean("half-open", 20);
+}
+
+#[test]
 fn a_slow_log_without_a_bug_is_clean() {
     check_clean("slow-log", 30);
 }
@@ -127,7 +132,7 @@ found! {
     reports_that_are_not_fenced: SkipFence in 1..=20 by "one_live_attempt_per_task";
     reports_acknowledged_before_they_are_durable: AcknowledgeBeforeDurable in 1..=10
         by "no_acknowledged_write_lost";
-    an_inventory_compared_too_early: ReconcileTooEarly in 1556..=1755 by "everything_finishes";
+    an_inventory_compared_too_early: ReconcileTooEarly in 1..=100 by "everything_finishes";
     a_host_that_is_lost_while_it_joins: LoseWhoJoins in 1..=100 by "one_live_attempt_per_task";
     a_keeper_that_ignores_its_deadline: IgnoreDeadline in 1..=20 by "one_live_attempt_per_task";
     a_log_that_is_not_replayed: ForgetLog in 1..=20
