@@ -18,11 +18,11 @@ use lote_client::env_file::ENV_FILE;
 use lote_client::{BlobFingerprint, Client, error_code};
 use lote_shared::snapshots::index;
 use lote_terminal::note;
+use lote_types::content::Md5Hasher;
 use lote_types::model::file::FILES_PREFIX as PREFIX;
 use lote_types::spec::process::{FileSums, SUMS_FILE, TREE_FILE};
-use md5::{Digest, Md5};
 use serde_json::{Value, json};
-use sha2::Sha256;
+use sha2::{Digest, Sha256};
 use std::collections::BTreeMap;
 use std::fs::File;
 use std::path::{Component, Path, PathBuf};
@@ -379,7 +379,7 @@ pub(super) fn fingerprint_files(
     let with_fingerprint = |(name, content): (String, FileSource)| {
         let fingerprint = match &content {
             FileSource::Text(text) => {
-                BlobFingerprint { length: text.len() as u64, md5: Md5::digest(text).into() }
+                BlobFingerprint { length: text.len() as u64, md5: Md5Hasher::digest(text) }
             }
             FileSource::File(path) => fingerprint_file(path)?,
             FileSource::Sent(_, fingerprint) => *fingerprint,
@@ -391,10 +391,10 @@ pub(super) fn fingerprint_files(
 
 pub fn fingerprint_file(path: &Path) -> anyhow::Result<BlobFingerprint> {
     let context = || format!("could not read {}", path.display());
-    let mut hasher = Md5::new();
+    let mut hasher = Md5Hasher::default();
     let mut file = File::open(path).with_context(context)?;
     let length = std::io::copy(&mut file, &mut hasher).with_context(context)?;
-    Ok(BlobFingerprint { length, md5: hasher.finalize().into() })
+    Ok(BlobFingerprint { length, md5: hasher.finish() })
 }
 
 /// A file as it was sent for a job.

@@ -9,6 +9,7 @@ use super::hash_tree::{CHUNK, ChunkId, ChunkPosition, HashFold};
 use super::manifest::{ChunkLayout, Manifest};
 use super::store::ChunkWriteGroup;
 use super::{ChunkStore, Error};
+use lote_types::content::Md5Hasher;
 use tokio::task::JoinHandle;
 
 #[doc(hidden)]
@@ -22,6 +23,12 @@ pub trait ByteObserver: Send + 'static {
 
 impl ByteObserver for () {
     fn data(&mut self, _bytes: &[u8]) {}
+}
+
+impl ByteObserver for Md5Hasher {
+    fn data(&mut self, bytes: &[u8]) {
+        self.update(bytes);
+    }
 }
 
 /// Takes the chunks of a file, and the nodes of its list.

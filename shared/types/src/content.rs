@@ -3,9 +3,11 @@
 
 pub mod hash_tree;
 pub mod manifest;
+mod md5_hasher;
 
 pub use hash_tree::{CHUNK, ChunkId, ChunkPosition, UNIT};
 pub use manifest::{ChunkLayout, Manifest};
+pub use md5_hasher::Md5Hasher;
 
 #[doc(hidden)]
 pub use crate::released_paths::content::*;

@@ -32,12 +32,12 @@ use futures::future::BoxFuture;
 use futures::{StreamExt, stream};
 use lote_shared::chunks::fetch::{self, ChunkFetcher, DataClient};
 use lote_shared::chunks::in_flight::InFlightChunks;
-use lote_shared::chunks::{self, ByteObserver, ChunkId, ChunkStore, FileWriter, Manifest};
+use lote_shared::chunks::{self, ChunkId, ChunkStore, FileWriter, Manifest};
 use lote_shared::network::{IdleTimeoutStream, Network, OpenError, PeerId, PeerStream, Protocol};
 use lote_shared::protocol_io::data::{self, BlobHeaders, DataStreamError, LIST_MAX};
+use lote_types::content::Md5Hasher;
 use lote_types::model::Producer;
 use lote_types::protocol::swarm::SWARM_BYTES_MIN;
-use md5::{Digest, Md5};
 use parking_lot::Mutex;
 use reqwest::Url;
 use std::io;
@@ -543,7 +543,7 @@ impl ClusterStore {
         let caller_alive = Arc::downgrade(&caller);
         let (manifest, digest) = blocking(move || {
             let file = CancellableFile { file, offset: 0, caller_alive };
-            FileWriter::cached(&cache, Md5Tap(Md5::new())).copy_from(file).map_err(|error| {
+            FileWriter::cached(&cache, Md5Hasher::default()).copy_from(file).map_err(|error| {
                 match error {
                     chunks::Error::Io { source, .. } => Error::Read(source),
                     error => Error::Broken(error.to_string()),
@@ -551,7 +551,7 @@ impl ClusterStore {
             })
         })
         .await?;
-        headers.content_md5.get_or_insert_with(|| digest.0.finalize().into());
+        headers.content_md5.get_or_insert_with(|| digest.finish());
 
         let _permit = self
             .permits
@@ -688,14 +688,6 @@ impl io::Read for CancellableFile {
         let count = self.file.read_at(buffer, self.offset)?;
         self.offset += count as u64;
         Ok(count)
-    }
-}
-
-struct Md5Tap(Md5);
-
-impl ByteObserver for Md5Tap {
-    fn data(&mut self, bytes: &[u8]) {
-        self.0.update(bytes);
     }
 }
 

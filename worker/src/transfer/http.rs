@@ -13,8 +13,8 @@ use base64::Engine;
 use futures::future::BoxFuture;
 use futures::{Stream, StreamExt, TryStreamExt, stream};
 use lote_shared::blob_list;
+use lote_types::content::Md5Hasher;
 use lote_types::model::Producer;
-use md5::{Digest, Md5};
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use reqwest::{Client, Method, Response, StatusCode, Url, redirect};
 use std::io;
@@ -122,7 +122,7 @@ impl HttpStore {
 
         let file = create(target, mode).await?;
         let mut file = BufWriter::with_capacity(BUFFER_BYTES, file);
-        let mut hash = expected_md5.is_some().then(Md5::new);
+        let mut hash = expected_md5.is_some().then(Md5Hasher::default);
         let mut length = 0_u64;
         space::ensure_free(file.get_ref(), expected_length.unwrap_or(0)).map_err(Error::Write)?;
 
@@ -146,7 +146,7 @@ impl HttpStore {
             )));
         }
         if let (Some(expected_md5), Some(hash)) = (expected_md5, hash)
-            && hash.finalize().as_slice() != expected_md5
+            && hash.finish().as_slice() != expected_md5
         {
             return Err(Error::Broken(
                 "the content does not match the MD5 checksum that the server announced".into(),

@@ -8,7 +8,7 @@ use actix_web::http::header::HeaderMap;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use lote_shared::chunks::ByteObserver;
-use md5::{Digest, Md5};
+use lote_types::content::Md5Hasher;
 
 /// Selects the checksums to compute.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
@@ -20,7 +20,7 @@ pub struct ChecksumKinds {
 impl ChecksumKinds {
     pub fn begin(self) -> RunningChecksums {
         RunningChecksums {
-            md5: self.md5.then(Md5::new),
+            md5: self.md5.then(Md5Hasher::default),
             crc64: self.crc64.then(crc64fast_nvme::Digest::new),
         }
     }
@@ -28,14 +28,14 @@ impl ChecksumKinds {
 
 /// Running checksums of the bytes seen so far.
 pub struct RunningChecksums {
-    md5: Option<Md5>,
+    md5: Option<Md5Hasher>,
     crc64: Option<crc64fast_nvme::Digest>,
 }
 
 impl RunningChecksums {
     pub fn finish(self) -> BlobChecksums {
         BlobChecksums {
-            md5: self.md5.map(|md5| md5.finalize().into()),
+            md5: self.md5.map(Md5Hasher::finish),
             crc64: self.crc64.map(|crc64| crc64.sum64().to_le_bytes()),
         }
     }

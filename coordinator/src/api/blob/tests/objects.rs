@@ -3,7 +3,7 @@
 use super::rig::Rig;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
-use md5::{Digest, Md5};
+use lote_types::content::Md5Hasher;
 use std::sync::atomic::Ordering;
 
 fn bytes(length: usize) -> Vec<u8> {
@@ -11,7 +11,7 @@ fn bytes(length: usize) -> Vec<u8> {
 }
 
 fn md5(data: &[u8]) -> String {
-    STANDARD.encode(Md5::digest(data))
+    STANDARD.encode(Md5Hasher::digest(data))
 }
 
 #[actix_rt::test]
