@@ -244,7 +244,7 @@ impl ChunkServer<'_> {
         // First give this conversation's chunks their final names, then check all chunks of the
         // manifest.
         self.with_group(move |group| {
-            group.commit()?;
+            group.flush()?;
             check(&store, group, &manifest)?;
             group.commit()
         })

@@ -658,8 +658,9 @@ impl ChunkWriteGroup {
             && file.set_modified(SystemTime::now()).is_ok()
     }
 
-    /// Syncs the pending chunks and renames them into place.
-    fn flush(&mut self) -> Result<(), Error> {
+    /// Syncs the pending chunks and renames them into place, so that they can be read. Their names
+    /// are durable only after [`ChunkWriteGroup::commit`].
+    pub fn flush(&mut self) -> Result<(), Error> {
         if self.durable {
             self.sync_pending()?;
         }
@@ -675,12 +676,15 @@ impl ChunkWriteGroup {
 
     fn sync_pending(&self) -> Result<(), Error> {
         let per_thread = self.pending.len().div_ceil(FLUSH_THREADS).max(1);
+        let mut parts = self.pending.chunks(per_thread);
+        // This thread takes a part too, so a single chunk needs no other thread.
+        let Some(own_part) = parts.next() else { return Ok(()) };
+
         std::thread::scope(|scope| {
-            let flushers: Vec<_> = self
-                .pending
-                .chunks(per_thread)
+            let flushers: Vec<_> = parts
                 .map(|part| scope.spawn(|| part.iter().try_for_each(UnflushedChunk::flush)))
                 .collect();
+            own_part.iter().try_for_each(UnflushedChunk::flush)?;
             flushers
                 .into_iter()
                 .try_for_each(|flusher| flusher.join().unwrap_or(Err(Error::Stopped)))
