@@ -8,7 +8,7 @@ use crate::actors::message_builder::MessageBuilder;
 use crate::actors::{LeaderActors, PoolActorStatus, host_session};
 use crate::api::batch::BatchApi;
 use crate::api::blob::BlobApi;
-use crate::api::chunk_server::{StreamPeer, serve_stream};
+use crate::api::chunk_server::{StreamPeer, serve_reusable_stream, serve_stream};
 use crate::api::console_tokens;
 use crate::api::native::status::StatusSources;
 pub use crate::api::router::ConfigureRoutes;
@@ -28,7 +28,7 @@ use futures::future::LocalBoxFuture;
 use libp2p::{Multiaddr, PeerId};
 use lote_core::state::access_tokens::Rights;
 use lote_core::state::{AdmissionRequest, CoordinatorEndpoints};
-use lote_shared::network::{self, IncomingStreams, Network, PeerRole};
+use lote_shared::network::{self, IncomingStreams, Network, PeerRole, Protocol};
 use lote_shared::protocol_io::members::Member;
 use lote_shared::sign_in::CoordinatorUrls;
 use lote_types::protocol::host::LeaderRedirect;
@@ -44,8 +44,8 @@ pub use crate::released_paths::service::*;
 
 /// Maximum number of host sessions being opened or served at once. Further sessions are refused.
 const SESSIONS_MAX: usize = 10_000;
-/// Maximum number of content streams served at once; each holds about one chunk in memory. Further
-/// streams wait, and the network eventually refuses them as busy.
+/// Maximum number of content streams served at once, for each protocol; each holds about one chunk
+/// in memory. Further streams wait. A reusable stream counts only during a transfer.
 const CONTENT_STREAMS_MAX: usize = 256;
 /// How often the settings that `lote.env` holds are checked for a change.
 const SETTINGS_POLL_INTERVAL: Duration = Duration::from_millis(100);
@@ -409,8 +409,11 @@ async fn accept_content_streams(
 ) {
     let permits = Arc::new(tokio::sync::Semaphore::new(CONTENT_STREAMS_MAX));
     while let Some((peer, mut stream)) = incoming.next().await {
-        let Ok(permit) = Arc::clone(&permits).acquire_owned().await else { return };
+        let is_reusable = stream.protocol() == Protocol::ReusableData;
+        let permit =
+            if is_reusable { None } else { Arc::clone(&permits).acquire_owned().await.ok() };
 
+        let permits = Arc::clone(&permits);
         let api = api.clone();
         // Peers are identified by id here, not by IP address, so a signature restricted to
         // addresses cannot be checked.
@@ -418,7 +421,12 @@ async fn accept_content_streams(
         let caller = StreamPeer { peer: Some(peer), address: None, is_coordinator };
 
         tokio::spawn(async move {
-            match serve_stream(&mut stream, &api, caller).await {
+            let served = if is_reusable {
+                serve_reusable_stream(&mut stream, &api, caller, &permits).await
+            } else {
+                serve_stream(&mut stream, &api, caller).await
+            };
+            match served {
                 Ok(()) => stream.close().await,
                 Err(error) => {
                     tracing::debug!(

@@ -42,6 +42,7 @@ pub mod in_memory_network;
 mod muxer;
 pub mod rate_limit;
 mod stream;
+mod stream_pool;
 mod stream_protocols;
 
 #[doc(hidden)]
@@ -59,6 +60,7 @@ pub use identity::PeerIdentity;
 pub use idle_timeout::IdleTimeoutStream;
 pub use libp2p::{Multiaddr, PeerId};
 pub use stream::{PeerStream, PeerStreamError, ReceiveHalf, SendHalf};
+pub use stream_pool::StreamPool;
 pub use stream_protocols::{PeerRole, Protocol};
 
 use libp2p::multiaddr::Protocol as MultiaddrProtocol;

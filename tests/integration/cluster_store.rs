@@ -249,6 +249,25 @@ fn a_file_comes_once_and_is_laid_down_from_the_cache_after_that() {
 }
 
 #[test]
+fn small_files_bypass_the_cache_and_are_never_stale() {
+    with_world(async |world| {
+        let output = world.folder.path().join("out");
+        let container = world.url("cont", "", "w");
+        for text in ["first", "other", "other", "first"] {
+            std::fs::write(&output, text).unwrap();
+            world.store.upload(&container, "file", &output, &[], None).await.unwrap();
+
+            world.fetch(ResourceSource::HttpUrl(world.url("cont", "/file", "r"))).await.unwrap();
+            assert_eq!(std::fs::read_to_string(world.folder.path().join("wd/in")).unwrap(), text);
+        }
+
+        let unreadable = ResourceSource::HttpUrl(world.url("cont", "/file", "w"));
+        assert_eq!(world.fetch(unreadable).await.unwrap_err().code, "BlobAccessDenied");
+        world.store.cache().for_each(|id, _| panic!("chunk {id} is in the cache")).unwrap();
+    });
+}
+
+#[test]
 fn a_container_is_listed_and_its_files_are_laid_down() {
     with_world(async |world| {
         for path in ["/a/1", "/a/sub/2", "/b/3"] {
@@ -274,7 +293,7 @@ fn outputs_are_committed_with_their_headers() {
             ("Cache-Control", "no-store"),
         ];
         let headers = headers.map(|(name, value)| (name.to_owned(), value.to_owned()));
-        for length in [0, 12, 2_100_000] {
+        for length in [0, 12, 65_536, 65_537, 2_100_000] {
             std::fs::write(&file, content(length)).unwrap();
             let container = world.url("cont", "", "racw");
             let sent =

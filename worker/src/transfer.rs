@@ -1,8 +1,8 @@
 //! The traits for downloads and uploads: [`DownloadSource`] and [`UploadSink`].
 //!
 //! `http` implements both for any URL. `cluster_store` wraps `http`: it recognises the cluster's
-//! own storage and hands everything else on. Content is streamed between network and disk; nothing
-//! here ever holds a whole file.
+//! own storage and hands everything else on. Content is streamed between network and disk; only
+//! a small file is ever held whole.
 
 mod authorities;
 pub mod cache;

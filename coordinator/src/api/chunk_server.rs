@@ -1,4 +1,4 @@
-//! The server side of `/lote/data/1` (`lote_shared::protocol_io::data`).
+//! The server side of `/lote/data/1` and `/lote/data/2` (`lote_shared::protocol_io::data`).
 //!
 //! Each stream is served by one call of [`serve_stream`], which holds at most one chunk in memory.
 //! Received chunks wait on disk for the commit; if the stream breaks, garbage collection removes
@@ -21,14 +21,18 @@ use lote_shared::chunks::verify_manifest::check;
 use lote_shared::chunks::{self, ChunkId, Manifest};
 use lote_shared::network::PeerId;
 use lote_shared::protocol_io::data::{
-    self, BlobHeaders, DataRequest, DataResponse, DataStreamError, Error, HAVE_MAX, LIST_MAX,
-    ResolvedBlob,
+    self, BlobHeaders, DataRequest, DataResponse, Error, HAVE_MAX, LIST_MAX, ResolvedBlob,
 };
 use lote_types::model::Producer;
 use lote_types::protocol::snapshot_results::{ResultKind, ResultMetadata};
 use std::net::IpAddr;
+use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt};
+use tokio::sync::Semaphore;
+use tokio::time::timeout;
 
+/// A reusable stream is closed after this time without a request.
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(60);
 /// Maximum total length of metadata names and values, as over HTTP.
 const METADATA_MAX: usize = 8 * 1024;
 /// Maximum length of a header that is stored with a blob, as over HTTP.
@@ -57,12 +61,36 @@ where
 {
     let mut server = ChunkServer { api, caller, group: None, hold: None };
     while let Some(request) = data::receive::<DataRequest>(stream).await? {
-        let (response, bytes) = server.handle_request(stream, request).await?;
-        data::send(stream, &response).await?;
-        if let Some(bytes) = bytes {
-            stream.write_all(&bytes).await.map_err(DataStreamError::Io)?;
+        server.answer(stream, request).await?;
+    }
+    Ok(())
+}
+
+/// Like [`serve_stream`], for a stream that stays open between transfers. It holds one of `permits`
+/// only during a transfer, so idle streams keep nobody waiting.
+pub(crate) async fn serve_reusable_stream<S>(
+    stream: &mut S,
+    api: &BlobApi,
+    caller: StreamPeer,
+    permits: &Semaphore,
+) -> Result<(), fetch::Error>
+where
+    S: AsyncRead + AsyncWrite + Unpin,
+{
+    let mut server = ChunkServer { api, caller, group: None, hold: None };
+    let mut permit = None;
+    while let Ok(received) = timeout(REQUEST_TIMEOUT, data::receive::<DataRequest>(stream)).await {
+        let Some(request) = received? else { break };
+
+        // An upload waits for its second copy. If that needed a permit too, two busy coordinators
+        // could block each other.
+        if permit.is_none() && !caller.is_coordinator {
+            permit = permits.acquire().await.ok();
         }
-        stream.flush().await.map_err(DataStreamError::Io)?;
+        server.answer(stream, request).await?;
+        if server.hold.is_none() {
+            permit = None;
+        }
     }
     Ok(())
 }
@@ -73,7 +101,7 @@ struct ChunkServer<'a> {
     /// The chunks received since the last commit.
     group: Option<ChunkWriteGroup>,
     /// Protects chunks from garbage collection, from the first chunk sent or queried until the
-    /// conversation ends.
+    /// upload has succeeded or the conversation ends.
     hold: Option<ChunkHold>,
 }
 
@@ -81,7 +109,19 @@ struct ChunkServer<'a> {
 type ResponseAndBytes = (DataResponse, Option<Vec<u8>>);
 
 impl ChunkServer<'_> {
-    /// Answers one request. Only a `Put` whose bytes cannot be trusted ends the conversation; other
+    async fn answer<S>(&mut self, stream: &mut S, request: DataRequest) -> Result<(), fetch::Error>
+    where
+        S: AsyncRead + AsyncWrite + Unpin,
+    {
+        let (response, bytes) = self.handle_request(stream, request).await?;
+        data::send(stream, &response).await?;
+        if let Some(bytes) = bytes {
+            stream.write_all(&bytes).await?;
+        }
+        Ok(stream.flush().await?)
+    }
+
+    /// Handles one request. Only a `Put` whose bytes cannot be trusted ends the conversation; other
     /// errors get a response.
     async fn handle_request<S>(
         &mut self,
@@ -107,7 +147,11 @@ impl ChunkServer<'_> {
                     .map(|()| DataResponse::Stored)
             }
             DataRequest::Have { ids } => self.have(ids).await,
-            DataRequest::Resolve { url } => self.resolve(&url).await,
+            DataRequest::Resolve { url } => self.resolve(&url).await.map(DataResponse::Resolved),
+            DataRequest::Read { url, known } => match self.read_file(&url, known).await {
+                Ok(answer) => return Ok(answer),
+                Err(error) => Err(error),
+            },
             DataRequest::List { url, prefix, from, max } => {
                 self.list(&url, &prefix, &from, max).await
             }
@@ -190,14 +234,17 @@ impl ChunkServer<'_> {
                 "only coordinators may store file chunks without committing them to a blob".into(),
             ));
         }
-        self.with_group(ChunkWriteGroup::commit).await.map(|()| DataResponse::Kept)
+
+        self.with_group(ChunkWriteGroup::commit).await?;
+        self.hold = None;
+        Ok(DataResponse::Kept)
     }
 
     async fn linearize(&self) -> Result<(), Error> {
         self.api.storage.backend.linearize().await.map_err(|error| Error::Busy(error.to_string()))
     }
 
-    async fn resolve(&self, url: &str) -> Result<DataResponse, Error> {
+    async fn resolve(&self, url: &str) -> Result<ResolvedBlob, Error> {
         let target =
             access::authorize(self.api, url, BlobOperation::GetBlob, self.caller.address).await?;
         self.linearize().await?;
@@ -208,9 +255,22 @@ impl ChunkServer<'_> {
                 .map(to_wire_blob)
                 .map_err(refusal_error)
         });
-        result
-            .unwrap_or_else(|| Err(Error::Failed("the cluster's state could not be read".into())))
-            .map(DataResponse::Resolved)
+        result.unwrap_or_else(|| Err(Error::Failed("the cluster's state could not be read".into())))
+    }
+
+    async fn read_file(
+        &self,
+        url: &str,
+        known: Option<ChunkId>,
+    ) -> Result<ResponseAndBytes, Error> {
+        let blob = self.resolve(url).await?;
+        let root = blob.manifest.root;
+        if !data::is_small_file(&blob.manifest) || known == Some(root) {
+            return Ok((DataResponse::Resolved(blob), None));
+        }
+
+        let (_, bytes) = self.read_chunk(root).await?;
+        Ok((DataResponse::SmallFile { root, length: bytes.len() as u32 }, Some(bytes)))
     }
 
     async fn list(
@@ -290,6 +350,8 @@ impl ChunkServer<'_> {
         let reply = self.api.storage.propose(account, action, producer).await;
         match reply.map_err(|error| Error::Busy(error.to_string()))? {
             Ok(CommandOutcome::Blob(version)) => {
+                // From now on, the blob's record protects its chunks.
+                self.hold = None;
                 Ok(DataResponse::Committed { etag: version.etag_text() })
             }
             Ok(_) => Err(Error::Failed(

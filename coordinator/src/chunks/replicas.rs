@@ -14,7 +14,8 @@ use lote_shared::chunks::fetch::{self, DataClient};
 use lote_shared::chunks::file_trailer::Seal;
 use lote_shared::chunks::store::RemoteChunkSource;
 use lote_shared::chunks::{ChunkId, ChunkStore, Manifest};
-use lote_shared::network::{IdleTimeoutStream, Network, OpenError, PeerId, Protocol};
+use lote_shared::network::{IdleTimeoutStream, Network, OpenError, PeerId, Protocol, StreamPool};
+use lote_shared::protocol_io::data::is_small_file;
 use parking_lot::Mutex;
 use std::collections::BTreeSet;
 use std::fmt;
@@ -63,6 +64,7 @@ impl PeerRequestError {
 #[derive(Clone)]
 pub struct ReplicaClient {
     network: Network,
+    streams: StreamPool,
     peers: PeerCoordinatorsFn,
     send_permits: Arc<Semaphore>,
     fetch_permits: Arc<Semaphore>,
@@ -83,6 +85,7 @@ impl ReplicaClient {
         let new_permits = || Arc::new(Semaphore::new(REQUESTS_MAX));
         ReplicaClient {
             network,
+            streams: StreamPool::default(),
             peers,
             send_permits: new_permits(),
             fetch_permits: new_permits(),
@@ -163,14 +166,20 @@ impl ReplicaClient {
         content: &Manifest,
     ) -> Result<(), PeerRequestError> {
         let mut client = self.open(peer).await?;
-        client.give(store, content).await?;
-        client.keep().await?;
-        close_client(client).await;
+        if is_small_file(content) {
+            client.keep_small_file(store, content.root).await?;
+        } else {
+            client.give(store, content).await?;
+            client.keep().await?;
+        }
+
+        client.release(&self.streams).await;
         Ok(())
     }
 
     async fn open(&self, peer: PeerId) -> Result<DataClient<IdleTimeoutStream>, PeerRequestError> {
-        let open = self.network.open(peer, Protocol::Data);
+        let open =
+            self.streams.open(&self.network, peer, &[Protocol::ReusableData, Protocol::Data]);
         let stream =
             tokio::time::timeout(OPEN_TIMEOUT, open).await.unwrap_or(Err(OpenError::Timeout))?;
         Ok(DataClient::new(IdleTimeoutStream::new(stream, IDLE_TIMEOUT)))
@@ -183,7 +192,7 @@ impl ReplicaClient {
             let request = async {
                 let mut client = self.open(peer).await?;
                 let chunk = client.chunk(id).await?;
-                close_client(client).await;
+                client.release(&self.streams).await;
                 Ok::<_, PeerRequestError>(chunk)
             };
             let result = request.await;
@@ -202,11 +211,6 @@ impl ReplicaClient {
 
         None
     }
-}
-
-async fn close_client(mut client: DataClient<IdleTimeoutStream>) {
-    client.end().await;
-    client.into_inner().into_inner().close().await;
 }
 
 impl RemoteChunkSource for ReplicaClient {

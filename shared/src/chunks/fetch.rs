@@ -4,6 +4,7 @@
 //! stored; a mismatch is an error, and the chunk is discarded. Chunks already in the store are
 //! skipped, so an interrupted fetch resumes.
 
+pub mod small_file;
 pub mod upload;
 
 use super::chunk_lists::ChunkListNode;
@@ -12,6 +13,7 @@ use super::hash_tree::{CHUNK, ChunkId, UNIT};
 use super::manifest::Manifest;
 use super::store::ChunkWriteGroup;
 use super::{ChunkSpan, ChunkStore, read};
+use crate::network::{IdleTimeoutStream, Protocol, StreamPool};
 use crate::protocol_io::data::{self, BlobHeaders, DataRequest, DataResponse, DataStreamError};
 use lote_types::model::Producer;
 use lote_types::protocol::codec;
@@ -205,14 +207,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> DataClient<S> {
         metadata: Vec<(String, String)>,
         producer: Option<Producer>,
     ) -> Result<String, Error> {
-        let url = url.to_owned();
-        let manifest = *manifest;
-        let request = match producer {
-            None => DataRequest::Commit { url, manifest, headers, metadata },
-            Some(producer) => DataRequest::Output { producer, url, manifest, headers, metadata },
-        };
-
-        match self.call(&request).await? {
+        match self.call(&commit_request(url, *manifest, headers, metadata, producer)).await? {
             DataResponse::Committed { etag } => Ok(etag),
             _ => Err(Error::Protocol),
         }
@@ -243,6 +238,37 @@ impl<S: AsyncRead + AsyncWrite + Unpin + Send> DataClient<S> {
 
         self.drain(&mut pending, 0).await?;
         pending.commit().await
+    }
+}
+
+impl DataClient<IdleTimeoutStream> {
+    /// Whether the peer knows [`DataClient::read`], and the stream may be kept.
+    pub fn is_reusable(&self) -> bool {
+        self.stream.protocol() == Protocol::ReusableData
+    }
+
+    /// Ends a successful transfer: puts the stream into the pool, or else closes it.
+    pub async fn release(mut self, pool: &StreamPool) {
+        if self.is_reusable() {
+            pool.put(self.stream.into_inner());
+        } else {
+            self.end().await;
+            self.stream.into_inner().close().await;
+        }
+    }
+}
+
+fn commit_request(
+    url: &str,
+    manifest: Manifest,
+    headers: BlobHeaders,
+    metadata: Vec<(String, String)>,
+    producer: Option<Producer>,
+) -> DataRequest {
+    let url = url.to_owned();
+    match producer {
+        None => DataRequest::Commit { url, manifest, headers, metadata },
+        Some(producer) => DataRequest::Output { producer, url, manifest, headers, metadata },
     }
 }
 

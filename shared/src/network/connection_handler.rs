@@ -138,6 +138,7 @@ impl ConnectionHandler for StreamHandler {
                 Protocol::People => &[Protocol::People],
                 Protocol::Ends => &[Protocol::Ends],
                 Protocol::CompressedSwarm => &[Protocol::CompressedSwarm],
+                Protocol::ReusableData => &[Protocol::ReusableData],
             };
             return Poll::Ready(ConnectionHandlerEvent::OutboundSubstreamRequest {
                 protocol: SubstreamProtocol::new(Negotiation(offer), reply),

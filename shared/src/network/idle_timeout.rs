@@ -1,6 +1,7 @@
 //! Bulk streams with an idle timeout.
 
 use super::stream::PeerStream;
+use super::stream_protocols::Protocol;
 use std::io;
 use std::pin::Pin;
 use std::task::{Context, Poll};
@@ -18,6 +19,10 @@ pub struct IdleTimeoutStream {
 impl IdleTimeoutStream {
     pub fn new(stream: PeerStream, timeout: Duration) -> IdleTimeoutStream {
         IdleTimeoutStream { stream, timeout, deadline: Box::pin(tokio::time::sleep(timeout)) }
+    }
+
+    pub(crate) fn protocol(&self) -> Protocol {
+        self.stream.protocol()
     }
 
     pub fn into_inner(self) -> PeerStream {

@@ -42,11 +42,14 @@ pub enum Protocol {
     Ends,
     /// Like `Swarm`, with compressed units.
     CompressedSwarm,
+    /// Like `Data` and `Output`, to a coordinator at which a stream holds nothing between two
+    /// transfers, so that it can be kept for the next one.
+    ReusableData,
 }
 
 impl Protocol {
     /// Every protocol, in the order of [`Protocol::index`].
-    pub const ALL: [Protocol; 15] = [
+    pub const ALL: [Protocol; 16] = [
         Protocol::Session,
         Protocol::Files,
         Protocol::Data,
@@ -62,6 +65,7 @@ impl Protocol {
         Protocol::People,
         Protocol::Ends,
         Protocol::CompressedSwarm,
+        Protocol::ReusableData,
     ];
 
     /// The name negotiated on the wire; the last part is the version of the protocol's framing.
@@ -82,6 +86,7 @@ impl Protocol {
             Protocol::People => "/lote/people/1",
             Protocol::Ends => "/lote/ends/1",
             Protocol::CompressedSwarm => "/lote/swarm/2",
+            Protocol::ReusableData => "/lote/data/2",
         }
     }
 
@@ -104,7 +109,7 @@ impl Protocol {
             | Protocol::Storage
             | Protocol::Condition
             | Protocol::Tunnel => matches!(role, PeerRole::Coordinator),
-            Protocol::Data => true,
+            Protocol::Data | Protocol::ReusableData => true,
         }
     }
 
@@ -118,6 +123,7 @@ impl Protocol {
             | Protocol::Engine
             | Protocol::Build
             | Protocol::Output
+            | Protocol::ReusableData
             | Protocol::Storage
             | Protocol::Condition
             | Protocol::People
@@ -147,6 +153,7 @@ impl Protocol {
             Protocol::Tunnel => 2_048,
             Protocol::Files
             | Protocol::Data
+            | Protocol::ReusableData
             | Protocol::Output
             | Protocol::Swarm
             | Protocol::CompressedSwarm
@@ -164,6 +171,7 @@ impl Protocol {
             Protocol::Snapshot | Protocol::Build | Protocol::Storage | Protocol::Condition => 4,
             Protocol::Files
             | Protocol::Data
+            | Protocol::ReusableData
             | Protocol::Output
             | Protocol::Swarm
             | Protocol::CompressedSwarm
@@ -186,6 +194,7 @@ impl Protocol {
             Protocol::Build => 1024,
             Protocol::Files
             | Protocol::Data
+            | Protocol::ReusableData
             | Protocol::Output
             | Protocol::Swarm
             | Protocol::CompressedSwarm
@@ -243,6 +252,7 @@ mod tests {
             (Protocol::People, false, true, true, false),
             (Protocol::Ends, false, true, true, false),
             (Protocol::CompressedSwarm, false, true, true, true),
+            (Protocol::ReusableData, true, true, true, false),
         ];
         for (protocol, coordinator_opens, worker_opens, coordinator_serves, worker_serves) in cases
         {

@@ -33,8 +33,9 @@ pub async fn send<T: Serialize>(
         return Err(DataStreamError::TooLong(length));
     }
 
-    stream.write_all(&length.to_be_bytes()).await?;
-    stream.write_all(&body).await?;
+    // Write once, because the multiplexer sends each write separately.
+    let frame = [length.to_be_bytes().as_slice(), body.as_slice()].concat();
+    stream.write_all(&frame).await?;
     Ok(())
 }
 

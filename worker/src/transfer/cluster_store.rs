@@ -10,46 +10,53 @@
 //! stream is a transient fault. Before the worker's first `Welcome`, when only adopted tasks run,
 //! downloads use HTTP and uploads wait.
 //!
+//! Small files bypass the cache, and take one round trip on a stream that is kept for the next one
+//! (`small_inputs`, `outputs`).
+//!
 //! An upload to the cluster's storage names its attempt, and is refused if the attempt is outdated
 //! (fenced). So it never overwrites the next attempt's output. Other URLs have no such protection.
 //!
 //! The cache survives crashes, but nothing depends on it: a torn or missing chunk is noticed and
 //! fetched again.
 
+mod outputs;
 mod reader;
 mod results;
+mod small_inputs;
 
 pub(crate) use reader::RunningDownload;
 
+use self::small_inputs::RecentInputs;
 use super::content_part::{ContentPart, LocalChunks};
 use super::http::HttpStore;
 use super::write_from_cache::{self, ChunksPending, write_file};
 use super::{ContainerListPage, DownloadSource, Error, FileToFetch, ListedBlob, UploadSink};
 use crate::transfer::cache;
 use crate::transfer::swarm::{Bundle, HostSwarm};
-use base64::Engine;
 use futures::future::BoxFuture;
 use futures::{StreamExt, stream};
 use lote_shared::chunks::fetch::{self, ChunkFetcher, DataClient};
 use lote_shared::chunks::in_flight::InFlightChunks;
-use lote_shared::chunks::{self, ChunkId, ChunkStore, FileWriter, Manifest};
-use lote_shared::network::{IdleTimeoutStream, Network, OpenError, PeerId, PeerStream, Protocol};
-use lote_shared::protocol_io::data::{self, BlobHeaders, DataStreamError, LIST_MAX};
-use lote_types::content::Md5Hasher;
+use lote_shared::chunks::{self, ChunkId, ChunkStore, Manifest};
+use lote_shared::network::{
+    IdleTimeoutStream, Network, OpenError, PeerId, PeerStream, Protocol, StreamPool,
+};
+use lote_shared::protocol_io::data::{self, DataStreamError, LIST_MAX};
 use lote_types::model::Producer;
 use lote_types::protocol::swarm::SWARM_BYTES_MIN;
 use parking_lot::Mutex;
 use reqwest::Url;
 use std::io;
-use std::os::unix::fs::FileExt;
 use std::path::Path;
-use std::sync::{Arc, Weak};
+use std::sync::Arc;
 use std::time::Duration;
-use tokio::sync::{Semaphore, watch};
+use tokio::sync::{Semaphore, SemaphorePermit, watch};
 
 /// The maximum number of concurrent streams, half of a peer's limit; each holds a few chunks in
 /// memory.
 const STREAMS_MAX: usize = 8;
+/// Up to this many small files are read as they are resolved, because they cannot fill a bundle.
+const UNBUNDLED_FILES_MAX: usize = ((SWARM_BYTES_MIN - 1) / data::SMALL_FILE_BYTES_MAX) as usize;
 
 /// The connection timeout, after which the next coordinator is tried.
 const OPEN_TIMEOUT: Duration = Duration::from_secs(3);
@@ -160,6 +167,8 @@ pub struct ClusterStore {
     /// The timeout for a coordinator that sends nothing.
     idle_timeout: Duration,
     permits: Arc<Semaphore>,
+    streams: StreamPool,
+    recent_inputs: RecentInputs,
     swarm: HostSwarm,
 }
 
@@ -196,6 +205,8 @@ impl ClusterStore {
             http,
             idle_timeout,
             permits,
+            streams: StreamPool::default(),
+            recent_inputs: RecentInputs::default(),
             swarm,
         }
     }
@@ -250,10 +261,14 @@ impl ClusterStore {
     }
 
     /// Opens a stream to the first reachable coordinator, since each serves every blob.
-    async fn open(&self, peers: &[PeerId], protocol: Protocol) -> Result<PeerStream, OpenError> {
+    async fn open(
+        &self,
+        peers: &[PeerId],
+        protocols: &[Protocol],
+    ) -> Result<PeerStream, OpenError> {
         let (last, earlier) = peers.split_last().ok_or(OpenError::NotServed)?;
         for peer in earlier {
-            let open = self.network.open(*peer, protocol);
+            let open = self.streams.open(&self.network, *peer, protocols);
             match tokio::time::timeout(OPEN_TIMEOUT, open).await.unwrap_or(Err(OpenError::Timeout))
             {
                 // Coordinators are interchangeable, so `NotServed` from one of them is final too.
@@ -266,7 +281,11 @@ impl ClusterStore {
             }
         }
 
-        self.network.open(*last, protocol).await
+        self.streams.open(&self.network, *last, protocols).await
+    }
+
+    async fn acquire_stream_permit(&self) -> Result<SemaphorePermit<'_>, Error> {
+        self.permits.acquire().await.map_err(|_| Error::Broken("the worker is stopping".into()))
     }
 
     /// Runs one exchange on a stream, and closes the stream cleanly on success.
@@ -275,12 +294,19 @@ impl ClusterStore {
         peers: &[PeerId],
         exchange: impl AsyncFnOnce(&mut StorageClient) -> Result<T, Error>,
     ) -> Result<T, Error> {
-        let _permit = self
-            .permits
-            .acquire()
-            .await
-            .map_err(|_| Error::Broken("the worker is stopping".into()))?;
-        self.with_client_on(self.open(peers, Protocol::Data).await, exchange).await
+        let _permit = self.acquire_stream_permit().await?;
+        self.with_client_on(self.open(peers, &[Protocol::Data]).await, exchange).await
+    }
+
+    /// Runs a short exchange, on a reusable stream if the coordinator serves those.
+    async fn with_reusable_client<T>(
+        &self,
+        peers: &[PeerId],
+        exchange: impl AsyncFnOnce(&mut StorageClient) -> Result<T, Error>,
+    ) -> Result<T, Error> {
+        let _permit = self.acquire_stream_permit().await?;
+        let stream = self.open(peers, &[Protocol::ReusableData, Protocol::Data]).await;
+        self.with_client_on(stream, exchange).await
     }
 
     async fn with_client_on<T>(
@@ -301,25 +327,30 @@ impl ClusterStore {
         let mut client = DataClient::new(IdleTimeoutStream::new(stream, self.idle_timeout));
         let result = exchange(&mut client).await;
 
-        // Close cleanly only on success. After an error the stream may be mid-message, and dropping
-        // the stream signals the error to the peer.
+        // After an error the stream may be mid-message, and dropping it signals the error to the
+        // peer.
         if result.is_ok() {
-            client.end().await;
-            client.into_inner().into_inner().close().await;
+            client.release(&self.streams).await;
         }
         result
     }
 
-    async fn resolve(&self, peers: &[PeerId], url: &str) -> Result<Manifest, Error> {
+    /// Resolves the URL of one of `count` files that are fetched together.
+    async fn resolve(&self, peers: &[PeerId], url: &str, count: usize) -> Result<Manifest, Error> {
         let resolve = async |client: &mut StorageClient| {
-            client.resolve(url).await.map_err(convert_error).map(|blob| blob.manifest)
+            if count <= UNBUNDLED_FILES_MAX {
+                self.recent_inputs.resolve(client, url).await
+            } else {
+                client.resolve(url).await.map_err(convert_error).map(|blob| blob.manifest)
+            }
         };
-        self.with_client(peers, resolve).await
+        self.with_reusable_client(peers, resolve).await
     }
 
     /// Resolves the files and prefetches the small ones. Small files that many hosts may need come
     /// as one bundle from the peer that the coordinator names, as a large file does.
     async fn gather_files(&self, mut files: Vec<FileToFetch>) -> Vec<FileToFetch> {
+        let count = files.len();
         let routes: Vec<_> = files.iter().map(|file| self.endpoints.route(&file.url)).collect();
 
         // Check read access, since a signature may allow only listing. One check is enough: the
@@ -327,7 +358,7 @@ impl ClusterStore {
         let listed =
             files.iter().zip(&routes).find_map(|(file, route)| file.content.and(route.as_ref()));
         if let Some((peers, url)) = listed
-            && let Err(error) = self.resolve(peers, url).await
+            && let Err(error) = self.resolve(peers, url, count).await
         {
             tracing::debug!(
                 %error,
@@ -341,10 +372,10 @@ impl ClusterStore {
         let unresolved =
             files.iter().zip(&routes).enumerate().filter_map(|(index, (file, route))| {
                 let (peers, url) = route.as_ref().filter(|_| file.content.is_none())?;
-                Some(async move { (index, self.resolve(peers, url).await.ok()) })
+                Some(async move { (index, self.resolve(peers, url, count).await.ok()) })
             });
         // A single file is resolved later, by its fetch.
-        let resolved: Vec<_> = match files.len() {
+        let resolved: Vec<_> = match count {
             0 | 1 => Vec::new(),
             _ => stream::iter(unresolved.collect::<Vec<_>>()).buffered(STREAMS_MAX).collect().await,
         };
@@ -385,22 +416,17 @@ impl ClusterStore {
         // This guard prevents eviction of the chunks from the cache until the file is written.
         let _hold = self.cache.hold();
 
-        // A large file comes from the peer that the coordinator names. The stream is closed first,
-        // so that it blocks no other transfer.
         let manifest = match content {
             Some(manifest) => manifest,
-            None => {
-                let resolve = async |client: &mut StorageClient| {
-                    let manifest = client.resolve(url).await.map_err(convert_error)?.manifest;
-                    if manifest.length < SWARM_BYTES_MIN {
-                        self.fetch_over(client, &manifest, &ContentPart::Whole).await?;
-                    }
-                    Ok(manifest)
-                };
-                self.with_client(peers, resolve).await?
-            }
+            None => self.resolve(peers, url, 1).await?,
         };
 
+        if let Some(bytes) = self.recent_inputs.bytes_of(&manifest) {
+            small_inputs::write(bytes, target, mode).await?;
+            return Ok(manifest.length);
+        }
+
+        // A large file comes from the peer that the coordinator names.
         if manifest.length >= SWARM_BYTES_MIN
             && self.fetch_from_swarm(peers, &manifest, target, mode).await?
         {
@@ -408,12 +434,16 @@ impl ClusterStore {
         }
 
         if !self.write_cached_file(manifest, target, mode, false).await? {
-            // Fetch the rest from a coordinator: peers did not deliver every chunk, or the cache
-            // evicted a chunk.
+            // Fetch the rest from a coordinator: the file is too short for the swarm, peers did not
+            // deliver every chunk, or the cache evicted a chunk.
             let fetch = async |client: &mut StorageClient| {
                 self.fetch_over(client, &manifest, &ContentPart::Whole).await
             };
-            self.with_client(peers, fetch).await?;
+            if manifest.length < SWARM_BYTES_MIN {
+                self.with_reusable_client(peers, fetch).await?;
+            } else {
+                self.with_client(peers, fetch).await?;
+            }
             self.write_cached_file(manifest, target, mode, true).await?;
         }
 
@@ -514,7 +544,7 @@ impl ClusterStore {
     ) -> Result<ContainerListPage, Error> {
         let marker = marker.unwrap_or_default();
         let (blobs, next) = self
-            .with_client(peers, async |client| {
+            .with_reusable_client(peers, async |client| {
                 client.list(url, prefix, marker, LIST_MAX).await.map_err(convert_error)
             })
             .await?;
@@ -525,58 +555,6 @@ impl ClusterStore {
             content: Some(blob.manifest).filter(Manifest::is_plausible),
         };
         Ok(ContainerListPage { blobs: blobs.into_iter().map(to_listed_blob).collect(), next })
-    }
-
-    async fn upload_file(
-        &self,
-        peers: &[PeerId],
-        url: &str,
-        file: Arc<std::fs::File>,
-        headers: &[(String, String)],
-        producer: Option<Producer>,
-    ) -> Result<u64, Error> {
-        let (mut headers, metadata) = blob_headers(headers)?;
-
-        let _hold = self.cache.hold();
-        let cache = self.cache.clone();
-        let caller = Arc::new(());
-        let caller_alive = Arc::downgrade(&caller);
-        let (manifest, digest) = blocking(move || {
-            let file = CancellableFile { file, offset: 0, caller_alive };
-            FileWriter::cached(&cache, Md5Hasher::default()).copy_from(file).map_err(|error| {
-                match error {
-                    chunks::Error::Io { source, .. } => Error::Read(source),
-                    error => Error::Broken(error.to_string()),
-                }
-            })
-        })
-        .await?;
-        headers.content_md5.get_or_insert_with(|| digest.finish());
-
-        let _permit = self
-            .permits
-            .acquire()
-            .await
-            .map_err(|_| Error::Broken("the worker is stopping".into()))?;
-        let (stream, producer) = match producer {
-            None => (self.open(peers, Protocol::Data).await, None),
-            Some(producer) => match self.open(peers, Protocol::Output).await {
-                // An older coordinator cannot refuse the uploads of outdated attempts, so use the
-                // older protocol.
-                Err(OpenError::NotServed) => (self.open(peers, Protocol::Data).await, None),
-                stream => (stream, Some(producer)),
-            },
-        };
-
-        self.with_client_on(stream, async |client| {
-            client.give(&self.cache, &manifest).await.map_err(convert_error)?;
-            client
-                .commit(url, &manifest, headers, metadata, producer)
-                .await
-                .map_err(convert_error)?;
-            Ok(manifest.length)
-        })
-        .await
     }
 }
 
@@ -670,61 +648,6 @@ async fn blocking<T: Send + 'static>(
         .unwrap_or_else(|error| Err(Error::Broken(error.to_string())))
 }
 
-/// A file whose reads fail once the caller stops waiting. A blocking thread cannot be cancelled,
-/// and would delay the worker's exit.
-struct CancellableFile {
-    file: Arc<std::fs::File>,
-    /// Each try of an upload has its own offset, because they share the descriptor.
-    offset: u64,
-    caller_alive: Weak<()>,
-}
-
-impl io::Read for CancellableFile {
-    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
-        if self.caller_alive.strong_count() == 0 {
-            return Err(io::Error::other("the upload was cancelled"));
-        }
-
-        let count = self.file.read_at(buffer, self.offset)?;
-        self.offset += count as u64;
-        Ok(count)
-    }
-}
-
-type Metadata = Vec<(String, String)>;
-
-/// Interprets the headers as Put Blob does: `x-ms-blob-…` overrides the plain header.
-fn blob_headers(headers: &[(String, String)]) -> Result<(BlobHeaders, Metadata), Error> {
-    let find = |name: &str| {
-        let value = |header_name: &str| {
-            headers
-                .iter()
-                .find(|(name, _)| name.eq_ignore_ascii_case(header_name))
-                .map(|(_, value)| value.clone())
-        };
-        value(&format!("x-ms-blob-{name}")).or_else(|| value(name))
-    };
-
-    let parse_md5 = |text: String| {
-        let bytes = base64::engine::general_purpose::STANDARD.decode(text).ok();
-        bytes.and_then(|bytes| <[u8; 16]>::try_from(bytes).ok()).ok_or(Error::Status(400))
-    };
-    let metadata = headers.iter().filter_map(|(name, value)| {
-        let name = name.to_ascii_lowercase();
-        Some((name.strip_prefix("x-ms-meta-")?.to_owned(), value.clone()))
-    });
-
-    let blob = BlobHeaders {
-        content_type: find("content-type"),
-        content_encoding: find("content-encoding"),
-        content_language: find("content-language"),
-        content_disposition: find("content-disposition"),
-        cache_control: find("cache-control"),
-        content_md5: find("content-md5").map(parse_md5).transpose()?,
-    };
-    Ok((blob, metadata.collect()))
-}
-
 /// Maps a fetch error to its HTTP equivalent, so that both transports give the same failure codes.
 pub(crate) fn convert_error(error: fetch::Error) -> Error {
     match error {
@@ -746,21 +669,5 @@ pub(crate) fn convert_error(error: fetch::Error) -> Error {
         }
         fetch::Error::Store(chunks::Error::Io { source, .. }) => Error::Write(source),
         error => Error::Broken(error.to_string()),
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use std::io::Read;
-
-    #[test]
-    fn what_nobody_waits_for_is_not_read_on() {
-        let wanted = Arc::new(());
-        let file = Arc::new(std::fs::File::open("/dev/zero").unwrap());
-        let mut reader = CancellableFile { file, offset: 0, caller_alive: Arc::downgrade(&wanted) };
-        assert_eq!(reader.read(&mut [1; 8]).unwrap(), 8);
-        drop(wanted);
-        assert!(reader.read(&mut [1; 8]).is_err());
     }
 }

@@ -4,8 +4,10 @@ use super::*;
 use crate::api::blob::test_rig::{KEY, Rig};
 use crate::auth::blob::sas::{ContainerSas, sign_container};
 use lote_shared::chunks::fetch::DataClient;
+use lote_shared::chunks::store::DiskReservation;
 use lote_shared::chunks::{CHUNK, ChunkLayout, ChunkStore, FileWriter, read};
 use lote_types::model::Timestamp;
+use std::sync::Arc;
 use tokio::io::DuplexStream;
 
 fn bytes(length: usize, seed: u8) -> Vec<u8> {
@@ -230,4 +232,99 @@ async fn a_worker_has_nothing_kept_without_a_signature() {
     let mut client = connect(&rig);
     let refused = client.keep().await.unwrap_err();
     assert!(matches!(refused, fetch::Error::Refused(Error::Denied(_))), "{refused}");
+}
+
+fn connect_reusable(
+    rig: &Rig,
+    caller: StreamPeer,
+    permits: &Arc<Semaphore>,
+) -> DataClient<DuplexStream> {
+    let (near, mut far) = tokio::io::duplex(256 * 1024);
+    let api = rig.api.clone();
+    let permits = Arc::clone(permits);
+    tokio::spawn(async move { serve_reusable_stream(&mut far, &api, caller, &permits).await });
+    DataClient::new(near)
+}
+
+#[actix_rt::test]
+async fn a_small_file_comes_with_its_manifest_unless_the_caller_knows_it() {
+    let rig = Rig::new();
+    rig.create("cont").await;
+    let mut client = connect(&rig);
+    let source = url(&rig, "cont/in", "r");
+
+    let mut known = None;
+    for (length, is_sent) in [(0, false), (1, true), (1, false), (65_536, true), (65_537, false)] {
+        let content = bytes(length, 8);
+        rig.put("/acct/cont/in", &[], &content).await;
+
+        let (manifest, received) = client.read(&source, known).await.unwrap();
+        assert_eq!(manifest.length, length as u64);
+        assert!(received == is_sent.then_some(content), "{length} bytes");
+        known = Some(manifest.root);
+    }
+
+    let denied = client.read(&url(&rig, "cont/in", "w"), known).await;
+    assert!(matches!(denied, Err(fetch::Error::Refused(Error::Denied(_)))));
+}
+
+#[actix_rt::test]
+async fn a_thousand_idle_streams_hold_no_permit_and_no_chunks() {
+    let rig = Rig::new();
+    rig.create("cont").await;
+    let permits = Arc::new(Semaphore::new(1));
+    let blob = url(&rig, "cont/file", "rw");
+
+    let mut idle = Vec::new();
+    for host in 0..1_000 {
+        let mut client = connect_reusable(&rig, StreamPeer::default(), &permits);
+        if host % 100 == 0 {
+            let headers = BlobHeaders::default();
+            client.commit_bytes(&blob, b"file".to_vec(), headers, Vec::new(), None).await.unwrap();
+        } else {
+            assert_eq!(client.read(&blob, None).await.unwrap().1.unwrap(), b"file");
+        }
+        idle.push(client);
+
+        assert_eq!(permits.available_permits(), 1);
+        assert_eq!(rig.api.storage.chunks.oldest_hold(), None);
+    }
+
+    // An upload holds both until its commit.
+    let (_folder, store) = cache();
+    let (manifest, ()) = FileWriter::new(&store, ()).copy_from(&b"other"[..]).unwrap();
+    idle[0].give(&store, &manifest).await.unwrap();
+    assert_eq!(permits.available_permits(), 0);
+    assert!(rig.api.storage.chunks.oldest_hold().is_some());
+}
+
+#[derive(Debug)]
+struct FullDisk;
+
+impl DiskReservation for FullDisk {
+    fn ask(&self, _: u64) -> Result<(), chunks::Error> {
+        Err(chunks::Error::Full("the disk is full".to_owned()))
+    }
+}
+
+#[actix_rt::test]
+async fn a_full_disk_is_the_error_of_a_small_file_and_of_its_second_copy() {
+    let mut rig = Rig::new();
+    rig.create("cont").await;
+    rig.api.storage.chunks =
+        rig.api.storage.chunks.clone().with_disk_reservation(Arc::new(FullDisk));
+
+    let target = url(&rig, "cont/out", "w");
+    let headers = BlobHeaders::default();
+    let upload = connect(&rig).commit_bytes(&target, vec![1], headers, Vec::new(), None).await;
+    assert!(matches!(upload, Err(fetch::Error::Refused(Error::Busy(_)))), "{upload:?}");
+    assert_eq!(rig.get("/acct/cont/out").await.status, 404);
+
+    // A coordinator gets its answer even while workers have all permits.
+    let coordinator = StreamPeer { is_coordinator: true, ..StreamPeer::default() };
+    let mut client = connect_reusable(&rig, coordinator, &Arc::new(Semaphore::new(0)));
+    let (_folder, store) = cache();
+    let (manifest, ()) = FileWriter::new(&store, ()).copy_from(&b"copy"[..]).unwrap();
+    let copy = client.keep_small_file(&store, manifest.root).await;
+    assert!(matches!(copy, Err(fetch::Error::Refused(Error::Busy(_)))), "{copy:?}");
 }

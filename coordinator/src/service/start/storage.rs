@@ -93,7 +93,7 @@ impl StorageServices {
     ) -> Result<(), Error> {
         let StartContext { network, engine, background, .. } = context;
 
-        for protocol in [Protocol::Data, Protocol::Output] {
+        for protocol in [Protocol::ReusableData, Protocol::Data, Protocol::Output] {
             let incoming = network.accept(protocol)?;
             let serving =
                 accept_content_streams(incoming, self.blob_api.clone(), self.replicas.clone());

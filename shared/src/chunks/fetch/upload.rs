@@ -29,6 +29,16 @@ pub struct SealedChunk {
     pub seal: Seal,
 }
 
+impl SealedChunk {
+    /// Writes the request that uploads this chunk.
+    pub(super) async fn write_put(&self, out: &mut (impl AsyncWrite + Unpin)) -> Result<(), Error> {
+        let length = self.bytes.len() as u32;
+        let request = DataRequest::Put { id: self.id, length, trailer: self.seal.encode() };
+        data::send(out, &request).await?;
+        Ok(out.write_all(&self.bytes).await?)
+    }
+}
+
 /// A request whose answer has not been read yet.
 #[derive(Debug)]
 enum Unanswered {
@@ -101,11 +111,7 @@ impl<'a, S: AsyncRead + AsyncWrite + Unpin> ChunkUpload<'a, S> {
     }
 
     async fn send_chunk(&mut self, chunk: SealedChunk) -> Result<(), Error> {
-        let SealedChunk { id, bytes, seal } = chunk;
-        let request = DataRequest::Put { id, length: bytes.len() as u32, trailer: seal.encode() };
-        data::send(&mut self.client.stream, &request).await?;
-        self.client.stream.write_all(&bytes).await?;
-
+        chunk.write_put(&mut self.client.stream).await?;
         self.unanswered.push_back(Unanswered::Put);
         Ok(())
     }

@@ -11,12 +11,15 @@
 //! coordinator may store chunks without a commit. A coordinator is served from the local store
 //! only, because it asks the other coordinators itself.
 //!
+//! `/lote/data/2` adds [`DataRequest::Read`], and its streams may stay open between transfers. It
+//! carries the short exchanges, for which opening a stream would double the time.
+//!
 //! Frames: length of four bytes, big-endian, then the codec's bytes; length 0 ends the
 //! conversation.
 
 use super::log_ends::LogEnds;
 use super::snapshot_results::{ResultKind, ResultMetadata, ResultTicket};
-use crate::content::{ChunkId, Manifest};
+use crate::content::{ChunkId, ChunkLayout, Manifest};
 use crate::model::Producer;
 use serde::{Deserialize, Serialize};
 
@@ -31,6 +34,13 @@ pub const FRAME_MAX: u32 = 1024 * 1024;
 pub const HAVE_MAX: usize = 1024;
 /// The maximum number of entries in one answer to [`DataRequest::List`].
 pub const LIST_MAX: u32 = 1000;
+/// The maximum length of a small file. It is sent without asking whether the receiver has it.
+pub const SMALL_FILE_BYTES_MAX: u64 = 64 * 1024;
+
+/// Whether this content is a single chunk of at most [`SMALL_FILE_BYTES_MAX`].
+pub fn is_small_file(content: &Manifest) -> bool {
+    content.tree == ChunkLayout::Chunk && (1..=SMALL_FILE_BYTES_MAX).contains(&content.length)
+}
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum DataRequest {
@@ -79,6 +89,9 @@ pub enum DataRequest {
     /// Records in the cluster the ends of this attempt's logs; answered by `Kept`. Since
     /// protocol 13.
     LogEnds { producer: Producer, manifest: Manifest, ends: LogEnds },
+    /// Like `Resolve`, but a small file is answered by `SmallFile`, unless its root is `known`.
+    /// Only on `/lote/data/2`.
+    Read { url: String, known: Option<ChunkId> },
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -103,6 +116,11 @@ pub enum DataResponse {
     },
     Error(Error),
     Kept,
+    /// A whole file; `length` raw bytes follow this frame, and `root` is their hash.
+    SmallFile {
+        root: ChunkId,
+        length: u32,
+    },
 }
 
 /// The properties of a blob that a node needs.

@@ -72,7 +72,8 @@ impl ClusterStore {
         let fetch =
             async move |client: &mut StorageClient| client.chunk(id).await.map_err(convert_error);
         // Take no stream permit: an upload that holds one may be waiting for this chunk.
-        self.with_client_on(self.open(&self.endpoints.peers(), Protocol::Data).await, fetch).await
+        self.with_client_on(self.open(&self.endpoints.peers(), &[Protocol::Data]).await, fetch)
+            .await
     }
 }
 

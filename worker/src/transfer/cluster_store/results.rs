@@ -57,7 +57,7 @@ impl ClusterStore {
             let send = async move |client: &mut StorageClient| {
                 client.send_acknowledged(&request).await.map_err(convert_error)
             };
-            let stream = self.open(&self.endpoints.peers(), Protocol::Data).await;
+            let stream = self.open(&self.endpoints.peers(), &[Protocol::Data]).await;
             if let Err(refusal @ Error::Refused(_)) = self.with_client_on(stream, send).await {
                 return refusal;
             }

@@ -1,0 +1,71 @@
+//! Keeps streams of [`Protocol::ReusableData`] between transfers, because opening one takes a round
+//! trip.
+
+use super::{Network, OpenError, PeerId, PeerStream, Protocol};
+use futures::FutureExt;
+use parking_lot::Mutex;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::io::AsyncReadExt;
+use tokio::time::Instant;
+
+/// Opening a stream also shows quickly whether the peer still answers, so that step is skipped only
+/// if it has just answered.
+const IDLE_MAX: Duration = Duration::from_millis(200);
+
+/// The streams that no transfer uses, oldest first. Clones share them.
+///
+/// A stream is opened only if there is none to take, so the caller's limit of concurrent transfers
+/// also limits the streams to each peer.
+#[derive(Clone, Default)]
+pub struct StreamPool(Arc<Mutex<Vec<IdleStream>>>);
+
+struct IdleStream {
+    stream: PeerStream,
+    since: Instant,
+}
+
+impl StreamPool {
+    /// Returns a stream of the first of these protocols that the peer serves.
+    pub async fn open(
+        &self,
+        network: &Network,
+        peer: PeerId,
+        protocols: &[Protocol],
+    ) -> Result<PeerStream, OpenError> {
+        for &protocol in protocols {
+            if protocol == Protocol::ReusableData
+                && let Some(stream) = self.take(peer)
+            {
+                return Ok(stream);
+            }
+
+            match network.open(peer, protocol).await {
+                Err(OpenError::NotServed) => {}
+                opened => return opened,
+            }
+        }
+        Err(OpenError::NotServed)
+    }
+
+    /// Takes the stream to this peer that was used last, and drops those that are too old.
+    fn take(&self, peer: PeerId) -> Option<PeerStream> {
+        let mut streams = self.0.lock();
+        streams.retain(|idle| idle.since.elapsed() < IDLE_MAX);
+
+        loop {
+            let index = streams.iter().rposition(|idle| idle.stream.peer() == peer)?;
+            let mut stream = streams.remove(index).stream;
+            // A peer sends nothing unasked, so a read returns only if the stream has ended.
+            if stream.read_u8().now_or_never().is_none() {
+                return Some(stream);
+            }
+        }
+    }
+
+    /// Keeps a stream on which every answer has been read.
+    pub(crate) fn put(&self, stream: PeerStream) {
+        debug_assert_eq!(stream.protocol(), Protocol::ReusableData);
+        self.0.lock().push(IdleStream { stream, since: Instant::now() });
+    }
+}
