@@ -1,5 +1,10 @@
 //! Containers and blobs of the account.
 
+pub(crate) mod files;
+mod md5_thread;
+mod upload_body;
+
+use self::upload_body::UploadBody;
 use super::api_error::ApiError;
 use super::coordinator_failover::ResendPolicy;
 use super::{
@@ -8,21 +13,13 @@ use super::{
 use anyhow::Context;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
-use bytes::Bytes;
-use indicatif::{ProgressBar, ProgressStyle};
+use indicatif::ProgressBar;
 use lote_api::storage::INCLUDE_ONLY_INTACT;
 use lote_shared::blob_list;
 use lote_shared::sign_in::CoordinatorUrls;
 use reqwest::Method;
 use std::collections::{BTreeMap, BTreeSet};
-use std::fs::Metadata;
 use std::io::Write;
-use std::path::Path;
-use tokio::io::AsyncReadExt;
-use tokio_util::io::ReaderStream;
-
-/// Large files are uploaded in blocks of this size; a blob has at most 50 000 blocks.
-const BLOCK_SIZE: u64 = 16 * 1024 * 1024;
 
 /// The header that names a copy's source. Callers give a path relative to the account, because the
 /// full URL must name the coordinator that gets the request.
@@ -39,36 +36,6 @@ type BlobsByName = BTreeMap<String, (u64, Option<BlobFingerprint>)>;
 pub struct BlobFingerprint {
     pub length: u64,
     pub md5: [u8; 16],
-}
-
-/// The body of an upload, in a form that can be sent again to another coordinator.
-enum UploadBody<'a> {
-    Bytes(Bytes),
-    File { file: &'a Path, length: u64, bar: &'a ProgressBar },
-}
-
-impl From<Vec<u8>> for UploadBody<'_> {
-    fn from(bytes: Vec<u8>) -> Self {
-        UploadBody::Bytes(bytes.into())
-    }
-}
-
-impl UploadBody<'_> {
-    /// The body and its length.
-    async fn open(&self) -> anyhow::Result<(reqwest::Body, u64)> {
-        match self {
-            UploadBody::Bytes(bytes) => Ok((bytes.clone().into(), bytes.len() as u64)),
-            UploadBody::File { file, length, bar } => {
-                let reader = tokio::fs::File::open(file).await;
-                let reader =
-                    reader.with_context(|| format!("could not read {}", file.display()))?;
-                Ok((
-                    reqwest::Body::wrap_stream(ReaderStream::new(bar.wrap_async_read(reader))),
-                    *length,
-                ))
-            }
-        }
-    }
 }
 
 impl Client {
@@ -98,91 +65,6 @@ impl Client {
             .map(drop)
     }
 
-    /// Uploads a file and shows a progress bar.
-    pub async fn put_blob_file(
-        &self,
-        container: &str,
-        name: &str,
-        file: &Path,
-        length: u64,
-    ) -> anyhow::Result<()> {
-        let bar = ProgressBar::new(length);
-        bar.set_style(ProgressStyle::with_template(
-            "{bar:40} {binary_bytes} of {binary_total_bytes}",
-        )?);
-        self.send_file(container, name, file, length, &bar).await?;
-        bar.finish_and_clear();
-        Ok(())
-    }
-
-    /// Uploads a file and adds its bytes to the progress bar.
-    pub async fn send_file(
-        &self,
-        container: &str,
-        name: &str,
-        file: &Path,
-        length: u64,
-        bar: &ProgressBar,
-    ) -> anyhow::Result<()> {
-        let content = UploadBody::File { file, length, bar };
-        self.blob_request(
-            Method::PUT,
-            &format!("/{container}/{}", encode_path(name)),
-            &[],
-            Some(content),
-        )
-        .await
-        .map(drop)
-    }
-
-    /// Uploads a large file in blocks. Block ids contain checksums, so the blocks of an interrupted
-    /// upload are not sent again.
-    ///
-    /// `hashed` is the file's metadata from before `fingerprint` was computed. If the file has
-    /// changed since, the checksum may not fit the blocks, so this commits nothing and returns
-    /// false.
-    pub async fn send_blocks_if_unchanged(
-        &self,
-        container: &str,
-        name: &str,
-        file: &Path,
-        fingerprint: &BlobFingerprint,
-        hashed: &Metadata,
-        bar: &ProgressBar,
-    ) -> anyhow::Result<bool> {
-        let stored_ids = self.block_ids(container, name).await.unwrap_or_default();
-        let mut source = tokio::fs::File::open(file).await?;
-
-        let mut ids = Vec::new();
-        for number in 0..fingerprint.length.div_ceil(BLOCK_SIZE) {
-            let mut block = Vec::new();
-            (&mut source).take(BLOCK_SIZE).read_to_end(&mut block).await?;
-            let length = block.len() as u64;
-
-            let current = source.metadata().await?;
-            if current.len() != hashed.len() || current.modified()? != hashed.modified()? {
-                return Ok(false);
-            }
-
-            let id =
-                STANDARD.encode(format!("{number:05}{}", &blake3::hash(&block).to_hex()[..32]));
-            if !stored_ids.contains(&id) {
-                self.put_block(container, name, &id, block).await?;
-            }
-            bar.inc(length);
-            ids.push(id);
-        }
-
-        self.commit_blocks(
-            container,
-            name,
-            &ids,
-            &[("x-ms-blob-content-md5", &STANDARD.encode(fingerprint.md5))],
-        )
-        .await?;
-        Ok(true)
-    }
-
     /// Lists the ids of a blob's committed and staged blocks, except lost ones. The blob need not
     /// exist.
     pub async fn block_ids(&self, container: &str, name: &str) -> anyhow::Result<BTreeSet<String>> {
@@ -208,9 +90,19 @@ impl Client {
         id: &str,
         block: Vec<u8>,
     ) -> anyhow::Result<()> {
+        self.stage_block(container, name, id, block.into()).await
+    }
+
+    async fn stage_block(
+        &self,
+        container: &str,
+        name: &str,
+        id: &str,
+        block: UploadBody,
+    ) -> anyhow::Result<()> {
         let target = format!("/{container}/{}", encode_path(name));
         let query = [("blockid", id), ("comp", "block")];
-        self.blob_request_with_headers(Method::PUT, &target, &query, Some(block.into()), &[])
+        self.blob_request_with_headers(Method::PUT, &target, &query, Some(block), &[])
             .await
             .map(drop)
     }
@@ -255,23 +147,32 @@ impl Client {
         out: &mut impl Write,
         bar: &ProgressBar,
     ) -> anyhow::Result<()> {
-        let range = format!("bytes={offset}-");
-        let headers: &[_] = if offset > 0 { &[("x-ms-range", range.as_str())] } else { &[] };
-        let target = format!("/{container}/{}", encode_path(name));
-
-        let mut response =
-            match self.blob_request_with_headers(Method::GET, &target, &[], None, headers).await {
-                Ok(response) => response,
-                // Status 416 means that the download was already complete.
-                Err(error) if offset > 0 && error_status(&error) == Some(416) => return Ok(()),
-                Err(error) => return Err(error),
-            };
+        let Some(mut response) = self.open_blob_after(container, name, offset).await? else {
+            return Ok(());
+        };
 
         while let Some(chunk) = self.next_chunk(&mut response, ResendPolicy::Never).await? {
             out.write_all(&chunk)?;
             bar.inc(chunk.len() as u64);
         }
         Ok(())
+    }
+
+    /// Requests the rest of a blob; `None` if the blob ends at `offset` or before.
+    async fn open_blob_after(
+        &self,
+        container: &str,
+        name: &str,
+        offset: u64,
+    ) -> anyhow::Result<Option<StreamingResponse>> {
+        let range = format!("bytes={offset}-");
+        let headers: &[_] = if offset > 0 { &[("x-ms-range", range.as_str())] } else { &[] };
+        let target = format!("/{container}/{}", encode_path(name));
+
+        match self.blob_request_with_headers(Method::GET, &target, &[], None, headers).await {
+            Err(error) if offset > 0 && error_status(&error) == Some(416) => Ok(None),
+            response => response.map(Some),
+        }
     }
 
     /// Copies a blob on the server, into any container of the account.
@@ -458,7 +359,7 @@ impl Client {
         method: Method,
         path: &str,
         query: &[(&str, &str)],
-        body: Option<UploadBody<'_>>,
+        body: Option<UploadBody>,
     ) -> anyhow::Result<StreamingResponse> {
         let headers: &[_] = if body.is_some() { &[("x-ms-blob-type", "BlockBlob")] } else { &[] };
         self.blob_request_with_headers(method, path, query, body, headers).await
@@ -470,7 +371,7 @@ impl Client {
         method: Method,
         path: &str,
         query: &[(&str, &str)],
-        body: Option<UploadBody<'_>>,
+        body: Option<UploadBody>,
         headers: &[(&str, &str)],
     ) -> anyhow::Result<StreamingResponse> {
         let repeat = if method == Method::GET { ResendPolicy::Safe } else { ResendPolicy::Never };
@@ -484,21 +385,22 @@ impl Client {
         &self,
         endpoints: CoordinatorUrls,
         (method, path, query): (&Method, &str, &[(&str, &str)]),
-        body: Option<&UploadBody<'_>>,
+        body: Option<&UploadBody>,
         headers: &[(&str, &str)],
     ) -> anyhow::Result<StreamingResponse> {
         let url = format!("{}{path}", endpoints.blob);
         let raw_path = reqwest::Url::parse(&url)?.path().to_owned();
         let date = http_date_now();
+        let checksum = body.map(UploadBody::checksum_header);
         let (body, length) = match body {
-            Some(content) => content.open().await?,
+            Some(content) => (content.open().await?, content.length),
             None => (reqwest::Body::default(), 0),
         };
 
         let length_line = if length == 0 { String::new() } else { length.to_string() };
         let standard_headers = [("x-ms-date", date.as_str()), ("x-ms-version", BLOB_VERSION)];
         let mut headers: BTreeMap<&str, &str> =
-            headers.iter().copied().chain(standard_headers).collect();
+            headers.iter().copied().chain(standard_headers).chain(checksum).collect();
         let source =
             headers.get(COPY_SOURCE_HEADER).map(|source| format!("{}{source}", endpoints.blob));
         headers.extend(source.as_deref().map(|source| (COPY_SOURCE_HEADER, source)));

@@ -40,6 +40,7 @@ pub mod withhold_credentials;
 
 use api_error::ApiError;
 pub use blobs::BlobFingerprint;
+pub use blobs::files::{FileChanged, FileTransfers};
 use coordinator_failover::{
     COORDINATOR_TIMEOUT, CoordinatorSelector, CoordinatorTimeout, ResendPolicy,
 };

@@ -204,13 +204,9 @@ impl crate::Client {
         container: &str,
         name: &str,
         file: &std::path::Path,
-        fingerprint: &crate::BlobFingerprint,
+        _fingerprint: &crate::BlobFingerprint,
         bar: &indicatif::ProgressBar,
     ) -> anyhow::Result<()> {
-        let hashed = tokio::fs::metadata(file).await?;
-        let upload =
-            self.send_blocks_if_unchanged(container, name, file, fingerprint, &hashed, bar);
-        anyhow::ensure!(upload.await?, "{} changed during its upload", file.display());
-        Ok(())
+        crate::FileTransfers::new(self, container, bar).upload_in_blocks(name, file).await.map(drop)
     }
 }

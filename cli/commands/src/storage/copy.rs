@@ -7,7 +7,7 @@ use anyhow::{Context, ensure};
 use futures::{StreamExt, TryStreamExt, stream};
 use indicatif::{BinaryBytes, ProgressBar, ProgressStyle};
 use lote_client::common_options::choose_wording;
-use lote_client::{BlobFingerprint, Client, withhold_credentials};
+use lote_client::{BlobFingerprint, Client, FileChanged, FileTransfers, withhold_credentials};
 use lote_jobs::sent_files::{fingerprint_file, keep_attributes};
 use std::collections::BTreeMap;
 use std::fs;
@@ -15,9 +15,10 @@ use std::os::unix::fs::{MetadataExt, PermissionsExt};
 use std::path::{Component, Path, PathBuf};
 use walkdir::WalkDir;
 
-const CONCURRENT_TRANSFERS_MAX: usize = 4;
-/// Larger files are uploaded in blocks, so that an interrupted upload can resume.
-const SINGLE_UPLOAD_BYTES_MAX: u64 = 64 * 1024 * 1024;
+/// Small files that arrive together share the syncs of the cluster's log. [`FileTransfers`] lets
+/// fewer large ones run at once.
+const CONCURRENT_TRANSFERS_MAX: usize = 32;
+const CONCURRENT_REMOTE_COPIES_MAX: usize = 4;
 /// The name of an incomplete download has this suffix.
 const PARTIAL_SUFFIX: &str = ".lote-part";
 
@@ -115,51 +116,77 @@ pub(crate) fn list_local(folder: &Path) -> anyhow::Result<BTreeMap<String, PathB
     Ok(files)
 }
 
-async fn upload(client: &Client, from: &Path, to: &RemotePath) -> anyhow::Result<CopyTotals> {
-    let metadata =
-        fs::metadata(from).with_context(|| format!("could not read {}", from.display()))?;
-    let files: Vec<(String, PathBuf)> = if metadata.is_dir() {
-        let prefix = to.name.trim_end_matches('/');
-        let slash = if prefix.is_empty() { "" } else { "/" };
-        list_local(from)?
-            .into_iter()
-            .map(|(name, path)| (format!("{prefix}{slash}{name}"), path))
-            .collect()
-    } else {
-        let file_name = from
-            .file_name()
-            .and_then(|name| name.to_str())
-            .context("the file's name is missing or is not valid UTF-8")?;
-        vec![(target_name(&to.name, file_name), from.to_owned())]
-    };
+/// Lists the files to upload by the names of their blobs, and returns the prefix of these names.
+fn list_sources(from: &Path, to: &RemotePath) -> anyhow::Result<(String, Vec<(String, PathBuf)>)> {
+    if read_metadata(from)?.is_dir() {
+        let folder = to.name.trim_end_matches('/');
+        let prefix = if folder.is_empty() { String::new() } else { format!("{folder}/") };
+        let files = list_local(from)?.into_iter();
+        let files = files.map(|(name, path)| (format!("{prefix}{name}"), path)).collect();
+        return Ok((prefix, files));
+    }
 
+    let file_name = from
+        .file_name()
+        .and_then(|name| name.to_str())
+        .context("the file's name is missing or is not valid UTF-8")?;
+    let name = target_name(&to.name, file_name);
+    Ok((name.clone(), vec![(name, from.to_owned())]))
+}
+
+fn read_metadata(path: &Path) -> anyhow::Result<fs::Metadata> {
+    fs::metadata(path).with_context(|| format!("could not read {}", path.display()))
+}
+
+/// Whether a local file equals a blob. The file is read only if their lengths agree.
+fn is_unchanged(path: &Path, stored: Option<BlobFingerprint>) -> anyhow::Result<bool> {
+    let Some(stored) = stored else { return Ok(false) };
+    let has_length = fs::metadata(path).is_ok_and(|local| local.len() == stored.length);
+    Ok(has_length && fingerprint_file(path)? == stored)
+}
+
+/// A local file that the cluster lacks.
+struct PendingUpload {
+    /// The name of its blob.
+    name: String,
+    path: PathBuf,
+    length: u64,
+}
+
+async fn upload(client: &Client, from: &Path, to: &RemotePath) -> anyhow::Result<CopyTotals> {
+    let (prefix, files) = list_sources(from, to)?;
     client.ensure_container(&to.container).await?;
-    let existing = client.intact_blobs_from(&to.container, "").await?.unwrap_or_default();
-    let mut files = tokio::task::spawn_blocking(move || {
-        let hashed = files.into_iter().map(|(name, path)| HashedFile::read(name, path));
-        hashed.collect::<anyhow::Result<Vec<_>>>()
+    let existing = client.intact_blobs_from(&to.container, &prefix).await?.unwrap_or_default();
+
+    let total = files.len();
+    let missing = tokio::task::spawn_blocking(move || {
+        let mut missing = Vec::new();
+        for (name, path) in files {
+            let stored = existing.get(&name).and_then(|(_, fingerprint)| *fingerprint);
+            if !is_unchanged(&path, stored)? {
+                missing.push(PendingUpload { length: read_metadata(&path)?.len(), name, path });
+            }
+        }
+        anyhow::Ok(missing)
     })
     .await??;
 
-    let total = files.len();
-    files.retain(|file| {
-        existing.get(&file.name).is_none_or(|(_, stored)| *stored != Some(file.fingerprint))
-    });
-    let bytes = files.iter().map(|file| file.fingerprint.length).sum();
-    let totals = CopyTotals { files: files.len(), bytes, unchanged: total - files.len() };
-
-    let bar = progress_bar(bytes)?;
-    let shared_bar = &bar;
-    let mut uploads = stream::iter(files)
-        .map(
-            |file| async move { (file.upload(client, &to.container, shared_bar).await, file.path) },
-        )
+    let mut totals =
+        CopyTotals { files: missing.len(), bytes: 0, unchanged: total - missing.len() };
+    let bar = progress_bar(missing.iter().map(|file| file.length).sum())?;
+    let transfers = &FileTransfers::new(client, &to.container, &bar);
+    let mut uploads = stream::iter(missing)
+        .map(|PendingUpload { name, path, length }| async move {
+            (transfers.upload(&name, &path, length).await, path)
+        })
         .buffer_unordered(CONCURRENT_TRANSFERS_MAX);
 
     let mut changed = Vec::new();
-    while let Some((is_stored, path)) = uploads.next().await {
-        if !is_stored.with_context(|| format!("could not copy {}", path.display()))? {
-            changed.push(path.display().to_string());
+    while let Some((uploaded, path)) = uploads.next().await {
+        match uploaded {
+            Ok(length) => totals.bytes += length,
+            Err(error) if error.is::<FileChanged>() => changed.push(path.display().to_string()),
+            Err(error) => return Err(error.context(format!("could not copy {}", path.display()))),
         }
     }
 
@@ -171,41 +198,6 @@ async fn upload(client: &Client, from: &Path, to: &RemotePath) -> anyhow::Result
         changed.join(", ")
     );
     Ok(totals)
-}
-
-/// A local file with its checksum.
-struct HashedFile {
-    /// The name of its blob.
-    name: String,
-    path: PathBuf,
-    /// The metadata from before the file was hashed.
-    metadata: fs::Metadata,
-    fingerprint: BlobFingerprint,
-}
-
-impl HashedFile {
-    fn read(name: String, path: PathBuf) -> anyhow::Result<HashedFile> {
-        let metadata =
-            fs::metadata(&path).with_context(|| format!("could not read {}", path.display()))?;
-        let fingerprint = fingerprint_file(&path)?;
-        Ok(HashedFile { name, path, metadata, fingerprint })
-    }
-
-    /// Returns false if the file has changed, and was therefore not stored.
-    async fn upload(
-        &self,
-        client: &Client,
-        container: &str,
-        bar: &ProgressBar,
-    ) -> anyhow::Result<bool> {
-        let HashedFile { name, path, metadata, fingerprint } = self;
-        if fingerprint.length > SINGLE_UPLOAD_BYTES_MAX {
-            client.send_blocks_if_unchanged(container, name, path, fingerprint, metadata, bar).await
-        } else {
-            client.send_file(container, name, path, fingerprint.length, bar).await?;
-            Ok(true)
-        }
-    }
 }
 
 async fn download(client: &Client, from: &RemotePath, to: &Path) -> anyhow::Result<CopyTotals> {
@@ -242,12 +234,6 @@ async fn download(client: &Client, from: &RemotePath, to: &Path) -> anyhow::Resu
     }
 
     let total = files.len();
-    let is_unchanged = |path: &Path, fingerprint: Option<BlobFingerprint>| {
-        let has_length = fs::metadata(path).is_ok_and(|local| {
-            Some(local.len()) == fingerprint.map(|fingerprint| fingerprint.length)
-        });
-        Ok::<_, anyhow::Error>(has_length && Some(fingerprint_file(path)?) == fingerprint)
-    };
     let missing = tokio::task::spawn_blocking(move || {
         let mut missing = Vec::new();
         for (name, target, length, fingerprint) in files {
@@ -264,9 +250,9 @@ async fn download(client: &Client, from: &RemotePath, to: &Path) -> anyhow::Resu
 
     let bar = progress_bar(bytes)?;
     let container = &from.container;
-    let shared_bar = &bar;
-    let downloads = stream::iter(missing).map(|(name, target, _, fingerprint)| async move {
-        download_file(client, (container, &name), &target, fingerprint, shared_bar)
+    let transfers = &FileTransfers::new(client, container, &bar);
+    let downloads = stream::iter(missing).map(|(name, target, length, fingerprint)| async move {
+        download_file(transfers, &name, &target, length, fingerprint)
             .await
             .with_context(|| format!("could not copy {container}/{name} to {}", target.display()))
     });
@@ -279,11 +265,11 @@ async fn download(client: &Client, from: &RemotePath, to: &Path) -> anyhow::Resu
 /// Downloads a file and moves it into place when complete. Resumes a partial download if the
 /// cluster knows the file's checksum.
 async fn download_file(
-    client: &Client,
-    (container, name): (&str, &str),
+    transfers: &FileTransfers<'_>,
+    name: &str,
     target: &Path,
+    length: u64,
     fingerprint: Option<BlobFingerprint>,
-    bar: &ProgressBar,
 ) -> anyhow::Result<()> {
     let existing = fs::metadata(target).ok();
     ensure!(
@@ -301,7 +287,12 @@ async fn download_file(
         offset = 0;
     }
 
-    let file = fs::OpenOptions::new().create(true).write(true).truncate(false).open(&partial)?;
+    let file = fs::OpenOptions::new()
+        .create(true)
+        .read(true)
+        .write(true)
+        .truncate(false)
+        .open(&partial)?;
     if let Some(existing) = &existing {
         // Copy the old file's mode, so that a private file stays private. Keep it writable, so that
         // the download can resume.
@@ -309,17 +300,8 @@ async fn download_file(
     }
 
     file.set_len(offset)?;
-    let mut file = std::io::BufWriter::new(file);
-    std::io::Seek::seek(&mut file, std::io::SeekFrom::Start(offset))?;
-    bar.inc(offset);
-    client.get_blob_after(container, name, offset, &mut file, bar).await?;
-    std::io::Write::flush(&mut file)?;
-    drop(file);
-
-    let expected = fingerprint;
-    let partial_path = partial.clone();
-    let actual = tokio::task::spawn_blocking(move || fingerprint_file(&partial_path)).await??;
-    if expected.is_some_and(|expected| expected != actual) {
+    let actual = transfers.download(name, file, length).await?;
+    if fingerprint.is_some_and(|expected| expected != actual) {
         fs::remove_file(&partial)?;
         anyhow::bail!("the file changed on the cluster during the download; copy it again");
     }
@@ -366,7 +348,7 @@ async fn copy_remote(
         client.copy_blob((&from.container, &source), (&to.container, &target)).await
     });
 
-    copies.buffer_unordered(CONCURRENT_TRANSFERS_MAX).try_collect::<Vec<()>>().await?;
+    copies.buffer_unordered(CONCURRENT_REMOTE_COPIES_MAX).try_collect::<Vec<()>>().await?;
     Ok(totals)
 }
 
