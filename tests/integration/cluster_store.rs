@@ -263,6 +263,20 @@ fn small_files_bypass_the_cache_and_are_never_stale() {
 
         let unreadable = ResourceSource::HttpUrl(world.url("cont", "/file", "w"));
         assert_eq!(world.fetch(unreadable).await.unwrap_err().code, "BlobAccessDenied");
+        assert!(!world.folder.path().join("wd/in").exists());
+
+        for prefix in ["file", "fi"] {
+            let listed = |rights| ResourceSource::ContainerUrl {
+                url: world.url("cont", "", rights),
+                prefix: prefix.into(),
+            };
+            world.put("/file", prefix.as_bytes()).await;
+            world.fetch(listed("rl")).await.unwrap();
+            let fetched = std::fs::read_to_string(world.folder.path().join("wd/in/file"));
+            assert_eq!(fetched.unwrap(), prefix);
+            assert_eq!(world.fetch(listed("l")).await.unwrap_err().code, "BlobAccessDenied");
+        }
+
         world.store.cache().for_each(|id, _| panic!("chunk {id} is in the cache")).unwrap();
     });
 }

@@ -358,6 +358,7 @@ impl ClusterStore {
         let listed =
             files.iter().zip(&routes).find_map(|(file, route)| file.content.and(route.as_ref()));
         if let Some((peers, url)) = listed
+            && !self.recent_inputs.take_read_proof(url)
             && let Err(error) = self.resolve(peers, url, count).await
         {
             tracing::debug!(
@@ -542,12 +543,17 @@ impl ClusterStore {
         prefix: &str,
         marker: Option<&str>,
     ) -> Result<ContainerListPage, Error> {
+        let may_name_file = marker.is_none() && !prefix.is_empty() && !prefix.ends_with('/');
+        let file_url = if may_name_file { self.blob_url(url, prefix).ok() } else { None };
         let marker = marker.unwrap_or_default();
-        let (blobs, next) = self
-            .with_reusable_client(peers, async |client| {
-                client.list(url, prefix, marker, LIST_MAX).await.map_err(convert_error)
-            })
-            .await?;
+
+        let list = async |client: &mut StorageClient| match &file_url {
+            Some(file_url) if client.is_reusable() => {
+                self.recent_inputs.list(client, url, prefix, file_url).await
+            }
+            _ => client.list(url, prefix, marker, LIST_MAX).await.map_err(convert_error),
+        };
+        let (blobs, next) = self.with_reusable_client(peers, list).await?;
 
         let to_listed_blob = |(name, blob): (String, data::ResolvedBlob)| ListedBlob {
             name,

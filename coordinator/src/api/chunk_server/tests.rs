@@ -258,10 +258,10 @@ async fn a_small_file_comes_with_its_manifest_unless_the_caller_knows_it() {
         let content = bytes(length, 8);
         rig.put("/acct/cont/in", &[], &content).await;
 
-        let (manifest, received) = client.read(&source, known).await.unwrap();
-        assert_eq!(manifest.length, length as u64);
-        assert!(received == is_sent.then_some(content), "{length} bytes");
-        known = Some(manifest.root);
+        let blob = client.read(&source, known).await.unwrap();
+        assert_eq!(blob.manifest.length, length as u64);
+        assert!(blob.bytes == is_sent.then_some(content), "{length} bytes");
+        known = Some(blob.manifest.root);
     }
 
     let denied = client.read(&url(&rig, "cont/in", "w"), known).await;
@@ -282,7 +282,7 @@ async fn a_thousand_idle_streams_hold_no_permit_and_no_chunks() {
             let headers = BlobHeaders::default();
             client.commit_bytes(&blob, b"file".to_vec(), headers, Vec::new(), None).await.unwrap();
         } else {
-            assert_eq!(client.read(&blob, None).await.unwrap().1.unwrap(), b"file");
+            assert_eq!(client.read(&blob, None).await.unwrap().bytes.unwrap(), b"file");
         }
         idle.push(client);
 

@@ -8,20 +8,66 @@ use crate::protocol_io::data::{self, BlobHeaders, DataRequest, DataResponse, is_
 use lote_types::model::Producer;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 
+/// The manifest of a blob, and the verified bytes that came with it.
+#[derive(Debug)]
+pub struct ReadBlob {
+    pub manifest: Manifest,
+    pub bytes: Option<Vec<u8>>,
+}
+
+/// The answers to [`DataClient::list_and_read`].
+#[derive(Debug)]
+pub struct ListedAndRead {
+    pub blobs: Vec<(String, data::ResolvedBlob)>,
+    /// The name at which the next page starts.
+    pub next: Option<String>,
+    pub read: Result<ReadBlob, data::Error>,
+}
+
 impl<S: AsyncRead + AsyncWrite + Unpin> DataClient<S> {
     /// Resolves a URL. Also returns the verified bytes of a small file, unless its root is `known`.
-    pub async fn read(
+    pub async fn read(&mut self, url: &str, known: Option<ChunkId>) -> Result<ReadBlob, Error> {
+        data::send(&mut self.stream, &DataRequest::Read { url: url.to_owned(), known }).await?;
+        self.receive_blob().await
+    }
+
+    /// Lists the first page of a container, and reads the blob at `url` in the same round trip.
+    pub async fn list_and_read(
         &mut self,
+        container: &str,
+        prefix: &str,
         url: &str,
         known: Option<ChunkId>,
-    ) -> Result<(Manifest, Option<Vec<u8>>), Error> {
-        match self.call(&DataRequest::Read { url: url.to_owned(), known }).await? {
+    ) -> Result<ListedAndRead, Error> {
+        let list = DataRequest::List {
+            url: container.to_owned(),
+            prefix: prefix.to_owned(),
+            from: String::new(),
+            max: data::LIST_MAX,
+        };
+        let mut both = Vec::new();
+        data::send(&mut both, &list).await?;
+        data::send(&mut both, &DataRequest::Read { url: url.to_owned(), known }).await?;
+        self.stream.write_all(&both).await?;
+
+        let DataResponse::Entries { blobs, next } = self.read_response().await? else {
+            return Err(Error::Protocol);
+        };
+        let read = match self.receive_blob().await {
+            Err(Error::Refused(refusal)) => Err(refusal),
+            received => Ok(received?),
+        };
+        Ok(ListedAndRead { blobs, next, read })
+    }
+
+    async fn receive_blob(&mut self) -> Result<ReadBlob, Error> {
+        match self.read_response().await? {
             DataResponse::SmallFile { root, length } => {
                 let manifest = Manifest { length: length.into(), root, tree: ChunkLayout::Chunk };
-                Ok((manifest, Some(self.receive_small_file(manifest).await?)))
+                Ok(ReadBlob { manifest, bytes: Some(self.receive_small_file(manifest).await?) })
             }
             DataResponse::Resolved(blob) if blob.manifest.is_plausible() => {
-                Ok((blob.manifest, None))
+                Ok(ReadBlob { manifest: blob.manifest, bytes: None })
             }
             DataResponse::Resolved(_) => Err(Error::BadManifest),
             _ => Err(Error::Protocol),
@@ -111,7 +157,7 @@ mod tests {
         data::send(&mut far, &DataResponse::SmallFile { root, length }).await.unwrap();
         far.write_all(bytes).await.unwrap();
 
-        DataClient::new(near).read("url", None).await.map(|(_, bytes)| bytes)
+        DataClient::new(near).read("url", None).await.map(|blob| blob.bytes)
     }
 
     #[tokio::test]

@@ -6,7 +6,9 @@
 
 use super::{StorageClient, blocking, convert_error};
 use crate::transfer::{Error, redact_url, write_from_cache};
+use lote_shared::chunks::fetch::small_file::{ListedAndRead, ReadBlob};
 use lote_shared::chunks::{ChunkId, Manifest};
+use lote_shared::protocol_io::data::ResolvedBlob;
 use parking_lot::Mutex;
 use std::collections::VecDeque;
 use std::io::Write;
@@ -25,6 +27,8 @@ struct RecentInput {
     location: String,
     manifest: Manifest,
     bytes: Arc<[u8]>,
+    /// The signed URL with which a listing has just read the file.
+    listed_with: Option<String>,
 }
 
 impl RecentInputs {
@@ -36,11 +40,39 @@ impl RecentInputs {
 
         let location = redact_url(url);
         let known = self.root_at(&location);
-        let (manifest, bytes) = client.read(url, known).await.map_err(convert_error)?;
-        if let Some(bytes) = bytes {
-            self.insert(RecentInput { location, manifest, bytes: bytes.into() });
-        }
+        let blob = client.read(url, known).await.map_err(convert_error)?;
+
+        let manifest = blob.manifest;
+        self.remember(location, blob, None);
         Ok(manifest)
+    }
+
+    /// Lists the first page of a container. A prefix is usually the whole name of a file, so this
+    /// also tries to read that file, at `url`.
+    pub async fn list(
+        &self,
+        client: &mut StorageClient,
+        container: &str,
+        prefix: &str,
+        url: &str,
+    ) -> Result<(Vec<(String, ResolvedBlob)>, Option<String>), Error> {
+        let location = redact_url(url);
+        let known = self.root_at(&location);
+        let ListedAndRead { blobs, next, read } =
+            client.list_and_read(container, prefix, url, known).await.map_err(convert_error)?;
+
+        // If a refusal matters, the file's own fetch reports it.
+        if let Ok(blob) = read {
+            self.remember(location, blob, Some(url));
+        }
+        Ok((blobs, next))
+    }
+
+    /// Whether a listing has just read this URL, which proves the right to read. It is true only
+    /// once, because a right can be revoked.
+    pub fn take_read_proof(&self, url: &str) -> bool {
+        let mut files = self.0.lock();
+        files.iter_mut().any(|file| file.listed_with.take_if(|listed| *listed == url).is_some())
     }
 
     pub fn bytes_of(&self, manifest: &Manifest) -> Option<Arc<[u8]>> {
@@ -48,20 +80,20 @@ impl RecentInputs {
         files.iter().find(|file| file.manifest == *manifest).map(|file| Arc::clone(&file.bytes))
     }
 
-    /// The root that this location had when it was last read. Marks the file as used.
+    /// The root that this location had when it was last read.
     fn root_at(&self, location: &str) -> Option<ChunkId> {
-        let mut files = self.0.lock();
-        let index = files.iter().position(|file| file.location == location)?;
-        let file = files.remove(index)?;
-
-        let root = file.manifest.root;
-        files.push_front(file);
-        Some(root)
+        self.0.lock().iter().find(|file| file.location == location).map(|file| file.manifest.root)
     }
 
-    fn insert(&self, file: RecentInput) {
+    fn remember(&self, location: String, blob: ReadBlob, listed_with: Option<&str>) {
+        let manifest = blob.manifest;
+        let bytes = blob.bytes.map(Arc::<[u8]>::from).or_else(|| self.bytes_of(&manifest));
+        let Some(bytes) = bytes else { return };
+        let listed_with = listed_with.map(str::to_owned);
+
         let mut files = self.0.lock();
-        files.push_front(file);
+        files.retain(|file| file.location != location);
+        files.push_front(RecentInput { location, manifest, bytes, listed_with });
         files.truncate(FILES_MAX);
     }
 }
@@ -79,24 +111,35 @@ pub(super) async fn write(bytes: Arc<[u8]>, target: &Path, mode: u32) -> Result<
 mod tests {
     use super::*;
 
-    fn input(location: &str, byte: u8) -> RecentInput {
+    fn blob(byte: u8) -> ReadBlob {
         let manifest = Manifest { length: 1, root: ChunkId([byte; 32]), ..Manifest::empty() };
-        RecentInput { location: location.to_owned(), manifest, bytes: Arc::from([byte]) }
+        ReadBlob { manifest, bytes: Some(vec![byte]) }
     }
 
     #[test]
     fn a_shared_input_outlasts_those_that_are_read_once() {
         let recent = RecentInputs::default();
-        recent.insert(input("shared", 1));
-        recent.insert(input("shared", 2));
+        recent.remember("shared".to_owned(), blob(1), None);
+        recent.remember("shared".to_owned(), blob(2), None);
 
         for task in 0..2 * FILES_MAX {
-            recent.insert(input(&task.to_string(), 3));
+            recent.remember(task.to_string(), blob(3), None);
             assert_eq!(recent.root_at("shared"), Some(ChunkId([2; 32])));
+            recent.remember("shared".to_owned(), ReadBlob { bytes: None, ..blob(2) }, None);
         }
 
         assert_eq!(recent.0.lock().len(), FILES_MAX);
-        assert_eq!(recent.bytes_of(&input("", 1).manifest), None);
-        assert_eq!(recent.bytes_of(&input("", 2).manifest).unwrap().to_vec(), [2]);
+        assert_eq!(recent.bytes_of(&blob(1).manifest), None);
+        assert_eq!(recent.bytes_of(&blob(2).manifest).unwrap().to_vec(), [2]);
+    }
+
+    #[test]
+    fn a_listing_proves_the_right_to_read_once_and_for_its_own_signature() {
+        let recent = RecentInputs::default();
+        recent.remember("file".to_owned(), blob(1), Some("file?sig=a"));
+
+        assert!(!recent.take_read_proof("file?sig=b"));
+        assert!(recent.take_read_proof("file?sig=a"));
+        assert!(!recent.take_read_proof("file?sig=a"));
     }
 }
