@@ -56,6 +56,7 @@ use host::{Control, Supervisor, capability_labels, startup};
 use lote_shared::chunks;
 use lote_shared::network::{self, GatewayLookup, Multiaddr, Network, PeerId, PeerIdentity};
 use lote_shared::voucher::SOCKETS_FOLDER;
+use lote_types::model::node_system::NodeImage;
 use lote_types::model::{HostCapacity, MachineFault, PortRange};
 use node_files::ServedNodes;
 use services::identity_socket::IdentitySocket;
@@ -159,6 +160,8 @@ pub struct WorkerConfig {
     pub serves_root: bool,
     /// The port of the machine's SSH server, if users may log in to nodes.
     pub login_port: Option<u16>,
+    /// The images from which new nodes get an operating system of their own.
+    pub node_images: Vec<NodeImage>,
     /// The free disk space below which nodes take no tasks
     /// (`AZ_BATCH_TASK_RESERVED_EPHEMERAL_DISK_SPACE_BYTES`). 0 = a tenth of the disk, at most
     /// [`RESERVED_DISK_MAX`].

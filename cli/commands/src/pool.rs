@@ -2,13 +2,14 @@
 
 mod node_setup;
 pub mod rules;
+mod systems;
 
 use crate::admin::inspect::render_node_failures;
 use crate::admin::node::RunningTaskPolicy;
 use crate::piped;
 use anyhow::{Context, bail, ensure};
 use indicatif::{ProgressBar, ProgressStyle};
-use lote_api::azure_pool::{self, vm_configuration};
+use lote_api::azure_pool::{self, MACHINE_SYSTEM, NAMED_SYSTEM, vm_configuration};
 use lote_api::inspect_pool_and_node::PoolDetails;
 use lote_api::wording;
 use lote_client::common_options::{ClientOptions, choose_wording, client};
@@ -143,6 +144,16 @@ pub struct PoolCreateArguments {
     /// Let the users of a shared cluster run container images in this pool (`lote run --image`)
     #[arg(long)]
     allow_images: bool,
+    /// Give each node its own operating system, such as 'ubuntu 22.04', in which --start runs as
+    /// root. Workers must offer the system with --node-image (see `lote docs node-systems`)
+    /// [default: the machine's own system]
+    #[arg(
+        long,
+        value_name = "SYSTEM",
+        value_parser = systems::parse_name,
+        conflicts_with_all = ["machines", "allow_images", "here"]
+    )]
+    os: Option<String>,
     #[command(flatten)]
     setup: NodeSetupOptions,
     /// Run this pool's jobs in the folder that they are submitted from, as with
@@ -300,6 +311,9 @@ async fn create(arguments: &PoolCreateArguments) -> anyhow::Result<()> {
     if arguments.multi_node {
         pool["enableInterNodeCommunication"] = json!(true);
     }
+    if let Some(system) = &arguments.os {
+        pool["virtualMachineConfiguration"] = azure_pool::vm_configuration_for(system);
+    }
     if arguments.allow_images {
         pool["virtualMachineConfiguration"]["containerConfiguration"] =
             json!({ "type": "dockerCompatible" });
@@ -331,7 +345,18 @@ async fn create(arguments: &PoolCreateArguments) -> anyhow::Result<()> {
         metadata.map(|(name, value)| json!({ "name": name, "value": value })).collect();
 
     let client = client(&arguments.common)?;
-    client.post("/pools", &pool).await?;
+    if arguments.os.is_some() {
+        systems::check_cluster_version(&client).await?;
+        client.post(&azure_pool::creation_path(NAMED_SYSTEM), &pool).await?;
+        if let Some(reason) =
+            systems::missing_image(&fetch_details(&client, &arguments.pool).await?)
+        {
+            ensure!(!arguments.wait, "the pool `{}` was created, but {reason}", arguments.pool);
+            note!("{reason}");
+        }
+    } else {
+        client.post(&azure_pool::creation_path(MACHINE_SYSTEM), &pool).await?;
+    }
     report_or_wait(&client, &arguments.pool, arguments.wait, &arguments.common).await
 }
 
@@ -433,6 +458,9 @@ async fn check_room(client: &Client, pool: &str) -> anyhow::Result<()> {
     }
 
     let details = fetch_details(client, pool).await?;
+    if let Some(reason) = systems::missing_image(&details) {
+        bail!("pool {pool}: {reason}");
+    }
     ensure!(
         details.no_room.is_none(),
         "this machine has room for only {} of the {} nodes of the pool `{pool}`, and no other \
@@ -507,42 +535,64 @@ async fn wait_until_ready(client: &Client, pool: &str) -> anyhow::Result<()> {
 async fn list(common: &ClientOptions) -> anyhow::Result<()> {
     let client = client(common)?;
     let pools = client.list("/pools", usize::MAX).await.context("could not list pools")?;
-    let current_and_target = |pool: &Value, kind: &str| {
-        format!("{} of {}", pool[format!("current{kind}Nodes")], pool[format!("target{kind}Nodes")])
-    };
 
+    let mut inspected = Vec::new();
+    if common.output == OutputFormat::Text {
+        for pool in &pools {
+            inspected.push((pool, fetch_details(&client, &cell(&pool["id"])).await));
+        }
+    }
+    let all_details = || inspected.iter().filter_map(|(_, details)| details.as_ref().ok());
+
+    // The table keeps its released columns unless a pool has a system.
+    let shows_systems = all_details().any(systems::has_own);
+    let mut headings = vec!["POOL", "STATE", "NODES", "LOW PRIORITY", "SIZE", "SLOTS"];
+    headings.extend(shows_systems.then_some("SYSTEM"));
     let row = |pool: &Value| {
-        let size = cell(&pool["vmSize"]);
-        vec![
-            cell(&pool["id"]),
-            cell(&pool["state"]),
-            current_and_target(pool, "Dedicated"),
-            current_and_target(pool, "LowPriority"),
-            choose_wording(wording::size(&size), size),
-            match pool["vmSize"] == WHOLE_MACHINE {
-                true => "by cores".to_owned(),
-                false => cell(&pool["taskSlotsPerNode"]),
-            },
-        ]
+        let mut cells = pool_cells(pool);
+        if shows_systems {
+            let details = all_details().find(|details| pool["id"] == details.pool);
+            cells.push(output::or_dash(details.map(systems::describe)));
+        }
+        cells
     };
-
-    let headings = ["POOL", "STATE", "NODES", "LOW PRIORITY", "SIZE", "SLOTS"];
     output::print_list(common.output, "pools", &pools, &headings, row)?;
 
-    if common.output == OutputFormat::Text {
-        pools.iter().flat_map(shortfall_reasons).for_each(|line| outln!("{line}"));
-        for pool in &pools {
-            print_failures(&client, pool).await;
+    for (pool, details) in &inspected {
+        match details.as_ref().ok().and_then(systems::missing_image) {
+            Some(reason) => outln!("pool {}: {reason}", cell(&pool["id"])),
+            None => shortfall_reasons(pool).iter().for_each(|line| outln!("{line}")),
         }
+    }
+    for (pool, details) in inspected {
+        print_failures(pool, details);
     }
     Ok(())
 }
 
+fn pool_cells(pool: &Value) -> Vec<String> {
+    let current_and_target = |kind: &str| {
+        format!("{} of {}", pool[format!("current{kind}Nodes")], pool[format!("target{kind}Nodes")])
+    };
+    let size = cell(&pool["vmSize"]);
+    let slots =
+        if size == WHOLE_MACHINE { "by cores".to_owned() } else { cell(&pool["taskSlotsPerNode"]) };
+
+    vec![
+        cell(&pool["id"]),
+        cell(&pool["state"]),
+        current_and_target("Dedicated"),
+        current_and_target("LowPriority"),
+        choose_wording(wording::size(&size), size),
+        slots,
+    ]
+}
+
 /// Prints the failures of a pool's formula and nodes. They go to standard error, because scripts
 /// read the table.
-async fn print_failures(client: &Client, pool: &Value) {
+fn print_failures(pool: &Value, details: anyhow::Result<PoolDetails>) {
     let id = cell(&pool["id"]);
-    let node_failures = match fetch_details(client, &id).await {
+    let node_failures = match details {
         Ok(details) => render_node_failures(&details),
         // The pool has just been deleted.
         Err(error) if error_status(&error) == Some(404) => Vec::new(),

@@ -170,8 +170,15 @@ fn find_placement(
         .flat_map(|pool| pool.hosts.iter().map(move |pool_host| (pool, pool_host)));
     let best = pool_hosts
         .filter(|(_, pool_host)| pool_host.host == host.name)
-        .min_by_key(|(_, pool_host)| pool_host.usable == 0);
+        .min_by_key(|(pool, pool_host)| (pool.has_own_system, pool_host.usable == 0));
     let (pool, pool_host) = best.ok_or("the machine is not part of the pool")?;
+    if pool.has_own_system {
+        return Err(format!(
+            "the nodes of the pool `{}` have their own operating system, so they cannot check the \
+             machine; use a pool of --machines",
+            pool.pool
+        ));
+    }
     if let Some(outage) = &pool_host.outage {
         return Err(format!("the machine does not accept tasks: {}", outage.reason));
     }

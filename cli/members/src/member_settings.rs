@@ -9,6 +9,7 @@ use lote_client::data_dir;
 use lote_coordinator::chunks::maintenance;
 use lote_shared::network::{Multiaddr, multiaddr};
 use lote_types::model::PortRange;
+use lote_types::model::node_system::NodeImage;
 use lote_types::spec::slurm;
 use lote_worker::hooks::Hooks;
 use lote_worker::users::TaskUsers;
@@ -192,6 +193,12 @@ pub struct WorkerArguments {
         default_missing_value = "22"
     )]
     pub node_users: Option<u16>,
+    /// Give the nodes of pools that ask for this operating system a podman container of this image,
+    /// e.g. 'ubuntu 22.04=lote-ubuntu'; may be repeated. An image without a system serves all other
+    /// systems (see `lote docs node-systems`)
+    #[arg(long, env = up_settings::NODE_IMAGE_VARIABLE)]
+    #[arg(value_name = "[SYSTEM=]IMAGE", value_delimiter = ',')]
+    pub node_image: Vec<String>,
     /// Shell command that checks this machine's health. If it fails, the machine is drained until
     /// the check passes three times in a row
     #[arg(long, env = "LOTE_HEALTH_CHECK", value_name = "COMMAND")]
@@ -245,6 +252,7 @@ struct MemberSettingsFile {
     download_mbit: Option<u64>,
     task_users: Option<TaskUsers>,
     node_users: Option<u16>,
+    node_image: Option<Vec<String>>,
     health_check: Option<String>,
     health_check_seconds: Option<NonZeroU32>,
     prolog: Option<String>,
@@ -309,6 +317,7 @@ pub struct WorkerSettings {
     pub task_users: Option<TaskUsers>,
     /// The port of the SSH server by which people may log in to nodes.
     pub node_users: Option<u16>,
+    pub node_images: Vec<NodeImage>,
     pub hooks: Hooks,
     /// Replaces the id of the machine.
     pub machine_id: Option<String>,
@@ -482,6 +491,7 @@ impl WorkerArguments {
             download_mbit: self.download_mbit.or(file.download_mbit),
             task_users: self.task_users.or(file.task_users),
             node_users: self.node_users.or(file.node_users),
+            node_images: up_settings::resolve_node_images(self.node_image, file.node_image)?,
             hooks: Hooks {
                 health_check: self.health_check.or(file.health_check),
                 health_check_every: self

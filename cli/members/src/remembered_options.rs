@@ -1,17 +1,18 @@
-//! The options that a personal queue keeps from one start to the next: `--cores`, `--gpus` and
-//! `--tasks-per-gpu`.
+//! The options that a personal queue keeps from one start to the next: `--cores`, `--gpus`,
+//! `--tasks-per-gpu` and `--node-image`.
 //!
-//! They only say how much of the machine the queue uses. An option that opens anything, such as
+//! They only say what the queue offers to its own pools. An option that opens anything, such as
 //! `--allow-join`, is never remembered. Neither is a value from a variable or a settings file,
 //! because removing it there would then have no effect.
 
 use crate::locked_data_dir::LockedDataDir;
 use crate::saved_membership;
 use crate::up_settings::{
-    ALL, TASKS_PER_GPU_VARIABLE, UpArguments, UpSettings, parse_count_or_all,
+    ALL, NODE_IMAGE_VARIABLE, TASKS_PER_GPU_VARIABLE, UpArguments, UpSettings, parse_count_or_all,
 };
 use lote_client::personal_queue;
 use lote_terminal::note;
+use lote_types::model::node_system::{NO_IMAGES, NodeImage};
 use lote_worker::machine::{VisibleGpuLists, unless_in_task};
 use serde::{Deserialize, Serialize};
 use std::path::Path;
@@ -24,6 +25,8 @@ pub struct RememberedOptions {
     pub cores: Option<u32>,
     pub gpus: Option<ChosenGpus>,
     pub tasks_per_gpu: Option<u32>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub node_images: Option<Vec<String>>,
 }
 
 /// The value of `--gpus`, with the variables that chose the cards at that start.
@@ -50,12 +53,17 @@ impl RememberedOptions {
             value.filter(|value| Some(*value) != from_variable)
         };
 
+        let images = &arguments.node_image;
+        let are_images_typed =
+            !images.is_empty() && std::env::var(NODE_IMAGE_VARIABLE) != Ok(images.join(","));
+
         let gpus = unless_from(unless_in_task("LOTE_GPUS"), arguments.gpus);
         RememberedOptions {
             cores: unless_from(unless_in_task("LOTE_CORES"), arguments.cores),
             gpus: gpus
                 .map(|count| ChosenGpus { count, lists: VisibleGpuLists::from_environment() }),
             tasks_per_gpu: unless_from(Some(TASKS_PER_GPU_VARIABLE), arguments.tasks_per_gpu),
+            node_images: are_images_typed.then(|| images.clone()),
         }
     }
 
@@ -88,6 +96,10 @@ impl RememberedOptions {
             cores: typed.cores.or(self.cores).filter(|cores| *cores != ALL),
             gpus: typed.gpus.or(self.gpus).filter(|gpus| gpus.count != ALL),
             tasks_per_gpu: typed.tasks_per_gpu.or(self.tasks_per_gpu).filter(|tasks| *tasks > 1),
+            node_images: typed
+                .node_images
+                .or(self.node_images)
+                .filter(|images| *images != [NO_IMAGES]),
         }
     }
 
@@ -111,6 +123,12 @@ impl RememberedOptions {
             options.push((option, "--tasks-per-gpu 1"));
         }
 
+        if let Some(values) = &self.node_images
+            && NodeImage::parse_list(values).is_ok_and(|images| images == settings.node_images)
+        {
+            options.push((format!("--node-image '{}'", values.join(",")), "--node-image none"));
+        }
+
         let note = |(option, reset)| {
             format!(
                 "this queue remembers {option}; to reset that option, start the queue with \
@@ -127,7 +145,7 @@ mod tests {
 
     fn options(cores: Option<u32>, gpus: Option<u32>, tasks: Option<u32>) -> RememberedOptions {
         let gpus = gpus.map(|count| ChosenGpus { count, lists: VisibleGpuLists::default() });
-        RememberedOptions { cores, gpus, tasks_per_gpu: tasks }
+        RememberedOptions { cores, gpus, tasks_per_gpu: tasks, node_images: None }
     }
 
     #[test]

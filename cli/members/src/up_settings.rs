@@ -8,6 +8,7 @@ use anyhow::Context;
 use lote_client::personal_queue;
 use lote_coordinator::chunks::maintenance;
 use lote_types::model::PortRange;
+use lote_types::model::node_system::NodeImage;
 use lote_types::spec::slurm;
 use lote_worker::machine::VisibleGpuLists;
 use lote_worker::users::TaskUsers;
@@ -25,6 +26,7 @@ const DEFAULT_LEASE_SECONDS: u64 = 60;
 const DEFAULT_GRACE_SECONDS: u64 = 5;
 const TASKS_PER_GPU_MAX: u32 = 16;
 pub(crate) const TASKS_PER_GPU_VARIABLE: &str = "LOTE_TASKS_PER_GPU";
+pub(crate) const NODE_IMAGE_VARIABLE: &str = "LOTE_NODE_IMAGE";
 /// What `--cores all` and `--gpus all` are parsed as.
 pub(crate) const ALL: u32 = u32::MAX;
 
@@ -152,6 +154,12 @@ pub struct UpArguments {
         default_missing_value = "22"
     )]
     pub node_users: Option<u16>,
+    /// Give the nodes of pools that ask for this operating system a podman container of this image,
+    /// e.g. 'ubuntu 22.04=lote-ubuntu'; may be repeated. An image without a system serves all other
+    /// systems (see `lote docs node-systems`). A personal queue remembers the values; pass `none`
+    /// to reset them
+    #[arg(long, env = NODE_IMAGE_VARIABLE, value_name = "[SYSTEM=]IMAGE", value_delimiter = ',')]
+    pub node_image: Vec<String>,
     /// TCP ports that the machines of a job use to connect to each other, for `srun` and MPI
     /// [default: 11100-11999]
     #[arg(long, env = PortRange::VARIABLE, value_name = "FIRST-LAST")]
@@ -194,6 +202,7 @@ struct UpSettingsFile {
     storage_grace_seconds: Option<u64>,
     task_users: Option<TaskUsers>,
     node_users: Option<u16>,
+    node_image: Option<Vec<String>>,
     step_ports: Option<PortRange>,
     ready_file: Option<PathBuf>,
 }
@@ -240,6 +249,7 @@ pub struct UpSettings {
     pub step_ports: PortRange,
     /// The port of the SSH server by which people may log in to nodes.
     pub node_users: Option<u16>,
+    pub node_images: Vec<NodeImage>,
     pub ready_file: Option<PathBuf>,
     /// The absolute path of the folder in which logs are kept.
     pub kept_logs: Option<PathBuf>,
@@ -370,6 +380,10 @@ impl UpArguments {
             )?,
             task_users: self.task_users.or(file.task_users),
             node_users: self.node_users.or(file.node_users),
+            node_images: resolve_node_images(
+                self.node_image,
+                file.node_image.or(remembered.node_images),
+            )?,
             step_ports: self.step_ports.or(file.step_ports).unwrap_or_default(),
             ready_file: self.ready_file.or(file.ready_file),
             kept_logs: self
@@ -410,6 +424,7 @@ impl UpSettings {
             // The demo's folder is private and short-lived, so tasks run as the user.
             task_users: Some(TaskUsers::Worker),
             node_users: None,
+            node_images: Vec::new(),
             step_ports: PortRange::default(),
             ready_file: None,
             kept_logs: None,
@@ -476,6 +491,15 @@ pub(crate) fn parse_count_or_all(text: &str) -> Result<u32, String> {
         return Ok(ALL);
     }
     text.parse().map_err(|_| "expected a whole number or `all`".to_owned())
+}
+
+/// Checks and returns the images from the command line, or else the stored ones.
+pub(crate) fn resolve_node_images(
+    given: Vec<String>,
+    stored: Option<Vec<String>>,
+) -> anyhow::Result<Vec<NodeImage>> {
+    let values = if given.is_empty() { stored.unwrap_or_default() } else { given };
+    NodeImage::parse_list(&values).map_err(anyhow::Error::msg)
 }
 
 /// Checks and returns the origins from the command line, or else from the file.

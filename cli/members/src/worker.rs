@@ -175,6 +175,7 @@ pub(crate) async fn worker_config(
     config.external_faults = crate::service::settings_watch::start(folder.path());
     config.task_users = Some(machine.task_users);
     config.login_port = settings.node_users;
+    config.node_images = settings.node_images.clone();
     config.hooks = settings.hooks.clone();
     config.shares = machine.resources;
     config.cache_bytes = settings.cache_mib.map(|mib| mib.saturating_mul(1 << 20));

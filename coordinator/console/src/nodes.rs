@@ -308,6 +308,7 @@ fn detail_head(request: &PageRequest, details: &NodeDetails, pool: &str, name: &
                 (format::node_state(node_state))
                 " · pool " a href=(link(&["pools", pool])) { (pool) }
                 " · on " (details.host.as_deref().unwrap_or_default())
+                " · system: " (wording::system(details.system.as_ref()))
                 " · " (counted(details.tasks_run.into(), "task")) " run, "
                 (details.tasks_succeeded) " succeeded"
             }

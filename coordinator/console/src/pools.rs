@@ -118,6 +118,9 @@ pub async fn detail_page(request: &PageRequest, id: &str) -> Option<HtmlPage> {
         }
         (render_packages(&pool))
         @for error in &details.resize_errors { p.warning { (error) } }
+        @if details.lacks_image {
+            @if let Some(reason) = &details.no_room { p.warning { (reason) } }
+        }
         @if let Some(first) = failed.first() {
             p.warning {
                 "The start task failed on " (counted(failed.len() as u64, "node")) ". "
@@ -236,6 +239,8 @@ fn render_size(request: &PageRequest, id: &str, details: &PoolDetails, pool: &Va
 }
 
 fn render_nodes(pool: &str, nodes: &[NodeSummary], is_machine_pool: bool) -> Markup {
+    let has_systems = nodes.iter().any(|node| node.system.is_some());
+
     html! {
         h2 { "Nodes" }
         @if nodes.len() > 100 {
@@ -252,6 +257,7 @@ fn render_nodes(pool: &str, nodes: &[NodeSummary], is_machine_pool: bool) -> Mar
                     th { "Node" }
                     th { "State" }
                     th { "Machine" }
+                    @if has_systems { th { "System" } }
                     th.number { "Slots used" }
                     th.number { "Slots" }
                 }
@@ -268,6 +274,7 @@ fn render_nodes(pool: &str, nodes: &[NodeSummary], is_machine_pool: bool) -> Mar
                             (format::node_state(node.state.known().unwrap_or(NodeState::Unknown)))
                         }
                         td { (node.host.as_deref().unwrap_or_default()) }
+                        @if has_systems { td { (wording::system(node.system.as_ref())) } }
                         td.number { (node.running_slots) }
                         td.number { @if is_machine_pool { "by cores" } @else { (node.slots) } }
                     }

@@ -256,12 +256,16 @@ impl MessageBuilder {
             let account = cluster.account(node.account)?.name.clone();
             let cores = cores_of(cluster, &node, &self.0.catalogue);
             let start_task = pool.spec.start_task.clone();
-            let start_task =
+            let mut start_task =
                 if cluster.host(node.host).is_some_and(|host| !is_first_release(&host.capacity)) {
                     pool_mounts::add_to_start_task(&pool.spec.others, start_task)
                 } else {
                     start_task
                 };
+            if let Some(system) = cluster.node_system(node.key) {
+                let carrier = start_task.get_or_insert_with(pool_mounts::empty_start_task);
+                carrier.system = Some(Box::new(system.clone()));
+            }
             Some((node, pool.id.to_string(), account, cores, start_task))
         })?;
 

@@ -16,13 +16,14 @@ pub fn add_to_start_task(
         return start_task;
     }
 
-    let mut start_task = start_task.unwrap_or_else(|| StartTask {
-        command_line: "true".to_owned(),
-        wait_for_success: true,
-        ..StartTask::default()
-    });
+    let mut start_task = start_task.unwrap_or_else(empty_start_task);
     start_task.resource_files.splice(0..0, mounts);
     Some(start_task)
+}
+
+/// The start task that carries a node's mounts or system if the pool has no start task.
+pub(super) fn empty_start_task() -> StartTask {
+    StartTask { command_line: "true".to_owned(), wait_for_success: true, ..StartTask::default() }
 }
 
 fn configured_mounts(pool_properties: &ExtraProperties) -> Vec<ResourceFile> {
@@ -33,8 +34,7 @@ fn configured_mounts(pool_properties: &ExtraProperties) -> Vec<ResourceFile> {
         let text = |name: &str| settings[name].as_str().unwrap_or_default().to_owned();
         let share = match kind.as_str() {
             "azureFileShareConfiguration" => text("azureFileUrl"),
-            // Give blobfuse shares a name that matches no mount, so that hosts refuse them: hosts
-            // look shares up by name.
+            // The operator mounts a blob container under this device name.
             "azureBlobFileSystemConfiguration" => {
                 format!("blobfuse:{}/{}", text("accountName"), text("containerName"))
             }

@@ -1,6 +1,7 @@
 //! Builds the Batch API's requests that create and change a pool, for commands and the console.
 
 use lote_types::model::PackageReference;
+use lote_types::model::node_system::NODE_AGENT_PREFIX;
 use lote_types::model::pool::WHOLE_MACHINE;
 use lote_types::model::size_catalogue::{Catalogue, name_for_cores};
 use lote_types::parse::shell;
@@ -9,8 +10,30 @@ use serde_json::{Value, json};
 #[doc(hidden)]
 pub use crate::released_paths::azure_pool::*;
 
-/// Returns a placeholder VM configuration. The Azure Batch API requires an image, but nodes always
-/// run the host's own system.
+/// The query parameter with which Lote's own clients say which system a new pool's nodes get:
+/// [`MACHINE_SYSTEM`] or [`NAMED_SYSTEM`].
+pub const SYSTEM_PARAMETER: &str = "lote-system";
+pub const MACHINE_SYSTEM: &str = "machine";
+pub const NAMED_SYSTEM: &str = "named";
+
+/// The `offer` in the image reference of a pool that was created with `--os`.
+const IMAGE_OFFER: &str = "node-image";
+
+/// The path at which a pool is created. `system` is the value of [`SYSTEM_PARAMETER`].
+pub fn creation_path(system: &str) -> String {
+    format!("/pools?{SYSTEM_PARAMETER}={system}")
+}
+
+/// Returns the VM configuration of a pool that names an operating system.
+pub fn vm_configuration_for(system: &str) -> Value {
+    json!({
+        "imageReference": { "publisher": "lote", "offer": IMAGE_OFFER, "sku": system },
+        "nodeAgentSKUId": format!("{NODE_AGENT_PREFIX}{system}"),
+    })
+}
+
+/// Returns a placeholder VM configuration. The Azure Batch API requires an image, even if the nodes
+/// use the machine's own system. Coordinators recognise the commands of earlier releases by it.
 pub fn vm_configuration() -> Value {
     json!({
         "imageReference": {
@@ -38,13 +61,19 @@ pub fn start_task(command: &str) -> Value {
 }
 
 /// Returns the start task of `pool` with another command. Its files, variables and user stay.
+/// The first start task of a pool with `--os` runs as administrator, to install software.
 pub fn start_task_with_command(pool: &Value, command: &str) -> Value {
     let mut task = pool["startTask"].clone();
-    if !task.is_object() {
-        return start_task(command);
+    if task.is_object() {
+        task["commandLine"] = shell::command_line(command).into();
+        return task;
     }
 
-    task["commandLine"] = shell::command_line(command).into();
+    task = start_task(command);
+    if pool["virtualMachineConfiguration"]["imageReference"]["offer"] == IMAGE_OFFER {
+        task["userIdentity"] =
+            json!({ "autoUser": { "scope": "pool", "elevationLevel": "admin" } });
+    }
     task
 }
 

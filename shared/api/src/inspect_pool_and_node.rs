@@ -1,6 +1,7 @@
 //! The answers of `/lote/inspect` for a pool and a node. Times are in RFC 3339.
 
 use crate::states::Reported;
+use lote_types::model::node_system::NodeSystem;
 use lote_types::model::{AllocationState, NodeState, PoolState, SchedulingState};
 use serde::{Deserialize, Serialize};
 
@@ -14,6 +15,12 @@ pub struct PoolDetails {
     pub resize_errors: Vec<String>,
     /// Why no worker can take another node.
     pub no_room: Option<String>,
+    /// The system that the pool was created with (`--os`).
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub required_system: Option<String>,
+    /// Whether no worker offers an image for that system.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub lacks_image: bool,
     pub scaled_by_formula: Option<FormulaRun>,
     pub tasks_ready: Option<usize>,
     /// Only the leader has the pool's actors.
@@ -59,6 +66,9 @@ pub struct NodeSummary {
     pub scheduling: Reported<SchedulingState>,
     pub takes_tasks: bool,
     pub failure: Option<String>,
+    /// `None` if the node uses the machine's own system.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub system: Option<NodeSystem>,
 }
 
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
@@ -74,6 +84,9 @@ pub struct NodeDetails {
     pub takes_tasks: bool,
     pub scheduling: Reported<SchedulingState>,
     pub failure: Option<String>,
+    /// `None` if the node uses the machine's own system.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub system: Option<NodeSystem>,
     pub leaving: bool,
     pub errors: Vec<String>,
     pub tasks_run: u32,

@@ -43,6 +43,9 @@ pub struct Partition {
     pub is_default: bool,
     /// Whether the pool has one node on each machine.
     pub of_machines: bool,
+    /// Whether the pool's nodes have an operating system of their own.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub has_own_system: bool,
     /// Whether the pool accepts multi-node jobs.
     pub takes_wide: bool,
     /// Whether a job's ranks can be divided among the machines when it starts.

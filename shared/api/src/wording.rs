@@ -2,6 +2,7 @@
 //! original names.
 
 use lote_types::model::EndCause;
+use lote_types::model::node_system::NodeSystem;
 use lote_types::model::pool::WHOLE_MACHINE;
 use lote_types::model::size_catalogue::Catalogue;
 
@@ -71,6 +72,11 @@ pub fn sentence(text: &str) -> String {
     }
 
     reworded.replace("node node-", "node-")
+}
+
+/// Describes the operating system of a node.
+pub fn system(system: Option<&NodeSystem>) -> String {
+    system.map_or_else(|| "the machine's own".to_owned(), NodeSystem::to_string)
 }
 
 #[cfg(test)]

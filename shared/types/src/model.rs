@@ -25,6 +25,7 @@ mod machine_boot;
 mod machine_load;
 pub mod member;
 pub mod node;
+pub mod node_system;
 mod output_redirection;
 mod owner;
 pub mod pool;

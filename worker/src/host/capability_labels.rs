@@ -5,6 +5,7 @@ use crate::machine::sendmail;
 use crate::users::TaskUsers;
 use crate::{Error, WorkerConfig};
 use lote_shared::machine_id;
+use lote_types::model::node_system::NodeImage;
 use lote_types::model::{CONTAINERS_LABEL, HostCapacity, Machine, USER_LABEL, USERS_LABEL};
 use lote_types::protocol::files::LOGINS_LABEL;
 use lote_types::protocol::host::{PROTOCOL, PROTOCOL_LABEL};
@@ -25,6 +26,7 @@ pub fn built_in(config: &WorkerConfig, users: TaskUsers) -> Result<Vec<(String, 
     labels.push(machine.label());
     labels.extend(HostCapacity::tasks_per_gpu_label(config.shares.gpus().tasks_per_gpu()));
     labels.push((CONTAINERS_LABEL.to_owned(), container::runtime_name()));
+    labels.extend(config.node_images.iter().map(NodeImage::label));
 
     labels.push((USERS_LABEL.to_owned(), users.name().to_owned()));
     if users == TaskUsers::Worker {

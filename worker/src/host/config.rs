@@ -45,6 +45,7 @@ impl WorkerConfig {
             task_users: None,
             serves_root: false,
             login_port: None,
+            node_images: Vec::new(),
             reserved_disk_bytes: 0,
             cache_bytes: None,
             chunk_folder: None,

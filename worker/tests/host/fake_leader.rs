@@ -63,6 +63,7 @@ pub fn start_task(command_line: &str) -> StartTask {
         max_retry_count: 0,
         wait_for_success: true,
         azure_route: None,
+        system: None,
     }
 }
 

@@ -547,7 +547,7 @@ fn render_pool_actors(group: &ActorGroup) -> Vec<String> {
 }
 
 fn render_node(node: &NodeDetails) -> String {
-    let mut lines = align_pairs(&[
+    let mut pairs = vec![
         ("node", plain_sentence(&node.node)),
         ("pool", one_line(&node.pool)),
         ("host", or_dash(node.host.as_ref())),
@@ -558,7 +558,12 @@ fn render_node(node: &NodeDetails) -> String {
         (piped::accepts_tasks_label(), node.takes_tasks.to_string()),
         ("slots", node.slots.to_string()),
         ("tasks run", node.tasks_run.to_string()),
-    ]);
+    ];
+    if node.system.is_some() || stdout_is_terminal() {
+        pairs.push(("system", one_line(&wording::system(node.system.as_ref()))));
+    }
+
+    let mut lines = align_pairs(&pairs);
     lines.extend(node.failure.as_deref().map(plain_sentence));
     for error in node.errors.iter().filter(|error| Some(*error) != node.failure.as_ref()) {
         lines.push(format!("error: {}", one_line(error)));

@@ -45,7 +45,7 @@ impl NodeSetupOptions {
     pub fn add_to_new_pool(&self, pool: &mut Value) -> anyhow::Result<()> {
         self.add_packages(pool)?;
         if let Some(command) = &self.start {
-            pool["startTask"] = azure_pool::start_task(command);
+            pool["startTask"] = azure_pool::start_task_with_command(pool, command);
         }
         if let Some(formula) = self.formula() {
             pool["enableAutoScale"] = json!(true);

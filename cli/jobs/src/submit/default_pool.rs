@@ -73,7 +73,7 @@ async fn create_first_pool(client: &Client, may_grow: bool) -> anyhow::Result<Va
         "files that are named on the command line are sent with the job"
     };
 
-    match client.post("/pools", &body).await {
+    match client.post(&azure_pool::creation_path(azure_pool::MACHINE_SYSTEM), &body).await {
         // A concurrent command has created the pool.
         Err(error) if error_code(&error) == "PoolExists" => {}
         result => {

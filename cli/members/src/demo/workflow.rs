@@ -109,7 +109,7 @@ async fn create_pool(client: &Client) -> anyhow::Result<()> {
         "applicationPackageReferences": [{ "applicationId": APPLICATION }],
     });
     azure_pool::set_cores(&mut pool, CORES_PER_WORKER);
-    client.post("/pools", &pool).await?;
+    client.post(&azure_pool::creation_path(azure_pool::MACHINE_SYSTEM), &pool).await?;
 
     outln!("    The pool `{POOL}` has a node on each worker, which installs the package.");
     Ok(())

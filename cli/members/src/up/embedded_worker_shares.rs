@@ -114,6 +114,7 @@ impl WorkerTemplate<'_> {
         config.serves_root = true;
         config.step_ports = self.settings.step_ports;
         config.login_port = self.settings.node_users;
+        config.node_images = self.settings.node_images.clone();
         config.kept_logs = self.settings.kept_logs.clone();
         config.listen = vec![multiaddr(&self.p2p_bind.ip().to_string(), 0)];
         if let Some(host) = &self.host {

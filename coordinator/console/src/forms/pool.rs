@@ -3,9 +3,11 @@
 use super::{FormValues, TextField, packages};
 use crate::PageRequest;
 use crate::page_url::link;
-use lote_api::azure_pool;
+use actix_web::http::header::HeaderMap;
+use lote_api::azure_pool::{self, MACHINE_SYSTEM, SYSTEM_PARAMETER};
 use lote_coordinator::api::batch::errors::Error;
 use lote_coordinator::api::batch::operations::Operation;
+use lote_coordinator::api::batch::request_context::Query;
 use lote_core::scheduling::GIVES_WAY_METADATA;
 use lote_types::parse::shell;
 use maud::{Markup, html};
@@ -111,6 +113,7 @@ pub async fn create(
     }
     pool["applicationPackageReferences"] = azure_pool::package_references(&packages::parse(values));
 
-    request.perform(Operation::PoolAdd, &[], &pool).await?;
+    let query = Query::parse(&format!("{SYSTEM_PARAMETER}={MACHINE_SYSTEM}"));
+    request.perform_with(Operation::PoolAdd, &[], &pool, (query, &HeaderMap::new())).await?;
     Ok(Some(link(&["pools", &id])))
 }

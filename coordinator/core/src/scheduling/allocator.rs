@@ -133,9 +133,19 @@ fn target(pool: &PoolRecord, dedicated: bool) -> u32 {
     if dedicated { pool.spec.target_dedicated } else { pool.spec.target_low_priority }
 }
 
-/// Whether the host's worker is new enough for the pool's nodes.
+/// Whether the host's worker is new enough for the pool's nodes, and has the image that they need.
 fn supports_pool(cluster: &Cluster, host: HostKey, pool: &PoolRecord) -> bool {
-    !pool.spec.uses_azure_names || cluster.host_speaks(host, AZURE_NAMES_PROTOCOL)
+    let is_new_enough =
+        !pool.spec.uses_azure_names || cluster.host_speaks(host, AZURE_NAMES_PROTOCOL);
+    is_new_enough && !cluster.lacks_image(host, pool.key)
+}
+
+fn explain_missing_image(cluster: &Cluster, pool: &PoolRecord) -> Option<String> {
+    let system = cluster.unoffered_system(pool)?;
+    Some(format!(
+        "no worker offers the system `{system}`; start `lote up` or `lote worker` with \
+         `--node-image '{system}=IMAGE'` (see `lote docs node-systems`)"
+    ))
 }
 
 /// Returns each worker's free capacity for more nodes; zero if not even the smallest node fits.
@@ -172,6 +182,9 @@ pub fn explain_no_capacity(cluster: &Cluster, pool: &PoolRecord) -> Option<Strin
     if !is_growing {
         return None;
     }
+    if let Some(reason) = explain_missing_image(cluster, pool) {
+        return Some(reason);
+    }
 
     let mut with_room = allocator.free_capacity(cluster);
     with_room.retain(|_, free| free.fits(size));
@@ -179,10 +192,13 @@ pub fn explain_no_capacity(cluster: &Cluster, pool: &PoolRecord) -> Option<Strin
         return None;
     }
     if !with_room.is_empty() {
-        return Some(
-            "the workers that have room are too old for a pool of `lote azure`; upgrade them"
-                .to_owned(),
-        );
+        return Some(match pool.spec.required_system() {
+            Some(system) => format!("the workers that have room offer no image for `{system}`"),
+            None => {
+                "the workers that have room are too old for a pool of `lote azure`; upgrade them"
+                    .to_owned()
+            }
+        });
     }
 
     let node = format!("a {}-core node with {} of memory", size.cores, Mib(size.memory_mib));
@@ -589,10 +605,10 @@ impl Allocator {
 
         let is_timed_out = resize_deadline(pool).is_some_and(|at| at <= now);
         is_timed_out.then(|| {
-            (
-                "AllocationTimedout",
-                "not enough capacity became free before the resize timed out".to_owned(),
-            )
+            let reason = explain_missing_image(cluster, pool).unwrap_or_else(|| {
+                "not enough capacity became free before the resize timed out".to_owned()
+            });
+            ("AllocationTimedout", reason)
         })
     }
 }

@@ -20,10 +20,11 @@ use super::reply::{CommandOutcome, MembershipCode as Code, Refusal, RefusalCode,
 use super::stored_message::StoredMessage;
 use super::{keys, versions};
 use lote_types::build_name;
+use lote_types::model::node_system::SystemChoice;
 use lote_types::model::{FaultRules, Timestamp};
 use lote_types::protocol::build_report::BuildReport;
 use lote_types::protocol::codec;
-use lote_types::spec::JobSpec;
+use lote_types::spec::{JobSpec, PoolSpec};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::fmt;
@@ -65,6 +66,7 @@ impl ClusterVersion {
     /// A snapshot says which of its files came from rounds of `--sync`.
     /// A pool's new identity opens the account's blob containers.
     /// A job keeps the container that was granted for `--store`.
+    /// Nodes can have an operating system of their own.
     pub const V14: ClusterVersion = ClusterVersion(14);
     /// The version of the simulated [next build](play_next_build). Tests recognise it by its
     /// behaviour: ETags go up by two, and it has one extra command.
@@ -281,8 +283,8 @@ impl Action {
 
     fn own_since(&self) -> ClusterVersion {
         match self {
-            Action::PoolAdd { spec } if spec.uses_azure_names => ClusterVersion::V14,
-            Action::ScheduleAdd { spec } if spec.job.uses_azure_names => ClusterVersion::V14,
+            Action::PoolAdd { spec } if pool_needs_v14(spec) => ClusterVersion::V14,
+            Action::ScheduleAdd { spec } if needs_v14(&spec.job) => ClusterVersion::V14,
             Action::JobAdd { spec } if needs_v14(spec) => ClusterVersion::V14,
             Action::JobsMake { jobs } | Action::JobsCheck { jobs }
                 if jobs.iter().any(|job| needs_v14(&job.spec)) =>
@@ -491,7 +493,13 @@ fn needs_v13(job: &JobSpec) -> bool {
 }
 
 fn needs_v14(job: &JobSpec) -> bool {
-    job.uses_azure_names || job.store.is_some()
+    job.uses_azure_names
+        || job.store.is_some()
+        || job.auto_pool.as_ref().is_some_and(|auto_pool| pool_needs_v14(&auto_pool.pool))
+}
+
+fn pool_needs_v14(pool: &PoolSpec) -> bool {
+    pool.uses_azure_names || pool.system != SystemChoice::Machine
 }
 
 fn has_process(tasks: &[TaskAdd]) -> bool {

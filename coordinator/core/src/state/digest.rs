@@ -250,6 +250,9 @@ impl DigestWriter {
         if let Some(renewal) = node.transition {
             self.add(renewal);
         }
+        if let Some(system) = &node.system {
+            self.add(system);
+        }
     }
 
     fn add_job(&mut self, job: &IndexedJob) {

@@ -38,6 +38,7 @@ use super::records::{
 use super::tasks::arrays::Arrays;
 use super::tasks::task_set::TaskBitSet;
 use super::versions::rows::{JobRows, PoolRows};
+use lote_types::model::node_system::NodeSystem;
 use lote_types::model::{
     ApplicationId, DeallocationOption, HostHealth, HostKey, HostSurvey, JobId, JobKey, JobState,
     MachineLoad, NodeKey, NodeState, PoolId, PoolKey, ScheduleId, ScheduleKey, TaskKey, Timestamp,
@@ -247,6 +248,8 @@ pub(super) struct IndexedNode {
     pub subtasks: BTreeSet<TaskKey>,
     /// The node's progress in a reimage, reboot, preemption or deallocation, if any.
     pub transition: Option<NodeTransition>,
+    /// The node's own operating system, if it has one.
+    pub system: Option<Box<NodeSystem>>,
     /// Millicores of the node that one slot represents; derived from its pool.
     pub millicores_per_slot: u32,
 }
@@ -527,6 +530,7 @@ impl IndexedNode {
             open_chores: BTreeSet::new(),
             subtasks: BTreeSet::new(),
             transition: None,
+            system: None,
             millicores_per_slot: 0,
         }
     }

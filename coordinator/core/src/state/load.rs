@@ -21,6 +21,7 @@ use super::records::{ApplicationRecord, ChoreRecord, GangRecord, NodeRecord, Sub
 use super::tasks::arrays::{ArrayRecord, ArraySegmentRecord};
 use super::versions::load::ReleasedRecords;
 use super::{Cluster, cluster_version, spec_rows};
+use lote_types::model::node_system::NodeSystem;
 use lote_types::model::{
     AccountId, HostKey, JobKey, NodeKey, PoolKey, RemoteName, TaskId, TaskKey, Timestamp, Usage,
 };
@@ -126,6 +127,7 @@ struct PendingPools {
     records: Vec<IndexedPool>,
     scaling: BTreeMap<PoolKey, AutoscaleState>,
     renewals: Vec<(NodeKey, NodeTransition)>,
+    systems: Vec<(NodeKey, NodeSystem)>,
 }
 
 #[derive(Default)]
@@ -391,6 +393,7 @@ impl Cluster {
             (20, []) => self.resource_accounting.last_released_job = Some(row.decode()?),
             (21, []) => self.element_numbers.counter = row.decode()?,
             (22, []) => self.last_job_before_lending = Some(row.decode()?),
+            (30, _) => pools.systems.push((NodeKey(row.number()?), row.decode()?)),
             _ => return Err(row.error("the type of the record is unknown")),
         }
 
@@ -414,6 +417,11 @@ impl Cluster {
                 ))
             };
             self.nodes.get_mut(key).ok_or_else(missing)?.transition = Some(renewal);
+        }
+        for (key, system) in pools.systems {
+            let missing =
+                || LoadError::Inconsistent(format!("node {key} has a system, but does not exist"));
+            self.nodes.get_mut(key).ok_or_else(missing)?.system = Some(Box::new(system));
         }
 
         for node in self.nodes.values().map(|node| node.record.key).collect::<Vec<_>>() {

@@ -6,6 +6,7 @@ pub(super) mod blocked_workers;
 pub(super) mod hosts;
 pub(super) mod node_changes;
 pub(super) mod node_preemption;
+mod node_systems;
 pub(super) mod nodes;
 pub mod per_machine_pools;
 mod prefetch;

@@ -7,6 +7,7 @@ mod files;
 mod jobs;
 mod node_access;
 mod nodes;
+mod pool_systems;
 mod pools;
 mod schedules;
 mod tasks;

@@ -51,10 +51,11 @@ pub enum ProblemKind {
     Backup,
     ReplacedCoordinator,
     StoppedRemote,
+    MixedSystems,
 }
 
 impl ProblemKind {
-    pub const ALL: [ProblemKind; 16] = [
+    pub const ALL: [ProblemKind; 17] = [
         ProblemKind::SilentCoordinator,
         ProblemKind::FullDisk,
         ProblemKind::FewVoters,
@@ -71,6 +72,7 @@ impl ProblemKind {
         ProblemKind::Backup,
         ProblemKind::ReplacedCoordinator,
         ProblemKind::StoppedRemote,
+        ProblemKind::MixedSystems,
     ];
 
     pub fn label(self) -> &'static str {
@@ -91,6 +93,7 @@ impl ProblemKind {
             ProblemKind::Backup => "backup",
             ProblemKind::ReplacedCoordinator => "replaced_coordinator",
             ProblemKind::StoppedRemote => "stopped_remote",
+            ProblemKind::MixedSystems => "mixed_systems",
         }
     }
 
@@ -155,6 +158,8 @@ struct HealthInputs {
     /// only summed, in `unusable_elsewhere`.
     unusable_nodes: Vec<(String, usize)>,
     unusable_elsewhere: usize,
+    /// The pools in which only some nodes have an operating system of their own.
+    mixed_pools: Vec<String>,
     /// Names of the workers whose nodes take no tasks for lack of disk space.
     full_disk_workers: Vec<String>,
     /// Names of the workers that do not answer, and are not lost yet.
@@ -310,6 +315,11 @@ fn gather_inputs(sources: &StatusSources, viewer: StatusViewer) -> HealthInputs 
                 .map(|pool| (pool.id.to_string(), failed_nodes(pool)))
                 .collect(),
             unusable_elsewhere: others.into_iter().map(failed_nodes).sum(),
+            mixed_pools: cluster
+                .all_pools()
+                .filter(|pool| is_visible(pool.account) && cluster.has_mixed_systems(pool))
+                .map(|pool| pool.id.to_string())
+                .collect(),
             unresponsive_workers: unresponsive_workers(cluster, now),
             full_disk_workers: full_disk_workers(cluster),
             overdue_reboots: overdue_reboots(cluster, now),

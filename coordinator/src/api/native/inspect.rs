@@ -565,6 +565,7 @@ fn node_summary(cluster: &Cluster, caller: &BatchCaller, node: &NodeRecord) -> N
         scheduling: node.scheduling.into(),
         takes_tasks: cluster.node_accepts(node.key),
         failure: node_failures::node_failure(cluster, caller, node),
+        system: cluster.node_system(node.key).cloned(),
     }
 }
 
@@ -583,6 +584,8 @@ fn describe_pool(cluster: &Cluster, pool: &PoolRecord) -> PoolDetails {
         target: pool.spec.target_dedicated.saturating_add(pool.spec.target_low_priority),
         resize_errors: pool.resize_errors.iter().map(format_resize_error).collect(),
         no_room: explain_no_capacity(cluster, pool),
+        required_system: pool.spec.required_system(),
+        lacks_image: cluster.unoffered_system(pool).is_some(),
         scaled_by_formula: formula_run(cluster, pool.key),
         tasks_ready: ready,
         group: None,
@@ -651,6 +654,7 @@ pub fn node_details(
         takes_tasks: cluster.node_accepts(node.key),
         scheduling: node.scheduling.into(),
         failure: node_failures::node_failure(cluster, caller, node),
+        system: cluster.node_system(node.key).cloned(),
         leaving: node.leaving.is_some() && !cluster.has_transition(node.key),
         errors: node
             .errors

@@ -21,7 +21,9 @@ pub(crate) fn node_failure(
             &format!("{pool} {}", node.id),
             caller.may_read_pools(cluster),
         );
-        return Some(format!("its start task failed: {detail}"));
+        let hint = failure.details.iter().find(|(name, _)| name == FailureInfo::HINT);
+        let hint = hint.map(|(_, hint)| format!(". {hint}")).unwrap_or_default();
+        return Some(format!("its start task failed: {detail}{hint}"));
     }
 
     let has_failed = [NodeState::StartTaskFailed, NodeState::Unusable].contains(&node.state);

@@ -87,6 +87,7 @@ async fn describe_partition(engine: &Engine, pool: PoolKey) -> Option<Partition>
             default_time_s: pool.spec.rules.default_time_s.map(u64::from),
             max_time_s: pool.spec.rules.max_time_s.map(u64::from),
             of_machines: pool.spec.follows_machines,
+            has_own_system: cluster.has_own_system(pool),
             takes_wide: pool.spec.takes_multi_node_tasks(),
             divides_ranks: pool.spec.follows_machines
                 && cluster.version() >= ClusterVersion::V12

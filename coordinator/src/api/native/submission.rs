@@ -7,6 +7,7 @@
 //! (`state/jobs/partial_submission.rs`).
 
 pub mod input_and_store;
+mod node_systems;
 pub(crate) mod remotes;
 mod resume;
 pub mod schedule;
@@ -136,6 +137,7 @@ pub async fn submit(
 
     let resumed = api.engine.read(|cluster| {
         remotes::check_submission(cluster, caller.account, submission, &specs.job)?;
+        node_systems::check(cluster, caller.account, submission, &specs.job)?;
         check_image(cluster, caller.account, submission, &specs.job)?;
         let resumes = submission.resumes.as_ref();
         resumes

@@ -154,6 +154,9 @@ impl EndCause {
 }
 
 impl FailureInfo {
+    /// The name of the detail that suggests a cause and a remedy.
+    pub const HINT: &str = "Hint";
+
     /// Why the cluster ended the task; `None` if the task failed in another way.
     pub fn end_cause(&self) -> Option<EndCause> {
         EndCause::from_failure(&self.code, &self.message)

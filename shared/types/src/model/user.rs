@@ -98,6 +98,17 @@ impl Person {
     }
 }
 
+impl UserIdentity {
+    /// Whether the task asks for an administrator's rights.
+    pub fn is_admin(&self) -> bool {
+        match self {
+            UserIdentity::AutoUser { elevation, .. } => *elevation == ElevationLevel::Admin,
+            UserIdentity::Account(account) => account.elevation == ElevationLevel::Admin,
+            _ => false,
+        }
+    }
+}
+
 impl Default for UserIdentity {
     fn default() -> Self {
         UserIdentity::AutoUser { scope: AutoUserScope::Pool, elevation: ElevationLevel::NonAdmin }

@@ -7,6 +7,7 @@
 
 use super::members::Member;
 use super::session::SessionResume;
+use crate::model::node_system::NodeSystem;
 use crate::model::{
     AccountId, AttemptOutcome, AttemptRef, BootId, BootReport, EnvironmentSetting, Grant,
     HookReport, HostCapacity, HostHealth, HostKey, HostSurvey, IdleQuestion, IdleReport,
@@ -113,6 +114,14 @@ pub struct NodeGrant {
     pub slots: u16,
     pub cores: u32,
     pub start_task: Option<StartTask>,
+}
+
+impl NodeGrant {
+    /// The node's own operating system, if it has one. It is sent as a part of the start task,
+    /// because only specs can gain members.
+    pub fn system(&self) -> Option<&NodeSystem> {
+        self.start_task.as_ref()?.system.as_deref()
+    }
 }
 
 /// Job data that is sent once per task chunk and shared by that job's tasks.

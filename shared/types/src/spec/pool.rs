@@ -2,6 +2,7 @@
 
 use super::is_default;
 use crate::model::azure_names::AzureRoute;
+use crate::model::node_system::{self, NodeSystem, SystemChoice};
 use crate::model::pool::CONTAINERS_METADATA;
 use crate::model::{
     Container, EnvironmentSetting, ExtraProperties, FillType, JobOrder, MetadataItem,
@@ -42,6 +43,9 @@ pub struct PoolSpec {
     pub rules: PoolRules,
     /// Whether a Linux host can serve the image. If not, a resize fails at once.
     pub image_servable: bool,
+    /// Whether nodes get the operating system that the pool names. Since cluster version 14.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub system: SystemChoice,
     #[serde(default, skip_serializing_if = "is_default")]
     pub start_task: Option<StartTask>,
     #[serde(default, skip_serializing_if = "is_default")]
@@ -75,6 +79,25 @@ impl PoolSpec {
         machine.is_some_and(|machine| !machine["containerConfiguration"].is_null())
     }
 
+    /// The operating system that the pool asks for; `None` if its nodes use the machine's own. The
+    /// tasks of a pool for containers bring their systems with them.
+    pub fn system_name(&self) -> Option<String> {
+        if self.system == SystemChoice::Machine
+            || self.follows_machines
+            || self.has_container_configuration()
+        {
+            return None;
+        }
+
+        let machine = self.others.get::<serde_json::Value>("virtualMachineConfiguration")?;
+        machine["nodeAgentSKUId"].as_str().map(node_system::system_name)
+    }
+
+    /// The system for which a worker needs an image to get nodes of this pool.
+    pub fn required_system(&self) -> Option<String> {
+        if self.system == SystemChoice::Required { self.system_name() } else { None }
+    }
+
     /// Whether the pool was given a managed identity.
     pub fn has_identity(&self) -> bool {
         let identity = self.others.get::<serde_json::Value>("identity").unwrap_or_default();
@@ -104,6 +127,7 @@ impl PoolSpec {
             uses_azure_names: false,
             rules: PoolRules::default(),
             image_servable: true,
+            system: SystemChoice::Machine,
             start_task: None,
             packages: Vec::new(),
             registries: Vec::new(),
@@ -146,5 +170,8 @@ pub struct StartTask {
     /// Only in messages to workers: set if the task reaches the cluster by Azure's host names.
     #[serde(default, skip_serializing_if = "is_default")]
     pub azure_route: Option<Box<AzureRoute>>,
+    /// Only in messages to workers: see [`crate::protocol::host::NodeGrant::system`].
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub system: Option<Box<NodeSystem>>,
 }
 stored_as_text!(StartTask);

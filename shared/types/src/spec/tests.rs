@@ -88,6 +88,7 @@ pub fn full_pool() -> PoolSpec {
         max_retry_count: -1,
         wait_for_success: true,
         azure_route: None,
+        system: None,
     };
     PoolSpec {
         display_name: Some("P".into()),

@@ -184,6 +184,7 @@ impl From<StartTask> for spec::StartTask {
             max_retry_count: task.max_retry_count,
             wait_for_success: task.wait_for_success,
             azure_route: None,
+            system: None,
         }
     }
 }

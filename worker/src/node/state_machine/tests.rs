@@ -42,6 +42,7 @@ fn start_task(max_retry_count: i32, wait_for_success: bool) -> Option<StartTask>
         max_retry_count,
         wait_for_success,
         azure_route: None,
+        system: None,
     })
 }
 

@@ -6,6 +6,8 @@ use lote_types::model::*;
 use lote_types::protocol::host::PROTOCOL_LABEL;
 use lote_types::spec::*;
 
+mod node_systems;
+
 struct Rig {
     w: World,
     allocator: Allocator,

@@ -25,9 +25,14 @@ pub(super) fn check_auto_pool_patch(
     };
 
     // Ignore passwords in the comparison: clients send back the spec that they read, which omits
-    // passwords.
+    // passwords. It also omits what the cluster has noted about the job's creation.
     let comparable = |other: &AutoPool| {
-        let pool = PoolSpec { id: auto_pool.pool.id.clone(), ..without_passwords(&other.pool) };
+        let pool = PoolSpec {
+            id: auto_pool.pool.id.clone(),
+            uses_azure_names: auto_pool.pool.uses_azure_names,
+            system: auto_pool.pool.system,
+            ..without_passwords(&other.pool)
+        };
         AutoPool { keep_alive: false, pool, ..other.clone() }
     };
     let changes_keep_alive = requested.keep_alive != auto_pool.keep_alive;

@@ -393,6 +393,7 @@ impl Cluster {
         // Cannot fail: the new node has the same host and pool as the old node.
         let _ = self.index_node(key);
         if transition == NodeTransition::Returning {
+            self.choose_system(context, key, old.system.as_deref());
             context.event(StateEvent::NodeGranted(key));
         }
     }

@@ -66,7 +66,7 @@ impl Cluster {
     }
 
     /// Places a waiting node on a host. Returns `Fenced` (outdated) if the node no longer waits,
-    /// its pool is being deleted, or the host is not joined or is draining.
+    /// its pool is being deleted, or the host is not joined, is draining or lacks the image.
     pub(in crate::state) fn return_node(
         &mut self,
         context: &mut ApplyContext,
@@ -75,13 +75,14 @@ impl Cluster {
     ) -> Reply {
         let fenced = || Refusal::new(RefusalCode::Fenced);
         let is_draining = self.is_draining(host_key);
+        let lacks_image = self.node(key).is_some_and(|node| self.lacks_image(host_key, node.pool));
         let node =
             self.nodes.get_mut(key).filter(|node| waits_for_host(node)).ok_or_else(fenced)?;
         let pool = self.pools.get(&node.record.pool);
         let is_joined =
             self.hosts.get(&host_key).is_some_and(|host| host.record.state == HostState::Joined);
         let is_active = pool.is_some_and(|pool| pool.record.state == PoolState::Active);
-        if !is_joined || !is_active || is_draining {
+        if !is_joined || !is_active || is_draining || lacks_image {
             return Err(fenced());
         }
 
@@ -98,6 +99,7 @@ impl Cluster {
         } else {
             self.clear_transition(context, key)
         }
+        self.choose_system(context, key, None);
         context.event(StateEvent::NodeGranted(key));
         Ok(CommandOutcome::Done)
     }

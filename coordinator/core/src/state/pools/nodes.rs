@@ -114,7 +114,9 @@ impl Cluster {
         dedicated: bool,
     ) -> Reply {
         let fenced = || Refusal::new(RefusalCode::Fenced);
-        let takes_node = !self.is_draining(host_key) && self.takes_nodes_of(host_key, pool_key);
+        let takes_node = !self.is_draining(host_key)
+            && self.takes_nodes_of(host_key, pool_key)
+            && !self.lacks_image(host_key, pool_key);
         let slots = self.is_per_machine_pool(pool_key).then(|| self.slots_on(host_key));
         let host = self.hosts.get_mut(&host_key).ok_or_else(fenced)?;
         let pool = self.pools.get_mut(&pool_key).ok_or_else(fenced)?;
@@ -160,6 +162,7 @@ impl Cluster {
         self.nodes.insert(key, IndexedNode::new(record));
         // Cannot fail: the host and the pool were found above.
         let _ = self.index_node(key);
+        self.choose_system(context, key, None);
 
         context.pools.insert(pool_key);
         context.event(StateEvent::NodeGranted(key));
@@ -316,6 +319,9 @@ impl Cluster {
 
         if node.transition.is_some() {
             context.delete(keys::renewal(key));
+        }
+        if node.system.is_some() {
+            context.delete(keys::node_system(key));
         }
         context.delete(keys::node(record.account, key));
 

@@ -259,6 +259,7 @@ pub fn start_task(object: &mut ValidatedObject) -> Result<Option<StartTask>, Err
         max_retry_count,
         wait_for_success: task.boolean("waitForSuccess").unwrap_or(true),
         azure_route: None,
+        system: None,
     }))
 }
 

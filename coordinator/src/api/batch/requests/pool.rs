@@ -105,6 +105,7 @@ pub fn spec(pool: &mut ValidatedObject, id: PoolId) -> Result<PoolSpec, Error> {
         job_order: job_order.unwrap_or(JobOrder::None),
         inter_node_communication: pool.boolean("enableInterNodeCommunication").unwrap_or(false),
         image_servable,
+        system: Default::default(),
         display_name: display_name(pool)?,
         start_task: start_task(pool)?,
         packages,

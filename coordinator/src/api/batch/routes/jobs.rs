@@ -102,6 +102,7 @@ pub(super) fn job_id_in_path(call: &BatchCall) -> Result<JobId, Error> {
 pub async fn add(call: &BatchCall<'_>) -> Result<BatchResponse, Error> {
     let mut spec = requests::add(&call.body)?;
     authorize_new_job(&call.who, &mut spec)?;
+    super::pool_systems::choose_for_auto_pool(call, &mut spec);
     if call.uses_azure_names() {
         spec.enable_azure_names();
     }

@@ -20,6 +20,11 @@ async fn read_node(call: &BatchCall<'_>) -> Result<NodeView, Error> {
 /// Returns a node that allows logins, and the port of its SSH server.
 async fn node_with_logins(call: &BatchCall<'_>) -> Result<(NodeView, u16), Error> {
     let node = read_node(call).await?;
+    if call.api.engine.read(|cluster| cluster.node_system(node.record.key).is_some()) {
+        return Err(Error::new(Code::OperationNotValidOnNode)
+            .because("Users cannot log in to a node that has its own operating system."));
+    }
+
     let logins_disabled = || {
         Error::new(Code::OperationNotValidOnNode).because(
             "Logging in to this node is disabled, because its worker was started without \

@@ -104,6 +104,7 @@ fn url(call: &BatchCall, id: &str) -> String {
 pub async fn add(call: &BatchCall<'_>) -> Result<BatchResponse, Error> {
     let mut spec = requests::add(&call.body)?;
     spec.uses_azure_names = call.uses_azure_names();
+    spec.system = super::pool_systems::choose(call)?;
     certificates::check_references(call, &spec.others).await?;
     let pool_url = url(call, spec.id.as_str());
     let outcome = call.propose(Action::PoolAdd { spec: Box::new(spec) }).await?;

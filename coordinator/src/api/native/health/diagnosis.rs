@@ -306,6 +306,14 @@ impl Diagnosis<'_> {
             self.report(ProblemKind::UnusableNodes, false, text);
         }
 
+        for pool in &inputs.mixed_pools {
+            let text = format!(
+                "only some nodes of pool {pool} have their own operating system; give all workers \
+                 the same --node-image, and then use `lote node reimage` on the other nodes"
+            );
+            self.report(ProblemKind::MixedSystems, false, text);
+        }
+
         for (pool, nodes) in &inputs.unusable_nodes {
             let text = format!(
                 "{nodes} of the nodes of pool {pool} cannot be used (see `lote node list {pool}`)"

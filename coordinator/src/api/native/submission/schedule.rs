@@ -94,6 +94,7 @@ pub async fn submit(
         // the job.
         job.request =
             job.request.as_deref().map(|resources| cluster.read_request(resources)).transpose()?;
+        super::node_systems::check(cluster, caller.account, &request.job, &job)?;
         check_image(cluster, caller.account, &request.job, &job)
     })?;
 

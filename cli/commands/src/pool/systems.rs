@@ -1,0 +1,52 @@
+//! `lote pool create --os`, and how the operating systems of a pool's nodes are shown.
+
+use anyhow::ensure;
+use lote_api::inspect_pool_and_node::PoolDetails;
+use lote_api::status::{self, ClusterStatus};
+use lote_api::wording;
+use lote_client::Client;
+use lote_types::model::node_system::system_name;
+use std::collections::BTreeSet;
+
+/// The first cluster version in which nodes can have their own system.
+const CLUSTER_VERSION_MIN: u32 = 14;
+
+pub(super) fn parse_name(text: &str) -> Result<String, &'static str> {
+    let name = system_name(text);
+    if name.is_empty() || name.contains(['=', ':', '/', ',']) {
+        return Err("expected the name of a system, such as 'ubuntu 22.04'; its image is chosen \
+                    with the worker's --node-image");
+    }
+    Ok(name)
+}
+
+/// An older coordinator would ignore `--os`, and run the start task on the machine itself.
+pub(super) async fn check_cluster_version(client: &Client) -> anyhow::Result<()> {
+    let status: ClusterStatus = client.fetch(status::PATH).await?;
+    ensure!(
+        status.version.is_some_and(|version| version.current.cluster >= CLUSTER_VERSION_MIN),
+        "--os needs cluster version {CLUSTER_VERSION_MIN}; `lote upgrade status` shows what \
+         prevents the upgrade"
+    );
+    Ok(())
+}
+
+/// Says that the pool waits for a worker with its image, if it does.
+pub(super) fn missing_image(pool: &PoolDetails) -> Option<&str> {
+    if pool.lacks_image { pool.no_room.as_deref() } else { None }
+}
+
+pub(super) fn has_own(pool: &PoolDetails) -> bool {
+    pool.required_system.is_some() || pool.nodes.iter().any(|node| node.system.is_some())
+}
+
+/// Lists the different systems of the pool's nodes.
+pub(super) fn describe(pool: &PoolDetails) -> String {
+    if pool.nodes.is_empty() {
+        return pool.required_system.clone().unwrap_or_else(|| "-".to_owned());
+    }
+
+    let systems: BTreeSet<String> =
+        pool.nodes.iter().map(|node| wording::system(node.system.as_ref())).collect();
+    Vec::from_iter(systems).join(", ")
+}

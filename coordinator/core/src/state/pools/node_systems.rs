@@ -1,0 +1,75 @@
+//! Decides which operating system a node gets.
+//!
+//! The decision is made when the node is placed on a host, and is stored with the node. So a worker
+//! that restarts with other images changes none of its nodes until they are reimaged.
+
+use crate::state::apply_context::ApplyContext;
+use crate::state::cluster::Cluster;
+use crate::state::keys;
+use crate::state::records::{HostState, PoolRecord};
+use lote_types::model::node_system::{NodeSystem, SystemChoice};
+use lote_types::model::{HostKey, NodeKey, PoolKey};
+
+impl Cluster {
+    /// The node's own system; `None` if it uses the machine's.
+    pub fn node_system(&self, node: NodeKey) -> Option<&NodeSystem> {
+        self.nodes.get(node)?.system.as_deref()
+    }
+
+    /// Whether a task of this pool may run in a system other than its machine's.
+    pub fn has_own_system(&self, pool: &PoolRecord) -> bool {
+        pool.spec.required_system().is_some() || self.has_node_with_system(pool)
+    }
+
+    /// Whether some nodes of the pool have a system of their own, and others use their machine's.
+    pub fn has_mixed_systems(&self, pool: &PoolRecord) -> bool {
+        let uses_machine = |node| self.node_system(node).is_none() && !self.has_no_host(node);
+        self.has_node_with_system(pool)
+            && self.nodes_of(pool.key, None).any(|node| uses_machine(node.key))
+    }
+
+    fn has_node_with_system(&self, pool: &PoolRecord) -> bool {
+        pool.spec.system != SystemChoice::Machine
+            && self.nodes_of(pool.key, None).any(|node| self.node_system(node.key).is_some())
+    }
+
+    /// The system that the pool requires, if no connected worker offers an image for it.
+    pub fn unoffered_system(&self, pool: &PoolRecord) -> Option<String> {
+        let name = pool.spec.required_system()?;
+        let mut joined = self.hosts().filter(|host| host.state == HostState::Joined);
+        let is_offered = joined.any(|host| host.capacity.offered_system(&name).is_some());
+        (!is_offered).then_some(name)
+    }
+
+    /// Whether the pool requires a system for which the host has no image.
+    pub(crate) fn lacks_image(&self, host: HostKey, pool: PoolKey) -> bool {
+        self.pool(pool).is_some_and(|pool| pool.spec.required_system().is_some())
+            && self.offered_system(host, pool).is_none()
+    }
+
+    fn offered_system(&self, host: HostKey, pool: PoolKey) -> Option<NodeSystem> {
+        let name = self.pool(pool)?.spec.system_name()?;
+        self.host(host)?.capacity.offered_system(&name)
+    }
+
+    /// Records the system of a node that has just been placed on its host. A reimaged node cannot
+    /// move, so it gets its `previous` system again if the host has withdrawn a required image.
+    pub(super) fn choose_system(
+        &mut self,
+        context: &mut ApplyContext,
+        key: NodeKey,
+        previous: Option<&NodeSystem>,
+    ) {
+        let Some(node) = self.node(key) else { return };
+        let system = if self.lacks_image(node.host, node.pool) {
+            previous.cloned()
+        } else {
+            self.offered_system(node.host, node.pool)
+        };
+
+        if let (Some(system), Some(node)) = (system, self.nodes.get_mut(key)) {
+            context.put(keys::node_system(key), &system);
+            node.system = Some(Box::new(system));
+        }
+    }
+}
