@@ -10,6 +10,7 @@ pub mod free_disk_space;
 pub mod journal;
 pub mod prefetch;
 pub mod retention;
+mod root_runs;
 pub mod start_task;
 pub mod state_machine;
 

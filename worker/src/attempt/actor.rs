@@ -15,6 +15,7 @@ mod launching;
 mod log_ends;
 mod preparing;
 mod reserve_resources;
+mod shares;
 mod slurm;
 mod snapshot;
 mod variables;

@@ -25,7 +25,7 @@ use lote_keeper::MARKER;
 use lote_types::model::{Container, FailureInfo, Mount, MountSource, NO_RUNTIME};
 pub(super) use options::has_host_network;
 use options::{HostTraits, confine, split_and_expand, take_options};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{File, OpenOptions};
 use std::io::{self, Read};
 use std::os::unix::fs::OpenOptionsExt;
@@ -132,6 +132,8 @@ pub struct ContainerPaths<'a> {
     pub boot: &'a str,
     /// The locations of the trusted CA lists; `None` if the cluster has no certificate to verify.
     pub authorities: Option<CaBundlePaths<'a>>,
+    /// The mount points of the pool's shares that the container may use.
+    pub shares: &'a BTreeSet<PathBuf>,
 }
 
 impl ContainerPaths<'_> {
@@ -274,6 +276,9 @@ pub fn command(
     if container.mounts.is_none() {
         volumes.extend(azure_paths::volume_options(&mounted, &paths.node.root, &options));
     }
+    if environment.contains_key("AZ_BATCH_NODE_MOUNTS_DIR") {
+        volumes.extend(share_options(runtime, paths.shares, &options));
+    }
     if let Some(shared) = environment.get_mut(SHARED_VARIABLE) {
         volumes.extend(["--volume".to_owned(), format!("{shared}:{SHARED_MOUNT_POINT}")]);
         SHARED_MOUNT_POINT.clone_into(shared);
@@ -289,6 +294,21 @@ pub fn command(
         }
     };
     Ok((command, environment))
+}
+
+/// Returns the options that mount `shares`, except where the user's own options mount something,
+/// because a runtime refuses two mounts at one path.
+fn share_options(
+    runtime: &Path,
+    shares: &BTreeSet<PathBuf>,
+    user_options: &[String],
+) -> Vec<String> {
+    let targets = azure_paths::mount_targets(user_options.to_vec());
+    shares
+        .iter()
+        .filter(|share| !targets.iter().any(|target| share.as_path() == Path::new(target)))
+        .map(|share| super::mounts::volume_option(share, HostTraits::detect(runtime).is_podman))
+        .collect()
 }
 
 /// Returns the command that runs `arguments` in the container of the coordination command.

@@ -4,14 +4,18 @@
 //! Every step runs under `catch_unwind`. After a panic the host drops all its actors and rebuilds
 //! them from the disk and the keeper. Running task processes are not affected.
 
+mod admin_start_task;
+
 use super::journal::NodeJournal;
 use super::retention::DirectoryName;
+use super::root_runs::RootRun;
 use super::state_machine::{NodeEffect, NodeMachine};
 use crate::attempt::actor::{
     AttemptActor, AttemptDone, AttemptInput, AttemptName, AttemptProgress, AttemptRecipients,
     AttemptSubject, ConfirmIdle, invalid_id_outcome, key,
 };
 use crate::attempt::assigned_attempt::AssignedAttempt;
+use crate::attempt::mounts;
 use crate::attempt::packages::eviction::PackagesInUse;
 use crate::attempt::packages::write_protection;
 use crate::attempt::state_machine::{AttemptEvent, ProcessEnd};
@@ -116,6 +120,8 @@ pub struct NodeActor {
     attempts: BTreeMap<AttemptRef, Addr<AttemptActor>>,
     packages: PackagesInUse,
     start_task_actor: Option<(u32, Addr<AttemptActor>)>,
+    /// Set while the start task runs as the machine's root.
+    root_run: Option<RootRun<'static>>,
     signals: mpsc::UnboundedSender<NodeExit>,
     roots: ServedNodes,
     packs: Arc<Packs>,
@@ -155,6 +161,7 @@ impl NodeActor {
             attempts: BTreeMap::new(),
             packages: PackagesInUse::default(),
             start_task_actor: None,
+            root_run: None,
             signals,
             roots,
             log: NodeLog::default(),
@@ -302,6 +309,8 @@ impl NodeActor {
 
     fn run_start_task(&mut self, run: u32, ctx: &mut Context<Self>) {
         let Some(task) = self.context.grant.start_task.clone() else { return };
+        self.begin_root_run();
+
         let subject = AttemptSubject::Start { task: Box::new(task), run };
         let parent = AttemptRecipients::from_address(&ctx.address());
         let host = Arc::clone(&self.host);
@@ -524,8 +533,16 @@ impl NodeActor {
         );
     }
 
-    /// Checks the free space on the node's disk. One task can fill the disk between two periodic
-    /// checks, so this also runs before any step that may start another task.
+    /// Checks the node's shares and its disk. Either can fail between two periodic checks, so this
+    /// also runs before any step that may start another task.
+    fn check_storage(&mut self, ctx: &mut Context<Self>) {
+        if mounts::has_shares(&self.context.grant) {
+            let check = mounts::check_links(&self.context.layout.root, &self.context.grant);
+            self.step(ctx, |machine, now| machine.on_shares(now, check));
+        }
+        self.check_disk(ctx);
+    }
+
     fn check_disk(&mut self, ctx: &mut Context<Self>) {
         // A disk that cannot be measured does not count as full.
         if let Ok(disk) =
@@ -624,7 +641,7 @@ impl Actor for NodeActor {
         ctx.set_mailbox_capacity(4_096);
         let initial_effects = std::mem::take(&mut self.initial_effects);
         self.step(ctx, |_, _| initial_effects);
-        ctx.run_interval(DISK_CHECK_INTERVAL, Self::check_disk);
+        ctx.run_interval(DISK_CHECK_INTERVAL, Self::check_storage);
     }
 }
 
@@ -635,7 +652,7 @@ impl Handler<ToNode> for NodeActor {
         match message {
             ToNode::Leader(message) => {
                 match &message {
-                    LeaderMessage::Run(_) => self.check_disk(ctx),
+                    LeaderMessage::Run(_) => self.check_storage(ctx),
                     LeaderMessage::Grant(grant) => self.on_grant(NodeGrant::clone(grant)),
                     _ => {}
                 }
@@ -718,7 +735,7 @@ impl Handler<AttemptDone> for NodeActor {
                 self.attempts.remove(&attempt);
                 self.packages.release(attempt);
                 self.log.record_end(self.host.clock.now().time, attempt, &done.outcome);
-                self.check_disk(ctx);
+                self.check_storage(ctx);
 
                 if let Some(properties) = done.result {
                     self.step(ctx, |machine, now| {
@@ -740,7 +757,10 @@ impl Handler<AttemptDone> for NodeActor {
                     self.host
                         .send_to_keeper(KeeperRequest::End { key, grace_ms: self.host.grace_ms });
                 }
+
+                self.end_root_run();
                 self.step(ctx, |machine, now| machine.on_start_task_ended(now, done.outcome));
+                self.poll_solo_turn(ctx);
             }
         }
     }

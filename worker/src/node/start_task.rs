@@ -9,6 +9,8 @@ use lote_types::spec::StartTask;
 
 const BACK_OFF_FIRST_MS: u64 = 1_000;
 const BACK_OFF_MAX_MS: u64 = 60_000;
+const ROOT_WITHHELD_HINT: &str = "This start task asked for an administrator, but did not run as \
+                                  root. To install software, see `lote docs node-systems`";
 
 /// The decision after a run of the start task has ended.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -19,6 +21,26 @@ pub enum StartTaskVerdict {
     Again {
         delay_ms: u64,
     },
+    /// Run again once no other start task runs as root on the machine.
+    AgainAlone,
+}
+
+/// Whether root's rights may explain why a run has failed.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum RootAccess {
+    Unremarkable,
+    /// The task asked for an administrator, and ran as an ordinary user.
+    Withheld,
+    /// The task ran as the machine's root at the same time as another start task.
+    Contended,
+}
+
+/// The one extra run that a start task gets after it has collided with another.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum SoloRun {
+    Unused,
+    Awaited,
+    Used,
 }
 
 #[derive(Debug)]
@@ -28,6 +50,8 @@ pub struct StartTaskProgress {
     /// Counts all runs, whatever caused them, so that each run has its own key.
     pub run: u32,
     pub active: bool,
+    pub(crate) root_access: RootAccess,
+    pub(crate) solo_run: SoloRun,
 }
 
 impl StartTaskProgress {
@@ -42,11 +66,22 @@ impl StartTaskProgress {
             last_retry_time: None,
             result: None,
         };
-        StartTaskProgress { task, info, run: 0, active: false }
+        StartTaskProgress {
+            task,
+            info,
+            run: 0,
+            active: false,
+            root_access: RootAccess::Unremarkable,
+            solo_run: SoloRun::Unused,
+        }
     }
 
     /// Records the start of a run and returns its number.
     pub fn begin(&mut self, now: Timestamp) -> u32 {
+        if self.awaits_solo_run() {
+            self.solo_run = SoloRun::Used;
+        }
+
         self.run += 1;
         self.active = true;
         self.info.state = StartTaskState::Running;
@@ -64,6 +99,10 @@ impl StartTaskProgress {
         let (exit_code, failure) = match outcome {
             AttemptOutcome::Exited { exit_code: 0, .. } => (Some(0), None),
             AttemptOutcome::Exited { exit_code, .. } => {
+                if self.root_access == RootAccess::Contended && self.solo_run == SoloRun::Unused {
+                    self.solo_run = SoloRun::Awaited;
+                    return Some(StartTaskVerdict::AgainAlone);
+                }
                 if may_retry(self.task.max_retry_count, self.info.retry_count) {
                     let delay_ms = back_off_ms(self.info.retry_count);
                     self.info.retry_count += 1;
@@ -71,7 +110,12 @@ impl StartTaskProgress {
                     self.info.exit_code = Some(exit_code);
                     return Some(StartTaskVerdict::Again { delay_ms });
                 }
-                (Some(exit_code), Some(FailureInfo::exit_code(exit_code)))
+
+                let mut failure = FailureInfo::exit_code(exit_code);
+                if self.root_access == RootAccess::Withheld {
+                    failure = failure.with(FailureInfo::HINT, ROOT_WITHHELD_HINT);
+                }
+                (Some(exit_code), Some(failure))
             }
             // Failures that occur before the command starts are never retried.
             AttemptOutcome::NotStarted(failure) => (None, Some(*failure)),
@@ -107,6 +151,10 @@ impl StartTaskProgress {
         self.task.wait_for_success || self.info.failure.as_ref().is_some_and(lacks_mount)
     }
 
+    pub(crate) fn awaits_solo_run(&self) -> bool {
+        self.solo_run == SoloRun::Awaited
+    }
+
     pub fn is_completed(&self) -> bool {
         self.info.state == StartTaskState::Completed
     }
@@ -133,6 +181,7 @@ mod tests {
             max_retry_count: 0,
             wait_for_success: false,
             azure_route: None,
+            system: None,
         };
         for (code, bars) in [("BlobNotFound", false), (mounts::FAILURE_CODE, true)] {
             let mut start = StartTaskProgress::new(task.clone(), Timestamp(0));
@@ -143,6 +192,19 @@ mod tests {
                 (start.end(Timestamp(1), outcome), start.bars_tasks()),
                 (Some(StartTaskVerdict::Failed), bars)
             );
+        }
+    }
+
+    #[test]
+    fn a_collision_gives_one_more_run_and_counts_no_retry() {
+        let mut start = StartTaskProgress::new(StartTask::default(), Timestamp(0));
+        start.root_access = RootAccess::Contended;
+
+        for expected in [StartTaskVerdict::AgainAlone, StartTaskVerdict::Failed] {
+            start.begin(Timestamp(0));
+            let outcome = AttemptOutcome::Exited { exit_code: 100, upload: None };
+            assert_eq!(start.end(Timestamp(1), outcome), Some(expected));
+            assert_eq!(start.info.retry_count, 0);
         }
     }
 

@@ -28,6 +28,7 @@ mod owner_slots;
 mod reboot;
 mod startup;
 mod stopping;
+mod vanished_share;
 
 use crate::attempt::assigned_attempt::AssignedAttempt;
 use crate::machine::clock::HostTime;
@@ -316,7 +317,7 @@ impl NodeMachine {
             StartTaskVerdict::Again { delay_ms } => self.start_retry_ms = Some(now.ms + delay_ms),
             StartTaskVerdict::Succeeded => self.phase = NodePhase::Ready,
             StartTaskVerdict::Failed if blocks_tasks => self.phase = NodePhase::StartTaskFailed,
-            StartTaskVerdict::Failed => {}
+            StartTaskVerdict::Failed | StartTaskVerdict::AgainAlone => {}
         }
 
         if start.is_completed() {

@@ -125,7 +125,7 @@ impl AttemptActor {
             }
             AttemptOutcome::Exited { .. }
             | AttemptOutcome::SetupFailed(_)
-            | AttemptOutcome::NotStarted(_) => Some(std::mem::take(&mut self.failure_line)),
+            | AttemptOutcome::NotStarted(_) => Some(self.take_failure_line()),
             // For these outcomes the last line of output is not the cause, so report no text.
             AttemptOutcome::WallClock { .. }
             | AttemptOutcome::OverMemory { .. }

@@ -220,6 +220,7 @@ impl AttemptActor {
             (None, _) => container::ContainerRole::Alone,
         };
         let images = self.host.node_directory(&self.node.grant.node_id).join("images");
+        let shares = self.share_volumes()?;
         let paths = container::ContainerPaths {
             node: &self.node.layout,
             directories: &self.directories,
@@ -227,6 +228,7 @@ impl AttemptActor {
             id: &self.container_id_path(),
             label: &label,
             boot: &boot,
+            shares: &shares.mount_points,
             authorities: self
                 .trusted_authorities()
                 .map(|known| container::CaBundlePaths { known, images: &images }),

@@ -3,7 +3,7 @@
 
 use super::AttemptActor;
 use crate::attempt::state_machine::AttemptEvent;
-use crate::attempt::{directories, fetch, redirect_output, sent_files, unpack};
+use crate::attempt::{directories, fetch, mounts, redirect_output, sent_files, unpack};
 use crate::users::output_files;
 use actix::{ActorFutureExt, AsyncContext, Context, WrapFuture};
 use lote_types::model::{FailureInfo, ResourceFile};
@@ -91,11 +91,12 @@ impl AttemptActor {
             AttemptRole::Whole | AttemptRole::Application => std::mem::take(&mut common_files),
         };
 
-        let container_check = self.check_container();
+        let permitted =
+            self.check_container().and_then(|()| mounts::check_accounts(&self.node.grant));
         let has_tree = self.process().is_some_and(|process| process.has_tree);
         let work = async move {
-            if container_check.is_err() {
-                return Ok(container_check);
+            if permitted.is_err() {
+                return Ok(permitted);
             }
 
             let fetch = async |files: &[ResourceFile], destination: &Path| {

@@ -32,7 +32,7 @@ pub(super) fn volume_options(
 }
 
 /// The paths in the container at which these options mount something.
-fn mount_targets(mut options: Vec<String>) -> Vec<String> {
+pub(super) fn mount_targets(mut options: Vec<String>) -> Vec<String> {
     let mounts = take_options(&mut options, &["--mount"], |_| true);
     let tmpfs_mounts = take_options(&mut options, &["--tmpfs"], |_| true);
     let mut volumes = take_options(&mut options, &["--volume", "-v"], |_| true);

@@ -6,7 +6,7 @@
 
 use super::{NodeEffect, NodeMachine, RemovalState};
 use crate::machine::clock::HostTime;
-use crate::node::start_task::StartTaskProgress;
+use crate::node::start_task::{RootAccess, StartTaskProgress};
 use lote_types::model::{NodeError, TaskResult};
 use lote_types::protocol::host::{NodeGrant, NodePhase};
 
@@ -64,6 +64,27 @@ impl NodeMachine {
         let start_task = self.grant.start_task.take();
         self.grant = NodeGrant { start_task, ..grant };
         self.finish_step(now, Vec::new())
+    }
+
+    /// Notes how the start task's current run fared with root's rights. Call it before
+    /// [`NodeMachine::on_start_task_ended`].
+    pub(crate) fn note_root_access(&mut self, access: RootAccess) {
+        if let Some(start) = &mut self.start {
+            start.root_access = access;
+        }
+    }
+
+    /// Whether the start task waits to run again without other start tasks.
+    pub(crate) fn awaits_solo_run(&self) -> bool {
+        self.removal == RemovalState::No
+            && !self.is_ending()
+            && self.start.as_ref().is_some_and(StartTaskProgress::awaits_solo_run)
+    }
+
+    /// Starts that run.
+    pub(crate) fn on_solo_turn(&mut self, now: HostTime) -> Vec<NodeEffect> {
+        self.start_retry_ms = Some(now.ms);
+        self.on_time(now)
     }
 
     fn continue_startup(&mut self, now: HostTime) -> Vec<NodeEffect> {
