@@ -3,6 +3,7 @@
 //! Machines are checked at the same time, but each runs only one task of the doctor at once. So one
 //! free core is enough.
 
+pub mod cluster_status;
 mod gpu;
 mod machine_setup;
 mod memory_limit;

@@ -5,7 +5,7 @@ use anyhow::ensure;
 use lote_api::members::{self, MemberListing};
 use lote_api::partitions::{self, Partitions};
 use lote_api::states::MemberState;
-use lote_api::status::{self, ClusterStatus};
+use lote_api::status::{self, ClusterHealth, ClusterStatus};
 use lote_client::Client;
 use lote_jobs::submit::default_pool;
 use lote_types::model::PoolState;
@@ -19,6 +19,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 pub struct ClusterInventory {
     pub software: String,
+    pub health: ClusterHealth,
     pub machines: Vec<CheckedMachine>,
 }
 
@@ -107,7 +108,8 @@ pub async fn find(
             software: host.software,
         }
     };
-    Ok(ClusterInventory { software, machines: hosts.into_iter().map(describe).collect() })
+    let machines = hosts.into_iter().map(describe).collect();
+    Ok(ClusterInventory { software, health, machines })
 }
 
 /// A new `lote up` gets its pool here, as it would with its first job.

@@ -71,7 +71,7 @@ async fn run(arguments: &DoctorArguments) -> anyhow::Result<ExitCode> {
 
     let mut interrupts = Interrupts::listen()?;
     let mut checking = pin!(checks::run_all(&runner, &cluster.machines, arguments));
-    let findings = tokio::select! {
+    let mut findings = tokio::select! {
         findings = &mut checking => findings,
         code = interrupts.next() => {
             // Let the checks delete their jobs and folders, unless the user interrupts again.
@@ -83,6 +83,7 @@ async fn run(arguments: &DoctorArguments) -> anyhow::Result<ExitCode> {
             return Ok(ExitCode::from(code));
         }
     };
+    findings.extend(checks::cluster_status::check(&cluster.health, arguments));
 
     let report = DoctorReport::new(cluster.software, runner.client.person(), findings);
     output::print_result(

@@ -38,6 +38,7 @@ impl Topic {
 /// The checks, in the order of the report.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum DoctorCheck {
+    Status,
     Tasks,
     Worker,
     GpuUse,
@@ -65,6 +66,7 @@ pub enum DoctorCheck {
 impl DoctorCheck {
     fn name(self) -> &'static str {
         match self {
+            DoctorCheck::Status => "status",
             DoctorCheck::Tasks => "tasks",
             DoctorCheck::Worker => "worker",
             DoctorCheck::GpuUse => "gpu.use",

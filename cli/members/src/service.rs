@@ -4,6 +4,7 @@
 //! `--dry-run` only prints them. Each run starts from what it finds, so a second run completes an
 //! interrupted one. For other users, see `personal_queue`.
 
+mod backup_folder;
 mod check_and_join;
 mod environment_file;
 mod execute;

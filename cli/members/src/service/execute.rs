@@ -352,9 +352,7 @@ fn schedule_backups() -> anyhow::Result<()> {
 fn announce_backup_period() -> anyhow::Result<()> {
     const VARIABLE: &str = "LOTE_BACKUP_EVERY";
 
-    let timer = |property| system_tools::property(install_paths::BACKUP_TIMER, property);
-    let is_modified =
-        timer("FragmentPath")?.starts_with("/etc/") || !timer("DropInPaths")?.is_empty();
+    let is_modified = system_tools::is_modified(install_paths::BACKUP_TIMER)?;
     let path = Path::new(install_paths::BACKUP_SETTINGS);
     let mut text = system_tools::read_if_present(path)?.unwrap_or_default();
     if is_modified || text.contains(VARIABLE) {

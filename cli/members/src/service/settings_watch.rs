@@ -1,12 +1,13 @@
 //! Reports settings in `/etc/default` with which a service of this machine would not start again,
-//! and misspelt ones.
+//! misspelt ones, and a backup folder that cannot be written.
 //!
 //! Such a mistake shows only at the next restart, possibly weeks later. Only root can read the
 //! files, so the worker checks them, and `lote doctor` shows its findings.
 
-use super::{execute, install_paths};
+use super::{backup_folder, execute, install_paths};
 use crate::misspelt_settings;
 use lote_client::data_dir;
+use lote_shared::clock;
 use lote_terminal::note;
 use lote_types::model::{FaultSubject, MachineFault, MemberRole};
 use std::path::Path;
@@ -14,6 +15,8 @@ use std::time::{Duration, SystemTime};
 use tokio::sync::watch;
 
 const POLL_INTERVAL: Duration = Duration::from_secs(2);
+/// A mount or a server can close the folder at any time, so no change of a file shows that.
+const BACKUP_CHECK_INTERVAL: Duration = Duration::from_secs(30);
 
 /// Starts to watch the settings, if `worker_dir` is the folder of the worker's service. Must be
 /// called on a tokio runtime.
@@ -23,19 +26,38 @@ pub(crate) fn start(worker_dir: &Path) -> watch::Receiver<Vec<MachineFault>> {
     let service_dir = install_paths::member_dir(MemberRole::Worker).canonicalize();
     let is_service = service_dir.is_ok_and(|service_dir| service_dir == worker_dir);
     if is_service && rustix::process::geteuid().is_root() {
-        tokio::spawn(check_after_changes(faults));
+        tokio::spawn(keep_checking(faults));
     }
     receiver
 }
 
-async fn check_after_changes(faults: watch::Sender<Vec<MachineFault>>) {
+async fn keep_checking(faults: watch::Sender<Vec<MachineFault>>) {
     let mut checked = Vec::new();
+    let mut of_settings: Vec<MachineFault> = Vec::new();
+    let mut of_backup: Option<MachineFault> = None;
+    let mut backup_check_due = Duration::ZERO;
+
     while !faults.is_closed() {
         let files = settings_in_use();
         if files != checked {
             checked.clone_from(&files);
             let check = move || files.into_iter().flat_map(|(role, _)| check_role(role)).collect();
             let Ok(found) = tokio::task::spawn_blocking(check).await else { return };
+            of_settings = found;
+        }
+
+        // A repair shows at once.
+        if of_backup.is_some() || clock::monotonic() >= backup_check_due {
+            match tokio::task::spawn_blocking(backup_folder::check).await {
+                Ok(Ok(found)) => of_backup = found,
+                Ok(Err(error)) => note!("warning: could not check the backup folder: {error:#}"),
+                Err(_) => return,
+            }
+            backup_check_due = clock::monotonic() + BACKUP_CHECK_INTERVAL;
+        }
+
+        let found: Vec<MachineFault> = of_backup.iter().chain(&of_settings).cloned().collect();
+        if found != *faults.borrow() {
             faults.send_replace(found);
         }
         tokio::time::sleep(POLL_INTERVAL).await;

@@ -72,6 +72,12 @@ pub fn property(unit: &str, name: &str) -> anyhow::Result<String> {
     value.with_context(|| format!("could not ask systemd about {unit}"))
 }
 
+/// Whether the operator has replaced or overridden the unit.
+pub fn is_modified(unit: &str) -> anyhow::Result<bool> {
+    Ok(property(unit, "FragmentPath")?.starts_with("/etc/")
+        || !property(unit, "DropInPaths")?.is_empty())
+}
+
 pub fn main_pid(unit: &str) -> anyhow::Result<Option<i32>> {
     let pid = property(unit, "MainPID")?;
     let pid: i32 = pid

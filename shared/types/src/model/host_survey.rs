@@ -30,7 +30,7 @@ pub struct MachineFault {
     pub subject: FaultSubject,
     /// The cause and the remedy. Every user of the cluster may read it.
     pub message: String,
-    /// Whether the machine cannot run some tasks, so that the cluster is not healthy.
+    /// Whether the machine cannot run some tasks or its backup, so that the cluster is not healthy.
     pub is_fatal: bool,
 }
 
