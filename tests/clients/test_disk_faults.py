@@ -98,6 +98,24 @@ def test_a_runaway_log_costs_only_its_task(small_disk, gate, command):
     assert gate.waiting()
 
 
+@pytest.mark.parametrize("is_rerun", [False, True])
+def test_a_redirected_runaway_log_is_cut(small_disk, monkeypatch, is_rerun):
+    monkeypatch.setenv("LOTE_TASK_USERS", "worker")
+    small_disk.start()
+    log = small_disk.home / "loud.log"
+    if is_rerun:
+        log.write_text("the output of an earlier job\n")
+
+    monkeypatch.setenv("LOTE_DATA_DIR", str(small_disk.data_dir))
+    sbatch = [binary(), "slurm", "sbatch", "--wait", "--job-name=loud", f"--output={log}", "--wrap=echo first; yes"]
+    assert subprocess.run(sbatch, cwd=small_disk.home, timeout=90, check=False).returncode != 0
+
+    wait_for("the reason", lambda: "has filled the node's disk" in small_disk.lote("job", "failures", "loud"))
+    assert log.stat().st_size < 3 << 20
+    assert log.read_text().startswith("first\n") and "were removed here" in log.read_text()
+    small_disk.lote("submit", "--wait", "--shell", "true")
+
+
 def test_a_users_package_does_not_close_the_machine(small_disk, tmp_path):
     small_disk.start()
     job = with_a_job(small_disk)

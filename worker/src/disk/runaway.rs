@@ -8,6 +8,7 @@ use super::layout::TaskLayout;
 use super::space::{allocated_bytes, last_reserve_for, usage_by};
 use lote_shared::clock::files_ms;
 use lote_types::format::size;
+use lote_types::model::OutputTo;
 use parking_lot::Mutex;
 use rustix::fs::{CWD, Mode, OFlags, openat, statvfs};
 use std::fs::{self, File, Metadata};
@@ -47,7 +48,7 @@ pub(crate) struct WatchedTask {
     directories: TaskLayout,
     stage: PathBuf,
     /// The files outside `directories` to which the output is redirected.
-    redirected_logs: Vec<PathBuf>,
+    redirected_logs: OutputTo,
     since: SystemTime,
     /// Why the task has to stop.
     pub verdict: OnceLock<String>,
@@ -79,7 +80,7 @@ impl DiskWatch {
         &self,
         directories: TaskLayout,
         stage: PathBuf,
-        redirected_logs: Vec<PathBuf>,
+        redirected_logs: OutputTo,
     ) -> Arc<WatchedTask> {
         let task = Arc::new(WatchedTask {
             directories,
@@ -178,9 +179,9 @@ impl WatchedTask {
         in_folders.chain(self.redirected_on_disk().map(|(_, log)| bytes_of(&log))).sum()
     }
 
-    fn redirected_on_disk(&self) -> impl Iterator<Item = (&PathBuf, Metadata)> {
+    fn redirected_on_disk(&self) -> impl Iterator<Item = (&Path, Metadata)> {
         let device = fs::metadata(&self.directories.directory).ok().map(|folder| folder.dev());
-        let logs = self.redirected_logs.iter();
+        let logs = self.redirected_logs.paths().map(Path::new);
         logs.filter_map(|path| Some((path, fs::metadata(path).ok()?)))
             .filter(move |(_, log)| Some(log.dev()) == device)
     }
@@ -188,10 +189,11 @@ impl WatchedTask {
     /// Returns whether that has freed any space.
     fn cut_logs(&self) -> bool {
         let mut logs = vec![self.directories.stdout(), self.directories.stderr()];
-        // A file that is older than the attempt may hold more than its output.
+        // An older file to which the attempt appends holds more than its output.
         for (path, log) in self.redirected_on_disk() {
-            if log.created().is_ok_and(|created| created >= self.since) {
-                logs.push(path.clone());
+            let is_new = log.created().is_ok_and(|created| created >= self.since);
+            if is_new || !self.redirected_logs.append {
+                logs.push(path.to_owned());
             }
         }
 

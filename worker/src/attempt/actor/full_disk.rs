@@ -4,7 +4,7 @@ use super::{AttemptActor, DIAGNOSIS_TIMEOUT};
 use crate::attempt::state_machine::AttemptEvent;
 use crate::disk::runaway::WatchedTask;
 use actix::{ActorFutureExt, AsyncContext, Context, WrapFuture};
-use std::path::PathBuf;
+use lote_types::model::OutputTo;
 use std::sync::Arc;
 
 impl AttemptActor {
@@ -22,13 +22,12 @@ impl AttemptActor {
 
     /// The worker touches no path that another user has named. In a snapshot, the output counts as
     /// a part of the stage.
-    fn redirected_logs(&self) -> Vec<PathBuf> {
+    fn redirected_logs(&self) -> OutputTo {
         if !matches!(self.user, Ok(None)) || self.mounted().is_some() {
-            return Vec::new();
+            return OutputTo::default();
         }
 
-        let output = self.output_to().unwrap_or_default();
-        output.paths().map(PathBuf::from).collect()
+        self.output_to().unwrap_or_default()
     }
 
     /// Handles the end of a process that may have filled the disk.
