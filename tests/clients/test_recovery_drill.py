@@ -166,6 +166,44 @@ def test_a_lab_of_three_coordinators_is_restored_on_a_new_first_machine(systemd_
     assert "signing in also requires a worker" in node4.anna("sbatch --wrap true", 1)
 
 
+def test_the_last_of_three_coordinators_carries_on(systemd_lab, home_gate):  # noqa: F811
+    node1, node2, node3 = (systemd_lab.add_machine(f"node{number}", number) for number in (1, 2, 3))
+    node1.root(INSTALL)
+    for machine in (node2, node3):
+        machine.root(join_line(node1.root("lote service invite --trust")))
+        machine.root(f"{INSTALL} --join {node1.root('lote token create --role coordinator')}")
+    node1.root("lote status --wait")
+
+    files = [f"file{number:02}" for number in range(12)]
+    node1.root(f"mkdir /home/files; for name in {' '.join(files)}; do echo $name >/home/files/$name; done")
+    node1.root("lote storage cp /home/files lote:box")
+    submit(node3, "long", "--host node3")
+    wait_for("the job's start", lambda: runs(node3, "long"), 60)
+
+    node1.cut_power()
+    node2.cut_power()
+    stop, recover, start, verify = lines_of("docs/cluster.md", "lote recover")
+    recovered = node3.root(f"{stop}; {recover}")
+    verified = node3.root(f"{start}; {verify}", code=None)
+    print(recovered, verified, sep="\n")
+
+    # Which files had both of their copies on the lost machines is chance.
+    for name in files:
+        assert (f"box/{name}" in recovered) == (f"box/{name}" in verified)
+        if f"box/{name}" not in recovered:
+            assert node3.root(f"lote storage cp lote:box/{name} ./copy; cat copy").endswith(name)
+
+    fcntl.flock(home_gate, fcntl.LOCK_UN)
+    node3.anna("lote job wait long")
+    with promise(NOTHING_RUNS_TWICE):
+        assert len(runs(node3, "long")) == 1
+
+    node3.root("lote host remove --force node1; lote host remove --force node2; lote storage cp /home/files lote:box")
+    wait_until_healthy(node3)
+    node3.root(BACKUP)
+    assert members(node3) == ["coordinator/node3", "worker/node3"]
+
+
 def test_a_personal_queue_returns_after_a_crash_and_not_after_lote_down(systemd_lab, home_gate):  # noqa: F811
     desk = systemd_lab.add_machine("desk", 1)
     systemctl = "XDG_RUNTIME_DIR=/run/user/$(id -u) systemctl --user"

@@ -277,6 +277,24 @@ def test_a_lost_data_folder_is_restored_with_one_command(machines):
     assert first.backups() == [1]
 
 
+def test_a_lab_is_restored_from_a_backup_with_a_damaged_chunk(machines):
+    first, _ = machines
+    restore = "lote service restore /var/backups/lote"
+    first.root(INSTALL)
+    first.root("mkdir /run/files; cd /run/files; echo unlucky >thesis; echo intact >notes")
+    first.root(f"lote storage cp /run/files lote:box; {BACKUP}")
+    first.root("sed -i s/unlucky/damaged/ $(grep -rl unlucky /var/backups/lote/*/content)")
+    first.root("systemctl stop lote-coordinator.service; rm -r /var/lib/lote/coordinator")
+
+    refusal = first.root(restore, 1)
+    assert "box/thesis" in refusal and "--allow-lost-files" in refusal
+    assert "box/thesis" in first.root(f"{restore} --allow-lost-files")
+
+    assert first.root("lote storage cp lote:box/notes /run/notes; cat /run/notes").endswith("intact")
+    assert first.anna("lote run echo restored").endswith("restored")
+    wait_for("the name in the status", lambda: "box/thesis" in first.root("lote storage status"), 60)
+
+
 def test_a_failed_install_names_its_cause_and_the_next_one_completes_it(machines):
     first, _ = machines
     assert "no join token" in first.root(f"{INSTALL} --join nonsense", 1)

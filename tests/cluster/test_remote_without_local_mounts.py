@@ -27,3 +27,17 @@ def test_jobs_run_on_the_remote_and_notifications_in_the_folder(network, folder)
 
     notified = project / "notified"
     wait_for("the notification", lambda: notified.exists() and notified.read_text() == "workstation\n", 60)
+
+
+def test_the_refusal_of_a_snapshot_names_apparmors_setting(network, folder):
+    workstation = RemoteSite(network, folder).add_workstation()
+    workstation.user.write("project/input", "")
+
+    # Only Ubuntu's kernels have this setting, so the queue sees a stand-in for its folder.
+    workstation.user.write("kernel/apparmor_restrict_unprivileged_userns", "1\n")
+    workstation.run("mkdir kernel/random; cat /proc/sys/kernel/random/boot_id >kernel/random/boot_id")
+    workstation.run(START_QUEUE.replace("sh -ec '", "--mount sh -ec 'mount --bind kernel /proc/sys/kernel; "))
+
+    done = workstation.run("cd project; lote run --bring always true", check=False)
+    assert done.returncode != 0
+    assert "kernel.apparmor_restrict_unprivileged_userns is 1" in done.stderr
