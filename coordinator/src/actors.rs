@@ -17,6 +17,7 @@
 //! ones. Sessions propose their hosts' reports directly, not through the groups, so running tasks
 //! never notice a restart.
 
+mod age_time;
 pub mod autoscaler;
 mod azure_urls;
 mod cluster_supervisor;

@@ -14,9 +14,11 @@ mod lock_time;
 pub use lock_time::ReadBudget;
 
 use crate::audit;
-use crate::clock::monotonic;
+use crate::clock::{self, monotonic};
 use crate::leadership::Leadership;
+use crate::replication::{ClockStep, ClusterClock};
 use crate::sled_store::{self, RowStore};
+use lote_core::leader::LeaderTime;
 use lote_core::state::{
     Action, Cluster, ClusterVersion, Command, IdempotencyKey, LogStamp, Reply, StateEvent,
     WriteBatch, cluster_version, read_task_spec,
@@ -26,8 +28,8 @@ use lote_types::spec::TaskSpec;
 use parking_lot::RwLock;
 use std::collections::BTreeSet;
 use std::panic::Location;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, broadcast, mpsc, oneshot, watch};
 
@@ -109,6 +111,8 @@ struct EngineShared {
     is_at_newest: AtomicBool,
     store: Arc<dyn RowStore>,
     events: broadcast::Sender<Arc<Vec<StateEvent>>>,
+    /// Empty in an engine without replication.
+    cluster_clock: OnceLock<ClusterClock>,
 }
 
 /// Handle to the state; clone freely.
@@ -150,6 +154,7 @@ impl Engine {
             is_at_newest: AtomicBool::new(false),
             store,
             events,
+            cluster_clock: OnceLock::new(),
         };
         let queue_permits = Arc::new(Semaphore::new(QUEUE_BYTES_MAX));
         (Engine { shared: Arc::new(shared), requests, queue_permits, fence: None }, queue)
@@ -181,6 +186,33 @@ impl Engine {
         in_log: bool,
     ) -> Engine {
         Engine { fence: Some(TermFence { term, leadership, in_log }), ..self.clone() }
+    }
+
+    pub(crate) fn set_cluster_clock(&self, cluster_clock: ClusterClock) {
+        self.shared.cluster_clock.get_or_init(|| cluster_clock);
+    }
+
+    pub(crate) fn cluster_clock(&self) -> Option<&ClusterClock> {
+        self.shared.cluster_clock.get()
+    }
+
+    pub(crate) fn clock_step(&self) -> Option<ClockStep> {
+        self.cluster_clock()?.step()
+    }
+
+    /// The time by which the leader judges deadlines. After a step, the wall clock would make
+    /// commands due that the state still refuses.
+    pub(crate) fn now(&self) -> Timestamp {
+        self.cluster_clock().map_or_else(clock::wall, ClusterClock::now)
+    }
+
+    pub(crate) fn leader_time(&self) -> LeaderTime {
+        LeaderTime { time: self.now(), ..clock::now() }
+    }
+
+    /// The time for every deletion by age. Takes the state's lock.
+    pub(crate) fn age_time(&self) -> Timestamp {
+        self.read(Cluster::age_clock).min(clock::wall())
     }
 
     /// Makes a command durable on a quorum, waits until this member has applied it, and returns the

@@ -20,6 +20,7 @@ pub mod auth;
 mod background;
 pub mod chunks;
 pub mod clock;
+mod clock_steps;
 pub mod discovery;
 pub mod engine;
 pub mod folder_snapshots;

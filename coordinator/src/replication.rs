@@ -23,6 +23,7 @@
 mod apply;
 mod clock;
 mod clock_skew;
+mod cluster_clock;
 pub mod data_dir;
 mod driver;
 mod entry_payload;
@@ -52,6 +53,7 @@ pub use apply::state_machine::StateMachine;
 pub use clock::{ClockCore, SystemClocks, TimeReading, TimeSource};
 pub use clock_skew::OFF_MS as CLOCK_OFF_MS;
 pub use clock_skew::watch::ClusterClocks;
+pub(crate) use cluster_clock::{ClockStep, ClusterClock};
 pub use data_dir::disk_space::UploadSpaceCheck;
 pub use data_dir::disk_trait::{Disks, MachineDisks};
 pub use data_dir::log_store::LogStore;
@@ -262,5 +264,6 @@ pub async fn open_member_with_clock(
     let machine = Arc::new(EngineMachine::new(&engine, store));
     let time = Arc::new(clock::OffsetTime { time, offset_ms: machine.clock_offset_ms.clone() });
     let replica = Replica::start(config, start, network, machine, queue, time).await?;
+    engine.set_cluster_clock(replica.cluster_clock.clone());
     Ok((engine, replica))
 }

@@ -587,6 +587,7 @@ impl Packet {
                     LeaderMessage::Limits { .. } => "limits",
                     LeaderMessage::Clean { .. } => "clean",
                     LeaderMessage::Members { .. } => "members",
+                    LeaderMessage::AgeTime(_) => "age-time",
                     LeaderMessage::Trust(_) => "trust",
                     LeaderMessage::RebootMachine(_) => "reboot-machine",
                     LeaderMessage::Forget { .. } => "forget",

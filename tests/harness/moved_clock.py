@@ -6,6 +6,9 @@ import struct
 import subprocess
 from pathlib import Path
 
+HOUR = 3600
+DAY = 24 * HOUR
+
 SOURCE = """
 #define _GNU_SOURCE
 #include <dlfcn.h>
@@ -14,17 +17,18 @@ SOURCE = """
 #include <time.h>
 
 static int (*read_real_clock)(clockid_t, struct timespec *);
-static volatile long *slept_seconds;
+static volatile struct { long slept, stepped; } *seconds;
 
 __attribute__((constructor)) static void set_up(void) {
-    slept_seconds = mmap(0, sizeof(long), PROT_READ, MAP_SHARED, open(OFFSET_FILE, O_RDONLY | O_CLOEXEC), 0);
+    seconds = mmap(0, sizeof *seconds, PROT_READ, MAP_SHARED, open(OFFSET_FILE, O_RDONLY | O_CLOEXEC), 0);
     read_real_clock = dlsym(RTLD_NEXT, "clock_gettime");
 }
 
 int clock_gettime(clockid_t clock, struct timespec *time) {
     if (!read_real_clock) set_up();
     int result = read_real_clock(clock, time);
-    if (clock == CLOCK_REALTIME || clock == CLOCK_BOOTTIME) time->tv_sec += *slept_seconds;
+    if (clock == CLOCK_REALTIME || clock == CLOCK_BOOTTIME) time->tv_sec += seconds->slept;
+    if (clock == CLOCK_REALTIME) time->tv_sec += seconds->stepped;
     return result;
 }
 """
@@ -33,14 +37,25 @@ int clock_gettime(clockid_t clock, struct timespec *time) {
 class MovedClock:
     def __init__(self, folder: Path):
         self.offset_file = folder / "clock-offset"
-        self.offset_file.write_bytes(bytes(8))
+        self.offset_file.write_bytes(bytes(16))
+        self.slept = 0
+        self.stepped = 0
 
         library = folder / "clock.so"
         options = ["-shared", "-fPIC", f'-DOFFSET_FILE="{self.offset_file}"', "-o", str(library)]
         subprocess.run(["cc", *options, "-x", "c", "-", "-ldl"], input=SOURCE, text=True, check=True)
         self.variables = {"LD_PRELOAD": str(library)}
 
-    def suspend_until(self, day: int) -> None:
+    def suspend(self, seconds: int) -> None:
         """Moves the wall clock and `CLOCK_BOOTTIME`, but not the monotonic clock."""
+        self.slept += seconds
+        self._publish()
+
+    def step(self, seconds: int) -> None:
+        """Moves only the wall clock."""
+        self.stepped += seconds
+        self._publish()
+
+    def _publish(self) -> None:
         with self.offset_file.open("r+b") as file:
-            file.write(struct.pack("q", day * 24 * 3600))
+            file.write(struct.pack("qq", self.slept, self.stepped))

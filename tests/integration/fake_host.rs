@@ -322,6 +322,7 @@ impl FakeSession<'_> {
             LeaderMessage::WallClock { .. }
             | LeaderMessage::Limits { .. }
             | LeaderMessage::Clean { .. }
+            | LeaderMessage::AgeTime(_)
             | LeaderMessage::Trust(_)
             | LeaderMessage::RebootMachine(_)
             | LeaderMessage::Reboot { .. }

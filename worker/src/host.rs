@@ -228,7 +228,7 @@ impl HostLoop {
             let now = self.context.clock.now();
             let time = Timestamp(now.time.0.saturating_sub(now.ms.saturating_sub(started_ms)));
             let end = exit.map(|exit| self.process_end(&exit));
-            let started = HostTime { ms: started_ms, time };
+            let started = HostTime::new(started_ms, time);
             adopted.entry(node).or_default().push((name, Adopted { subject, started, end }));
         }
 

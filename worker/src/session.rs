@@ -24,8 +24,8 @@ use lote_shared::network::{
     SendHalf,
 };
 use lote_types::protocol::host::{
-    EndsRecorded, Greeting, Hello, HelloResponse, HostMessage, LeaderMessage, LeaderRedirect,
-    LeaseRenewal, SessionFrame, Welcome,
+    AGE_TIME_PROTOCOL, EndsRecorded, Greeting, Hello, HelloResponse, HostMessage, LeaderMessage,
+    LeaderRedirect, LeaseRenewal, SessionFrame, Welcome,
 };
 use lote_types::protocol::session;
 use lote_types::protocol::session::LeaseClock;
@@ -278,6 +278,9 @@ impl SessionTask {
         // The leader's lease timer starts at the host's `Hello` message, so the host can safely
         // start its first lease from that time too.
         self.renew_lease(&LeaseRenewal { sent_ms, lease_ms, now: welcome.now });
+        if welcome.protocol < AGE_TIME_PROTOCOL {
+            self.clock.set_age_time(welcome.now);
+        }
         *welcomed = true;
         self.send_event(SessionEvent::Welcome { welcome, restarted }).await?;
 
@@ -350,6 +353,7 @@ impl SessionTask {
                             self.home.set(peer, storage_endpoints);
                             self.home.set_coordinators(self.coordinators.peers());
                         }
+                        Some(LeaderMessage::AgeTime(time)) => self.clock.set_age_time(time),
                         Some(message) if is_new => {
                             self.send_event(SessionEvent::Message(message)).await?
                         }

@@ -141,6 +141,9 @@ pub const LONG_CLIENT_TESTS: &[&str] = &[
     "test_joblib_comparison.py",
     // These tests wait for leases, grace periods or time limits.
     "test_clock.py",
+    "test_clock_steps.py",
+    "test_disk_faults.py::test_a_redirected_runaway_log_is_cut",
+    "test_service.py::test_a_lab_is_restored_from_a_backup_with_a_damaged_chunk",
     "test_closed_output.py::test_a_command_does_its_work_without_a_reader[upkeep]",
     "test_notes_and_reasons.py::test_a_job_on_a_silent_machine_names_it",
     "test_coordinators.py::test_of_a_coordinator_and_its_copy_only_one_runs",

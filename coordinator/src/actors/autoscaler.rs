@@ -1,7 +1,6 @@
 //! Samples pools and evaluates their autoscale formulas when [`AutoscalePoller`] says that they are
 //! due, and proposes the results.
 
-use crate::clock;
 use crate::engine::{Engine, Unavailable};
 use lote_core::leader::scaling::{AutoscalePoller, POLL_INTERVAL_MS, sample_commands};
 use lote_core::state::autoscale::TaskSums;
@@ -30,7 +29,7 @@ pub async fn run(engine: Engine, mut stop: watch::Receiver<bool>) {
 }
 
 async fn run_round(engine: &Engine, scaling: &mut AutoscalePoller) -> Result<(), Unavailable> {
-    let mut due = engine.read(|cluster| scaling.poll(clock::wall(), cluster));
+    let mut due = engine.read(|cluster| scaling.poll(engine.now(), cluster));
     if due.count_all {
         // If the sample is not recorded, the history has a gap, which formulas can detect.
         sample_pools(engine, None).await?;
@@ -40,7 +39,7 @@ async fn run_round(engine: &Engine, scaling: &mut AutoscalePoller) -> Result<(),
         for pool in due.uncounted {
             sample_pools(engine, Some(pool)).await?;
         }
-        due = engine.read(|cluster| scaling.poll(clock::wall(), cluster));
+        due = engine.read(|cluster| scaling.poll(engine.now(), cluster));
     }
 
     for evaluation in due.formulas {

@@ -1,7 +1,6 @@
 //! Proposes the commands that are due ([`lote_core::leader::due_commands`]), then sleeps until the
 //! next deadline or event.
 
-use crate::clock;
 use crate::engine::Engine;
 use lote_core::leader::due_commands;
 use lote_core::state::Action;
@@ -34,14 +33,14 @@ pub async fn run(engine: Engine, mut stop: watch::Receiver<bool>) {
 
 fn next_sleep(engine: &Engine) -> Duration {
     let until_due_ms =
-        engine.read(due_commands::next_deadline).map(|deadline| deadline.since_ms(clock::wall()));
+        engine.read(due_commands::next_deadline).map(|deadline| deadline.since_ms(engine.now()));
     until_due_ms.map_or(SLEEP_MAX, |ms| Duration::from_millis(ms.max(1)).min(SLEEP_MAX))
 }
 
 /// Proposes all commands that are due. Returns whether any of them was accepted.
 async fn propose_due(engine: &Engine) -> bool {
     let mut made_progress = false;
-    for (account, action) in engine.read(|cluster| due_commands::commands(clock::wall(), cluster)) {
+    for (account, action) in engine.read(|cluster| due_commands::commands(engine.now(), cluster)) {
         if matches!(action, Action::Continue { .. }) {
             engine.caught_up().await;
         }

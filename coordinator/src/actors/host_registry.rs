@@ -9,7 +9,6 @@ use super::cluster_supervisor::StateEvents;
 use super::host_session::SessionHandle;
 use super::message_builder::MessageBuilder;
 use super::pool_actor::NodeSlotsWanted;
-use crate::clock;
 use crate::engine::Engine;
 use actix::{
     Actor, ActorFutureExt, AsyncContext, Context, Handler, Message, Recipient, WrapFuture,
@@ -123,7 +122,7 @@ pub struct HostRegistry {
 
 impl HostRegistry {
     pub fn new(engine: Engine, builder: MessageBuilder, lease_ms: u64) -> HostRegistry {
-        let core = engine.read(|cluster| Hosts::new(clock::now(), lease_ms, cluster));
+        let core = engine.read(|cluster| Hosts::new(engine.leader_time(), lease_ms, cluster));
         HostRegistry { engine, builder, core, sessions: BTreeMap::new(), groups: BTreeMap::new() }
     }
 
@@ -135,7 +134,7 @@ impl HostRegistry {
         decide: impl FnOnce(&mut Hosts, LeaderTime, &Cluster) -> D,
     ) {
         let core = &mut self.core;
-        let effects = self.engine.read(|cluster| decide(core, clock::now(), cluster));
+        let effects = self.engine.read(|cluster| decide(core, self.engine.leader_time(), cluster));
         for effect in effects {
             self.apply_effect(effect, ctx);
         }
@@ -319,7 +318,7 @@ impl Handler<HostHello> for HostRegistry {
     type Result = Option<SessionHandle>;
     fn handle(&mut self, hello: HostHello, _: &mut Context<Self>) -> Option<SessionHandle> {
         let HostHello { host, session, boot } = hello;
-        let other = self.core.on_hello(clock::now(), host, session, boot)?;
+        let other = self.core.on_hello(self.engine.leader_time(), host, session, boot)?;
         self.sessions.get(&other).cloned()
     }
 }
@@ -334,7 +333,7 @@ impl Handler<IsNewest> for HostRegistry {
 impl Handler<GetHostSessionStatus> for HostRegistry {
     type Result = actix::MessageResult<GetHostSessionStatus>;
     fn handle(&mut self, _: GetHostSessionStatus, _: &mut Context<Self>) -> Self::Result {
-        actix::MessageResult(self.core.session_statuses(clock::now()))
+        actix::MessageResult(self.core.session_statuses(self.engine.leader_time()))
     }
 }
 
@@ -352,7 +351,7 @@ impl Handler<SlotsRequested> for HostRegistry {
 impl Handler<RenewLease> for HostRegistry {
     type Result = Option<u64>;
     fn handle(&mut self, renew: RenewLease, _: &mut Context<Self>) -> Option<u64> {
-        self.core.on_ping(clock::now(), renew.host, renew.session, renew.confirmed_ms)
+        self.core.on_ping(self.engine.leader_time(), renew.host, renew.session, renew.confirmed_ms)
     }
 }
 

@@ -6,6 +6,7 @@
 //! so a session that falls behind is simply ended: the host reconnects, and comparing its inventory
 //! (its nodes and attempts) with the cluster state shows what is missing.
 
+use super::age_time::keep_host_informed;
 use super::host_registry::{
     HostHello, HostRegistry, IsNewest, RenewLease, SessionDown, SessionUp, SlotsRequested,
 };
@@ -184,32 +185,32 @@ async fn run_handshake(
 ) -> Result<(HostKey, Box<Reconciliation>), Error> {
     let mut response = HandshakeResponse::Begin;
     loop {
-        response =
-            match context.engine.read(|cluster| handshake.next(clock::wall(), cluster, response)) {
-                // Ping the host's old session to tell a duplicate machine from a reboot. Both have
-                // a new boot id, but after a reboot the old session does not answer.
-                HandshakeRequest::Probe { host, boot } => {
-                    match context.registry.send(HostHello { host, session, boot }).await {
-                        Ok(Some(open)) => HandshakeResponse::IsCopied(open.is_alive().await),
-                        _ => HandshakeResponse::IsCopied(false),
-                    }
+        let now = context.engine.now();
+        response = match context.engine.read(|cluster| handshake.next(now, cluster, response)) {
+            // Ping the host's old session to tell a duplicate machine from a reboot. Both have
+            // a new boot id, but after a reboot the old session does not answer.
+            HandshakeRequest::Probe { host, boot } => {
+                match context.registry.send(HostHello { host, session, boot }).await {
+                    Ok(Some(open)) => HandshakeResponse::IsCopied(open.is_alive().await),
+                    _ => HandshakeResponse::IsCopied(false),
                 }
-                HandshakeRequest::CheckNewest { host } => HandshakeResponse::IsNewest(
-                    context.registry.send(IsNewest { host, session }).await.unwrap_or(false),
-                ),
-                HandshakeRequest::Propose { account, action } => {
-                    let reply = context.engine.propose(account, action).await?;
-                    if let Err(refusal) = &reply {
-                        tracing::debug!(
-                            %refusal,
-                            "the cluster rejected a command of a host's handshake"
-                        );
-                    }
-                    HandshakeResponse::Reply(reply)
+            }
+            HandshakeRequest::CheckNewest { host } => HandshakeResponse::IsNewest(
+                context.registry.send(IsNewest { host, session }).await.unwrap_or(false),
+            ),
+            HandshakeRequest::Propose { account, action } => {
+                let reply = context.engine.propose(account, action).await?;
+                if let Err(refusal) = &reply {
+                    tracing::debug!(
+                        %refusal,
+                        "the cluster rejected a command of a host's handshake"
+                    );
                 }
-                HandshakeRequest::Welcome { host, plan, .. } => return Ok((host, plan)),
-                HandshakeRequest::Reject(rejection) => return Err(rejection.into()),
-            };
+                HandshakeResponse::Reply(reply)
+            }
+            HandshakeRequest::Welcome { host, plan, .. } => return Ok((host, plan)),
+            HandshakeRequest::Reject(rejection) => return Err(rejection.into()),
+        };
     }
 }
 
@@ -248,7 +249,7 @@ async fn welcome_and_run(
         protocol: PROTOCOL,
         host,
         lease_ms,
-        now: clock::wall(),
+        now: context.engine.now(),
         grants: plan
             .nodes
             .iter()
@@ -301,7 +302,8 @@ async fn welcome_and_run(
             ended,
             frame_counter,
         ) => outcome,
-        // `send_member_lists` never returns.
+        // These two never return.
+        () = keep_host_informed(&context.engine, &hello.capacity, &handle) => Err(Error::Ended),
         () = send_member_lists(context, remote.as_ref(), members, &handle) => Err(Error::Ended),
     };
 
@@ -496,7 +498,7 @@ async fn answer_ping(
 
     let renew = RenewLease { host: handle.host, session: handle.session, confirmed_ms };
     let Ok(Some(lease_ms)) = context.registry.send(renew).await else { return Ok(()) };
-    let lease = LeaseRenewal { sent_ms, lease_ms, now: clock::wall() };
+    let lease = LeaseRenewal { sent_ms, lease_ms, now: context.engine.now() };
     control.send(WriterControl::Lease(lease)).await.map_err(|_| Error::Ended)
 }
 

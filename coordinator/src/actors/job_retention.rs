@@ -1,8 +1,8 @@
 //! Deletes ended jobs that are past their account's retention period, together with the files that
 //! were uploaded for them.
 
-use crate::clock;
 use crate::engine::{Engine, Unavailable};
+use crate::{clock, clock_steps};
 use lote_core::state::blobs::BlobAction;
 use lote_core::state::{Action, Cluster, JobRecord};
 use lote_types::model::file::FILES_PREFIX;
@@ -74,10 +74,9 @@ pub(crate) async fn sweep(
     account: AccountId,
     keep_ms: u64,
 ) -> Result<bool, Unavailable> {
-    // Propose a no-op to update the cluster's time, which advances only with commands.
-    let _ = engine.propose(account, Action::RetryDue { tasks: Vec::new() }).await?;
+    clock_steps::advance_time(engine).await?;
 
-    let now = engine.read(|cluster| cluster.age_clock()).min(clock::wall());
+    let now = engine.age_time();
     let expired: Vec<(JobId, Option<String>)> =
         find_expired(engine, account, keep_ms, JOBS_PER_SWEEP_MAX)
             .await

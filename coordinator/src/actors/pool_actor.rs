@@ -9,12 +9,12 @@ use super::faults::Faults;
 use super::host_registry::{AttachGroup, Reallocate, Recall};
 use super::input_locator::InputLocator;
 use super::panic_guard::{ActorStep, PanicGuard};
-use crate::clock;
 use crate::engine::{Engine, Unavailable};
 use actix::{
     Actor, ActorContext, ActorFutureExt, AsyncContext, Context, Handler, Message, MessageResult,
     Recipient, SpawnHandle, WrapFuture,
 };
+use lote_core::leader::LeaderTime;
 use lote_core::leader::{NextAction, PoolScheduler};
 use lote_core::scheduling::{DispatchDecision, resize_deadline};
 use lote_core::state::{CommandOutcome, Reply};
@@ -103,9 +103,13 @@ impl PoolActor {
         guard.step(step, self, ctx, work);
     }
 
+    fn now(&self) -> LeaderTime {
+        self.dependencies.engine.leader_time()
+    }
+
     fn wake(&mut self, ctx: &mut Context<Self>) {
         if self.core.wake() {
-            match self.core.pause_ms(clock::now()) {
+            match self.core.pause_ms(self.now()) {
                 0 => ctx.notify(MakePlan),
                 ms => _ = ctx.notify_later(MakePlan, Duration::from_millis(ms)),
             }
@@ -113,10 +117,11 @@ impl PoolActor {
     }
 
     fn plan(&mut self, ctx: &mut Context<Self>) {
+        let now = self.now();
         let core = &mut self.core;
         let holdings = self.dependencies.inputs.holdings();
         if let Some(plan) =
-            self.dependencies.engine.read(|cluster| core.plan(clock::now(), cluster, holdings))
+            self.dependencies.engine.read(|cluster| core.plan(now, cluster, holdings))
         {
             self.execute_plan(plan, ctx);
         }
@@ -154,12 +159,13 @@ impl PoolActor {
             this.step(ActorStep::Handler, ctx, |this, ctx| {
                 // If the lookup fails, place the tasks as if they had no input files.
                 let found = found.unwrap_or(no_inputs);
+                let now = this.now();
                 let core = &mut this.core;
                 let holdings = this.dependencies.inputs.holdings();
                 let plan = this
                     .dependencies
                     .engine
-                    .read(|cluster| core.on_inputs_found(clock::now(), cluster, holdings, found));
+                    .read(|cluster| core.on_inputs_found(now, cluster, holdings, found));
                 this.execute_plan(plan, ctx);
             });
         }));
@@ -231,7 +237,7 @@ impl PoolActor {
         });
         let Some(due) = due else { return };
 
-        let wait_ms = due.since_ms(clock::wall()) + 1;
+        let wait_ms = due.since_ms(self.now().time) + 1;
         self.resize_timer =
             Some(ctx.run_later(Duration::from_millis(wait_ms), move |this, ctx| {
                 this.step(ActorStep::Timer, ctx, |this, ctx| {

@@ -5,6 +5,7 @@
 //! coordinators is safe, because a redundant sweep changes nothing.
 
 use crate::chunks::storage::FileStorage;
+use crate::engine::Engine;
 use lote_core::state::CommandOutcome;
 use lote_core::state::blobs::BlobAction;
 use std::time::Duration;
@@ -26,8 +27,8 @@ pub async fn run(storage: FileStorage, is_leader: impl Fn() -> bool) {
 
 /// One round over all accounts: removes everything that is due now.
 pub async fn run_round(storage: &FileStorage, is_leader: impl Fn() -> bool) {
-    let accounts =
-        storage.backend.read(|blobs| blobs.to_sweep((storage.clock)())).unwrap_or_default();
+    let now = storage.backend.engine().map_or_else(|| (storage.clock)(), Engine::age_time);
+    let accounts = storage.backend.read(|blobs| blobs.to_sweep(now)).unwrap_or_default();
     for account in accounts {
         while is_leader() {
             match storage.backend.propose(account, BlobAction::Sweep).await {

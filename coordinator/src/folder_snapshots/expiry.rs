@@ -2,7 +2,6 @@
 //! their delivery. Undelivered results are deleted a week after their job. The logs that temporary
 //! workers have stored are deleted after their task's retention time.
 
-use crate::clock;
 use crate::engine::{Engine, Unavailable};
 use lote_core::state::blobs::BlobAction;
 use lote_core::state::blobs::owners::SNAPSHOTS;
@@ -22,16 +21,11 @@ pub async fn run(engine: &Engine) {
     loop {
         tokio::time::sleep(SWEEP_INTERVAL).await;
 
-        let (accounts, now): (Vec<AccountId>, _) = engine
-            .read(|cluster| (cluster.accounts().map(|(id, _)| id).collect(), cluster.age_clock()));
+        let before = Timestamp(engine.age_time().0.saturating_sub(RETENTION_MS));
+        let accounts: Vec<AccountId> =
+            engine.read(|cluster| cluster.accounts().map(|(id, _)| id).collect());
         for account in accounts {
-            if let Err(error) = sweep(
-                engine,
-                account,
-                Timestamp(now.min(clock::wall()).0.saturating_sub(RETENTION_MS)),
-            )
-            .await
-            {
+            if let Err(error) = sweep(engine, account, before).await {
                 tracing::debug!(%error, "could not delete old snapshots; will retry later");
             }
         }
@@ -292,7 +286,7 @@ mod tests {
         apply(&mut w, actions);
         w.exit(node, attempt, 0);
 
-        for (id, days, is_kept) in [("soon", 6, true), ("later", 2, false)] {
+        for (id, days, is_kept) in [("soon", 6, true), ("leap", 2, true), ("later", 1, false)] {
             // Only a command advances the cluster's clock.
             w.pass_ms(days * 24 * 3_600_000);
             w.job(id, "p");

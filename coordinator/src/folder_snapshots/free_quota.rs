@@ -2,7 +2,6 @@
 //! [`super::expiry`] would delete later, if no job has it.
 
 use super::expiry::trees_in_use;
-use crate::clock;
 use crate::engine::Engine;
 use futures::{StreamExt, TryStreamExt, stream};
 use lote_core::state::blobs::owners::SNAPSHOTS;
@@ -23,7 +22,7 @@ const REMOVALS_MAX: usize = 10_000;
 const CONCURRENT_PROPOSALS_MAX: usize = 256;
 
 pub async fn delete_unused(engine: &Engine, account: AccountId, person: &str) {
-    let before = Timestamp(clock::wall().0.saturating_sub(SNAPSHOT_AGE_MIN_MS));
+    let before = Timestamp(engine.now().0.saturating_sub(SNAPSHOT_AGE_MIN_MS));
     let (used, _) = trees_in_use(engine, account, Timestamp(0)).await;
 
     let mut removals = Vec::new();

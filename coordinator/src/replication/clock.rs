@@ -11,6 +11,9 @@ use std::time::Duration;
 /// When cluster time catches up with the wall clock, each timestamp may gain at most this much
 /// beyond the elapsed time.
 const JUMP_MAX_US: u64 = 1_000_000;
+/// A wall clock that is further ahead of cluster time has made a *step*. Timestamps do not catch up
+/// with a step, because it may be a mistake; `clock_steps` decides when to follow it.
+const STEP_MIN_MS: u64 = 120_000;
 
 /// A reading of both clocks of a machine.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -51,6 +54,14 @@ impl ClockCore {
         }
     }
 
+    /// How far the wall clock is ahead of cluster time, if it has made a step.
+    pub(super) fn step_ms(&self, now: TimeReading) -> Option<u64> {
+        let elapsed_us = now.monotonic_us.saturating_sub(self.last_monotonic_us?);
+        let expected = Timestamp(self.last_us.saturating_add(elapsed_us) / 1_000);
+        let ahead_ms = now.wall.since_ms(expected);
+        (ahead_ms > STEP_MIN_MS).then_some(ahead_ms)
+    }
+
     /// Returns the timestamp for a new log entry.
     pub fn stamp(&mut self, now: TimeReading) -> Timestamp {
         let wall_us = now.wall.0.saturating_mul(1_000);
@@ -59,7 +70,8 @@ impl ClockCore {
             Some(previous_us) => {
                 let elapsed_us = now.monotonic_us.saturating_sub(previous_us);
                 let slowest = self.last_us.saturating_add(elapsed_us / 2);
-                let fastest = self.last_us.saturating_add(elapsed_us).saturating_add(JUMP_MAX_US);
+                let gain_us = if self.step_ms(now).is_some() { 0 } else { JUMP_MAX_US };
+                let fastest = self.last_us.saturating_add(elapsed_us).saturating_add(gain_us);
                 wall_us.clamp(slowest, fastest)
             }
         };
@@ -96,7 +108,7 @@ impl TimeSource for SystemClocks {
 }
 
 /// A time source that adds an offset to the wall clock. Log timestamps run ahead by this offset
-/// after an operator has set the cluster's time back.
+/// after an operator has set the cluster's time back, and behind after it has followed a step.
 pub struct OffsetTime {
     pub time: Arc<dyn TimeSource>,
     pub offset_ms: Arc<AtomicI64>,
@@ -140,9 +152,15 @@ mod tests {
             ("first stamp after a long stop", 1_000, &[(900_000, 0)], &[900_000]),
             ("first stamp with a clock that was set back", 9_000, &[(5_000, 0)], &[9_000]),
             (
-                "a leap ahead of an hour",
+                "a step of an hour is not followed",
                 0,
                 &[(1_000, 0), (3_601_010, 10), (3_601_020, 20)],
+                &[1_000, 1_010, 1_020],
+            ),
+            (
+                "a minute is caught up",
+                0,
+                &[(1_000, 0), (61_010, 10), (61_020, 20)],
                 &[1_000, 2_010, 3_020],
             ),
             (
@@ -161,7 +179,7 @@ mod tests {
     fn goes_on_from_what_another_leader_stamped() {
         for (what, wall, passed_ms, expected) in [
             ("an honest clock", 50_700, 700, 50_700),
-            ("a clock that is an hour ahead", 3_650_000, 700, 51_700),
+            ("a clock that is an hour ahead", 3_650_000, 700, 50_700),
             ("a clock that is an hour behind", 1_000, 700, 50_350),
         ] {
             let mut clock = ClockCore::new(Timestamp(10));

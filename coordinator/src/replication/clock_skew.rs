@@ -63,6 +63,11 @@ impl ClockOffset {
         ClockOffset { ahead_ms, error_ms: round_trip_ms.div_ceil(2) + 1 }
     }
 
+    /// Whether the two clocks certainly differ by more than is allowed.
+    fn disagrees(self) -> bool {
+        self.ahead_ms.unsigned_abs().saturating_sub(self.error_ms) > OFF_MS
+    }
+
     fn lower_bound(self) -> i128 {
         i128::from(self.ahead_ms) - i128::from(self.error_ms)
     }

@@ -49,6 +49,7 @@ use lote_core::state::command;
 use lote_types::model::Timestamp;
 use openraft::Raft;
 use openraft::metrics::RaftServerMetrics;
+use parking_lot::Mutex;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::{mpsc, oneshot, watch};
@@ -101,6 +102,8 @@ enum RequestTarget {
 
 pub struct RaftDriver<C: RaftTypes> {
     parts: DriverParts<C>,
+    /// Continues from `parts.clock`.
+    pub(super) clock: Arc<Mutex<ClockCore>>,
     /// The term and id with which this member leads; `None` until the leadership is announced.
     announced: Option<TermAndLeader>,
     takeover: Option<(TermAndLeader, BoxFuture<'static, bool>)>,
@@ -119,6 +122,7 @@ pub struct RaftDriver<C: RaftTypes> {
 impl<C: RaftTypes> RaftDriver<C> {
     pub fn new(parts: DriverParts<C>) -> RaftDriver<C> {
         RaftDriver {
+            clock: Arc::new(Mutex::new(parts.clock.clone())),
             parts,
             announced: None,
             takeover: None,
@@ -263,7 +267,7 @@ impl<C: RaftTypes> RaftDriver<C> {
     /// `applied`.
     fn advance(&mut self, metrics: &Metrics, applied: AppliedPosition) {
         if applied.id.is_some_and(|id| id.index > self.parts.replayed) {
-            self.parts.clock.observe(applied.now, self.parts.time.read());
+            self.clock.lock().observe(applied.now, self.parts.time.read());
         }
         self.send_applied_replies(applied);
 
@@ -344,7 +348,7 @@ impl<C: RaftTypes> RaftDriver<C> {
     }
 
     fn stamp(&mut self) -> Timestamp {
-        self.parts.clock.stamp(self.parts.time.read())
+        self.clock.lock().stamp(self.parts.time.read())
     }
 
     /// Sends a request to the leader. Yields `None` if there is no link to the leader or the

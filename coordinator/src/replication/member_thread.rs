@@ -5,6 +5,7 @@ use super::apply::command_machine::CommandMachine;
 use super::apply::state_machine::StateMachine;
 use super::clock::{ClockCore, TimeSource};
 use super::clock_skew::watch::{ClusterClocks, watch_clocks};
+use super::cluster_clock::ClusterClock;
 use super::data_dir::compaction::compact_log;
 use super::data_dir::disk_space;
 use super::data_dir::disk_space::WriteGate;
@@ -193,6 +194,8 @@ pub async fn run_member<C: RaftTypes, M: CommandMachine, L: RaftLogStorage<C>>(
 
     let (clocks_sender, clocks) = watch::channel(ClusterClocks::default());
     tokio::spawn(watch_clocks(raft.clone(), links.clone(), time.clone(), clocks_sender));
+    let cluster_clock =
+        ClusterClock { core: driver.clock.clone(), time: time.clone(), peers: clocks.clone() };
     let (has_space, gate) = WriteGate::new(disks.clone(), &config.folder, clocks.clone());
     let driver = driver.with_gate(gate.clone());
     tokio::spawn(gate.clone().watch_largest_file());
@@ -217,8 +220,18 @@ pub async fn run_member<C: RaftTypes, M: CommandMachine, L: RaftLogStorage<C>>(
         links,
     };
     let runtime = tokio::runtime::Handle::current();
-    let replica =
-        Replica { raft: raft.clone(), view, log, leadership, clocks, gate, runtime, stop, ended };
+    let replica = Replica {
+        raft: raft.clone(),
+        view,
+        log,
+        leadership,
+        clocks,
+        cluster_clock,
+        gate,
+        runtime,
+        stop,
+        ended,
+    };
     watch_for_stale_disk(&replica, reports, participation);
 
     if started.send(serving.map(|()| (replica, is_only_voter))).is_ok() {

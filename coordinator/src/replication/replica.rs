@@ -5,6 +5,7 @@ use super::apply::applier::ApplierStatus;
 use super::apply::command_machine::CommandMachine;
 use super::clock::TimeSource;
 use super::clock_skew::watch::ClusterClocks;
+use super::cluster_clock::ClusterClock;
 use super::data_dir::disk_space::WriteGate;
 use super::data_dir::disk_trait::MachineDisks;
 use super::data_dir::log::{self, RaftLog};
@@ -85,6 +86,7 @@ pub struct Replica<C: RaftTypes = TypeConfig> {
     pub(super) log: Arc<RaftLog>,
     pub(super) leadership: watch::Receiver<Leadership>,
     pub(super) clocks: watch::Receiver<ClusterClocks>,
+    pub(super) cluster_clock: ClusterClock,
     pub(super) gate: WriteGate,
     /// The runtime of the thread `lote-raft`.
     pub(super) runtime: tokio::runtime::Handle,

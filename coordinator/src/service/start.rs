@@ -18,6 +18,7 @@ use super::{Coordinator, CoordinatorConfig, Error, StartConsole, TestOverrides};
 use crate::auth::own_clock::OwnClock;
 use crate::background::BackgroundTasks;
 use crate::chunks::copies_status::CopiesStatus;
+use crate::clock_steps;
 use crate::discovery::MemberDirectory;
 use crate::engine::Engine;
 use crate::health_exchange::{self, OwnHealth};
@@ -79,6 +80,7 @@ impl Coordinator {
         // The leader's actors, and the sessions through which they reach the workers.
         let scheduler = Scheduler::start(&context);
         keep_cluster_version(&context, &versions);
+        keep_cluster_time(&context);
         scheduler.serve_sessions(&context)?;
 
         // The chunks of stored files, and the remaining libp2p services.
@@ -200,6 +202,11 @@ fn keep_cluster_version(context: &StartContext, versions: &VersionTracker) {
 
     let upgrading = versions.clone().keep(leadership.clone(), config.data_dir.clone());
     background.spawn("upgrading the cluster version", upgrading);
+}
+
+fn keep_cluster_time(context: &StartContext) {
+    let following = clock_steps::run(context.engine.clone(), context.leadership.clone());
+    context.background.spawn("following the wall clock", following);
 }
 
 /// Signs users in over libp2p, and returns the issuer of their tokens.

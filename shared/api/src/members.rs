@@ -277,4 +277,8 @@ pub struct ClusterTimeStatus {
     pub clock: String,
     /// How far the cluster's time is ahead of the coordinator's clock.
     pub ahead_ms: u64,
+    /// A forward step of the coordinator's clock that the cluster's time has not followed yet.
+    pub behind_ms: u64,
+    /// The steps that the cluster's time has followed, and that deletions by age still ignore.
+    pub unconfirmed_ms: u64,
 }

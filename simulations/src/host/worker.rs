@@ -190,7 +190,7 @@ impl SimulatedWorker {
             Some((time, received_ms)) => time.plus_ms(ms.saturating_sub(received_ms)),
             None => environment.world.now(),
         };
-        HostTime { ms, time }
+        HostTime::new(ms, time)
     }
 
     /// Restores nodes and attempts from the disk and the keeper, then searches for the leader.

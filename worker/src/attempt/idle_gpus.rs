@@ -112,7 +112,7 @@ mod tests {
         Activity { unused_ms: u64::MAX, cpu_percent: 50, cpu_ms: 0, io_bytes: 0 };
 
     fn at(ms: u64) -> HostTime {
-        HostTime { ms, time: Timestamp(ms) }
+        HostTime::new(ms, Timestamp(ms))
     }
 
     #[test]

@@ -1,7 +1,10 @@
-//! The host's two clocks: the boot clock for durations and deadlines, and cluster time for reports.
+//! The host's clocks: the boot clock for durations and deadlines, cluster time for reports, and age
+//! time for deletions.
 //!
-//! Cluster time is the time in the leader's last frame, advanced by the boot clock. It never runs
-//! backwards here. Before the first frame from a leader, it is the machine's own time of day.
+//! Cluster time is the time in the leader's last frame, advanced by the boot clock. It runs
+//! backwards only when a wrong clock is corrected. Before the first frame from a leader, it is the
+//! machine's own time of day. Age time comes only from a leader, so that a machine that starts with
+//! a wrong clock deletes nothing.
 
 use lote_keeper::sys::boottime_ms;
 use lote_types::model::Timestamp;
@@ -14,14 +17,25 @@ use std::time::{SystemTime, UNIX_EPOCH};
 const DELAY_MAX_MS: u64 = 1_000;
 /// How far a delayed frame may set the clock back; enough to correct the drift between two clocks.
 const DRIFT_MS: u64 = 2;
+/// If the leader's time is further behind, cluster time goes back instead of standing still.
+const STANDSTILL_MAX_MS: u64 = 120_000;
 
-/// The current time on the host's two clocks.
+/// The current time on the host's clocks.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct HostTime {
     /// Boot clock, for durations.
     pub ms: u64,
     /// Cluster time, for reports.
     pub time: Timestamp,
+    /// The time by which task directories expire.
+    pub age_time: Timestamp,
+}
+
+impl HostTime {
+    /// A time at which no clock has jumped.
+    pub fn new(ms: u64, time: Timestamp) -> HostTime {
+        HostTime { ms, time, age_time: time }
+    }
 }
 
 #[derive(Debug, Clone)]
@@ -29,6 +43,8 @@ pub struct HostClock {
     /// Cluster time at boot, in milliseconds.
     epoch_ms: Arc<AtomicU64>,
     latest_ms: Arc<AtomicU64>,
+    /// Age time at boot, in milliseconds; 0 until a leader has sent it.
+    age_epoch_ms: Arc<AtomicU64>,
     is_synced: Arc<AtomicBool>,
 }
 
@@ -42,6 +58,7 @@ impl HostClock {
         HostClock {
             epoch_ms: Arc::new(AtomicU64::new(epoch_ms)),
             latest_ms: Arc::default(),
+            age_epoch_ms: Arc::default(),
             is_synced: Arc::default(),
         }
     }
@@ -50,7 +67,13 @@ impl HostClock {
         let ms = boottime_ms();
         let time_ms = self.epoch_ms.load(Ordering::Relaxed).saturating_add(ms);
         let latest_ms = self.latest_ms.fetch_max(time_ms, Ordering::Relaxed);
-        HostTime { ms, time: Timestamp(time_ms.max(latest_ms)) }
+        let time = Timestamp(time_ms.max(latest_ms));
+        let age_time = Timestamp(self.age_epoch_ms.load(Ordering::Relaxed)).plus_ms(ms);
+        HostTime { ms, time, age_time: age_time.min(time) }
+    }
+
+    pub(crate) fn set_age_time(&self, time: Timestamp) {
+        self.age_epoch_ms.store(time.0.saturating_sub(boottime_ms()), Ordering::Relaxed);
     }
 
     /// Syncs the clock to the leader's time. A delayed frame hardly moves the clock, or running
@@ -66,6 +89,10 @@ impl HostClock {
             leader_epoch_ms
         };
         self.epoch_ms.store(epoch_ms, Ordering::Relaxed);
+
+        if self.latest_ms.load(Ordering::Relaxed).saturating_sub(time.0) > STANDSTILL_MAX_MS {
+            self.latest_ms.store(time.0, Ordering::Relaxed);
+        }
     }
 }
 
@@ -80,14 +107,16 @@ mod tests {
     use super::*;
 
     #[test]
-    fn cluster_time_follows_the_leader_and_never_runs_backwards() {
+    fn cluster_time_follows_the_leader_and_goes_back_only_for_a_correction() {
         let clock = HostClock::new();
         let before = clock.now().time;
         clock.sync_to_leader(before.plus_ms(3_600_000));
         let ahead = clock.now().time;
         assert!(ahead >= before.plus_ms(3_600_000));
-        clock.sync_to_leader(before);
+        clock.sync_to_leader(before.plus_ms(3_590_000));
         assert!(clock.now().time >= ahead);
+        clock.sync_to_leader(before);
+        assert!(clock.now().time < ahead);
     }
 
     #[test]

@@ -574,7 +574,7 @@ impl NodeMachine {
 
         if now.ms >= self.swept_ms + SWEEP_INTERVAL_MS {
             self.swept_ms = now.ms;
-            let expired = self.retention.expired(now.time, SWEEP_MAX);
+            let expired = self.retention.expired(now.age_time, SWEEP_MAX);
             if !expired.is_empty() {
                 self.notes.extend(expired.iter().cloned().map(JournalRecord::Removed));
                 effects.push(NodeEffect::RemoveDirectories(expired));

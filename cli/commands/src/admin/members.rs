@@ -15,6 +15,7 @@ use lote_client::find_members::{
 };
 use lote_terminal::output::{self, OutputFormat, TableColumn, one_line, or_dash};
 use lote_terminal::{errln, note};
+use lote_types::format::age;
 use lote_types::model::{MemberRole, TokenId};
 use lote_types::parse::duration::Seconds;
 use serde::Deserialize;
@@ -115,8 +116,8 @@ pub enum HostCommand {
     },
     /// Compare the cluster's time with the coordinator's clock.
     Clock {
-        /// Set the cluster's time back to the coordinator's clock, if the cluster was once started
-        /// on a machine whose clock was ahead
+        /// Confirm that the coordinator's clock is correct: set the cluster's time to it, and let
+        /// old jobs and files expire by it
         #[arg(long)]
         set: bool,
         #[command(flatten)]
@@ -349,16 +350,20 @@ async fn show_or_set_clock(common: &ClientOptions, should_set: bool) -> anyhow::
         client.get("/lote/clock").await?
     };
 
-    let ClusterTimeStatus { clock, ahead_ms } = ClusterTimeStatus::deserialize(&response)?;
-    let relation = match ahead_ms {
-        0..1_000 => "not ahead of".to_owned(),
-        ms => format!("{} ahead of", lote_types::format::age(ms)),
+    let status = ClusterTimeStatus::deserialize(&response)?;
+    let relation = match (status.ahead_ms, status.behind_ms) {
+        (0..1_000, 0) => "not ahead of".to_owned(),
+        (0..1_000, behind_ms) => format!("{} behind", age(behind_ms)),
+        (ahead_ms, _) => format!("{} ahead of", age(ahead_ms)),
     };
-    output::print_result(
-        common.output,
-        &response,
-        &format!("the cluster's time is {relation} the coordinator's clock, {}", one_line(&clock)),
-    )
+
+    let clock = one_line(&status.clock);
+    let mut text = format!("the cluster's time is {relation} the coordinator's clock, {clock}");
+    if status.unconfirmed_ms > 0 {
+        let step = age(status.unconfirmed_ms);
+        text += &format!("; deletions by age ignore a jump of {step} until you add `--set`");
+    }
+    output::print_result(common.output, &response, &text)
 }
 
 async fn show_or_set_lease(common: &ClientOptions, lease_ms: Option<u64>) -> anyhow::Result<()> {

@@ -56,11 +56,19 @@ pub fn commands(now: Timestamp, cluster: &Cluster) -> Vec<(AccountId, Action)> {
 /// Returns the deadlines that apply at this cluster version. Omits job start times before version
 /// 10: those versions do not clear a start time that has passed, so its deadline would enable the
 /// job again whenever a user puts the job on hold.
+///
+/// While ages lag behind the cluster's time, also omits the deletions that the state's last command
+/// has not made due.
 fn deadlines(cluster: &Cluster) -> impl Iterator<Item = (Timestamp, Deadline)> {
     let starts_jobs = cluster.version() >= ClusterVersion::V10;
-    cluster
-        .deadlines()
-        .filter(move |(_, deadline)| starts_jobs || !matches!(deadline, Deadline::JobEnable(_)))
+    let age_clock = cluster.age_clock_since_v14();
+    let do_ages_lag = age_clock < cluster.clock();
+
+    cluster.deadlines().filter(move |(at, deadline)| match deadline {
+        Deadline::JobEnable(_) => starts_jobs,
+        Deadline::Preparations(_) => !do_ages_lag || *at <= age_clock,
+        _ => true,
+    })
 }
 
 /// Returns the next time at which a command may be due.

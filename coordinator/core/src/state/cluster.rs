@@ -249,6 +249,7 @@ pub struct Cluster {
     /// lease length.
     pub(super) lease: Option<LeaseSetting>,
     pub(super) clock_correction: super::clock_correction::ClockCorrection,
+    pub(super) unconfirmed_steps_ms: u64,
     pub(super) membership: Membership,
     pub(super) upgrade: UpgradeState,
     pub(super) audit: AuditIndex,
@@ -490,6 +491,7 @@ impl Cluster {
             Action::LeaseExpired { host } => self.lease_expired(context, *host),
             Action::Resume { node, boot, attempts } => self.resume(context, *node, *boot, attempts),
             Action::ClockSet { to } => self.set_clock(context, *to),
+            Action::ClockStep { to } => self.step_clock(context, *to),
             Action::LeaseSet { lease_ms } => self.set_lease(context, *lease_ms),
             Action::LeaseSettled { revision } => self.settle_lease(context, *revision),
             Action::HostFailed { host, reason } => self.drain_failed_host(context, *host, reason),

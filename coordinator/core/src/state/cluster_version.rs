@@ -64,6 +64,7 @@ impl ClusterVersion {
     pub const V13: ClusterVersion = ClusterVersion(13);
     /// Adds: pools and jobs that use Azure's host names.
     /// A snapshot says which of its files came from rounds of `--sync`.
+    /// Deletions by age ignore a step of the clock until it is confirmed.
     /// A pool's new identity opens the account's blob containers.
     /// A job keeps the container that was granted for `--store`.
     /// Nodes can have an operating system of their own.
@@ -306,6 +307,7 @@ impl Action {
             {
                 ClusterVersion::V13
             }
+            Action::ClockStep { .. } => ClusterVersion::V14,
             Action::BackupSchedule { .. }
             | Action::RemoteChange { .. }
             | Action::HostLeft { .. }

@@ -638,7 +638,7 @@ pub enum Action {
         host: HostKey,
         reason: String,
     },
-    /// Sets the cluster's time back; no-op if it is not ahead of `to`.
+    /// Sets the cluster's time back if it is ahead of `to`, and confirms each `ClockStep`.
     ClockSet {
         to: Timestamp,
     },
@@ -716,6 +716,11 @@ pub enum Action {
     /// not.
     HostForgetDue {
         host: HostKey,
+    },
+    /// Follows a forward step of the coordinators' clocks; no-op if the cluster's time has reached
+    /// `to`.
+    ClockStep {
+        to: Timestamp,
     },
     /// A dummy command of the future release that upgrade tests simulate
     /// (`cluster_version::play_next_build`). Must stay the last variant.

@@ -87,6 +87,9 @@ impl Cluster {
         if self.clock_correction != Default::default() {
             writer.add(self.clock_correction);
         }
+        if self.unconfirmed_steps_ms > 0 {
+            writer.add(self.unconfirmed_steps_ms);
+        }
 
         writer.add(self.last_schedule);
         if self.element_numbers.counter > 0 {

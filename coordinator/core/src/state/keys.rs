@@ -232,6 +232,10 @@ pub fn clock() -> RowKey {
     key(CLUSTER, StoreTable::Clock, &[])
 }
 
+pub(super) fn unconfirmed_steps() -> RowKey {
+    key(CLUSTER, StoreTable::Clock, &[0])
+}
+
 pub fn person(name: &str) -> RowKey {
     key(CLUSTER, StoreTable::Person, name.as_bytes())
 }

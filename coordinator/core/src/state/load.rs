@@ -192,7 +192,8 @@ impl Cluster {
 
         match table {
             StoreTable::Meta => self.read_meta_row(row, pools)?,
-            StoreTable::Clock => self.clock_correction = row.decode()?,
+            StoreTable::Clock if rest.is_empty() => self.clock_correction = row.decode()?,
+            StoreTable::Clock => self.unconfirmed_steps_ms = row.decode()?,
             StoreTable::LastBackup => self.last_backup = Some(row.decode()?),
             StoreTable::BackupSchedules => self.backup_schedules = row.decode()?,
             StoreTable::Lease => self.lease = Some(row.decode()?),

@@ -199,6 +199,7 @@ impl Cluster {
     }
 
     pub(super) fn add_token(&mut self, context: &mut ApplyContext, token: TokenRecord) -> Reply {
+        let age_clock = self.age_clock_since_v14();
         let tokens = &mut self.membership.tokens;
         if tokens.contains_key(&token.id) {
             return Err(refuse(
@@ -208,7 +209,7 @@ impl Cluster {
         }
 
         let is_past_retention =
-            |token: &&TokenRecord| context.now.since_ms(token.expires) > TOKEN_RETENTION_MS;
+            |token: &&TokenRecord| age_clock.since_ms(token.expires) > TOKEN_RETENTION_MS;
         let expired: Vec<TokenId> = tokens
             .values()
             .filter(is_past_retention)

@@ -13,7 +13,7 @@ use crate::chunks::copies_status;
 use crate::chunks::peer_coordinators::holders_hash;
 use crate::health_exchange::refuses_clients;
 use crate::replaced_coordinators::OldCoordinator;
-use crate::replication::{CLOCK_OFF_MS, MemberId, MemberStatus};
+use crate::replication::{CLOCK_OFF_MS, ClockStep, MemberId, MemberStatus};
 use crate::version_upgrade::CoordinatorBuild;
 use lote_api::status::ClusterHealth;
 use lote_core::state::blobs::COPIES_DEFAULT;
@@ -142,6 +142,9 @@ struct HealthInputs {
     /// How far the cluster's time is ahead of this coordinator's clock, if that clock agrees with
     /// the others.
     ahead_ms: u64,
+    /// A step of this coordinator's clock, unless the majority has found that clock wrong.
+    clock_step: Option<ClockStep>,
+    unconfirmed_steps_ms: u64,
     /// Replication status of files, combined from all coordinators.
     copies: CopiesHealth,
     /// Number of coordinators that should store each file: the highest among the accounts that the
@@ -264,6 +267,7 @@ fn gather_inputs(sources: &StatusSources, viewer: StatusViewer) -> HealthInputs 
             .filter_map(|coordinator| Some(coordinator.condition.as_ref()?.copies));
         let copies = copies_status::combine(reported_copies, holders_hash(cluster));
         let now = crate::clock::wall();
+        let is_clock_wrong = reports.own.clock_off_ms.unsigned_abs() > CLOCK_OFF_MS;
 
         let (switched_off, lost): (Vec<&HostRecord>, Vec<&HostRecord>) = member_hosts(cluster)
             .filter(|host| host.state == HostState::Lost)
@@ -291,11 +295,9 @@ fn gather_inputs(sources: &StatusSources, viewer: StatusViewer) -> HealthInputs 
             coordinators,
             replaced_coordinators: sources.own.replaced().running(),
             is_current: true,
-            ahead_ms: if reports.own.clock_off_ms.unsigned_abs() > CLOCK_OFF_MS {
-                0
-            } else {
-                cluster.clock().since_ms(now)
-            },
+            clock_step: if is_clock_wrong { None } else { sources.engine.clock_step() },
+            unconfirmed_steps_ms: cluster.unconfirmed_steps_ms(),
+            ahead_ms: if is_clock_wrong { 0 } else { cluster.clock().since_ms(now) },
             copies,
             copies_wanted: accounts()
                 .map(|(id, _)| blobs.copies(id))

@@ -9,7 +9,7 @@ use crate::chunks::peer_coordinators::LeavingCoordinators;
 use crate::engine::{Engine, Unavailable};
 use crate::join::server::JoinPort;
 use crate::join::token::{self, JoinToken};
-use crate::{clock, members};
+use crate::{clock, clock_steps, members};
 use actix_web::http::{Method, StatusCode};
 use actix_web::{HttpRequest, HttpResponse, web};
 use lote_api::members::{
@@ -458,15 +458,28 @@ async fn set_lease(
 fn current_clock(admin: &AdminContext) -> ClusterTimeStatus {
     let now = clock::wall();
     let latest = admin.engine.read(Cluster::clock);
-    ClusterTimeStatus { clock: now.to_string(), ahead_ms: latest.since_ms(now) }
+    ClusterTimeStatus {
+        clock: now.to_string(),
+        ahead_ms: latest.since_ms(now),
+        behind_ms: admin.engine.clock_step().map_or(0, |step| step.ahead_ms),
+        unconfirmed_ms: admin.engine.read(Cluster::unconfirmed_steps_ms),
+    }
 }
 
 async fn get_clock(_: batch::BatchCaller, admin: web::Data<AdminContext>) -> HttpResponse {
     HttpResponse::Ok().json(current_clock(&admin))
 }
 
-/// Sets the cluster's time back to this coordinator's clock.
+/// Sets the cluster's time to this coordinator's clock, and confirms its steps.
 async fn set_clock(_: batch::SignedJson<Value>, admin: web::Data<AdminContext>) -> HttpResponse {
+    if admin.engine.clock_step().is_some_and(|step| step.is_disputed) {
+        let message = "The coordinators' clocks disagree. Correct them before you set the time.";
+        return refuse(StatusCode::CONFLICT, "OperationInvalidForCurrentState", message);
+    }
+    if let Err(error) = clock_steps::follow_step(&admin.engine).await {
+        return unavailable(&error);
+    }
+
     propose_change(&admin, Action::ClockSet { to: clock::wall() }, || current_clock(&admin)).await
 }
 

@@ -123,7 +123,10 @@ pub async fn build_status(
             disk_full: disk_trouble.is_some(),
             disk_trouble,
             state_hash: replica.state_hash,
-            cluster_time: replica.now.to_string(),
+            cluster_time: sources
+                .engine
+                .read(|cluster| cluster.time_of_stamp(replica.now))
+                .to_string(),
             log_syncs: replica.log.syncs,
             log_bytes: replica.log.bytes,
         },

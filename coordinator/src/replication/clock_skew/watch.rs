@@ -31,6 +31,8 @@ pub struct ClusterClocks {
     pub off_ms: BTreeMap<MemberId, i64>,
     /// Whether this member's clock is wrong. The member then leads only if no other member can.
     pub is_off: bool,
+    /// Whether any other voter's clock disagrees with this member's, whichever of them is wrong.
+    pub(in crate::replication) is_disputed: bool,
     pub(in crate::replication) permission: ElectionPermission,
 }
 
@@ -98,7 +100,12 @@ pub async fn watch_clocks<C: RaftTypes>(
             );
         }
 
-        clocks.send_replace(ClusterClocks { off_ms, is_off: skew_judge.is_off(), permission });
+        clocks.send_replace(ClusterClocks {
+            off_ms,
+            is_off: skew_judge.is_off(),
+            is_disputed: offsets.values().any(|offset| offset.disagrees()),
+            permission,
+        });
         tokio::time::sleep(POLL_INTERVAL).await;
     }
 }

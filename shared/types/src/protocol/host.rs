@@ -184,6 +184,8 @@ pub const PROTOCOL: u32 = 14;
 /// Name of the host label that holds the host's [`PROTOCOL`] version. Hosts of older releases do
 /// not have it.
 pub const PROTOCOL_LABEL: &str = "lote.protocol";
+/// The first protocol with [`LeaderMessage::AgeTime`].
+pub const AGE_TIME_PROTOCOL: u32 = 14;
 
 /// A batch of tasks for one node. Data that the tasks share is included only once.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -251,6 +253,9 @@ pub enum LeaderMessage {
     ConfirmIdle { node: NodeKey, attempt: AttemptRef, question: IdleQuestion },
     /// Reboot the machine, which is drained and idle. Since protocol 12.
     RebootMachine(RebootOrder),
+    /// The time by which task directories expire. It lags behind cluster time after a jump of the
+    /// clock. Since [`AGE_TIME_PROTOCOL`].
+    AgeTime(Timestamp),
 }
 
 impl LeaderMessage {
@@ -271,6 +276,7 @@ impl LeaderMessage {
             LeaderMessage::Reboot { grant, .. } => Some(grant.node),
             LeaderMessage::Grant(_)
             | LeaderMessage::Members { .. }
+            | LeaderMessage::AgeTime(_)
             | LeaderMessage::Trust(_)
             | LeaderMessage::RebootMachine(_) => None,
         }

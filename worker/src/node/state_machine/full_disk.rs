@@ -47,9 +47,9 @@ impl NodeMachine {
             // cause of the full disk.
             Some(_) if self.running.is_empty() && now.ms >= self.swept_ms + SWEEP_INTERVAL_MS => {
                 self.swept_ms = now.ms;
-                let mut removable = self.retention.expired(now.time, SWEEP_MAX);
+                let mut removable = self.retention.expired(now.age_time, SWEEP_MAX);
                 if removable.is_empty() {
-                    removable = self.retention.evict_extended(now.time, SWEEP_MAX);
+                    removable = self.retention.evict_extended(now.age_time, SWEEP_MAX);
                 }
 
                 self.notes.extend(removable.iter().cloned().map(JournalRecord::Removed));

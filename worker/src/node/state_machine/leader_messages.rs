@@ -41,6 +41,7 @@ impl NodeMachine {
             }
             // The host handles the messages that are not for a node.
             LeaderMessage::Members { .. }
+            | LeaderMessage::AgeTime(_)
             | LeaderMessage::Trust(_)
             | LeaderMessage::RebootMachine(_) => Vec::new(),
         }

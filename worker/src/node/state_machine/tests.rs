@@ -146,7 +146,7 @@ struct Bench {
 
 impl Bench {
     fn now(&self) -> HostTime {
-        HostTime { ms: self.ms, time: Timestamp(EPOCH + self.ms) }
+        HostTime::new(self.ms, Timestamp(EPOCH + self.ms))
     }
 
     /// A node that is ready at 1 000 ms.
@@ -159,7 +159,7 @@ impl Bench {
     }
 
     fn granted(grant: NodeGrant) -> Bench {
-        let now = HostTime { ms: 1_000, time: Timestamp(EPOCH + 1_000) };
+        let now = HostTime::new(1_000, Timestamp(EPOCH + 1_000));
         let (machine, effects) = NodeMachine::grant(grant, now);
         assert_eq!(words(&effects), ["Starting", "MakeDirectories"]);
         Bench { machine, ms: 1_000 }
@@ -557,7 +557,7 @@ fn a_longer_retention_reaches_a_running_task() {
     bench.ends(20, 1, exited(0), &["start 2", "remember 1", "report 1=0", "ask 3"]);
     bench.ends(30, 2, exited(0), &["remember 1", "report 2=0"]);
     // The tasks were launched with a retention of one minute, which no longer applies.
-    let now = HostTime { ms: 200_000, time: Timestamp(EPOCH + 200_000) };
+    let now = HostTime::new(200_000, Timestamp(EPOCH + 200_000));
     assert!(words(&bench.machine.on_time(now)).iter().all(|word| !word.starts_with("remove")));
 }
 
@@ -636,7 +636,7 @@ fn each_leader_hears_of_containers() {
 
 #[test]
 fn a_resumed_node_goes_on_where_it_was() {
-    let now = HostTime { ms: 5_000, time: Timestamp(EPOCH + 5_000) };
+    let now = HostTime::new(5_000, Timestamp(EPOCH + 5_000));
     let mut info = StartTaskProgress::new(start_task(0, true).unwrap(), now.time).info;
     info.state = StartTaskState::Completed;
     info.result = Some(TaskResult::Success);
@@ -662,13 +662,13 @@ fn a_resumed_node_goes_on_where_it_was() {
         .keep(place(3), RetainedDirectory { task: TaskKey(3), expires: Some(Timestamp(EPOCH)) });
     machine.on_adopted(
         &AssignedAttempt { job, launch: launch(3, 1) },
-        HostTime { ms: 100, time: Timestamp(EPOCH + 100) },
+        HostTime::new(100, Timestamp(EPOCH + 100)),
     );
     assert_eq!(machine.inventory(), [attempt(3)]);
     assert_eq!(words(&machine.on_directories(now, Ok(()))), ["Ready", "ask 1"]);
     let effects = machine.on_attempt_ended(now, attempt(3), exited(0), 0);
     assert_eq!(words(&effects), ["remember 1", "report 3=0"]);
-    let later = HostTime { ms: 16_000, time: Timestamp(EPOCH + 16_000) };
+    let later = HostTime::new(16_000, Timestamp(EPOCH + 16_000));
     assert_eq!(words(&machine.on_time(later)), ["remove t1", "remember 1"]);
 
     // A task's next attempt started in its directory before the leader's message about the end of
@@ -704,7 +704,7 @@ fn a_resumed_node_goes_on_where_it_was() {
 /// `pools-and-nodes.md` §6.2: a changed start task takes effect when the node restarts.
 #[test]
 fn after_a_restart_of_the_host_the_start_task_is_the_pools() {
-    let now = HostTime { ms: 5_000, time: Timestamp(EPOCH + 5_000) };
+    let now = HostTime::new(5_000, Timestamp(EPOCH + 5_000));
     let directories = |m: &mut NodeMachine| words(&m.on_directories(now, Ok(())));
     let granted = |m: &mut NodeMachine, start| words(&m.on_grant(now, grant(1, start)));
     for is_granted_first in [false, true] {

@@ -100,6 +100,7 @@ impl Cluster {
 
         let account = context.account;
         let now = context.now;
+        let age_clock = self.age_clock_since_v14();
         let account_state = self.account_mut(account)?;
         let tokens = &mut account_state.tokens;
 
@@ -117,9 +118,12 @@ impl Cluster {
                     );
                 }
 
+                // A token that only a jump of the clock has expired stays, unless it is in the way.
+                let is_full = tokens.len() >= TOKENS_MAX;
                 let expired: Vec<u64> = tokens
                     .values()
-                    .filter(|token| token.expires <= now)
+                    .filter(|old| old.expires <= now)
+                    .filter(|old| old.expires <= age_clock || is_full || old.name == token.name)
                     .map(|token| token.number)
                     .collect();
                 for number in expired {

@@ -95,7 +95,7 @@ pub enum StoreTable {
     /// The length of host leases, if an operator has set it.
     Lease = 65,
     /// The latest forward jump of the cluster's clock, and how far an operator has set the clock
-    /// back.
+    /// back. A second row has the sum of the unconfirmed steps.
     Clock = 66,
     /// The people who have signed in or were removed.
     Person = 67,

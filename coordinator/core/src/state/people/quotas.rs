@@ -271,8 +271,10 @@ impl Cluster {
             }
         }
 
+        let is_sweep = matches!(action, BlobAction::Sweep);
+        let now = if is_sweep { self.age_clock_since_v14() } else { context.now };
         self.blobs.apply(
-            LogStamp { index: context.index, now: context.now },
+            LogStamp { index: context.index, now },
             context.account,
             action,
             context.batch,

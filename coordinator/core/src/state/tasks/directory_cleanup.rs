@@ -73,7 +73,8 @@ impl Cluster {
         key: JobKey,
     ) -> Reply {
         let job = self.jobs.get(&key).ok_or(RefusalCode::Fenced)?;
-        let due = preparation_removal_deadline(&job.record).filter(|(at, _)| *at <= context.now);
+        let now = self.age_clock_since_v14();
+        let due = preparation_removal_deadline(&job.record).filter(|(at, _)| *at <= now);
         let due = due.ok_or(RefusalCode::Fenced)?;
 
         let from = job.record.preparations_removed.map_or(NodeKey(0), NodeKey::next);

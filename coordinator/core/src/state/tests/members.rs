@@ -366,7 +366,10 @@ fn tokens_are_bounded_and_go_a_day_after_they_expire() {
     };
     assert_eq!(membership(w.act(more(0))), MembershipCode::TokenExists);
     assert_eq!(membership(w.act(more(5_000))), MembershipCode::TokenQuotaReached);
-    w.pass_ms(HOUR_MS + TOKEN_RETENTION_MS);
+    // More than a day without a command would be a leap, which ages nothing.
+    w.pass_ms(HOUR_MS);
+    assert_eq!(membership(w.act(more(5_000))), MembershipCode::TokenQuotaReached);
+    w.pass_ms(TOKEN_RETENTION_MS);
     assert_eq!(
         membership(w.act(more(5_000))),
         MembershipCode::TokenQuotaReached,

@@ -260,6 +260,8 @@ fn the_directory_of_a_preparation_goes_after_its_retention_from_the_end_of_the_j
     assert_eq!(w.cluster.leftovers(host, node, &[prepared(&w, node).key]), []);
     reloads(&w);
     w.now = at;
+    assert_eq!(code(w.act(clean.clone())), RefusalCode::Fenced, "a leap ages nothing");
+    w.ok(Action::ClockSet { to: at });
     w.take_events();
     w.ok(clean.clone());
     let preparation = prepared(&w, node).key;

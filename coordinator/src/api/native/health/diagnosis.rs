@@ -5,6 +5,7 @@ use crate::health_exchange::refuses_clients;
 use crate::replaced_coordinators::STOP_COMMAND;
 use crate::replication::CLOCK_OFF_MS;
 use lote_core::state::BackupFault;
+use lote_types::format::age;
 use lote_types::protocol::coordinator_health::{CoordinatorCondition, CopiesHealth};
 
 /// Do not report a cluster time that is ahead by less than this: it corrects itself within minutes.
@@ -18,6 +19,7 @@ pub(super) fn find_problems(inputs: &HealthInputs) -> Vec<Problem> {
     diagnosis.check_coordinators();
     diagnosis.check_quorum();
     diagnosis.check_clocks();
+    diagnosis.check_cluster_time();
     diagnosis.check_uploads();
     diagnosis.check_copies();
     diagnosis.check_backups();
@@ -123,16 +125,40 @@ impl Diagnosis<'_> {
                 self.report(ProblemKind::WrongClock, refuses, text);
             }
         }
+    }
 
-        if inputs.ahead_ms > AHEAD_MAX_MS {
-            let text = format!(
+    fn check_cluster_time(&mut self) {
+        let inputs = self.inputs;
+
+        let text = if inputs.ahead_ms > AHEAD_MAX_MS {
+            format!(
                 "the cluster's time is {} ahead of the clock on the coordinator's machine; if that \
                  machine's clock is correct, run `lote host clock --set` to reset the cluster's \
                  time",
-                lote_types::format::age(inputs.ahead_ms)
-            );
-            self.report(ProblemKind::WrongClock, false, text);
-        }
+                age(inputs.ahead_ms)
+            )
+        } else if let Some(step) = inputs.clock_step {
+            let when = if step.is_disputed {
+                "only when the clocks of all coordinators agree"
+            } else {
+                "within a minute"
+            };
+            format!(
+                "the clock on the coordinator's machine has jumped {} ahead; the cluster's time \
+                 will follow {when}",
+                age(step.ahead_ms)
+            )
+        } else if inputs.unconfirmed_steps_ms > 0 {
+            format!(
+                "the cluster's time has followed a clock that jumped {} ahead, and old jobs and \
+                 files are kept that much longer; if the clock is correct now, run `lote host \
+                 clock --set`",
+                age(inputs.unconfirmed_steps_ms)
+            )
+        } else {
+            return;
+        };
+        self.report(ProblemKind::WrongClock, false, text);
     }
 
     fn check_uploads(&mut self) {
@@ -219,7 +245,7 @@ impl Diagnosis<'_> {
                     "no scheduled backup on {name} has succeeded for {} (check the backup timer; \
                      if you no longer want these backups, run `lote backup --forget-schedule` on \
                      that machine)",
-                    lote_types::format::age(*without_success_ms)
+                    age(*without_success_ms)
                 ),
             };
             self.report(ProblemKind::Backup, false, text);

@@ -65,6 +65,6 @@ impl Cluster {
         }
 
         let retention_ms = task.constraints.retention.as_limit_ms();
-        task.ended.zip(retention_ms).is_some_and(|(ended, ms)| ended.plus_ms(ms) < self.clock())
+        task.ended.zip(retention_ms).is_some_and(|(ended, ms)| ended.plus_ms(ms) < self.age_clock())
     }
 }
