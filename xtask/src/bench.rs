@@ -64,6 +64,9 @@ pub enum Bench {
     /// A virtualenv over slow links and results back, beside the link's rate and another build;
     /// needs root and rsync.
     Transfer,
+    /// Uploads, tasks with an input and an output, and downloads, beside `xargs`, `dd` and another
+    /// build; needs root.
+    Workflow,
 }
 
 impl Bench {
@@ -95,6 +98,7 @@ impl Bench {
             Bench::LongQueue => Some("long_queue.py"),
             Bench::Remote => Some("remote.py"),
             Bench::Transfer => Some("transfer.py"),
+            Bench::Workflow => Some("workflow.py"),
             Bench::LargeJobs
             | Bench::Lock
             | Bench::Snapshot

@@ -1,0 +1,306 @@
+"""The workflow at size: upload data and an application, create a pool, submit a job, run it, download the results.
+
+Each task downloads a file of 20 kB with `--input`, swaps its bytes, and uploads the result with `--store`. Each row is
+the median of its turns, beside its baseline, and beside another build if `--against` names one. Every turn has a new
+cluster, and the builds alternate. CPU time includes the servers, the commands and the tasks.
+"""
+
+from __future__ import annotations
+
+import argparse
+import os
+import shutil
+import statistics
+import subprocess
+import sys
+import tempfile
+import time
+from collections import defaultdict
+from collections.abc import Iterator
+from contextlib import ExitStack, contextmanager
+from dataclasses import dataclass
+from datetime import datetime
+from itertools import pairwise
+from pathlib import Path
+from unittest import mock
+
+from delayed_link import delayed
+from dispatch import ControlGroup
+from lote_cluster import binary, wait_for
+from raw import RawBatch
+from rig import names, network
+from rig.cluster import LoteCluster
+from rig.network import Network
+from seaweedfs_baseline import SeaweedFs
+
+FILE_BYTES = 20_000
+ROUND_TRIP_MS = 50
+DISTANT_TASKS = 12
+#: The application is `dd`. An output that equalled its input would need no new chunk.
+TASK_ARGUMENTS = ["if={}.in", "of={}.out", "conv=swab", "status=none"]
+PARTS = ["steps", "three-coordinators", "distant", "large"]
+
+
+@dataclass(frozen=True)
+class Figure:
+    seconds: float
+    cpu_seconds: float | None = None
+
+
+class Figures:
+    """The measurements of one part, by step and by the name of a build or baseline."""
+
+    def __init__(self, group: ControlGroup, builds: list[str]):
+        self.group = group
+        self.builds = builds
+        self.steps: dict[str, dict[str, list[Figure]]] = defaultdict(lambda: defaultdict(list))
+
+    @contextmanager
+    def timing(self, step: str, name: str) -> Iterator[None]:
+        cpu_before = self.group.seconds()
+        started = time.monotonic()
+        yield
+        self.steps[step][name].append(Figure(time.monotonic() - started, self.group.seconds() - cpu_before))
+
+    def print_and_clear(self) -> None:
+        for step, sides in self.steps.items():
+            print(f"  {step}")
+            medians = {name: statistics.median(turn.seconds for turn in turns) for name, turns in sides.items()}
+            baseline = next((seconds for name, seconds in medians.items() if name not in self.builds), None)
+
+            for name, turns in sides.items():
+                ratio = f"{baseline / medians[name]:.2f} ×" if baseline else ""
+                costs = [turn.cpu_seconds for turn in turns if turn.cpu_seconds is not None]
+                cpu = f"{statistics.median(costs):.2f} s CPU" if costs else ""
+                each = " ".join(f"{turn.seconds:.3f}" for turn in turns)
+                print(f"    {name:22}{medians[name]:8.3f} s{ratio:>9}{cpu:>14}   ({each})", flush=True)
+        self.steps.clear()
+
+
+class User:
+    """A user of a cluster with one worker."""
+
+    def __init__(self, cluster: LoteCluster):
+        self.folder = cluster.folder
+        self.coordinator = cluster.coordinators["c1"]
+        self.worker = cluster.workers["w1"]
+        self.batch = RawBatch(self.coordinator.endpoints())
+
+    def lote(self, *words: str | Path) -> str:
+        variables = {**os.environ, "LOTE_DATA_DIR": str(self.coordinator.data_dir), "HOME": str(self.folder)}
+        return run(binary(), *words, cwd=self.folder, env=variables)
+
+    def get(self, path: str) -> dict:
+        return self.batch.send("GET", path).expect(200).json()
+
+    def add_application(self, archive: Path) -> None:
+        self.lote("app", "package", "add", "swap", "1", archive, "--default")
+
+    def create_pool(self, slots: int) -> Path:
+        """Returns the installed application. This uses REST, because earlier builds have no `--app`."""
+        image = {"publisher": "canonical", "offer": "0001-com-ubuntu-server-jammy", "sku": "22_04-lts"}
+        pool = {
+            "id": "bench",
+            "vmSize": "standard_a1_v2",
+            "virtualMachineConfiguration": {"imageReference": image, "nodeAgentSKUId": "batch.node.ubuntu 22.04"},
+            "targetDedicatedNodes": 1,
+            "taskSlotsPerNode": slots,
+            "applicationPackageReferences": [{"applicationId": "swap"}],
+        }
+        self.batch.send("POST", "/pools", body=pool).expect(201)
+
+        folder = self.lote("run", "-n", "--pool", "bench", "--", "printenv", "AZ_BATCH_APP_PACKAGE_swap")
+        return Path(folder.strip()) / "dd"
+
+    def submit(self, application: Path, count: int) -> None:
+        options = f"--pool bench --id swap --array 1-{count} --input inputs/{{}}.in --store *.out".split()
+        self.lote("job", "submit", *options, "--", application, *TASK_ARGUMENTS)
+
+    def wait_for_tasks(self, count: int) -> None:
+        def have_ended() -> bool:
+            counts = self.get("/jobs/swap/taskcounts")["taskCounts"]
+            assert counts["failed"] == 0, counts
+            return counts["succeeded"] == count
+
+        wait_for("the end of all tasks", have_ended, 600, interval=0.05)
+
+
+class Bench:
+    def __init__(self, folder: Path, programs: dict[str, Path], figures: Figures, turns: int):
+        self.folder = folder
+        self.programs = programs
+        self.figures = figures
+        self.turns = turns
+
+        application = self.new_folder()
+        shutil.copy(shutil.which("dd"), application)
+        self.archive = Path(shutil.make_archive(str(application), "zip", application))
+
+    def new_folder(self) -> Path:
+        """Small files stay until the bench ends, because ext4 creates files slowly after many were deleted."""
+        return Path(tempfile.mkdtemp(dir=self.folder))
+
+    def new_inputs(self, count: int) -> Path:
+        inputs = self.new_folder()
+        for number in range(1, count + 1):
+            (inputs / f"{number}.in").write_bytes(os.urandom(FILE_BYTES))
+        return inputs
+
+    @contextmanager
+    def cluster(self, build: str, coordinators: int = 1) -> Iterator[User]:
+        with mock.patch.dict(os.environ, LOTE_BIN=str(self.programs[build])), Network() as hosts:
+            cluster = LoteCluster(hosts, self.new_folder(), coordinators, workers=1, lease=60)
+            cluster.start()
+            user = User(cluster)
+            wait_for("the worker", lambda: " is up" in user.worker.log.read_text(), 60, interval=0.02)
+
+            os.sync()
+            with user.coordinator.host.entered():
+                yield user
+
+    def steps(self, count: int, coordinators: int, seaweedfs: SeaweedFs | None) -> None:
+        timing = self.figures.timing
+        upload = f"upload {count} files"
+        tasks = f"submit the job, and run its {count} tasks in two slots"
+        download = "download the results"
+
+        for _ in range(self.turns):
+            inputs = self.new_inputs(count)
+            results = {build: self.new_folder() for build in self.programs}
+            for build in self.programs:
+                with self.cluster(build, coordinators) as user:
+                    with timing(upload, build):
+                        user.lote("storage", "cp", inputs, "lote:inputs")
+                    with timing("upload the application", build):
+                        user.add_application(self.archive)
+                    with timing("create the pool, and run a first task", build):
+                        application = user.create_pool(slots=2)
+                    with timing(tasks, build):
+                        with timing("submit the job", build):
+                            user.submit(application, count)
+                        user.wait_for_tasks(count)
+                    with timing(download, build):
+                        user.lote("storage", "cp", "lote:results/swap", results[build])
+
+            os.sync()
+            if seaweedfs:
+                with timing(upload, "SeaweedFS, fsync=true"):
+                    seaweedfs.upload(inputs)
+            numbers = "\n".join(str(number) for number in range(1, count + 1))
+            with timing(tasks, "xargs -P2"):
+                run("xargs", "-P2", "-I{}", shutil.which("dd"), *TASK_ARGUMENTS, cwd=inputs, input=numbers, env={})
+            with timing(download, "cp -r"):
+                run("cp", "-r", next(iter(results.values())), self.new_folder())
+
+            for build, folder in results.items():
+                assert outputs_in(folder) == outputs_in(inputs), f"the results of {build} are wrong"
+
+    def distant(self) -> None:
+        inputs = self.new_inputs(DISTANT_TASKS)
+        sides = self.figures.steps["from the start of a task to the start of the next one in its slot"]
+
+        for _ in range(self.turns):
+            for build in self.programs:
+                with self.cluster(build) as user:
+                    user.lote("storage", "cp", inputs, "lote:inputs")
+                    user.add_application(self.archive)
+                    application = user.create_pool(slots=1)
+                    with delayed(user.worker.host, ROUND_TRIP_MS):
+                        user.submit(application, DISTANT_TASKS)
+                        user.wait_for_tasks(DISTANT_TASKS)
+                    starts = sorted(start_time(task) for task in user.get("/jobs/swap/tasks")["value"])
+                sides[build].append(Figure(statistics.median(later - earlier for earlier, later in pairwise(starts))))
+        sides["one round trip"].append(Figure(ROUND_TRIP_MS / 1_000))
+
+    def large(self, mib: int) -> None:
+        timing = self.figures.timing
+        source = self.folder / "large"
+        copy = self.folder / "copy"
+        run("dd", "if=/dev/urandom", f"of={source}", "bs=1M", f"count={mib}", "conv=fsync")
+
+        for _ in range(self.turns):
+            for build in self.programs:
+                with self.cluster(build) as user:
+                    with timing("upload", build):
+                        user.lote("storage", "cp", source, "lote:inputs/large")
+                    with timing("download", build):
+                        user.lote("storage", "cp", "lote:inputs/large", copy)
+                run("cmp", source, copy)
+                copy.unlink()
+                names.remove_folder(user.folder)
+
+            for step, command in [("upload", "dd conv=fsync"), ("download", "dd")]:
+                os.sync()
+                with timing(step, command):
+                    run(*command.split(), f"if={source}", f"of={copy}", "bs=1M")
+                copy.unlink()
+
+
+def run(*command: str | Path, **options) -> str:
+    done = subprocess.run(command, capture_output=True, text=True, check=False, **options)
+    assert done.returncode == 0, f"{command}: {done.stdout}{done.stderr}"
+    return done.stdout
+
+
+def outputs_in(folder: Path) -> dict[str, bytes]:
+    return {path.name: path.read_bytes() for path in folder.rglob("*.out")}
+
+
+def start_time(task: dict) -> float:
+    return datetime.strptime(task["executionInfo"]["startTime"], "%Y-%m-%dT%H:%M:%S.%f%z").timestamp()
+
+
+def run_part(bench: Bench, part: str, arguments: argparse.Namespace) -> None:
+    if part == "steps":
+        print("one coordinator")
+        with Network() as hosts:
+            seaweedfs = arguments.seaweedfs and SeaweedFs(arguments.seaweedfs, hosts.add("weed"), bench.new_folder())
+            bench.steps(arguments.tasks, 1, seaweedfs)
+    elif part == "three-coordinators":
+        print("three coordinators")
+        bench.steps(arguments.tasks, 3, None)
+    elif part == "distant":
+        print(f"a worker behind a round trip of {ROUND_TRIP_MS} ms")
+        bench.distant()
+    else:
+        print(f"one file of {arguments.mib} MiB")
+        bench.large(arguments.mib)
+
+    bench.figures.print_and_clear()
+
+
+def main() -> None:
+    parser = argparse.ArgumentParser(description=__doc__)
+    parser.add_argument("--parts", nargs="+", choices=PARTS, default=PARTS)
+    parser.add_argument("--turns", type=int, default=3)
+    parser.add_argument("--tasks", type=int, default=1_000, help="and as many inputs and results")
+    parser.add_argument("--mib", type=int, default=1_024, help="the size of the large file")
+    parser.add_argument("--against", type=Path, metavar="LOTE", help="another build to measure")
+    parser.add_argument("--seaweedfs", type=Path, metavar="WEED", help="the baseline of small uploads; needs curl")
+    arguments = parser.parse_args()
+    if lacking := network.lacking():
+        sys.exit(lacking)
+
+    programs = {"this build": binary()}
+    if arguments.against:
+        programs["the other"] = arguments.against.resolve()
+    for name, program in programs.items():
+        print(f"{name}: {subprocess.check_output([program, '--version'], text=True).strip()}")
+    print("× is the speed relative to the baseline; higher is better")
+
+    with ExitStack() as cleanup:
+        group = ControlGroup("workflow")
+        cleanup.callback(group.remove)
+        group.enter()
+
+        folder = names.temporary_folder() / names.new_prefix()
+        folder.mkdir()
+        cleanup.callback(names.remove_folder, folder)
+
+        bench = Bench(folder, programs, Figures(group, list(programs)), arguments.turns)
+        for part in arguments.parts:
+            run_part(bench, part, arguments)
+
+
+if __name__ == "__main__":
+    main()
