@@ -2,16 +2,19 @@
 
 from __future__ import annotations
 
+import http.client
+import http.server
 import json
 import subprocess
 import threading
 import urllib.error
 import urllib.request
 from pathlib import Path
+from urllib.parse import urlsplit
 
 import pytest
 from harness.promises import RIGHTS_ARE_KEPT, promise
-from lote_cluster import binary
+from lote_cluster import Endpoints, binary
 
 pytestmark = pytest.mark.once
 
@@ -129,6 +132,46 @@ def test_a_file_that_changes_during_its_upload_is_not_stored(storage, unique):
             is_over.set()
             writer.join()
     assert [one["name"] for one in storage("ls", box)] == ["quiet"]
+
+
+class DamagingRelay(http.server.BaseHTTPRequestHandler):
+    """Passes requests on to `server.target`, and changes the first byte of each body."""
+
+    def do_PUT(self) -> None:
+        body = self.rfile.read(int(self.headers.get("content-length", 0)))
+        connection = http.client.HTTPConnection(self.server.target)
+        connection.request(self.command, self.path, body and b"!" + body[1:], dict(self.headers))
+        answer = connection.getresponse()
+
+        self.send_response(answer.status)
+        self.send_header("x-ms-error-code", answer.getheader("x-ms-error-code", ""))
+        self.end_headers()
+        self.wfile.write(answer.read())
+        connection.close()
+
+    do_GET = do_PUT
+
+
+@pytest.mark.parametrize("length", [20_000, 2 * MIB, 65 * MIB])
+def test_bytes_that_are_damaged_on_their_way_are_not_stored(cluster, storage, unique, length):
+    box = unique("damaged")
+    with (storage.folder / "file").open("wb") as file:
+        file.truncate(length)
+
+    with http.server.ThreadingHTTPServer(("127.0.0.1", 0), DamagingRelay) as relay:
+        settings = cluster.data_dir / "lote.env"
+        relay.target = urlsplit(Endpoints.read(settings).blob_url).netloc
+        relayed = settings.read_text().replace(relay.target, f"127.0.0.1:{relay.server_port}")
+        (storage.folder / "lote.env").write_text(relayed)
+
+        threading.Thread(target=relay.serve_forever, args=[0.01], daemon=True).start()
+        command = [binary(), "storage", "cp", "file", f"lote:{box}/", "--data-dir", "."]
+        done = subprocess.run(command, cwd=storage.folder, capture_output=True, text=True, timeout=100, check=False)
+        relay.shutdown()
+
+    assert done.returncode == 1
+    assert "CRC64" in done.stderr
+    assert "there is nothing at" in storage("ls", f"{box}/file", code=1)
 
 
 def test_a_link_opens_one_file_until_it_is_revoked(storage, unique):
