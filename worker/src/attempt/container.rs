@@ -269,7 +269,9 @@ pub fn command(
         !JOB_DIRECTORY_VARIABLES.contains(&name.as_str()) || paths.belongs_to_job(Path::new(value))
     });
 
-    let options = split_and_expand(&container.settings.run_options, &environment)?;
+    let mut options = split_and_expand(&container.settings.run_options, &environment)?;
+    azure_paths::redirect_sources(&mut options, &paths.node.root);
+
     let mounted = node_volumes(container.mounts.as_deref(), trust, &mut environment, paths.node);
     let mut volumes: Vec<String> =
         mounted.iter().flat_map(|volume| volume.option(&volume.directory)).collect();

@@ -31,6 +31,38 @@ pub(super) fn volume_options(
     volumes.iter().filter_map(option).flatten().collect()
 }
 
+/// Makes the user's mounts whose source is below Azure's root use the node's directory instead,
+/// unless the machine really has that source.
+pub(super) fn redirect_sources(options: &mut [String], node_root: &Path) {
+    let redirect = |source: &str| match Path::new(source).strip_prefix(AZURE_ROOT) {
+        Ok(rest) if !Path::new(source).exists() => node_root.join(rest).display().to_string(),
+        _ => source.to_owned(),
+    };
+    let redirect_field = |field: &str| match field.split_once('=') {
+        Some((key @ ("source" | "src"), source)) => format!("{key}={}", redirect(source)),
+        _ => field.to_owned(),
+    };
+    let redirect_value = |option: &str, value: &str| match option {
+        "--mount" => Some(value.split(',').map(redirect_field).collect::<Vec<_>>().join(",")),
+        "--volume" | "-v" => {
+            value.split_once(':').map(|(source, rest)| format!("{}:{rest}", redirect(source)))
+        }
+        _ => None,
+    };
+
+    let mut previous = String::new();
+    for word in options {
+        if let Some(value) = redirect_value(&previous, word) {
+            *word = value;
+        } else if let Some((option, value)) = word.split_once('=')
+            && let Some(value) = redirect_value(option, value)
+        {
+            *word = format!("{option}={value}");
+        }
+        previous.clone_from(word);
+    }
+}
+
 /// The paths in the container at which these options mount something.
 pub(super) fn mount_targets(mut options: Vec<String>) -> Vec<String> {
     let mounts = take_options(&mut options, &["--mount"], |_| true);
@@ -66,6 +98,21 @@ mod tests {
             options("/r/startup", true, "--rm"),
             "--volume /r/startup:/mnt/batch/tasks/startup:ro"
         );
+    }
+
+    #[test]
+    fn only_the_sources_of_mounts_are_redirected() {
+        for (given, expected) in [
+            ("--mount type=bind,source=@/a,target=@/a", "--mount type=bind,source=/r/a,target=@/a"),
+            ("--mount=src=@/a,dst=/a", "--mount=src=/r/a,dst=/a"),
+            ("-v @/a:@/a:ro --volume=@/b:/b", "-v /r/a:@/a:ro --volume=/r/b:/b"),
+            ("-v @/a -v @2:/a -e src=@/a -w @/a", "-v @/a -v @2:/a -e src=@/a -w @/a"),
+        ] {
+            let mut words: Vec<String> =
+                given.split(' ').map(|word| word.replace('@', AZURE_ROOT)).collect();
+            redirect_sources(&mut words, Path::new("/r"));
+            assert_eq!(words.join(" ").replace(AZURE_ROOT, "@"), expected);
+        }
     }
 
     #[test]
