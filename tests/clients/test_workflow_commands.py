@@ -47,6 +47,7 @@ def test_trying_a_pool_does_no_harm(ann):
     assert "scratch" not in ann("lote submit --wait touch later")
     assert ann("ls").split() == ["kept", "later"]
     assert "no other machine can join" in ann("lote pool create large --nodes 2 --wait", 1)
+    assert "pool large: no worker has room for a 1-core node" in ann("lote pool list")
     assert "still being resized" in ann("lote pool set large --autoscale '$TargetDedicatedNodes = 0'", 1)
 
 

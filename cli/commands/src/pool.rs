@@ -588,10 +588,17 @@ fn pool_cells(pool: &Value) -> Vec<String> {
     ]
 }
 
-/// Prints the failures of a pool's formula and nodes. They go to standard error, because scripts
-/// read the table.
+/// Prints why a pool's nodes do not fit, and the failures of its formula and nodes. These lines go
+/// to standard error, because scripts read the table.
 fn print_failures(pool: &Value, details: anyhow::Result<PoolDetails>) {
     let id = cell(&pool["id"]);
+    if let Ok(details) = &details
+        && let Some(reason) = &details.no_room
+        && systems::missing_image(details).is_none()
+    {
+        note!("pool {id}: {reason}");
+    }
+
     let node_failures = match details {
         Ok(details) => render_node_failures(&details),
         // The pool has just been deleted.

@@ -8,6 +8,7 @@ use lote_api::inspect_pool_and_node::{NodeSummary, PoolDetails};
 use lote_api::wording;
 use lote_coordinator::api::batch::operations::Operation;
 use lote_coordinator::api::native::inspect::pool_details;
+use lote_core::scheduling::explain_no_capacity;
 use lote_types::model::NodeState;
 use lote_types::model::pool::WHOLE_MACHINE;
 use maud::{Markup, html};
@@ -63,6 +64,9 @@ pub fn page(request: &PageRequest) -> HtmlPage {
                                 td {
                                     @for error in pool.resize_errors.iter().take(1) {
                                         span.failed { (error.message) }
+                                    }
+                                    @if let Some(reason) = explain_no_capacity(cluster, pool) {
+                                        p.note { (format::sentence(&reason)) }
                                     }
                                     @if cluster.nodes_failed(pool.key) > 0 {
                                         " "

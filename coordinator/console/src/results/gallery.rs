@@ -468,7 +468,7 @@ pub async fn render(request: &PageRequest, address: &PageUrl, job: JobKey) -> Ma
             }
         }
         @if has_others {
-            h2 { "Other files" }
+            @if has_pictures { h2 { "Other files" } }
             ul.files {
                 @for (task, gallery) in listed() {
                     @for listed in gallery.filter_files(false) {
