@@ -3,12 +3,17 @@
 from __future__ import annotations
 
 import os
+import shutil
 import subprocess
+from contextlib import contextmanager
 
 import pytest
+import sdk as sdk_module
 from azure.batch import models
-from jobs import ready_nodes
+from blobs import Blobs
+from jobs import Job, ready_nodes
 from lote_cluster import wait_for
+from system_images import busybox, podman_of
 
 pytestmark = [pytest.mark.once, pytest.mark.skipif(os.getuid() != 0, reason="only root mounts")]
 
@@ -43,15 +48,90 @@ def test_a_share_of_the_machine_is_there(sdk, share, unique, make_job):
     assert (share / "brick.txt").read_text() == "red", "what is shared is not the node's to remove"
 
 
-@pytest.mark.parametrize("wait", [None, False])
-def test_without_it_no_task_runs(sdk, unique, wait):
-    id = unique("missing")
+def node_in_state(sdk, pool: str, state: str):
+    return wait_for(state, lambda: next((node for node in sdk.list_nodes(pool) if node.state == state), None))
+
+
+@pytest.mark.parametrize(
+    ("source", "wait", "reason"),
+    [
+        ("nas:/nothing", None, "has not mounted `nas:/nothing`"),
+        ("nas:/nothing", False, "has not mounted `nas:/nothing`"),
+        ("blobfuse:lote/nothing", None, "rclone mount --devname blobfuse:lote/nothing"),
+        ("blobfuse:other/data", None, "only the containers of its own account"),
+    ],
+)
+def test_without_it_no_task_runs(sdk, make_pool, source, wait, reason):
     start_task = None if wait is None else sdk.start_task("/bin/true", wait=wait)
-    sdk.create_pool(sdk.pool(id, nodes=1, mount_configuration=mounts("nas:/nothing"), start_task=start_task))
+    id = make_pool(nodes=1, mount_configuration=mounts(source), start_task=start_task)
 
-    def failed():
-        return next((node for node in sdk.list_nodes(id) if node.state == "starttaskfailed"), None)
+    failure = node_in_state(sdk, id, "starttaskfailed").start_task_info.failure_info
+    assert failure.code == "MountConfigurationError" and reason in failure.message
 
-    failure = wait_for("the node's complaint", failed).start_task_info.failure_info
-    assert failure.code == "MountConfigurationError" and "has not mounted `nas:/nothing`" in failure.message
-    sdk.delete_pool(id)
+
+def test_a_task_waits_for_a_share_that_has_vanished(own_cluster, share):
+    cluster = own_cluster("vanished", workers=1, variables={"LOTE_TASK_USERS": "worker"})
+    sdk = sdk_module.load(cluster.start())
+    sdk.create_pool(sdk.pool("p", nodes=1, mount_configuration=mounts("nas:/scene")))
+    ready_nodes(sdk, "p", 1)
+    sdk.create_job(sdk.job("j", "p"))
+    job = Job(sdk, "j")
+
+    subprocess.run(["umount", share], check=True)
+    try:
+        task = job.add_shell("echo done > $AZ_BATCH_NODE_MOUNTS_DIR/farm/scene/result")
+        assert node_in_state(sdk, "p", "unusable").errors[0].code == "ShareUnmounted"
+        assert not list(share.iterdir())
+    finally:
+        subprocess.run(["mount", "-t", "tmpfs", "nas:/scene", share], check=True)
+
+    job.succeeded(job.completed(task, timeout=60))
+    assert (share / "result").read_text() == "done\n"
+
+
+@contextmanager
+def mounted_by_rclone(container, place):
+    """Mounts the container with the command of the manual, and yields the pool's setting for it."""
+    if not (shutil.which("rclone") and shutil.which("fusermount3") and os.path.exists("/dev/fuse")):
+        pytest.skip("needs rclone and FUSE")
+
+    place.mkdir()
+    options = [f"--devname=blobfuse:lote/{container.name}", "--dir-cache-time=1s", "--allow-other"]
+    environment = {"PATH": os.environ["PATH"], "RCLONE_CONFIG": "", "RCLONE_AZUREBLOB_SAS_URL": container.url("rwdlc")}
+    with subprocess.Popen(["rclone", "mount", f":azureblob:{container.name}", place, *options], env=environment) as rclone:
+        try:
+            wait_for("the mount", place.is_mount)
+            settings = models.AzureBlobFileSystemConfiguration(
+                account_name="lote", container_name=container.name, sas_key="unused", relative_mount_path="data"
+            )
+            yield [models.MountConfiguration(azure_blob_file_system_configuration=settings)]
+        finally:
+            subprocess.run(["umount", "--lazy", place], check=False)
+            rclone.kill()
+
+
+@pytest.mark.parametrize("users", ["machine", "own"])
+def test_a_container_gets_a_blob_mount_only_from_a_trusting_worker(own_cluster, users):
+    with podman_of("root") as podman:
+        podman.add_image("tiny", busybox("tiny"))
+        cluster = own_cluster("blob-mount", workers=1, variables={**podman.environment, "LOTE_TASK_USERS": users})
+        cluster.home.chmod(0o755)
+        sdk = sdk_module.load(cluster.start())
+
+        with Blobs(cluster.endpoints).new_container("box") as box, mounted_by_rclone(box, podman.folder / "box") as mount:
+            box.put("in", "stored")
+            sdk.create_pool(sdk.pool("p", nodes=1, mount_configuration=mount))
+            sdk.create_job(sdk.job("j", "p"))
+            job = Job(sdk, "j")
+            script = "cat $AZ_BATCH_NODE_MOUNTS_DIR/data/in"
+            assert job.succeeded(job.run_shell(script)) == "stored"
+
+            task = job.run_shell(script, container_settings=sdk.container("localhost/tiny"))
+            if users == "own":
+                assert task.execution_info.exit_code == 1
+                wait_for("the reason", lambda: "--task-users own" in cluster.lote("job", "failures", "j"))
+            else:
+                assert job.succeeded(task) == "stored"
+                bound = sdk.container("localhost/tiny", "--mount type=bind,source=/mnt/batch/tasks/fsmounts/data,target=/d")
+                job.succeeded(job.run("cp /d/in /d/out", container_settings=bound))
+                assert box.get("out") == b"stored"

@@ -111,6 +111,11 @@ pub const LONG_CLIENT_TESTS: &[&str] = &[
     "test_blob_others.py",
     "test_storage_command.py::test_a_large_file_continues_where_it_broke_off",
     "test_disk_faults.py::test_what_comes_for_tasks_does_not_fill_the_disk",
+    // These tests each start a queue whose nodes are containers.
+    "test_node_system_pools.py::test_a_new_image_changes",
+    "test_node_system_pools.py::test_a_pool_waits_for_its_system",
+    "test_node_system_pools.py::test_a_system_sees_the_pools_share",
+    "test_node_system_pools.py::test_the_doctor_finds",
     // This test starts sixteen clusters.
     "test_lost_files.py::test_a_random_chunk_costs_one_file",
     // These tests need packages, Terraform or workflow engines.
@@ -140,6 +145,7 @@ pub const LONG_CLIENT_TESTS: &[&str] = &[
     "test_executor_comparison.py::test_the_other_programs",
     "test_joblib_comparison.py",
     // These tests wait for leases, grace periods or time limits.
+    "test_mounts.py::test_a_task_waits_for_a_share_that_has_vanished",
     "test_clock.py",
     "test_clock_steps.py",
     "test_disk_faults.py::test_a_redirected_runaway_log_is_cut",
