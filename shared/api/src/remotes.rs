@@ -120,7 +120,7 @@ pub struct Allocation {
     pub node: Option<String>,
 }
 
-/// An allocation or a worker that did not come to run a task.
+/// An allocation or a worker that did not come to run a task, or an allocation that was aborted.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub struct RemoteFailure {

@@ -19,6 +19,8 @@ pub struct Backoff {
     failures: Vec<RemoteFailure>,
     paused_until: Duration,
     is_stopped: bool,
+    /// Whether one of the failures is an allocation that was aborted.
+    has_abort: bool,
 }
 
 impl Backoff {
@@ -41,14 +43,34 @@ impl Backoff {
         self.round = Round(round.0 + 1);
     }
 
+    /// Records an allocation that was killed or cancelled, or whose worker failed during its work.
+    pub fn record_abort(&mut self, now: Duration, mut round: Round, failure: RemoteFailure) {
+        // Earlier refusals may only have meant that this allocation used up the site's limit.
+        if !self.has_abort {
+            self.reset();
+            round = self.round;
+        }
+
+        self.has_abort = true;
+        self.record(now, round, failure);
+    }
+
+    /// An allocation has started its first task. That disproves every failure but an abort, which
+    /// this very task may cause again.
+    pub fn on_first_task(&mut self) {
+        if !self.has_abort {
+            self.reset();
+        }
+    }
+
     /// Stops the requests after a failure that would only repeat itself.
     pub fn stop(&mut self) {
         self.is_stopped = self.has_failures();
     }
 
-    /// Forgets the failures, because an allocation has run its first task or has ended after work.
+    /// Forgets the failures, because an allocation has done work and has ended well.
     ///
-    /// The second case lets a remote continue on a site that limits the jobs of a user: `sbatch`
+    /// This also lets a remote continue on a site that limits the jobs of a user: `sbatch`
     /// refuses more until one of them has ended.
     pub fn reset(&mut self) {
         *self = Backoff { round: self.round, ..Backoff::default() };

@@ -62,11 +62,32 @@ impl ListedJob {
     pub fn is_live(&self) -> bool {
         matches!(self.state, JobState::Pending { .. } | JobState::Running { .. })
     }
+
+    /// The first of the last lines that Slurm itself has written. Later ones follow from it.
+    pub fn message_from_slurm(&self) -> Option<&str> {
+        let mut from_slurm = self.last_lines.iter().filter(|line| line.contains("slurmstepd"));
+        from_slurm.find_map(|line| Some(line.split_once("error: ")?.1))
+    }
 }
 
 impl JobEnd {
     pub fn is_success(&self) -> bool {
         self.state == "COMPLETED"
+    }
+
+    /// Whether the job ended in a way that is part of a remote's normal life. `has_worker_left`
+    /// says whether its worker took leave of the coordinator.
+    pub fn is_orderly(&self, has_worker_left: bool) -> bool {
+        match self.state.as_str() {
+            "COMPLETED" | "TIMEOUT" | "PREEMPTED" => true,
+            // With control groups, the kill of a single task gives the whole job this state.
+            "OUT_OF_MEMORY" => has_worker_left,
+            // An outage of the connection is not the site's fault.
+            "FAILED" => {
+                matches!(self.exit_code, exit_code::NO_CONNECTION | exit_code::UNSENT_RESULTS)
+            }
+            _ => false,
+        }
     }
 
     pub fn cannot_mount(&self) -> bool {

@@ -51,7 +51,7 @@ pub struct Scaler {
     allocations: BTreeMap<String, TrackedAllocation>,
     /// The allocations that have ended, but whose workers the coordinator still lists.
     ended: BTreeSet<String>,
-    /// Whether `allocations` has every allocation that Slurm has.
+    /// Whether `allocations` has every allocation that Slurm has, and no news of one is awaited.
     knows_all: bool,
     next_listing: Duration,
     demand: RemoteDemand,
@@ -67,6 +67,8 @@ pub struct Scaler {
 struct TrackedAllocation {
     round: Round,
     worker: WorkerPresence,
+    /// Whether the coordinator lists its worker, connected or not.
+    is_worker_listed: bool,
     has_started: bool,
     has_run_task: bool,
     /// `scancel` was called while it seemed to be pending. It may have started all the same.
@@ -194,7 +196,7 @@ impl Scaler {
         // A worker's allocation is tracked even if Slurm has forgotten it, so that its end is
         // noticed and reported.
         self.ended.retain(|id| with_worker.contains(id));
-        for id in with_worker {
+        for &id in &with_worker {
             if !self.ended.contains(id) {
                 self.track(id).has_started = true;
             }
@@ -202,6 +204,7 @@ impl Scaler {
 
         let mut has_lost_worker = false;
         for (id, allocation) in &mut self.allocations {
+            allocation.is_worker_listed = with_worker.contains(id);
             if connected.contains(id) {
                 allocation.worker = WorkerPresence::Connected;
                 allocation.is_cancelled = false;
@@ -212,10 +215,15 @@ impl Scaler {
 
             if !allocation.has_run_task && answer.used_allocations.contains(id) {
                 allocation.has_run_task = true;
-                self.backoff.reset();
+                self.backoff.on_first_task();
             }
         }
+
         if has_lost_worker {
+            // If the allocation was aborted, the tasks that it gave back get no new one yet.
+            if self.demand.tasks() > 0 {
+                self.knows_all = false;
+            }
             self.recheck_soon(now);
         }
     }
@@ -261,14 +269,8 @@ impl Scaler {
                 JobState::Missing => None,
             };
 
-            let Some(allocation) = self.remove_ended(&job.id, end.is_some()) else { continue };
-            if allocation.has_run_task {
-                self.backoff.reset();
-                if let Some(end) = end.filter(|end| end.exit_code != 0) {
-                    self.note_worker_error(job, end);
-                }
-            } else if !allocation.is_cancelled {
-                self.judge_unused(now, allocation.round, job, end);
+            if let Some(allocation) = self.remove_ended(&job.id, end.is_some()) {
+                self.judge(now, &allocation, job, end);
             }
         }
     }
@@ -304,6 +306,36 @@ impl Scaler {
 
         self.ended.insert(id.to_owned());
         self.allocations.remove(id)
+    }
+
+    /// `end` is `None` if Slurm has forgotten the job, as it has after a long outage.
+    fn judge(
+        &mut self,
+        now: Duration,
+        allocation: &TrackedAllocation,
+        job: &ListedJob,
+        end: Option<&JobEnd>,
+    ) {
+        if allocation.is_cancelled && !allocation.has_run_task {
+            return;
+        }
+
+        let worker_error = end.filter(|end| end.exit_code != 0);
+        if let Some(end) = worker_error {
+            if !allocation.has_run_task {
+                return self.judge_unused(now, allocation.round, job, Some(end));
+            }
+            self.note_worker_error(job, end);
+        }
+
+        match end {
+            // A task can get its allocation killed even before its start is reported.
+            Some(end) if !end.is_orderly(!allocation.is_worker_listed) => {
+                self.backoff.record_abort(now, allocation.round, describe_abort(job, end));
+            }
+            _ if allocation.has_run_task => self.backoff.reset(),
+            _ => self.judge_unused(now, allocation.round, job, end),
+        }
     }
 
     /// Records the failure of an allocation that ended without having run a task, unless other
@@ -397,6 +429,18 @@ impl Scaler {
             self.next_listing = now + RECHECK_DELAY;
         }
     }
+}
+
+/// The last line has Slurm's reason, because the remote's summary shows only that line.
+fn describe_abort(job: &ListedJob, end: &JobEnd) -> RemoteFailure {
+    let state = format!("allocation {} ended in the state {}", job.id, end.state);
+
+    let mut last_lines = job.last_lines.clone();
+    last_lines.push(match job.message_from_slurm() {
+        Some(message) => format!("{state}: {message}"),
+        None => state,
+    });
+    RemoteFailure { allocation: Some(job.id.clone()), last_lines }
 }
 
 /// How many allocations would run all ready tasks at once: the tasks' largest share of an

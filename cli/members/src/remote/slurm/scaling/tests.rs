@@ -366,6 +366,67 @@ fn a_lower_limit_cancels_pending_allocations() {
     assert_eq!(world.live_jobs(), 1);
 }
 
+/// Ends each allocation as soon as it runs the only task, for an hour.
+fn world_that_ends_allocations(state: &str, exit_code: u8) -> World {
+    let mut world = World::new(Site::Works, 1);
+    for _ in 0..3_600 {
+        world.run(1);
+        if let Some(phase @ Phase::Busy { .. }) = world.jobs.last_mut() {
+            *phase = Phase::ended(state, exit_code);
+            world.ready_tasks = 1;
+        }
+    }
+    world
+}
+
+#[test]
+fn a_task_whose_allocations_are_aborted_costs_three_of_them() {
+    for (state, exit_code) in
+        [("CANCELLED", 0), ("CANCELLED", 5), ("FAILED", 0), ("FAILED", 1), ("NODE_FAIL", 0)]
+    {
+        let world = world_that_ends_allocations(state, exit_code);
+        assert_eq!((world.jobs.len(), world.pause()), (3, Some(RemotePause::Stopped)), "{state}");
+
+        let reason = format!("allocation 2 ended in the state {state}");
+        assert_eq!(world.scaler.failures()[2].last_lines, ["log of 2", reason.as_str()]);
+    }
+}
+
+#[test]
+fn time_limits_preemptions_and_outages_are_no_failures() {
+    for (state, exit_code) in
+        [("TIMEOUT", 0), ("PREEMPTED", 0), ("OUT_OF_MEMORY", 0), ("FAILED", 4), ("FAILED", 5)]
+    {
+        assert_eq!(world_that_ends_allocations(state, exit_code).scaler.failures(), [], "{state}");
+    }
+}
+
+#[test]
+fn a_lack_of_memory_is_a_failure_if_the_worker_has_vanished() {
+    let mut world = World::new(Site::Works, 1);
+    world.run(20);
+    world.jobs[0] = Phase::ended("OUT_OF_MEMORY", 0);
+
+    let answer = ReportAnswer { workers: vec![worker(0, false)], ..world.answer() };
+    world.scaler.on_answer(world.now(), &answer);
+    world.carry_out(Call::List);
+    assert_eq!(world.pause(), Some(RemotePause::AfterFailure { seconds: 60 }));
+}
+
+#[test]
+fn an_abort_is_forgiven_only_when_another_allocation_ends_well() {
+    let mut world = World::new(Site::Works, 1);
+    world.run(20);
+    world.jobs[0] = Phase::ended("CANCELLED", 0);
+    world.ready_tasks = 1;
+
+    world.run(100);
+    assert_eq!((world.used.len(), world.scaler.failures().len()), (2, 1));
+
+    world.run(TASK_SECONDS + IDLE_SECONDS);
+    assert_eq!(world.scaler.failures(), []);
+}
+
 #[test]
 fn the_error_of_a_worker_that_ran_tasks_is_shown_but_pauses_nothing() {
     let mut world = World::new(Site::Works, 1);
