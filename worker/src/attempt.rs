@@ -42,6 +42,7 @@ mod process_setup;
 pub(crate) mod redirect_output;
 mod registry_auth;
 mod sent_files;
+mod site_variables;
 mod slurm_commands;
 mod slurm_notices;
 pub mod state_machine;

@@ -7,6 +7,7 @@
 use lote_keeper::sys::boottime_ms;
 use lote_types::model::{AllocationId, RemainingTime, TemporaryWorker};
 use parking_lot::Mutex;
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -18,6 +19,8 @@ pub struct TemporaryHandle {
     limit_ms: Option<u64>,
     allocation: Option<AllocationId>,
     activity: Arc<Mutex<WorkerActivity>>,
+    /// Set only on a remote.
+    site_variables: Option<Arc<BTreeMap<String, String>>>,
 }
 
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
@@ -68,7 +71,18 @@ impl TemporaryHandle {
             limit_ms,
             allocation,
             activity: Arc::new(Mutex::new(activity)),
+            site_variables: None,
         }
+    }
+
+    /// Gives the jobs from Slurm's commands the variables of a login on this remote. Call it before
+    /// the handle is cloned.
+    pub fn set_site_variables(&mut self, variables: BTreeMap<String, String>) {
+        self.site_variables = Some(Arc::new(variables));
+    }
+
+    pub(crate) fn site_variables(&self) -> Option<&BTreeMap<String, String>> {
+        self.site_variables.as_deref()
     }
 
     pub fn activity(&self) -> WorkerActivity {

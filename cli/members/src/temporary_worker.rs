@@ -7,12 +7,14 @@
 //! * `lifetime`: decides when the worker stops, and when it stops waiting for its results.
 //! * `data_folder`: finds a local disk.
 //! * `joining`: reaches the cluster.
+//! * `login_variables`: reads the environment of a remote's site.
 
 mod arguments;
 mod data_folder;
 pub mod exit_code;
 mod joining;
 mod lifetime;
+mod login_variables;
 
 pub use arguments::TemporaryArguments;
 
@@ -117,6 +119,16 @@ async fn serve(
     let folder = LockedDataDir::open(&settings.data_dir)?;
     let machine = MachineSetup::prepare(&settings, &folder)?;
 
+    let mut handle =
+        TemporaryHandle::new(lifetime.started_ms, lifetime.limit_ms, temporary.allocation);
+    if remote.is_some() {
+        let variables = tokio::select! {
+            variables = login_variables::read(folder.path()) => variables,
+            _ = signals.next() => return Ok(Ending::default()),
+        };
+        handle.set_site_variables(variables.unwrap_or_default());
+    }
+
     let join_ms = lifetime.connects_until_ms().saturating_sub(boottime_ms());
     let deadline = Instant::now() + Duration::from_millis(join_ms);
     let joined = tokio::select! {
@@ -131,7 +143,6 @@ async fn serve(
         }
     };
 
-    let handle = TemporaryHandle::new(lifetime.started_ms, lifetime.limit_ms, temporary.allocation);
     let mut config = worker_config(&settings, &folder, &saved, machine).await?;
     config.temporary = Some(handle.clone());
     if let Some(remote) = &remote {

@@ -7,7 +7,7 @@ use std::io::{self, ErrorKind};
 use std::os::unix::fs::{PermissionsExt, symlink};
 use std::path::{Path, PathBuf};
 
-const LINKS_FOLDER: &str = "slurm-commands";
+pub(super) const LINKS_FOLDER: &str = "slurm-commands";
 
 /// Appends the worker's links to a job's `PATH`. They come last, so that the user's own wrappers
 /// win.

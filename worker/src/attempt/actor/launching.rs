@@ -179,6 +179,7 @@ impl AttemptActor {
             && let Some(path) = environment.get_mut("PATH")
         {
             slurm_commands::add_to_path(path, &self.host.data_dir, self.host.program.as_ref());
+            self.add_site_variables(&mut environment);
         }
 
         if let Some(settings) = &task.process {

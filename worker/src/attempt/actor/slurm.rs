@@ -3,13 +3,16 @@
 
 use super::{AttemptActor, AttemptSubject, DIAGNOSIS_TIMEOUT};
 use crate::attempt::slurm_notices::RunEnd;
+use crate::attempt::{site_variables, slurm_commands};
 use crate::machine::sendmail;
 use crate::node_files;
+use crate::temporary::TemporaryHandle;
 use crate::users::output_files;
 use lote_types::model::{AFTER_VARIABLE, AttemptOutcome, ExtraProperties};
 use lote_types::spec::slurm::mail::MailEvent;
 use lote_types::spec::slurm::steps::{OverMemory, REPORTED_BYTES_MAX, ReportedSteps};
 use lote_types::spec::slurm::{SlurmJobOptions, steps};
+use std::collections::BTreeMap;
 use std::io::Read;
 use std::path::{Path, PathBuf};
 
@@ -25,6 +28,14 @@ impl AttemptActor {
         let lote = self.host.program.as_str();
         self.slurm_options()
             .map(|_| [lote, "slurm", "inside", lote, "slurm", "part"].map(str::to_owned).into())
+    }
+
+    /// Does nothing unless this is the worker of a remote.
+    pub(super) fn add_site_variables(&self, environment: &mut BTreeMap<String, String>) {
+        if let Some(site) = self.host.temporary.as_ref().and_then(TemporaryHandle::site_variables) {
+            let links = self.host.data_dir.join(slurm_commands::LINKS_FOLDER);
+            site_variables::add(environment, site, &links);
+        }
     }
 
     pub(super) fn memory_marker_path(&self) -> Option<PathBuf> {
