@@ -2,6 +2,7 @@
 
 mod failure_origin;
 pub mod failures;
+pub(crate) mod full_disk;
 pub(crate) mod gpu_note;
 pub mod progress;
 mod silence;

@@ -141,6 +141,17 @@ fn stop(folder: &LocalFolder) {
          workers exit automatically within a day of their last task",
         folder.name()
     );
+    warn_of_allocations(folder);
+}
+
+/// Says how to cancel the allocations of a Slurm cluster that Lote could not reach.
+fn warn_of_allocations(folder: &LocalFolder) {
+    let remedy = match folder.read_job_name() {
+        Ok(None) => return,
+        Ok(Some(job_name)) => format!("cancel them with `scancel --name {job_name}` there"),
+        Err(error) => format!("look for them with `squeue --me` there ({error:#})"),
+    };
+    note!("warning: remote {} may still have allocations in Slurm; {remedy}", folder.name());
 }
 
 /// Refuses to turn a queue with remotes into a cluster, which could not stop them any more.

@@ -9,7 +9,7 @@ use lote_api::job_views::WaitCause;
 use lote_api::remotes::{RemoteDemand, RemoteReport, RemoteStatus, RemoteWorker, TaskGroup};
 use lote_core::state::query::WaitReason;
 use lote_core::state::{Cluster, JobRecord};
-use lote_types::model::RemoteName;
+use lote_types::model::{RemoteChoice, RemoteName};
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -65,6 +65,12 @@ impl RemoteReports {
             status.needs_attention && (status.demand.tasks() > 0 || has_unreachable_tasks)
         };
         self.statuses(cluster).into_iter().filter(is_problem).map(|status| status.line()).collect()
+    }
+
+    /// Describes each of a new job's remotes that starts no worker until its user acts.
+    pub(crate) fn warnings(&self, cluster: &Cluster, choice: &RemoteChoice) -> Vec<String> {
+        let statuses = choice.names.iter().map(|name| self.status(cluster, name));
+        statuses.filter(|status| status.needs_attention).map(|status| status.line()).collect()
     }
 
     /// Adds to `text`, which describes `reason`, what the job's remotes are doing. Adds nothing if

@@ -61,8 +61,14 @@ fn describe_report(
             parts.extend(describe_allocations(status, report));
             parts.extend(report.pause.map(|pause| describe_pause(pause, report, add_command)));
 
-            let has_stopped =
-                matches!(report.pause, Some(RemotePause::Stopped | RemotePause::Expired));
+            let has_stopped = match report.pause {
+                Some(RemotePause::Expired) => true,
+                // The requests resume when a worker's allocation ends well.
+                Some(RemotePause::Stopped) => {
+                    !status.workers.iter().any(|worker| worker.is_connected)
+                }
+                Some(RemotePause::AfterFailure { .. }) | None => false,
+            };
             (parts.join("; "), has_stopped)
         }
     }
@@ -251,6 +257,18 @@ mod tests {
                  Resources); the limit of --max-workers 4 has been reached"
             ],
         );
+    }
+
+    #[test]
+    fn a_stop_needs_attention_only_without_a_connected_worker() {
+        for is_connected in [true, false] {
+            let status = json!({
+                "report": { "connection": "connected", "pause": { "kind": "stopped" } },
+                "workers": [{ "isConnected": is_connected }],
+            });
+            let status = describe(serde_json::from_value(status).unwrap());
+            assert_eq!(status.needs_attention, !is_connected);
+        }
     }
 
     #[test]

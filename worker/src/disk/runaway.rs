@@ -8,7 +8,7 @@ use super::layout::TaskLayout;
 use super::space::{allocated_bytes, last_reserve_for, usage_by};
 use lote_shared::clock::files_ms;
 use lote_types::format::size;
-use lote_types::model::OutputTo;
+use lote_types::model::{FailureInfo, OutputTo};
 use parking_lot::Mutex;
 use rustix::fs::{CWD, Mode, OFlags, openat, statvfs};
 use std::fs::{self, File, Metadata};
@@ -145,7 +145,8 @@ impl DiskWatch {
 
         tasks[index].verdict.get_or_init(|| {
             format!(
-                "the task has filled the node's disk: it wrote {}, and only {} were free",
+                "{}: it wrote {}, and only {} were free",
+                FailureInfo::FILLED_DISK,
                 size(written[index]),
                 size(free_bytes)
             )

@@ -1,6 +1,7 @@
 //! Free space on a worker's disk. Downloads and unpacking stop before the disk is full, so that
 //! tasks and a coordinator on the same disk can still write.
 
+use lote_types::model::FailureInfo;
 use rustix::fs::{fstatvfs, statvfs};
 use std::collections::VecDeque;
 use std::fs::Metadata;
@@ -121,8 +122,8 @@ impl DiskStatus {
             DiskFullCause::Others(format!("the node's disk is full ({free} MiB free)"))
         } else {
             DiskFullCause::Own(format!(
-                "the task has filled the node's disk: it wrote {} MiB in {} files, and only {free} \
-                 MiB are free",
+                "{}: it wrote {} MiB in {} files, and only {free} MiB are free",
+                FailureInfo::FILLED_DISK,
                 usage.bytes / MIB,
                 usage.files
             ))

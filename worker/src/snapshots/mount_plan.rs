@@ -28,6 +28,8 @@ pub trait MachineFiles {
     /// The folder's entries, at most one more than [`ENTRIES_MAX`]. Empty if the user cannot list
     /// the folder.
     fn list(&self, folder: &Path) -> BTreeMap<OsString, MachineEntry>;
+    /// The home folder of the account that runs the worker. On a remote it is not the submitter's.
+    fn account_home(&self) -> Option<PathBuf>;
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -88,6 +90,10 @@ impl MountPlan {
         let mounts = NeededMounts::find(machine, snapshot, needed)?;
         let mut plan = MountPlan::default();
 
+        let mut always_visible = needed.to_vec();
+        always_visible.extend(mounts.by_path.keys().chain(&mounts.home).cloned());
+        always_visible.extend(machine.account_home());
+
         // Mount the innermost paths first; the recursive bind mounts of the outer paths then
         // include them.
         for (path, mount) in mounts.by_path.iter().rev() {
@@ -97,7 +103,7 @@ impl MountPlan {
                 MountKind::Tree(number) => plan.overlays.push(number),
                 MountKind::StandIn { exists, .. } => {
                     let entries = if exists {
-                        stand_in_entries(machine, path, needed)?
+                        stand_in_entries(machine, path, &always_visible)
                     } else {
                         BTreeMap::new()
                     };
@@ -190,26 +196,22 @@ impl MountPlan {
     }
 }
 
-/// The entries of a folder that its stand-in shows. If the user cannot list the folder, these are
-/// only the needed ones.
+/// The entries of a folder that its stand-in shows. If the user cannot list the folder, or it has
+/// too many, these are only the ones that lead to the `needed` paths.
 fn stand_in_entries(
     machine: &impl MachineFiles,
     folder: &Path,
     needed: &[PathBuf],
-) -> io::Result<BTreeMap<OsString, MachineEntry>> {
+) -> BTreeMap<OsString, MachineEntry> {
     let mut entries = machine.list(folder);
+    if entries.len() > ENTRIES_MAX {
+        entries.clear();
+    }
+
     for name in needed.iter().filter_map(|path| path.strip_prefix(folder).ok()?.iter().next()) {
         entries.extend(machine.entry(&folder.join(name)).map(|entry| (name.to_owned(), entry)));
     }
-
-    if entries.len() > ENTRIES_MAX {
-        let folder = folder.display();
-        return Err(io::Error::other(format!(
-            "the snapshot cannot be mounted below {folder}, which has more than {ENTRIES_MAX} \
-             entries on this machine; create the task's folder on this machine"
-        )));
-    }
-    Ok(entries)
+    entries
 }
 
 /// Returns the path's nearest existing folder and the whole path, both with symlinks resolved.
@@ -340,6 +342,10 @@ mod tests {
                 .filter_map(|known| Path::new(known).strip_prefix(folder).ok()?.iter().next());
             names.map(|name| (name.to_owned(), MachineEntry::Folder)).collect()
         }
+
+        fn account_home(&self) -> Option<PathBuf> {
+            Some("/home/u7".into())
+        }
     }
 
     fn steps(machine: &'static [&'static str], trees: &[&str]) -> String {
@@ -363,6 +369,16 @@ mod tests {
             Ok(plan) => plan.steps.iter().map(shown).collect::<Vec<_>>().join(", "),
             Err(error) => error.to_string(),
         }
+    }
+
+    #[test]
+    fn of_very_many_homes_only_the_needed_ones_stay_visible() {
+        let homes = (0..=ENTRIES_MAX).map(|number| &*format!("/home/u{number}").leak());
+        assert_eq!(
+            steps(Vec::from_iter(homes).leak(), &["/home/a/p", "/home/u9"]),
+            "tree1 on /home/u9, tree0 on home/p, home on stand-in1/a, /home/u7 on stand-in1/u7, \
+             /home/u9 on stand-in1/u9, close stand-in1, stand-in1 on /home"
+        );
     }
 
     #[test]

@@ -156,6 +156,10 @@ impl MachineFiles for ThisMachine {
         machine_entry(path, path.symlink_metadata().ok()?.file_type())
     }
 
+    fn account_home(&self) -> Option<PathBuf> {
+        std::env::var_os("HOME").map(PathBuf::from)
+    }
+
     fn list(&self, folder: &Path) -> BTreeMap<OsString, MachineEntry> {
         let listed = fs::read_dir(folder).into_iter().flatten().flatten().take(ENTRIES_MAX + 1);
         listed

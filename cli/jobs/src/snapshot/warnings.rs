@@ -5,7 +5,9 @@
 use super::ignore_rules::IGNORE_FILE;
 use super::python_environments::{self, normalize};
 use super::take_snapshot::SnapshotListing;
-use super::{abbreviated_list, display_path, first_command, first_program, home_dir, scan};
+use super::{
+    abbreviated_list, display_path, first_command, first_program, hash_cache, home_dir, scan,
+};
 use crate::find_script::find_script;
 use lote_api::submission::{Submission, SubmissionTasks};
 use std::collections::BTreeSet;
@@ -20,6 +22,7 @@ pub fn for_job(submission: &Submission, listing: &SnapshotListing) -> Vec<String
         outside_output_warning(submission, listing),
         serial_tasks_warning(submission),
         git_warning(submission, listing),
+        hidden_data_warning(submission, listing.folder()),
     ];
     listing
         .warnings(first_program(submission))
@@ -152,6 +155,21 @@ fn outside_output_warning(submission: &Submission, listing: &SnapshotListing) ->
         "{} is outside the folder that is copied, so the output will not be copied back; choose a \
          path inside the folder",
         display_path(path)
+    ))
+}
+
+/// A user who leaves a data set out may expect the remote's copy of it to show through. This is
+/// only a guess, so it is said only at the folder's first upload.
+fn hidden_data_warning(submission: &Submission, folder: &Path) -> Option<String> {
+    submission.remotes.as_ref()?;
+    if !folder.join(IGNORE_FILE).exists() || hash_cache::exists_for(folder) {
+        return None;
+    }
+
+    Some(format!(
+        "if the remote has its own {}, the snapshot hides it, including the files that \
+         {IGNORE_FILE} leaves out; `lote docs ssh-and-slurm` shows how to use data on the remote",
+        display_path(folder)
     ))
 }
 

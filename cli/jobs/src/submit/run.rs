@@ -69,6 +69,7 @@ pub async fn main(mut arguments: SubmitArguments) -> anyhow::Result<ExitCode> {
         .await?;
     arguments.store.warn_if_nothing_is_stored(&client, job).await;
     follow::usage_summary::print(&client, job).await;
+    follow::full_disk::explain(&client, job, &task).await;
     task_exit_code(&task)
 }
 

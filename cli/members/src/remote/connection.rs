@@ -12,6 +12,7 @@ use super::options::RemoteOptions;
 use super::protocol::FolderState;
 use super::reporter::Reporter;
 use super::session::{LoginRefused, Session};
+use super::slurm;
 use super::workers::Workers;
 use crate::stop_signals::StopSignalsAndHangup;
 use anyhow::{Context, anyhow, bail};
@@ -52,6 +53,9 @@ struct Connection {
     /// Empty until the first login.
     cluster_id: String,
     session: Option<Session>,
+    /// The last login, if workers cannot find its gateway, as with a full home folder. It still
+    /// serves for stopping them.
+    unreachable_session: Option<Session>,
     /// `None` until the first login.
     workers: Option<Workers>,
 }
@@ -82,6 +86,7 @@ async fn run(folder: LocalFolder, order: Order, requester: &Requester) -> anyhow
         reporter: reporter.clone(),
         cluster_id: String::new(),
         session: None,
+        unreachable_session: None,
         workers: None,
     };
 
@@ -142,7 +147,10 @@ impl Connection {
     /// Carries out the first order, and then serves in the background.
     async fn serve(&mut self, first_order: Order, requester: &Requester) -> anyhow::Result<()> {
         if !matches!(first_order, Order::Resume) {
-            self.log_in(Some(requester)).await?;
+            let login = self.log_in(Some(requester)).await;
+            if !self.use_unreachable_session(&first_order) {
+                login?;
+            }
             if self.carry_out(first_order, requester).await?.is_break() {
                 return Ok(());
             }
@@ -161,6 +169,7 @@ impl Connection {
                 never = self.stay_connected() => match never {},
             };
 
+            let is_unreachable = self.use_unreachable_session(&order);
             if !self.can_carry_out(&order).await {
                 requester.finish(Ok(Outcome::NotConnected));
                 return Ok(());
@@ -169,7 +178,7 @@ impl Connection {
             let is_last = matches!(order, Order::Stop);
             let result = self.carry_out(order, &requester).await;
             let must_exit = is_last || matches!(result, Ok(ControlFlow::Break(())));
-            if must_exit {
+            if must_exit || is_unreachable {
                 self.log_out().await;
             }
 
@@ -178,6 +187,17 @@ impl Connection {
                 return Ok(());
             }
         }
+    }
+
+    /// Falls back on a login that workers cannot reach, if there is one and it serves for the
+    /// order. Returns whether it did.
+    fn use_unreachable_session(&mut self, order: &Order) -> bool {
+        if self.unreachable_session.is_none() || !matches!(order, Order::Stop | Order::Remove) {
+            return false;
+        }
+
+        self.session = self.unreachable_session.take();
+        true
     }
 
     /// Whether the current login serves for the order. Only a new one can start another program.
@@ -292,17 +312,27 @@ impl Connection {
         let opened = self.reporter.open_remote(OpenRequest::default()).await?;
         let folder_name = format!("{}-{name}", opened.cluster_id);
 
+        if self.workers.is_none()
+            && options.slurm.is_some()
+            && let Err(error) =
+                self.folder.write_job_name(&slurm::job_name(name, &opened.cluster_id))
+        {
+            tracing::warn!("could not save the name of the remote's Slurm jobs: {error:#}");
+        }
+        let new_workers = || Workers::new(name, options, &opened.cluster_id);
+        self.workers.get_or_insert_with(new_workers).on_connected();
+
         let session = Session::open(options, &folder_name, &self.reporter, user).await?;
         if let Err(error) = session.gateway.listen(opened.token, options.slurm.is_some()).await {
             if self.is_unsaved() {
                 // The first error is the one that explains the failure.
                 let _ = session.gateway.remove_folder().await;
             }
+            self.unreachable_session = Some(session);
             return Err(error);
         }
 
-        let new_workers = || Workers::new(name, options, &opened.cluster_id);
-        self.workers.get_or_insert_with(new_workers).on_connected();
+        self.unreachable_session = None;
         self.cluster_id = opened.cluster_id;
         self.session = Some(session);
         self.report_state(ConnectionState::Connected, None);

@@ -3,6 +3,7 @@
 //! ```text
 //! <data-dir>/remotes/NAME/
 //!     options.json     written once the remote has been added successfully
+//!     job-name.json    the name of its jobs in Slurm, for messages without a connection
 //!     lock             held by the connection process
 //!     control.sock     on which that process takes orders
 //!     connection.log   its log
@@ -22,6 +23,7 @@ use std::path::{Path, PathBuf};
 
 const REMOTES_FOLDER: &str = "remotes";
 const OPTIONS_FILE: &str = "options.json";
+const JOB_NAME_FILE: &str = "job-name.json";
 const SOCKET_FILE: &str = "control.sock";
 
 #[derive(Debug, Clone)]
@@ -66,6 +68,15 @@ impl LocalFolder {
 
     pub fn log_file(&self) -> PathBuf {
         self.path().join("connection.log")
+    }
+
+    /// The name of the remote's jobs in Slurm; `None` for a plain host.
+    pub fn read_job_name(&self) -> anyhow::Result<Option<String>> {
+        saved_membership::read(&self.path(), JOB_NAME_FILE)
+    }
+
+    pub fn write_job_name(&self, name: &str) -> anyhow::Result<()> {
+        write_private(&self.path().join(JOB_NAME_FILE), &serde_json::to_vec(name)?)
     }
 
     /// Creates the folder. Its mode keeps other users away from the socket.

@@ -39,6 +39,9 @@ pub fn main(arguments: &RemoveArguments) -> anyhow::Result<()> {
     let is_cleaned_up = saved.is_some() && clean_up(&folder, arguments.force)?;
 
     delete_from_queue(&arguments.common, name)?;
+    if !is_cleaned_up {
+        super::warn_of_allocations(&folder);
+    }
     folder.delete()?;
 
     if !is_cleaned_up {

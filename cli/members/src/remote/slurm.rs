@@ -17,7 +17,7 @@ mod requests;
 mod sbatch_options;
 mod scaling;
 
-pub use allocations::Allocations;
+pub use allocations::{Allocations, job_name};
 pub use requests::{SlurmReply, SlurmRequest, serve};
 
 use anyhow::ensure;

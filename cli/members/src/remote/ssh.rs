@@ -27,7 +27,9 @@ const OPTIONS: [&str; 7] = [
     "-oPermitLocalCommand=no",
     "-oRemoteCommand=none",
 ];
-const UNATTENDED_OPTIONS: [&str; 2] = ["-oBatchMode=yes", "-oConnectTimeout=20"];
+/// With a user's `LogLevel QUIET`, a refused login would go unnoticed, and be repeated without end.
+const UNATTENDED_OPTIONS: [&str; 3] =
+    ["-oBatchMode=yes", "-oConnectTimeout=20", "-oLogLevel=ERROR"];
 /// What ssh prints if it cannot log in without the user.
 const NEEDS_INPUT_MESSAGES: [&str; 4] = [
     "Permission denied (",

@@ -40,7 +40,7 @@ impl Workers {
             Workers::Slurm(allocations) => {
                 // Running workers need their connection back even while Slurm's controller is down.
                 if has_new_sbatch_options {
-                    allocations.check(gateway).await?;
+                    allocations.adopt_options(gateway, user).await?;
                 }
                 user.tell(allocations.spending_limit());
             }

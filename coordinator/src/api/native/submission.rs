@@ -17,6 +17,7 @@ mod unmatched_inputs;
 mod versions;
 
 use super::refuse;
+use super::status::StatusSources;
 use super::vouched_tasks::{self, VouchedRequest};
 use crate::api::batch::errors::{Code, Error};
 use crate::api::batch::{self, BatchApi, BatchCaller, GuardedRoutes, RouteAccess};
@@ -75,11 +76,14 @@ async fn post(
     caller: BatchCaller,
     batch::SignedJson(body): batch::SignedJson<Value>,
     api: web::Data<BatchApi>,
+    sources: web::Data<StatusSources>,
 ) -> HttpResponse {
     let agent = caller.agent.clone();
     let work = async move {
         let (submission, person) = VouchedRequest::open(body, &api, &caller)?;
-        submit(&api, &caller, &submission, person.as_ref()).await
+        let mut receipt = submit(&api, &caller, &submission, person.as_ref()).await?;
+        receipt.warnings.extend(remotes::status_warnings(&sources, &submission));
+        Ok::<_, Error>(receipt)
     };
 
     // Spawn the work, so that it continues if the connection closes.

@@ -156,6 +156,9 @@ impl EndCause {
 impl FailureInfo {
     /// The name of the detail that suggests a cause and a remedy.
     pub const HINT: &str = "Hint";
+    /// Starts the error line of a task that has filled its disk. Unlike other error lines, it is
+    /// not in the task's output, for which there was no room.
+    pub const FILLED_DISK: &str = "the task has filled the node's disk";
 
     /// Why the cluster ended the task; `None` if the task failed in another way.
     pub fn end_cause(&self) -> Option<EndCause> {

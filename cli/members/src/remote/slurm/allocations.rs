@@ -1,10 +1,11 @@
 //! Manages a remote's allocations from the connection process: it sends the calls that the scaling
 //! rule decides on to the gateway, and describes the outcome to the coordinator.
 
-use super::listing::ListedJob;
+use super::listing::{JobState, ListedJob};
 use super::requests::{AllocationRequest, SlurmAction, SlurmReply, SlurmRequest};
 use super::scaling::{Call, Scaler};
 use super::{SlurmSettings, sbatch_options};
+use crate::remote::control::Requester;
 use crate::remote::gateway_client::GatewayClient;
 use anyhow::{Context, anyhow, bail};
 use lote_api::remotes::{RemoteReport, ReportAnswer, SlurmReport};
@@ -29,6 +30,11 @@ pub struct Allocations {
     slurm_error: Option<String>,
 }
 
+/// The name of all of a remote's jobs in Slurm.
+pub fn job_name(remote: &RemoteName, cluster_id: &str) -> String {
+    format!("lote-{remote}-{cluster_id}")
+}
+
 impl Allocations {
     /// `worker_options` are added to the command line of each worker.
     pub fn new(
@@ -41,7 +47,7 @@ impl Allocations {
         let sbatch_options = settings.sbatch_options.clone();
 
         Allocations {
-            job_name: format!("lote-{remote}-{cluster_id}"),
+            job_name: job_name(remote, cluster_id),
             time_limit_seconds: sbatch_options::time_limit_seconds(&sbatch_options),
             request: AllocationRequest { sbatch_options, worker_options },
             scaler: Scaler::new(settings.max_workers, clock::monotonic()),
@@ -50,14 +56,26 @@ impl Allocations {
         }
     }
 
-    /// Checks that Slurm answers and accepts the options.
-    pub async fn check(&self, gateway: &GatewayClient) -> anyhow::Result<()> {
+    /// Checks that Slurm answers and accepts the options. Cancels the requests with earlier
+    /// options, which may never start, and would keep new ones from being made.
+    pub async fn adopt_options(
+        &self,
+        gateway: &GatewayClient,
+        user: &Requester,
+    ) -> anyhow::Result<()> {
         let live = self.list(gateway, Vec::new()).await.context("Slurm cannot be used")?;
 
         // A site that limits the jobs of a user may refuse another just because these exist.
         if live.is_empty() {
             let test = SlurmAction::Test(self.request.clone());
             self.carry_out(gateway, test).await.context("sbatch rejected the options")?;
+        }
+
+        if live.iter().any(|job| matches!(job.state, JobState::Pending { .. })) {
+            self.carry_out(gateway, SlurmAction::CancelPending)
+                .await
+                .context("could not cancel the pending allocations with the earlier options")?;
+            user.tell("The pending allocations with the earlier options were cancelled.");
         }
         Ok(())
     }

@@ -1,10 +1,11 @@
-//! Decides whether a job may name remotes, and what its submitter is warned about. Pure.
+//! Decides whether a job may name remotes, and what its submitter is warned about.
 //!
 //! Every way of submitting ends here. The replicated state cannot see a task's folder, so it relies
 //! on these checks: a job with remotes has a snapshot, or needs no folder.
 
 use super::versions;
 use crate::api::batch::errors::{Code, Error};
+use crate::api::native::status::StatusSources;
 use lote_api::submission::Submission;
 use lote_core::state::{Cluster, ClusterVersion};
 use lote_types::model::{AccountId, RemoteChoice, RemoteName, longest_task_ms};
@@ -178,6 +179,16 @@ pub(super) fn warning(cluster: &Cluster, submission: &Submission) -> Option<&'st
         );
     }
     None
+}
+
+/// The warnings about those remotes of an accepted job that wait for their user.
+pub(super) fn status_warnings(sources: &StatusSources, submission: &Submission) -> Vec<String> {
+    match &submission.remotes {
+        Some(choice) if !submission.dry_run && !submission.has_more => {
+            sources.engine.read(|cluster| sources.remotes.warnings(cluster, choice))
+        }
+        _ => Vec::new(),
+    }
 }
 
 #[cfg(test)]

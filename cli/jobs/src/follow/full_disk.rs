@@ -1,0 +1,33 @@
+//! Says that a task has failed because it filled its disk, which its output cannot show.
+
+use lote_api::job_overview::{self, JobOverview};
+use lote_client::{Client, encode_segment};
+use lote_terminal::note;
+use lote_terminal::output::one_line;
+use lote_types::model::FailureInfo;
+use serde_json::Value;
+use std::time::Duration;
+
+/// A task's error line arrives shortly after its end, and a silent task has none.
+const POLL_DELAYS_MS: [u64; 3] = [0, 20, 80];
+
+/// `task` is the job's only task, and has ended.
+pub(crate) async fn explain(client: &Client, job: &str, task: &Value) {
+    if task["executionInfo"]["failureInfo"]["code"] != "FailureExitCode" {
+        return;
+    }
+
+    let path = job_overview::path(&encode_segment(job));
+    for delay_ms in POLL_DELAYS_MS {
+        tokio::time::sleep(Duration::from_millis(delay_ms)).await;
+
+        // The exit code reports the failure in any case, and older coordinators lack this route.
+        let Ok(overview) = client.fetch::<JobOverview>(&path).await else { return };
+        if let Some(line) = overview.last_error {
+            if line.starts_with(FailureInfo::FILLED_DISK) {
+                note!("{}", one_line(&line));
+            }
+            return;
+        }
+    }
+}
