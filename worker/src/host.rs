@@ -477,12 +477,18 @@ impl HostLoop {
         }
     }
 
-    async fn hello(&self) -> Hello {
+    /// The attempts that are queued, run, or have an unacknowledged end.
+    async fn held_attempts(&self) -> Vec<(NodeKey, AttemptRef)> {
         let mut attempts: Vec<(NodeKey, AttemptRef)> = Vec::new();
         for (key, node) in &self.nodes {
             let held = node.actor.send(Inventory).await.unwrap_or_default();
             attempts.extend(held.into_iter().map(|attempt| (*key, attempt)));
         }
+        attempts
+    }
+
+    async fn hello(&self) -> Hello {
+        let attempts = self.held_attempts().await;
 
         let mut capacity = self.config.capacity.clone();
         capacity.set_gpus(self.context.machine.gpus().usable());

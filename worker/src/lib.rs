@@ -10,6 +10,7 @@
 //!
 //! Each module uses only those below it in this list:
 //!
+//! * [`parcels`]: what a remote's worker could not send before it left, and its delivery.
 //! * [`host`]: starts the parts below, connects the keeper, the nodes and the session, and restarts
 //!   the actors after a failure.
 //! * [`services`]: answers the requests of coordinators and of this machine's users.
@@ -37,6 +38,7 @@ pub mod host;
 pub mod machine;
 pub mod node;
 pub mod node_files;
+pub mod parcels;
 mod released_paths;
 pub mod services;
 pub mod session;
@@ -309,14 +311,21 @@ impl Worker {
     /// cluster. Returns the results that the cluster does not have, after copying them to `target`.
     pub async fn leave(self, target: Option<RescueTarget>) -> Vec<UnsentResult> {
         let snapshots = Arc::clone(&self.snapshots);
+        self.stop_and_save(move || snapshots.rescue_results(target.as_ref())).await
+    }
+
+    /// Stops a temporary worker, and then runs `save` on a blocking thread.
+    async fn stop_and_save<T: Send + 'static>(
+        self,
+        save: impl FnOnce() -> T + Send + 'static,
+    ) -> T {
         if tokio::time::timeout(LEAVE_TIMEOUT, self.shutdown(LEAVE_GRACE)).await.is_err() {
             tracing::warn!("the worker's components did not stop in time");
         }
 
-        let rescuing =
-            tokio::task::spawn_blocking(move || snapshots.rescue_results(target.as_ref()));
+        let saving = tokio::task::spawn_blocking(save);
         // After a panic the caller must not take the data folder for empty, and delete it.
-        rescuing.await.unwrap_or_else(|error| std::panic::resume_unwind(error.into_panic()))
+        saving.await.unwrap_or_else(|error| std::panic::resume_unwind(error.into_panic()))
     }
 
     /// Stops this worker because its machine shuts down. Each task gets its own grace period, and

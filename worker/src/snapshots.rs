@@ -19,6 +19,7 @@ mod live_output;
 mod lower_layer;
 mod mount_plan;
 mod mounting;
+pub(crate) mod packed_result;
 mod periodic_sync;
 pub mod requests;
 pub mod rescue;
@@ -190,7 +191,7 @@ impl SnapshotStore {
 
     /// Moves a folder aside, so that its path is free at once. The next [`SnapshotStore::sweep`]
     /// removes the files.
-    fn discard(&self, path: &Path) {
+    pub(crate) fn discard(&self, path: &Path) {
         let _ = fs::rename(path, self.discarded_name());
     }
 

@@ -4,6 +4,9 @@
 //! gives them time to store their results, and then calls [`Worker::leave`](crate::Worker::leave).
 //! All times are milliseconds of the boot clock.
 
+pub(crate) mod handover;
+
+use handover::Handover;
 use lote_keeper::sys::boottime_ms;
 use lote_types::model::{AllocationId, RemainingTime, TemporaryWorker};
 use parking_lot::Mutex;
@@ -19,6 +22,7 @@ pub struct TemporaryHandle {
     limit_ms: Option<u64>,
     allocation: Option<AllocationId>,
     activity: Arc<Mutex<WorkerActivity>>,
+    pub(crate) handover: Arc<Handover>,
     /// Set only on a remote.
     site_variables: Option<Arc<BTreeMap<String, String>>>,
 }
@@ -71,6 +75,7 @@ impl TemporaryHandle {
             limit_ms,
             allocation,
             activity: Arc::new(Mutex::new(activity)),
+            handover: Arc::default(),
             site_variables: None,
         }
     }

@@ -13,7 +13,8 @@
 //! `gateway`, all in one login. It makes every decision; the gateway only relays and obeys.
 //!
 //! The gateway ends with the connection. Workers do not: they keep running their tasks, and find
-//! the next gateway through the remote's `folder`.
+//! the next gateway through the remote's `folder`. A worker that leaves before then puts its
+//! results there as a parcel, which that gateway delivers.
 
 mod add;
 mod bootstrap;
@@ -27,6 +28,7 @@ mod last_lines;
 mod local_folder;
 mod multiplexer;
 mod options;
+mod outbox_watch;
 mod protocol;
 mod remove;
 mod reporter;

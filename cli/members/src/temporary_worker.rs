@@ -2,7 +2,8 @@
 //!
 //! It is a new member with a new data folder at each start, and no later worker adopts its tasks.
 //! So whatever stops it, it ends its tasks, sends their results, leaves the cluster and deletes the
-//! folder. Results that it cannot send are rescued, or else the folder stays.
+//! folder. Results that it cannot send are packed for a later delivery, or rescued, or else the
+//! folder stays.
 //!
 //! * `lifetime`: decides when the worker stops, and when it stops waiting for its results.
 //! * `data_folder`: finds a local disk.
@@ -32,6 +33,7 @@ use lote_keeper::sys::boottime_ms;
 use lote_terminal::{note, outln};
 use lote_types::format::duration;
 use lote_worker::Worker;
+use lote_worker::parcels::{Departure, Packer};
 use lote_worker::snapshots::rescue::{RescueTarget, UnsentResult};
 use lote_worker::temporary::TemporaryHandle;
 use lote_worker::transfer::chunk_folder::{self, ChunkFolderConfig};
@@ -98,6 +100,7 @@ fn plan_lifetime(temporary: &TemporaryArguments) -> Lifetime {
         idle_ms: temporary.idle_seconds.map(milliseconds),
         connect_timeout_ms: connect_timeout_ms.unwrap_or(lifetime::CONNECT_TIMEOUT_MS),
         can_rescue: temporary.remote_folder.is_some(),
+        can_pack: false,
     }
 }
 
@@ -152,33 +155,72 @@ async fn serve(
         config.gateway = Some(joining::gateway_lookup(remote.clone()));
     }
 
-    let worker = Worker::start(config).await?;
+    let worker = Worker::start(config.clone()).await?;
     outln!("the worker's data folder is {}", folder.path().display());
     outln!("{}", started_line(&saved, &worker));
 
-    let reason = work_until_stopped(lifetime, &handle, settings.grace_ms, signals).await;
+    let packer = remote.as_ref().and_then(|remote| Packer::new(&worker, &config, remote.outbox()));
+    let reason = wait_for_stop(lifetime, &handle, packer.as_ref(), signals).await;
+
+    let packer = packer.filter(|packer| reason.keeps_membership() && packer.is_allowed());
+    let lifetime = Lifetime { can_pack: packer.is_some(), ..lifetime };
+    stop_tasks(lifetime, reason, &handle, settings.grace_ms, signals).await;
+
+    if let Some(packer) = packer {
+        return Ok(pack_and_leave(worker, packer, reason).await);
+    }
     let target =
         remote.map(|remote| RescueTarget { folder: remote.rescued(), worker_name: saved.name });
     Ok(Ending { failure: failure_of(reason), unsent: worker.leave(target).await })
 }
 
-/// Waits for a reason to stop, stops the tasks, and waits while their results are stored.
-async fn work_until_stopped(
+async fn wait_for_stop(
     lifetime: Lifetime,
+    handle: &TemporaryHandle,
+    packer: Option<&Packer>,
+    signals: &mut StopSignalsAndHangup,
+) -> StopReason {
+    let is_stranded = || lifetime.is_stranded(boottime_ms(), &handle.activity());
+    let mut has_tried_packing = false;
+
+    loop {
+        if let Some(reason) = lifetime.stop_reason(boottime_ms(), &handle.activity()) {
+            return reason;
+        }
+
+        // Each outage gets one try, so that a home folder is not filled again and again.
+        let is_stranded_now = is_stranded();
+        if is_stranded_now
+            && !has_tried_packing
+            && let Some(packer) = packer
+            && packer.is_allowed()
+        {
+            match packer.pack_ahead().await {
+                Ok(()) if is_stranded() => return StopReason::NoConnection,
+                Ok(()) => {}
+                Err(error) => {
+                    note!("warning: could not pack the results, so this worker stays: {error}");
+                }
+            }
+            packer.discard();
+        }
+        has_tried_packing = is_stranded_now;
+
+        tokio::select! {
+            _ = signals.next() => return StopReason::Signal,
+            () = sleep(CHECK_INTERVAL) => {}
+        }
+    }
+}
+
+/// Stops the tasks, and waits while their results are stored.
+async fn stop_tasks(
+    lifetime: Lifetime,
+    reason: StopReason,
     handle: &TemporaryHandle,
     grace_ms: u64,
     signals: &mut StopSignalsAndHangup,
-) -> StopReason {
-    let reason = loop {
-        if let Some(reason) = lifetime.stop_reason(boottime_ms(), &handle.activity()) {
-            break reason;
-        }
-        tokio::select! {
-            _ = signals.next() => break StopReason::Signal,
-            () = sleep(CHECK_INTERVAL) => {}
-        }
-    };
-
+) {
     let mut stopping = lifetime.begin_stop(boottime_ms(), reason, grace_ms);
     handle.stop_tasks(stopping.grace());
     outln!("{}", describe_stop(reason, lifetime));
@@ -195,7 +237,16 @@ async fn work_until_stopped(
             () = sleep(CHECK_INTERVAL) => {}
         }
     }
-    reason
+}
+
+async fn pack_and_leave(worker: Worker, packer: Packer, reason: StopReason) -> Ending {
+    // A user who stops a worker by hand may look for its files in the folder of rescued results.
+    let rescues_all = reason == StopReason::Signal;
+    let Departure { parcel, unsent } = packer.leave(worker, rescues_all).await;
+    let Some(parcel) = parcel else { return Ending { failure: failure_of(reason), unsent } };
+
+    outln!("the results wait in {} for the next connection", parcel.display());
+    Ending { failure: None, unsent }
 }
 
 fn describe_stop(reason: StopReason, lifetime: Lifetime) -> String {

@@ -9,6 +9,7 @@ use super::stopping::{milliseconds, stop_keeper};
 use super::{Control, GenerationEnd, HostLoop};
 use crate::node::actor::ToNode;
 use crate::session::SessionEvent;
+use crate::temporary::handover::Handover;
 use crate::temporary::{Interruption, TemporaryHandle};
 use lote_keeper::sys::boottime_ms;
 use lote_keeper::wire::KeeperEvent;
@@ -22,6 +23,8 @@ const CHECK_INTERVAL: Duration = Duration::from_millis(100);
 /// How long a leaving worker waits for the leader's acknowledgement. Results may still have to be
 /// rescued before the worker is killed.
 const LEAVE_TIMEOUT: Duration = Duration::from_secs(2);
+/// How long attempts may take to end once their uploads are cancelled.
+const HANDOVER_TIMEOUT: Duration = Duration::from_secs(5);
 
 impl HostLoop {
     pub(super) async fn run_temporary(
@@ -98,15 +101,39 @@ impl HostLoop {
         });
     }
 
-    /// Stops the keeper, and tells the leader that this worker will not return.
+    /// Stops the keeper, and leaves the cluster. A worker with something to hand over stays a
+    /// member, so that its tasks wait for the delivery.
     async fn leave(&mut self, handle: &TemporaryHandle, grace: Duration) {
+        self.stop_nodes_if_ordered(handle);
         stop_keeper(&self.context.keeper, &mut self.inputs.events, grace).await;
 
         let activity = handle.activity();
-        if !activity.is_connected || activity.interruption == Some(Interruption::LeaderTooOld) {
-            return;
+        if handle.handover.is_requested() && !(activity.is_connected && self.is_quiet().await) {
+            self.hand_over(&handle.handover).await;
+        } else if activity.is_connected && activity.interruption != Some(Interruption::LeaderTooOld)
+        {
+            self.announce_leave().await;
         }
+    }
 
+    /// Collects the ends of all attempts, including those that still waited for their uploads.
+    async fn hand_over(&self, handover: &Handover) {
+        self.network.shutdown().await;
+        handover.cancel_uploads();
+
+        let all_ended = async {
+            while !self.context.ends.has_all(&self.held_attempts().await) {
+                tokio::time::sleep(CHECK_INTERVAL).await;
+            }
+        };
+        if tokio::time::timeout(HANDOVER_TIMEOUT, all_ended).await.is_err() {
+            tracing::warn!("some tasks did not end in time, and will run again");
+        }
+        *handover.ends.lock() = Some(self.context.ends.unacknowledged());
+    }
+
+    /// Tells the leader that this worker will not return.
+    async fn announce_leave(&mut self) {
         self.context.outgoing.push(HostMessage::Leave);
         let acknowledged = async {
             let mut checks = tokio::time::interval(CHECK_INTERVAL);

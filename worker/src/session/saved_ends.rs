@@ -7,7 +7,7 @@
 use super::outbox::Acknowledged;
 use super::unacknowledged_ends::UnacknowledgedEnds;
 use crate::snapshots::blocking;
-use lote_types::model::{AttemptRef, BootId};
+use lote_types::model::{AttemptRef, BootId, NodeKey};
 use lote_types::protocol::codec;
 use lote_types::protocol::host::{HostMessage, SavedEnds};
 use parking_lot::Mutex;
@@ -75,6 +75,16 @@ impl EndStore {
         self.changed.notify_one();
     }
 
+    /// Whether each of these attempts has an unacknowledged end.
+    pub fn has_all(&self, attempts: &[(NodeKey, AttemptRef)]) -> bool {
+        let ends = self.ends.lock();
+        attempts.iter().all(|(node, attempt)| ends.contains(*node, *attempt))
+    }
+
+    pub fn unacknowledged(&self) -> SavedEnds {
+        self.ends.lock().messages()
+    }
+
     /// Keeps the file up to date, until it is dropped.
     pub async fn keep_saving(self: Arc<Self>) {
         loop {
@@ -115,7 +125,7 @@ impl EndStore {
     }
 
     fn write(&self, ends: &SavedEnds) -> io::Result<()> {
-        let bytes = codec::encode(FILE_VERSION, ends).map_err(io::Error::other)?;
+        let bytes = encode(ends)?;
 
         // The details contain lines of the tasks' logs.
         fs::DirBuilder::new().recursive(true).mode(0o700).create(&self.folder)?;
@@ -178,7 +188,12 @@ impl EndStore {
     }
 }
 
-fn read(path: &Path) -> io::Result<SavedEnds> {
+/// The content of a file of ends.
+pub(crate) fn encode(ends: &SavedEnds) -> io::Result<Vec<u8>> {
+    codec::encode(FILE_VERSION, ends).map_err(io::Error::other)
+}
+
+pub(crate) fn read(path: &Path) -> io::Result<SavedEnds> {
     let mut bytes = Vec::new();
     File::open(path)?.take(codec::LIMIT_DEFAULT).read_to_end(&mut bytes)?;
     codec::decode(FILE_VERSION, &bytes, codec::LIMIT_DEFAULT).map_err(io::Error::other)

@@ -61,6 +61,10 @@ impl UnacknowledgedEnds {
         self.ends.retain(|(_, attempt), _| awaited.contains(attempt));
     }
 
+    pub fn contains(&self, node: NodeKey, attempt: AttemptRef) -> bool {
+        self.ends.contains_key(&(node, attempt))
+    }
+
     pub fn recorded_count(&self) -> u64 {
         self.recorded_count
     }

@@ -46,6 +46,13 @@ pub struct StageChanges {
     pub unfinished: Vec<UnfinishedFile>,
 }
 
+/// Whether a change is in the job's folder.
+#[derive(Debug, Clone, Copy)]
+pub enum ChangePlace {
+    Inside,
+    Outside,
+}
+
 pub struct FileChange {
     pub entry: TreeEntry,
     pub source: Option<ContentSource>,
@@ -395,15 +402,28 @@ impl StageChanges {
             .fold(0, u64::saturating_add)
     }
 
-    pub fn write(&self, tree: &mut dyn Write) -> io::Result<TreeIndex> {
-        let entries =
-            self.inside.values().map(|change| change.write(tree)).collect::<io::Result<_>>()?;
-        let mut home: Vec<_> =
-            self.outside.values().map(|change| change.write(tree)).collect::<io::Result<_>>()?;
+    /// Even an empty result undoes the attempt's rounds.
+    pub fn must_be_stored(&self, record: &StageRecord) -> bool {
+        !self.is_empty() || !record.snapshot.sync.is_empty()
+    }
+
+    /// Has `write` copy each change, in the order of a tree, and returns the tree's index.
+    pub fn write_each(
+        &self,
+        mut write: impl FnMut(ChangePlace, &FileChange) -> io::Result<TreeEntry>,
+    ) -> io::Result<TreeIndex> {
+        let inside = self.inside.values().map(|change| write(ChangePlace::Inside, change));
+        let entries = inside.collect::<io::Result<_>>()?;
+
+        let outside = self.outside.values().map(|change| write(ChangePlace::Outside, change));
+        let mut home: Vec<_> = outside.collect::<io::Result<_>>()?;
         home.extend(self.unfinished.iter().map(UnfinishedFile::to_entry));
 
-        let index =
-            TreeIndex { entries, home, dropped: self.dropped.clone(), is_interim: self.is_interim };
+        Ok(TreeIndex { entries, home, dropped: self.dropped.clone(), is_interim: self.is_interim })
+    }
+
+    pub fn write(&self, tree: &mut dyn Write) -> io::Result<TreeIndex> {
+        let index = self.write_each(|_, change| change.write(tree))?;
         tree.write_all(&archive::encode_trailer(&index)?.0)?;
         Ok(index)
     }

@@ -7,6 +7,7 @@ use super::staging_folder::{Stage, StageEnding};
 use super::upper_layer::{LayerEntry, UpperLayer};
 use super::{STAGES_FOLDER, SnapshotStore, paths_in, remove};
 use lote_shared::snapshots::index::{TreeIndex, as_path};
+use lote_types::protocol::snapshot_results::ResultKind;
 use std::fs::{self, DirBuilder, File};
 use std::io;
 use std::os::unix::fs::{DirBuilderExt, MetadataExt, OpenOptionsExt, symlink};
@@ -33,7 +34,14 @@ pub enum UnsentResult {
 impl SnapshotStore {
     /// Whether a result of an ended attempt waits for another try of its upload.
     pub(crate) fn has_results_to_send(&self) -> bool {
-        paths_in(&self.unsent).any(|path| Stage(path).ending() != StageEnding::StoredInPart)
+        self.results_to_send().next().is_some()
+    }
+
+    pub(crate) fn results_to_send(&self) -> impl Iterator<Item = (Stage, ResultKind)> {
+        paths_in(&self.unsent).map(Stage).filter_map(|stage| match stage.ending() {
+            StageEnding::Unsent(kind) => Some((stage, kind)),
+            StageEnding::StoredInPart => None,
+        })
     }
 
     /// Lists the results that are still on this machine, and copies them to `target`. No attempt
@@ -75,11 +83,16 @@ fn rescue(stage: &Stage, target: Option<&RescueTarget>) -> UnsentResult {
     let path = stage.upper(0);
     let Some(target) = target else { return UnsentResult::Left { path, error: None } };
 
-    let name = format!("{}-{}", attempt_name(stage), target.worker_name);
+    let name = result_name(stage, &target.worker_name);
     match copy_durably(&path, &target.folder, &name) {
         Ok(()) => UnsentResult::Rescued(target.folder.join(name)),
         Err(error) => UnsentResult::Left { path, error: Some(error) },
     }
+}
+
+/// The name of the folder with a copy of the stage's files.
+pub(crate) fn result_name(stage: &Stage, worker_name: &str) -> String {
+    format!("{}-{worker_name}", attempt_name(stage))
 }
 
 /// Names the job by its number, as commands do.

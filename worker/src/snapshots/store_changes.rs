@@ -97,8 +97,7 @@ impl SnapshotStore {
         let stored = async {
             let changes =
                 Arc::new(self.list_changes(stage, record, retries).await.map_err(Error::Read)?);
-            // Even an empty result undoes the attempt's rounds.
-            if !changes.is_empty() || !record.snapshot.sync.is_empty() {
+            if changes.must_be_stored(record) {
                 retrying(retries, || self.upload_changes(record, kind, Arc::clone(&changes)))
                     .await?;
             }
@@ -128,16 +127,20 @@ impl SnapshotStore {
         let this = Arc::clone(self);
         let stage = stage.clone();
         let record = record.clone();
-        blocking(move || {
-            let is_untouched = fs::read_dir(stage.upper(0))?.next().is_none();
-            let base = if has_base && !is_untouched {
-                this.read_base(&stage)?
-            } else {
-                BaseFiles::default()
-            };
-            StageChanges::collect(&stage, &record, &base)
-        })
-        .await
+        blocking(move || this.collect_changes(&stage, &record, has_base)).await
+    }
+
+    /// Blocking.
+    pub(super) fn collect_changes(
+        &self,
+        stage: &Stage,
+        record: &StageRecord,
+        has_base: bool,
+    ) -> io::Result<StageChanges> {
+        let is_untouched = fs::read_dir(stage.upper(0))?.next().is_none();
+        let base =
+            if has_base && !is_untouched { self.read_base(stage)? } else { BaseFiles::default() };
+        StageChanges::collect(stage, record, &base)
     }
 
     /// Unpacked snapshots are not synced, so those of an earlier boot cannot be trusted. Without

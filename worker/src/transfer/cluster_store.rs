@@ -25,6 +25,7 @@ mod results;
 mod small_inputs;
 
 pub(crate) use reader::RunningDownload;
+pub(crate) use results::send_content;
 
 use self::small_inputs::RecentInputs;
 use super::content_part::{ContentPart, LocalChunks};

@@ -9,6 +9,7 @@ use super::gateway_client::GatewayClient;
 use super::host_worker::HostWorker;
 use super::local_folder::LocalFolder;
 use super::options::RemoteOptions;
+use super::outbox_watch::OutboxWatch;
 use super::protocol::FolderState;
 use super::reporter::Reporter;
 use super::session::{LoginRefused, Session};
@@ -408,10 +409,12 @@ async fn supervise(
     reporter: &Reporter,
 ) -> Infallible {
     let mut folder = FolderState::default();
+    let mut outbox = OutboxWatch::default();
     let mut next_inspection = Instant::now();
 
     loop {
         let answer = reporter.next_answer().await;
+        outbox.check(gateway, &answer, workers.ended_allocations()).await;
         workers.step(gateway, &answer).await;
 
         if Instant::now() >= next_inspection {
@@ -424,6 +427,7 @@ async fn supervise(
 
         reporter.update(|report| {
             workers.describe(report);
+            outbox.describe(report);
             report.rescued_results.clone_from(&folder.rescued_results);
             report.warnings.extend_from_slice(&folder.warnings);
         });

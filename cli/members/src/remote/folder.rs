@@ -8,12 +8,15 @@
 //!     worker.json       the process of a plain host's worker
 //!     logs/             the output of the workers
 //!     chunks/           content that outlives the workers
-//!     rescued/          one folder for each result that a worker could not send
+//!     outbox/           the parcels of workers that left without a connection
+//!     rescued/          one folder for each result that could not be sent
 //! ```
 
 use anyhow::{Context, ensure};
 use lote_client::private_file::write_private;
 use lote_coordinator::join::token::{ADDRESSES_MAX, JoinToken};
+use lote_keeper::remove_tree::remove_tree;
+use lote_worker::parcels::Outbox;
 use std::fmt;
 use std::fs::{self, File};
 use std::io::{self, ErrorKind, Read};
@@ -68,6 +71,10 @@ impl RemoteFolder {
     /// The first worker that rescues a result creates this folder.
     pub fn rescued(&self) -> PathBuf {
         self.path.join(RESCUED_FOLDER)
+    }
+
+    pub fn outbox(&self) -> Outbox {
+        Outbox { folder: self.path.join("outbox"), rescued: self.rescued() }
     }
 
     /// The gateway creates this folder.
@@ -145,8 +152,14 @@ impl RemoteFolder {
         Ok(())
     }
 
-    /// Deletes the folder, except for rescued results. Returns their folder if there are any.
+    /// Deletes the folder, except for unsent results. Returns their folder if there are any.
     pub fn remove(&self) -> io::Result<Option<PathBuf>> {
+        // In a full home folder, this makes room for the rescue.
+        remove_tree(&self.chunks())?;
+        for parcel in self.outbox().parcels()? {
+            parcel.rescue()?;
+        }
+
         for entry in fs::read_dir(&self.path)? {
             let entry = entry?;
             if entry.file_name() == RESCUED_FOLDER {

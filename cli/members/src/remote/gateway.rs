@@ -2,8 +2,10 @@
 //! connection process, relays the connections of workers, and exits when the connection ends.
 
 mod listener;
+mod parcel_delivery;
 mod worker_process;
 
+use self::parcel_delivery::ParcelDelivery;
 use super::folder::RemoteFolder;
 use super::multiplexer::{Multiplexer, Stream, StreamOpener};
 use super::protocol::{self, FolderState, MARKER, Request, read_message, write_message};
@@ -35,6 +37,7 @@ struct Gateway {
     streams: StreamOpener,
     /// Lets only one request at a time work in the folder, so that no worker is started twice.
     folder_lock: Mutex<()>,
+    delivery: tokio::sync::Mutex<ParcelDelivery>,
 }
 
 pub fn main(arguments: GatewayArguments) -> anyhow::Result<()> {
@@ -59,6 +62,7 @@ async fn serve(arguments: GatewayArguments) -> anyhow::Result<()> {
         program: arguments.program,
         streams,
         folder_lock: Mutex::new(()),
+        delivery: tokio::sync::Mutex::default(),
     });
 
     let on_stream = |stream| {
@@ -91,6 +95,8 @@ impl Gateway {
                 let addresses = listener::start(is_for_other_nodes, self.streams.clone())
                     .await
                     .context("could not open a port for the workers")?;
+                self.delivery.lock().await.port = addresses.first().map(|address| address.port);
+
                 self.in_folder(move |gateway| {
                     std::fs::create_dir_all(gateway.folder.logs())?;
                     gateway.folder.write_token(&token)?;
@@ -114,8 +120,16 @@ impl Gateway {
                 let reply = slurm::serve(request, &self.folder, &self.program).await;
                 Ok(serde_json::to_value(reply)?)
             }
+            Request::DeliverParcels { workers } => {
+                let mut delivery = self.delivery.lock().await;
+                let state = delivery.advance(self.folder.outbox(), workers).await?;
+                Ok(serde_json::to_value(state)?)
+            }
             Request::InspectFolder => self.in_folder(Gateway::inspect_folder).await,
-            Request::RemoveFolder => self.in_folder(Gateway::remove_folder).await,
+            Request::RemoveFolder => {
+                self.delivery.lock().await.stop();
+                self.in_folder(Gateway::remove_folder).await
+            }
         }
     }
 

@@ -1,7 +1,9 @@
 //! Sends requests to a gateway. `protocol::Request` says what each of them does.
 
 use super::multiplexer::StreamOpener;
-use super::protocol::{FolderState, Request, WorkerProcess, read_message, write_message};
+use super::protocol::{
+    FolderState, OutboxState, Request, WorkerProcess, read_message, write_message,
+};
 use super::slurm::{SlurmReply, SlurmRequest};
 use lote_types::model::AllocationId;
 use serde::de::DeserializeOwned;
@@ -39,6 +41,10 @@ impl GatewayClient {
 
     pub async fn slurm(&self, request: SlurmRequest) -> anyhow::Result<SlurmReply> {
         self.call(Request::Slurm(request)).await
+    }
+
+    pub async fn deliver_parcels(&self, workers: Vec<String>) -> anyhow::Result<OutboxState> {
+        self.call(Request::DeliverParcels { workers }).await
     }
 
     pub async fn inspect_folder(&self) -> anyhow::Result<FolderState> {

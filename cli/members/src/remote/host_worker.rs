@@ -138,7 +138,10 @@ impl HostWorker {
 
         report.failures = failure.into_iter().collect();
         report.pause = wait.map(|wait| RemotePause::AfterFailure { seconds: wait.as_secs() + 1 });
-        report.ended_allocations.clone_from(&self.state.ended);
+    }
+
+    pub fn ended_allocations(&self) -> Vec<String> {
+        self.state.ended.clone()
     }
 
     /// Returns the errors that the worker printed last, such as where it left unsent results.

@@ -12,7 +12,7 @@ use std::time::Duration;
 use tokio::io::{AsyncBufReadExt, AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, BufReader};
 
 /// Goes up with each change of these messages. The two ends differ only with `--program`.
-pub const VERSION: u32 = 1;
+pub const VERSION: u32 = 2;
 /// Starts the lines that precede the multiplexed streams, to tell them from whatever the start-up
 /// files of the remote's shell print.
 pub const MARKER: &str = "lote-remote:";
@@ -40,6 +40,11 @@ pub enum Request {
     StopWorker,
     /// Answered by a `SlurmReply`.
     Slurm(SlurmRequest),
+    /// Let workers pack parcels, and start to deliver those of the named workers, which the
+    /// coordinator lists. All other parcels are rescued. Answered by an [`OutboxState`].
+    DeliverParcels {
+        workers: Vec<String>,
+    },
     /// Answered by a [`FolderState`].
     InspectFolder,
     /// Answered by the folder of rescued results, if there are any. They are kept.
@@ -60,6 +65,13 @@ pub enum WorkerProcess {
 #[derive(Debug, Default, Serialize, Deserialize)]
 pub struct FolderState {
     pub rescued_results: Vec<String>,
+    pub warnings: Vec<String>,
+}
+
+#[derive(Debug, Default, Serialize, Deserialize)]
+pub struct OutboxState {
+    /// The names of the workers whose parcels have not been delivered yet.
+    pub waiting: Vec<String>,
     pub warnings: Vec<String>,
 }
 

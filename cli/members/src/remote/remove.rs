@@ -48,8 +48,8 @@ pub fn main(arguments: &RemoveArguments) -> anyhow::Result<()> {
         let cache = saved.as_ref().map_or("its cache folder", |options| options.cache_folder());
         note!(
             "warning: Lote's files remain on the remote, in the subfolder of {cache} whose name \
-             ends in -{name}. The remote's workers can no longer connect, and will exit \
-             automatically"
+             ends in -{name}; any unsent results are in its folders `outbox` and `rescued`. The \
+             remote's workers can no longer connect, and will exit automatically"
         );
     }
 

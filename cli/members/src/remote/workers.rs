@@ -62,6 +62,14 @@ impl Workers {
         }
     }
 
+    /// The allocations that have ended, but whose workers the coordinator still lists.
+    pub fn ended_allocations(&self) -> Vec<String> {
+        match self {
+            Workers::Host(worker) => worker.ended_allocations(),
+            Workers::Slurm(allocations) => allocations.ended(),
+        }
+    }
+
     /// Replaces what the report says about workers, and its warnings.
     pub fn describe(&self, report: &mut RemoteReport) {
         report.warnings.clear();

@@ -24,6 +24,8 @@ pub struct Lifetime {
     pub connect_timeout_ms: u64,
     /// Whether unsent results have a folder to be copied to.
     pub can_rescue: bool,
+    /// Whether they can be packed for a later delivery. This is found out when the stop begins.
+    pub can_pack: bool,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -36,6 +38,13 @@ pub enum StopReason {
     LeaderTooOld,
     /// The worker never had a session, or has been without one and without work for too long.
     NoConnection,
+}
+
+impl StopReason {
+    /// Whether the cluster would still take this worker's results.
+    pub fn keeps_membership(self) -> bool {
+        !matches!(self, StopReason::Removed | StopReason::Refused | StopReason::LeaderTooOld)
+    }
 }
 
 /// A stop that has begun.
@@ -79,9 +88,9 @@ impl Lifetime {
             });
         }
 
-        let Some(last_connected_ms) = activity.last_connected_ms else {
+        if activity.last_connected_ms.is_none() {
             return (now_ms >= self.connects_until_ms()).then_some(StopReason::NoConnection);
-        };
+        }
         if self.stops_at_ms().is_some_and(|at_ms| now_ms >= at_ms) {
             return Some(StopReason::TimeLimit);
         }
@@ -92,10 +101,15 @@ impl Lifetime {
             return Some(reason);
         }
 
-        let last_use_ms = last_connected_ms.max(activity.last_process_ms);
-        let is_unused = !activity.is_connected && activity.processes == 0;
-        (is_unused && now_ms >= last_use_ms + ABANDONED_AFTER_MS)
+        (now_ms >= unused_since_ms(activity)? + ABANDONED_AFTER_MS)
             .then_some(StopReason::NoConnection)
+    }
+
+    /// Whether the worker has had neither a connection nor a running task for its idle time. It
+    /// then leaves, if it can pack its results.
+    pub fn is_stranded(self, now_ms: u64, activity: &WorkerActivity) -> bool {
+        let times = self.idle_ms.zip(unused_since_ms(activity));
+        times.is_some_and(|(idle_ms, since_ms)| now_ms >= since_ms + idle_ms)
     }
 
     /// The tasks get at most half of the time that is left, and their results the rest.
@@ -117,6 +131,10 @@ impl Lifetime {
         if activity.has_reported_all || self.sends_until_ms().is_some_and(|at_ms| now_ms >= at_ms) {
             return true;
         }
+        // Packing may need all the time that is left.
+        if self.can_pack && unused_since_ms(activity).is_some() {
+            return true;
+        }
 
         let send_ms = match stopping.reason {
             // A lost connection may be back before the end.
@@ -130,6 +148,14 @@ impl Lifetime {
         };
         now_ms >= stopping.began_ms + stopping.grace_ms + send_ms
     }
+}
+
+/// Since when a worker that has lost its connection has had neither that nor a running task.
+fn unused_since_ms(activity: &WorkerActivity) -> Option<u64> {
+    if activity.is_connected || activity.processes > 0 {
+        return None;
+    }
+    Some(activity.last_connected_ms?.max(activity.last_process_ms))
 }
 
 #[cfg(test)]
@@ -146,6 +172,7 @@ mod tests {
         idle_ms: None,
         connect_timeout_ms: CONNECT_TIMEOUT_MS,
         can_rescue: false,
+        can_pack: false,
     };
     const ALLOCATION: Lifetime =
         Lifetime { limit_ms: Some(HOUR), idle_ms: Some(5 * MINUTE), can_rescue: true, ..POD };
@@ -214,6 +241,27 @@ mod tests {
         let waiting =
             |now_ms| WorkerActivity { processes: 0, last_process_ms: HOUR, ..busy(now_ms, false) };
         assert_eq!(first_stop(POD, waiting), Some((25 * HOUR, StopReason::NoConnection)));
+    }
+
+    #[test]
+    fn a_worker_is_stranded_after_its_idle_time_without_a_task_or_a_connection() {
+        let waiting = WorkerActivity { processes: 0, ..busy(MINUTE, false) };
+        assert!(!ALLOCATION.is_stranded(6 * MINUTE - 1, &waiting));
+        assert!(ALLOCATION.is_stranded(6 * MINUTE, &waiting));
+        assert!(!POD.is_stranded(HOUR, &waiting));
+
+        let just_cut_off = WorkerActivity { last_connected_ms: Some(5 * MINUTE), ..waiting };
+        let uploading = WorkerActivity { is_connected: true, ..waiting };
+        for activity in [just_cut_off, uploading, busy(MINUTE, false)] {
+            assert!(!ALLOCATION.is_stranded(6 * MINUTE, &activity), "{activity:?}");
+        }
+    }
+
+    #[test]
+    fn a_worker_that_can_pack_does_not_wait_for_a_lost_connection() {
+        let packing = Lifetime { can_pack: true, ..ALLOCATION };
+        assert_eq!(wait_ms(packing, 58 * MINUTE, StopReason::TimeLimit, false), 0);
+        assert_eq!(wait_ms(packing, 58 * MINUTE, StopReason::TimeLimit, true), 90_000);
     }
 
     #[test]

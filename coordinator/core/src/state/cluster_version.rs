@@ -68,6 +68,7 @@ impl ClusterVersion {
     /// A pool's new identity opens the account's blob containers.
     /// A job keeps the container that was granted for `--store`.
     /// Nodes can have an operating system of their own.
+    /// A remote's worker is not forgotten at its end time, so that its results can be delivered.
     pub const V14: ClusterVersion = ClusterVersion(14);
     /// The version of the simulated [next build](play_next_build). Tests recognise it by its
     /// behaviour: ETags go up by two, and it has one extra command.
@@ -664,6 +665,9 @@ impl Cluster {
         }
         if to >= ClusterVersion::V12 {
             self.enable_lending(context);
+        }
+        if to >= ClusterVersion::V14 {
+            self.index_forget_deadlines();
         }
 
         context.put(keys::upgrade(VERSION_ROW), &row);

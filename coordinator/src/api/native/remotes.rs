@@ -17,7 +17,7 @@ use lote_api::remotes::{
     remote_path, report_path,
 };
 use lote_core::state::remotes::RemoteChange;
-use lote_core::state::{Action, Cluster, RefusalCode, keys};
+use lote_core::state::{Action, Cluster, ClusterVersion, RefusalCode, keys};
 use lote_types::model::{RemoteName, TokenId};
 use rand::RngCore;
 use serde_json::json;
@@ -212,6 +212,7 @@ async fn report(
                 demand: reports::demand(cluster, &remote),
                 workers: reports::workers(cluster, &remote),
                 used_allocations: record.used_allocations().map(ToString::to_string).collect(),
+                awaits_parcels: cluster.version() >= ClusterVersion::V14,
             })
         })
     };

@@ -1,11 +1,15 @@
 //! Handles the end of an attempt: cleans up on the machine, runs the epilog, and reports the
 //! outcome to the node.
 
+use super::snapshot::result_kind;
 use super::{AttemptActor, AttemptDone, AttemptSubject};
 use crate::attempt::diagnose::SetupStep;
+use crate::temporary::handover::EndedAttempt;
 use actix::{ActorContext, ActorFutureExt, AsyncContext, Context, WrapFuture};
 use futures::future::OptionFuture;
-use lote_types::model::{AttemptOutcome, ExtraProperties, InaccessibleResource, SetupFailure};
+use lote_types::model::{
+    AttemptOutcome, ExtraProperties, FailureInfo, InaccessibleResource, SetupFailure,
+};
 use lote_types::protocol::host::AttemptRole;
 
 impl AttemptActor {
@@ -39,10 +43,8 @@ impl AttemptActor {
         self.counted_process = None;
 
         let noting = self.note_end(&outcome);
-        let saving = self.save_result(&outcome);
-        let storing_logs = self.store_log_ends(&outcome);
-        let has_uploads = saving.is_some() || storing_logs.is_some();
-        if closing.is_none() && noting.is_none() && !has_uploads && epilog.is_none() {
+        let storing = self.store_files(&outcome);
+        if closing.is_none() && noting.is_none() && storing.is_none() && epilog.is_none() {
             return self.report_done(outcome, survivors, None, ctx);
         }
 
@@ -51,8 +53,7 @@ impl AttemptActor {
             let result = OptionFuture::from(closing).await;
             // Note the end before the result is saved, which removes a snapshot's output files.
             OptionFuture::from(noting).await;
-            let (failure, _) =
-                futures::join!(OptionFuture::from(saving), OptionFuture::from(storing_logs));
+            let failure = OptionFuture::from(storing).await;
             let outcome = match (outcome, failure.flatten()) {
                 (AttemptOutcome::Exited { exit_code, .. }, Some(failure)) => {
                     AttemptOutcome::Exited { exit_code, upload: Some(Box::new(failure)) }
@@ -70,6 +71,40 @@ impl AttemptActor {
         ctx.spawn(work.into_actor(self).map(move |(outcome, result), actor, ctx| {
             actor.report_done(outcome, survivors, result, ctx)
         }));
+    }
+
+    /// Returns the work that stores the attempt's result and logs, and yields any failure.
+    fn store_files(
+        &self,
+        outcome: &AttemptOutcome,
+    ) -> Option<impl Future<Output = Option<FailureInfo>> + use<>> {
+        let saving = self.save_result(outcome);
+        let storing_logs = self.store_log_ends(outcome);
+        if saving.is_none() && storing_logs.is_none() {
+            return None;
+        }
+
+        let temporary = self.host.temporary.clone();
+        let ended = EndedAttempt {
+            producer: self.producer()?,
+            at: self.host.clock.now().time,
+            result: saving
+                .is_some()
+                .then(|| (self.stage(), result_kind(outcome, self.kill_reason))),
+            logs: self.logs_to_store(outcome),
+        };
+        let uploads = Box::pin(async move {
+            let (failure, _) =
+                futures::join!(OptionFuture::from(saving), OptionFuture::from(storing_logs));
+            failure.flatten()
+        });
+
+        Some(async move {
+            match temporary {
+                Some(handle) => handle.handover.upload(ended, uploads).await.flatten(),
+                None => uploads.await,
+            }
+        })
     }
 
     /// Distinguishes a failed setup from an exit of the task's program, and records the folder in

@@ -1,27 +1,18 @@
 //! Stores the ends of an attempt's logs in the cluster, if the worker is temporary.
 
 use super::AttemptActor;
-use crate::disk::layout::TaskLayout;
-use crate::node_files::open_below;
-use crate::node_files::task_history::copy_log_end;
 use crate::snapshots::blocking;
+use crate::temporary::handover::AttemptLogs;
 use crate::transfer::cluster_store::ClusterStore;
 use crate::transfer::{Error, Retries, retrying};
 use lote_shared::protocol_io::data::DataRequest;
 use lote_types::model::{AttemptOutcome, Producer};
 use lote_types::protocol::host::KillReason;
-use lote_types::protocol::log_ends::{LogEnd, LogEnds};
-use std::io;
-use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 impl AttemptActor {
-    /// Returns the work that stores the logs. It comes before the report of the attempt's end, so
-    /// that the logs of every ended task can be read. A failure does not change the outcome.
-    pub(super) fn store_log_ends(
-        &self,
-        outcome: &AttemptOutcome,
-    ) -> Option<impl Future<Output = ()> + use<>> {
+    /// `None` if the attempt has no logs that the cluster should keep.
+    pub(super) fn logs_to_store(&self, outcome: &AttemptOutcome) -> Option<AttemptLogs> {
         let has_logs = self.has_launched || matches!(outcome, AttemptOutcome::SetupFailed(_));
         let is_outdated = self.kill_reason == Some(KillReason::Fenced);
         let is_own_command = self.history_number().is_some();
@@ -29,14 +20,23 @@ impl AttemptActor {
             return None;
         }
 
+        let node_root = self.node.layout.root.clone();
+        Some(AttemptLogs { node_root, directories: self.directories.clone() })
+    }
+
+    /// Returns the work that stores the logs. It comes before the report of the attempt's end, so
+    /// that the logs of every ended task can be read. A failure does not change the outcome.
+    pub(super) fn store_log_ends(
+        &self,
+        outcome: &AttemptOutcome,
+    ) -> Option<impl Future<Output = ()> + use<>> {
+        let logs = self.logs_to_store(outcome)?;
         let producer = self.producer()?;
         let store = self.host.folders.store.clone();
-        let node_root = self.node.layout.root.clone();
-        let directories = self.directories.clone();
         let retries = self.upload_retries();
 
         Some(async move {
-            if let Err(error) = upload(&store, producer, node_root, directories, retries).await {
+            if let Err(error) = upload(&store, producer, logs, retries).await {
                 tracing::warn!(
                     attempt = %producer.attempt,
                     %error,
@@ -50,12 +50,10 @@ impl AttemptActor {
 async fn upload(
     store: &ClusterStore,
     producer: Producer,
-    node_root: PathBuf,
-    directories: TaskLayout,
+    logs: AttemptLogs,
     retries: Retries,
 ) -> Result<(), Error> {
-    let (ends, content) =
-        blocking(move || read_ends(&node_root, &directories)).await.map_err(Error::Read)?;
+    let (ends, content) = blocking(move || logs.read_ends()).await.map_err(Error::Read)?;
     let content = Arc::new(content);
 
     let send = || {
@@ -66,17 +64,4 @@ async fn upload(
         )
     };
     retrying(retries, send).await.map(drop)
-}
-
-fn read_ends(node_root: &Path, directories: &TaskLayout) -> io::Result<(LogEnds, Vec<u8>)> {
-    let mut content = Vec::new();
-    let mut copy = |path: PathBuf| match open_below(node_root, &path) {
-        Ok(log) => copy_log_end(log, &mut content),
-        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(LogEnd::default()),
-        Err(error) => Err(error),
-    };
-
-    let stdout = copy(directories.stdout())?;
-    let stderr = copy(directories.stderr())?;
-    Ok((LogEnds { stdout, stderr }, content))
 }

@@ -53,7 +53,7 @@ fn write_error_log(path: &Path, reason: &str) -> io::Result<()> {
     }
 }
 
-fn result_kind(outcome: &AttemptOutcome, killed: Option<KillReason>) -> ResultKind {
+pub(super) fn result_kind(outcome: &AttemptOutcome, killed: Option<KillReason>) -> ResultKind {
     match (outcome, killed) {
         (AttemptOutcome::Lost { .. }, _) => ResultKind::Crashed,
         (AttemptOutcome::Interrupted { .. }, _)

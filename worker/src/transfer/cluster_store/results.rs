@@ -24,25 +24,7 @@ impl ClusterStore {
         pack: impl FnOnce(&mut dyn io::Write) -> io::Result<T> + Send + 'static,
         commit: impl FnOnce(Manifest) -> DataRequest,
     ) -> Result<(Manifest, T), Error> {
-        let send = async move |client: &mut StorageClient| {
-            let (sender, mut chunks) = mpsc::channel(CHUNKS_AHEAD);
-            let packing = tokio::task::spawn_blocking(move || {
-                let mut writer = ChunkWriter::new(ChunkSender(sender));
-                let packed = pack(&mut writer)?;
-                writer.finish().map(|content| (content, packed)).map_err(io::Error::other)
-            });
-
-            let mut upload = ChunkUpload::new(client);
-            while let Some(chunk) = chunks.recv().await {
-                upload.offer(chunk).await.map_err(convert_error)?;
-            }
-            upload.finish().await.map_err(convert_error)?;
-
-            let (content, packed) =
-                packing.await.map_err(io::Error::from).flatten().map_err(Error::Read)?;
-            client.send_acknowledged(&commit(content)).await.map_err(convert_error)?;
-            Ok((content, packed))
-        };
+        let send = async move |client: &mut StorageClient| send_content(client, pack, commit).await;
 
         self.with_client(&self.endpoints.peers(), send).await
     }
@@ -71,6 +53,31 @@ impl ClusterStore {
         };
         self.with_client(&self.endpoints.peers(), send).await
     }
+}
+
+/// Does the work of [`ClusterStore::stream_result`] on an open stream.
+pub(crate) async fn send_content<T: Send + 'static>(
+    client: &mut StorageClient,
+    pack: impl FnOnce(&mut dyn io::Write) -> io::Result<T> + Send + 'static,
+    commit: impl FnOnce(Manifest) -> DataRequest,
+) -> Result<(Manifest, T), Error> {
+    let (sender, mut chunks) = mpsc::channel(CHUNKS_AHEAD);
+    let packing = tokio::task::spawn_blocking(move || {
+        let mut writer = ChunkWriter::new(ChunkSender(sender));
+        let packed = pack(&mut writer)?;
+        writer.finish().map(|content| (content, packed)).map_err(io::Error::other)
+    });
+
+    let mut upload = ChunkUpload::new(client);
+    while let Some(chunk) = chunks.recv().await {
+        upload.offer(chunk).await.map_err(convert_error)?;
+    }
+    upload.finish().await.map_err(convert_error)?;
+
+    let (content, packed) =
+        packing.await.map_err(io::Error::from).flatten().map_err(Error::Read)?;
+    client.send_acknowledged(&commit(content)).await.map_err(convert_error)?;
+    Ok((content, packed))
 }
 
 struct ChunkSender(mpsc::Sender<SealedChunk>);

@@ -146,6 +146,10 @@ impl Allocations {
         }
     }
 
+    pub fn ended(&self) -> Vec<String> {
+        self.scaler.ended_allocations()
+    }
+
     /// Adds the allocations, failures and warnings to a report.
     pub fn describe(&self, report: &mut RemoteReport) {
         report.slurm = Some(SlurmReport {
@@ -154,7 +158,6 @@ impl Allocations {
             max_workers: self.settings.max_workers,
             requests_until: Some(self.settings.requests_until().to_string()),
         });
-        report.ended_allocations = self.scaler.ended_allocations();
         report.failures = self.scaler.failures().to_vec();
         report.pause = self.scaler.pause(clock::monotonic());
         report.warnings.extend(self.slurm_error.iter().chain(self.scaler.worker_errors()).cloned());

@@ -27,14 +27,17 @@ impl Cluster {
     /// How long the leader waits for a silent host. `None` means only until the lease expires:
     /// either no task on the host outlives the lease, or an operator has removed the host by force.
     pub fn wait_for_host_ms(&self, host: HostKey) -> Option<u64> {
-        self.member(&self.host(host)?.peer)?;
+        let record = self.host(host)?;
+        self.member(&record.peer)?;
+
         let nodes = self.nodes_on_host(host);
         let nodes = nodes.filter(|node| {
             self.attempts_on(node.key).any(|run| self.outlives_lease(run.attempt.task, node.key))
         });
         let usual_ms =
             nodes.filter_map(|node| Some(self.pool(node.pool)?.spec.rules.wait_ms())).max()?;
-        Some(self.temporary_host(host).map_or(usual_ms, |host| host.wait_ms(usual_ms)))
+        let temporary = self.temporary_host(host);
+        Some(temporary.map_or(usual_ms, |host| host.wait_ms(record, usual_ms, self.version())))
     }
 
     pub(in crate::state) fn lease_expired(

@@ -5,6 +5,9 @@
 //! member and has no nodes. A host stops being a member when it leaves, when it is removed, when
 //! its allocation is reported as ended, or when it has been unreachable for so long that it cannot
 //! return. None of this affects the token with which it joined.
+//!
+//! From version 14 on, a remote's worker outlasts its end time, because it may have left results on
+//! the remote. Its allocation is reported as ended only after these have been delivered.
 
 use crate::state::apply_context::ApplyContext;
 use crate::state::cluster::{Cluster, StateEvent};
@@ -18,10 +21,10 @@ use serde::{Deserialize, Serialize};
 
 /// How long a lost temporary worker without a remote may still return.
 const LOST_WORKER_KEPT_MS: u64 = 3_600_000;
-/// The same for a remote's worker without an end time. It keeps working while its connection is
-/// down, and a new connection may need the user.
+/// The same for a remote's worker. It keeps working while its connection is down, and a new
+/// connection may need the user.
 const LOST_REMOTE_WORKER_KEPT_MS: u64 = 7 * 86_400_000;
-/// How long the tasks of such a worker wait for it before they may run elsewhere.
+/// How long the tasks of such a worker wait for it, beyond its lifetime if that is limited.
 const REMOTE_WORKER_WAIT_MS: u64 = 86_400_000;
 /// How many forgotten hosts keep their record, which names the machine on which a task ran.
 const FORGOTTEN_HOSTS_MAX: usize = 1_000;
@@ -40,12 +43,15 @@ pub struct TemporaryHost {
 
 impl TemporaryHost {
     /// When the host is forgotten unless it connects before; `None` while it is connected.
-    fn forgotten_at(&self, host: &HostRecord) -> Option<Timestamp> {
+    fn forgotten_at(&self, host: &HostRecord, version: ClusterVersion) -> Option<Timestamp> {
         let after_loss =
             |kept_ms| (host.state == HostState::Lost).then(|| host.changed.plus_ms(kept_ms));
 
         match (host.state, &self.remote) {
             (HostState::Joined, _) => None,
+            (_, Some(_)) if version >= ClusterVersion::V14 => {
+                after_loss(LOST_REMOTE_WORKER_KEPT_MS)
+            }
             (_, Some(_)) => self.ends_at.or(after_loss(LOST_REMOTE_WORKER_KEPT_MS)),
             (_, None) => self.ends_at.into_iter().chain(after_loss(LOST_WORKER_KEPT_MS)).min(),
         }
@@ -55,10 +61,18 @@ impl TemporaryHost {
     ///
     /// All workers of a remote share one connection. After an outage, an idle worker would
     /// otherwise take over a task that still runs on its neighbour.
-    pub(in crate::state) fn wait_ms(&self, usual_ms: u64) -> u64 {
+    pub(in crate::state) fn wait_ms(
+        &self,
+        host: &HostRecord,
+        usual_ms: u64,
+        version: ClusterVersion,
+    ) -> u64 {
         match (&self.remote, self.ends_at) {
             (None, _) => usual_ms,
             (Some(_), None) => usual_ms.max(REMOTE_WORKER_WAIT_MS),
+            (Some(_), Some(ends_at)) if version >= ClusterVersion::V14 => {
+                usual_ms.max(ends_at.since_ms(host.joined).saturating_add(REMOTE_WORKER_WAIT_MS))
+            }
             // The wait ends when the host is forgotten.
             (Some(_), Some(_)) => u64::MAX,
         }
@@ -124,13 +138,23 @@ impl Cluster {
 
     /// Brings the time at which the host is forgotten up to date, after its record has changed.
     pub(in crate::state) fn index_forget_deadline(&mut self, key: HostKey) {
+        let version = self.version();
         let Some(host) = self.hosts.get_mut(&key) else { return };
-        let deadline = host.temporary.as_ref().and_then(|known| known.forgotten_at(&host.record));
+        let deadline =
+            host.temporary.as_ref().and_then(|known| known.forgotten_at(&host.record, version));
 
         if let Some(old) = std::mem::replace(&mut host.forgotten_at, deadline) {
             self.deadlines.remove(&(old, Deadline::ForgetHost(key)));
         }
         self.deadlines.extend(deadline.map(|at| (at, Deadline::ForgetHost(key))));
+    }
+
+    /// The same for all hosts, after the cluster version has changed.
+    pub(in crate::state) fn index_forget_deadlines(&mut self) {
+        let keys: Vec<HostKey> = self.hosts.keys().copied().collect();
+        for key in keys {
+            self.index_forget_deadline(key);
+        }
     }
 
     /// Handles a temporary worker's last message.

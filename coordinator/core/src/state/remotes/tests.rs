@@ -101,7 +101,10 @@ struct Queue {
 
 impl Queue {
     fn new() -> Queue {
-        let mut w = World::new();
+        Queue::in_world(World::new())
+    }
+
+    fn in_world(mut w: World) -> Queue {
         let spec = PoolSpec { follows_machines: true, ..pool_spec("main", 0, SLOTS_MAX) };
         w.ok(Action::PoolAdd { spec: Box::new(spec) });
         w.ok(admit_worker("desk"));

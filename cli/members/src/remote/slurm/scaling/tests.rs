@@ -155,6 +155,7 @@ impl World {
             },
             workers: with_worker.map(|(id, _)| worker(id, true)).collect(),
             used_allocations: self.used.iter().map(usize::to_string).collect(),
+            awaits_parcels: true,
         }
     }
 

@@ -3,8 +3,8 @@
 use super::*;
 use crate::leader::host_messages::{MessageHandling, translate};
 use crate::leader::{Hosts, HostsEffect, LeaderTime, TICK_MS};
-use crate::state::RefusalCode;
 use crate::state::keys::{self, StoreTable};
+use crate::state::{ClusterVersion, RefusalCode};
 use lote_types::protocol::host::HostMessage;
 use std::collections::BTreeSet;
 
@@ -31,7 +31,10 @@ fn lead_for(queue: &mut Queue, duration_ms: u64) {
 
 /// A queue in which a worker of `uni` runs one task.
 fn busy_queue(limit_ms: Option<u64>) -> (Queue, HostKey, TaskKey) {
-    let mut queue = Queue::new();
+    make_busy(Queue::new(), limit_ms)
+}
+
+fn make_busy(mut queue: Queue, limit_ms: Option<u64>) -> (Queue, HostKey, TaskKey) {
     let host = queue.start_allocation("1", limit_ms);
     let task = queue.submit(Job::new("j", "uni", cores(1)));
     queue.dispatch();
@@ -79,8 +82,42 @@ fn a_lasting_worker_cannot_leave() {
 }
 
 #[test]
-fn a_task_waits_for_its_unreachable_worker_until_that_ends_whoever_leads() {
+fn a_task_waits_beyond_its_workers_end_and_its_delivered_outcome_counts() {
     let (mut queue, host, task) = busy_queue(Some(HOUR_MS));
+    lead_for(&mut queue, MINUTE_MS);
+    assert_eq!(queue.w.cluster.wait_for_host_ms(host), Some(25 * HOUR_MS));
+
+    // The workstation sleeps for a month.
+    queue.pass_ms(30 * 24 * HOUR_MS);
+    lead_for(&mut queue, MINUTE_MS);
+    assert_eq!(queue.host_of(task), Some(host));
+
+    queue.end(task, AttemptOutcome::Exited { exit_code: 0, upload: None });
+    queue.change_uni(RemoteChange::AllocationEnded("1".parse().unwrap()));
+    assert!(queue.w.record(task).ended.is_some());
+    assert_eq!(queue.w.cluster.restart_cause(task), None);
+}
+
+fn busy_queue_of_version_13() -> (Queue, HostKey, TaskKey) {
+    let mut world = World::unsaid();
+    world.ok(Action::VersionRaise { to: ClusterVersion::V13, witnesses: Vec::new() });
+    make_busy(Queue::in_world(world), Some(HOUR_MS))
+}
+
+#[test]
+fn an_upgrade_extends_the_wait_for_a_worker_that_is_already_unreachable() {
+    let (mut queue, host, task) = busy_queue_of_version_13();
+    lead_for(&mut queue, MINUTE_MS);
+    queue.w.ok(Action::VersionRaise { to: ClusterVersion::V14, witnesses: Vec::new() });
+    assert!(queue.w.reload().deadlines().eq(queue.w.cluster.deadlines()));
+
+    queue.pass_ms(2 * HOUR_MS);
+    assert_eq!(queue.host_of(task), Some(host));
+}
+
+#[test]
+fn in_version_13_a_task_waits_for_its_unreachable_worker_until_that_ends_whoever_leads() {
+    let (mut queue, host, task) = busy_queue_of_version_13();
     lead_for(&mut queue, 20 * MINUTE_MS);
     queue.w.cluster = queue.w.reload();
     lead_for(&mut queue, 39 * MINUTE_MS);
@@ -139,8 +176,8 @@ fn however_a_worker_ends_only_its_name_remains() {
             queue.w.ok(Action::HostLost { host });
         },
         |queue, host| {
-            queue.w.ok(Action::HostUnknown { host });
-            queue.pass_ms(HOUR_MS);
+            queue.w.ok(Action::HostLost { host });
+            queue.pass_ms(7 * 24 * HOUR_MS);
         },
         |queue, _| queue.change_uni(RemoteChange::Remove),
     ];
