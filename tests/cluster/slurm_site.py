@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 import re
+import signal
 from collections.abc import Iterator
 from contextlib import contextmanager
 from dataclasses import dataclass
@@ -95,6 +96,12 @@ class Queue:
 
     def add_remote(self, options: str, check: bool = True) -> Typed:
         return self.workstation.type(f"lote remote add uni --name {self.name} --slurm {options}", check)
+
+    def disconnect(self) -> None:
+        """Ends the login. The next one needs the second factor."""
+        (ssh,) = self.workstation.processes("ssh -T")
+        names.send_signal(ssh, signal.SIGKILL)
+        self.wait_for_summary("to sign in again")
 
     def reconnect(self) -> Typed:
         return self.workstation.type(f"lote remote add {self.name}")

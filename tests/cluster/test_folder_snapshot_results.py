@@ -101,6 +101,7 @@ def test_results_need_no_room_on_the_worker_and_count_as_their_tasks_own(lab):
 
     lab.anna("rm sparse; submit full --wait -- sh -c 'echo 1 >>$0/starts; cat /dev/zero >log' $MARKS", 1)
     assert "has filled the node's disk" in lab.anna("lote job failures full") and lab.numbers("starts") == [1]
+    assert "has filled the node's disk" in lab.anna("rm -f log; ! run 'cat /dev/zero >log' 2>&1")
 
 
 def test_results_that_wait_are_shown_and_outlive_their_job(lab):

@@ -13,7 +13,7 @@ from harness.promises import NOTHING_IS_LOST, promise
 from lote_cluster import wait_for
 from manual import lines_of
 from rig import figures, names, slurm
-from rig.remote_site import SYSTEM_PATH
+from rig.remote_site import SITE_PROFILE, SITE_SCRIPT, SYSTEM_PATH
 from slurm_site import PATIENCE, slurm_site
 
 pytestmark = [pytest.mark.cluster, pytest.mark.timeout(900)]
@@ -179,6 +179,7 @@ def test_a_task_continues_after_scancel_and_restarts_after_its_worker_has_died(q
 
     (first,) = queue.wait_for_starts(1)
     queue.site.slurm.run("scancel", first.allocation)
+    queue.wait_for_summary(f"allocation {first.allocation} ended in the state CANCELLED")
     second = queue.wait_for_starts(2)[1]
     with promise(NOTHING_IS_LOST):
         assert queue.run("cat starts") == "start\n"
@@ -186,12 +187,78 @@ def test_a_task_continues_after_scancel_and_restarts_after_its_worker_has_died(q
     # The worker's end is an hour away, so only Slurm's word lets the task start again.
     (worker,) = [pid for node in queue.site.ssh.nodes for pid in node.processes(f"--allocation {second.allocation} ")]
     names.send_signal(worker, signal.SIGKILL)
+    queue.wait_for_summary("after 2 failures")
+    queue.reconnect()
     queue.wait_for_starts(3)
     gate.open()
     queue.wait_for_job("long")
 
     assert queue.run("cat starts") == "start\nstart\n"
     assert len(queue.status()["workers"]) == 1
+
+
+def test_a_task_that_slurm_kills_for_its_memory_costs_three_allocations(queue, gate):
+    queue.add_remote("-- -c 1 --mem 400M -t 1:00:00")
+    queue.write("task.py", f"import os\ndata = b'x' * 600_000_000\nos.system('{gate.wait}')\n")
+    queue.submit("large", "python3 task.py")
+
+    wait_for("the stop", lambda: queue.status()["needsAttention"], 6 * 60 + 2 * PATIENCE, interval=5)
+    assert len(queue.allocations()) == 3
+    assert re.search("stopped after 3 failures.*memory limit", queue.run("lote status", check=False))
+    assert "memory limit" in queue.run("lote show large")
+
+
+def test_a_job_script_writes_the_same_files_as_with_the_sites_sbatch(queue, start_up_files):
+    start_up_files(".bash_profile", f"{SITE_PROFILE}PATH={queue.site.slurm.bin}:$PATH\n")
+    start_up_files("job.sh", SITE_SCRIPT)
+    queue.site.ssh.login.run("bash -lc 'sbatch --wait --output /dev/null job.sh direct'")
+
+    queue.add_remote("-- -t 10")
+    queue.write("job.sh", f"{SITE_SCRIPT}! scancel $SLURM_JOB_ID\n")
+    cancellations = queue.site.slurm.calls("scancel", "")
+    queue.run(f"lote slurm sbatch --wait -M {queue.name} job.sh through-lote")
+
+    scratch = queue.site.ssh.user.home / "scratch"
+    assert (scratch / "through-lote").read_text() == (scratch / "direct").read_text() == "ab123 has loaded blast\n"
+    assert queue.site.slurm.calls("scancel", "") == cancellations
+
+
+def test_corrected_options_replace_a_pending_allocation(queue):
+    queue.add_remote("-- -p closed")
+    queue.write(".loteignore", "data/\n")
+    submit = f"lote submit --remote {queue.name} true 2>&1"
+    assert ["the snapshot hides it" in queue.run(submit) for _ in range(2)] == [True, False]
+    queue.wait_for_summary("pending in Slurm")
+
+    assert "were cancelled" not in queue.add_remote("--for 1h -- -p closed").output
+    assert "were cancelled" in queue.add_remote("-- -c 2 -t 10").output
+    queue.run("lote wait --all")
+    assert [job.state for job in queue.allocations()] == ["CANCELLED", "RUNNING"]
+
+
+@pytest.mark.parametrize("command", ["lote down --force", "lote remote remove --force {}"], ids=["down", "remove"])
+def test_a_stop_without_a_connection_says_how_to_cancel_the_allocations(queue, command):
+    queue.workstation.run("sed -i '1i LogLevel QUIET' .ssh/config")
+    queue.add_remote("-- -p closed")
+    queue.submit("waits", "true")
+    queue.wait_for_summary("pending in Slurm")
+    queue.disconnect()
+
+    output = queue.run(f"{command.format(queue.name)} 2>&1")
+    queue.site.ssh.login.run(re.search("`(scancel .*)`", output)[1])
+    queue.wait_for_no_allocation()
+
+
+def test_a_remote_is_removed_although_its_token_cannot_be_written(queue):
+    queue.add_remote("-- -p closed")
+    queue.submit("waits", "true")
+    queue.wait_for_summary("pending in Slurm")
+    queue.disconnect()
+
+    (queue.remote_folder() / "token.new").mkdir()
+    assert "token" in queue.workstation.type(f"! lote remote add {queue.name}").output
+    queue.workstation.type(f"lote remote remove {queue.name}")
+    assert [job.state for job in queue.allocations()] == ["CANCELLED"]
 
 
 def test_a_failed_allocation_shows_its_last_lines_and_pauses_the_requests(queue):
@@ -209,7 +276,7 @@ def test_a_failed_allocation_shows_its_last_lines_and_pauses_the_requests(queue)
 def test_no_allocation_is_requested_after_the_period(queue):
     queue.add_remote("--for 1s -- -t 10")
     queue.wait_for_summary("the --for period has expired")
-    queue.submit("waits", "true")
+    assert "--for period has expired" in queue.run(f"lote submit --remote {queue.name} --id waits true 2>&1")
     wait_for("the demand", lambda: queue.status()["demand"]["groups"])
 
     assert "--for period has expired" in queue.run("lote show waits")

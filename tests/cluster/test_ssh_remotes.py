@@ -11,7 +11,7 @@ from harness.gates import Gate
 from harness.promises import NOTHING_IS_LOST, NOTHING_RUNS_TWICE, promise
 from lote_cluster import wait_for
 from rig import names
-from rig.remote_site import Machine, RemoteSite, Workstation
+from rig.remote_site import SITE_PROFILE, SITE_SCRIPT, Machine, RemoteSite, Workstation
 
 pytestmark = [pytest.mark.cluster, pytest.mark.timeout(300)]
 
@@ -173,6 +173,48 @@ def test_a_host_that_needs_no_input_is_reconnected(site, workstation, gate, seco
     workstation.run("lote remote remove gpu")
     wait_until_nothing_runs(site, workstation)
     assert not list((site.user.home / cache).iterdir())
+
+
+def test_the_work_of_a_worker_that_ended_during_an_outage_counts(site, workstation, gate, second_gate):
+    site.user.write(".bashrc", "export LOTE_CORES=2\n")
+    site.user.write(".bash_profile", SITE_PROFILE)
+    workstation.user.write("program", f'#!/bin/sh\nexec {workstation.program} "$@"\n')
+    workstation.user.write("project/job.sh", f"{SITE_SCRIPT}command -v scancel\n")
+    workstation.user.write("project/train.sh", f"echo step >>checkpoint; {second_gate.wait}\n")
+    project = workstation.user.home / "project"
+    workstation.type("lote up --detach; lote remote add uni --program program")
+
+    workstation.run("cd project; lote slurm sbatch --wait -M uni --output job.out job.sh out")
+    assert (site.user.home / "scratch/out").read_text() == "ab123 has loaded blast\n"
+    assert (project / "job.out").read_text().endswith("/slurm-commands/scancel\n")
+
+    workstation.run("cd project; lote submit --remote uni --id training sh train.sh")
+    start_job(workstation, "uni", "finished", gate)
+    wait_for("the training", second_gate.waiting, 60)
+    (folder,) = site.remote_folders()
+    wait_for("the outbox", (folder / "outbox").exists)
+
+    kill(workstation, "ssh -T")
+    wait_for_connection(workstation, "uni", "needsLogin")
+    gate.open()
+    wait_for("the task's end", lambda: not site.login.processes("finished.result"))
+    waiting = workstation.run("cd project; lote submit --remote uni true")
+    assert "`lote remote add uni` to sign in again" in waiting.stderr
+
+    (worker,) = site.login.processes(WORKER)
+    names.send_signal(worker, signal.SIGTERM)
+    wait_for("the worker's exit", lambda: not site.login.processes(), 60)
+    (parcel,) = (folder / "outbox").iterdir()
+    assert [stat.S_IMODE(path.stat().st_mode) for path in (parcel, parcel / "identity")] == [0o700, 0o600]
+
+    second_gate.open()
+    workstation.type("lote remote add uni")
+    finish_job(site, workstation, "finished", gate)
+    workstation.run("lote wait training")
+    with promise(NOTHING_IS_LOST):
+        assert workstation.run("lote logs finished").stdout == "ab123\nlogin\n"
+        assert (project / "checkpoint").read_text() == "step\nstep\n"
+    wait_for("an empty outbox", lambda: not list((folder / "outbox").iterdir()))
 
 
 def test_a_remote_that_cannot_work_is_explained_and_leaves_nothing(site, workstation):

@@ -39,6 +39,21 @@ PASSWORD_PROMPT = b"password: "
 KEY_ONLY_PORT = 2222
 COMMAND_TIMEOUT = 180
 
+#: A `.bash_profile` with what sites give to a login: a scratch folder, and modules.
+SITE_PROFILE = """
+echo Welcome
+export SCRATCH=/home/$USER/scratch
+module() { export LOADED=$2; }
+export -f module
+"""
+
+#: A job script for that site. Its argument names the file that it writes.
+SITE_SCRIPT = """#!/bin/bash -e
+module load blast
+mkdir -p "$SCRATCH"
+echo "$USER has loaded $LOADED" >"$SCRATCH/$1"
+"""
+
 #: Gives a command a machine's own files and name. Arguments: the machine's folder, its `/home`, its name.
 ENTER_MACHINE = """
 for file in machine-id passwd group shadow hosts; do mount --bind "$1/$file" "/etc/$file"; done

@@ -182,7 +182,8 @@ class Slurm:
         for name in COMMANDS:
             command = shlex.join(["env", *self._variables(), f"{self._root}/usr/bin/{name}"])
             record = f'read now _ </proc/uptime; echo "$now {name} $*" >>{self.calls_log}'
-            (self.bin / name).write_text(f'#!/bin/sh\n{record}\nexec {command} "$@"\n')
+            # Debian's `sh` would drop the exported functions that `sbatch` passes on.
+            (self.bin / name).write_text(f'#!/bin/bash\n{record}\nexec {command} "$@"\n')
             (self.bin / name).chmod(0o755)
 
     def _write_configuration(self) -> None:
@@ -213,6 +214,10 @@ class Slurm:
             "SelectType=select/cons_tres",
             "SelectTypeParameters=CR_CPU_Memory",
             "DefMemPerCPU=1000",
+            # Slurm kills a job that exceeds its memory.
+            "JobAcctGatherType=jobacct_gather/linux",
+            "JobAcctGatherFrequency=task=3",
+            "JobAcctGatherParams=OverMemoryKill",
             "GresTypes=gpu",
             # A job starts as soon as a node is free, and stays in the list until the test ends.
             "SchedulerParameters=batch_sched_delay=0,sched_min_interval=0,sched_interval=1",
