@@ -105,16 +105,31 @@ impl FilePattern {
     /// The regular files that match now. A dangling symlink matches if `may_exist` says that its
     /// target may exist for the link's creator.
     pub fn find(&self, may_exist: &dyn Fn(&Path) -> bool) -> SearchResult {
+        self.search(may_exist, &|_| false)
+    }
+
+    /// Like [`FilePattern::find`], but does not look behind a path that `leads_outside`. Such a
+    /// path is a match itself.
+    pub fn find_within(&self, leads_outside: &dyn Fn(&Path) -> bool) -> SearchResult {
+        self.search(leads_outside, leads_outside)
+    }
+
+    fn search(
+        &self,
+        may_exist: &dyn Fn(&Path) -> bool,
+        leads_outside: &dyn Fn(&Path) -> bool,
+    ) -> SearchResult {
         let first = SearchStep { path: self.base.clone(), name: String::new(), part: 0 };
         let mut search = FileSearch {
             rest: &self.rest,
             may_exist,
+            leads_outside,
             pending: Vec::new(),
             result: SearchResult::default(),
             visited: BTreeSet::new(),
         };
 
-        if self.rest.is_empty() {
+        if self.rest.is_empty() || leads_outside(&self.base) {
             let name =
                 self.base.file_name().map(|name| as_text(name).into_owned()).unwrap_or_default();
             search.visit_file(self.base.clone(), name);
@@ -156,6 +171,7 @@ struct SearchStep {
 struct FileSearch<'a> {
     rest: &'a [PatternComponent],
     may_exist: &'a dyn Fn(&Path) -> bool,
+    leads_outside: &'a dyn Fn(&Path) -> bool,
     pending: Vec<SearchStep>,
     result: SearchResult,
     /// The visited steps. Several `**` can reach the same directory in exponentially many ways.
@@ -213,6 +229,7 @@ impl FileSearch<'_> {
         let path = step.path.join(name);
         let name = join_name(&step.name, name);
         if !is_last
+            && !(self.leads_outside)(&path)
             && self
                 .ok_or_record(&path, fs::metadata(&path))
                 .is_some_and(|metadata| metadata.is_dir())

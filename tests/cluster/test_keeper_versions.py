@@ -42,9 +42,7 @@ def test_the_keeper_of_a_release_serves_this_worker(lab, folder, name):
     lab.install(release)
     send([lab.keeper()], signal.SIGKILL)
     wait_for("the release's keeper", lambda: keeper_is(lab, release), PATIENCE)
-    # The keepers of these releases have all features of the current one, so they are not reported.
-    if name not in ("5a9d32bd", "da4d1c04"):
-        wait_for("its report", lambda: "keeper on n2 is older" in lab.operate(f"{binary()} status || true"), PATIENCE)
+    wait_for("its report", lambda: "keeper on n2 is older" in lab.operate(f"{binary()} status || true"), PATIENCE)
     lab.install(binary())
 
     check_new_tasks(lab)

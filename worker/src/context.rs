@@ -12,6 +12,7 @@ use crate::node_files::usage_recorder::UsageRecorder;
 use crate::session::outbox::HostOutbox;
 use crate::session::saved_ends::EndStore;
 use crate::snapshots::SnapshotStore;
+use crate::system::SystemContainer;
 use crate::temporary::TemporaryHandle;
 use crate::terminals::Terminals;
 use crate::transfer::{DownloadSource, Retries, UploadSink};
@@ -153,6 +154,8 @@ impl ClusterCaFile {
 pub struct NodeContext {
     pub grant: NodeGrant,
     pub layout: NodeLayout,
+    /// `None` if tasks run in the machine's own operating system.
+    pub(crate) system: Option<SystemContainer>,
 }
 
 /// Runs a step, and turns a panic into an error with the panic's message.

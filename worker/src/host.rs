@@ -42,9 +42,11 @@ use crate::machine::clock::{HostClock, HostTime};
 use crate::node::actor::{Adopted, Inventory, IsQuiet, NodeActor, NodeExit, ToNode};
 use crate::node::journal::{NodeJournal, SavedNode};
 use crate::node::state_machine::NodeMachine;
+use crate::node::system;
 use crate::node_files::ServedNodes;
 use crate::session::SessionEvent;
 use crate::session::coordinators::KnownCoordinators;
+use crate::system::SystemContainer;
 use crate::terminals::Terminals;
 use crate::transfer::cluster_store::ClusterStore;
 use actix::{Actor, Addr};
@@ -135,6 +137,9 @@ impl Supervisor {
             };
             let end = catch_unwind(AssertUnwindSafe(generation));
             self.roots.clear();
+            if matches!(end, Ok(GenerationEnd::Stopped | GenerationEnd::ShutDown)) {
+                system::stop_all(&self.config.data_dir);
+            }
 
             let reason = match end {
                 Ok(GenerationEnd::Stopped | GenerationEnd::Dropped) => return,
@@ -273,6 +278,7 @@ impl HostLoop {
                         path = %path.display(),
                         "removing a directory that does not belong to any node"
                     );
+                    system::remove(&path);
                     let _ = lote_keeper::remove_tree::remove_tree(&path);
                 }
                 Err(error) => {
@@ -592,16 +598,26 @@ impl HostLoop {
             return;
         }
 
-        // Remove any existing directory: it is a leftover, since no node of this host has this id.
-        let directory = self.context.node_directory(&grant.node_id);
-        let journal = lote_keeper::remove_tree::remove_tree(&directory)
-            .and_then(|()| NodeJournal::create(&directory, self.context.boot, &grant));
-        let journal = journal
+        let journal = self
+            .create_node_directory(&grant)
             .map_err(|error| tracing::error!(%error, "could not write the journal of a node"))
             .ok();
 
         let machine_and_effects = NodeMachine::grant(grant.clone(), self.context.clock.now());
         self.start_node(&grant, machine_and_effects, journal, Vec::new());
+    }
+
+    fn create_node_directory(&self, grant: &NodeGrant) -> std::io::Result<NodeJournal> {
+        // Remove any existing directory: it is a leftover, since no node of this host has this id.
+        let directory = self.context.node_directory(&grant.node_id);
+        system::remove(&directory);
+        lote_keeper::remove_tree::remove_tree(&directory)?;
+
+        // The journal does not name the system, so it must never exist without this record.
+        if let Some(system) = grant.system() {
+            SystemContainer::create(&directory, system)?;
+        }
+        NodeJournal::create(&directory, self.context.boot, grant)
     }
 
     fn on_gone(&mut self, node: NodeKey) {

@@ -17,6 +17,7 @@
 //! * [`node`]: a pool's share of this machine, with its slots, start task and directories.
 //! * [`attempt`]: one run of a task, from its directory to its report.
 //! * `context`: the state that the actors of nodes and attempts share.
+//! * `system`: the record, ids and paths of a node's own operating system.
 //! * [`azure_proxy`]: the processes that lead Azure's host names to the cluster, for tasks.
 //! * [`temporary`]: the settings and the activity of a worker that is meant to end.
 //! * [`hooks`]: the operator's health check, prolog and epilog.
@@ -46,6 +47,7 @@ pub mod session;
 #[path = "../keeper/src/small_disk.rs"]
 mod small_disk;
 pub mod snapshots;
+mod system;
 pub mod temporary;
 pub mod terminals;
 pub mod transfer;

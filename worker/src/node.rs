@@ -4,6 +4,7 @@
 //! * [`state_machine`]: decides the next step; pure. [`prefetch`], [`retention`], [`start_task`]
 //!   are its parts.
 //! * [`journal`]: the state that survives a restart of the worker.
+//! * [`system`]: the container of a node that has an operating system of its own.
 
 pub mod actor;
 pub mod free_disk_space;
@@ -13,6 +14,7 @@ pub mod retention;
 mod root_runs;
 pub mod start_task;
 pub mod state_machine;
+pub mod system;
 
 #[doc(hidden)]
 pub use crate::released_paths::node::*;

@@ -118,6 +118,8 @@ pub const LONG_CLIENT_TESTS: &[&str] = &[
     "test_node_system_pools.py::test_the_doctor_finds",
     // This test starts sixteen clusters.
     "test_lost_files.py::test_a_random_chunk_costs_one_file",
+    // These tests start thirty clusters and more than a hundred containers.
+    "test_node_system_faults.py",
     // These tests need packages, Terraform or workflow engines.
     "test_manual_examples.py::test_python",
     "test_packages.py",

@@ -6,6 +6,7 @@
 use anyhow::{Context, anyhow, bail};
 use lote_keeper::remove_tree::remove_tree;
 use lote_terminal::note;
+use lote_worker::node::system;
 use rustix::fs::{FlockOperation, flock};
 use std::fs::{self, File, OpenOptions};
 use std::io;
@@ -61,6 +62,8 @@ impl TempDataDir {
 
 impl Drop for TempDataDir {
     fn drop(&mut self) {
+        system::remove_all(&self.path);
+
         // Tasks may have left files that a plain recursive delete cannot remove.
         if let Err(error) = remove_tree(&self.path) {
             note!(
@@ -112,6 +115,7 @@ fn remove_abandoned(folder: &Path) -> anyhow::Result<()> {
     for worker in fs::read_dir(folder.join("workers")).into_iter().flatten().flatten() {
         stop_keeper(&worker.path())?;
     }
+    system::remove_all(folder);
     Ok(remove_tree(folder)?)
 }
 

@@ -47,11 +47,21 @@ impl TrustFiles {
 
     /// Writes both files. The bundle also gets the machine's authorities.
     pub fn write(&self, authorities: &str, wget_settings: &str) -> io::Result<()> {
-        ca_bundle::write(&self.bundle, authorities)?;
+        self.write_for(self, authorities, wget_settings)
+    }
 
-        let settings = format!("{wget_settings}\nca_certificate = {}\n", self.bundle.display());
+    /// Like [`TrustFiles::write`], for programs in a container that see the files as `inside`.
+    pub fn write_for(
+        &self,
+        inside: &TrustFiles,
+        authorities: &str,
+        wget_settings: &str,
+    ) -> io::Result<()> {
+        let settings = format!("{wget_settings}\nca_certificate = {}\n", inside.bundle.display());
         fs::write(&self.wgetrc, settings)?;
-        fs::set_permissions(&self.wgetrc, Permissions::from_mode(0o644))
+        fs::set_permissions(&self.wgetrc, Permissions::from_mode(0o644))?;
+
+        ca_bundle::write(&self.bundle, authorities)
     }
 
     /// The variables that name the bundle.

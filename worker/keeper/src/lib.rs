@@ -55,6 +55,7 @@ pub mod spawn;
 mod spawner_threads;
 mod startup;
 pub mod sys;
+pub mod system;
 pub mod systemd_scope;
 pub mod terminals;
 mod unmount;

@@ -5,6 +5,7 @@
 //! field that it does not know, so it never starts a process in another way than asked.
 
 use super::mounts::NamespacePlan;
+use super::system::SystemEntry;
 use super::users::UnixCredentials;
 use lote_types::model::{OutputTo, TerminalSize};
 use lote_types::spec::process::ProcessLimit;
@@ -16,7 +17,7 @@ use std::path::PathBuf;
 pub use crate::released_paths::process::*;
 
 /// The version of [`ProcessSpec`] that this keeper supports.
-pub const LEVEL: u32 = 2;
+pub const LEVEL: u32 = 3;
 
 /// The path for output that is discarded.
 pub const DEV_NULL: &str = "/dev/null";
@@ -77,6 +78,11 @@ pub struct ProcessSpec {
     pub private_tmp: Option<Vec<PathBuf>>,
     /// The mounts of an attempt that runs in a snapshot of its folder.
     pub snapshot_mounts: Option<Box<NamespacePlan>>,
+    /// The node's operating system, if the process runs there. It needs a `setup`, whose paths are
+    /// those inside. `credentials` then name the same user as the machine sees it, and
+    /// `supplementary_groups` and `no_new_privs` do not apply.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub system: Option<SystemEntry>,
     /// The command for extra processes ([guests](super::guests)) in the attempt; `None` if they are
     /// not allowed.
     pub guest_command: Option<Vec<String>>,

@@ -18,10 +18,11 @@
 use super::pid_records::MainProcessId;
 use super::process_stat::{ProcessStat, TICK_MS};
 use super::spawn::MARKER;
-use super::sys;
+use super::{sys, system};
 use rustix::io::Errno;
 use rustix::process::{Pid, PidfdFlags, Signal, kill_process, pidfd_open, pidfd_send_signal};
 use std::collections::{BTreeMap, BTreeSet};
+use std::io::Read;
 use std::os::unix::fs::MetadataExt;
 use std::{fs, io};
 
@@ -83,7 +84,7 @@ pub(crate) fn list_with_zombies() -> (BTreeMap<u32, ProcessInfo>, BTreeMap<u32, 
     (processes, zombies)
 }
 
-fn read_process(pid: u32) -> Option<ProcessInfo> {
+pub(crate) fn read_process(pid: u32) -> Option<ProcessInfo> {
     living_process(&ProcessStat::read(pid)?)
 }
 
@@ -147,9 +148,20 @@ pub fn read_private_file(pid: u32, name: &str) -> io::Result<Vec<u8>> {
     }
 }
 
+fn read_environment(pid: u32) -> io::Result<Vec<u8>> {
+    match read_private_file(pid, "environ") {
+        Err(error) if error.kind() == io::ErrorKind::PermissionDenied => {
+            let mut environment = Vec::new();
+            system::open_environment(pid)?.read_to_end(&mut environment)?;
+            Ok(environment)
+        }
+        result => result,
+    }
+}
+
 /// Reads the marker variable, which names the process's attempt, from the process's environment.
 pub fn read_marker(pid: u32) -> Option<String> {
-    let environment = read_private_file(pid, "environ").ok()?;
+    let environment = read_environment(pid).ok()?;
     let prefix = format!("{MARKER}=");
     let value =
         environment.split(|b| *b == 0).find_map(|entry| entry.strip_prefix(prefix.as_bytes()))?;

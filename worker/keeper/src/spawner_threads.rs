@@ -109,7 +109,9 @@ impl Keeper {
         spec: &mut ProcessSpec,
         handles: &mut ProcessHandles,
     ) -> Result<(), SpawnFailure> {
-        if let Some(visible_paths) = &spec.private_tmp {
+        if let Some(system) = spec.system {
+            handles.namespaces = Some(Arc::new(system.process.open_namespaces()?));
+        } else if let Some(visible_paths) = &spec.private_tmp {
             let mount = private_tmp::create_namespace(&self.directory, &spec.key, visible_paths)
                 .map_err(launch_failure("could not create a private /tmp for the task"))?;
             handles.namespaces = Some(Arc::new(Namespaces { user: None, mount, unmount: None }));

@@ -565,14 +565,23 @@ unsafe fn exec_in_child(context: &ChildContext<'_>) -> io::Error {
         libc::sigprocmask(libc::SIG_SETMASK, no_signals.as_ptr(), ptr::null_mut());
 
         let streams = [(call.stdin, 0), (call.stdout, 1), (call.stderr, 2)];
-        let is_ready =
+        let has_streams =
             streams.iter().all(|(from, to)| succeeded(libc::dup2(from.as_raw_fd(), *to)))
-                && (call.spec.terminal.is_none() || succeeded(libc::ioctl(0, libc::TIOCSCTTY, 0)))
-                && call.namespaces.is_none_or(Namespaces::enter)
-                && call.spec.credentials.is_none_or(become_user)
-                && succeeded(libc::chdir(call.directory.as_ptr()));
+                && (call.spec.terminal.is_none() || succeeded(libc::ioctl(0, libc::TIOCSCTTY, 0)));
+        if !has_streams {
+            return io::Error::last_os_error();
+        }
 
-        if is_ready {
+        let is_confined = match call.spec.system.map(|system| system.enter(call.namespaces)) {
+            Some(Ok(())) => true,
+            Some(Err(error)) => return error,
+            None => {
+                call.namespaces.is_none_or(Namespaces::enter)
+                    && call.spec.credentials.is_none_or(become_user)
+            }
+        };
+
+        if is_confined && succeeded(libc::chdir(call.directory.as_ptr())) {
             if let Some(setup) = call.setup {
                 if let Some(pid_slot) = call.pid_slot {
                     pid_slot.store(libc::syscall(libc::SYS_getpid) as u32, Ordering::Release);

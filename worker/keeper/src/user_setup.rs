@@ -24,7 +24,7 @@ pub use crate::released_paths::setup::*;
 /// The exit code that shells use for a program that cannot be executed.
 const CANNOT_RUN: i32 = 126;
 /// The exit code that shells use for a program that does not exist.
-const NOT_FOUND: i32 = 127;
+pub const NOT_FOUND: i32 = 127;
 const NO_ERRNO: i32 = -1;
 const SHELL: &CStr = c"/bin/sh";
 /// How many descriptors are closed one by one where the kernel has no `close_range`.

@@ -25,6 +25,8 @@ pub use crate::released_paths::versions::*;
 
 /// The first level whose keepers read frames of [`REQUEST_VERSION`].
 const PROCESS_SPEC_LEVEL: u32 = 2;
+/// The first level whose keepers start processes in a node's operating system.
+const SYSTEM_LEVEL: u32 = 3;
 
 /// The settings of a process that a keeper supports.
 #[derive(Debug, Clone, Copy, Default)]
@@ -51,6 +53,10 @@ impl KeeperFeatures {
     /// Whether the keeper supports shared cores, a private `/tmp` and the mounts of snapshots.
     pub fn has_confinement(self) -> bool {
         self.level > 0
+    }
+
+    pub fn enters_systems(self) -> bool {
+        self.level >= SYSTEM_LEVEL
     }
 
     /// Notes the feature that an event announces, if any.

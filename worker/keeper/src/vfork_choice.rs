@@ -13,6 +13,11 @@ use std::sync::LazyLock;
 const SEPARATE_CORE_DUMPS_SINCE: (u32, u32) = (5, 16);
 
 pub fn is_safe_for(spec: &ProcessSpec) -> bool {
+    // Root in a node's system has power over the process, whichever user the keeper is.
+    if spec.system.is_some() {
+        return false;
+    }
+
     let is_own_user =
         spec.credentials.is_none_or(|other| other.user == rustix::process::geteuid().as_raw());
     // Through a link to `/proc/self/maps`, an input would show the task the keeper's addresses.
@@ -22,14 +27,19 @@ pub fn is_safe_for(spec: &ProcessSpec) -> bool {
 
 /// Whether a process that has changed its user can neither expose nor end the keeper whose memory
 /// it shares.
-///
-/// With `fs.suid_dumpable = 1`, its user could trace it. With 2, only root can trace it or read its
-/// core dump.
 fn may_share_with_others() -> bool {
-    static SUID_DUMPABLE: LazyLock<Option<File>> = LazyLock::new(|| {
-        let release = std::fs::read_to_string("/proc/sys/kernel/osrelease").ok()?;
-        File::open("/proc/sys/fs/suid_dumpable").ok().filter(|_| has_separate_core_dumps(&release))
+    static IS_KERNEL_SAFE: LazyLock<bool> = LazyLock::new(|| {
+        let release = std::fs::read_to_string("/proc/sys/kernel/osrelease");
+        release.is_ok_and(|release| has_separate_core_dumps(&release))
     });
+    *IS_KERNEL_SAFE && change_of_user_forbids_tracing()
+}
+
+/// With `fs.suid_dumpable = 1`, the new user of a process could trace it. With 2, only root can
+/// trace it or read its core dump.
+pub fn change_of_user_forbids_tracing() -> bool {
+    static SUID_DUMPABLE: LazyLock<Option<File>> =
+        LazyLock::new(|| File::open("/proc/sys/fs/suid_dumpable").ok());
 
     // An administrator can change the setting at any time.
     let mut setting = [0];

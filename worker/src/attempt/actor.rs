@@ -18,6 +18,7 @@ mod reserve_resources;
 mod shares;
 mod slurm;
 mod snapshot;
+mod system;
 mod variables;
 mod watch_idle_gpus;
 mod watching;
@@ -38,6 +39,7 @@ use crate::disk::runaway::WatchedTask;
 use crate::machine::ResourceReservation;
 use crate::machine::clock::HostTime;
 use crate::node_files::usage_recorder::RecordingGuard;
+use crate::system::TASK_USER_ID;
 use crate::temporary::CountedProcess;
 use crate::users::permissions::TreeOwnership;
 use crate::users::{TaskUser, TaskUsers, pool_group_id};
@@ -207,6 +209,8 @@ pub struct AttemptActor {
     counted_process: Option<CountedProcess>,
     /// Set while the process runs, and so could fill the disk.
     watched: Option<Arc<WatchedTask>>,
+    /// Whether the worker has taken over the files that the process made in a system.
+    has_reclaimed_files: bool,
     is_done: bool,
 }
 
@@ -300,7 +304,7 @@ impl AttemptActor {
 
         let transfer = None;
         let tick = None;
-        Some(AttemptActor {
+        let mut actor = AttemptActor {
             state_machine,
             host,
             node,
@@ -328,8 +332,11 @@ impl AttemptActor {
             recording: None,
             counted_process: None,
             watched: None,
+            has_reclaimed_files: false,
             is_done: false,
-        })
+        };
+        actor.choose_system_user();
+        Some(actor)
     }
 
     fn key(&self) -> String {
@@ -368,6 +375,14 @@ impl AttemptActor {
             }
         }
 
+        // A start task's files keep their owners until it runs again, as its services use them.
+        if matches!((&input, self.name), (AttemptEvent::Process(_), AttemptName::Task(_)))
+            && self.has_subordinate_ids()
+            && !std::mem::replace(&mut self.has_reclaimed_files, true)
+        {
+            return self.reclaim_files_before(input, ctx);
+        }
+
         if matches!(input, AttemptEvent::Process(_))
             && let Some(task) = self.watched.take()
             && (task.verdict.get().is_some() || self.host.disk_watch.is_nearly_full())
@@ -399,6 +414,7 @@ impl AttemptActor {
             let input = actor.detect_container_failure(input, findings.stderr_tail());
             let (input, failure_line) = findings.apply_to(input);
             (actor.failure_line, actor.failed_step) = (failure_line, findings.failed_step);
+            let input = actor.detect_launch_failure(input);
             if !matches!(input, AttemptEvent::NoRoom { .. }) {
                 return actor.step(input, ctx);
             }
@@ -582,6 +598,12 @@ impl AttemptActor {
     /// Returns the job's Unix group ([`TaskUsers::group_of_job`]). A start task gets the pool's
     /// group, because all jobs use the start task's files.
     fn job_group(&self) -> u32 {
+        if let Some(system) = &self.node.system
+            && let Some(credentials) = system.credentials(TASK_USER_ID)
+        {
+            return credentials.group;
+        }
+
         match &self.subject {
             AttemptSubject::Task(_) => {
                 self.host.task_users.group_of_job(self.subject.job_owner(), &self.node.grant)
@@ -603,6 +625,7 @@ impl AttemptActor {
 
     fn reader(&self) -> ReadPermissions {
         match self.credentials() {
+            _ if self.system().is_some() => ReadPermissions::System,
             Some(credentials) => ReadPermissions::Task(credentials),
             None if self.host.task_users == TaskUsers::Worker => ReadPermissions::Worker,
             None => ReadPermissions::Container,

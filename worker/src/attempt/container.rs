@@ -11,6 +11,7 @@ mod ca_bundle;
 mod gpus;
 mod options;
 pub mod orphans;
+pub(crate) mod podman;
 
 use super::environment::DEFAULT_PATH;
 use super::registry_auth::{

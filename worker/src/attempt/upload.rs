@@ -1,6 +1,8 @@
 //! Uploading output files (`files-and-storage.md` §5, codes §12): finds the matching files, names
 //! their blobs, sends them, and records the results in the task's upload logs.
 
+mod system_files;
+
 use super::environment::expand;
 use super::failure_line::truncate_middle;
 use super::pattern::{FileMatch, FilePattern, SearchProblem, is_within};
@@ -16,6 +18,7 @@ use rustix::fs::OFlags;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::File;
 use std::io::{self, Write};
+use std::os::fd::OwnedFd;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
@@ -53,6 +56,8 @@ pub enum ReadPermissions {
     /// The worker's permissions. They exceed the container's, so reading is confined to directories
     /// that the task may write.
     Container,
+    /// The worker's permissions, confined to the root of a node that has an operating system.
+    System,
 }
 
 impl UploadContext {
@@ -69,7 +74,9 @@ impl UploadContext {
             ReadPermissions::Task(credentials) => {
                 acting_with_groups(credentials, &self.groups, work)?
             }
-            ReadPermissions::Worker | ReadPermissions::Container => work(),
+            ReadPermissions::Worker | ReadPermissions::Container | ReadPermissions::System => {
+                work()
+            }
         }
     }
 }
@@ -192,28 +199,34 @@ fn shortened(path: &Path) -> String {
 async fn open(path: &Path, context: &UploadContext) -> io::Result<File> {
     let path = path.to_owned();
     let context = context.clone();
+    let flags = OFlags::RDONLY | OFlags::NONBLOCK | OFlags::NOCTTY;
     let open = move || match context.reader {
         ReadPermissions::Container => match context.writable_root(&path) {
             Some(root) => open_below(&root, &path),
             None => Err(io::ErrorKind::PermissionDenied.into()),
         },
+        ReadPermissions::System => {
+            regular_file(system_files::open(&context.node_root, &path, flags)?)
+        }
         // Refuse the magic links in /proc, which would expose the worker's open files whatever the
         // thread's user is.
         ReadPermissions::Worker | ReadPermissions::Task(_) => {
-            let flags = OFlags::RDONLY | OFlags::NONBLOCK | OFlags::NOCTTY;
-            let file = context.as_task(|| Ok(File::from(open_without_magic(&path, flags)?)))?;
-            // Accept only a regular file: the task may have replaced it with a pipe, which would
-            // block the read.
-            if file.metadata()?.is_file() {
-                Ok(file)
-            } else {
-                Err(io::Error::other("it is no longer a regular file"))
-            }
+            regular_file(context.as_task(|| Ok(open_without_magic(&path, flags)?))?)
         }
     };
 
     let opened = tokio::task::spawn_blocking(open).await;
     opened.unwrap_or_else(|join_error| Err(io::Error::other(join_error)))
+}
+
+/// Refuses all else, because the task may have replaced its file with a pipe, which would block.
+fn regular_file(descriptor: OwnedFd) -> io::Result<File> {
+    let file = File::from(descriptor);
+    if file.metadata()?.is_file() {
+        Ok(file)
+    } else {
+        Err(io::Error::other("it is no longer a regular file"))
+    }
 }
 
 /// The current matches of one output pattern.
@@ -278,6 +291,7 @@ fn find_matches(file: &OutputFile, context: &UploadContext) -> OutputMatches {
             Some(root) => Some(root.canonicalize().unwrap_or(root)),
             None => return OutputMatches::default(),
         },
+        ReadPermissions::System => return system_files::find_matches(file, &text, context),
         ReadPermissions::Worker | ReadPermissions::Task(_) => None,
     };
 

@@ -6,10 +6,13 @@
 
 mod admin_start_task;
 
+mod preparing;
+
 use super::journal::NodeJournal;
 use super::retention::DirectoryName;
 use super::root_runs::RootRun;
 use super::state_machine::{NodeEffect, NodeMachine};
+use super::system;
 use crate::attempt::actor::{
     AttemptActor, AttemptDone, AttemptInput, AttemptName, AttemptProgress, AttemptRecipients,
     AttemptSubject, ConfirmIdle, invalid_id_outcome, key,
@@ -17,26 +20,24 @@ use crate::attempt::actor::{
 use crate::attempt::assigned_attempt::AssignedAttempt;
 use crate::attempt::mounts;
 use crate::attempt::packages::eviction::PackagesInUse;
-use crate::attempt::packages::write_protection;
 use crate::attempt::state_machine::{AttemptEvent, ProcessEnd};
 use crate::context::{HostContext, NodeContext, catch_panic, signal};
-use crate::disk::layout::{NODE_DIRECTORIES, NodeLayout, removed_directory, set_aside, task_path};
+use crate::disk::layout::{NodeLayout, removed_directory, set_aside, task_path};
 use crate::disk::space::DiskStatus;
 use crate::machine::clock::HostTime;
 use crate::node_files::node_log::NodeLog;
-use crate::node_files::{Packs, ServedNode, ServedNodes, kept_logs, task_history};
-use crate::users::{TaskUsers, permissions, pool_group_id};
+use crate::node_files::{Packs, ServedNodes, kept_logs, task_history};
+use crate::system::SystemContainer;
 use actix::{
     Actor, ActorContext, ActorFutureExt, Addr, AsyncContext, Context, Handler, Message,
     SpawnHandle, WrapFuture,
 };
 use lote_keeper::remove_tree::remove_tree;
 use lote_keeper::wire::KeeperRequest;
-use lote_types::model::{AttemptOutcome, AttemptRef, ExtraProperties, NodeError, NodeKey, Usage};
+use lote_types::model::{AttemptOutcome, AttemptRef, ExtraProperties, NodeKey, Usage};
 use lote_types::protocol::host::{KillReason, LeaderMessage, NodeGrant};
 use smol_str::SmolStr;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
-use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
@@ -125,8 +126,11 @@ pub struct NodeActor {
     signals: mpsc::UnboundedSender<NodeExit>,
     roots: ServedNodes,
     packs: Arc<Packs>,
-    /// The removals of task directories that run in the background.
-    removals: TaskTracker,
+    /// The work on the node's directories and system that runs in the background.
+    background: TaskTracker,
+    preparation: Option<SpawnHandle>,
+    /// The leader's last grant, whose start task runs if the node restarts by itself.
+    latest_grant: NodeGrant,
     log: NodeLog,
     initial_effects: Vec<NodeEffect>,
     adopted: Vec<Adopted>,
@@ -148,15 +152,20 @@ impl NodeActor {
     ) -> NodeActor {
         let (machine, initial_effects) = machine_and_effects;
         let grant = machine.grant_of().clone();
-        let layout = NodeLayout::new(host.node_directory(&grant.node_id).join("root"));
+        let directory = host.node_directory(&grant.node_id);
+        let layout = NodeLayout::new(directory.join("root"));
+        // `prepare` reports an unreadable record before any task starts.
+        let system = SystemContainer::load(&directory).unwrap_or_default();
 
         NodeActor {
             machine,
             stop_grace_ms: None,
             host,
             packs: Arc::new(Packs::new(layout.root.clone())),
-            removals: TaskTracker::new(),
-            context: Arc::new(NodeContext { grant, layout }),
+            background: TaskTracker::new(),
+            preparation: None,
+            latest_grant: grant.clone(),
+            context: Arc::new(NodeContext { grant, layout, system }),
             journal,
             attempts: BTreeMap::new(),
             packages: PackagesInUse::default(),
@@ -207,7 +216,11 @@ impl NodeActor {
                 NodeEffect::RunStartTask { run } => self.run_start_task(run, ctx),
                 NodeEffect::EndStartTask { grace_ms } => self
                     .end_start_task(grace_ms.or(self.stop_grace_ms).unwrap_or(self.host.grace_ms)),
-                NodeEffect::Regrant(grant) => self.set_grant(*grant),
+                NodeEffect::Regrant(grant) => {
+                    self.forget_system_process();
+                    self.latest_grant = NodeGrant::clone(&grant);
+                    self.set_grant(*grant);
+                }
                 NodeEffect::Kill { attempt, reason } => {
                     self.send_to_attempt(attempt, AttemptEvent::Kill(reason))
                 }
@@ -243,7 +256,7 @@ impl NodeActor {
                         );
                     }
                 }
-                NodeEffect::MakeDirectories => self.make_directories(ctx),
+                NodeEffect::MakeDirectories => self.prepare(ctx),
                 NodeEffect::RemoveDirectories(directory_names) => {
                     self.remove_directories(directory_names)
                 }
@@ -330,49 +343,6 @@ impl NodeActor {
         }
     }
 
-    fn make_directories(&mut self, ctx: &mut Context<Self>) {
-        let root = self.context.layout.root.clone();
-        let adopted = std::mem::take(&mut self.adopted);
-        let group =
-            (self.host.task_users != TaskUsers::Worker).then(|| pool_group_id(&self.context.grant));
-        let users = self.host.task_users;
-        let work =
-            tokio::task::spawn_blocking(move || create_node_directories(&root, group, users));
-        let work = async move {
-            work.await.unwrap_or_else(|join_error| Err(io::Error::other(join_error)))
-        };
-
-        self.adopt(adopted, ctx);
-        ctx.spawn(work.into_actor(self).map(|result, actor, ctx| {
-            if result.is_ok() {
-                let root = actor.context.layout.root.clone();
-                let packs = Arc::clone(&actor.packs);
-                actor.roots.insert(
-                    actor.node(),
-                    ServedNode {
-                        root,
-                        packs,
-                        log: actor.log.clone(),
-                        keeper: actor.host.keeper.clone(),
-                    },
-                );
-            }
-
-            let result = result.map_err(|error| NodeError {
-                code: "NodeDirectoriesFailed".into(),
-                message: format!("the node's directories cannot be created: {error}"),
-                details: vec![("Path".into(), actor.context.layout.root.display().to_string())],
-            });
-            // The node serves its files from now on, but starts nothing before the first health
-            // check.
-            let hooks = Arc::clone(&actor.host.hooks);
-            let checked = async move { hooks.wait_until_started().await };
-            ctx.spawn(checked.into_actor(actor).map(|(), actor, ctx| {
-                actor.step(ctx, |machine, now| machine.on_directories(now, result));
-            }));
-        }));
-    }
-
     fn adopt(&mut self, adopted: Vec<Adopted>, ctx: &mut Context<Self>) {
         for Adopted { subject, started, end } in adopted {
             let parent = AttemptRecipients::from_address(&ctx.address());
@@ -419,7 +389,7 @@ impl NodeActor {
         let packs = Arc::clone(&self.packs);
         let kept_logs_dir = self.host.kept_logs.clone();
         let node = self.context.grant.node_id.clone();
-        self.removals.spawn_blocking(move || {
+        self.background.spawn_blocking(move || {
             for history in histories {
                 if let Err(error) = remove_tree(&history) {
                     tracing::warn!(
@@ -490,6 +460,9 @@ impl NodeActor {
     }
 
     fn wipe(&mut self, ctx: &mut Context<Self>) {
+        if let Some(preparation) = self.preparation.take() {
+            ctx.cancel_future(preparation);
+        }
         self.packs.stop_all();
         self.roots.remove(self.node());
         self.journal = None;
@@ -497,11 +470,14 @@ impl NodeActor {
         let directory = self.host.node_directory(&self.context.grant.node_id);
         let kept_logs_dir = self.host.kept_logs.clone();
         let context = Arc::clone(&self.context);
-        let removals = self.removals.clone();
+        let background = self.background.clone();
         let work = async move {
             // Two removals of one tree would take the files from under each other.
-            removals.close();
-            removals.wait().await;
+            background.close();
+            background.wait().await;
+
+            let node = directory.clone();
+            let _ = tokio::task::spawn_blocking(move || system::remove(&node)).await;
 
             if let Some(folder) = kept_logs_dir {
                 let keep = move || {
@@ -559,7 +535,7 @@ impl NodeActor {
     /// because a node with a low disk has returned its queued tasks.
     fn evict_packages(&mut self, ctx: &mut Context<Self>) {
         for package in self.packages.set_unused_aside(&self.context.layout.root) {
-            let removal = self.removals.spawn_blocking(move || {
+            let removal = self.background.spawn_blocking(move || {
                 if let Err(error) = remove_tree(&package) {
                     let package = package.display();
                     tracing::warn!(%package, %error, "could not remove an unused package");
@@ -591,6 +567,7 @@ impl NodeActor {
     }
 
     fn on_grant(&mut self, grant: NodeGrant) {
+        self.latest_grant = grant.clone();
         let awaited = self.machine.awaits_grant();
         let start_task =
             if awaited { grant.start_task } else { self.context.grant.start_task.clone() };
@@ -606,22 +583,8 @@ impl NodeActor {
         {
             tracing::warn!(node = %grant.node_id, %error, "could not write the journal of a node");
         }
-        self.context = Arc::new(NodeContext { grant, layout: self.context.layout.clone() });
+        Arc::make_mut(&mut self.context).grant = grant;
     }
-}
-
-/// Creates the node's directories. `group` is the group of the task users, unless tasks run as the
-/// worker's user.
-fn create_node_directories(root: &Path, group: Option<u32>, users: TaskUsers) -> io::Result<()> {
-    // Delete the directories that an earlier worker set aside for removal.
-    let _ = remove_tree(&removed_directory(root));
-    for name in NODE_DIRECTORIES {
-        std::fs::create_dir_all(root.join(name))?;
-    }
-    write_protection::repair_node(root, users)?;
-
-    let has_people = users == TaskUsers::People;
-    group.map_or(Ok(()), |group| permissions::set_node_permissions(root, group, has_people))
 }
 
 /// Stops packing task directories, because a restarted node would not know that packing is in
@@ -639,6 +602,14 @@ impl Actor for NodeActor {
         // An attempt's actor stops after its last report and cannot retry, so the mailbox must
         // never be full.
         ctx.set_mailbox_capacity(4_096);
+
+        if self.machine.awaits_grant() {
+            self.forget_system_process();
+        }
+        if self.context.system.is_some() || self.context.grant.system().is_some() {
+            ctx.run_interval(preparing::SYSTEM_CHECK_INTERVAL, Self::check_system);
+        }
+
         let initial_effects = std::mem::take(&mut self.initial_effects);
         self.step(ctx, |_, _| initial_effects);
         ctx.run_interval(DISK_CHECK_INTERVAL, Self::check_storage);
@@ -730,6 +701,11 @@ impl Handler<AttemptDone> for NodeActor {
     type Result = ();
 
     fn handle(&mut self, done: AttemptDone, ctx: &mut Self::Context) {
+        // Otherwise all queued tasks would be lost in a dead system, one after the other.
+        if matches!(done.outcome, AttemptOutcome::Lost { .. }) {
+            self.check_system(ctx);
+        }
+
         match done.name {
             AttemptName::Task(attempt) => {
                 self.attempts.remove(&attempt);

@@ -12,16 +12,18 @@ use std::os::fd::AsFd;
 use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
 
-/// The roots of all nodes below a data folder: of `lote worker`, or of the workers of `lote up`.
-fn node_roots(data_dir: &Path) -> Vec<PathBuf> {
+/// The directories of all nodes below a data folder: of `lote worker`, or of the workers of `lote
+/// up`.
+pub(super) fn node_directories(data_dir: &Path) -> Vec<PathBuf> {
     let children = |folder: PathBuf| {
         fs::read_dir(folder).into_iter().flatten().flatten().map(|entry| entry.path())
     };
     let workers = children(data_dir.join("workers")).chain([data_dir.to_owned()]);
-    workers
-        .flat_map(|worker| children(worker.join("nodes")))
-        .map(|node| node.join("root"))
-        .collect()
+    workers.flat_map(|worker| children(worker.join("nodes"))).collect()
+}
+
+fn node_roots(data_dir: &Path) -> Vec<PathBuf> {
+    node_directories(data_dir).iter().map(|node| node.join("root")).collect()
 }
 
 /// Removes the leftovers of package installations that a worker's exit interrupted.

@@ -537,6 +537,7 @@ impl NodeMachine {
         if running.fenced || is_cut_off {
             effects.push(NodeEffect::Forget(vec![attempt]));
         } else {
+            let outcome = self.reboots.explain(outcome);
             let end = AttemptEnd { at: now.time.max(running.started.time), outcome };
             let started = (!running.is_start_deferred).then_some(running.started.time);
             self.report(AttemptReport { attempt, started, end: Some(end) });

@@ -135,7 +135,7 @@ impl IdClaims {
 }
 
 /// Whether the machine has a user or a group with this id.
-fn is_listed(id: u32) -> io::Result<bool> {
+pub(crate) fn is_listed(id: u32) -> io::Result<bool> {
     // The worker's actors wait for the answer, so the timeout is short.
     let database = UserDatabase::with_timeout(Duration::from_secs(2));
     let id = id.to_string();

@@ -29,6 +29,8 @@ const GROUP_READABLE_MODE: u32 = 0o750;
 const PRIVATE_MODE: u32 = 0o700;
 /// The mode of a directory in which all of the pool's users may write.
 const SHARED_MODE: u32 = 0o2770;
+/// The mode of a directory in which all users may create files, but not list them.
+const VOLATILE_MODE: u32 = 0o1733;
 const STICKY_BIT: u32 = 0o1000;
 const SUBDIRECTORY_MODE: u32 = 0o755;
 
@@ -110,7 +112,7 @@ pub fn set_node_permissions(root: &Path, group: u32, has_people: bool) -> io::Re
 
     for (name, mode) in [
         ("shared", if has_people { SHARED_MODE | STICKY_BIT } else { SHARED_MODE }),
-        ("volatile", 0o1733),
+        ("volatile", VOLATILE_MODE),
     ] {
         let path = root.join(name);
         chown(&path, Some(0), Some(group))?;
@@ -119,6 +121,25 @@ pub fn set_node_permissions(root: &Path, group: u32, has_people: bool) -> io::Re
 
     chown(root, Some(0), Some(group))?;
     set_mode(root, GROUP_READABLE_MODE)
+}
+
+/// Opens a node's directories to its operating system, whose root has the id `system_root`.
+///
+/// `sudo` and `su` replace a task's groups, so the node's root is open to all. The directory above
+/// it, which tasks inside do not pass, keeps the machine's users out. Root inside owns no directory
+/// through which the worker writes, and so cannot replace one by a link.
+pub(crate) fn set_system_permissions(root: &Path, system_root: u32, group: u32) -> io::Result<()> {
+    for (name, owner, group, mode) in [
+        ("..", 0, system_root, 0o710),
+        (".", 0, group, SUBDIRECTORY_MODE),
+        ("shared", system_root, group, SHARED_MODE),
+        ("volatile", 0, group, VOLATILE_MODE),
+    ] {
+        let path = root.join(name);
+        chown(&path, Some(owner), Some(group))?;
+        set_mode(&path, mode)?;
+    }
+    Ok(())
 }
 
 /// Creates a folder that only the members of `group` can enter.

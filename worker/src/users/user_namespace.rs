@@ -17,7 +17,8 @@ pub fn has_ids(ids: Range<u32>) -> bool {
     ID_MAP.as_ref().is_none_or(|map| covers(map, &ids))
 }
 
-fn covers(map: &str, ids: &Range<u32>) -> bool {
+/// Whether the text of a `uid_map` has all these ids.
+pub(crate) fn covers(map: &str, ids: &Range<u32>) -> bool {
     // The lines of a map never overlap.
     let overlaps = map.lines().filter_map(|line| {
         let mut numbers = line.split_whitespace().map(str::parse::<u32>);

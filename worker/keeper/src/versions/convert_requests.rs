@@ -186,5 +186,6 @@ fn join_spec(base: BaseSpawn, options: StartOptions) -> ProcessSpec {
         guest_command: options.guest_command,
         wrapped_program: options.wrapped,
         shutdown_grace_ms: None,
+        system: None,
     }
 }

@@ -53,8 +53,8 @@ impl AttemptActor {
             variables.insert(name.to_owned(), value);
         }
 
-        // A container gets a bundle of its own, which includes the authorities of its image.
-        if !self.is_in_container() {
+        // A container and a node's system get a bundle of their own.
+        if self.sees_machine_files() {
             for (name, value) in proxy.trust.variables() {
                 variables.entry(name.to_owned()).or_insert(value);
             }

@@ -26,7 +26,7 @@ use std::path::PathBuf;
 
 impl AttemptActor {
     pub(super) fn launch(&mut self, ctx: &mut Context<Self>) {
-        match self.describe_process() {
+        match self.describe_process().and_then(|spec| self.enter_system(spec)) {
             Ok(spec) => {
                 self.report_if_no_gpu_is_free(&spec);
                 self.host.send_to_keeper(KeeperRequest::Start(Box::new(spec)));
@@ -184,7 +184,7 @@ impl AttemptActor {
 
         if let Some(settings) = &task.process {
             let local = process_setup::LocalValues {
-                working: &self.directories.working(),
+                working: &self.visible_path(self.directories.working()),
                 program: &self.host.program,
                 user_and_host: format!("{} on {}", self.user_name(), self.host.name),
                 output: self.output_to(),
@@ -256,8 +256,8 @@ impl AttemptActor {
         let program = spec.arguments.first().cloned().unwrap_or_default();
 
         if let Some(mark) = self.marker_path() {
-            spec.arguments =
-                coordination_command::wrap(take(&mut spec.arguments), path_text(mark)?);
+            let mark = path_text(self.visible_path(mark))?;
+            spec.arguments = coordination_command::wrap(take(&mut spec.arguments), mark);
             spec.wrapped_program = Some(program);
         } else if self.process().is_none()
             && let Some(output) = self.output_to()
@@ -345,7 +345,7 @@ impl AttemptActor {
     }
 }
 
-fn path_text(path: PathBuf) -> Result<String, &'static str> {
+pub(super) fn path_text(path: PathBuf) -> Result<String, &'static str> {
     path.into_os_string()
         .into_string()
         .map_err(|_| "the path of the worker's data folder is not valid UTF-8")

@@ -23,6 +23,7 @@ impl AttemptActor {
         let refusal = self.user.as_ref().err().cloned().or_else(|| self.store_refusal());
         let is_application = self.role() == AttemptRole::Application;
         let save_earlier_logs = self.save_earlier_logs();
+        let reclaim_files = self.has_subordinate_ids().then(|| self.reclaim_files());
 
         let work = tokio::task::spawn_blocking(move || {
             refusal.map_or(Ok(()), Err)?;
@@ -32,6 +33,9 @@ impl AttemptActor {
                 return Ok(());
             }
 
+            if let Some(reclaim) = reclaim_files {
+                reclaim();
+            }
             if let Some(save) = save_earlier_logs {
                 save();
             }

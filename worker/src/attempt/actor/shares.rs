@@ -8,7 +8,7 @@ impl AttemptActor {
     pub(super) fn share_volumes(&self) -> Result<ShareVolumes, String> {
         let user = if self.is_in_container() {
             ShareUser::Container { has_owner: self.subject.job_owner().is_some() }
-        } else if self.node.grant.system().is_some() {
+        } else if self.node.system.is_some() {
             ShareUser::System
         } else {
             return Ok(ShareVolumes::default());

@@ -3,6 +3,8 @@
 
 use super::{AttemptActor, AttemptSubject};
 use crate::attempt::environment::{EnvironmentSources, environment};
+use crate::disk::layout::{NodeLayout, TaskLayout};
+use crate::system;
 use lote_types::model::{AFTER_VARIABLE, EnvironmentSetting, PortRange, Terminal, UserIdentity};
 use lote_types::spec::TaskSpec;
 use lote_types::spec::folder_snapshot::SNAPSHOT_VARIABLE;
@@ -18,8 +20,16 @@ impl AttemptActor {
 
     /// The name of the user that the attempt runs as.
     pub(super) fn user_name(&self) -> &str {
+        if self.system().is_some() {
+            return self.user_inside().0;
+        }
+
         let user = self.user.as_ref().ok().and_then(Option::as_ref);
         user.map_or(self.host.user.as_str(), |user| &user.name)
+    }
+
+    pub(super) fn sees_machine_files(&self) -> bool {
+        !self.is_in_container() && self.node.system.is_none()
     }
 
     fn has_shared_on_path(&self) -> bool {
@@ -54,10 +64,12 @@ impl AttemptActor {
             AttemptSubject::Start { task, .. } => (None, &task.environment),
         };
 
+        let root = self.visible_path(self.node.layout.root.clone());
+        let directory = self.visible_path(self.directories.directory.clone());
         let mut variables = environment(&EnvironmentSources {
             grant: &self.node.grant,
-            node: &self.node.layout,
-            directories: &self.directories,
+            node: &NodeLayout { root },
+            directories: &TaskLayout { directory },
             task,
             settings,
             user: (!self.is_in_container()).then_some(self.user_name()),
@@ -89,9 +101,19 @@ impl AttemptActor {
 
         self.add_resource_variables(&mut variables);
         self.add_proxy_variables(&mut variables);
-        self.host.trust.add_variables(&mut variables, self.is_in_container());
+        self.host.trust.add_variables(&mut variables, !self.sees_machine_files());
+        if self.system().is_some()
+            && let Some(bundle) = self.trusted_authorities()
+        {
+            for (name, value) in system::trust_files(bundle).variables() {
+                variables.entry(name.to_owned()).or_insert(value);
+            }
+        }
+
         if !self.is_in_container() {
             variables.insert("LOTE_HOST".to_owned(), self.host.name.clone());
+        }
+        if self.sees_machine_files() {
             variables.insert("LOTE_PROGRAM".to_owned(), self.host.program.clone());
             variables.insert(PortRange::VARIABLE.to_owned(), self.host.step_ports.to_string());
         }

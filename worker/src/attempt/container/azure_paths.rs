@@ -3,10 +3,8 @@
 
 use super::NodeVolume;
 use super::options::take_options;
+use crate::system::{AZURE_ROOT, path_inside};
 use std::path::Path;
-
-/// The root directory of a Linux node on Azure.
-const AZURE_ROOT: &str = "/mnt/batch/tasks";
 
 /// Returns the options that mount `volumes` below Azure's root, unless another mount is there.
 pub(super) fn volume_options(
@@ -23,11 +21,8 @@ pub(super) fn volume_options(
         return Vec::new();
     }
 
-    let option = |volume: &NodeVolume| {
-        let mut target = azure_root.to_owned();
-        target.extend(volume.directory.strip_prefix(node_root).ok()?);
-        Some(volume.option(&target))
-    };
+    let option =
+        |volume: &NodeVolume| Some(volume.option(&path_inside(node_root, &volume.directory)?));
     volumes.iter().filter_map(option).flatten().collect()
 }
 

@@ -6,6 +6,7 @@
 
 use super::table::{MountEntry, MountTable};
 use super::{FAILURE_CODE, check_accounts, node_error, not_mounted_message, shares_of};
+use crate::system::AZURE_ROOT;
 use crate::users::TaskUsers;
 use lote_types::model::NodeError;
 use lote_types::protocol::host::NodeGrant;
@@ -13,8 +14,6 @@ use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
 const SHARED_FILE_SYSTEMS: [&str; 5] = ["nfs", "nfs4", "cifs", "smb3", "fuse"];
-/// The node's directories are mounted here, so no share may cover this path.
-const AZURE_ROOT: &str = "/mnt/batch/tasks";
 
 /// What the shares would be mounted in.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -45,9 +45,7 @@ impl NodeActor {
 
     fn asks_for_root(&self) -> bool {
         let Some(task) = &self.context.grant.start_task else { return false };
-        task.user_identity.is_admin()
-            && task.container.is_none()
-            && self.context.grant.system().is_none()
+        task.user_identity.is_admin() && task.container.is_none() && self.context.system.is_none()
     }
 
     fn grants_root(&self) -> bool {

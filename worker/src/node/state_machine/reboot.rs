@@ -5,9 +5,10 @@
 //! since the leader assigns no tasks before the confirmation.
 
 use super::startup::MissingPrerequisites;
-use super::{JournalRecord, NodeEffect, NodeMachine, RemovalState};
+use super::{JournalRecord, NodeEffect, NodeMachine, RemovalState, lost};
 use crate::machine::clock::HostTime;
 use crate::node::start_task::StartTaskProgress;
+use lote_keeper::system::SYSTEM_LOST;
 use lote_types::model::{AttemptOutcome, Timestamp};
 use lote_types::protocol::host::{HostMessage, KillReason, NodeGrant, NodePhase};
 
@@ -21,7 +22,8 @@ const RESTART_DELAY_MS: u64 = 2_500;
 #[derive(Debug)]
 struct RebootInProgress {
     grant: NodeGrant,
-    requested_at: Timestamp,
+    /// `None` if the node restarts by itself, because its system's container has died.
+    requested_at: Option<Timestamp>,
     /// The earliest time at which the node starts again.
     restart_ms: u64,
 }
@@ -39,6 +41,15 @@ pub(super) struct RebootState {
 impl RebootState {
     pub fn is_in_progress(&self) -> bool {
         self.current.is_some()
+    }
+
+    /// Tells the leader why an attempt was killed, if the leader has not asked for the reboot.
+    pub fn explain(&self, outcome: AttemptOutcome) -> AttemptOutcome {
+        let is_unasked = self.current.as_ref().is_some_and(|reboot| reboot.requested_at.is_none());
+        match outcome {
+            AttemptOutcome::Killed { .. } if is_unasked => lost(SYSTEM_LOST),
+            outcome => outcome,
+        }
     }
 
     pub fn due_ms(&self) -> Option<u64> {
@@ -60,10 +71,31 @@ impl NodeMachine {
             return vec![self.rebooted_report(requested_at), self.phase_report()];
         }
         if let Some(reboot) = &mut self.reboots.current {
-            (reboot.grant, reboot.requested_at) = (grant, requested_at);
+            (reboot.grant, reboot.requested_at) = (grant, Some(requested_at));
             return Vec::new();
         }
 
+        self.begin_reboot(now, grant, Some(requested_at))
+    }
+
+    /// Restarts a node because the container with its operating system has died.
+    pub(crate) fn on_system_lost(&mut self, now: HostTime, grant: NodeGrant) -> Vec<NodeEffect> {
+        if self.removal != RemovalState::No || self.is_ending() || self.missing.directories {
+            return Vec::new();
+        }
+
+        self.phase = NodePhase::Starting;
+        let mut effects = vec![self.phase_report()];
+        effects.extend(self.begin_reboot(now, grant, None));
+        effects
+    }
+
+    fn begin_reboot(
+        &mut self,
+        now: HostTime,
+        grant: NodeGrant,
+        requested_at: Option<Timestamp>,
+    ) -> Vec<NodeEffect> {
         let may_have_services =
             self.start.as_ref().is_some_and(|start| start.run > 0 && !start.active);
         let restart_ms = now.ms + if may_have_services { RESTART_DELAY_MS } else { 0 };
@@ -104,7 +136,7 @@ impl NodeMachine {
 
         let Some(reboot) = self.reboots.current.take() else { return };
         let RebootInProgress { grant, requested_at, .. } = *reboot;
-        self.reboots.last_request = Some(requested_at);
+        self.reboots.last_request = requested_at.or(self.reboots.last_request);
 
         self.reboots.start_task_runs =
             self.start.as_ref().map_or(self.reboots.start_task_runs, |start| start.run);
@@ -126,7 +158,7 @@ impl NodeMachine {
 
         effects.push(NodeEffect::Regrant(grant.into()));
         effects.push(NodeEffect::Remember(std::mem::take(&mut self.notes)));
-        effects.push(self.rebooted_report(requested_at));
+        effects.extend(requested_at.map(|requested_at| self.rebooted_report(requested_at)));
         effects.push(self.phase_report());
         if !is_broken {
             effects.push(NodeEffect::MakeDirectories);

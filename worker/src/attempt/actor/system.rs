@@ -1,0 +1,146 @@
+//! Runs an attempt in its node's own operating system ([`crate::system`]).
+
+use super::launching::path_text;
+use super::{AttemptActor, AttemptSubject};
+use crate::attempt::container::podman;
+use crate::attempt::diagnose::SETUP_MARKER_FILE;
+use crate::attempt::state_machine::{AttemptEvent, ProcessEnd};
+use crate::system::{ROOT_ID, SystemContainer, TASK_USER_ID, path_inside};
+use crate::users::TaskUser;
+use actix::{ActorFutureExt, AsyncContext, Context, WrapFuture};
+use lote_keeper::process::ProcessSpec;
+use lote_keeper::system::{SYSTEM_LOST, SystemEntry};
+use lote_keeper::user_setup::NOT_FOUND;
+use lote_keeper::wire::SpawnError;
+use lote_types::model::{FailureInfo, UserIdentity};
+use std::path::PathBuf;
+
+impl AttemptActor {
+    /// The system that the attempt runs in. A task with a container of its own runs beside it.
+    pub(super) fn system(&self) -> Option<&SystemContainer> {
+        self.node.system.as_ref().filter(|_| !self.is_in_container())
+    }
+
+    /// The name and the id of the attempt's user inside the system.
+    pub(super) fn user_inside(&self) -> (&'static str, u32) {
+        if self.subject.identity().is_admin() {
+            ("root", ROOT_ID)
+        } else {
+            ("_azbatch", TASK_USER_ID)
+        }
+    }
+
+    /// On a node with a system, replaces the user that the machine would give the attempt.
+    pub(super) fn choose_system_user(&mut self) {
+        if self.node.system.is_none() {
+            return;
+        }
+
+        if let Some(feature) = self.unsupported_feature() {
+            let message = format!(
+                "the nodes of pool `{}` have an operating system of their own, which does not \
+                 support {feature}; use another pool",
+                self.node.grant.pool_id
+            );
+            self.user = Err(FailureInfo::user("CommandLaunchFailed", message));
+        } else if let Some(system) = self.system()
+            && self.user.is_ok()
+        {
+            let (name, id) = self.user_inside();
+            self.user = Ok(system.credentials(id).map(|credentials| TaskUser {
+                name: name.to_owned(),
+                credentials,
+                groups: Vec::new(),
+                is_person: false,
+            }));
+        }
+    }
+
+    /// The coordinator refuses most of these too, but a job may be older than its node.
+    fn unsupported_feature(&self) -> Option<&'static str> {
+        let subject = &self.subject;
+        let identity = subject.identity();
+        let has_folder = self.process().is_some_and(|process| process.folder.is_some());
+        let is_persons =
+            subject.job_owner().is_some() || matches!(identity, UserIdentity::Person(_));
+        let has_ids = matches!(identity, UserIdentity::Account(account) if account.ids.is_some());
+        let has_gpus =
+            matches!(subject, AttemptSubject::Task(work) if work.launch.grant.resources.gpus > 0);
+
+        let features = [
+            (subject.is_slurm_job(), "Slurm's commands"),
+            (has_folder || self.mounted().is_some(), "tasks that run in your folder"),
+            (self.output_to().is_some(), "output to your own files"),
+            (is_persons, "the jobs of signed-in users"),
+            (has_ids, "user accounts with a `uid`"),
+            (has_gpus, "GPUs"),
+            (subject.assignment().is_some_and(|task| task.private_tmp), "--private-tmp"),
+        ];
+        features.into_iter().find_map(|(is_used, feature)| is_used.then_some(feature))
+    }
+
+    /// The path by which the attempt's process knows a file of its node.
+    pub(super) fn visible_path(&self, path: PathBuf) -> PathBuf {
+        self.system().and_then(|_| path_inside(&self.node.layout.root, &path)).unwrap_or(path)
+    }
+
+    /// Makes the process start inside the attempt's system, if it has one.
+    pub(super) fn enter_system(&self, mut spec: ProcessSpec) -> Result<ProcessSpec, String> {
+        let Some(system) = self.system() else { return Ok(spec) };
+        if let Some(bundle) = self.trusted_authorities() {
+            system.share_authorities(bundle).map_err(|error| {
+                format!("could not copy the cluster's certificate to the node: {error}")
+            })?;
+        }
+
+        let (name, id) = self.user_inside();
+        let process = system.process.ok_or(SYSTEM_LOST)?;
+        spec.system = Some(SystemEntry { process, id, supplementary_group: TASK_USER_ID });
+
+        // The keeper sees the machine's files, so the process finds its folder and program itself.
+        let working = self.visible_path(self.directories.working());
+        let setup = spec.setup.get_or_insert_default();
+        setup.user_and_host = format!("{name} in {}", system.system.name);
+        setup.failure_mark = Some(path_text(working.join(SETUP_MARKER_FILE))?);
+        setup.folder = Some(path_text(working)?);
+        Ok(ProcessSpec { directory: "/".to_owned(), wrapped_program: None, ..spec })
+    }
+
+    /// Gives a command line that could not be executed the same failure as on a plain node.
+    pub(super) fn detect_launch_failure(&self, input: AttemptEvent) -> AttemptEvent {
+        let has_failed =
+            self.system().is_some() && self.process().is_none() && self.failed_step.is_some();
+        match input {
+            AttemptEvent::Process(ProcessEnd::Exited { exit_code, .. }) if has_failed => {
+                let error =
+                    if exit_code == NOT_FOUND { SpawnError::NotFound } else { SpawnError::Launch };
+                let message = self.failure_line.trim_start_matches("lote: ").to_owned();
+                AttemptEvent::Process(ProcessEnd::NotSpawned { error, message })
+            }
+            input => input,
+        }
+    }
+
+    /// Whether the attempt can make files that its worker may neither read nor delete.
+    pub(super) fn has_subordinate_ids(&self) -> bool {
+        self.system().is_some_and(|system| system.first_id.is_none())
+    }
+
+    /// Returns the blocking work that gives such files to the worker's user.
+    pub(super) fn reclaim_files(&self) -> impl FnOnce() + Send + use<> {
+        let directory = self.directories.directory.clone();
+        move || {
+            // The upload or the deletion that needs the files then fails, and tells the user.
+            if let Err(error) = podman::reclaim_files(&directory) {
+                let directory = directory.display();
+                tracing::warn!(%directory, %error, "could not take over the files of a task");
+            }
+        }
+    }
+
+    /// Reclaims the files of an ended process, and then handles its `end`.
+    pub(super) fn reclaim_files_before(&self, end: AttemptEvent, ctx: &mut Context<Self>) {
+        let work = tokio::task::spawn_blocking(self.reclaim_files());
+        ctx.spawn(work.into_actor(self).map(|_, actor, ctx| actor.on_input(end, ctx)));
+    }
+}

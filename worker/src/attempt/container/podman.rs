@@ -1,0 +1,55 @@
+//! Calls podman on the worker's own behalf, for nodes that have an operating system. Blocking.
+
+use super::{runtime, runtime_environment};
+use std::io;
+use std::os::unix::fs::MetadataExt;
+use std::path::Path;
+use std::process::Command;
+use walkdir::WalkDir;
+
+/// The first container of an image may need a copy of all its files.
+const TIMEOUT: &str = "10m";
+
+pub(crate) fn program() -> io::Result<&'static Path> {
+    runtime().filter(|path| path.ends_with("podman")).ok_or_else(|| {
+        io::Error::other("podman is not installed; install it, and restart the worker")
+    })
+}
+
+/// Returns podman's output, or an error with its last message.
+pub(crate) fn call(arguments: &[&str]) -> io::Result<String> {
+    let output = Command::new("timeout")
+        .args(["-s", "KILL", TIMEOUT])
+        .arg(program()?)
+        .args(arguments)
+        .env_clear()
+        .envs(runtime_environment())
+        .current_dir("/")
+        .output()?;
+    if output.status.success() {
+        return Ok(String::from_utf8_lossy(&output.stdout).trim().to_owned());
+    }
+
+    let command = arguments.first().unwrap_or(&"");
+    let stderr = String::from_utf8_lossy(&output.stderr);
+    let reason = match stderr.trim().lines().last() {
+        Some(line) => line.trim_start_matches("Error: ").to_owned(),
+        None => output.status.to_string(),
+    };
+    Err(io::Error::other(format!("`podman {command}` failed: {reason}")))
+}
+
+/// Gives an ordinary user the files that subordinate ids have made in a tree, so that the worker
+/// can read and delete them.
+pub(crate) fn reclaim_files(tree: &Path) -> io::Result<()> {
+    let user = rustix::process::geteuid().as_raw();
+    let is_own = |entry: walkdir::Result<walkdir::DirEntry>| {
+        entry.and_then(|entry| entry.metadata()).is_ok_and(|metadata| metadata.uid() == user)
+    };
+
+    // A call of podman takes as long as many short tasks.
+    if !tree.try_exists()? || WalkDir::new(tree).follow_root_links(false).into_iter().all(is_own) {
+        return Ok(());
+    }
+    call(&["unshare", "chown", "-hR", "0:0", &tree.to_string_lossy()]).map(drop)
+}
