@@ -77,7 +77,7 @@ def test_private_files_of_root_are_retried_uploaded_and_deleted(systems, job, co
 
 def test_commands_bring_scripts_and_packages(systems, tmp_path):
     (tmp_path / "tool").write_text("greet")
-    systems.lote("app", "upload", "tool", "1", str(tmp_path))
+    systems.lote("app", "package", "add", "tool", "1", str(tmp_path))
     run = [systems.program, "run", "-n", "--data-dir", systems.data_dir, "--pool=one", "--app=tool", "--file=tool"]
     script = "sh tool; sh $AZ_BATCH_APP_PACKAGE_tool/tool"
     done = subprocess.run([*run, "--", "sh", "-c", script], cwd=tmp_path, capture_output=True, text=True, check=False)

@@ -127,7 +127,7 @@ pub fn set_node_permissions(root: &Path, group: u32, has_people: bool) -> io::Re
 ///
 /// `sudo` and `su` replace a task's groups, so the node's root is open to all. The directory above
 /// it, which tasks inside do not pass, keeps the machine's users out. Root inside owns no directory
-/// through which the worker writes, and so cannot replace one by a link.
+/// above a task's own, and so cannot redirect the worker with a link.
 pub(crate) fn set_system_permissions(root: &Path, system_root: u32, group: u32) -> io::Result<()> {
     for (name, owner, group, mode) in [
         ("..", 0, system_root, 0o710),

@@ -469,6 +469,26 @@ fn a_revoked_node_ends_everything_then_wipes() {
 }
 
 #[test]
+fn a_node_whose_system_dies_restarts_once_and_confirms_no_reboot() {
+    let lose = |m: &mut NodeMachine, now| m.on_system_lost(now, grant(1, start_task(0, true)));
+    let mut bench = Bench::granted(grant(1, start_task(0, true)));
+    let directories = |m: &mut NodeMachine, now| m.on_directories(now, Ok(()));
+    bench.check(0, directories, &["run start task 1", "WaitingForStartTask"]);
+    let started = |m: &mut NodeMachine, now| m.on_start_task_ended(now, exited(0));
+    bench.check(10, started, &["Ready", "remember 1", "ask 1"]);
+    bench.chunk(20, vec![launch(1, 1)], &["start 1"]);
+
+    let ends = ["Starting", "kill 1 Requeued", "EndStartTask { grace_ms: Some(2000) }", "ask 0"];
+    bench.check(30, lose, &ends);
+    bench.check(31, lose, &[]);
+    bench.ends(40, 1, AttemptOutcome::Killed { exit_code: None }, &["remember 1", "report 1 lost"]);
+
+    bench.tick(2_530, &["1 slots", "remember 1", "Starting", "MakeDirectories"]);
+    bench.check(2_531, lose, &[]);
+    bench.check(2_540, directories, &["run start task 2", "WaitingForStartTask"]);
+}
+
+#[test]
 fn a_node_that_starts_anew_ends_everything_and_runs_the_new_start_task() {
     let mut bench = Bench::granted(grant(1, start_task(0, true)));
     let directories = |m: &mut NodeMachine, now| m.on_directories(now, Ok(()));
