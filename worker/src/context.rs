@@ -65,6 +65,8 @@ pub struct HostContext {
     pub step_ports: PortRange,
     pub address: AnnouncedAddress,
     pub(crate) external_faults: watch::Receiver<Vec<MachineFault>>,
+    /// Why an image of `--node-image` cannot be used.
+    pub(crate) image_fault: watch::Sender<Option<MachineFault>>,
     pub trust: ClusterCaFile,
     pub(crate) azure_proxies: TaskProxies,
     pub reserved_disk_bytes: u64,

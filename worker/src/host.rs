@@ -24,6 +24,7 @@
 pub(crate) mod capability_labels;
 mod config;
 pub(crate) mod health_report;
+mod image_check;
 mod input_channels;
 mod keeper_generation;
 mod keeper_upgrade;

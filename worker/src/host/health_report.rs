@@ -33,6 +33,7 @@ pub fn survey(host: &HostContext) -> HostSurvey {
     let mut faults: Vec<_> =
         host.machine.faults().into_iter().chain(host.address.fault()).chain(ids::fault()).collect();
     faults.extend_from_slice(&host.external_faults.borrow());
+    faults.extend(host.image_fault.borrow().clone());
 
     let gpu_model = host.machine.gpus().model().map(str::to_owned);
     HostSurvey { faults, gpu_model, step_ports: host.step_ports }

@@ -178,6 +178,7 @@ impl Supervisor {
             step_ports: config.step_ports,
             address: config.address.clone(),
             external_faults: config.external_faults.clone(),
+            image_fault: tokio::sync::watch::Sender::new(None),
             trust: ClusterCaFile::new(&config.data_dir),
             azure_proxies: TaskProxies::new(&config.data_dir, keeper_process, self.task_users()),
             reserved_disk_bytes: config.reserved_disk_bytes,
@@ -238,6 +239,10 @@ impl Supervisor {
         actix_rt::spawn(load_reporter.run());
         actix_rt::spawn(health_report::report(Arc::clone(context), self.roots.clone()));
         actix_rt::spawn(health_report::share_cores(Arc::clone(context)));
+        actix_rt::spawn(super::image_check::run(
+            Arc::clone(context),
+            self.config.node_images.clone(),
+        ));
     }
 
     /// Starts the session with the leader. It passes each renewal of the lease on to the keeper.

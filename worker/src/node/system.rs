@@ -190,7 +190,10 @@ fn find_missing(host: &HostContext, container: &SystemContainer) -> Option<Strin
     let image = &container.system.image;
     let is_podman_working = podman::call(&["images", "--quiet"]).is_ok();
     (is_podman_working && podman::call(&["image", "exists", image]).is_err()).then(|| {
-        format!("podman has no image `{image}`; build or pull it as {user}, and reboot the node")
+        format!(
+            "podman has no image `{image}`; build or pull it as {user}, and reboot the node, or \
+             correct --node-image and reimage the node"
+        )
     })
 }
 
