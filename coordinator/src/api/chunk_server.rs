@@ -6,8 +6,11 @@
 
 pub mod access;
 mod results;
+mod reusable_stream;
 #[cfg(test)]
 mod tests;
+
+pub(crate) use reusable_stream::serve_reusable_stream;
 
 use self::access::AuthorizedTarget;
 use crate::api::blob::BlobApi;
@@ -26,13 +29,8 @@ use lote_shared::protocol_io::data::{
 use lote_types::model::Producer;
 use lote_types::protocol::snapshot_results::{ResultKind, ResultMetadata};
 use std::net::IpAddr;
-use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt};
-use tokio::sync::Semaphore;
-use tokio::time::timeout;
 
-/// A reusable stream is closed after this time without a request.
-const REQUEST_TIMEOUT: Duration = Duration::from_secs(60);
 /// Maximum total length of metadata names and values, as over HTTP.
 const METADATA_MAX: usize = 8 * 1024;
 /// Maximum length of a header that is stored with a blob, as over HTTP.
@@ -59,38 +57,10 @@ pub async fn serve_stream<S>(
 where
     S: AsyncRead + AsyncWrite + Unpin,
 {
-    let mut server = ChunkServer { api, caller, group: None, hold: None };
+    let mut server = ChunkServer::new(api, caller);
     while let Some(request) = data::receive::<DataRequest>(stream).await? {
         server.answer(stream, request).await?;
-    }
-    Ok(())
-}
-
-/// Like [`serve_stream`], for a stream that stays open between transfers. It holds one of `permits`
-/// only during a transfer, so idle streams keep nobody waiting.
-pub(crate) async fn serve_reusable_stream<S>(
-    stream: &mut S,
-    api: &BlobApi,
-    caller: StreamPeer,
-    permits: &Semaphore,
-) -> Result<(), fetch::Error>
-where
-    S: AsyncRead + AsyncWrite + Unpin,
-{
-    let mut server = ChunkServer { api, caller, group: None, hold: None };
-    let mut permit = None;
-    while let Ok(received) = timeout(REQUEST_TIMEOUT, data::receive::<DataRequest>(stream)).await {
-        let Some(request) = received? else { break };
-
-        // An upload waits for its second copy. If that needed a permit too, two busy coordinators
-        // could block each other.
-        if permit.is_none() && !caller.is_coordinator {
-            permit = permits.acquire().await.ok();
-        }
-        server.answer(stream, request).await?;
-        if server.hold.is_none() {
-            permit = None;
-        }
+        stream.flush().await?;
     }
     Ok(())
 }
@@ -103,13 +73,24 @@ struct ChunkServer<'a> {
     /// Protects chunks from garbage collection, from the first chunk sent or queried until the
     /// upload has succeeded or the conversation ends.
     hold: Option<ChunkHold>,
+    /// Whether the local state is known to have every write from before the current request.
+    is_state_current: bool,
 }
 
 /// A response, and the raw bytes that follow it.
 type ResponseAndBytes = (DataResponse, Option<Vec<u8>>);
 
-impl ChunkServer<'_> {
-    async fn answer<S>(&mut self, stream: &mut S, request: DataRequest) -> Result<(), fetch::Error>
+impl<'a> ChunkServer<'a> {
+    fn new(api: &'a BlobApi, caller: StreamPeer) -> ChunkServer<'a> {
+        ChunkServer { api, caller, group: None, hold: None, is_state_current: false }
+    }
+
+    /// Writes the answer to a request without flushing, and returns it.
+    async fn answer<S>(
+        &mut self,
+        stream: &mut S,
+        request: DataRequest,
+    ) -> Result<DataResponse, fetch::Error>
     where
         S: AsyncRead + AsyncWrite + Unpin,
     {
@@ -118,7 +99,7 @@ impl ChunkServer<'_> {
         if let Some(bytes) = bytes {
             stream.write_all(&bytes).await?;
         }
-        Ok(stream.flush().await?)
+        Ok(response)
     }
 
     /// Handles one request. Only a `Put` whose bytes cannot be trusted ends the conversation; other
@@ -241,6 +222,9 @@ impl ChunkServer<'_> {
     }
 
     async fn linearize(&self) -> Result<(), Error> {
+        if self.is_state_current {
+            return Ok(());
+        }
         self.api.storage.backend.linearize().await.map_err(|error| Error::Busy(error.to_string()))
     }
 

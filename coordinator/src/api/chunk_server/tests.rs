@@ -9,6 +9,7 @@ use lote_shared::chunks::{CHUNK, ChunkLayout, ChunkStore, FileWriter, read};
 use lote_types::model::Timestamp;
 use std::sync::Arc;
 use tokio::io::DuplexStream;
+use tokio::sync::Semaphore;
 
 fn bytes(length: usize, seed: u8) -> Vec<u8> {
     let mut out = vec![0; length];
@@ -296,6 +297,30 @@ async fn a_thousand_idle_streams_hold_no_permit_and_no_chunks() {
     idle[0].give(&store, &manifest).await.unwrap();
     assert_eq!(permits.available_permits(), 0);
     assert!(rig.api.storage.chunks.oldest_hold().is_some());
+}
+
+#[actix_rt::test]
+async fn only_a_read_that_came_with_a_listing_shares_its_wait_for_the_log() {
+    let rig = Rig::new();
+    rig.create("cont").await;
+    rig.put("/acct/cont/in", &[], b"input").await;
+    let container = url(&rig, "cont", "rl");
+    let blob = url(&rig, "cont/in", "rl");
+    let mut client = connect_reusable(&rig, StreamPeer::default(), &Arc::new(Semaphore::new(1)));
+
+    // Each wait applies one of these actions.
+    let create = |n| BlobAction::ContainerCreate { name: format!("new{n}"), metadata: Vec::new() };
+    rig.local.behind.lock().extend((0..10).map(create));
+    let waits = || 10 - rig.local.behind.lock().len();
+
+    let both = client.list_and_read(&container, "in", &blob, None).await.unwrap();
+    assert_eq!(both.blobs.len(), 1);
+    assert_eq!(both.read.unwrap().bytes.unwrap(), b"input");
+    assert_eq!(waits(), 1);
+
+    client.list(&container, "in", "", 1).await.unwrap();
+    client.read(&blob, None).await.unwrap();
+    assert_eq!(waits(), 3);
 }
 
 #[derive(Debug)]
