@@ -152,8 +152,10 @@ def test_files(farm, page, tmp_path):
         f"{page.base}/do", form={"what": "container-make", "name": "A B"}, headers={"origin": origin}
     )
     assert "not a valid container name" in refused.text()
-    page.get_by_label("New container").fill("bring")
-    press(page, "Create")
+    for name in ("bring", "spare"):
+        page.get_by_label("New container").fill(name)
+        press(page, "Create")
+        playwright.expect(page.get_by_role("link", name=name, exact=True)).to_be_visible(timeout=20_000)
     settled(page, "/storage?container=bring")
     odd = tmp_path / "50% of ü & <b>.txt"
     odd.write_text("hello")

@@ -68,7 +68,11 @@ setInterval(() => {
 
 // Lists do not jump under the pointer: rows that are new wait until they are asked for, or the pointer is elsewhere.
 const name = (row) => row.querySelector("a")?.getAttribute("href");
+// A row that follows the user's own action, such as a new container, has been asked for.
+let expectsRowsUntil = 0;
+document.addEventListener("submit", () => (expectsRowsUntil = Date.now() + 15_000), true);
 const holdBack = (section, fresh) => {
+  if (Date.now() < expectsRowsUntil) return;
   const known = new Set([...section.querySelectorAll("tbody tr:not([hidden])")].map(name));
   if (!known.size || !section.matches(":hover")) return;
   const rows = [...fresh.querySelectorAll("tbody tr")].filter((row) => !known.has(name(row)));
