@@ -61,6 +61,11 @@ def test_files_that_match_nothing_are_reported(ann):
     assert "no storage container `text`" in said and "`text` does not exist" in said, said
 
 
+def test_a_job_says_that_it_waits_for_a_formula(ann):
+    ann("lote up --detach; lote pool create empty --autoscale '$TargetDedicatedNodes = 0'")
+    assert "its autoscale formula runs within" in ann("lote submit --pool empty true; lote show @last")
+
+
 def test_a_formula_is_corrected_and_turned_off(ann):
     ann("lote up --detach")
     broken = "$TargetDedicatedNodes = avg($CPUPercent.GetSample(TimeInterval_Hour))"

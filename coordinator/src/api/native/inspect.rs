@@ -206,6 +206,13 @@ fn explain_failed_formula(cluster: &Cluster, pool: PoolKey) -> Option<String> {
     Some(format!("its autoscale formula failed: {}", error.detail))
 }
 
+fn explain_next_formula_run(cluster: &Cluster, pool: PoolKey) -> Option<String> {
+    let scaling = cluster.pool_scaling(pool).filter(|scaling| scaling.settings.is_some())?;
+    // Whole minutes keep the text steady, because commands print each change of a reason.
+    let minutes = scaling.due()?.since_ms(clock::wall()).div_ceil(60_000).max(1);
+    Some(format!("its autoscale formula runs within {minutes} min"))
+}
+
 /// Formats a wait reason with the node's name instead of its number, and adds why a pool has no
 /// nodes or no working ones.
 pub fn describe_wait(
@@ -220,7 +227,8 @@ pub fn describe_wait(
             let error = pool.and_then(|pool| pool.resize_errors.first().map(format_resize_error));
             let detail = error
                 .or_else(|| explain_failed_formula(cluster, pool?.key))
-                .or_else(|| explain_no_capacity(cluster, pool?));
+                .or_else(|| explain_no_capacity(cluster, pool?))
+                .or_else(|| explain_next_formula_run(cluster, pool?.key));
             detail.map_or_else(|| reason.to_string(), |detail| format!("{reason} ({detail})"))
         }
         WaitReason::NoReadyNode { nodes, failed: 1.., .. } => {
