@@ -50,7 +50,10 @@ class SystemCluster(Cluster):
 
     def node(self, pool: str, state: str = "idle"):
         def find():
-            return next((node for node in self.sdk.list_nodes(pool) if node.state == state), None)
+            nodes = self.sdk.list_nodes(pool)
+            errors = [error.message for node in nodes for error in node.errors or []]
+            assert state == "unusable" or not errors, "\n".join(errors)
+            return next((node for node in nodes if node.state == state), None)
 
         return wait_for(f"a node of {pool} that is {state}", find, PATIENCE)
 
@@ -73,9 +76,6 @@ class SystemCluster(Cluster):
 def system_cluster(who: str) -> Iterator[SystemCluster]:
     """A cluster that has not started yet, with a small disk of its own."""
     with podman_of(who) as podman:
-        for name in AGENTS:
-            podman.add_image(name, busybox(name))
-
         cluster = SystemCluster(podman)
         disk = cluster.data_dir / "workers"
         disk.mkdir()
@@ -83,6 +83,9 @@ def system_cluster(who: str) -> Iterator[SystemCluster]:
         options = f"nosuid,size=256m,mode=755,uid={podman.user},gid={podman.user}"
         subprocess.run(["mount", "-t", "tmpfs", "-o", options, "lote-systems", disk], check=True)
         try:
+            # An ordinary user's podman keeps the mounts that it sees at its first call.
+            for name in AGENTS:
+                podman.add_image(name, busybox(name))
             yield cluster
             cluster.stop(PATIENCE)
             assert podman.first_processes() == []

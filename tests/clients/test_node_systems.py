@@ -78,8 +78,8 @@ def test_private_files_of_root_are_retried_uploaded_and_deleted(systems, job, co
 def test_commands_bring_scripts_and_packages(systems, tmp_path):
     (tmp_path / "tool").write_text("greet")
     systems.lote("app", "package", "add", "tool", "1", str(tmp_path))
-    run = [systems.program, "run", "-n", "--data-dir", systems.data_dir, "--pool=one", "--app=tool", "--file=tool"]
-    script = "sh tool; sh $AZ_BATCH_APP_PACKAGE_tool/tool"
+    run = [systems.program, "run", "-n", "--data-dir", systems.data_dir, "--pool=one", "--app=tool:1", "--file=tool"]
+    script = "sh tool; sh $AZ_BATCH_APP_PACKAGE_tool_1/tool"
     done = subprocess.run([*run, "--", "sh", "-c", script], cwd=tmp_path, capture_output=True, text=True, check=False)
     assert done.stdout == "hello from one\n" * 2, done.stderr
 
