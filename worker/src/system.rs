@@ -21,6 +21,7 @@ use lote_keeper::system::SystemProcess;
 use lote_keeper::users::UnixCredentials;
 use lote_types::model::node_system::NodeSystem;
 use serde::{Deserialize, Serialize};
+use std::collections::BTreeSet;
 use std::fs::{self, File};
 use std::io::{self, BufReader, Read, Write};
 use std::os::unix::ffi::OsStrExt;
@@ -48,8 +49,8 @@ pub(crate) struct SystemContainer {
     pub name: String,
     /// The start of the node's block of ids. Only a root worker claims one.
     pub first_id: Option<u32>,
-    /// The volumes for shares with which the container was created.
-    pub shares: Vec<String>,
+    /// The mount points of the shares with which the container was created.
+    pub shares: BTreeSet<PathBuf>,
     /// `None` if the container has yet to be started.
     pub process: Option<SystemProcess>,
 }
@@ -62,7 +63,7 @@ impl SystemContainer {
             system: system.clone(),
             name: format!("lote-node-{:016x}", rand::random::<u64>()),
             first_id: None,
-            shares: Vec::new(),
+            shares: BTreeSet::new(),
             process: None,
         };
 

@@ -17,8 +17,10 @@ use lote_shared::machine_id::is_nosuid;
 use lote_types::model::NodeError;
 use lote_types::protocol::host::NodeGrant;
 use rustix::process::geteuid;
+use std::collections::BTreeSet;
 use std::fs::{self, File};
-use std::path::Path;
+use std::os::unix::fs::MetadataExt;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 use std::{io, thread};
 
@@ -111,7 +113,7 @@ fn prepare_folders(container: &mut SystemContainer) -> io::Result<()> {
     fs::create_dir(container.trust_folder())
 }
 
-fn run(container: &mut SystemContainer, shares: Vec<String>) -> io::Result<()> {
+fn run(container: &mut SystemContainer, shares: BTreeSet<PathBuf>) -> io::Result<()> {
     let state = stop(container)?;
     if state == ContainerState::Running {
         tracing::warn!(
@@ -132,6 +134,7 @@ fn run(container: &mut SystemContainer, shares: Vec<String>) -> io::Result<()> {
     podman::call(&["start", &container.name])?;
     let (_, process) = inspect(container)?;
     let process = process.ok_or_else(|| io::Error::other("the image's /bin/sh exited at once"))?;
+    check_shares(container, process).inspect_err(|_| process.kill())?;
 
     let earlier = container.process.replace(process);
     match container.save() {
@@ -143,6 +146,22 @@ fn run(container: &mut SystemContainer, shares: Vec<String>) -> io::Result<()> {
         }
         saved => saved,
     }
+}
+
+/// An ordinary user's podman has its own mount namespace, which may lack a later mount. Tasks would
+/// then write their results to the bare mount point.
+fn check_shares(container: &SystemContainer, process: SystemProcess) -> io::Result<()> {
+    for share in &container.shares {
+        let inside = format!("/proc/{}/root{}", process.pid, share.display());
+        if fs::metadata(inside)?.dev() != fs::metadata(share)?.dev() {
+            return Err(io::Error::other(format!(
+                "podman does not see the share at {}; run `podman system migrate`, which stops all \
+                 your containers, and reboot the node",
+                share.display()
+            )));
+        }
+    }
+    Ok(())
 }
 
 fn create(container: &SystemContainer) -> io::Result<()> {
@@ -157,13 +176,14 @@ fn create(container: &SystemContainer) -> io::Result<()> {
         format!("--volume={}:{AZURE_ROOT}:nosuid,nodev", container.root().display()),
         format!("--volume={}:{TRUST_MOUNT_POINT}:ro", container.trust_folder().display()),
     ];
+    options.extend(container.shares.iter().map(|share| mounts::volume_option(share, true)));
     for range in container.id_map() {
         options.extend([format!("--uidmap={range}"), format!("--gidmap={range}")]);
     }
 
     let mut arguments = vec!["create"];
     arguments.extend(CREATE_OPTIONS);
-    arguments.extend(options.iter().chain(&container.shares).map(String::as_str));
+    arguments.extend(options.iter().map(String::as_str));
     arguments.extend(["--", &container.system.image, "-c", IDLE_SCRIPT, &container.name]);
 
     match podman::call(&arguments) {

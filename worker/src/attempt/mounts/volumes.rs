@@ -65,14 +65,14 @@ impl ShareVolumes {
     }
 }
 
-/// Returns podman's options that mount the node's shares in its system.
+/// Returns the mount points of the shares that the node's system gets.
 pub(crate) fn system_volumes(
     grant: &NodeGrant,
     users: TaskUsers,
-) -> Result<Vec<String>, NodeError> {
+) -> Result<BTreeSet<PathBuf>, NodeError> {
     let volumes = ShareVolumes::find(grant, users, ShareUser::System)
         .map_err(|message| node_error(FAILURE_CODE, message))?;
-    Ok(volumes.mount_points.iter().map(|path| volume_option(path, true)).collect())
+    Ok(volumes.mount_points)
 }
 
 /// Docker has no options for `nosuid` and `nodev`, and keeps those of the machine's mount.
