@@ -21,7 +21,9 @@ def clock(members, tmp_path, monkeypatch) -> MovedClock:
     clock = MovedClock(tmp_path)
     monkeypatch.setenv("LD_PRELOAD", clock.variables["LD_PRELOAD"])
     monkeypatch.setenv("LOTE_DATA_DIR", str(members.data("c1")))
-    members.found(**{name: f"127.0.0.1:{port}" for name, port in free_ports().items()})
+    # A token names the join port, so that port has to outlast a restart too.
+    ports = free_ports() | {"join": free_ports()["p2p"]}
+    members.found(**{name: f"127.0.0.1:{port}" for name, port in ports.items()})
     return clock
 
 
@@ -67,7 +69,7 @@ def test_a_clock_that_is_wrong_by_a_year_for_an_hour_deletes_nothing(members, cl
     run_job(members, "meanwhile")
 
     clock.suspend(HOUR)
-    members.ok("job", "retention", "11h")
+    members.ok("job", "retention", "11h", "--yes")
     wait_for("the clean-ups", lambda: "due" not in jobs(members) and "brief" not in results(members), 60, 0.5)
     # A new token clears the expired ones away.
     members.ok("account", "token", "issue", "other")

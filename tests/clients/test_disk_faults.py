@@ -107,10 +107,10 @@ def test_a_redirected_runaway_log_is_cut(small_disk, monkeypatch, is_rerun):
         log.write_text("the output of an earlier job\n")
 
     monkeypatch.setenv("LOTE_DATA_DIR", str(small_disk.data_dir))
-    sbatch = [binary(), "slurm", "sbatch", "--wait", "--job-name=loud", f"--output={log}", "--wrap=echo first; yes"]
+    sbatch = [binary(), "slurm", "sbatch", "--wait", f"--output={log}", "--wrap=echo first; yes"]
     assert subprocess.run(sbatch, cwd=small_disk.home, timeout=90, check=False).returncode != 0
 
-    wait_for("the reason", lambda: "has filled the node's disk" in small_disk.lote("job", "failures", "loud"))
+    wait_for("the reason", lambda: "has filled the node's disk" in small_disk.lote("job", "failures", "@1"))
     assert log.stat().st_size < 3 << 20
     assert log.read_text().startswith("first\n") and "were removed here" in log.read_text()
     small_disk.lote("submit", "--wait", "--shell", "true")

@@ -37,12 +37,12 @@ class AgeingLab(Lab):
 
     def work(self, job: str, text: str) -> None:
         """Sends the text through `--file`, `--store` and a snapshot."""
-        self.anna(f"echo {text} >input")
+        self.anna(f"grep -qsx '{text}' input || echo {text} >input")
         self.anna(f"lote submit --id {job} --wait --begin 1s --file input --store out -- cp input out")
         self.anna(f"lote storage cp lote:lote-results-$(id -u)/{job}/1/out ../{job}")
-        self.anna("lote run --here --bring always -- cp input copy")
+        self.anna("lote run --here --bring always --shell 'tr a-z A-Z <input >copy'")
         with promise(NOTHING_IS_LOST):
-            assert self.anna(f"cat ../{job} copy; rm copy") == f"{text}\n" * 2
+            assert self.anna(f"cat ../{job} copy; rm copy") == f"{text}\n{text.upper()}\n"
 
     def damage(self, text: str) -> None:
         """Damages the chunks that contain the text, and lets the cluster read them."""
