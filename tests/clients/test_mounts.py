@@ -13,6 +13,7 @@ from azure.batch import models
 from blobs import Blobs
 from jobs import Job, ready_nodes
 from lote_cluster import wait_for
+from manual import lines_of
 from system_images import busybox, podman_of
 
 pytestmark = [pytest.mark.once, pytest.mark.skipif(os.getuid() != 0, reason="only root mounts")]
@@ -96,9 +97,10 @@ def mounted_by_rclone(container, place):
         pytest.skip("needs rclone and FUSE")
 
     place.mkdir()
-    options = [f"--devname=blobfuse:lote/{container.name}", "--dir-cache-time=1s", "--allow-other"]
+    (line,) = lines_of("docs/node-systems.md", "rclone mount")
+    line = line.replace("ACCOUNT", "lote").replace("CONTAINER", container.name).replace("/srv/data", str(place))
     environment = {"PATH": os.environ["PATH"], "RCLONE_CONFIG": "", "RCLONE_AZUREBLOB_SAS_URL": container.url("rwdlc")}
-    with subprocess.Popen(["rclone", "mount", f":azureblob:{container.name}", place, *options], env=environment) as rclone:
+    with subprocess.Popen(line.split(), env=environment) as rclone:
         try:
             wait_for("the mount", place.is_mount)
             settings = models.AzureBlobFileSystemConfiguration(

@@ -12,8 +12,9 @@ import sdk as sdk_module
 from blobs import Blobs
 from jobs import Job, ready_nodes, shell
 from lote_cluster import Endpoints, binary, wait_for
+from manual import lines_of
 from sdk import Output
-from system_images import Podman, busybox, podman_of
+from system_images import Podman, busybox, debian, podman_of
 from test_mounts import mounted_by_rclone, node_in_state
 
 pytestmark = [pytest.mark.once, pytest.mark.skipif(os.geteuid() != 0, reason="runs workers as root and as a new user")]
@@ -77,6 +78,18 @@ def test_a_program_for_azure_installs_its_tool_and_converts_files(ann):
     assert not os.path.exists("/bin/shout")
     assert "ubuntu 22.04 (image localhost/tiny)" in ann("lote pool list")
     ann("lote pool create plain --nodes 1; lote run --pool plain test ! -e /etc/system")
+
+
+@pytest.mark.timeout(900)
+def test_the_commands_of_the_guide(ann):
+    # `debian` builds the guide's Containerfile, on a base that needs no registry.
+    ann.podman.add_image("lote-ubuntu", debian())
+    _, up = lines_of("docs/node-systems.md", "podman build")
+    ann(f"{up} --batch-port 0 --blob-port 0; echo 1,2 > data.csv")
+
+    for line in lines_of("docs/node-systems.md", "--os"):
+        ann(line)
+    assert b"1,2" in (ann.podman.home / "data.csv.zst").read_bytes()
 
 
 def test_a_pool_waits_for_its_system_and_the_queue_remembers_the_image(ann):

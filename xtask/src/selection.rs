@@ -115,6 +115,7 @@ pub const LONG_CLIENT_TESTS: &[&str] = &[
     "test_node_system_pools.py::test_a_new_image_changes",
     "test_node_system_pools.py::test_a_pool_waits_for_its_system",
     "test_node_system_pools.py::test_a_system_sees_the_pools_share",
+    "test_node_system_pools.py::test_the_commands_of_the_guide",
     "test_node_system_pools.py::test_the_doctor_finds",
     // This test starts sixteen clusters.
     "test_lost_files.py::test_a_random_chunk_costs_one_file",
