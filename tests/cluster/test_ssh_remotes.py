@@ -12,6 +12,7 @@ from harness.promises import NOTHING_IS_LOST, NOTHING_RUNS_TWICE, promise
 from lote_cluster import wait_for
 from rig import names
 from rig.remote_site import SITE_PROFILE, SITE_SCRIPT, Machine, RemoteSite, Workstation
+from test_upgrade import unpack_release
 
 pytestmark = [pytest.mark.cluster, pytest.mark.timeout(300)]
 
@@ -125,6 +126,18 @@ def test_a_host_behind_a_second_factor(site, workstation, gate):
     assert not list(site.login.var_tmp.glob("lote*"))
     assert workstation.json("lote remote list") == {"remotes": []}
     assert workstation.run("lote logs train").stdout == "ab123\nlogin\n"
+
+
+def test_the_program_of_the_last_release_still_serves_a_remote(site, workstation, gate):
+    released = unpack_release("da4d1c04", workstation.program.parent)
+    workstation.user.write("program", f'#!/bin/sh\nexec {released} "$@"\n')
+    workstation.run("lote up --detach; lote remote add gpu1 --program program")
+    start_job(workstation, "gpu1", "old", gate)
+
+    # The task starts again only once the worker's end is reported, which first asks for its parcel.
+    kill(site.login, WORKER)
+    wait_for("the second start", lambda: (site.login.var_tmp / "old.starts").read_text() == "\n\n", 60)
+    finish_job(site, workstation, "old", gate, starts=2)
 
 
 def test_a_host_that_needs_no_input_is_reconnected(site, workstation, gate, second_gate):

@@ -79,14 +79,14 @@ pub struct RemoteShell<W, R> {
 }
 
 impl<W: AsyncWrite + Unpin, R: AsyncBufRead + Unpin> RemoteShell<W, R> {
-    /// When this returns, the input and output belong to the gateway.
+    /// Returns the version of the gateway's protocol. The input and output then belong to it.
     pub async fn start_gateway(
         &mut self,
         options: &RemoteOptions,
         folder_name: &str,
         program: &Program,
         user: Option<&Requester>,
-    ) -> anyhow::Result<()> {
+    ) -> anyhow::Result<u32> {
         let host = &options.destination;
         let size = program.size_bytes.to_string();
         let call = ["main", MARKER, options.cache_folder(), folder_name, &program.name, &size];
@@ -135,9 +135,13 @@ impl<W: AsyncWrite + Unpin, R: AsyncBufRead + Unpin> RemoteShell<W, R> {
 }
 
 /// Explains the script's last line, unless it is the greeting of a suitable gateway.
-fn check_last_line(line: &str, host: &str) -> anyhow::Result<()> {
+fn check_last_line(line: &str, host: &str) -> anyhow::Result<u32> {
     match line.split_once(' ').unwrap_or((line, "")) {
-        ("gateway", version) if version == protocol::VERSION.to_string() => Ok(()),
+        ("gateway", version)
+            if let Ok(version @ 1..=protocol::VERSION) = version.parse::<u32>() =>
+        {
+            Ok(version)
+        }
         ("gateway", _) => {
             bail!(
                 "the --program file is a different version of Lote; build it from the same source \
@@ -184,7 +188,7 @@ mod tests {
 
         let program = Program::open(&options).await.unwrap();
         let mut shell = RemoteShell { input, output };
-        shell.start_gateway(&options, "id-gpu1", &program, None).await
+        shell.start_gateway(&options, "id-gpu1", &program, None).await.map(drop)
     }
 
     fn contents(folder: &Path) -> Vec<String> {

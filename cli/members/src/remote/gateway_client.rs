@@ -2,7 +2,7 @@
 
 use super::multiplexer::StreamOpener;
 use super::protocol::{
-    FolderState, OutboxState, Request, WorkerProcess, read_message, write_message,
+    FolderState, OutboxState, PARCELS_VERSION, Request, WorkerProcess, read_message, write_message,
 };
 use super::slurm::{SlurmReply, SlurmRequest};
 use lote_types::model::AllocationId;
@@ -12,11 +12,13 @@ use serde::de::DeserializeOwned;
 #[derive(Debug, Clone)]
 pub struct GatewayClient {
     streams: StreamOpener,
+    /// The version of the gateway's protocol.
+    version: u32,
 }
 
 impl GatewayClient {
-    pub fn new(streams: StreamOpener) -> GatewayClient {
-        GatewayClient { streams }
+    pub fn new(streams: StreamOpener, version: u32) -> GatewayClient {
+        GatewayClient { streams, version }
     }
 
     pub async fn ping(&self) -> anyhow::Result<()> {
@@ -44,6 +46,10 @@ impl GatewayClient {
     }
 
     pub async fn deliver_parcels(&self, workers: Vec<String>) -> anyhow::Result<OutboxState> {
+        // The workers of an older program leave no parcels.
+        if self.version < PARCELS_VERSION {
+            return Ok(OutboxState::default());
+        }
         self.call(Request::DeliverParcels { workers }).await
     }
 

@@ -13,6 +13,8 @@ use tokio::io::{AsyncBufReadExt, AsyncRead, AsyncReadExt, AsyncWrite, AsyncWrite
 
 /// Goes up with each change of these messages. The two ends differ only with `--program`.
 pub const VERSION: u32 = 2;
+/// The first version with [`Request::DeliverParcels`].
+pub const PARCELS_VERSION: u32 = 2;
 /// Starts the lines that precede the multiplexed streams, to tell them from whatever the start-up
 /// files of the remote's shell print.
 pub const MARKER: &str = "lote-remote:";

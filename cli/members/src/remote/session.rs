@@ -50,15 +50,15 @@ impl Session {
         let (mut ssh, input, output) = Ssh::start(&options.destination, user.cloned())?;
 
         let mut shell = RemoteShell { input, output: BufReader::new(output) };
-        match shell.start_gateway(options, folder_name, &program, user).await {
+        let version = match shell.start_gateway(options, folder_name, &program, user).await {
             Err(error) if error.is::<ShellEnded>() => {
                 return Err(explain_failed_login(&mut ssh, &options.destination).await);
             }
             result => result?,
-        }
+        };
 
         let (multiplexer, streams) = Multiplexer::new(yamux::Mode::Client);
-        let gateway = GatewayClient::new(streams);
+        let gateway = GatewayClient::new(streams, version);
         let traffic = carry_traffic(multiplexer, shell, gateway.clone(), reporter.clone());
         Ok(Session { gateway, ssh, traffic: AbortOnDropHandle::new(tokio::spawn(traffic)) })
     }
