@@ -19,7 +19,7 @@ pub use crate::released_paths::manual::*;
 /// The table of contents.
 pub const INDEX_PAGE: &str = "docs/README.md";
 /// The page whose tables explain error messages.
-const TROUBLESHOOTING_PAGE: &str = "docs/troubleshooting.md";
+const TROUBLESHOOTING_PAGE: &str = "docs/reference/troubleshooting.md";
 
 static INSTALLED: OnceLock<Manual> = OnceLock::new();
 

@@ -243,7 +243,7 @@ class Fresh(Embedded):
 
 
 class Lab:
-    """The cluster of `docs/sharing.md` on one machine, with two people."""
+    """The cluster of `docs/guides/lab.md` on one machine, with two people."""
 
     def __init__(self, name, program):
         self.group = ControlGroup(name)

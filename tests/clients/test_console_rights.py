@@ -205,7 +205,7 @@ def test_the_manual_needs_no_sign_in(cluster):
 
     for path, text in [
         ("docs/README.md", 'href="getting-started.md"'),
-        ("docs/getting-started.md", "<pre>"),
+        ("docs/getting-started/workstation.md", "<pre>"),
         ("search?q=which%20ports", "requirements.md#ports"),
         ("docs/development/decisions", "0001-log-and-state.md"),
     ]:

@@ -20,7 +20,7 @@ pytestmark = [pytest.mark.once, pytest.mark.skipif(os.getuid() != 0, reason="oth
 
 
 class Lab:
-    """The cluster of docs/sharing.md, where ann and bob submit from w1. Each worker has its own mounts."""
+    """The cluster of docs/guides/lab.md, where ann and bob submit from w1. Each worker has its own mounts."""
 
     def __init__(self, machine: Machine, members: Members):
         self.machine = machine

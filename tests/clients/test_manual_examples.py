@@ -43,24 +43,24 @@ def test_a_page_for_a_terminal_is_not_satisfied_by_a_pipe():
 
 
 def test_a_pipeline(reader):
-    follow("docs/examples/pipeline.md", reader)
+    follow("docs/guides/pipeline.md", reader)
 
 
 def test_files_and_rows(reader):
-    follow("docs/examples/inputs.md", reader, in_terminal=True, until="## A parameter sweep")
+    follow("docs/guides/each-file-or-row.md", reader, in_terminal=True, until="## A parameter sweep")
 
 
 def test_where_output_goes(reader):
-    follow("docs/examples/output.md", reader)
+    follow("docs/concepts/output.md", reader)
 
 
 @pytest.mark.timeout(600)
 def test_python_sweep(reader):
-    follow("docs/examples/inputs.md", reader, in_terminal=True)
+    follow("docs/guides/each-file-or-row.md", reader, in_terminal=True)
 
 
 @pytest.mark.timeout(600)
 @pytest.mark.skipif("LOTE_SLURM_PYTHON" not in os.environ, reason="LOTE_SLURM_PYTHON is not set")
 def test_python_tools(reader, monkeypatch):
     monkeypatch.setenv("PATH", str(Path(os.environ["LOTE_SLURM_PYTHON"]).parent), prepend=":")
-    follow("docs/examples/python-tools.md", reader)
+    follow("docs/guides/python-tools.md", reader)

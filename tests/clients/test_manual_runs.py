@@ -133,40 +133,42 @@ def test_the_first_screen(tmp_path):
         assert (clone / "fitted").exists()
         follow("README.md", first)
         try_the_other_interfaces(clone, fresh)
-        _, planned, _, changed, _ = [first(line) for line in lines_of("docs/starting.md", "schedule create")]
+        _, planned, _, changed, _ = [
+            first(line) for line in lines_of("docs/concepts/dependencies-and-retries.md", "schedule create")
+        ]
         assert "nightly" in planned and "1d" in planned and "its next job in" in changed, planned + changed
     finally:
         first("lote down --force")
 
 
 def test_the_tutorial_of_the_azure_sdk(tmp_path):
-    page = (PROJECT / "docs/azure-getting-started.md").read_text()
+    page = (PROJECT / "docs/getting-started/azure-sdk.md").read_text()
     program = "\n".join(re.findall(r"```python\n(.*?)```", page, re.DOTALL))
     example = (PROJECT / "deploy/examples/azure_workflow.py").read_text()
     assert re.sub(r'(?s)^""".*?"""\n\n', "", re.sub(r"(?m)^#.*\n", "", example)) == program
 
     (tmp_path / "azure_workflow.py").write_text(program)
-    install, run = lines_of("docs/azure-getting-started.md", "lote azure")
+    install, run = lines_of("docs/getting-started/azure-sdk.md", "lote azure")
     variables = os.environ | {"PATH": f"{binary().parent}:{os.environ['PATH']}"}
     assert shell(tmp_path, with_newest_sdk(install, variables))(run) == SORTED_TEXTS
 
 
 def test_from_the_shell(person):
     person("lote run -- true")
-    for line in lines_of("docs/azure-batch.md", "lote account token issue dashboard"):
+    for line in lines_of("docs/guides/azure-programs.md", "lote account token issue dashboard"):
         person(line)
     person("lote pool delete machine")
-    (create,) = lines_of("docs/azure-batch.md", "--containers input:read")
+    (create,) = lines_of("docs/guides/azure-programs.md", "--containers input:read")
     # The new pool can be refused while the old one is being deleted.
     wait_for("the new pool", lambda: person(f"if {create}; then echo made; fi").endswith("made\n"), 100)
-    for line in lines_of("docs/console.md", "lote console"):
+    for line in lines_of("docs/guides/console.md", "lote console"):
         assert "/lote/ui/in?code=" in person(line)
 
 
 def test_clusters_of_ones_own(tmp_path):
     """`lote up` in a shell, around a command, and behind a script."""
-    (read,) = lines_of("docs/azure-batch.md", "set -a")
-    around, ready = lines_of("docs/temporary.md", "--ready-file")
+    (read,) = lines_of("docs/guides/azure-programs.md", "set -a")
+    around, ready = lines_of("docs/guides/temporary-clusters.md", "--ready-file")
     (tmp_path / "tests").mkdir()
     (tmp_path / "tests/test_own.py").write_text(
         "import os, urllib.request\n"
@@ -201,7 +203,9 @@ kill $!; wait; test ! -e ready
 
 def test_two_thousand_frames(person):
     person("lote pool create mine --nodes 16 --slots 4 --wait")
-    submit, wait, failures, running, cancel, retry = lines_of("docs/coming-from.md", "--retry-memory x2")
+    submit, wait, failures, running, cancel, retry = lines_of(
+        "docs/getting-started/coming-from-slurm.md", "--retry-memory x2"
+    )
     person(submit)
     wait_for(
         "all but one", lambda: len(person(running).splitlines()) == 2 and "0500" in person(running), 90, interval=1
@@ -214,7 +218,7 @@ def test_two_thousand_frames(person):
 
 
 def test_a_second_machine():
-    up, join, hosts = lines_of("docs/cluster.md", "--allow-join")
+    up, join, hosts = lines_of("docs/guides/cluster.md", "--allow-join")
     members = Members()
     try:
         members.home.chmod(0o755)
@@ -258,9 +262,9 @@ def test_several_machines(monkeypatch):
         start("worker", worker)
         wait_for("the worker", lambda: "joined" in members.ok(*words(hosts)))
 
-        same, create, further, status = lines_of("docs/cluster.md", "--role coordinator")
+        same, create, further, status = lines_of("docs/guides/cluster.md", "--role coordinator")
         assert same.startswith(export)
-        replace, wait = lines_of("docs/cluster.md", "--replace")
+        replace, wait = lines_of("docs/guides/cluster.md", "--replace")
         token = next(word for word in members.ok(*words(create)).split() if word.startswith("lote1."))
         start("node2", further)
         start("node3", further)
@@ -270,11 +274,11 @@ def test_several_machines(monkeypatch):
         token = next(word for word in members.ok(*words(create)).split() if word.startswith("lote1."))
         start("node4", replace)
         members.ok(*words(wait))
-        for line in lines_of("docs/cluster.md", "lote upgrade hold"):
+        for line in lines_of("docs/guides/cluster.md", "lote upgrade hold"):
             members.ok(*words(line))
 
         backup, restore, again = [
-            line.replace("/backups", f"{home}/backups") for line in lines_of("docs/cluster.md", "lote backup")
+            line.replace("/backups", f"{home}/backups") for line in lines_of("docs/guides/cluster.md", "lote backup")
         ]
         members.ok(*words(backup))
         members.kill("coordinator", "node2", "node4")

@@ -97,7 +97,7 @@ def mounted_by_rclone(container, place):
         pytest.skip("needs rclone and FUSE")
 
     place.mkdir()
-    (line,) = lines_of("docs/node-systems.md", "rclone mount")
+    (line,) = lines_of("docs/guides/node-systems.md", "rclone mount")
     line = line.replace("ACCOUNT", "lote").replace("CONTAINER", container.name).replace("/srv/data", str(place))
     environment = {"PATH": os.environ["PATH"], "RCLONE_CONFIG": "", "RCLONE_AZUREBLOB_SAS_URL": container.url("rwdlc")}
     with subprocess.Popen(line.split(), env=environment) as rclone:
@@ -120,7 +120,10 @@ def test_a_container_gets_a_blob_mount_only_from_a_trusting_worker(own_cluster, 
         cluster.home.chmod(0o755)
         sdk = sdk_module.load(cluster.start())
 
-        with Blobs(cluster.endpoints).new_container("box") as box, mounted_by_rclone(box, podman.folder / "box") as mount:
+        with (
+            Blobs(cluster.endpoints).new_container("box") as box,
+            mounted_by_rclone(box, podman.folder / "box") as mount,
+        ):
             box.put("in", "stored")
             sdk.create_pool(sdk.pool("p", nodes=1, mount_configuration=mount))
             sdk.create_job(sdk.job("j", "p"))
@@ -134,6 +137,8 @@ def test_a_container_gets_a_blob_mount_only_from_a_trusting_worker(own_cluster, 
                 wait_for("the reason", lambda: "--task-users own" in cluster.lote("job", "failures", "j"))
             else:
                 assert job.succeeded(task) == "stored"
-                bound = sdk.container("localhost/tiny", "--mount type=bind,source=/mnt/batch/tasks/fsmounts/data,target=/d")
+                bound = sdk.container(
+                    "localhost/tiny", "--mount type=bind,source=/mnt/batch/tasks/fsmounts/data,target=/d"
+                )
                 job.succeeded(job.run("cp /d/in /d/out", container_settings=bound))
                 assert box.get("out") == b"stored"

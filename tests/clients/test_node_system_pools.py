@@ -35,7 +35,14 @@ class Queue:
         podman = self.podman
         command = podman.command("sh", "-ec", f"exec 2>&1; PATH={podman.folder}:$PATH; {line}")
         done = subprocess.run(
-            command, env=podman.environment, cwd=podman.home, input="", capture_output=True, text=True, timeout=100, check=False
+            command,
+            env=podman.environment,
+            cwd=podman.home,
+            input="",
+            capture_output=True,
+            text=True,
+            timeout=100,
+            check=False,
         )
         assert done.returncode == code, f"{line}: {done.stdout}{done.stderr}"
         return done.stdout
@@ -84,10 +91,10 @@ def test_a_program_for_azure_installs_its_tool_and_converts_files(ann):
 def test_the_commands_of_the_guide(ann):
     # `debian` builds the guide's Containerfile, on a base that needs no registry.
     ann.podman.add_image("lote-ubuntu", debian())
-    _, up = lines_of("docs/node-systems.md", "podman build")
+    _, up = lines_of("docs/guides/node-systems.md", "podman build")
     ann(f"{up} --batch-port 0 --blob-port 0; echo 1,2 > data.csv")
 
-    for line in lines_of("docs/node-systems.md", "--os"):
+    for line in lines_of("docs/guides/node-systems.md", "--os"):
         ann(line)
     assert b"1,2" in (ann.podman.home / "data.csv.zst").read_bytes()
 

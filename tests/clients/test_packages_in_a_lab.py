@@ -57,18 +57,18 @@ class RealLab(guest.Guest):
 
     def share_homes(self) -> None:
         # The image has the packages. It exports another folder than the one that it mounts.
-        _, *export = lines_of("docs/nfs.md", "exportfs")
-        _, *mount = lines_of("docs/nfs.md", "/etc/fstab")
+        _, *export = lines_of("docs/guides/nfs.md", "exportfs")
+        _, *mount = lines_of("docs/guides/nfs.md", "/etc/fstab")
         self.root(
             "mkdir /srv/home; useradd --no-create-home anna; install -d -m 700 -o anna -g anna /srv/home/anna",
             *(line.replace("/home 10.0.0.0/24", "/srv/home 127.0.0.1") for line in export),
             "systemctl restart nfs-server",
             *(line.replace("node1:/home", "node1:/srv/home") for line in mount),
-            *lines_of("docs/nfs.md", "RequiresMountsFor"),
+            *lines_of("docs/guides/nfs.md", "RequiresMountsFor"),
         )
 
     def set_up(self) -> None:
-        (install,) = lines_of("docs/sharing.md", "creates the lab")
+        (install,) = lines_of("docs/guides/lab.md", "creates the lab")
         said = self.root("dpkg --install /lote.deb", install)
         print(said)
         self.root(NODE2, f"on_node2 {join_line(said)}")
@@ -112,7 +112,7 @@ def test_jobs_end_truthfully_when_systemd_stops_their_machine(lab):
     lab.set_up()
     assert " kernel" in lab.root("lote host list")
     assert "nosuid" in lab.root("findmnt /var/lib/lote/worker")
-    (check,) = lines_of("docs/nfs.md", "stat -f")
+    (check,) = lines_of("docs/guides/nfs.md", "stat -f")
     assert lab.root(f"anna '{check}'").endswith("nfs")
 
     print(lab.root("lote doctor", "anna 'lote doctor'"))
@@ -144,7 +144,7 @@ def test_jobs_end_truthfully_when_systemd_stops_their_machine(lab):
 
     # A second cluster slows the emulated machine down, so the queue comes last and stops early.
     lab.set_up_personal_queue()
-    reboot, *_ = lines_of("docs/cluster.md", "lote host reboot")
+    reboot, *_ = lines_of("docs/guides/cluster.md", "lote host reboot")
     lab.reboot(reboot.replace("node2", "node1").replace(" --wait", ""))
     assert lab.root("until_there ben 'lote status'", "ben 'lote run id -un'").endswith("ben")
     lab.root("ben 'lote service uninstall; lote status; lote down --force'")

@@ -18,7 +18,7 @@ pytestmark = [pytest.mark.once, pytest.mark.timeout(1500)]
 INSTALL = "lote service install"
 UNINSTALL = "lote service uninstall"
 BACKUP = "systemctl start lote-backup.service"
-RESTORE, _, REMOVE_NODE1, RELEASE = lines_of("docs/cluster.md", "lote service restore")
+RESTORE, _, REMOVE_NODE1, RELEASE = lines_of("docs/guides/cluster.md", "lote service restore")
 #: The status needs up to a minute to notice an old coordinator or a lost worker.
 NOTICE_TIMEOUT_S = 180
 
@@ -182,7 +182,7 @@ def test_the_last_of_three_coordinators_carries_on(systemd_lab, home_gate):  # n
 
     node1.cut_power()
     node2.cut_power()
-    stop, recover, start, verify = lines_of("docs/cluster.md", "lote recover")
+    stop, recover, start, verify = lines_of("docs/guides/cluster.md", "lote recover")
     recovered = node3.root(f"{stop}; {recover}")
     verified = node3.root(f"{start}; {verify}", code=None)
     print(recovered, verified, sep="\n")

@@ -19,7 +19,7 @@ pytestmark = [pytest.mark.once, pytest.mark.skipif(os.geteuid() != 0, reason="ma
 
 PATH = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin:/run/download"
 INSTALL = "lote service install"
-TRUST_NODE2, INVITE_TRUSTED = lines_of("docs/sharing.md", "invite --trust")
+TRUST_NODE2, INVITE_TRUSTED = lines_of("docs/guides/lab.md", "invite --trust")
 BACKUP = "systemctl start lote-backup.service"
 #: Lists everything that an installation may write.
 FILES = "find /run/etc /usr/local /var -printf '%p %u %m %s %T@\n'"
@@ -102,7 +102,7 @@ def machines():
 
 
 def join_line(output: str) -> str:
-    (shown,) = lines_of("docs/sharing.md", "install --join")
+    (shown,) = lines_of("docs/guides/lab.md", "install --join")
     (line,) = re.findall(shown.replace("…", r"\S+"), output)
     return line
 

@@ -71,7 +71,7 @@ def ann():
 
 
 def test_the_page_of_the_manual(ann):
-    follow("docs/getting-started.md", ann, in_terminal=True)
+    follow("docs/getting-started/workstation.md", ann, in_terminal=True)
 
 
 def test_a_queue_from_up_to_down(ann, gate):

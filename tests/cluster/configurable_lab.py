@@ -1,4 +1,4 @@
-"""The cluster of `docs/sharing.md`, with a script that configures each machine. Only their namespaces are changed."""
+"""The cluster of `docs/guides/lab.md`, with a script that configures each machine. Only their namespaces are changed."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The cluster of `docs/sharing.md` for the table of faults. The coordinator and the users are on n1, and n2 fails."""
+"""The cluster of `docs/guides/lab.md` for the table of faults. The coordinator and the users are on n1, and n2 fails."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The cluster of `docs/sharing.md` for tests of results. The coordinator and the folders are on n1; n2 and n3 lack the folders."""
+"""The cluster of `docs/guides/lab.md` for tests of results. The coordinator and the folders are on n1; n2 and n3 lack the folders."""
 
 from __future__ import annotations
 

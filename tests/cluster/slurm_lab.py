@@ -1,4 +1,4 @@
-"""The cluster of `docs/sharing.md` with Slurm's commands, on machines of 8 cores, 16 GiB and 2 GPUs."""
+"""The cluster of `docs/guides/lab.md` with Slurm's commands, on machines of 8 cores, 16 GiB and 2 GPUs."""
 
 from __future__ import annotations
 

@@ -177,4 +177,4 @@ def test_the_final_fit_of_a_forest_makes_few_tasks(person, full_environment):
 def test_the_worked_page(person, full_environment):
     project = person.project("apart", full_environment)
     enter = f"cd {project.path}; PATH={project.path.parent}/env/bin:$PATH"
-    follow("docs/examples/functions.md", lambda line: person.shell(f"{enter}; {line}").stdout)
+    follow("docs/guides/functions.md", lambda line: person.shell(f"{enter}; {line}").stdout)

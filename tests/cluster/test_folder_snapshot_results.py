@@ -70,7 +70,7 @@ def test_the_manuals_commands_bring_files_back_while_the_task_runs(lab, gate):
     (lab.project / "train.py").write_text("import os; os.system('sh train.sh')\n")
     (lab.project / "train.sh").write_text(f"#!/bin/sh\nmkdir -p runs; touch runs/$$ $$.ckpt\n{gate.wait}\n")
     (lab.folder / "bin/python").symlink_to("/usr/bin/python3")
-    for line in lines_of("docs/folder.md", "--sync"):
+    for line in lines_of("docs/guides/without-shared-files.md", "--sync"):
         lab.anna(line)
 
     def have_arrived() -> bool:

@@ -1,4 +1,4 @@
-"""Idle GPUs are lent and taken back among three users, with stand-in GPUs and the settings of `docs/sharing.md`."""
+"""Idle GPUs are lent and taken back among three users, with stand-in GPUs and the settings of `docs/guides/lab.md`."""
 
 from __future__ import annotations
 
@@ -47,7 +47,7 @@ def wait_for_state(lab: GpuLab, name: str, state: str) -> None:
 
 @pytest.mark.parametrize("bring", ["never", "always"])
 def test_a_shell_takes_a_gpu_from_a_borrowing_sweep(lab, gate, bring):
-    for line in lines_of("docs/sharing.md", "--reclaim-idle"):
+    for line in lines_of("docs/guides/lab.md", "--reclaim-idle"):
         lab.operate(line.replace("--each 8", "--each 1"))
     lab.ok("cleo", f"lote job submit --id fit --gpus 1 --array 1-2 -- {gate.wait}")
     wait_for("the advice", lambda: "with --preemptible it could borrow" in lab.ok("cleo", "lote job show fit"))

@@ -1,4 +1,4 @@
-"""The worked pages of the manual, followed by an ordinary user on the cluster of `docs/sharing.md`."""
+"""The worked pages of the manual, followed by an ordinary user on the cluster of `docs/guides/lab.md`."""
 
 from __future__ import annotations
 
@@ -37,21 +37,21 @@ def podman(tmp_path):
 
 def test_gpus_pipeline_and_output(network, folder):
     with closing(GpuLab(network, folder)) as lab:
-        follow("docs/examples/gpus.md", lab.reader, in_terminal=True)
-        follow("docs/examples/pipeline.md", lab.reader)
-        follow("docs/examples/output.md", lab.reader)
+        follow("docs/guides/gpus.md", lab.reader, in_terminal=True)
+        follow("docs/guides/pipeline.md", lab.reader)
+        follow("docs/concepts/output.md", lab.reader)
 
 
 @pytest.mark.skipif(not shutil.which("mpicc"), reason="there is no MPI")
 def test_mpi(network, folder):
     with closing(Lab(network, folder)) as lab:
-        follow("docs/examples/mpi.md", lab.reader)
+        follow("docs/guides/mpi.md", lab.reader)
 
 
 @pytest.mark.skipif(not shutil.which("torchrun"), reason="PyTorch's torchrun is not on the PATH")
 def test_training(network, folder):
     with closing(Lab(network, folder)) as lab:
-        follow("docs/examples/training.md", lab.reader)
+        follow("docs/guides/training.md", lab.reader)
 
 
 def test_containers(podman, network, folder):
@@ -59,5 +59,5 @@ def test_containers(podman, network, folder):
     podman.call("tag", runtimes.IMAGE, "docker.io/library/busybox").check_returncode()
     variables = podman.environment | {"PATH": f"{folder}/bin:{runtimes.PATH}"}
     with closing(NosuidLab(network, folder, **variables)) as lab:
-        lab.operate(*lines_of("docs/examples/containers.md", "--allow-images"))
-        follow("docs/examples/containers.md", lab.reader)
+        lab.operate(*lines_of("docs/guides/containers.md", "--allow-images"))
+        follow("docs/guides/containers.md", lab.reader)

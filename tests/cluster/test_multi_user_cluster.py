@@ -1,4 +1,4 @@
-"""A multi-user cluster: three users and an operator share two machines, and do only what `docs/sharing.md` says."""
+"""A multi-user cluster: three users and an operator share two machines, and do only what `docs/guides/lab.md` says."""
 
 from __future__ import annotations
 
@@ -155,7 +155,7 @@ def test_people_share_two_machines(lab):
     assert [(pool["id"], pool["currentDedicatedNodes"]) for pool in pools] == [("main", 2)]
 
     # Each line of the page, as it stands there, on the machine without a coordinator.
-    follow("docs/sharing.md", lab.reader)
+    follow("docs/guides/lab.md", lab.reader)
     assert lab.reader("lote whoami").startswith("anna, by the word of this machine")
 
     # What is whose: the outline for all, the rest for its owner, changes for its owner and the operator.
@@ -184,7 +184,7 @@ def test_people_share_two_machines(lab):
 
     # Usage is what ran.
     wait_for("the end", lambda: of_job(lab, "long")["running"] == 0, 30)
-    for line in lines_of("docs/sharing.md", "lote usage --since"):
+    for line in lines_of("docs/guides/lab.md", "lote usage --since"):
         assert lab.person("cleo", line)[0] == 0, line
     tasks = json.loads(lab.operate("lote job tasks long --output json"))["tasks"]
     infos = [task["executionInfo"] for task in tasks if "startTime" in task["executionInfo"]]

@@ -63,7 +63,7 @@ def project(workstation: Workstation, request) -> Project:
 
 
 def test_the_page_on_remotes(project):
-    follow("docs/ssh-and-slurm.md", project.run)
+    follow("docs/guides/remotes.md", project.run)
 
 
 def test_a_job_runs_on_a_remote_only_if_it_names_it(project):

@@ -77,8 +77,8 @@ def test_an_allocation_is_requested_for_a_task_and_given_back(queue):
 
 
 def test_the_commands_of_the_manual(queue):
-    add, sweep = lines_of("docs/ssh-and-slurm.md", "--slurm")
-    (training,) = lines_of("docs/ssh-and-slurm.md", "--sync")
+    add, sweep = lines_of("docs/guides/remotes.md", "--slurm")
+    (training,) = lines_of("docs/guides/remotes.md", "--sync")
     queue.write("train.py", "import sys\nopen(''.join(sys.argv[1:]) + '.ckpt', 'w').close()\n")
 
     queue.workstation.type(add)

@@ -1,4 +1,4 @@
-"""On the cluster of `docs/sharing.md`, users are isolated from each other, and a task gets only what it requested."""
+"""On the cluster of `docs/guides/lab.md`, users are isolated from each other, and a task gets only what it requested."""
 
 from __future__ import annotations
 

@@ -158,7 +158,7 @@ fn scenarios_in(name: &str) -> BTreeSet<String> {
 
 fn render_page(coverage: &BTreeMap<String, BTreeMap<String, bool>>) -> String {
     let mut page = String::from(
-        "# Conformance\n\nWhich scenarios of the [rules](../reference/behaviour/) are seen by \
+        "# Conformance\n\nWhich scenarios of the [rules](behaviour/) are seen by \
          which tests. Written by `cargo xtask conformance` from the results of\n`cargo xtask test \
          ci`, which fails if this page says something else. A name that begins with `test_` is a \
          test with the real Azure\nclients against real processes; the others drive the state \

@@ -37,7 +37,7 @@ const CORES: [&str; 8] = [
 ];
 
 /// Folder of the behaviour rules that the code cites by number.
-const BEHAVIOUR_DIR: &str = "docs/reference/behaviour/";
+const BEHAVIOUR_DIR: &str = "docs/development/behaviour/";
 
 /// Names that a core must not use: clocks, randomness, disk, threads, async, and unordered maps and
 /// sets.
@@ -320,7 +320,7 @@ mod tests {
             file("coordinator/core/src/state/x.rs", core),
             file("docs/development/tested.md", "`test_known` `test_unknown`"),
             file("tests/clients/test_x.py", "def test_known(sdk):\n"),
-            file("docs/reference/behaviour/a-b.md", "# A\n## 7. Seven\n### 7.1 More\n"),
+            file("docs/development/behaviour/a-b.md", "# A\n## 7. Seven\n### 7.1 More\n"),
             file(
                 "a/src/cites.rs",
                 "//! (`a-b.md` \u{a7}7, \u{a7}7.1), (`a-b.md` \u{a7}7–\u{a7}8) and c.md \u{a7}1.\n",
@@ -354,8 +354,8 @@ mod tests {
             "docs/development/tested.md: there is no test `test_unknown`"
         );
         let cites = [
-            "docs/reference/behaviour/a-b.md has no §8",
-            "docs/reference/behaviour/c.md has no §1",
+            "docs/development/behaviour/a-b.md has no §8",
+            "docs/development/behaviour/c.md has no §1",
         ];
         assert_eq!(
             found(check_citations),

@@ -72,7 +72,7 @@ pub fn login(arguments: LoginArguments) -> anyhow::Result<ExitCode> {
         ))??,
         None if is_personal_queue => bail!(
             "a personal queue needs no login; to use it from a laptop, connect through SSH, as \
-             `lote docs getting-started` describes under \"From a laptop\""
+             `lote docs workstation` describes under \"From a laptop\""
         ),
         None => request_from_local_workers(&PassRequest::Login {
             account: sign_in::chosen_account(),

@@ -1,4 +1,4 @@
-//! `lote doctor`: checks each machine with real tasks (`docs/doctor.md`).
+//! `lote doctor`: checks each machine with real tasks (`docs/guides/doctor.md`).
 //!
 //! ```text
 //! machines ─► checks ─► runner ─► a job on the machine ─► probes

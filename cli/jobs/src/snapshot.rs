@@ -1,5 +1,5 @@
 //! Makes sure that a task runs in the submitter's folder: in place where the machines share it, or
-//! else in a snapshot (`docs/folder.md`).
+//! else in a snapshot (`docs/guides/without-shared-files.md`).
 
 mod base_python;
 pub mod cancelled_files;

@@ -35,7 +35,7 @@ pub use crate::released_paths::service::*;
 #[derive(Debug, clap::Subcommand)]
 pub enum ServiceCommand {
     /// When run as root, create a shared cluster (a lab) on this machine, or join one (see `lote
-    /// docs sharing`). Otherwise, make your personal queue start at boot.
+    /// docs lab`). Otherwise, make your personal queue start at boot.
     Install(InstallArguments),
     /// Print the command that adds another machine to the shared cluster.
     Invite(invite::InviteArguments),

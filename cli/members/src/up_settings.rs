@@ -33,7 +33,7 @@ pub(crate) const ALL: u32 = u32::MAX;
 #[derive(Debug, Clone, Default, PartialEq, Eq, clap::Args)]
 pub struct UpArguments {
     /// Keep running in the background until you run `lote down`. A cluster that is created this way
-    /// is called your personal queue (see `lote docs getting-started`)
+    /// is called your personal queue (see `lote docs workstation`)
     #[arg(short, long, conflicts_with = "command")]
     pub detach: bool,
     /// Set for the process that --detach starts.

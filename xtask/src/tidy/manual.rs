@@ -28,7 +28,7 @@ const BANNED_PHRASES: [(&str, &str); 18] = [
 ];
 
 /// The page that explains errors, and the heading of its section on command-line errors.
-const ERRORS_SECTION: (&str, &str) = ("docs/troubleshooting.md", "## Errors of `lote`");
+const ERRORS_SECTION: (&str, &str) = ("docs/reference/troubleshooting.md", "## Errors of `lote`");
 
 /// The pages that are generated from the code.
 const GENERATED_PAGES: [&str; 6] = [
@@ -215,7 +215,7 @@ mod tests {
                  [x](c.md)",
             ),
             file(
-                "docs/troubleshooting.md",
+                "docs/reference/troubleshooting.md",
                 "## Errors of `lote`\n| `it is full` | a |\n| `it is empty` | b |\n## More\n| \
                  `not this` | c |\n",
             ),
@@ -233,7 +233,7 @@ mod tests {
         assert_eq!(check_links(&files), [nowhere("../docs/a.md#none"), nowhere("c.md")]);
         assert_eq!(
             check_quoted_errors(&files),
-            ["docs/troubleshooting.md: no error reads `it is empty`"]
+            ["docs/reference/troubleshooting.md: no error reads `it is empty`"]
         );
     }
 }

@@ -168,7 +168,7 @@ fn hidden_data_warning(submission: &Submission, folder: &Path) -> Option<String>
 
     Some(format!(
         "if the remote has its own {}, the snapshot hides it, including the files that \
-         {IGNORE_FILE} leaves out; `lote docs ssh-and-slurm` shows how to use data on the remote",
+         {IGNORE_FILE} leaves out; `lote docs remotes` shows how to use data on the remote",
         display_path(folder)
     ))
 }

@@ -15,7 +15,8 @@ use std::path::PathBuf;
 #[derive(Debug, Clone, Default, clap::Args)]
 pub struct PlaceArguments {
     /// Run in the current folder, with your PATH and HOME. If the machines do not have the folder,
-    /// Lote sends a copy of it (a snapshot) and copies the results back (`lote docs folder`)
+    /// Lote sends a copy of it (a snapshot) and copies the results back (`lote docs
+    /// without-shared-files`)
     #[arg(long)]
     here: bool,
     /// Run in this folder, which must exist on the task's machine

@@ -78,7 +78,7 @@ mod tests {
     #[test]
     fn pages_are_found_by_name_and_by_words() {
         let files = [
-            ("docs/limits.md", "# Limits\n\nOutput may be lost."),
+            ("docs/reference/known-limitations.md", "# Limits\n\nOutput may be lost."),
             ("docs/reference/errors.md", "# Errors\n"),
         ];
         let manual = Manual::new(files.map(|(path, text)| (path.to_owned(), text.as_bytes())));

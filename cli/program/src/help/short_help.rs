@@ -22,7 +22,7 @@ Usage: lote COMMAND [OPTIONS]
   status        Show the state of the machines, and any problems
   console       Open the web console in a browser
   down          Stop the queue
-  docs          Read the manual; start with `lote docs getting-started`
+  docs          Read the manual; start with `lote docs workstation`
 
 `lote --help` lists all commands, and `lote COMMAND -h` explains one.";
 

@@ -269,7 +269,7 @@ mod tests {
 
     #[test]
     fn everything_in_the_table_is_built_and_the_manual_knows_the_versions() {
-        const MANUAL: &str = include_str!("../../../../docs/azure-batch.md");
+        const MANUAL: &str = include_str!("../../../../docs/guides/azure-programs.md");
         let lines = TABLE.lines().filter(|line| !line.starts_with('#')).count();
         assert_eq!((routes().len(), Operation::ALL.len()), (lines, lines));
         assert!(MANUAL.contains(&format!("All {lines} operations")));

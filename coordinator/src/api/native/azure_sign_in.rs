@@ -1,6 +1,6 @@
 //! Azure-compatible sign-in: programs that use `DefaultAzureCredential` obtain a token here and
-//! then send it with each request (`docs/azure-batch.md`). This module also serves `/lote/access`,
-//! where holders of an account's key manage its access tokens.
+//! then send it with each request (`docs/guides/azure-programs.md`). This module also serves
+//! `/lote/access`, where holders of an account's key manage its access tokens.
 //!
 //! Two endpoints issue the same tokens. `/lote/identity/token` emulates the managed identity
 //! endpoint of Azure App Service and takes the secret in a header. `/adfs/oauth2/token` emulates a

@@ -1,5 +1,5 @@
-//! Snapshots of a job's folder, for machines that cannot access the original (`docs/folder.md`).
-//! From cluster version 11 on.
+//! Snapshots of a job's folder, for machines that cannot access the original
+//! (`docs/guides/without-shared-files.md`). From cluster version 11 on.
 
 use super::is_default;
 use crate::content::Manifest;
