@@ -4,8 +4,10 @@
 //! The `lote` binary provides the files at startup. Embedding them here would recompile this crate
 //! whenever a page changes.
 
+mod page_names;
 mod search;
 
+pub use page_names::page_name;
 pub use search::SearchHit;
 
 use std::collections::BTreeMap;

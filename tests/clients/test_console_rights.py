@@ -204,7 +204,8 @@ def test_the_manual_needs_no_sign_in(cluster):
         return answer.status, answer.read().decode()
 
     for path, text in [
-        ("docs/README.md", 'href="getting-started.md"'),
+        ("docs/README.md", 'href="getting-started/workstation.md"'),
+        ("docs/getting-started.md", 'href="/lote/ui/help/docs/getting-started/install.md'),
         ("docs/getting-started/workstation.md", "<pre>"),
         ("search?q=which%20ports", "requirements.md#ports"),
         ("docs/development/decisions", "0001-log-and-state.md"),

@@ -59,7 +59,7 @@ def test_every_block_of_commands_is_run():
     run = re.findall(r'lines_of\("([^"]+)", "([^"]+)"\)', tests)
     for page in PAGES:
         name = str(page.relative_to(PROJECT))
-        if page.parent.name == "examples":
+        if page.parent.name in ("getting-started", "guides") and "```console" in page.read_text():
             assert f'follow("{name}"' in tests, name
         for block in blocks_of(page):
             is_run = any(of == name and text in block for of, text in run)

@@ -55,9 +55,16 @@ async fn search(query: web::Query<ManualSearchQuery>) -> HttpResponse {
 
 async fn show(path: web::Path<String>) -> HttpResponse {
     let manual = Manual::installed();
-    if let Some(text) = manual.page(&path) {
+    // Without the extension, the path may be a folder that has the name of a former page.
+    if path.ends_with(".md")
+        && let Some((current_path, text)) = manual.find_page(&path)
+    {
+        let link_prefix = match current_path.rsplit_once('/') {
+            Some((folder, _)) if current_path != path.as_str() => help_url(&format!("{folder}/")),
+            _ => String::new(),
+        };
         let title = text.lines().find_map(|line| line.strip_prefix("# ")).unwrap_or("Manual");
-        return page(title, "", &render_markdown(text));
+        return page(title, "", &render_markdown(text, &link_prefix));
     }
 
     if let Some(file) = manual.file(&path) {
@@ -109,10 +116,19 @@ fn anchor(heading: &str) -> String {
     characters.collect::<String>().to_lowercase().replace(' ', "-")
 }
 
-/// Renders Markdown as HTML. Links need no rewriting, because the URLs mirror the paths in the
-/// repository.
-fn render_markdown(text: &str) -> Markup {
+/// Renders Markdown as HTML. The URLs mirror the paths in the repository, so relative links need
+/// a `link_prefix` only in a page that is served at its former address.
+fn render_markdown(text: &str, link_prefix: &str) -> Markup {
     let mut events: Vec<Event> = Parser::new_ext(text, Options::ENABLE_TABLES).collect();
+    for event in &mut events {
+        if let Event::Start(Tag::Link { dest_url, .. } | Tag::Image { dest_url, .. }) = event
+            && !dest_url.starts_with('#')
+            && !dest_url.contains("://")
+        {
+            *dest_url = format!("{link_prefix}{dest_url}").into();
+        }
+    }
+
     let mut anchor_counts: BTreeMap<String, usize> = BTreeMap::new();
     for index in 0..events.len() {
         if !matches!(events[index], Event::Start(Tag::Heading { .. })) {
@@ -152,6 +168,7 @@ mod tests {
     fn headings_have_the_names_that_links_use() {
         let html = render_markdown(
             "# A `b` c\n\n## Same\n\n## Same\n\n| a |\n| --- |\n| <script>x</script> |\n",
+            "",
         )
         .into_string();
         assert!(html.contains(r#"<h1 id="a-b-c">"#), "{html}");
@@ -168,7 +185,7 @@ mod tests {
         let manual = from_checkout().unwrap();
         let drawn: BTreeMap<&str, String> = manual
             .pages()
-            .map(|(path, text)| (path, render_markdown(text).into_string()))
+            .map(|(path, text)| (path, render_markdown(text, "").into_string()))
             .collect();
         let mut broken = Vec::new();
         for (path, html) in &drawn {

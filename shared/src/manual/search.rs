@@ -10,6 +10,8 @@ const HITS_MAX: usize = 12;
 const QUERY_MAX: usize = 200;
 /// Maximum number of search words. Anyone may search, and each word costs time.
 const WORDS_MAX: usize = 12;
+/// The exact rules of Lote's behaviour. Users need some of them, such as those of formulas.
+const BEHAVIOUR_FOLDER: &str = "docs/development/behaviour/";
 /// Stop words, which the search ignores.
 const STOP_WORDS: [&str; 41] = [
     "a", "an", "and", "are", "as", "at", "be", "by", "can", "do", "does", "for", "from", "get",
@@ -97,7 +99,7 @@ impl ManualSection<'_> {
 
         let bonus = 2 * score(terms, self.heading) + score(terms, self.title) + score(terms, line);
         // Rank guides above the detailed behaviour reference.
-        let is_guide = !self.path.contains("/behaviour/");
+        let is_guide = !self.path.starts_with(BEHAVIOUR_FOLDER);
         Some(((3 * total + bonus) * if is_guide { 3 } else { 2 }, line))
     }
 }
@@ -106,8 +108,8 @@ impl ManualSection<'_> {
 /// "sweep" and "pipeline" in other senses. The changelog is left out because it mentions most
 /// features, and would displace the pages that explain them.
 fn is_searched(path: &str) -> bool {
-    !path.starts_with("docs/development/")
-        && !["ARCHITECTURE.md", "CONTRIBUTING.md", "docs/changelog.md"].contains(&path)
+    let is_note = path.starts_with("docs/development/") && !path.starts_with(BEHAVIOUR_FOLDER);
+    !is_note && !["ARCHITECTURE.md", "CONTRIBUTING.md", "docs/changelog.md"].contains(&path)
 }
 
 impl Manual {

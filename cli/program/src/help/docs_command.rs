@@ -1,34 +1,15 @@
 //! `lote docs`: the manual in a terminal, for machines without a browser or the internet.
 
 use anyhow::bail;
-use lote_shared::manual::Manual;
+use lote_shared::manual::{Manual, page_name};
 use lote_terminal::Output;
 use std::process::ExitCode;
 
-/// The names of pages in earlier releases, each with the page that has their content.
-const FORMER_PAGES: [(&str, &str); 4] = [
-    ("workstation", "getting-started"),
-    ("jobs", "reference/jobs"),
-    ("sweep", "examples/inputs"),
-    ("examples/sweep", "examples/inputs"),
-];
-
 #[derive(Debug, clap::Args)]
 pub struct DocsArguments {
-    /// The name of a page, such as `limits`, or words to search for; omit it to list all pages
+    /// The name of a page, such as `workflow`, or words to search for; omit it to list all pages
     #[arg(value_name = "PAGE|WORDS")]
     words: Vec<String>,
-}
-
-/// The name that users type for the page at `path`.
-fn page_name(path: &str) -> &str {
-    path.strip_prefix("docs/").unwrap_or(path).trim_end_matches(".md")
-}
-
-/// Replaces the name or path of a former page with the name of its successor.
-fn current_name(query: &str) -> &str {
-    let former_page = FORMER_PAGES.iter().find(|(former, _)| *former == page_name(query));
-    former_page.map_or(query, |&(_, current)| current)
 }
 
 fn page_title(text: &str) -> &str {
@@ -42,16 +23,12 @@ fn look_up(manual: &Manual, query: &str) -> Option<String> {
         let pages = manual.pages().filter(|(path, _)| !path.contains("/decisions/"));
         return Some(
             pages
-                .map(|(path, text)| format!("{:32} {}\n", page_name(path), page_title(text)))
+                .map(|(path, text)| format!("{:40} {}\n", page_name(path), page_title(text)))
                 .collect(),
         );
     }
 
-    let name = current_name(query);
-    let matches_query = |path: &str| {
-        [page_name(path), path].contains(&name) || page_name(path).ends_with(&format!("/{name}"))
-    };
-    if let Some((_, text)) = manual.pages().find(|(path, _)| matches_query(path)) {
+    if let Some((_, text)) = manual.find_page(query) {
         return Some(text.to_owned());
     }
 
@@ -86,17 +63,10 @@ mod tests {
         assert!(answer("").unwrap().contains("reference/errors "));
         assert!(answer("limits").unwrap().starts_with("# Limits"));
         assert!(answer("errors").unwrap().starts_with("# Errors"));
-        assert_eq!(answer("lost output").unwrap(), "limits: Limits\n    Output may be lost.\n");
+        assert_eq!(
+            answer("lost output").unwrap(),
+            "reference/known-limitations: Limits\n    Output may be lost.\n"
+        );
         assert_eq!(answer("xyzzy"), None);
-    }
-
-    #[test]
-    fn former_names_lead_to_pages_that_exist() {
-        let manual = lote_shared::manual::from_checkout().unwrap();
-        for (former, current) in FORMER_PAGES {
-            let page = manual.page(&format!("docs/{current}.md")).unwrap();
-            assert_eq!(look_up(&manual, former).as_deref(), Some(page));
-            assert_eq!(look_up(&manual, &format!("docs/{former}.md")).as_deref(), Some(page));
-        }
     }
 }
