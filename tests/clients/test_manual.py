@@ -56,7 +56,7 @@ def test_pages_can_be_followed_one_after_the_other():
 def test_every_block_of_commands_is_run():
     """By a test that takes it out of the page with `lines_of` or `follow`. Commands that build Lote are exempt."""
     tests = "".join(path.read_text() for path in Path(__file__).parents[1].glob("*/*.py"))
-    run = re.findall(r'lines_of\("([^"]+)", "([^"]+)"\)', tests)
+    run = re.findall(r'lines_of\(\s*"([^"]+)", "([^"]+)"\s*\)', tests)
     for page in PAGES:
         name = str(page.relative_to(PROJECT))
         if page.parent.name in ("getting-started", "guides") and "```console" in page.read_text():
