@@ -21,8 +21,14 @@ from lote_cluster import processes_naming
 REPOSITORY = Path(__file__).parents[2]
 DEBIAN = REPOSITORY / "target/clients/node-system.tar"
 FIRST_SUBORDINATE_ID = 500_000_000
-#: Runs in a mount namespace of its own, so that the machine gets no new user.
-ACCOUNTS = 'for file in passwd subuid subgid; do mount --bind "$0/$file" /etc/$file; done; exec "$@"'
+#: Runs in a mount namespace of its own, so that the machine gets no new user. It hides the sockets of other tests'
+#: labs, which the user's commands would prefer to a personal queue.
+ACCOUNTS = """
+for file in passwd subuid subgid; do mount --bind "$0/$file" /etc/$file; done
+mkdir -p /run/lote
+mount -t tmpfs -o mode=755 none /run/lote
+exec "$@"
+"""
 
 
 class Podman:
