@@ -10,6 +10,7 @@ import pytest
 from harness.gates import Gate
 from harness.promises import NOTHING_IS_LOST, NOTHING_RUNS_TWICE, promise
 from lote_cluster import wait_for
+from manual import lines_of
 from rig import names
 from rig.remote_site import SITE_PROFILE, SITE_SCRIPT, Machine, RemoteSite, Workstation
 from test_upgrade import unpack_release
@@ -126,6 +127,16 @@ def test_a_host_behind_a_second_factor(site, workstation, gate):
     assert not list(site.login.var_tmp.glob("lote*"))
     assert workstation.json("lote remote list") == {"remotes": []}
     assert workstation.run("lote logs train").stdout == "ab123\nlogin\n"
+
+
+def test_a_dangling_link_leads_to_data_on_the_remote(site, workstation):
+    (site.login.var_tmp / "imagenet").write_text("pictures\n")
+    (link,) = lines_of("docs/guides/remotes.md", "ln -s")
+    workstation.user.write("program", f'#!/bin/sh\nexec {workstation.program} "$@"\n')
+    workstation.run("lote up --detach; lote remote add gpu1 --program program")
+
+    workstation.run(f"cd project; {link.replace('/scratch', '/var/tmp')}; test ! -e data")
+    assert workstation.run("cd project; lote run -n --remote gpu1 cat data").stdout == "pictures\n"
 
 
 def test_the_program_of_the_last_release_still_serves_a_remote(site, workstation, gate):
