@@ -66,7 +66,7 @@ def test_a_clock_that_is_wrong_by_a_year_for_an_hour_deletes_nothing(members, cl
         clock.step(YEAR)
         members.coordinator("c1")
         members.worker("w")
-    run_job(members, "meanwhile")
+    run_job(members, "during")
 
     clock.suspend(HOUR)
     members.ok("job", "retention", "11h", "--yes")
@@ -84,8 +84,8 @@ def test_a_clock_that_is_wrong_by_a_year_for_an_hour_deletes_nothing(members, cl
     assert problems(members) == "OK\n"
 
     with promise(NOTHING_IS_LOST):
-        assert jobs(members) == {"brief", "kept", "held", "meanwhile", "after"}
-        assert results(members) >= {"kept", "meanwhile"}
+        assert jobs(members) == {"brief", "kept", "held", "during", "after"}
+        assert results(members) >= {"kept", "during"}
         assert "monthly" in members.ok("account", "token", "list")
         assert "kept" in members.ok("events", "--audit")
         assert members.worker("late", "--join", join_token).poll() is None

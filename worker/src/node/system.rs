@@ -187,7 +187,7 @@ fn create(container: &SystemContainer) -> io::Result<()> {
     arguments.extend(["--", &container.system.image, "-c", IDLE_SCRIPT, &container.name]);
 
     match podman::call(&arguments) {
-        // The same call of a worker that was killed may have finished meanwhile.
+        // An earlier worker may have begun to create the container just before it was killed.
         Err(error) if inspect(container)?.0 == ContainerState::Missing => Err(error),
         _ => Ok(()),
     }

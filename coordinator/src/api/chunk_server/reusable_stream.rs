@@ -20,7 +20,7 @@ const REQUEST_TIMEOUT: Duration = Duration::from_secs(60);
 const BUFFER_BYTES: usize = 1024;
 
 /// Answers requests until the peer ends the conversation. The stream holds one of `permits` only
-/// during a transfer, so idle streams keep nobody waiting.
+/// during a transfer, so an idle stream does not block other transfers.
 pub(crate) async fn serve_reusable_stream<S>(
     stream: &mut S,
     api: &BlobApi,
