@@ -99,6 +99,7 @@ impl<'a> FileTransfers<'a> {
     }
 
     pub(crate) async fn upload_in_blocks(&self, name: &str, path: &Path) -> anyhow::Result<u64> {
+        // The list only saves work: without it, every block is sent.
         let stored_ids = self.client.block_ids(self.container, name).await.unwrap_or_default();
         let source = Arc::new(BlockSource::open(path).with_context(|| unreadable(path))?);
         let length = source.opened.len();

@@ -1,7 +1,4 @@
 //! MD5, the checksum that clients of Blob Storage compare.
-//!
-//! The code of `md-5` is compiled in the crate that calls it. All callers therefore go through this
-//! crate, which is one of the few that a release build optimises fully.
 
 use md5::{Digest, Md5};
 use std::io;
@@ -17,8 +14,6 @@ impl Md5Hasher {
         hasher.finish()
     }
 
-    // Inlining would move the work back into the caller's crate.
-    #[inline(never)]
     pub fn update(&mut self, bytes: &[u8]) {
         self.0.update(bytes);
     }
