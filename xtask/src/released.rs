@@ -141,6 +141,12 @@ const TASK_LOCKS_QUEUE: [(&str, &str); 2] = [
 ];
 const RUNAWAY_REASON: &str = "its result was wrong: a task is stopped before it locks the queue";
 
+/// A test that is skipped for every release.
+const EMULATED_LAB: (&str, &str) = (
+    clients::REAL_LAB,
+    "it needs an optimised build and all cores, which only the part `lab` gives it",
+);
+
 /// All releases, oldest first.
 const RELEASES: [ReleasedBuild; 6] = [
     ReleasedBuild {
@@ -282,11 +288,6 @@ const RELEASES: [ReleasedBuild; 6] = [
             NO_TERMINAL_HINT,
             USELESS_PAUSE,
             (
-                "test_packages_in_a_lab.py::\
-                 test_jobs_end_truthfully_when_systemd_stops_their_machine",
-                "the copy of a file from before a crash is a note, and no conflict",
-            ),
-            (
                 "test_console_jobs.py::test_a_retry_that_needs_a_terminal_is_shown_as_its_command",
                 "the console suggests the short form, `lote retry`",
             ),
@@ -395,6 +396,7 @@ pub fn client_tests(
         let mut skipped_tests = release.skipped_tests.to_vec();
         skipped_tests.extend(FAILURES_UNLIKE_AZURE);
         skipped_tests.extend(TASK_LOCKS_QUEUE);
+        skipped_tests.push(EMULATED_LAB);
         if release.is_before_task_users {
             pytest = pytest.plugin("before_task_users");
             skipped_tests.extend(SKIPPED_BEFORE_TASK_USERS);
