@@ -173,8 +173,7 @@ def test_a_pending_allocation_has_its_reason_is_found_again_and_is_cancelled(que
 
 
 def test_a_task_continues_after_scancel_and_restarts_after_its_worker_has_died(queue, gate):
-    # A second allocation that was requested while the first one stops would share its failure.
-    queue.add_remote("--max-workers 1 -- -c 1 -t 1:00:00")
+    queue.add_remote("-- -c 1 -t 1:00:00")
     queue.write("task.sh", f"echo start >>starts; ./record task {gate.wait}\n")
     queue.submit("long", "sh task.sh")
 

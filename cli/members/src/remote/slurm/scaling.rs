@@ -12,6 +12,7 @@ use lote_api::remotes::{
     Allocation, RemoteDemand, RemoteFailure, RemotePause, ReportAnswer, ResourceAmounts,
 };
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::ops::Range;
 use std::time::Duration;
 
 /// How often Slurm's queue is listed while an allocation has no connected worker. Sites ask their
@@ -59,6 +60,8 @@ pub struct Scaler {
     demand_changed: Duration,
     is_expired: bool,
     backoff: Backoff,
+    /// The last time at which the worker of an aborted allocation was seen.
+    last_abort: Duration,
     /// The latest errors of workers that had run tasks. They may name results that were not sent.
     worker_errors: VecDeque<String>,
 }
@@ -67,6 +70,8 @@ pub struct Scaler {
 struct TrackedAllocation {
     round: Round,
     worker: WorkerPresence,
+    /// From the first to the last time at which its worker was seen connected.
+    seen: Option<Range<Duration>>,
     /// Whether the coordinator lists its worker, connected or not.
     is_worker_listed: bool,
     has_started: bool,
@@ -116,6 +121,7 @@ impl Scaler {
             demand_changed: now,
             is_expired: false,
             backoff: Backoff::default(),
+            last_abort: now,
             worker_errors: VecDeque::new(),
         }
     }
@@ -207,6 +213,7 @@ impl Scaler {
             allocation.is_worker_listed = with_worker.contains(id);
             if connected.contains(id) {
                 allocation.worker = WorkerPresence::Connected;
+                allocation.seen.get_or_insert(now..now).end = now;
                 allocation.is_cancelled = false;
             } else if allocation.worker == WorkerPresence::Connected {
                 allocation.worker = WorkerPresence::JustGone;
@@ -331,11 +338,30 @@ impl Scaler {
         match end {
             // A task can get its allocation killed even before its start is reported.
             Some(end) if !end.is_orderly(!allocation.is_worker_listed) => {
-                self.backoff.record_abort(now, allocation.round, describe_abort(job, end));
+                self.record_abort(now, allocation, describe_abort(job, end));
             }
             _ if allocation.has_run_task => self.backoff.reset(),
             _ => self.judge_unused(now, allocation.round, job, end),
         }
+    }
+
+    /// Slurm may report an abort only after a replacement has been requested, in the same round.
+    /// The replacement's abort still counts, because the two workers did not fail together.
+    fn record_abort(
+        &mut self,
+        now: Duration,
+        allocation: &TrackedAllocation,
+        failure: RemoteFailure,
+    ) {
+        let mut round = allocation.round;
+        if let Some(seen) = &allocation.seen {
+            if seen.start > self.last_abort {
+                round = self.backoff.round();
+            }
+            self.last_abort = self.last_abort.max(seen.end);
+        }
+
+        self.backoff.record_abort(now, round, failure);
     }
 
     /// Records the failure of an allocation that ended without having run a task, unless other

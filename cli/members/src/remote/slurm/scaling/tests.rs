@@ -27,8 +27,14 @@ enum Site {
 #[derive(Debug, Clone, PartialEq, Eq)]
 enum Phase {
     Pending,
-    Idle { since: u64 },
-    Busy { until: u64 },
+    Idle {
+        since: u64,
+    },
+    Busy {
+        until: u64,
+    },
+    /// The worker has left, but Slurm still runs its epilog.
+    Completing,
     Ended(JobEnd),
     Forgotten,
 }
@@ -43,7 +49,7 @@ impl Phase {
     }
 
     fn is_live(&self) -> bool {
-        self.has_worker() || *self == Phase::Pending
+        self.has_worker() || matches!(self, Phase::Pending | Phase::Completing)
     }
 }
 
@@ -191,7 +197,9 @@ impl World {
         let jobs = self.jobs.iter().enumerate().map(|(id, phase)| {
             let state = match phase {
                 Phase::Pending => JobState::Pending { reason: Some("Priority".to_owned()) },
-                Phase::Idle { .. } | Phase::Busy { .. } => JobState::Running { node: None },
+                Phase::Idle { .. } | Phase::Busy { .. } | Phase::Completing => {
+                    JobState::Running { node: None }
+                }
                 Phase::Ended(end) => JobState::Ended(end.clone()),
                 Phase::Forgotten => JobState::Missing,
             };
@@ -391,6 +399,31 @@ fn a_task_whose_allocations_are_aborted_costs_three_of_them() {
         let reason = format!("allocation 2 ended in the state {state}");
         assert_eq!(world.scaler.failures()[2].last_lines, ["log of 2", reason.as_str()]);
     }
+}
+
+#[test]
+fn the_abort_of_a_replacement_counts_although_it_was_requested_before_the_first_was_known() {
+    let mut world = World::new(Site::Works, 1);
+    world.run(20);
+    world.jobs[0] = Phase::Completing;
+    world.ready_tasks = 1;
+    world.run(20);
+    assert_eq!(world.used.len(), 2);
+
+    world.jobs.fill(Phase::ended("CANCELLED", 0));
+    world.run(10);
+    assert_eq!(world.scaler.failures().len(), 2);
+}
+
+#[test]
+fn allocations_that_are_aborted_together_count_once() {
+    let mut world = World::new(Site::Works, 4);
+    world.run(50);
+    assert_eq!(world.used.len(), 4);
+
+    world.jobs.fill(Phase::ended("NODE_FAIL", 0));
+    world.run(10);
+    assert_eq!(world.scaler.failures().len(), 1);
 }
 
 #[test]
