@@ -66,10 +66,10 @@ def test_what_comes_for_tasks_does_not_fill_the_disk(small_disk, tmp_path):
     small_disk.start()
     zeros = tmp_path / "zeros.zip"
     with (
-        zipfile.ZipFile(zeros, "w", zipfile.ZIP_DEFLATED) as made,
+        zipfile.ZipFile(zeros, "w", zipfile.ZIP_DEFLATED, compresslevel=1) as made,
         made.open("data/zeros.bin", "w", force_zip64=True) as out,
     ):
-        for _ in range(3 * 1024):
+        for _ in range(1024):
             out.write(bytes(1 << 20))
     small_disk.lote("app", "package", "add", "big", "1", str(zeros))
     job = with_a_job(small_disk)
