@@ -8,6 +8,7 @@ import lzma
 import os
 import random
 import shutil
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 import pytest
@@ -82,8 +83,11 @@ def wait_for_same_state(one, other) -> None:
     seen = ({}, {})
 
     def same():
-        for coordinator, hashes in zip((one, other), seen):
-            if status := coordinator.status():
+        # Both are asked at once, because on a busy machine the log grows between any two commands.
+        with ThreadPoolExecutor() as pool:
+            statuses = pool.map(lambda coordinator: coordinator.status(), (one, other))
+        for status, hashes in zip(statuses, seen):
+            if status:
                 index, state = cli.position(status)
                 hashes[index] = state
         return {index for index in seen[0] if index in seen[1]}
