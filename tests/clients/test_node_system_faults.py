@@ -163,7 +163,7 @@ def test_a_missing_image_is_named_and_can_be_added(systems):
 def test_a_missing_podman_is_named(systems):
     tools = systems.home / "bin"
     tools.mkdir()
-    for name in ("unshare", "sh", "mount", "setpriv", "getent"):
+    for name in ("unshare", "sh", "mkdir", "mount", "setpriv", "getent"):
         (tools / name).symlink_to(shutil.which(name))
     systems.variables["PATH"] = str(tools)
 
