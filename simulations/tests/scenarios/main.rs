@@ -1,6 +1,7 @@
 //! The simulator's runs. They are one program, because each program would link the whole simulator
 //! again.
 
+mod clean_runs;
 mod command;
 mod mixed_faults;
 mod planted_bugs;

@@ -1,5 +1,5 @@
-//! Tests the simulator's checks: each planted bug is found within a range of seeds, and runs
-//! without a planted bug are clean. `docs/development/planted-bugs.md` has the table.
+//! Tests the simulator's checks: each planted bug is found within a range of seeds.
+//! `docs/development/planted-bugs.md` has the table.
 
 use lote_simulations::{Sabotage, Scenario, SimulationOptions, run, run_with};
 use std::ops::RangeInclusive;
@@ -26,74 +26,6 @@ fn check(sabotage: Sabotage, seeds: RangeInclusive<u64>, expected: &[&str]) {
     };
     println!("{sabotage:?} found by seed {seed} of {}: {invariant}", scenario.name);
     assert!(expected.contains(&invariant), "{sabotage:?} violated {invariant} with seed {seed}");
-}
-
-fn check_clean(name: &str, seeds: u64) {
-    let scenario = scenario(name);
-    for seed in 1..=seeds {
-        let report = run(&scenario, seed);
-        assert!(report.is_clean(), "{report}");
-    }
-}
-
-#[test]
-fn storms_without_a_bug_are_clean() {
-    check_clean("storm", 40);
-}
-
-#[test]
-fn outages_without_a_bug_are_clean() {
-    check_clean("outages", 20);
-}
-
-#[test]
-fn half_open_sessions_without_a_bug_are_clean() {
-    check_clean("half-open", 20);
-}
-
-#[test]
-fn a_slow_log_without_a_bug_is_clean() {
-    check_clean("slow-log", 30);
-}
-
-#[test]
-fn tasks_that_wait_for_others_without_a_bug_are_clean() {
-    check_clean("dependencies", 2);
-}
-
-#[test]
-fn jobs_of_two_priorities_without_a_bug_are_clean() {
-    check_clean("priorities", 10);
-}
-
-#[test]
-fn tasks_on_several_nodes_without_a_bug_are_clean() {
-    check_clean("gangs", 20);
-}
-
-#[test]
-fn shutdowns_without_a_bug_are_clean() {
-    check_clean("shutdowns", 10);
-}
-
-#[test]
-fn people_who_share_machines_without_a_bug_are_clean() {
-    check_clean("machines", 10);
-}
-
-#[test]
-fn lending_and_unequal_parts_without_a_bug_are_clean() {
-    check_clean("lending", 10);
-}
-
-#[test]
-fn short_tasks_that_wait_on_machines_without_a_bug_are_clean() {
-    check_clean("successors", 2);
-}
-
-#[test]
-fn a_pool_that_is_scaled_by_a_formula_without_a_bug_is_clean() {
-    check_clean("sawtooth", 2);
 }
 
 /// Uses fewer hosts than the full scenario, and therefore a shorter time limit.
