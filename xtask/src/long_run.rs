@@ -83,7 +83,7 @@ fn run_part(steps: &mut Steps, part: &Part, binaries: &Path) {
                 run_files(steps, pytest, range);
             }
         }
-        PartTests::ReleasedFolders => released::open_data_folders(steps),
+        PartTests::ReleasedFolders => released::open_data_folders(steps, released::commits()),
         PartTests::ReleasedClients(commit) => {
             let tools = TestTools::all(steps, &[]);
             released::client_tests(steps, &tools, Some(commit), &[]);

@@ -315,10 +315,10 @@ pub fn compat_dir() -> PathBuf {
     std::env::var_os("LOTE_COMPAT").map_or_else(|| root().join("../shared/compat"), PathBuf::from)
 }
 
-/// Opens the folders that each release has written.
-pub fn open_data_folders(steps: &mut Steps) {
+/// Opens the folders that the releases with these commits have written.
+pub fn open_data_folders(steps: &mut Steps, commits: impl IntoIterator<Item = &'static str>) {
     let compat_dir = compat_dir();
-    for ReleasedBuild { commit, .. } in RELEASES {
+    for commit in commits {
         if !compat_dir.join(commit).exists() {
             let directory = compat_dir.display();
             steps.note(format!(

@@ -43,7 +43,12 @@ pub const SHORT_CLUSTER_TESTS: &[&str] = &[
 ];
 
 /// Parts of the names of the slow unit tests and simulations that CI adds to the short suite.
-pub const CI_UNIT_TESTS: &[&str] = &["even_seeds_are_clean", "seeds_1_to_4_finish_10_000_tasks"];
+pub const CI_UNIT_TESTS: &[&str] = &[
+    "even_seeds_are_clean",
+    "seeds_1_to_4_finish_10_000_tasks",
+    "nodes_start_anew_and_no_task_is_lost",
+    "scheduling::planner::tests::random::",
+];
 
 /// The tests of `tests/cluster` that CI adds, and that measure time or pin their tasks to cores.
 /// They run one at a time.
@@ -101,6 +106,8 @@ pub const LONG_UNIT_TESTS: &[&str] = &[
     "damage_is_harmless_or_refused_and_what_is_refused_can_be_recovered",
     "three_members_outlive_damage_and_older_copies",
     "odd_seeds_are_clean",
+    "further_seeds_are_clean",
+    "three_people_get_the_same_and_no_slot_stays_empty",
     "seeds_5_to_8_finish_10_000_tasks",
 ];
 
@@ -151,6 +158,7 @@ pub const LONG_CLIENT_TESTS: &[&str] = &[
     "test_mounts.py::test_a_task_waits_for_a_share_that_has_vanished",
     "test_clock.py",
     "test_clock_steps.py",
+    "test_disk_faults.py::test_a_full_disk_is_named_and_can_be_emptied",
     "test_disk_faults.py::test_a_redirected_runaway_log_is_cut",
     "test_service.py::test_a_lab_is_restored_from_a_backup_with_a_damaged_chunk",
     "test_closed_output.py::test_a_command_does_its_work_without_a_reader[upkeep]",
@@ -160,6 +168,7 @@ pub const LONG_CLIENT_TESTS: &[&str] = &[
     "test_join.py::test_a_removed_host_never_runs_what_runs_elsewhere",
     "test_leftovers.py::test_small_directories_are_packed_once_their_job_has_ended",
     "test_lost_coordinator.py::test_commands_continue_while_each_coordinator_in_turn_is_lost[stopped]",
+    "test_hooks_and_recovery.py::test_multi_node_jobs_leave_a_machine_that_has_lost_the_homes[further]",
     "test_hooks_and_recovery.py::test_a_command_waits_for_the_local_worker",
     "test_scheduling.py::test_a_preemptible_task_is_warned_and_runs_again",
     "test_storage.py::test_content_without_a_file_goes_and_what_is_met_again_stays",

@@ -74,7 +74,7 @@ pub fn run(steps: &mut Steps, suite: Suite, parts: &[String], extra_args: &[Stri
         Suite::Cluster => cluster::run_alone(steps, &[], extra_args),
         Suite::Lab => clients::real_lab(steps, extra_args),
         Suite::Released => {
-            released::open_data_folders(steps);
+            released::open_data_folders(steps, released::commits());
             let tools = TestTools::all(steps, extra_args);
             released::client_tests(steps, &tools, None, extra_args);
         }
@@ -92,7 +92,8 @@ fn rest_of_ci(steps: &mut Steps) {
     clients::rest_of_ci(steps);
     cluster::run_side_by_side(steps, selection::CI_CLUSTER_TESTS);
     cluster::run_alone(steps, selection::CI_CLUSTER_TESTS_ALONE, &[]);
-    released::open_data_folders(steps);
+    // The client tests have opened a small folder of every release.
+    released::open_data_folders(steps, released::commits().next_back());
     check_conformance(steps);
 }
 
