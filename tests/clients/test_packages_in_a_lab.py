@@ -115,7 +115,9 @@ def test_jobs_end_truthfully_when_systemd_stops_their_machine(lab):
     (check,) = lines_of("docs/guides/nfs.md", "stat -f")
     assert lab.root(f"anna '{check}'").endswith("nfs")
 
-    print(lab.root("lote doctor", "anna 'lote doctor'"))
+    # The emulated machine can be too slow to make all checks within the doctor's time limit.
+    for topics in ("folder", "gpu,network,mpi,people,limits,services"):
+        print(lab.root(f"lote doctor --only {topics}", f"anna 'lote doctor --only {topics}'"))
 
     lab.submit_jobs()
     lab.wait_for_run(1)
