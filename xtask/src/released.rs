@@ -388,6 +388,8 @@ pub fn client_tests(
             // Use a smaller file, because the current tests already transfer 5 GiB with the same
             // clients.
             .variable("LOTE_LARGE_FILE_MIB", "300")
+            // The tests would look for older binaries next to the unpacked tree.
+            .variable("LOTE_COMPAT", compat_dir())
             .plugin("harness.isolation")
             .plugin("harness.failures")
             .count_from_junit(folder.join("junit.xml"))
