@@ -105,6 +105,20 @@ def test_nothing_is_lost_when_the_session_is_over(farm, browser):
     page.context.close()
 
 
+def test_the_error_of_a_form_stays_on_the_screen(farm, browser):
+    page = sign_in(browser.new_context().new_page(), link(farm))
+    page.clock.install()
+    settled(page, "/new/job")
+    page.get_by_label("Command").fill("true")
+    page.context.clear_cookies()
+    create(page)
+    playwright.expect(page.locator("#said")).to_contain_text("You were signed out")
+
+    page.clock.fast_forward(60_000)
+    assert "You were signed out" in page.inner_text("#said")
+    page.context.close()
+
+
 def test_without_javascript(farm, browser):
     context = browser.new_context(java_script_enabled=False)
     page = sign_in(context.new_page(), link(farm))

@@ -9,9 +9,15 @@ import { uploadPackage } from "./upload.js";
 let unsaid;
 const say = (text) => {
   clearTimeout(unsaid);
-  document.getElementById("said").textContent = text;
+  const message = document.getElementById("said");
+  message.textContent = text;
+
   // A message of several lines stays on the screen, so that the user can copy it.
-  if (text !== "…" && !text.includes("\n")) unsaid = setTimeout(say, 10_000, "");
+  if (text === "…" || text.includes("\n")) return;
+  unsaid = setTimeout(() => {
+    // A form may have shown its own message in the meantime.
+    if (message.textContent === text) message.textContent = "";
+  }, 10_000);
 };
 
 // -- what a part of a page needs once it is there ---------------------------------------------------------------------
