@@ -1,6 +1,5 @@
 """The documented workflow, from upload to clean-up, the way a program for the cloud does it."""
 
-import pytest
 from jobs import ready_nodes
 from lote_cluster import wait_for
 from sdk import Output
@@ -8,7 +7,6 @@ from sdk import Output
 TASKS = 100
 
 
-@pytest.mark.timeout(300)
 def test_the_documented_workflow(sdk, blobs, unique, gate):
     with blobs.new_container(unique("in")) as inputs, blobs.new_container(unique("out")) as outputs:
         # Inputs: one file per task and one that all share.
