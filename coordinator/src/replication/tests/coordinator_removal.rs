@@ -1,7 +1,7 @@
 //! Tests of removing coordinators, with the real state machine over libp2p. Members stop talking to
 //! a removed coordinator.
 
-use super::members::{Node, introduce, leader, until, voters, voting};
+use super::members::{Node, leader, same_state, until, voters, voting};
 use crate::members::{CoordinatorRoster, propose_removal};
 use crate::replication::MemberId;
 use lote_core::state::{
@@ -36,7 +36,9 @@ async fn cluster(count: u64) -> Vec<Node> {
     // Clear the test's list of desired members, which disables the membership tasks that followed
     // it.
     desired.lock().clear();
-    introduce(&nodes.iter().collect::<Vec<_>>());
+    // A member that lags would block the coordinators that it does not know yet, and forget their
+    // addresses.
+    same_state(&nodes.iter().collect::<Vec<_>>()).await;
     for node in &nodes {
         let engine = node.engine.clone();
         let network = node.network.clone();
@@ -47,11 +49,7 @@ async fn cluster(count: u64) -> Vec<Node> {
                     let peers = cluster.coordinators().map(|member| member.peer.parse().unwrap());
                     peers.map(|peer| (peer, PeerRole::Coordinator)).collect()
                 });
-                // A lagging member has no coordinators in its state yet; keep its allowed peers
-                // until it does.
-                if allowed.len() > known.len() && known.is_empty()
-                    || !known.is_empty() && allowed != known
-                {
+                if allowed != known {
                     network.set_allowed(allowed.clone());
                     known = allowed;
                 }
