@@ -70,6 +70,8 @@ impl ClusterVersion {
     /// Nodes can have an operating system of their own.
     /// A remote's worker is not forgotten at its end time, so that its results can be delivered.
     pub const V14: ClusterVersion = ClusterVersion(14);
+    /// Adds: stored jobs, whose inputs and results are named files in the cluster's storage.
+    pub const V15: ClusterVersion = ClusterVersion(15);
     /// The version of the simulated [next build](play_next_build). Tests recognise it by its
     /// behaviour: ETags go up by two, and it has one extra command.
     #[cfg(debug_assertions)]
@@ -85,7 +87,7 @@ impl fmt::Display for ClusterVersion {
 /// The oldest version that this build supports.
 pub const OLDEST: ClusterVersion = ClusterVersion::V8;
 /// The newest version that this build supports.
-pub const NEWEST: ClusterVersion = ClusterVersion::V14;
+pub const NEWEST: ClusterVersion = ClusterVersion::V15;
 
 static IS_NEXT_BUILD: AtomicBool = AtomicBool::new(false);
 
