@@ -48,7 +48,7 @@ pub mod reply;
 mod spec_rows;
 mod stored_message;
 mod tasks;
-#[cfg(any(test, feature = "testing"))]
+#[doc(hidden)]
 pub mod testing;
 mod versions;
 mod write_batch;
