@@ -12,9 +12,9 @@ import time
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
+from harness.signed_in import Person
 from harness.unix_users import new_user_id
 from lote_cluster import Cluster, binary, wait_for
-from test_rights import Person
 
 ROUNDS = 9
 

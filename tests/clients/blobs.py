@@ -5,11 +5,12 @@ from __future__ import annotations
 import datetime
 from contextlib import contextmanager
 
+from azure.core.exceptions import HttpResponseError
 from azure.storage.blob import (
+    BlobSasPermissions,
     BlobServiceClient,
     ContainerClient,
     ContainerSasPermissions,
-    BlobSasPermissions,
     generate_blob_sas,
     generate_container_sas,
 )
@@ -76,3 +77,20 @@ class Container:
 
 def in_an_hour() -> datetime.datetime:
     return datetime.datetime.now(datetime.timezone.utc) + datetime.timedelta(hours=1)
+
+
+def refused(status, code):
+    """The package's exception, checked for status and code."""
+
+    class Check:
+        def __enter__(self):
+            return self
+
+        def __exit__(self, kind, error, _):
+            assert error is not None, f"expected {status} {code}, but the call succeeded"
+            if not isinstance(error, HttpResponseError):
+                return False
+            assert (error.status_code, error.error_code) == (status, code), error
+            return True
+
+    return Check()

@@ -5,8 +5,11 @@ from __future__ import annotations
 import os
 import shutil
 import subprocess
+import tempfile
 from pathlib import Path
 
+import pytest
+from harness.unix_users import new_user_id
 from lote_cluster import binary, wait_for
 
 
@@ -59,3 +62,13 @@ class Machine:
         self.holder.kill()
         self.holder.communicate()
         shutil.rmtree(self.folder)
+
+
+@pytest.fixture
+def machine(monkeypatch):
+    users = {name: new_user_id() for name in ("ann", "bob")}
+    # pytest's own folders are closed to others.
+    machine = Machine(Path(tempfile.mkdtemp(prefix="lote-machine-")), users)
+    monkeypatch.setenv("LOTE_BIN", str(machine.lote))
+    yield machine
+    machine.end()

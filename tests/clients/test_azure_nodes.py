@@ -15,11 +15,11 @@ from pathlib import Path
 import pytest
 from blobs import Blobs
 from harness.promises import RIGHTS_ARE_KEPT, promise
+from harness.signed_in import Person
 from harness.unix_users import new_user_id
 from jobs import shell
 from lote_cluster import binary, wait_for
 from raw import RawBatch
-from test_rights import Person
 
 pytestmark = pytest.mark.once
 

@@ -1,6 +1,5 @@
 """`lote backup`, `lote restore`, `lote recover` and `lote inspect`, as somebody types them."""
 
-import json
 import os
 import subprocess
 import threading
@@ -8,29 +7,13 @@ import threading
 import pytest
 
 from blobs import Blobs
+from harness.commands import run, said_as_json
+from harness.one_job import POOL, task
 from harness.promises import NOTHING_IS_LOST, promise
 from lote_cluster import Cluster, binary, wait_for
 from raw import RawBatch
-from test_up import run
 
 pytestmark = pytest.mark.once
-
-POOL = {
-    "id": "p",
-    "vmSize": "standard_d2s_v3",
-    "targetDedicatedNodes": 1,
-    "taskSlotsPerNode": 2,
-    "virtualMachineConfiguration": {
-        "imageReference": {"publisher": "canonical", "offer": "0001-com-ubuntu-server-jammy", "sku": "22_04-lts"},
-        "nodeAgentSKUId": "batch.node.ubuntu 22.04",
-    },
-}
-
-
-def said_as_json(*arguments):
-    code, said = run(*arguments, "--output", "json", timeout=120)
-    assert code == 0, said
-    return json.loads(said)
 
 
 @pytest.fixture
@@ -42,10 +25,6 @@ def own(request):
         yield cluster
     finally:
         cluster.remove()
-
-
-def task(batch, name, command, **more):
-    batch.send("POST", "/jobs/j/tasks", body={"id": name, "commandLine": command, **more}).expect(201)
 
 
 def test_backup_under_load_and_restore(own, tmp_path):

@@ -24,7 +24,7 @@ from azure.storage.blob import (
     generate_container_sas,
 )
 
-from blobs import in_an_hour
+from blobs import in_an_hour, refused
 from harness.promises import RIGHTS_ARE_KEPT, promise
 
 pytestmark = pytest.mark.once
@@ -35,23 +35,6 @@ ODD_NAMES = [
     "with space", "ünï©ode/日本.txt", "%41", "a&b=c+d", "q?x=1", "frag#ment", "[brackets]", "a'b\"c", "semi;colon,comma",
     "dir//double", "trailing/", "..dots", "~tilde", "x" * 1000, "percent%20", "100%",
 ]  # fmt: skip
-
-
-def refused(status, code):
-    """The package's exception, checked for status and code."""
-
-    class Check:
-        def __enter__(self):
-            return self
-
-        def __exit__(self, kind, error, _):
-            assert error is not None, f"expected {status} {code}, but the call succeeded"
-            if not isinstance(error, HttpResponseError):
-                return False
-            assert (error.status_code, error.error_code) == (status, code), error
-            return True
-
-    return Check()
 
 
 # -- containers -----------------------------------------------------------------------------------------------------

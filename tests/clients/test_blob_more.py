@@ -18,9 +18,8 @@ from azure.storage.blob import (
     generate_container_sas,
 )
 
-from blobs import Blobs, in_an_hour
+from blobs import Blobs, in_an_hour, refused
 from harness.promises import RIGHTS_ARE_KEPT, promise
-from test_blob import refused
 
 pytestmark = pytest.mark.once
 

@@ -10,6 +10,7 @@ import subprocess
 import uuid
 
 import pytest
+from harness.separate_workers import pool_on, problems
 from lote_cluster import binary, free_ports, wait_for
 from manual import lines_of
 
@@ -22,15 +23,6 @@ def lote(members, monkeypatch):
     monkeypatch.setenv("LOTE_DATA_DIR", str(members.data("c1")))
     members.found(**{name: f"127.0.0.1:{port}" for name, port in free_ports().items()})
     return members.ok
-
-
-def pool_on(members, *workers: str) -> None:
-    wait_for("the workers", lambda: all(members.members().get(name, {}).get("state") for name in workers))
-    members.ok("pool", "create", "main", "--nodes", str(len(workers)), "--size", "standard_d4s_v3", "--wait")
-
-
-def problems(members) -> str:
-    return members.run("status", "--check")[1]
 
 
 @pytest.mark.skipif(os.geteuid() != 0, reason="hides a folder by a mount")

@@ -7,8 +7,8 @@ import json
 import pytest
 from harness.moved_clock import DAY, HOUR, MovedClock
 from harness.promises import NOTHING_IS_LOST, promise
+from harness.separate_workers import pool_on, problems
 from lote_cluster import free_ports, wait_for
-from test_broken_machines import pool_on, problems
 
 pytestmark = [pytest.mark.once, pytest.mark.timeout(400)]
 

@@ -12,8 +12,8 @@ import zipfile
 from contextlib import contextmanager
 
 import pytest
+from harness.workstation import new_desk
 from lote_cluster import Cluster, binary, wait_for
-from test_personal_queue import new_desk
 
 pytestmark = pytest.mark.once
 

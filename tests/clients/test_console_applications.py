@@ -8,10 +8,10 @@ from pathlib import Path
 
 import pytest
 from browsing import expect, faults, link, press, settled
+from harness.console_forms import create, farm, job_of, written
 from harness.promises import RIGHTS_ARE_KEPT, promise
-from test_console_forms import create, farm, job_of, written
-from test_console_inputs import link as link_of_user
-from test_showing_and_changing_jobs import lab, people
+from harness.signed_in import link as link_of_user
+from harness.small_lab import lab, people
 
 __all__ = ["farm", "lab", "people"]
 pytestmark = [pytest.mark.once, pytest.mark.skipif(not shutil.which("chromium"), reason="there is no Chromium")]

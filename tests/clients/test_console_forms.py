@@ -9,42 +9,13 @@ import subprocess
 
 import pytest
 from browsing import faults, link, press, settled, sign_in
+from harness.console_forms import create, farm, job_of, written
 from jobs import ready_nodes
-from lote_cluster import Cluster, binary, wait_for
-from sdk import load as load_sdk
+from lote_cluster import binary, wait_for
 
 playwright = pytest.importorskip("playwright.sync_api")
+__all__ = ["farm"]
 pytestmark = [pytest.mark.once, pytest.mark.skipif(not shutil.which("chromium"), reason="there is no Chromium")]
-
-
-@pytest.fixture(scope="module")
-def farm():
-    """A cluster with a pool."""
-    cluster = Cluster("forms", workers=1)
-    try:
-        cluster.start()
-        sdk = load_sdk(cluster.endpoints)
-        sdk.create_pool(sdk.pool("farm", nodes=1, slots=4))
-        ready_nodes(sdk, "farm", 1)
-        cluster.sdk = sdk
-        yield cluster
-    finally:
-        cluster.remove()
-
-
-def create(page) -> None:
-    page.get_by_role("button", name="Create", exact=True).click()
-
-
-def job_of(page) -> str:
-    """The job whose page comes next."""
-    page.wait_for_url(re.compile("/lote/ui/jobs/"))
-    return page.url.rsplit("/", 1)[1].split("?")[0]
-
-
-def written(farm, job: str, task: str) -> str:
-    wait_for(f"the end of {job}", lambda: farm.sdk.get_job(job).state == "completed", 30)
-    return farm.lote("job", "cat", job, task)
 
 
 def test_a_job_and_the_same_with_changes(farm, visit):

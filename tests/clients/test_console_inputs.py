@@ -2,16 +2,15 @@
 
 from __future__ import annotations
 
-import json
 import shutil
 
 import pytest
 from browsing import expect, faults, settled
+from harness.console_layout import CUT_OFF
 from harness.promises import RIGHTS_ARE_KEPT, promise
+from harness.signed_in import Person, link, submit
 from harness.unix_users import new_user_id
 from lote_cluster import Cluster, wait_for
-from test_console_layout import CUT_OFF
-from test_rights import Person
 
 pytest.importorskip("playwright.sync_api")
 pytestmark = [pytest.mark.once, pytest.mark.skipif(not shutil.which("chromium"), reason="there is no Chromium")]
@@ -26,15 +25,6 @@ def people(tmp_path_factory):
         yield [Person(cluster, tmp_path_factory.mktemp("home"), name, new_user_id()) for name in ("anna", "ben")]
     finally:
         cluster.remove()
-
-
-def link(person: Person) -> str:
-    return json.loads(person("console", "--print", "--output", "json")[1])["link"]
-
-
-def submit(person: Person, job: str, *arguments: str, code: int = 0) -> None:
-    done = person("job", "submit", "--pool", "p", "--id", job, *arguments)
-    assert done[0] == code, done
 
 
 def test_only_readers_of_a_job_see_its_inputs(people, gate, visit):

@@ -9,11 +9,11 @@ import shutil
 import browsing
 import pytest
 from browsing import expect, faults, press, settled
+from harness.console_layout import CUT_OFF
 from harness.promises import RIGHTS_ARE_KEPT, promise
-from test_console_inputs import link
-from test_console_layout import CUT_OFF
-from test_run_as_submitter import ann, cluster, folder, lote
-from test_showing_and_changing_jobs import AZURE, lab, people
+from harness.signed_in import link
+from harness.small_lab import AZURE, lab, people
+from harness.submitter import ann, cluster, folder, lote
 
 __all__ = ["ann", "cluster", "folder", "lab", "people"]
 pytestmark = [pytest.mark.once, pytest.mark.skipif(not shutil.which("chromium"), reason="there is no Chromium")]

@@ -4,11 +4,11 @@ from __future__ import annotations
 
 import re
 import shutil
-from pathlib import Path
 from urllib.parse import parse_qsl, urlsplit
 
 import pytest
 from browsing import link, press, settled, submit
+from harness.console_layout import CUT_OFF, FAINT
 from harness.gates import Gate
 from jobs import ready_nodes
 from lote_cluster import Cluster, wait_for
@@ -20,9 +20,6 @@ pytestmark = [pytest.mark.once, pytest.mark.skipif(not shutil.which("chromium"),
 #: A phone, a laptop at 200 %, and a tablet.
 WIDTHS = (390, 640, 820)
 NO_PAGES = re.compile("/lote/ui/(file|node-file|blob|zip|map|assets|help|out)")
-CUT_OFF = """[...document.querySelectorAll('table:not(.data)')]
-    .filter((table) => table.scrollWidth > table.clientWidth + 1).map((table) => table.innerText.slice(0, 60))"""
-FAINT = Path(__file__).with_name("faint.js").read_text()
 
 
 @pytest.fixture(scope="module")

@@ -9,11 +9,11 @@ from datetime import datetime, timedelta
 
 import pytest
 from browsing import expect, faults, link, settled, sign_in
+from harness.console_layout import FAINT
 from harness.promises import RIGHTS_ARE_KEPT, promise
+from harness.signed_in import Person
 from harness.unix_users import new_user_id
 from lote_cluster import wait_for
-from test_console_layout import FAINT
-from test_rights import Person
 from typed import typed
 
 pytest.importorskip("playwright.sync_api")

@@ -10,11 +10,11 @@ import shutil
 
 import pytest
 from browsing import expect, faults, link, settled, sign_in
+from harness.signed_in import Person
 from harness.unix_users import new_user_id
 from lote_cluster import wait_for
 from member_processes import voters
 from raw import RawBatch
-from test_rights import Person
 
 pytest.importorskip("playwright.sync_api")
 pytestmark = [pytest.mark.once, pytest.mark.skipif(not shutil.which("chromium"), reason="there is no Chromium")]

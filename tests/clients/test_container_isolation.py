@@ -10,10 +10,10 @@ from pathlib import Path
 import pytest
 import runtimes
 from harness.promises import RIGHTS_ARE_KEPT, promise
+from harness.signed_in import Person
 from harness.unix_users import new_user_id
 from lote_cluster import Cluster, wait_for
 from raw import RawBatch
-from test_rights import Person
 
 pytestmark = [pytest.mark.once, pytest.mark.skipif(os.geteuid() != 0, reason="it mounts folders")]
 

@@ -10,24 +10,16 @@ import time
 import zipfile
 
 import pytest
+from harness.one_job import with_a_job
 from harness.promises import NOTHING_IS_LOST, promise
+from harness.signed_in import Person
 from harness.unix_users import new_user_id
-from jobs import Job, ready_nodes, shell
+from jobs import shell
 from lote_cluster import binary, processes_naming, wait_for
 from raw import RawBatch
 from sdk import Output
-from sdk import load as load_sdk
-from test_rights import Person
 
 pytestmark = pytest.mark.once
-
-
-def with_a_job(cluster) -> Job:
-    sdk = load_sdk(cluster.endpoints)
-    sdk.create_pool(sdk.pool("p", nodes=1, slots=2))
-    ready_nodes(sdk, "p", 1)
-    sdk.create_job(sdk.job("j", "p"))
-    return Job(sdk, "j")
 
 
 def test_nothing_is_acknowledged_into_a_deleted_folder(own_cluster):

@@ -8,11 +8,11 @@ import os
 from pathlib import Path
 
 import pytest
+from harness.releases import release
 from lote import LoteError
 from lote._command import Command
 from lote._messages import Note, read_messages
 from lote_cluster import binary
-from test_submission_integrity import release
 from typed import typed
 
 pytestmark = pytest.mark.once

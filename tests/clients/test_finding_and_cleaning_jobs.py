@@ -18,10 +18,10 @@ import termios
 import pytest
 from browsing import expect, settled
 from harness.promises import NOTHING_IS_LOST, RIGHTS_ARE_KEPT, promise
+from harness.signed_in import link
+from harness.small_lab import User, lab
 from harness.unix_users import new_user_id
 from lote_cluster import binary, wait_for
-from test_console_inputs import link
-from test_showing_and_changing_jobs import User, lab
 
 __all__ = ["lab"]
 pytestmark = pytest.mark.once

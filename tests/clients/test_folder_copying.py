@@ -7,8 +7,8 @@ import re
 import signal
 
 import pytest
+from harness.separate_workers import Project
 from lote_cluster import wait_for
-from test_folder_visibility import Project
 
 pytestmark = [pytest.mark.once, pytest.mark.skipif(os.geteuid() != 0, reason="hides a folder by a mount")]
 

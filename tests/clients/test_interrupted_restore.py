@@ -6,9 +6,9 @@ import os
 import subprocess
 
 import pytest
+from harness.commands import run
+from harness.one_job import job  # noqa: F401
 from lote_cluster import binary, wait_for
-from test_task_privileges import job  # noqa: F401
-from test_up import run
 
 pytestmark = [pytest.mark.once, pytest.mark.skipif(os.geteuid() != 0, reason="only root can run tasks as others")]
 

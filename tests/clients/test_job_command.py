@@ -1,23 +1,18 @@
 """`lote job submit` and `lote job wait`, as somebody types them."""
 
-import contextlib
-import fcntl
 import json
-import os
-import pty
 import re
-import struct
 import subprocess
-import termios
 
 import pytest
 
+from harness.commands import run
 from harness.gates import Gate
+from harness.one_job import POOL
 from harness.promises import NOTHING_IS_LOST, promise
+from harness.terminals import in_terminal
 from lote_cluster import Cluster, binary, wait_for
 from raw import RawBatch
-from test_backup import POOL
-from test_up import run
 
 pytestmark = pytest.mark.once
 
@@ -202,22 +197,6 @@ def test_all_of_it_by_the_command(own, gate, second_gate):
     assert "of 900 nodes; no worker has room for another one yet" in waiting.stderr.readline()
     said("pool", "delete", "large")
     assert "PoolNotFound" in waiting.stderr.read() and waiting.wait(30) != 0
-
-
-def in_terminal(command: list[str], lines: int, columns: int) -> list[str]:
-    """What a command prints to a terminal of that size."""
-    ours, theirs = pty.openpty()
-    fcntl.ioctl(theirs, termios.TIOCSWINSZ, struct.pack("HHHH", lines, columns, 0, 0))
-    with open(ours, "rb", buffering=0) as printed:
-        process = subprocess.Popen(command, stdin=subprocess.DEVNULL, stdout=theirs, stderr=subprocess.DEVNULL)
-        os.close(theirs)
-        text = b""
-        # A terminal without programs is an error and not an end.
-        with contextlib.suppress(OSError):
-            while piece := printed.read(4096):
-                text += piece
-    assert process.wait(30) == 0, text
-    return text.decode().splitlines()
 
 
 def test_several_jobs_at_a_time(own, gate):

@@ -5,9 +5,10 @@ import os
 import pytest
 
 from blobs import Blobs
+from harness.commands import said_as_json
+from harness.one_job import POOL, task
 from lote_cluster import Cluster, wait_for
 from raw import RawBatch
-from test_backup import POOL, said_as_json, task
 
 pytestmark = pytest.mark.once
 

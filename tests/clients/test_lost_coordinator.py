@@ -12,11 +12,11 @@ from types import SimpleNamespace
 
 import pytest
 from harness.promises import NOTHING_IS_LOST, promise
+from harness.signed_in import Person
+from harness.terminals import Terminal
 from harness.unix_users import new_user_id
 from lote_cluster import binary, free_ports, wait_for
 from member_processes import Members, voters
-from test_rights import Person
-from test_shell_and_forward import Terminal
 
 pytestmark = pytest.mark.once
 NAMES = ("c1", "c2", "c3")

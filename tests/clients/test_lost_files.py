@@ -10,9 +10,9 @@ from pathlib import Path
 
 import pytest
 from blobs import Blobs
+from harness.commands import run
 from harness.promises import NOTHING_IS_LOST, promise
 from lote_cluster import Cluster, wait_for
-from test_up import run
 
 pytestmark = pytest.mark.once
 

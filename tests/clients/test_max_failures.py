@@ -5,8 +5,8 @@ from __future__ import annotations
 import json
 
 import pytest
+from harness.releases import release
 from lote_cluster import Cluster, wait_for
-from test_submission_integrity import release
 from typed import typed
 
 pytestmark = pytest.mark.once

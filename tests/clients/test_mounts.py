@@ -3,17 +3,15 @@
 from __future__ import annotations
 
 import os
-import shutil
 import subprocess
-from contextlib import contextmanager
 
 import pytest
 import sdk as sdk_module
 from azure.batch import models
 from blobs import Blobs
+from harness.mounts import mounted_by_rclone, node_in_state
 from jobs import Job, ready_nodes
 from lote_cluster import wait_for
-from manual import lines_of
 from system_images import busybox, podman_of
 
 pytestmark = [pytest.mark.once, pytest.mark.skipif(os.getuid() != 0, reason="only root mounts")]
@@ -47,10 +45,6 @@ def test_a_share_of_the_machine_is_there(sdk, share, unique, make_job):
     sdk.delete_pool(id)
     wait_for("the end of the pool", lambda: sdk.is_gone(lambda: sdk.get_pool(id)))
     assert (share / "brick.txt").read_text() == "red", "what is shared is not the node's to remove"
-
-
-def node_in_state(sdk, pool: str, state: str):
-    return wait_for(state, lambda: next((node for node in sdk.list_nodes(pool) if node.state == state), None))
 
 
 @pytest.mark.parametrize(
@@ -88,28 +82,6 @@ def test_a_task_waits_for_a_share_that_has_vanished(own_cluster, share):
 
     job.succeeded(job.completed(task, timeout=60))
     assert (share / "result").read_text() == "done\n"
-
-
-@contextmanager
-def mounted_by_rclone(container, place):
-    """Mounts the container with the command of the manual, and yields the pool's setting for it."""
-    if not (shutil.which("rclone") and shutil.which("fusermount3") and os.path.exists("/dev/fuse")):
-        pytest.skip("needs rclone and FUSE")
-
-    place.mkdir()
-    (line,) = lines_of("docs/guides/node-systems.md", "rclone mount")
-    line = line.replace("ACCOUNT", "lote").replace("CONTAINER", container.name).replace("/srv/data", str(place))
-    environment = {"PATH": os.environ["PATH"], "RCLONE_CONFIG": "", "RCLONE_AZUREBLOB_SAS_URL": container.url("rwdlc")}
-    with subprocess.Popen(line.split(), env=environment) as rclone:
-        try:
-            wait_for("the mount", place.is_mount)
-            settings = models.AzureBlobFileSystemConfiguration(
-                account_name="lote", container_name=container.name, sas_key="unused", relative_mount_path="data"
-            )
-            yield [models.MountConfiguration(azure_blob_file_system_configuration=settings)]
-        finally:
-            subprocess.run(["umount", "--lazy", place], check=False)
-            rclone.kill()
 
 
 @pytest.mark.parametrize("users", ["machine", "own"])

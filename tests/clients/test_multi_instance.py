@@ -7,9 +7,9 @@ All nodes are on this machine and have its address; what needs machines of their
 import pytest
 
 from conftest import new_id
+from harness.commands import run
 from jobs import failure_of, ready_nodes, shell
 from lote_cluster import wait_for
-from test_up import run
 
 
 @pytest.fixture(scope="module")

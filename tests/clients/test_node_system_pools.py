@@ -10,12 +10,12 @@ import subprocess
 import pytest
 import sdk as sdk_module
 from blobs import Blobs
+from harness.mounts import mounted_by_rclone, node_in_state
 from jobs import Job, ready_nodes, shell
 from lote_cluster import Endpoints, binary, wait_for
 from manual import lines_of
 from sdk import Output
 from system_images import Podman, busybox, debian, podman_of
-from test_mounts import mounted_by_rclone, node_in_state
 
 pytestmark = [pytest.mark.once, pytest.mark.skipif(os.geteuid() != 0, reason="runs workers as root and as a new user")]
 

@@ -6,9 +6,9 @@ import os
 import re
 
 import pytest
+from harness.personal_queue import ann, in_terminal, queue, show, start
+from harness.workstation import QUEUE, new_desk
 from lote_cluster import wait_for
-from test_personal_queue import ann, in_terminal, new_desk, queue, show, start
-from test_workstation import QUEUE
 
 __all__ = ["ann", "queue"]
 pytestmark = [pytest.mark.once, pytest.mark.skipif(os.geteuid() != 0, reason="makes a machine out of namespaces")]

@@ -6,11 +6,11 @@ import sys
 from pathlib import Path
 
 import pytest
+from harness.one_job import with_a_job
 from jobs import failure_of, shell
 from lote_cluster import wait_for
 from old_kernel import OPENAT2, PIDFD_OPEN
 from sdk import Output
-from test_disk_faults import with_a_job
 
 pytestmark = pytest.mark.once
 

@@ -13,9 +13,11 @@ from pathlib import Path
 import own_systemd
 import pytest
 import runtimes
+from harness.installation import only, packages
 from lote_cluster import processes_naming, wait_for
 from manual import lab_set_up, lines_of
 
+__all__ = ["packages"]
 pytestmark = [pytest.mark.once, pytest.mark.timeout(420)]
 
 RIGHT = "every count equals the local computation"
@@ -39,14 +41,6 @@ def run(*command: object, timeout: int = 100, **options) -> str:
 
 
 @pytest.fixture(scope="module")
-def packages() -> Path:
-    folder = os.environ.get("LOTE_PACKAGES")
-    if not folder:
-        pytest.skip("no packages were made for this selection of tests")
-    return Path(folder)
-
-
-@pytest.fixture(scope="module")
 def debian(tmp_path_factory) -> Path:
     """A fresh Debian as small as it gets, as an archive."""
     if os.geteuid() != 0 or not shutil.which("mmdebstrap"):
@@ -55,11 +49,6 @@ def debian(tmp_path_factory) -> Path:
     included = "--include=passwd,systemd,libpam-systemd"
     run("mmdebstrap", "--quiet", "--variant=essential", included, "bookworm", archive, timeout=300)
     return archive
-
-
-def only(packages: Path, pattern: str) -> Path:
-    (found,) = packages.glob(pattern)
-    return found
 
 
 def test_the_archive(packages, tmp_path):

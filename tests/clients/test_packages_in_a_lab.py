@@ -10,9 +10,8 @@ from contextlib import closing
 
 import guest
 import pytest
+from harness.installation import join_line, only, packages  # noqa: F401
 from manual import lines_of
-from test_packages import only, packages  # noqa: F401
-from test_service import join_line
 
 pytestmark = [pytest.mark.once, pytest.mark.timeout(1500)]
 

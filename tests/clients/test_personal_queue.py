@@ -6,54 +6,19 @@ import json
 import os
 import re
 import shlex
-import tempfile
 from collections import Counter
-from contextlib import contextmanager
 from pathlib import Path
 
 import pytest
+from harness.personal_queue import ann, in_terminal, queue, show, start
+from harness.workstation import QUEUE, new_desk
 from lote_cluster import wait_for
 from manual import lines_of
-from test_workstation import QUEUE, Desk
 
+__all__ = ["ann", "queue"]
 pytestmark = [pytest.mark.once, pytest.mark.skipif(os.geteuid() != 0, reason="makes a machine out of namespaces")]
 
 SSHD = "/usr/sbin/sshd"
-
-
-@contextmanager
-def new_desk():
-    with tempfile.TemporaryDirectory(prefix="lote-desk-") as home:
-        desk = Desk(Path(home))
-        with desk.init:
-            yield desk
-
-
-@pytest.fixture(scope="module")
-def queue():
-    """A running queue with two GPUs."""
-    with new_desk() as desk:
-        desk("lote up --detach --gpus 2; lote run true")
-        yield desk
-
-
-@pytest.fixture
-def ann(queue):
-    yield queue
-    queue("lote job cancel --all")
-
-
-def in_terminal(ann: Desk, line: str) -> str:
-    return ann(f"script -qec {shlex.quote(f'stty cols 200; {line}')} /dev/null")
-
-
-def show(ann: Desk, job: str) -> dict:
-    return json.loads(ann(f"lote job show {job} --output json"))
-
-
-def start(ann: Desk, job: str, options: str, command: str) -> None:
-    ann(f"lote submit --id {job} {options} {command}")
-    wait_for(f"{job} to run", lambda: show(ann, job)["withRetries"]["standing"] == "running")
 
 
 def test_the_size_is_remembered_and_the_queue_is_found_after_a_rename():

@@ -5,10 +5,10 @@ import time
 import pytest
 
 import sdk as sdk_module
+from harness.one_job import POOL
 from jobs import Job, ready_nodes, shell
 from lote_cluster import Cluster, wait_for
 from raw import RawBatch
-from test_backup import POOL
 
 pytestmark = pytest.mark.once
 

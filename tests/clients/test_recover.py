@@ -9,12 +9,12 @@ import subprocess
 import pytest
 
 import sdk as sdk_module
+from harness.commands import run
 from harness.promises import NOTHING_IS_LOST, promise
-from jobs import Job, ready_nodes
 from harness.unix_users import new_user_id
+from jobs import Job, ready_nodes
 from lote_cluster import Cluster, binary, wait_for
 from manual import lines_of
-from test_up import run
 
 pytestmark = pytest.mark.once
 

@@ -7,11 +7,11 @@ import json
 import re
 
 import pytest
+from harness.installation import join_line
 from harness.promises import NOTHING_RUNS_TWICE, promise
 from lote_cluster import wait_for
 from manual import lines_of
 from systemd_lab import Machine, systemd_lab  # noqa: F401
-from test_service import join_line
 
 pytestmark = [pytest.mark.once, pytest.mark.timeout(1500)]
 

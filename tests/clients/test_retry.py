@@ -10,11 +10,11 @@ from pathlib import Path
 
 import pytest
 from browsing import link, settled
+from harness.signed_in import Person
 from harness.unix_users import new_user_id
 from lote_cluster import Cluster, wait_for
 from raw import RawBatch
 from slurm_commands import Slurm
-from test_rights import Person
 from typed import typed
 
 pytestmark = pytest.mark.once

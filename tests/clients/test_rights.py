@@ -2,62 +2,19 @@
 
 from __future__ import annotations
 
-import base64
-import http.client
 import json
-import os
-import subprocess
 import urllib.error
 import urllib.request
 import zipfile
-from pathlib import Path
 
 import pytest
 from harness.promises import RIGHTS_ARE_KEPT, promise
+from harness.signed_in import Person, job, visit
 from harness.unix_users import new_user_id
-from lote_cluster import Cluster, binary, wait_for
-from raw import Answer, RawBatch
+from lote_cluster import Cluster, wait_for
+from raw import RawBatch
 
 pytestmark = pytest.mark.once
-
-
-class Person:
-    """A user of the machines, known by a login that the operator has made."""
-
-    def __init__(self, cluster, folder: Path, name: str, user: int):
-        self.raw, self.folder = RawBatch(cluster.endpoints), folder / name
-        self.user = user
-        (self.folder / "config").mkdir(parents=True)
-        made = self.raw.send("POST", "/lote/logins", body={"person": name, "user": user, "seconds": 3600}).expect(200)
-        self.token = made.json()["token"]
-        self.storage = RawBatch(cluster.endpoints)
-        self.storage.address = self.storage.address._replace(netloc=cluster.endpoints.blob_url.split("/")[2])
-        login = "lote-login." + base64.urlsafe_b64encode(made.body).decode().rstrip("=")
-        code, _, complaint = self("login", given=login)
-        assert code == 0, complaint
-
-    def __call__(self, *arguments: str, given: str = "") -> tuple[int, str, str]:
-        at = {"HOME": str(self.folder), "XDG_CONFIG_HOME": str(self.folder / "config")}
-        command = [str(binary()), *arguments]
-        done = subprocess.run(
-            command,
-            cwd=self.folder,
-            env=os.environ | at,
-            input=given,
-            capture_output=True,
-            text=True,
-            timeout=120,
-            check=False,
-        )
-        return done.returncode, done.stdout, done.stderr
-
-    def send(self, method: str, path: str, body=None) -> Answer:
-        return self.raw.send(method, path, body=body, headers={"Authorization": f"Bearer {self.token}"}, sign=False)
-
-    def store(self, method: str, path: str, content: bytes | None = None, **headers: str) -> Answer:
-        sent = {"Authorization": f"Bearer {self.token}", "x-ms-version": "2025-01-05", **headers}
-        sent["Content-Length"] = str(len(content or b""))
-        return self.storage.send_bytes(method, f"/{self.raw.account}{path}", content, sent)
 
 
 @pytest.fixture(scope="module")
@@ -75,13 +32,6 @@ def with_a_pool():
 def shared(with_a_pool, tmp_path):
     """A cluster with a pool, and two people who are new to it."""
     return with_a_pool, *(Person(with_a_pool, tmp_path, name, new_user_id()) for name in ("anna", "ben"))
-
-
-def job(person, name: str, **members) -> None:
-    made = {"id": name, "poolInfo": {"poolId": "p"}, "commonEnvironmentSettings": [{"name": "KEY", "value": "secret"}]}
-    person.send("POST", "/jobs", {**made, **members}).expect(201)
-    person.send("POST", f"/jobs/{name}/tasks", {"id": "t", "commandLine": "echo secret"}).expect(201)
-    wait_for("the end of the task", lambda: person.send("GET", f"/jobs/{name}/tasks/t").json()["state"] == "completed")
 
 
 READS = ["/tasks/t/files/stdout.txt", "/tasks/t/files", "/tasks/t/subtasksinfo"]
@@ -320,14 +270,6 @@ def test_each_cell_by_command(shared):
     with promise(RIGHTS_ARE_KEPT):
         assert ben("job", "delete", "fit")[0] != 0
     cluster.lote("job", "delete", "fit")
-
-
-def visit(person):
-    path = person.send("POST", "/lote/console", {}).expect(200).json()["link"].partition("/lote/ui")[2]
-    connection = http.client.HTTPConnection(person.raw.address.netloc, timeout=30)
-    connection.request("GET", f"/lote/ui{path}")
-    cookie = {"Cookie": connection.getresponse().getheader("set-cookie").partition(";")[0]}
-    return lambda page: person.raw.send_bytes("GET", f"/lote/ui{page}", None, cookie).body.decode()
 
 
 def test_the_console_offers_what_each_may_do(shared):

@@ -5,13 +5,13 @@ from __future__ import annotations
 import json
 
 import pytest
+from harness.commands import run
+from harness.one_job import POOL
 from harness.promises import RIGHTS_ARE_KEPT, promise
+from harness.signed_in import Person
 from harness.unix_users import new_user_id
 from lote_cluster import Cluster, wait_for
 from raw import RawBatch
-from test_backup import POOL
-from test_rights import Person
-from test_up import run
 from typed import typed
 
 pytestmark = pytest.mark.once

@@ -11,6 +11,7 @@ from contextlib import ExitStack
 from pathlib import Path
 
 import pytest
+from harness.installation import join_line
 from harness.unix_users import new_user_id
 from lote_cluster import binary, wait_for
 from manual import lab_set_up, lines_of
@@ -99,12 +100,6 @@ def machines():
         for number, machine in enumerate([first, second], 1):
             machine.root(f"ip address add 10.9.0.{number}/24 dev lan; ip link set lan up")
         yield first, second
-
-
-def join_line(output: str) -> str:
-    (shown,) = lines_of("docs/guides/lab.md", "install --join")
-    (line,) = re.findall(shown.replace("…", r"\S+"), output)
-    return line
 
 
 def test_one_command_for_each_machine(machines):

@@ -2,29 +2,25 @@
 
 from __future__ import annotations
 
-import fcntl
 import os
 import re
-import select
 import shlex
 import signal
 import socket
-import struct
 import subprocess
-import termios
 import threading
 import time
 import urllib.request
 
 import pytest
 from harness.promises import RIGHTS_ARE_KEPT, promise
+from harness.terminals import PATIENCE_S, Terminal
 from lote_cluster import Cluster, binary, wait_for
+from machine import machine  # noqa: F401
 from manual import lines_of
-from test_user_login import machine  # noqa: F401
 from typed import typed
 
 pytestmark = pytest.mark.once
-PATIENCE_S = 60
 
 
 @pytest.fixture(scope="module")
@@ -37,78 +33,6 @@ def home(tmp_path_factory):
         yield cluster
     finally:
         cluster.remove()
-
-
-class Terminal:
-    """A terminal of this size with a command of `lote` in it."""
-
-    def __init__(self, cluster, *words: str, folder=None, data_dir=None, size=(24, 80), program=None):
-        self.ours, theirs = os.openpty()
-        self.resize(*size)
-        environment = {**os.environ, "TERM": "xterm"}
-        if program is None:
-            environment["LOTE_DATA_DIR"] = str(data_dir or cluster.data_dir)
-        self.process = subprocess.Popen(
-            [*(program or [binary()]), *words],
-            stdin=theirs,
-            stdout=theirs,
-            stderr=theirs,
-            env=environment,
-            cwd=folder,
-            start_new_session=True,
-            preexec_fn=lambda: fcntl.ioctl(0, termios.TIOCSCTTY, 0),  # noqa: PLW1509
-        )
-        os.close(theirs)
-        self.shown = ""
-
-    def resize(self, rows: int, columns: int):
-        fcntl.ioctl(self.ours, termios.TIOCSWINSZ, struct.pack("HHHH", rows, columns, 0, 0))
-
-    def type(self, text: str):
-        os.write(self.ours, text.encode())
-
-    def is_ready(self):
-        """Waits for the prompt; what is typed is shown, too, and is no prompt."""
-        self.type("PS1='rea''dy: '\r")
-        self.sees("ready: ")
-
-    def sees(self, pattern: str) -> re.Match:
-        """Waits until this is shown, and forgets what came before."""
-        end = time.monotonic() + PATIENCE_S
-        while not (found := re.search(pattern, self.shown)):
-            assert time.monotonic() < end, f"{pattern!r} is not in {self.shown!r}"
-            if select.select([self.ours], [], [], 0.2)[0]:
-                try:
-                    self.shown += os.read(self.ours, 65_536).decode(errors="replace")
-                except OSError:
-                    raise AssertionError(f"{pattern!r} is not in {self.shown!r}, which is all") from None
-        self.shown = self.shown[found.end() :]
-        return found
-
-    def ends(self) -> int:
-        """The exit code, with what is shown until then."""
-        while self.process.poll() is None:
-            if select.select([self.ours], [], [], 0.2)[0]:
-                self.read()
-        while self.read():
-            pass
-        return self.process.returncode
-
-    def read(self) -> bytes:
-        try:
-            piece = os.read(self.ours, 65_536)
-        except OSError:
-            return b""
-        self.shown += piece.decode(errors="replace")
-        return piece
-
-    def __enter__(self):
-        return self
-
-    def __exit__(self, *_):
-        self.process.kill()
-        self.process.wait()
-        os.close(self.ours)
 
 
 def test_a_shell_behaves_as_one_here(home, tmp_path, gate):

@@ -2,67 +2,16 @@
 
 from __future__ import annotations
 
-import json
 import re
 
 import pytest
 from harness.promises import RIGHTS_ARE_KEPT, promise
-from harness.unix_users import new_user_id
-from lote_cluster import Cluster, binary, wait_for
+from harness.small_lab import AZURE, lab, people
+from lote_cluster import wait_for
 from slurm_commands import Slurm
-from test_job_command import in_terminal
-from test_rights import Person
 
+__all__ = ["lab", "people"]
 pytestmark = pytest.mark.once
-
-AZURE = re.compile("tvm-|standard_|TaskEnded")
-
-
-class User(Person):
-    def ok(self, line: str, *more: str) -> str:
-        code, printed, complaint = self(*line.split(), *more)
-        assert code == 0, (printed, complaint)
-        return printed
-
-    def refused(self, line: str) -> str:
-        code, printed, complaint = self(*line.split())
-        assert code == 1, (printed, complaint)
-        return complaint
-
-    def sees(self, line: str) -> str:
-        """What the command prints in a terminal."""
-        home = [f"HOME={self.folder}", f"XDG_CONFIG_HOME={self.folder}/config"]
-        return "\n".join(in_terminal(["env", *home, str(binary()), *line.split()], 60, 200))
-
-    def show(self, job: str) -> dict:
-        return json.loads(self.ok(f"job show {job} --output json"))
-
-    def submit(self, options: str, script: str = "true") -> str:
-        """Returns the job as `@17`."""
-        job = json.loads(self.ok(f"job submit --output json {options} -- sh -c", script))["job"]
-        return f"@{self.show(job)['number']}"
-
-    def waits_until(self, job: str, state: str) -> None:
-        wait_for(f"{job} to be {state}", lambda: self.show(job)["withRetries"]["standing"] == state)
-
-
-@pytest.fixture(scope="module")
-def lab():
-    cluster = Cluster("morning", workers=1, cores=8, variables={"LOTE_GPUS": "2"})
-    cluster.home.chmod(0o755)
-    try:
-        cluster.start()
-        cluster.lote("pool", "create", "main", "--machines", "--wait")
-        cluster.lote("pool", "create", "slots", "--nodes", "1", "--slots", "1", "--wait")
-        cluster.lote("pool", "set", "main", "--max-time", "5h", "--default")
-        yield cluster
-    finally:
-        cluster.remove()
-
-
-@pytest.fixture(scope="module")
-def people(lab, tmp_path_factory):
-    return [User(lab, tmp_path_factory.mktemp("home"), name, new_user_id()) for name in ("anna", "ben")]
 
 
 def test_a_crash_is_explained_to_its_owner_alone(people):

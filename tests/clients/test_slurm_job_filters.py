@@ -7,9 +7,9 @@ from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 from harness.promises import RIGHTS_ARE_KEPT, promise
+from harness.signed_in import Person
 from harness.unix_users import new_user_id
 from lote_cluster import Cluster, wait_for
-from test_rights import Person
 
 pytestmark = pytest.mark.once
 

@@ -5,8 +5,8 @@ from __future__ import annotations
 import os
 
 import pytest
+from harness.separate_workers import Project
 from lote_cluster import binary, wait_for
-from test_folder_visibility import Project
 
 pytestmark = [pytest.mark.once, pytest.mark.skipif(os.geteuid() != 0, reason="hides a folder by a mount")]
 

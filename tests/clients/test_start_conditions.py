@@ -3,11 +3,11 @@
 from __future__ import annotations
 
 import pytest
+from harness.signed_in import Person
 from harness.unix_users import new_user_id
 from lote_cluster import Cluster, wait_for
 from raw import RawBatch
 from slurm_commands import Slurm
-from test_rights import Person
 from typed import typed
 
 pytestmark = pytest.mark.once

@@ -5,11 +5,11 @@ from __future__ import annotations
 import json
 
 import pytest
+from harness.commands import run
 from harness.promises import RIGHTS_ARE_KEPT, promise
+from harness.signed_in import Person
 from harness.unix_users import new_user_id
 from lote_cluster import wait_for
-from test_rights import Person
-from test_up import run
 
 pytestmark = pytest.mark.once
 

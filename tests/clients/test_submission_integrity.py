@@ -4,8 +4,6 @@ from __future__ import annotations
 
 import contextlib
 import json
-import lzma
-import os
 import re
 import stat
 import threading
@@ -15,16 +13,16 @@ from pathlib import Path
 
 import pytest
 from harness.promises import NOTHING_RUNS_TWICE, RIGHTS_ARE_KEPT, promise
+from harness.releases import release
+from harness.signed_in import Person
 from harness.unix_users import new_user_id
 from lote_cluster import Cluster, binary, wait_for
 from raw import RawBatch
 from slurm_commands import Slurm
-from test_rights import Person
 from typed import typed
 
 pytestmark = pytest.mark.once
 
-RELEASES = Path(os.environ.get("LOTE_COMPAT", Path(__file__).parents[3] / "shared" / "compat"))
 PATH = "/lote/submissions"
 
 
@@ -238,16 +236,6 @@ def test_a_key_counts_for_its_caller_and_a_request_is_checked(own, tmp_path):
     ):
         batch.send("POST", PATH, body=job | {"key": json.dumps(wrong)[:99], "id": "wrong"} | wrong).expect(400)
     batch.send("GET", "/jobs/wrong").expect(404)
-
-
-def release(name: str, folder: Path) -> str:
-    packed = RELEASES / name / "lote.xz"
-    if not packed.exists():
-        pytest.skip(f"{packed} is not there")
-    program = folder / f"lote-{name}"
-    program.write_bytes(lzma.decompress(packed.read_bytes()))
-    program.chmod(0o755)
-    return str(program)
 
 
 class At:

@@ -14,10 +14,10 @@ from dataclasses import dataclass
 from pathlib import Path
 
 import pytest
+from harness.signed_in import Person
 from harness.unix_users import new_user_id
 from lote_cluster import Cluster, binary, wait_for
 from raw import RawBatch
-from test_rights import Person
 
 pytestmark = pytest.mark.once
 

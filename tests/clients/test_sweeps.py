@@ -8,9 +8,9 @@ import re
 from concurrent.futures import ThreadPoolExecutor
 
 import pytest
+from harness.signed_in import Person
 from harness.unix_users import new_user_id
 from lote_cluster import Cluster, wait_for
-from test_rights import Person
 from typed import typed
 
 pytestmark = pytest.mark.once

@@ -10,10 +10,9 @@ import subprocess
 import pytest
 from browsing import expect, faults, settled
 from harness.promises import RIGHTS_ARE_KEPT, promise
+from harness.signed_in import Person, link, submit
 from harness.unix_users import new_user_id
 from lote_cluster import Cluster, binary, wait_for
-from test_console_inputs import link, submit
-from test_rights import Person
 
 pytestmark = pytest.mark.once
 needs_chromium = pytest.mark.skipif(not shutil.which("chromium"), reason="there is no Chromium")

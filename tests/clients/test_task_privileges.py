@@ -6,34 +6,14 @@ import json
 import os
 
 import pytest
+from harness.commands import run
+from harness.one_job import job
 from harness.promises import RIGHTS_ARE_KEPT, promise
-from jobs import Job, ready_nodes
-from lote_cluster import Cluster, wait_for
-from sdk import load as load_sdk
-from test_up import run
+from lote_cluster import wait_for
 from typed import typed
 
+__all__ = ["job"]
 pytestmark = [pytest.mark.once, pytest.mark.skipif(os.geteuid() != 0, reason="only root can run tasks as others")]
-
-
-@pytest.fixture(scope="module")
-def job():
-    """On a cluster in a folder that was made for its owner alone, as `lote restore` and some umasks do."""
-    cluster = Cluster("shared", workers=1)
-    cluster.home.chmod(0o711)
-    cluster.data_dir.mkdir(mode=0o700)
-    try:
-        cluster.start()
-        sdk = load_sdk(cluster.endpoints)
-        sdk.create_pool(sdk.pool("p", nodes=1, slots=2))
-        ready_nodes(sdk, "p", 1)
-        sdk.create_job(sdk.job("j", "p"))
-        job = Job(sdk, "j")
-        job.cluster = cluster
-        yield job
-        cluster.stop()
-    finally:
-        cluster.remove()
 
 
 def test_tasks_are_not_root_for_a_closed_folder(job, tmp_path):

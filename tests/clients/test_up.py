@@ -6,21 +6,12 @@ import subprocess
 
 import pytest
 
+from harness.commands import run
 from harness.promises import RIGHTS_ARE_KEPT, promise
-from lote_cluster import binary, wait_for
+from lote_cluster import wait_for
 from raw import RawBatch
 
 pytestmark = pytest.mark.once
-
-
-def run(*arguments, timeout=30):
-    """Runs `lote` to its end; gives the exit code and everything it said."""
-    done = subprocess.run(
-        [str(binary()), *arguments], stdin=subprocess.DEVNULL, stdout=subprocess.PIPE, stderr=subprocess.STDOUT,
-        timeout=timeout, text=True,
-    )  # fmt: skip
-    assert "panicked" not in done.stdout, done.stdout
-    return done.returncode, done.stdout
 
 
 def test_lote_env(cluster):

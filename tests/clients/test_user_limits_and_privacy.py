@@ -12,10 +12,10 @@ from pathlib import Path
 
 import pytest
 from harness.promises import RIGHTS_ARE_KEPT, promise
+from harness.signed_in import Person, job, visit
 from harness.unix_users import new_user_id
 from lote_cluster import Cluster, wait_for
 from raw import RawBatch
-from test_rights import Person, job, visit
 
 pytestmark = pytest.mark.once
 

@@ -5,27 +5,15 @@ from __future__ import annotations
 import json
 import os
 import subprocess
-import tempfile
-from pathlib import Path
 
 import pytest
 from harness.promises import RIGHTS_ARE_KEPT, promise
-from harness.unix_users import new_user_id
 from lote_cluster import wait_for
-from machine import Machine
+from machine import machine
 from typed import typed
 
+__all__ = ["machine"]
 pytestmark = [pytest.mark.once, pytest.mark.skipif(os.getuid() != 0, reason="other users are root's to become")]
-
-
-@pytest.fixture
-def machine(monkeypatch):
-    users = {name: new_user_id() for name in ("ann", "bob")}
-    # pytest's own folders are closed to others.
-    machine = Machine(Path(tempfile.mkdtemp(prefix="lote-machine-")), users)
-    monkeypatch.setenv("LOTE_BIN", str(machine.lote))
-    yield machine
-    machine.end()
 
 
 def whoami(ran: subprocess.CompletedProcess) -> tuple[str, str]:

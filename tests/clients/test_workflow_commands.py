@@ -7,8 +7,8 @@ import os
 
 import pytest
 from harness.promises import RIGHTS_ARE_KEPT, promise
+from harness.workstation import ann
 from lote_cluster import wait_for
-from test_workstation import ann
 from transcript import follow
 
 __all__ = ["ann"]

@@ -5,10 +5,10 @@ from __future__ import annotations
 from collections.abc import Callable
 from pathlib import Path
 
+from multi_user_lab import Machine
 from rig.network import Network
 from rig.process import Process
 from slurm_lab import SlurmLab
-from test_multi_user_cluster import Machine
 
 
 class ConfigurableLab(SlurmLab):

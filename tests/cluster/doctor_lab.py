@@ -10,10 +10,10 @@ from contextlib import contextmanager
 from pathlib import Path
 
 from lote_cluster import wait_for
+from multi_user_lab import Lab
 from rig.network import run
 from rig.process import Process
 from slurm_lab import SENDMAIL
-from test_multi_user_cluster import Lab
 
 LIBRARIES = f"/usr/lib/{sysconfig.get_config_var('MULTIARCH')}"
 #: Gives a machine its own devices, libraries and settings of systemd, so that nothing changes outside its namespaces.

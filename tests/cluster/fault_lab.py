@@ -9,12 +9,12 @@ from pathlib import Path
 import runtimes
 from harness.gates import Gate
 from lote_cluster import wait_for
+from multi_user_lab import Lab
 from rig import cli, names
 from rig.disk import Disk
 from rig.network import run
 from rig.process import Process
 from slurm_lab import FILES
-from test_multi_user_cluster import Lab
 
 PATIENCE = 150
 #: `work NAME` notes its start, waits at the gate, and notes that it has finished. Containers have no `flock`.
@@ -125,3 +125,8 @@ def _parent(pid: int) -> int | None:
 
 def _age_order(pid: int) -> tuple[int, int]:
     return names.started(pid) or 0, pid
+
+
+def send(pids: list[int], number: int) -> None:
+    for pid in pids:
+        names.send_signal(pid, number)

@@ -16,11 +16,11 @@ from urllib.request import HTTPCookieProcessor, HTTPSHandler, ProxyHandler, buil
 
 from harness.unix_users import new_user_id
 from lote_cluster import binary, wait_for
+from multi_user_lab import Lab
 from rig import cli
 from rig.network import run
 from rig.process import Process, crash_host, freeze_host
 from slurm_lab import FILES
-from test_multi_user_cluster import Lab
 
 PATIENCE = 120
 #: Shell for a user's lines. `$ON` is the machine of the tasks.

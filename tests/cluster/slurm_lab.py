@@ -6,7 +6,7 @@ import subprocess
 from pathlib import Path
 
 from lote_cluster import wait_for
-from test_multi_user_cluster import Lab
+from multi_user_lab import Lab
 
 FILES = Path(__file__).with_name("slurm")
 LABELS = {"n1": "--label fast --label gpu=a100", "n2": "--label gpu=a100", "n3": "--label gpu=t4"}

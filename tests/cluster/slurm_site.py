@@ -10,8 +10,9 @@ from contextlib import contextmanager
 from dataclasses import dataclass
 from pathlib import Path
 
+import pytest
 from lote_cluster import wait_for
-from rig import names
+from rig import names, slurm
 from rig.network import Network
 from rig.remote_site import SYSTEM_PATH, RemoteSite, Typed
 from rig.slurm import Job, Slurm
@@ -166,3 +167,24 @@ class Queue:
         logs = (self.remote_folder() / "logs").glob("*.log")
         found = {log.stem: re.search(r"^worker (\S+) ", log.read_text(), re.MULTILINE) for log in logs}
         return {match[1]: allocation for allocation, match in found.items() if match}
+
+
+@pytest.fixture(scope="module")
+def site():
+    if lacking := slurm.lacking():
+        pytest.skip(f"a real Slurm cannot run here: {lacking}")
+
+    with slurm_site() as site:
+        yield site
+
+
+@pytest.fixture
+def queue(site):
+    queue = site.add_queue(f"uni{len(site.ssh.workstations)}")
+    yield queue
+
+    # pytest shows this only if the test has failed.
+    print(queue.run("lote remote list; lote queue", check=False))
+    for log in site.ssh.user.home.glob(f".cache/lote/remotes/*-{queue.name}/logs/*"):
+        print(f"--- {log.name}\n{log.read_text()[-2000:]}")
+    queue.run("lote down", check=False)

@@ -8,7 +8,7 @@ import pytest
 from harness.moved_clock import DAY, MovedClock
 from harness.promises import NOTHING_IS_LOST, promise
 from lote_cluster import wait_for
-from test_multi_user_cluster import Lab
+from multi_user_lab import Lab
 
 pytestmark = [pytest.mark.cluster, pytest.mark.timeout(900)]
 

@@ -19,9 +19,9 @@ import pytest
 import runtimes
 from harness.promises import RIGHTS_ARE_KEPT, promise
 from lote_cluster import binary, wait_for
+from multi_user_lab import lab  # noqa: F401
 from rig.cluster import OneMachine
 from rig.network import Host
-from test_multi_user_cluster import lab  # noqa: F401
 
 pytestmark = [pytest.mark.cluster, pytest.mark.timeout(240)]
 

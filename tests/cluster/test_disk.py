@@ -10,13 +10,13 @@ from azure.storage.blob import BlobServiceClient
 from harness.promises import NOTHING_RUNS_TWICE, promise
 from invariants.no_rerun_because_of_a_coordinator import Loss
 from lote_cluster import binary, wait_for
+from readiness import is_ready
 from rig import cli, clock
 from rig.cluster import OneMachine
 from rig.disk import Disk
 from rig.figures import tell
 from rig.history import OK, UNKNOWN
 from rig.trial import JOB, POOL, Trial
-from test_without_quorum import is_ready
 
 pytestmark = pytest.mark.timeout(240)
 

@@ -9,11 +9,11 @@ from dataclasses import dataclass
 import pytest
 from doctor_lab import DoctorLab, Report
 from harness.promises import RIGHTS_ARE_KEPT, promise
+from harness.releases import unpack_release
 from lote_cluster import wait_for
 from manual import lines_of
 from rig import figures, names
 from rig.network import Network
-from test_upgrade import unpack_release
 
 pytestmark = [
     pytest.mark.cluster,

@@ -14,14 +14,14 @@ from pathlib import Path
 
 import cloudpickle
 import pytest
+from apart_lab import ApartLab, own_home
 from harness.promises import NOTHING_IS_LOST, RIGHTS_ARE_KEPT, promise
 from lote_cluster import wait_for
+from machine_pair import Pair, line_of
 from manual import PROJECT
+from multi_user_lab import Machine
 from rig import cli
 from rig.process import Process
-from test_folder_snapshots import ApartLab, own_home
-from test_multi_user_cluster import Machine
-from test_second_machine import Pair, line_of
 from transcript import follow
 
 pytestmark = [pytest.mark.cluster, pytest.mark.timeout(600)]

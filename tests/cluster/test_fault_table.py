@@ -14,13 +14,13 @@ from dataclasses import dataclass
 
 import pytest
 import runtimes
-from fault_lab import PATIENCE, FaultLab
+from fault_lab import PATIENCE, FaultLab, send
 from harness.promises import INVARIANTS_HOLD, promise
+from harness.releases import unpack_release
 from lote_cluster import binary, wait_for
 from rig import cli, names
 from rig.figures import tell
 from rig.process import crash_host
-from test_upgrade import unpack_release
 
 pytestmark = [pytest.mark.cluster, pytest.mark.timeout(600)]
 
@@ -119,11 +119,6 @@ def eventually(look: Callable[[], object], expected: object) -> None:
         wait_for("the expected value", lambda: look() == expected, PATIENCE, interval=0.5)
     except AssertionError:
         assert look() == expected
-
-
-def send(pids: list[int], number: int) -> None:
-    for pid in pids:
-        names.send_signal(pid, number)
 
 
 def wait_for_exit(pid: int) -> None:

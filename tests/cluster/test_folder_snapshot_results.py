@@ -7,10 +7,10 @@ from pathlib import Path
 
 import pytest
 from harness.promises import NOTHING_IS_LOST, RIGHTS_ARE_KEPT, promise
+from harness.releases import released  # noqa: F401
 from lote_cluster import wait_for
 from manual import lines_of
 from results_lab import PATIENCE, ResultsLab
-from test_upgrade import released  # noqa: F401
 
 pytestmark = [pytest.mark.cluster, pytest.mark.timeout(500)]
 

@@ -8,10 +8,10 @@ from pathlib import Path
 
 import pytest
 from harness.promises import NOTHING_IS_LOST, promise
+from harness.releases import released  # noqa: F401
 from lote_cluster import wait_for
 from results_lab import PATIENCE, ResultsLab
 from rig.process import crash_host
-from test_upgrade import released  # noqa: F401
 
 pytestmark = [pytest.mark.cluster, pytest.mark.timeout(500)]
 

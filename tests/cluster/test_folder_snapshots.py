@@ -9,11 +9,11 @@ import sys
 from pathlib import Path
 
 import pytest
+from apart_lab import ApartLab, own_home
 from harness.promises import NOTHING_IS_LOST, RIGHTS_ARE_KEPT, promise
 from lote_cluster import wait_for
-from slurm_lab import SlurmLab
-from test_multi_user_cluster import Machine
-from test_second_machine import Pair, line_of
+from machine_pair import Pair, line_of
+from multi_user_lab import Machine
 
 pytestmark = [pytest.mark.cluster, pytest.mark.timeout(400)]
 
@@ -31,25 +31,6 @@ from sklearn import datasets, svm
 data = datasets.load_iris(return_X_y=True)
 print(svm.SVC(C=float(sys.argv[1])).fit(*data).score(*data), file=open(sys.argv[2], "w"))
 """
-
-
-def own_home(machine: Machine, owner: int = 0) -> Path:
-    """Gives the processes that a machine starts an empty folder in place of the shared home, and returns that folder."""
-    empty, start = machine.etc / "home", machine.start
-    if not empty.exists():
-        empty.mkdir()
-        os.chown(empty, owner, owner)
-        mount = f"mount --bind {empty} {machine.home}"
-        machine.start = lambda line, *rest: start(f"sh -ec {shlex.quote(f'{mount}; exec {line}')}", *rest)
-    return empty
-
-
-class ApartLab(SlurmLab):
-    """People submit on n2. The machine n1, with the label `fast`, has no home folders."""
-
-    def keep(self, machine, line: str) -> None:
-        self.far_home = own_home(self.machines[0])
-        super().keep(machine, line)
 
 
 class Desk:

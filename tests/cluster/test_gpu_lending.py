@@ -6,10 +6,10 @@ import os
 import shlex
 
 import pytest
+from gpu_lab import GpuLab
 from harness.promises import NOTHING_IS_LOST, promise
 from lote_cluster import wait_for
 from manual import lines_of
-from test_user_isolation import GpuLab
 
 pytestmark = [pytest.mark.cluster, pytest.mark.timeout(400)]
 

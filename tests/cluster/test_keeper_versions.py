@@ -6,10 +6,9 @@ import signal
 from pathlib import Path
 
 import pytest
-from fault_lab import PATIENCE, FaultLab
+from fault_lab import PATIENCE, FaultLab, send
+from harness.releases import unpack_release
 from lote_cluster import binary, wait_for
-from test_fault_table import send
-from test_upgrade import unpack_release
 
 
 @pytest.fixture

@@ -8,9 +8,9 @@ from contextlib import closing
 
 import pytest
 import runtimes
+from gpu_lab import GpuLab
 from manual import lines_of
-from test_multi_user_cluster import Lab
-from test_user_isolation import GpuLab
+from multi_user_lab import Lab
 from transcript import follow
 
 pytestmark = [pytest.mark.cluster, pytest.mark.timeout(300)]

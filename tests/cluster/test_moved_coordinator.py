@@ -18,10 +18,10 @@ from pathlib import Path
 import pytest
 from harness.promises import NOTHING_RUNS_TWICE, promise
 from lote_cluster import binary, wait_for
+from multi_user_lab import Lab, Machine
 from rig import cli, figures
 from rig.network import Host, Network
 from rig.process import Process
-from test_multi_user_cluster import Lab, Machine
 
 pytestmark = [pytest.mark.cluster, pytest.mark.timeout(300)]
 

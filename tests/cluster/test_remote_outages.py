@@ -17,8 +17,7 @@ from harness.moved_clock import MovedClock
 from harness.promises import NOTHING_IS_LOST, NOTHING_RUNS_TWICE, promise
 from lote_cluster import wait_for
 from rig import figures, names
-from slurm_site import PATIENCE, Queue
-from test_slurm_remote import queue, site  # noqa: F401
+from slurm_site import PATIENCE, Queue, queue, site  # noqa: F401
 
 pytestmark = [pytest.mark.cluster, pytest.mark.timeout(900)]
 

@@ -12,32 +12,12 @@ import slurm_trials
 from harness.promises import NOTHING_IS_LOST, promise
 from lote_cluster import wait_for
 from manual import lines_of
-from rig import figures, names, slurm
+from rig import figures, names
 from rig.remote_site import SITE_PROFILE, SITE_SCRIPT, SYSTEM_PATH
-from slurm_site import PATIENCE, slurm_site
+from slurm_site import PATIENCE, queue, site
 
+__all__ = ["queue", "site"]
 pytestmark = [pytest.mark.cluster, pytest.mark.timeout(900)]
-
-
-@pytest.fixture(scope="module")
-def site():
-    if lacking := slurm.lacking():
-        pytest.skip(f"a real Slurm cannot run here: {lacking}")
-
-    with slurm_site() as site:
-        yield site
-
-
-@pytest.fixture
-def queue(site):
-    queue = site.add_queue(f"uni{len(site.ssh.workstations)}")
-    yield queue
-
-    # pytest shows this only if the test has failed.
-    print(queue.run("lote remote list; lote queue", check=False))
-    for log in site.ssh.user.home.glob(f".cache/lote/remotes/*-{queue.name}/logs/*"):
-        print(f"--- {log.name}\n{log.read_text()[-2000:]}")
-    queue.run("lote down", check=False)
 
 
 @pytest.fixture

@@ -6,11 +6,11 @@ import random
 from pathlib import Path
 
 import pytest
+from harness.releases import unpack_release
 from lote_cluster import binary, wait_for
+from remote_workers import WORKER, kill, wait_for_worker
 from rig.network import Host
 from rig.remote_site import RemoteSite
-from test_ssh_remotes import WORKER, kill, wait_for_worker
-from test_upgrade import unpack_release
 from transfer_lab import TransferLab, sent
 
 pytestmark = [pytest.mark.cluster, pytest.mark.timeout(240)]

@@ -9,17 +9,17 @@ import stat
 import pytest
 from harness.gates import Gate
 from harness.promises import NOTHING_IS_LOST, NOTHING_RUNS_TWICE, promise
+from harness.releases import unpack_release
 from lote_cluster import wait_for
 from manual import lines_of
+from remote_workers import WORKER, kill, wait_for_worker
 from rig import names
-from rig.remote_site import SITE_PROFILE, SITE_SCRIPT, Machine, RemoteSite, Workstation
-from test_upgrade import unpack_release
+from rig.remote_site import SITE_PROFILE, SITE_SCRIPT, RemoteSite, Workstation
 
 pytestmark = [pytest.mark.cluster, pytest.mark.timeout(300)]
 
 GATEWAY = "remote gateway"
 CONNECTION = "remote connection"
-WORKER = "worker --temporary"
 
 
 @pytest.fixture
@@ -36,29 +36,12 @@ def workstation(site: RemoteSite) -> Workstation:
     return workstation
 
 
-def kill(machine: Machine, command: str) -> int:
-    (pid,) = machine.processes(command)
-    names.send_signal(pid, signal.SIGKILL)
-    return pid
-
-
 def wait_for_connection(workstation: Workstation, name: str, state: str) -> None:
     def is_in_state() -> bool:
         report = workstation.remote(name)["report"]
         return report is not None and report["connection"] == state
 
     wait_for(f"the connection to be {state}", is_in_state, 60)
-
-
-def wait_for_worker(workstation: Workstation, name: str, other_than: str = "") -> str:
-    """Waits until the remote has exactly one worker, which is connected. Returns its name."""
-
-    def find() -> str | None:
-        workers = workstation.remote(name)["workers"]
-        is_ready = len(workers) == 1 and workers[0]["isConnected"] and workers[0]["name"] != other_than
-        return workers[0]["name"] if is_ready else None
-
-    return wait_for("the remote's worker", find, 60)
 
 
 def start_job(workstation: Workstation, remote: str, job: str, gate: Gate) -> None:

@@ -4,21 +4,20 @@ The next build is this one with `LOTE_NEXT_BUILD` set, which debug builds look a
 rule of its own from there on, and a command that the present one cannot decode.
 """
 
-import lzma
-import os
 import random
-import shutil
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 import pytest
 
 from harness.promises import INVARIANTS_HOLD, NOTHING_RUNS_TWICE, promise
+from harness.releases import released
 from lote_cluster import wait_for
 from rig import cli
 from rig.figures import tell
 from rig.trial import Trial
 
+__all__ = ["released"]
 pytestmark = pytest.mark.cluster
 
 #: Longer than a restart takes on a loaded machine: what is back within the lease has lost nothing.
@@ -33,26 +32,6 @@ def next_build(folder) -> Path:
     program.chmod(0o755)
     return program
 
-
-#: What released builds have written, and these themselves; not in the repository.
-WRITTEN = Path(os.environ.get("LOTE_COMPAT", Path(__file__).parents[3] / "shared" / "compat"))
-
-
-@pytest.fixture(params=["430dd06", "8974e15", "7732dae", "5a9d32bd", "da4d1c04"])
-def released(folder, request) -> Path:
-    return unpack_release(request.param, folder)
-
-
-def unpack_release(name: str, folder: Path) -> Path:
-    """The program of a release."""
-    packed = WRITTEN / name / "lote.xz"
-    if not packed.exists():
-        pytest.skip(f"{packed} is not there")
-    program = folder / "released-lote"
-    with lzma.open(packed) as source, program.open("wb") as target:
-        shutil.copyfileobj(source, target)
-    program.chmod(0o755)
-    return program
 
 
 def all_of(cluster, look) -> set:

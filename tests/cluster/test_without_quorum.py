@@ -1,29 +1,13 @@
 """What a coordinator says of itself while no quorum is there, so that load balancers and people know."""
 
-import urllib.error
-import urllib.request
 
 import pytest
 
 from lote_cluster import wait_for
+from readiness import is_ready, page
 from rig import cli
 
 pytestmark = [pytest.mark.cluster, pytest.mark.timeout(240)]
-
-
-def page(coordinator, path: str) -> tuple[int, str]:
-    """Status and text of a page that needs no key, asked on the coordinator's host."""
-    url = f"{coordinator.endpoints().batch_url}{path}"
-    with coordinator.host.entered():
-        try:
-            with urllib.request.urlopen(url, timeout=15) as answer:
-                return answer.status, answer.read().decode()
-        except urllib.error.HTTPError as error:
-            return error.code, error.read().decode()
-
-
-def is_ready(coordinator) -> bool:
-    return page(coordinator, "/readyz")[0] == 200
 
 
 @pytest.mark.parametrize("left", ["leader", "follower"])

@@ -1,0 +1,39 @@
+"""A blob container that is mounted for the nodes of a pool."""
+
+from __future__ import annotations
+
+import os
+import shutil
+import subprocess
+from contextlib import contextmanager
+
+import pytest
+from azure.batch import models
+from lote_cluster import wait_for
+from manual import lines_of
+
+
+def node_in_state(sdk, pool: str, state: str):
+    return wait_for(state, lambda: next((node for node in sdk.list_nodes(pool) if node.state == state), None))
+
+
+@contextmanager
+def mounted_by_rclone(container, place):
+    """Mounts the container with the command of the manual, and yields the pool's setting for it."""
+    if not (shutil.which("rclone") and shutil.which("fusermount3") and os.path.exists("/dev/fuse")):
+        pytest.skip("needs rclone and FUSE")
+
+    place.mkdir()
+    (line,) = lines_of("docs/guides/node-systems.md", "rclone mount")
+    line = line.replace("ACCOUNT", "lote").replace("CONTAINER", container.name).replace("/srv/data", str(place))
+    environment = {"PATH": os.environ["PATH"], "RCLONE_CONFIG": "", "RCLONE_AZUREBLOB_SAS_URL": container.url("rwdlc")}
+    with subprocess.Popen(line.split(), env=environment) as rclone:
+        try:
+            wait_for("the mount", place.is_mount)
+            settings = models.AzureBlobFileSystemConfiguration(
+                account_name="lote", container_name=container.name, sas_key="unused", relative_mount_path="data"
+            )
+            yield [models.MountConfiguration(azure_blob_file_system_configuration=settings)]
+        finally:
+            subprocess.run(["umount", "--lazy", place], check=False)
+            rclone.kill()

@@ -1,0 +1,39 @@
+"""The binaries of earlier releases."""
+
+from __future__ import annotations
+
+import lzma
+import os
+import shutil
+from pathlib import Path
+
+import pytest
+
+#: A folder for each release, with its binary and the larger data folders that it wrote.
+RELEASES = Path(os.environ.get("LOTE_COMPAT", Path(__file__).parents[3] / "shared" / "compat"))
+
+
+@pytest.fixture(params=["430dd06", "8974e15", "7732dae", "5a9d32bd", "da4d1c04"])
+def released(folder, request) -> Path:
+    return unpack_release(request.param, folder)
+
+
+def unpack_release(name: str, folder: Path) -> Path:
+    """The program of a release."""
+    return _unpack(name, folder / "released-lote")
+
+
+def release(name: str, folder: Path) -> str:
+    """The program of a release, in a folder that other releases may share."""
+    return str(_unpack(name, folder / f"lote-{name}"))
+
+
+def _unpack(name: str, program: Path) -> Path:
+    packed = RELEASES / name / "lote.xz"
+    if not packed.exists():
+        pytest.skip(f"{packed} is not there")
+
+    with lzma.open(packed) as source, program.open("wb") as target:
+        shutil.copyfileobj(source, target)
+    program.chmod(0o755)
+    return program
