@@ -24,9 +24,9 @@ SORTED_TEXTS = "fruit: apple pear\ncolours: blue red\n"
 #: Builds nothing: the program that is tested is what cargo would run and install.
 CARGO = """#!/bin/sh
 case "$*" in
-"run --release -- "*) shift 3; exec "{lote}" "$@";;
+"run -- "*) shift 2; mkdir -p target/debug; ln -s "{lote}" target/debug/lote; exec "{lote}" "$@";;
 "install --path cli --locked") exec ln -s "{lote}" "$HOME/.cargo/bin/lote";;
-"build --quiet --package lote-simulations "*) exit 0;;
+"build "*"--package lote-simulations "*) exit 0;;
 esac
 echo "no newcomer is told to run: cargo $*" >&2
 exit 1
@@ -102,7 +102,7 @@ def test_the_first_screen(tmp_path):
     if os.geteuid() != 0 and any(Path("/run/lote").glob("*.people")):
         pytest.skip("a worker's socket is in /run/lote, so commands would use its cluster and not the personal queue")
 
-    programs, clone = tmp_path / "home/.cargo/bin", tmp_path / "clone"
+    programs, clone = tmp_path / "home/.cargo/bin", tmp_path / "my clone"
     programs.mkdir(parents=True)
     clone.mkdir()
     (clone / "deploy").symlink_to(PROJECT / "deploy")
@@ -113,24 +113,27 @@ def test_the_first_screen(tmp_path):
     fresh = {"HOME": str(tmp_path / "home"), "PATH": path, "LANG": "C.UTF-8"}
     first = shell(clone, fresh)
     demo, _ = lines_of("README.md", "-- demo")
-    (install,) = re.findall(r"`(cargo install .*?)`", (PROJECT / "README.md").read_text())
-    up, *workflow = lines_of("README.md", "lote up --detach")
+    alias, up, *workflow = lines_of("README.md", "alias lote=")
+    install, unalias, up_again, submit, queue = lines_of("README.md", "lote queue")
     install_sdk, azure = lines_of("README.md", "lote azure")
-    submit, queue = lines_of("README.md", "lote queue")
-    assert "every count equals the local computation" in first(demo)
-    first(install)
-    try:
-        # Other tests have the usual ports.
-        first(f"LOTE_BATCH_PORT=0 LOTE_BLOB_PORT=0 {up}")
-        for line in workflow:
-            first(line)
-        assert first("cat out/*/*.out") == "GOOD MORNING\nGOOD EVENING\nGOOD NIGHT\n"
-        assert shell(clone, with_newest_sdk(install_sdk, fresh))(azure) == SORTED_TEXTS
+    with_alias = f"shopt -s expand_aliases\n{alias}\n"
+    # Other tests have the usual ports.
+    any_ports = "LOTE_BATCH_PORT=0 LOTE_BLOB_PORT=0"
 
+    assert "every count equals the local computation" in first(demo)
+    try:
+        first(f"{with_alias}{any_ports} {up}")
+        for line in workflow:
+            first(with_alias + line)
+        assert first("cat out/*/*.out") == "GOOD MORNING\nGOOD EVENING\nGOOD NIGHT\n"
+
+        first(install)
+        first(f"{with_alias}{unalias}\n{any_ports} {up_again}")
         (clone / "fit.py").write_text("open('fitted', 'w')")
         first(submit)
         wait_for("the job's end", lambda: "done" in first(queue).splitlines()[1])
         assert (clone / "fitted").exists()
+        assert shell(clone, with_newest_sdk(install_sdk, fresh))(azure) == SORTED_TEXTS
         follow("README.md", first)
         try_the_other_interfaces(clone, fresh)
         _, planned, _, changed, _ = [
@@ -138,7 +141,7 @@ def test_the_first_screen(tmp_path):
         ]
         assert "nightly" in planned and "1d" in planned and "its next job in" in changed, planned + changed
     finally:
-        first("lote down --force")
+        first(with_alias + "lote down --force")
 
 
 def test_the_tutorial_of_the_azure_sdk(tmp_path):
