@@ -155,7 +155,8 @@ impl<'a> FileTransfers<'a> {
     }
 
     /// Appends to `file` what it lacks of a blob of about this length, and returns the fingerprint
-    /// of the whole file. The file must be readable, and positioned at its start.
+    /// of the whole file. The file must be readable and positioned at its start, and must have no
+    /// other writer.
     pub async fn download(
         &self,
         name: &str,

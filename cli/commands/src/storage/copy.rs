@@ -2,8 +2,9 @@
 //! interrupted transfers.
 
 use super::location::{CopyDirection, RemotePath, decide_direction};
+use super::partial_file::PartialFile;
 use crate::piped;
-use anyhow::{Context, ensure};
+use anyhow::{Context, bail, ensure};
 use futures::{StreamExt, TryStreamExt, stream};
 use indicatif::{BinaryBytes, ProgressBar, ProgressStyle};
 use lote_client::common_options::choose_wording;
@@ -13,14 +14,13 @@ use std::collections::BTreeMap;
 use std::fs;
 use std::os::unix::fs::{MetadataExt, PermissionsExt};
 use std::path::{Component, Path, PathBuf};
+use tokio::task::spawn_blocking;
 use walkdir::WalkDir;
 
 /// Small files that arrive together share the syncs of the cluster's log. [`FileTransfers`] lets
 /// fewer large ones run at once.
 const CONCURRENT_TRANSFERS_MAX: usize = 32;
 const CONCURRENT_REMOTE_COPIES_MAX: usize = 4;
-/// The name of an incomplete download has this suffix.
-const PARTIAL_SUFFIX: &str = ".lote-part";
 
 /// The totals of a copy.
 #[derive(Debug, Default, Clone, Copy, PartialEq, Eq)]
@@ -159,7 +159,7 @@ async fn upload(client: &Client, from: &Path, to: &RemotePath) -> anyhow::Result
     let existing = client.intact_blobs_from(&to.container, &prefix).await?.unwrap_or_default();
 
     let total = files.len();
-    let missing = tokio::task::spawn_blocking(move || {
+    let missing = spawn_blocking(move || {
         let mut missing = Vec::new();
         for (name, path) in files {
             let stored = existing.get(&name).and_then(|(_, fingerprint)| *fingerprint);
@@ -234,7 +234,7 @@ async fn download(client: &Client, from: &RemotePath, to: &Path) -> anyhow::Resu
     }
 
     let total = files.len();
-    let missing = tokio::task::spawn_blocking(move || {
+    let missing = spawn_blocking(move || {
         let mut missing = Vec::new();
         for (name, target, length, fingerprint) in files {
             if !is_unchanged(&target, fingerprint)? {
@@ -278,39 +278,35 @@ async fn download_file(
         target.display()
     );
 
-    let mut partial = target.as_os_str().to_owned();
-    partial.push(PARTIAL_SUFFIX);
-    let partial = PathBuf::from(partial);
     fs::create_dir_all(target.parent().context("the destination is not a file path")?)?;
-    let mut offset = fs::metadata(&partial).map_or(0, |metadata| metadata.len());
-    if fingerprint.is_none_or(|fingerprint| offset > fingerprint.length) {
-        offset = 0;
+    let partial = PartialFile::claim(target).await?;
+    if partial.has_waited {
+        let target = target.to_owned();
+        if spawn_blocking(move || is_unchanged(&target, fingerprint)).await?? {
+            return Ok(partial.discard()?);
+        }
     }
 
-    let file = fs::OpenOptions::new()
-        .create(true)
-        .read(true)
-        .write(true)
-        .truncate(false)
-        .open(&partial)?;
+    let file = &partial.file;
     if let Some(existing) = &existing {
         // Copy the old file's mode, so that a private file stays private. Keep it writable, so that
         // the download can resume.
         file.set_permissions(fs::Permissions::from_mode(existing.mode() & 0o777 | 0o600))?;
     }
+    if fingerprint.is_none() || file.metadata()?.len() > length {
+        file.set_len(0)?;
+    }
 
-    file.set_len(offset)?;
-    let actual = transfers.download(name, file, length).await?;
+    let actual = transfers.download(name, file.try_clone()?, length).await?;
     if fingerprint.is_some_and(|expected| expected != actual) {
-        fs::remove_file(&partial)?;
-        anyhow::bail!("the file changed on the cluster during the download; copy it again");
+        partial.discard()?;
+        bail!("the file changed on the cluster, or was damaged on its way; copy it again");
     }
 
     if let Some(existing) = existing {
-        keep_attributes::inherit(&fs::File::open(&partial)?, &existing)?;
+        keep_attributes::inherit(file, &existing)?;
     }
-    fs::rename(&partial, target)?;
-    Ok(())
+    Ok(partial.replace(target)?)
 }
 
 /// Copies within the cluster, without transferring the content.
