@@ -1,30 +1,31 @@
 //! Containers and blobs of the account.
 
+mod blocks;
 pub(crate) mod files;
 mod md5_thread;
+mod reader;
+mod requests;
 mod upload_body;
 
+use self::reader::BlobReader;
+use self::requests::{BlobRequest, COPY_SOURCE_HEADER};
 use self::upload_body::UploadBody;
-use super::api_error::ApiError;
 use super::coordinator_failover::ResendPolicy;
-use super::{
-    BLOB_VERSION, Client, StreamingResponse, check_status, encode_path, error_status, http_date_now,
-};
+use super::{Client, encode_path, error_status};
 use anyhow::Context;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use indicatif::ProgressBar;
 use lote_api::storage::INCLUDE_ONLY_INTACT;
 use lote_shared::blob_list;
-use lote_shared::sign_in::CoordinatorUrls;
 use reqwest::Method;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::io::Write;
 
-/// The header that names a copy's source. Callers give a path relative to the account, because the
-/// full URL must name the coordinator that gets the request.
-const COPY_SOURCE_HEADER: &str = "x-ms-copy-source";
-
+/// A shorter upload is tried at once as a new blob, because asking first would cost more than
+/// sending it twice.
+const LOOK_UP_FROM_BYTES: u64 = 64 * 1024;
+const CONTAINER: (&str, &str) = ("restype", "container");
 /// Makes a listing omit lost content, so that an upload does not skip it as unchanged.
 const ONLY_INTACT: (&str, &str) = ("include", INCLUDE_ONLY_INTACT);
 
@@ -38,104 +39,26 @@ pub struct BlobFingerprint {
     pub md5: [u8; 16],
 }
 
+fn blob_path(container: &str, name: &str) -> String {
+    format!("/{container}/{}", encode_path(name))
+}
+
 impl Client {
     pub async fn create_container(&self, name: &str) -> anyhow::Result<()> {
-        self.blob_request(Method::PUT, &format!("/{name}"), &[("restype", "container")], None)
-            .await
-            .map(drop)
+        self.send_once(Method::PUT, &format!("/{name}"), &[CONTAINER]).await
     }
 
     /// Creates a container unless it exists.
     pub async fn ensure_container(&self, name: &str) -> anyhow::Result<()> {
-        match self.create_container(name).await {
-            Err(error)
-                if error
-                    .downcast_ref::<ApiError>()
-                    .is_some_and(|refused| refused.status == 409) =>
-            {
-                Ok(())
-            }
-            result => result,
+        let path = format!("/{name}");
+        match self.send_repeatable(&BlobRequest::new(Method::PUT, &path, &[CONTAINER])).await {
+            Err(error) if error_status(&error) == Some(409) => Ok(()),
+            result => result.map(drop),
         }
     }
 
     pub async fn delete_blob(&self, container: &str, name: &str) -> anyhow::Result<()> {
-        self.blob_request(Method::DELETE, &format!("/{container}/{name}"), &[], None)
-            .await
-            .map(drop)
-    }
-
-    /// Lists the ids of a blob's committed and staged blocks, except lost ones. The blob need not
-    /// exist.
-    pub async fn block_ids(&self, container: &str, name: &str) -> anyhow::Result<BTreeSet<String>> {
-        let query = [("blocklisttype", "all"), ("comp", "blocklist"), ONLY_INTACT];
-        let list = match self
-            .blob_request(Method::GET, &format!("/{container}/{}", encode_path(name)), &query, None)
-            .await
-        {
-            Err(error) if error_status(&error) == Some(404) => String::new(),
-            response => String::from_utf8(self.read_body(response?).await?)?,
-        };
-
-        Ok(list
-            .split("<Name>")
-            .filter_map(|rest| Some(rest.split_once("</Name>")?.0.to_owned()))
-            .collect())
-    }
-
-    pub async fn put_block(
-        &self,
-        container: &str,
-        name: &str,
-        id: &str,
-        block: Vec<u8>,
-    ) -> anyhow::Result<()> {
-        self.stage_block(container, name, id, block.into()).await
-    }
-
-    async fn stage_block(
-        &self,
-        container: &str,
-        name: &str,
-        id: &str,
-        block: UploadBody,
-    ) -> anyhow::Result<()> {
-        let target = format!("/{container}/{}", encode_path(name));
-        let query = [("blockid", id), ("comp", "block")];
-        self.blob_request_with_headers(Method::PUT, &target, &query, Some(block), &[])
-            .await
-            .map(drop)
-    }
-
-    /// Makes a blob of these blocks, and returns its ETag.
-    pub async fn commit_blocks(
-        &self,
-        container: &str,
-        name: &str,
-        ids: &[String],
-        headers: &[(&str, &str)],
-    ) -> anyhow::Result<String> {
-        let list: String = ids.iter().map(|id| format!("<Latest>{id}</Latest>")).collect();
-        let target = format!("/{container}/{}", encode_path(name));
-        let list = format!("<BlockList>{list}</BlockList>").into_bytes();
-
-        let response = self
-            .blob_request_with_headers(
-                Method::PUT,
-                &target,
-                &[("comp", "blocklist")],
-                Some(list.into()),
-                headers,
-            )
-            .await?;
-
-        Ok(response
-            .response
-            .headers()
-            .get("etag")
-            .context("the cluster's response has no ETag header")?
-            .to_str()?
-            .to_owned())
+        self.send_once(Method::DELETE, &format!("/{container}/{name}"), &[]).await
     }
 
     /// Downloads a blob, starting at the offset `offset`.
@@ -147,32 +70,7 @@ impl Client {
         out: &mut impl Write,
         bar: &ProgressBar,
     ) -> anyhow::Result<()> {
-        let Some(mut response) = self.open_blob_after(container, name, offset).await? else {
-            return Ok(());
-        };
-
-        while let Some(chunk) = self.next_chunk(&mut response, ResendPolicy::Never).await? {
-            out.write_all(&chunk)?;
-            bar.inc(chunk.len() as u64);
-        }
-        Ok(())
-    }
-
-    /// Requests the rest of a blob; `None` if the blob ends at `offset` or before.
-    async fn open_blob_after(
-        &self,
-        container: &str,
-        name: &str,
-        offset: u64,
-    ) -> anyhow::Result<Option<StreamingResponse>> {
-        let range = format!("bytes={offset}-");
-        let headers: &[_] = if offset > 0 { &[("x-ms-range", range.as_str())] } else { &[] };
-        let target = format!("/{container}/{}", encode_path(name));
-
-        match self.blob_request_with_headers(Method::GET, &target, &[], None, headers).await {
-            Err(error) if offset > 0 && error_status(&error) == Some(416) => Ok(None),
-            response => response.map(Some),
-        }
+        self.get_blob_range((container, name), offset..u64::MAX, &mut bar.wrap_write(out)).await
     }
 
     /// Copies a blob on the server, into any container of the account.
@@ -187,14 +85,15 @@ impl Client {
         to: (&str, &str),
         etag: Option<&str>,
     ) -> anyhow::Result<()> {
-        let source = format!("/{}/{}", from.0, encode_path(from.1));
-        let target = format!("/{}/{}", to.0, encode_path(to.1));
+        let source = blob_path(from.0, from.1);
+        let target = blob_path(to.0, to.1);
 
         let headers: Vec<_> = [(COPY_SOURCE_HEADER, source.as_str())]
             .into_iter()
             .chain(etag.map(|etag| ("x-ms-source-if-match", etag)))
             .collect();
-        self.blob_request_with_headers(Method::PUT, &target, &[], None, &headers).await.map(drop)
+        let request = BlobRequest::new(Method::PUT, &target, &[]);
+        self.write_blob(BlobRequest { headers: &headers, ..request }, None).await.map(drop)
     }
 
     /// The blobs of a container by name, except lost ones.
@@ -202,7 +101,7 @@ impl Client {
         &self,
         container: &str,
     ) -> anyhow::Result<BTreeMap<String, BlobFingerprint>> {
-        let query = [("restype", "container"), ONLY_INTACT];
+        let query = [CONTAINER, ONLY_INTACT];
         let blobs = self.list_entries(&format!("/{container}"), &query).await?;
         let to_entry = |blob: blob_list::ListingEntry| {
             let md5 = STANDARD.decode(blob.md5).ok()?.try_into().ok()?;
@@ -237,7 +136,7 @@ impl Client {
         options: &[(&str, &str)],
     ) -> anyhow::Result<Option<BlobsByName>> {
         let query: &[_] = if prefix.is_empty() { &[] } else { &[("prefix", prefix)] };
-        let query = [query, options, &[("restype", "container")]].concat();
+        let query = [query, options, &[CONTAINER]].concat();
         let blobs = match self.list_entries(&format!("/{container}"), &query).await {
             Ok(blobs) => blobs,
             Err(error) if error_status(&error) == Some(404) => return Ok(None),
@@ -253,15 +152,17 @@ impl Client {
 
     /// Whether the name of any blob starts with this prefix.
     pub async fn has_blobs(&self, container: &str, prefix: &str) -> anyhow::Result<bool> {
-        let query =
-            [("comp", "list"), ("maxresults", "1"), ("prefix", prefix), ("restype", "container")];
-        let response =
-            self.blob_request(Method::GET, &format!("/{container}"), &query, None).await?;
+        let query = [("comp", "list"), ("maxresults", "1"), ("prefix", prefix), CONTAINER];
+        Ok(!self.fetch_listing(&format!("/{container}"), &query).await?.entries.is_empty())
+    }
 
-        let response = String::from_utf8(self.read_body(response).await?)?;
-        let page =
-            blob_list::read(&response).context("could not parse the list of stored files")?;
-        Ok(!page.entries.is_empty())
+    async fn fetch_listing(
+        &self,
+        path: &str,
+        query: &[(&str, &str)],
+    ) -> anyhow::Result<blob_list::ListingPage> {
+        let response = String::from_utf8(self.read_whole(path, query).await?)?;
+        blob_list::read(&response).context("could not parse the list of stored files")
     }
 
     /// Lists the names of the containers with this prefix.
@@ -286,10 +187,7 @@ impl Client {
             }
             let query: Vec<_> = query.into_iter().collect();
 
-            let response = self.blob_request(Method::GET, path, &query, None).await?;
-            let response = String::from_utf8(self.read_body(response).await?)?;
-            let page =
-                blob_list::read(&response).context("could not parse the list of stored files")?;
+            let page = self.fetch_listing(path, &query).await?;
             entries.extend(page.entries);
 
             match page.next {
@@ -305,9 +203,16 @@ impl Client {
         name: &str,
         content: Vec<u8>,
     ) -> anyhow::Result<()> {
-        self.blob_request(Method::PUT, &format!("/{container}/{name}"), &[], Some(content.into()))
-            .await
-            .map(drop)
+        self.put_whole(&format!("/{container}/{name}"), &content.into()).await
+    }
+
+    async fn put_whole(&self, path: &str, body: &UploadBody) -> anyhow::Result<()> {
+        let etag =
+            if body.length < LOOK_UP_FROM_BYTES { None } else { self.fetch_etag(path).await? };
+        let headers = &[("x-ms-blob-type", "BlockBlob")];
+
+        let request = BlobRequest::new(Method::PUT, path, &[]);
+        self.write_blob(BlobRequest { headers, body: Some(body), ..request }, etag).await.map(drop)
     }
 
     pub async fn get_blob_range(
@@ -316,113 +221,28 @@ impl Client {
         range: std::ops::Range<u64>,
         out: &mut impl Write,
     ) -> anyhow::Result<()> {
-        if range.is_empty() {
-            return Ok(());
-        }
-        let range = format!("bytes={}-{}", range.start, range.end - 1);
-        let target = format!("/{container}/{}", encode_path(name));
-
-        let mut response = self
-            .blob_request_with_headers(Method::GET, &target, &[], None, &[("x-ms-range", &range)])
-            .await?;
-        while let Some(chunk) = self.next_chunk(&mut response, ResendPolicy::Never).await? {
-            out.write_all(&chunk)?;
+        let mut reader = BlobReader::new(self, container, name, range);
+        while let Some(piece) = reader.next_piece().await? {
+            out.write_all(&piece)?;
         }
         Ok(())
     }
 
     pub async fn get_blob(&self, container: &str, name: &str) -> anyhow::Result<Vec<u8>> {
-        self.read_body(
-            self.blob_request(Method::GET, &format!("/{container}/{name}"), &[], None).await?,
-        )
-        .await
-    }
-
-    async fn read_body(&self, mut response: StreamingResponse) -> anyhow::Result<Vec<u8>> {
-        let mut bytes = Vec::new();
-        while let Some(chunk) = self.next_chunk(&mut response, ResendPolicy::Never).await? {
-            bytes.extend_from_slice(&chunk);
-        }
-        Ok(bytes)
+        self.read_whole(&format!("/{container}/{name}"), &[]).await
     }
 
     pub async fn delete_container(&self, name: &str) -> anyhow::Result<()> {
-        self.blob_request(Method::DELETE, &format!("/{name}"), &[("restype", "container")], None)
-            .await
-            .map(drop)
+        self.send_once(Method::DELETE, &format!("/{name}"), &[CONTAINER]).await
     }
 
-    /// Makes one signed Blob call. `path` is relative to the account and needs no encoding. A
-    /// request body is uploaded as a whole blob.
-    async fn blob_request(
+    /// Sends a request whose late duplicate could undo a later change.
+    async fn send_once(
         &self,
         method: Method,
         path: &str,
         query: &[(&str, &str)],
-        body: Option<UploadBody>,
-    ) -> anyhow::Result<StreamingResponse> {
-        let headers: &[_] = if body.is_some() { &[("x-ms-blob-type", "BlockBlob")] } else { &[] };
-        self.blob_request_with_headers(method, path, query, body, headers).await
-    }
-
-    /// A signed Blob call with extra `x-ms-` headers. The query must be sorted by name.
-    async fn blob_request_with_headers(
-        &self,
-        method: Method,
-        path: &str,
-        query: &[(&str, &str)],
-        body: Option<UploadBody>,
-        headers: &[(&str, &str)],
-    ) -> anyhow::Result<StreamingResponse> {
-        let repeat = if method == Method::GET { ResendPolicy::Safe } else { ResendPolicy::Never };
-        let call = |endpoints| {
-            self.send_blob_request(endpoints, (&method, path, query), body.as_ref(), headers)
-        };
-        self.coordinators.call(repeat, call).await
-    }
-
-    async fn send_blob_request(
-        &self,
-        endpoints: CoordinatorUrls,
-        (method, path, query): (&Method, &str, &[(&str, &str)]),
-        body: Option<&UploadBody>,
-        headers: &[(&str, &str)],
-    ) -> anyhow::Result<StreamingResponse> {
-        let url = format!("{}{path}", endpoints.blob);
-        let raw_path = reqwest::Url::parse(&url)?.path().to_owned();
-        let date = http_date_now();
-        let checksum = body.map(UploadBody::checksum_header);
-        let (body, length) = match body {
-            Some(content) => (content.open().await?, content.length),
-            None => (reqwest::Body::default(), 0),
-        };
-
-        let length_line = if length == 0 { String::new() } else { length.to_string() };
-        let standard_headers = [("x-ms-date", date.as_str()), ("x-ms-version", BLOB_VERSION)];
-        let mut headers: BTreeMap<&str, &str> =
-            headers.iter().copied().chain(standard_headers).chain(checksum).collect();
-        let source =
-            headers.get(COPY_SOURCE_HEADER).map(|source| format!("{}{source}", endpoints.blob));
-        headers.extend(source.as_deref().map(|source| (COPY_SOURCE_HEADER, source)));
-
-        let mut string_to_sign = format!("{method}\n\n\n{length_line}\n\n\n\n\n\n\n\n\n");
-        for (name, value) in &headers {
-            string_to_sign.push_str(&format!("{name}:{value}\n"));
-        }
-        string_to_sign.push_str(&format!("/{}{raw_path}", self.account));
-        for (name, value) in query {
-            string_to_sign.push_str(&format!("\n{name}:{value}"));
-        }
-
-        let request = self.http.request(method.clone(), url).query(query);
-        let request =
-            headers.iter().fold(request, |request, (name, value)| request.header(*name, *value));
-        let request = request.header("authorization", self.authorization(&string_to_sign));
-        let response = request.header("content-length", length).body(body).send().await;
-        let response = response.with_context(|| format!("{} does not answer", endpoints.blob))?;
-        Ok(StreamingResponse {
-            response: check_status(method.clone(), path, response).await?,
-            coordinator: endpoints,
-        })
+    ) -> anyhow::Result<()> {
+        self.send_blob(&BlobRequest::new(method, path, query), ResendPolicy::Never).await.map(drop)
     }
 }

@@ -6,6 +6,7 @@
 //! gets no answer and another coordinator is ready.
 
 use super::api_error::ApiError;
+use super::retry_policy::RetryPolicy;
 use futures::future::select_ok;
 use lote_shared::sign_in::CoordinatorUrls;
 use std::fmt;
@@ -14,8 +15,6 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 use tokio::time::{Instant, sleep, timeout};
 
-/// Pauses between rounds of retries while coordinators are busy, usually because of an election.
-const RETRY_DELAYS_MS: [u64; 4] = [200, 400, 800, 1_600];
 /// How long a request is pending before the first probe, if there is another coordinator to go to.
 const FIRST_PROBE_DELAY: Duration = Duration::from_secs(1);
 const PROBE_INTERVAL: Duration = Duration::from_secs(4);
@@ -164,8 +163,7 @@ impl CoordinatorSelector {
     where
         F: Future<Output = anyhow::Result<T>>,
     {
-        let started = Instant::now();
-        let mut delays = RETRY_DELAYS_MS.into_iter();
+        let mut rounds = RetryPolicy::ELECTION.start();
         let mut tried = 0;
         let mut is_any_busy = false;
         let mut previous_error = None;
@@ -177,7 +175,7 @@ impl CoordinatorSelector {
 
             let coordinator = self.current();
             let may_fail_over =
-                resend == ResendPolicy::Safe && started.elapsed() < COORDINATOR_TIMEOUT;
+                resend == ResendPolicy::Safe && rounds.elapsed() < COORDINATOR_TIMEOUT;
             let result =
                 self.run_monitored(&coordinator, may_fail_over, send(coordinator.clone())).await;
             let failure =
@@ -197,7 +195,7 @@ impl CoordinatorSelector {
             }
 
             if (resend == ResendPolicy::Never && failure != RequestFailure::NotSent)
-                || started.elapsed() >= COORDINATOR_TIMEOUT
+                || rounds.elapsed() >= COORDINATOR_TIMEOUT
             {
                 return Err(error);
             }
@@ -213,8 +211,8 @@ impl CoordinatorSelector {
                 continue;
             }
 
-            match delays.next() {
-                Some(delay) if is_any_busy => sleep(Duration::from_millis(delay)).await,
+            match rounds.next_pause() {
+                Some(pause) if is_any_busy => sleep(pause).await,
                 Some(_) if self.reload() => {}
                 _ => return Err(error),
             }

@@ -28,6 +28,7 @@ pub mod personal_queue;
 mod piped;
 pub mod private_file;
 mod released_paths;
+pub mod retry_policy;
 pub mod run_as_submitter;
 pub mod secret_arguments;
 pub mod sign_in;
@@ -46,6 +47,7 @@ use coordinator_failover::{
 };
 use lote_api::credentials::sign;
 use lote_terminal::note;
+use retry_policy::RetryPolicy;
 use serde::de::DeserializeOwned;
 
 use crate::data_dir::CA_FILE;
@@ -67,7 +69,7 @@ use std::os::unix::fs::OpenOptionsExt;
 use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::timeout;
 
 #[doc(hidden)]
 pub use crate::released_paths::root::*;
@@ -79,12 +81,9 @@ const JSON_CONTENT_TYPE: &str = "application/json; odata=minimalmetadata; charse
 /// Timeout for a response of the Batch API, and for each piece of a file, from a coordinator that
 /// is otherwise alive.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(120);
-/// How long a command that follows a job waits for the cluster to come back.
-const OUTAGE_MAX: Duration = Duration::from_secs(10 * 60);
 /// Shorter outages are not reported to the user. A command that has never reached the cluster gives
 /// up after this time.
 const OUTAGE_REPORT_DELAY: Duration = Duration::from_secs(6);
-const OUTAGE_RETRY_INTERVAL: Duration = Duration::from_millis(300);
 
 /// The endpoints of a cluster, and the caller's credentials for it.
 #[derive(Debug, Clone)]
@@ -311,7 +310,8 @@ impl Client {
     /// Like [`Client::get`], for commands that follow a job: waits for a cluster that restarts or
     /// has lost its majority.
     pub async fn get_patiently(&self, path: &str) -> anyhow::Result<Value> {
-        let started = Instant::now();
+        let policy = RetryPolicy::LONG_OUTAGE;
+        let mut retries = policy.start();
         let mut is_reported = false;
         loop {
             let error = match self.get_bytes(path).await {
@@ -324,20 +324,16 @@ impl Client {
                 Err(error) => error,
             };
 
-            let limit = if self.coordinators.has_ever_answered() {
-                OUTAGE_MAX
-            } else {
-                OUTAGE_REPORT_DELAY
-            };
-            if !is_transient(&error) || started.elapsed() >= limit {
+            let is_long = retries.elapsed() >= OUTAGE_REPORT_DELAY;
+            if !is_transient(&error) || (is_long && !self.coordinators.has_ever_answered()) {
                 return Err(error);
             }
 
-            if !is_reported && started.elapsed() >= OUTAGE_REPORT_DELAY {
-                note!("{error}\nlote: trying again for {} minutes", OUTAGE_MAX.as_secs() / 60);
+            if is_long && !is_reported {
+                note!("{error}\nlote: trying again for {} minutes", policy.timeout.as_secs() / 60);
                 is_reported = true;
             }
-            sleep(OUTAGE_RETRY_INTERVAL).await;
+            retries.pause_after(error).await?;
         }
     }
 

@@ -1,12 +1,10 @@
 //! Repeats a request while the cluster is briefly away.
 
+use crate::retry_policy::RetryPolicy;
 use crate::{api_error, is_transient};
 use lote_terminal::note;
 use std::time::Duration;
-use tokio::time::{Instant, sleep};
 
-/// How long a request is retried.
-const RETRY_TIMEOUT: Duration = Duration::from_secs(30);
 /// The pause between two tries.
 pub const RETRY_INTERVAL: Duration = Duration::from_millis(300);
 /// A command explains a wait that takes longer than this.
@@ -17,19 +15,20 @@ pub const EXPLAIN_AFTER: Duration = Duration::from_secs(3);
 pub async fn with_retries<T, F: Future<Output = anyhow::Result<T>>>(
     request: impl Fn() -> F,
 ) -> anyhow::Result<T> {
-    let started = Instant::now();
+    let policy = RetryPolicy::SHORT_OUTAGE;
+    let mut retries = policy.start();
     let mut is_explained = false;
     loop {
         let error = match request().await {
-            Err(error) if is_transient(&error) && started.elapsed() < RETRY_TIMEOUT => error,
+            Err(error) if is_transient(&error) => error,
             result => return result,
         };
 
-        let reason = api_error::error_detail(&error);
-        if !is_explained && !reason.is_empty() && started.elapsed() >= EXPLAIN_AFTER {
-            note!("waiting up to {} s for the cluster: {reason}", RETRY_TIMEOUT.as_secs());
+        let reason = api_error::error_detail(&error).to_owned();
+        retries.pause_after(error).await?;
+        if !is_explained && !reason.is_empty() && retries.elapsed() >= EXPLAIN_AFTER {
+            note!("waiting up to {} s for the cluster: {reason}", policy.timeout.as_secs());
             is_explained = true;
         }
-        sleep(RETRY_INTERVAL).await;
     }
 }

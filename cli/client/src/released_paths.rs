@@ -199,6 +199,17 @@ mod methods {
 
 impl crate::Client {
     #[doc(hidden)]
+    pub async fn put_block(
+        &self,
+        container: &str,
+        name: &str,
+        id: &str,
+        block: Vec<u8>,
+    ) -> anyhow::Result<()> {
+        self.stage_block(container, name, id, block.into()).await
+    }
+
+    #[doc(hidden)]
     pub async fn send_blocks(
         &self,
         container: &str,

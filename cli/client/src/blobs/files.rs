@@ -3,19 +3,20 @@
 //! A large file is read once. Each block goes both to the thread that computes the file's MD5 and
 //! into a request, and returns its share of the budget when both are done with it.
 
-use super::BlobFingerprint;
 use super::md5_thread::Md5Thread;
+use super::reader::BlobReader;
 use super::upload_body::UploadBody;
-use crate::coordinator_failover::ResendPolicy;
-use crate::{Client, encode_path, error_code, error_status};
+use super::{BlobFingerprint, blob_path};
+use crate::retry_policy::RetryPolicy;
+use crate::{Client, error_code, error_status};
 use anyhow::{Context, ensure};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
-use futures::{StreamExt, TryStreamExt, stream};
-use indicatif::{ProgressBar, ProgressStyle};
+use futures::{StreamExt, TryStreamExt, future, stream};
+use indicatif::{BinaryBytes, ProgressBar, ProgressStyle};
+use lote_terminal::note;
 use lote_types::content::Md5Hasher;
-use reqwest::Method;
 use std::collections::BTreeSet;
 use std::fs::{self, File, Metadata};
 use std::io::{self, Read, Write};
@@ -28,8 +29,9 @@ use tokio::task::spawn_blocking;
 const BUDGET_BYTES: u64 = 64 * 1024 * 1024;
 /// Larger files are uploaded in blocks, so that an interrupted upload can resume.
 const SINGLE_UPLOAD_BYTES_MAX: u64 = 64 * 1024 * 1024;
-/// The size of a block; a blob has at most 50 000 of them.
 const BLOCK_BYTES: u64 = 16 * 1024 * 1024;
+/// A blob has at most 50 000 blocks.
+const UPLOAD_BYTES_MAX: u64 = 50_000 * BLOCK_BYTES;
 const CONCURRENT_BLOCKS_MAX: usize = (BUDGET_BYTES / BLOCK_BYTES) as usize;
 
 /// A file was written to while it was read, so nothing was stored.
@@ -58,11 +60,26 @@ impl<'a> FileTransfers<'a> {
 
     /// Uploads a file of about this length, and returns the length of the blob.
     pub async fn upload(&self, name: &str, path: &Path, length: u64) -> anyhow::Result<u64> {
-        if length > SINGLE_UPLOAD_BYTES_MAX {
-            self.upload_in_blocks(name, path).await
-        } else {
+        if length <= SINGLE_UPLOAD_BYTES_MAX {
             let _share = self.reserve(length).await?;
-            self.upload_whole(name, path, None).await
+            return self.upload_whole(name, path, None).await;
+        }
+        ensure!(
+            length <= UPLOAD_BYTES_MAX,
+            "it has {}, but a stored file can have at most {}; split it into smaller files",
+            BinaryBytes(length),
+            BinaryBytes(UPLOAD_BYTES_MAX)
+        );
+
+        let mut retries = RetryPolicy::CONFLICT.start();
+        loop {
+            match self.upload_in_blocks(name, path).await {
+                // Another upload to this name has finished first, which drops the staged blocks.
+                Err(error) if error_code(&error) == "InvalidBlockList" => {
+                    retries.pause_after(error).await?
+                }
+                result => return result,
+            }
         }
     }
 
@@ -83,8 +100,7 @@ impl<'a> FileTransfers<'a> {
         let sent = body.length;
         ensure!(length.is_none_or(|length| length == sent), FileChanged(path.to_owned()));
 
-        let target = format!("/{}/{}", self.container, encode_path(name));
-        let Err(error) = self.client.blob_request(Method::PUT, &target, &[], Some(body)).await
+        let Err(error) = self.client.put_whole(&blob_path(self.container, name), &body).await
         else {
             return Ok(sent);
         };
@@ -99,18 +115,30 @@ impl<'a> FileTransfers<'a> {
     }
 
     pub(crate) async fn upload_in_blocks(&self, name: &str, path: &Path) -> anyhow::Result<u64> {
-        // The list only saves work: without it, every block is sent.
-        let stored_ids = self.client.block_ids(self.container, name).await.unwrap_or_default();
+        // The list only saves work. It may be lost with the blob that this upload is to repair.
+        let stored_ids =
+            self.client.block_ids(self.container, name).await.unwrap_or_else(|error| {
+                note!(
+                    "could not look for parts of `{name}` in storage, so all of it is sent: {error}"
+                );
+                BTreeSet::new()
+            });
         let source = Arc::new(BlockSource::open(path).with_context(|| unreadable(path))?);
         let length = source.opened.len();
 
         let md5 = Md5Thread::start(Md5Hasher::default());
-        let ids: Vec<String> = stream::iter(0..length.div_ceil(BLOCK_BYTES))
+        let mut ids = Vec::new();
+        let missing = stream::iter(0..length.div_ceil(BLOCK_BYTES))
             .then(|number| self.read_block(&source, number, &md5))
-            .map_ok(|block| self.send_block(name, block, &stored_ids))
+            .map_ok(FileBlock::with_id)
             .try_buffered(CONCURRENT_BLOCKS_MAX)
-            .try_collect()
-            .await?;
+            .try_filter(|(id, bytes)| {
+                ids.push(id.clone());
+                let is_stored = stored_ids.contains(id);
+                self.bar.inc(if is_stored { bytes.len() as u64 } else { 0 });
+                future::ready(!is_stored)
+            });
+        self.client.stage_blocks((self.container, name), missing, self.bar).await?;
         let md5 = STANDARD.encode(md5.finish().await?);
 
         source.check_unchanged()?;
@@ -134,26 +162,6 @@ impl<'a> FileTransfers<'a> {
         Ok(FileBlock { number, bytes })
     }
 
-    /// Returns the block's id. It contains a hash, so the blocks of an interrupted upload are not
-    /// sent again.
-    async fn send_block(
-        &self,
-        name: &str,
-        FileBlock { number, bytes }: FileBlock,
-        stored_ids: &BTreeSet<String>,
-    ) -> anyhow::Result<String> {
-        let length = bytes.len() as u64;
-        let hashing = spawn_blocking(move || (blake3::hash(&bytes), UploadBody::from(bytes)));
-        let (hash, body) = hashing.await?;
-
-        let id = STANDARD.encode(format!("{number:05}{}", &hash.to_hex()[..32]));
-        if !stored_ids.contains(&id) {
-            self.client.stage_block(self.container, name, &id, body).await?;
-        }
-        self.bar.inc(length);
-        Ok(id)
-    }
-
     /// Appends to `file` what it lacks of a blob of about this length, and returns the fingerprint
     /// of the whole file. The file must be readable and positioned at its start, and must have no
     /// other writer.
@@ -174,14 +182,12 @@ impl<'a> FileTransfers<'a> {
         }
 
         let md5 = Md5Thread::start(hasher);
-        let client = self.client;
-        if let Some(mut response) = client.open_blob_after(self.container, name, received).await? {
-            while let Some(piece) = client.next_chunk(&mut response, ResendPolicy::Never).await? {
-                file.write_all(&piece)?;
-                received += piece.len() as u64;
-                self.bar.inc(piece.len() as u64);
-                md5.update(piece).await?;
-            }
+        let mut reader = BlobReader::new(self.client, self.container, name, received..u64::MAX);
+        while let Some(piece) = reader.next_piece().await? {
+            file.write_all(&piece)?;
+            received += piece.len() as u64;
+            self.bar.inc(piece.len() as u64);
+            md5.update(piece).await?;
         }
         Ok(BlobFingerprint { length: received, md5: md5.finish().await? })
     }
@@ -250,6 +256,15 @@ impl BlockSource {
 struct FileBlock {
     number: u64,
     bytes: Bytes,
+}
+
+impl FileBlock {
+    /// The id contains a hash, so the blocks of an interrupted upload are not sent again.
+    async fn with_id(self) -> anyhow::Result<(String, Bytes)> {
+        let FileBlock { number, bytes } = self;
+        let (hash, bytes) = spawn_blocking(move || (blake3::hash(&bytes), bytes)).await?;
+        Ok((STANDARD.encode(format!("{number:05}{}", &hash.to_hex()[..32])), bytes))
+    }
 }
 
 /// The memory of a block, with its share of the budget.

@@ -8,9 +8,10 @@ use super::display_path;
 use super::hash_cache::{self, HashCache};
 use super::scan::FolderScan;
 use anyhow::Context;
-use futures::{StreamExt, stream};
+use futures::stream;
 use indicatif::{ProgressBar, ProgressStyle};
-use lote_client::{Client, error_code, is_transient};
+use lote_client::retry_policy::RetryPolicy;
+use lote_client::{Client, error_code};
 use lote_shared::chunks::hash_tree::UNIT;
 use lote_shared::machine_id;
 use lote_shared::snapshots::archive;
@@ -22,8 +23,6 @@ use std::ops::Range;
 use std::os::unix::ffi::OsStringExt;
 use std::os::unix::fs::FileExt;
 use std::path::Path;
-use std::sync::OnceLock;
-use std::time::Duration;
 
 /// Small files share blocks of about this size. Block boundaries depend on the hashes of paths, so
 /// editing a file moves no boundary.
@@ -34,9 +33,6 @@ const SPLIT_MEAN_BYTES: u64 = 128 << 10;
 const SPLIT_BLOCKS_MAX: usize = 8;
 const BLOCK_BYTES_MAX: u64 = 8 << 20;
 const INDEX_BLOCK_BYTES: usize = 256 << 10;
-const CONCURRENT_UPLOADS: usize = 8;
-const TRIES_MAX: u32 = 8;
-const RETRY_DELAY: Duration = Duration::from_millis(200);
 /// Error codes that mean that a concurrent command has overwritten the working blob.
 const CONFLICT_CODES: [&str; 2] = ["InvalidBlockList", "SourceConditionNotMet"];
 /// The error code of a write beyond the person's storage limit.
@@ -227,24 +223,21 @@ pub async fn upload_tree(
     mode: Option<u32>,
 ) -> anyhow::Result<UploadedTree> {
     let mut hashes = HashCache::open(&scan.root);
-    let mut tries = 1;
+    let mut retries = RetryPolicy::CONFLICT.start();
 
     let is_retryable = |error: &anyhow::Error| {
         let has_changed = error
             .downcast_ref::<io::Error>()
             .is_some_and(|error| error.kind() == ErrorKind::Interrupted);
-        has_changed || is_transient(error) || CONFLICT_CODES.contains(&error_code(error))
+        has_changed || CONFLICT_CODES.contains(&error_code(error))
     };
 
     loop {
         match try_upload(client, container, &scan, build_index(&scan, &mut hashes, mode)?).await {
-            Err(error) if tries < TRIES_MAX && is_retryable(&error) => {
-                tokio::time::sleep(RETRY_DELAY * tries).await
-            }
+            Err(error) if is_retryable(&error) => retries.pause_after(error).await?,
             result => return result,
         }
 
-        tries += 1;
         for (name, metadata) in scan.files.iter_mut().filter(|(_, metadata)| metadata.is_file()) {
             fs::metadata(scan.root.join(as_path(name)))
                 .into_iter()
@@ -287,23 +280,12 @@ async fn try_upload(
         "{bar:40} {binary_bytes} of {binary_total_bytes} sent",
     )?);
 
-    // After a failure, let the blocks on their way arrive, so that none is staged after the upload
-    // is discarded.
-    let failure = OnceLock::new();
-    let unsent = stream::iter(missing.into_iter().take_while(|_| failure.get().is_none()));
-    let put = async |id: &str, block: &TreeBlock<'_>| {
-        client.put_block(container, working_name, id, block.read(scan)?).await
-    };
-    let uploads = unsent.for_each_concurrent(CONCURRENT_UPLOADS, async |(id, block)| {
-        match put(id, block).await {
-            Ok(()) => bar.inc(block.length()),
-            Err(error) => _ = failure.set(error),
-        }
-    });
-    uploads.await;
+    let contents =
+        missing.into_iter().map(|(id, block)| anyhow::Ok((id.clone(), block.read(scan)?.into())));
+    let staged = client.stage_blocks((container, working_name), stream::iter(contents), bar).await;
     bar.finish_and_clear();
 
-    if let Some(error) = failure.into_inner() {
+    if let Err(error) = staged {
         if error_code(&error) == QUOTA_EXCEEDED_CODE {
             // Drop the staged blocks, which would take the room that results need. If this fails,
             // the cluster drops them later.
