@@ -1,10 +1,12 @@
 //! Turns the cluster's refusals into messages that name the job, pool or file and suggest a next
 //! step.
 
-use super::{Method, batch_error_message};
+use super::Method;
+use crate::batch_types::NameValue;
 use lote_api::errors::Code;
 use lote_types::model::pool::POOLS_MAX;
 use percent_encoding::percent_decode_str;
+use serde::Deserialize;
 use serde_json::Value;
 use std::fmt::{self, Display, Formatter};
 
@@ -35,6 +37,33 @@ impl Display for ApiError {
     }
 }
 
+/// The body of an error response of the Batch API.
+#[derive(Default, Deserialize)]
+#[serde(default)]
+pub(super) struct ErrorBody {
+    pub code: Option<String>,
+    pub message: Option<NameValue>,
+    values: Vec<NameValue>,
+}
+
+impl ErrorBody {
+    /// The message, with the values that the error names.
+    pub fn describe(&self) -> String {
+        let lines = self.message.iter().flat_map(|message| message.value.lines());
+        let lines: Vec<&str> = lines.take_while(|line| !line.starts_with("RequestId:")).collect();
+        if lines.len() > 1 || self.values.is_empty() {
+            return lines.join(" ");
+        }
+
+        let values: Vec<String> = self
+            .values
+            .iter()
+            .map(|NameValue { name, value }| format!("{name}: {value}"))
+            .collect();
+        format!("{} ({})", lines.concat(), values.join(", "))
+    }
+}
+
 /// Returns the part of an error message that follows the standard sentence of its code.
 fn detail<'a>(code: &str, message: &'a str) -> &'a str {
     let known = Code::ALL.iter().find(|known| known.as_str() == code);
@@ -52,8 +81,9 @@ pub fn error_detail(error: &anyhow::Error) -> &str {
 
 /// Formats the error of one item in a bulk response: its detail and its code.
 pub fn format_item_error(error: &Value) -> String {
-    let code = error["code"].as_str().unwrap_or_default();
-    let message = batch_error_message(error);
+    let error = ErrorBody::deserialize(error).unwrap_or_default();
+    let code = error.code.as_deref().unwrap_or_default();
+    let message = error.describe();
     let detail = detail(code, &message);
     format!("{} ({code})", if detail.is_empty() { &message } else { detail })
 }

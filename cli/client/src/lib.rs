@@ -9,7 +9,9 @@
 #![deny(clippy::print_stdout, clippy::print_stderr, reason = "use `lote_terminal::streams`")]
 
 pub mod api_error;
+pub mod applied_changes;
 pub mod async_runtime;
+pub mod batch_types;
 mod blobs;
 pub mod common_options;
 mod coordinator_failover;
@@ -39,7 +41,7 @@ pub mod tls;
 pub mod websocket;
 pub mod withhold_credentials;
 
-use api_error::ApiError;
+use api_error::{ApiError, ErrorBody};
 pub use blobs::BlobFingerprint;
 pub use blobs::files::{FileChanged, FileTransfers};
 use coordinator_failover::{
@@ -48,6 +50,7 @@ use coordinator_failover::{
 use lote_api::credentials::sign;
 use lote_terminal::note;
 use retry_policy::RetryPolicy;
+use serde::Deserialize;
 use serde::de::DeserializeOwned;
 
 use crate::data_dir::CA_FILE;
@@ -113,6 +116,14 @@ enum ClientCredentials {
 struct StreamingResponse {
     coordinator: CoordinatorUrls,
     response: Response,
+}
+
+#[derive(Deserialize)]
+struct ListPage<T> {
+    #[serde(default = "Vec::new")]
+    value: Vec<T>,
+    #[serde(rename = "odata.nextLink")]
+    next_link: Option<String>,
 }
 
 impl Client {
@@ -301,9 +312,9 @@ impl Client {
         Ok(serde_json::from_slice(&self.get_bytes(path).await?)?)
     }
 
-    /// Fetches the typed answer of one of Lote's own routes.
+    /// Fetches a typed answer.
     pub async fn fetch<T: DeserializeOwned>(&self, path: &str) -> anyhow::Result<T> {
-        T::deserialize(&self.get(path).await?)
+        T::deserialize(self.get(path).await?)
             .with_context(|| format!("could not read the response from {path}"))
     }
 
@@ -337,16 +348,28 @@ impl Client {
         }
     }
 
-    /// Fetches up to `limit` elements of a list, page by page.
+    /// Like [`Client::get_patiently`], for a typed answer.
+    pub async fn fetch_patiently<T: DeserializeOwned>(&self, path: &str) -> anyhow::Result<T> {
+        T::deserialize(self.get_patiently(path).await?)
+            .with_context(|| format!("could not read the response from {path}"))
+    }
+
     pub async fn list(&self, path: &str, limit: usize) -> anyhow::Result<Vec<Value>> {
+        self.fetch_list(path, limit).await
+    }
+
+    /// Fetches up to `limit` elements of a list, page by page.
+    pub async fn fetch_list<T: DeserializeOwned>(
+        &self,
+        path: &str,
+        limit: usize,
+    ) -> anyhow::Result<Vec<T>> {
         let mut all = Vec::new();
         let mut next = Some(path.to_owned());
         while let Some(path) = next.filter(|_| all.len() < limit) {
-            let mut page = self.get(&path).await?;
-            if let Value::Array(elements) = page["value"].take() {
-                all.extend(elements);
-            }
-            next = page["odata.nextLink"].as_str().map(path_and_query).transpose()?;
+            let page: ListPage<T> = self.fetch(&path).await?;
+            all.extend(page.value);
+            next = page.next_link.as_deref().map(path_and_query).transpose()?;
         }
 
         all.truncate(limit);
@@ -706,14 +729,13 @@ async fn check_status(method: Method, path: &str, response: Response) -> anyhow:
     let header_code = response.headers().get("x-ms-error-code").and_then(|code| code.to_str().ok());
     let header_code = header_code.unwrap_or_default().to_owned();
     let text = response.text().await.unwrap_or_default();
-    let body: Value = serde_json::from_str(&text).unwrap_or_default();
-    let code = body["code"].as_str().map_or(header_code, str::to_owned);
+    let body: ErrorBody = serde_json::from_str(&text).unwrap_or_default();
 
     // Errors of Blob Storage are XML.
     let xml_message =
         text.split_once("<Message>").and_then(|(_, rest)| rest.split_once("</Message>"));
     let message = match xml_message {
-        _ if body["message"]["value"].is_string() => batch_error_message(&body),
+        _ if body.message.is_some() => body.describe(),
         Some((message, _)) => message.lines().next().unwrap_or_default().to_owned(),
         None => text,
     };
@@ -722,7 +744,7 @@ async fn check_status(method: Method, path: &str, response: Response) -> anyhow:
         method,
         path: path.to_owned(),
         status,
-        code,
+        code: body.code.unwrap_or(header_code),
         message,
         new_resource_id: String::new()
     });
@@ -730,19 +752,7 @@ async fn check_status(method: Method, path: &str, response: Response) -> anyhow:
 
 /// Returns the message of a Batch error, with the values that the error names.
 pub fn batch_error_message(error: &Value) -> String {
-    let text = |value: &Value| value.as_str().unwrap_or_default().to_owned();
-    let message = text(&error["message"]["value"]);
-    let lines: Vec<&str> =
-        message.lines().take_while(|line| !line.starts_with("RequestId:")).collect();
-    if lines.len() > 1 {
-        return lines.join(" ");
-    }
-
-    let message = lines.concat();
-    let values = error["values"].as_array().into_iter().flatten();
-    let values: Vec<String> =
-        values.map(|value| format!("{}: {}", text(&value["key"]), text(&value["value"]))).collect();
-    if values.is_empty() { message } else { format!("{message} ({})", values.join(", ")) }
+    ErrorBody::deserialize(error).unwrap_or_default().describe()
 }
 
 pub fn error_status(error: &anyhow::Error) -> Option<u16> {

@@ -187,6 +187,16 @@ mod methods {
         pub async fn of(client: &Client, job: &str) -> anyhow::Result<LatestRuns> {
             Self::fetch(client, job).await
         }
+
+        pub async fn tasks(
+            &self,
+            client: &Client,
+            query: &str,
+            limit: usize,
+        ) -> anyhow::Result<Vec<Value>> {
+            let tasks = self.fetch_tasks(client, query, limit).await?;
+            Ok(tasks.into_iter().map(|task| task.json).collect())
+        }
     }
 
     #[doc(hidden)]

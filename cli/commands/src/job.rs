@@ -18,6 +18,7 @@ mod watch;
 use crate::times;
 use anyhow::bail;
 use cancel_delete_hold::JobAction;
+use lote_client::batch_types::{BatchFile, WithJson};
 use lote_client::common_options::{ClientOptions, client};
 use lote_client::jobs::{latest_runs, reference};
 use lote_client::{Client, encode_segment};
@@ -25,8 +26,8 @@ use lote_jobs::follow::failures;
 use lote_jobs::sent_files::collect;
 use lote_jobs::snapshot::pull;
 use lote_jobs::submit::{self, SubmitArguments};
-use lote_terminal::output::{self, TableColumn, cell};
-use serde_json::{Value, json};
+use lote_terminal::output::{self, TableColumn, one_line, or_dash};
+use serde_json::json;
 use std::path::PathBuf;
 use std::process::ExitCode;
 
@@ -209,16 +210,14 @@ async fn list_task_files(common: &ClientOptions, job: &str, task: &str) -> anyho
         encode_segment(&job),
         encode_segment(task)
     );
-    let entries = client.list(&path, usize::MAX).await?;
-    let files: Vec<Value> =
-        entries.into_iter().filter(|file| file["isDirectory"] != true).collect();
+    let mut files: Vec<WithJson<BatchFile>> = client.fetch_list(&path, usize::MAX).await?;
+    files.retain(|file| !file.is_directory);
 
-    let row = |file: &Value| {
-        let properties = &file["properties"];
+    let row = |file: &WithJson<BatchFile>| {
         vec![
-            cell(&file["name"]),
-            cell(&properties["contentLength"]),
-            times::ago(&properties["lastModified"]),
+            one_line(&file.name),
+            or_dash(file.properties.content_length.as_ref()),
+            times::ago(file.properties.last_modified.as_deref()),
         ]
     };
     let columns =

@@ -12,15 +12,17 @@ use indicatif::{ProgressBar, ProgressStyle};
 use lote_api::azure_pool::{self, MACHINE_SYSTEM, NAMED_SYSTEM, vm_configuration};
 use lote_api::inspect_pool_and_node::PoolDetails;
 use lote_api::wording;
+use lote_client::batch_types::{self, BatchFailure, BatchNode, BatchPool, WithJson, add_members};
 use lote_client::common_options::{ClientOptions, choose_wording, client};
 use lote_client::{
     Client, data_dir, encode_segment, error_code, error_status, hints, personal_queue,
 };
 use lote_jobs::local_pool::{HERE_METADATA_KEY, local_cores, pool_definition};
-use lote_terminal::output::{self, OutputFormat, cell, print_result};
+use lote_terminal::output::{self, OutputFormat, one_line, or_dash, print_result};
 use lote_terminal::{note, outln};
 use lote_types::model::pool::{CONTAINERS_METADATA, GIVES_WAY_METADATA, WHOLE_MACHINE};
 use lote_types::model::size_catalogue::{Catalogue, parse_cores};
+use lote_types::model::{AllocationState, NodeState, PoolState};
 use node_setup::NodeSetupOptions;
 use serde_json::{Value, json};
 use std::process::ExitCode;
@@ -100,11 +102,8 @@ impl NodeCountOptions {
 
     /// Adds the node counts to a request. An omitted count stays unchanged, or is 0 in a new pool.
     fn add_to_request(self, body: &mut Value) {
-        let targets =
-            [("targetDedicatedNodes", self.nodes), ("targetLowPriorityNodes", self.low_priority)];
-        for (name, nodes) in targets.into_iter().filter_map(|(name, nodes)| Some((name, nodes?))) {
-            body[name] = nodes.into();
-        }
+        let targets = json!({ "targetDedicatedNodes": self.nodes, "targetLowPriorityNodes": self.low_priority });
+        add_members(body, targets);
     }
 }
 
@@ -171,6 +170,32 @@ pub struct PoolCreateArguments {
     common: ClientOptions,
 }
 
+impl PoolCreateArguments {
+    /// The members of the request that these options set; `null` where they leave the default.
+    fn settings(&self) -> Value {
+        let mut machine =
+            self.os.as_deref().map_or_else(vm_configuration, azure_pool::vm_configuration_for);
+        let images = self.allow_images.then(|| json!({ "type": "dockerCompatible" }));
+        add_members(&mut machine, json!({ "containerConfiguration": images }));
+
+        let here = self.here.then(|| (HERE_METADATA_KEY, "true".to_owned()));
+        let containers =
+            (!self.containers.is_empty()).then(|| (CONTAINERS_METADATA, self.containers.join(",")));
+        let gives_way = (!self.machines).then(|| (GIVES_WAY_METADATA, "true".to_owned()));
+        let metadata = here.into_iter().chain(containers).chain(gives_way);
+        let metadata: Value =
+            metadata.map(|(name, value)| json!({ "name": name, "value": value })).collect();
+
+        json!({
+            "vmSize": self.size,
+            "taskSlotsPerNode": self.slots.or(self.multi_node.then_some(1)),
+            "enableInterNodeCommunication": self.multi_node.then_some(true),
+            "virtualMachineConfiguration": machine,
+            "metadata": metadata,
+        })
+    }
+}
+
 pub fn main(command: PoolCommand) -> anyhow::Result<ExitCode> {
     lote_client::async_runtime::block_on(async move {
         match command {
@@ -186,13 +211,13 @@ pub fn main(command: PoolCommand) -> anyhow::Result<ExitCode> {
                 nodes.add_to_request(&mut body);
 
                 let client = client(&common)?;
-                let current = client.get(&format!("/pools/{}", encode_segment(&pool))).await?;
+                let current = fetch_pool(&client, &pool).await?;
                 if data_dir::is_embedded_cluster(&common.data_dir) {
-                    check_cores(&cell(&current["vmSize"]), nodes.total(), local_cores())?;
+                    check_cores(&current.vm_size, nodes.total(), local_cores())?;
                 }
 
                 let mut resized = resize(&client, &pool, &body).await;
-                if current["enableAutoScale"] == true {
+                if current.enable_auto_scale {
                     resized = resized
                         .context(format!("run `lote pool set {pool} --autoscale none` first"));
                 }
@@ -290,43 +315,30 @@ async fn create(arguments: &PoolCreateArguments) -> anyhow::Result<()> {
                 size.memory_mib
             );
         }
-        pool["vmSize"] = json!(name);
     }
 
     if let Some(cores) = arguments.cores {
         azure_pool::set_cores(&mut pool, cores);
     }
-    if let Some(slots) = arguments.slots.or(arguments.multi_node.then_some(1)) {
-        pool["taskSlotsPerNode"] = json!(slots);
-    }
+    add_members(&mut pool, arguments.settings());
+    arguments.nodes.add_to_request(&mut pool);
 
-    let size = cell(&pool["vmSize"]);
-    let slots = pool["taskSlotsPerNode"].as_u64().unwrap_or(1);
+    let planned: BatchPool = batch_types::read(&pool)?;
+    let size = one_line(&planned.vm_size);
+    let slots = u64::from(planned.task_slots_per_node.unwrap_or(1));
     ensure!(
         slots <= u64::from(sizes.slots_max(&size)),
         "a node of size {size} has at most {} slots, four for each core, but you asked for {slots}",
         sizes.slots_max(&size),
     );
 
-    if arguments.multi_node {
-        pool["enableInterNodeCommunication"] = json!(true);
-    }
-    if let Some(system) = &arguments.os {
-        pool["virtualMachineConfiguration"] = azure_pool::vm_configuration_for(system);
-    }
-    if arguments.allow_images {
-        pool["virtualMachineConfiguration"]["containerConfiguration"] =
-            json!({ "type": "dockerCompatible" });
-    }
-
-    arguments.nodes.add_to_request(&mut pool);
     let cores = local_cores();
     if is_embedded {
         let nodes = if arguments.nodes.is_empty() { 1 } else { arguments.nodes.total() };
         check_cores(&size, nodes, cores)?;
     }
 
-    let total_slots = slots * pool["targetDedicatedNodes"].as_u64().unwrap_or(0);
+    let total_slots = slots * planned.target_dedicated_nodes;
     if is_embedded && arguments.size.is_none() && total_slots > 4 * cores {
         note!(
             "{total_slots} tasks will share the {cores} cores of this machine; omit --nodes to run \
@@ -335,14 +347,6 @@ async fn create(arguments: &PoolCreateArguments) -> anyhow::Result<()> {
     }
 
     arguments.setup.add_to_new_pool(&mut pool)?;
-
-    let here = arguments.here.then(|| (HERE_METADATA_KEY, "true".to_owned()));
-    let containers = (!arguments.containers.is_empty())
-        .then(|| (CONTAINERS_METADATA, arguments.containers.join(",")));
-    let gives_way = (!arguments.machines).then(|| (GIVES_WAY_METADATA, "true".to_owned()));
-    let metadata = here.into_iter().chain(containers).chain(gives_way);
-    pool["metadata"] =
-        metadata.map(|(name, value)| json!({ "name": name, "value": value })).collect();
 
     let client = client(&arguments.common)?;
     if arguments.os.is_some() {
@@ -377,17 +381,13 @@ async fn report_or_wait(
 
     let mut polls_without_progress = 0;
     let target = loop {
-        let details = client.get(&format!("/pools/{}", encode_segment(pool))).await?;
-        let sum = |prefix: &str| {
-            let count = |kind: &str| details[format!("{prefix}{kind}Nodes")].as_u64().unwrap_or(0);
-            count("Dedicated") + count("LowPriority")
-        };
-        let current = sum("current");
-        let target = sum("target");
-        let has_formula = details["enableAutoScale"] == true;
+        let details = fetch_pool(client, pool).await?;
+        let current = details.current_dedicated_nodes + details.current_low_priority_nodes;
+        let target = details.target_dedicated_nodes + details.target_low_priority_nodes;
+        let has_formula = details.enable_auto_scale;
 
         if !should_wait {
-            let text = if details["vmSize"] == WHOLE_MACHINE {
+            let text = if details.vm_size == WHOLE_MACHINE {
                 piped::pool_on_each_machine(pool)
             } else if has_formula {
                 format!(
@@ -399,8 +399,8 @@ async fn report_or_wait(
             return print_result(output, &json!({ "pool": pool, "nodes": target }), &text);
         }
 
-        if let Some(error) = details["resizeErrors"].as_array().and_then(|errors| errors.first()) {
-            bail!("pool {pool}: {}: {}", cell(&error["code"]), cell(&error["message"]));
+        if let Some(error) = details.resize_errors.first() {
+            bail!("pool {pool}: {}", describe_resize_error(error));
         }
         if let Some(failure) = formula_failure(&details) {
             bail!("pool {pool}: {failure}");
@@ -409,10 +409,13 @@ async fn report_or_wait(
             check_room(client, pool).await?;
         }
 
-        let awaits_formula = has_formula && details["autoScaleRun"].is_null();
+        let awaits_formula = has_formula && details.auto_scale_run.is_none();
         // A pool of whole machines has no target size, and its first machine may be about to join.
-        let awaits_machines = target == 0 && details["vmSize"] == WHOLE_MACHINE;
-        if details["allocationState"] == "steady" && !awaits_machines && !awaits_formula {
+        let awaits_machines = target == 0 && details.vm_size == WHOLE_MACHINE;
+        if details.allocation_state == AllocationState::Steady
+            && !awaits_machines
+            && !awaits_formula
+        {
             bar.finish_and_clear();
             break target;
         }
@@ -444,6 +447,10 @@ async fn report_or_wait(
     print_result(output, &json!({ "pool": pool, "nodes": target }), &text)
 }
 
+async fn fetch_pool(client: &Client, pool: &str) -> anyhow::Result<WithJson<BatchPool>> {
+    client.fetch(&format!("/pools/{}", encode_segment(pool))).await
+}
+
 async fn fetch_details(client: &Client, pool: &str) -> anyhow::Result<PoolDetails> {
     client.fetch(&format!("/lote/inspect/pools/{}", encode_segment(pool))).await
 }
@@ -451,8 +458,8 @@ async fn fetch_details(client: &Client, pool: &str) -> anyhow::Result<PoolDetail
 /// Fails if a queue's only machine has no room for the pool's missing nodes, and no other pool is
 /// going to release any.
 async fn check_room(client: &Client, pool: &str) -> anyhow::Result<()> {
-    let pools = client.list("/pools", usize::MAX).await?;
-    let mut others = pools.iter().filter(|other| !cell(&other["id"]).eq_ignore_ascii_case(pool));
+    let pools: Vec<BatchPool> = client.fetch_list("/pools", usize::MAX).await?;
+    let mut others = pools.iter().filter(|other| !other.id.eq_ignore_ascii_case(pool));
     if others.any(may_release_nodes) {
         return Ok(());
     }
@@ -472,47 +479,54 @@ async fn check_room(client: &Client, pool: &str) -> anyhow::Result<()> {
     Ok(())
 }
 
-fn may_release_nodes(pool: &Value) -> bool {
-    let dedicated = pool["currentDedicatedNodes"].as_u64();
-    pool["state"] == "deleting"
-        || pool["enableAutoScale"] == true
-        || pool["currentLowPriorityNodes"].as_u64() > Some(0)
-        || dedicated > pool["targetDedicatedNodes"].as_u64()
+fn may_release_nodes(pool: &BatchPool) -> bool {
+    pool.state == PoolState::Deleting
+        || pool.enable_auto_scale
+        || pool.current_low_priority_nodes > 0
+        || pool.current_dedicated_nodes > pool.target_dedicated_nodes
 }
 
 /// Says why the last run of the pool's formula failed, if it did.
-fn formula_failure(pool: &Value) -> Option<String> {
-    let error = pool["autoScaleRun"].get("error")?;
-    let reason = error["values"][0].get("value").unwrap_or(&error["message"]);
+fn formula_failure(pool: &BatchPool) -> Option<String> {
+    let error = pool.auto_scale_run.as_ref()?.error.as_ref()?;
+    let reason = error.values.first().map_or(&error.message, |detail| &detail.value);
     Some(format!(
         "its autoscale formula failed: {}; correct it with `lote pool set {} --autoscale FORMULA`",
-        cell(reason),
-        cell(&pool["id"])
+        one_line(reason),
+        one_line(&pool.id)
     ))
 }
 
-fn describe_node_failure(node: &Value) -> String {
-    let error = &node["errors"][0];
-    let start_task = &node["startTaskInfo"];
-    let failure = if error.is_null() { &start_task["failureInfo"] } else { error };
-    if failure["code"] == "FailureExitCode" {
-        return format!("its start task failed with exit code {}", start_task["exitCode"]);
+fn describe_resize_error(error: &BatchFailure) -> String {
+    one_line(&format!("{}: {}", error.code, error.message))
+}
+
+fn describe_node_failure(node: &BatchNode) -> String {
+    let start_task = &node.start_task_info;
+    match node.errors.first().or(start_task.failure_info.as_ref()) {
+        None => "its worker gave no reason".to_owned(),
+        Some(failure) if failure.code == "FailureExitCode" => {
+            format!("its start task failed with exit code {}", or_dash(start_task.exit_code))
+        }
+        Some(BatchFailure { code, message, .. }) => {
+            one_line(&format!("{} ({code})", message.trim_end_matches('.')))
+        }
     }
-    format!("{} ({})", cell(&failure["message"]).trim_end_matches('.'), cell(&failure["code"]))
 }
 
 /// Waits until every node accepts tasks, or reports which node cannot and why.
 async fn wait_until_ready(client: &Client, pool: &str) -> anyhow::Result<()> {
-    loop {
-        let nodes =
-            client.list(&format!("/pools/{}/nodes", encode_segment(pool)), usize::MAX).await?;
-        let is_in_state =
-            |node: &Value, states: &[&str]| states.iter().any(|state| node["state"] == *state);
+    use NodeState::{Creating, Rebooting, Reimaging, Starting, WaitingForStartTask};
 
-        if let Some(node) =
-            nodes.iter().find(|node| is_in_state(node, &["starttaskfailed", "unusable"]))
-        {
-            let id = cell(&node["id"]);
+    let path = format!("/pools/{}/nodes", encode_segment(pool));
+    loop {
+        let nodes: Vec<BatchNode> = client.fetch_list(&path, usize::MAX).await?;
+        let find_in = |states: &[NodeState]| {
+            nodes.iter().find(|node| states.iter().any(|state| node.state == *state))
+        };
+
+        if let Some(node) = find_in(&[NodeState::StartTaskFailed, NodeState::Unusable]) {
+            let id = one_line(&node.id);
             let name = choose_wording(wording::node(&id), id.clone());
             let hint =
                 format!("`lote node cat {pool} {name}` shows what its start task wrote to stderr");
@@ -520,12 +534,7 @@ async fn wait_until_ready(client: &Client, pool: &str) -> anyhow::Result<()> {
             bail!("{name} could not be set up: {}; {hint}", describe_node_failure(node));
         }
 
-        if !nodes.iter().any(|node| {
-            is_in_state(
-                node,
-                &["creating", "starting", "waitingforstarttask", "rebooting", "reimaging"],
-            )
-        }) {
+        if find_in(&[Creating, Starting, WaitingForStartTask, Rebooting, Reimaging]).is_none() {
             return Ok(());
         }
         tokio::time::sleep(POLL_INTERVAL).await;
@@ -534,12 +543,13 @@ async fn wait_until_ready(client: &Client, pool: &str) -> anyhow::Result<()> {
 
 async fn list(common: &ClientOptions) -> anyhow::Result<()> {
     let client = client(common)?;
-    let pools = client.list("/pools", usize::MAX).await.context("could not list pools")?;
+    let pools: Vec<WithJson<BatchPool>> =
+        client.fetch_list("/pools", usize::MAX).await.context("could not list pools")?;
 
     let mut inspected = Vec::new();
     if common.output == OutputFormat::Text {
         for pool in &pools {
-            inspected.push((pool, fetch_details(&client, &cell(&pool["id"])).await));
+            inspected.push((pool, fetch_details(&client, &pool.id).await));
         }
     }
     let all_details = || inspected.iter().filter_map(|(_, details)| details.as_ref().ok());
@@ -548,11 +558,11 @@ async fn list(common: &ClientOptions) -> anyhow::Result<()> {
     let shows_systems = all_details().any(systems::has_own);
     let mut headings = vec!["POOL", "STATE", "NODES", "LOW PRIORITY", "SIZE", "SLOTS"];
     headings.extend(shows_systems.then_some("SYSTEM"));
-    let row = |pool: &Value| {
+    let row = |pool: &WithJson<BatchPool>| {
         let mut cells = pool_cells(pool);
         if shows_systems {
-            let details = all_details().find(|details| pool["id"] == details.pool);
-            cells.push(output::or_dash(details.map(systems::describe)));
+            let details = all_details().find(|details| pool.id == details.pool);
+            cells.push(or_dash(details.map(systems::describe)));
         }
         cells
     };
@@ -560,7 +570,7 @@ async fn list(common: &ClientOptions) -> anyhow::Result<()> {
 
     for (pool, details) in &inspected {
         match details.as_ref().ok().and_then(systems::missing_image) {
-            Some(reason) => outln!("pool {}: {reason}", cell(&pool["id"])),
+            Some(reason) => outln!("pool {}: {reason}", one_line(&pool.id)),
             None => shortfall_reasons(pool).iter().for_each(|line| outln!("{line}")),
         }
     }
@@ -570,19 +580,19 @@ async fn list(common: &ClientOptions) -> anyhow::Result<()> {
     Ok(())
 }
 
-fn pool_cells(pool: &Value) -> Vec<String> {
-    let current_and_target = |kind: &str| {
-        format!("{} of {}", pool[format!("current{kind}Nodes")], pool[format!("target{kind}Nodes")])
+fn pool_cells(pool: &BatchPool) -> Vec<String> {
+    let size = one_line(&pool.vm_size);
+    let slots = if size == WHOLE_MACHINE {
+        "by cores".to_owned()
+    } else {
+        or_dash(pool.task_slots_per_node)
     };
-    let size = cell(&pool["vmSize"]);
-    let slots =
-        if size == WHOLE_MACHINE { "by cores".to_owned() } else { cell(&pool["taskSlotsPerNode"]) };
 
     vec![
-        cell(&pool["id"]),
-        cell(&pool["state"]),
-        current_and_target("Dedicated"),
-        current_and_target("LowPriority"),
+        one_line(&pool.id),
+        one_line(pool.state.as_str()),
+        format!("{} of {}", pool.current_dedicated_nodes, pool.target_dedicated_nodes),
+        format!("{} of {}", pool.current_low_priority_nodes, pool.target_low_priority_nodes),
         choose_wording(wording::size(&size), size),
         slots,
     ]
@@ -590,8 +600,8 @@ fn pool_cells(pool: &Value) -> Vec<String> {
 
 /// Prints why a pool's nodes do not fit, and the failures of its formula and nodes. These lines go
 /// to standard error, because scripts read the table.
-fn print_failures(pool: &Value, details: anyhow::Result<PoolDetails>) {
-    let id = cell(&pool["id"]);
+fn print_failures(pool: &BatchPool, details: anyhow::Result<PoolDetails>) {
+    let id = one_line(&pool.id);
     if let Ok(details) = &details
         && let Some(reason) = &details.no_room
         && systems::missing_image(details).is_none()
@@ -612,19 +622,21 @@ fn print_failures(pool: &Value, details: anyhow::Result<PoolDetails>) {
 }
 
 /// The reasons why a pool has fewer nodes than its target.
-fn shortfall_reasons(pool: &Value) -> Vec<String> {
-    let id = cell(&pool["id"]);
-    let errors = pool["resizeErrors"].as_array().into_iter().flatten();
-    let errors: Vec<String> = errors
-        .map(|error| format!("{id}: {}: {}", cell(&error["code"]), cell(&error["message"])))
+fn shortfall_reasons(pool: &BatchPool) -> Vec<String> {
+    let id = one_line(&pool.id);
+    let errors: Vec<String> = pool
+        .resize_errors
+        .iter()
+        .map(|error| format!("{id}: {}", describe_resize_error(error)))
         .collect();
 
-    let missing = |kind: &str| {
-        let count = |prefix: &str| pool[format!("{prefix}{kind}Nodes")].as_u64().unwrap_or(0);
-        count("target").saturating_sub(count("current"))
-    };
-    match missing("Dedicated") + missing("LowPriority") {
-        missing if missing > 0 && errors.is_empty() && pool["allocationState"] == "resizing" => {
+    let dedicated = pool.target_dedicated_nodes.saturating_sub(pool.current_dedicated_nodes);
+    let low_priority =
+        pool.target_low_priority_nodes.saturating_sub(pool.current_low_priority_nodes);
+    match dedicated + low_priority {
+        missing @ 1..
+            if errors.is_empty() && pool.allocation_state == AllocationState::Resizing =>
+        {
             let noun = if missing == 1 { "node" } else { "nodes" };
             vec![format!(
                 "pool {id} will get {missing} more {noun} as soon as workers have room; `lote host \
@@ -653,20 +665,20 @@ mod tests {
     #[test]
     fn a_pool_that_lacks_nodes_says_why() {
         let pool = |current: u32, state: &str, errors: Value| {
-            shortfall_reasons(&json!({
+            let pool = json!({
                 "id": "p",
                 "currentDedicatedNodes": current,
                 "targetDedicatedNodes": 4,
                 "allocationState": state,
                 "resizeErrors": errors,
-            }))
+            });
+            shortfall_reasons(&batch_types::read(&pool).unwrap())
         };
         assert!(
-            pool(4, "steady", Value::Null).is_empty()
-                && pool(1, "stopping", Value::Null).is_empty()
+            pool(4, "steady", json!([])).is_empty() && pool(1, "stopping", json!([])).is_empty()
         );
         let error = json!([{ "code": "AllocationFailed", "message": "no host has the 4 cores" }]);
         assert_eq!(pool(0, "steady", error), ["p: AllocationFailed: no host has the 4 cores"]);
-        assert!(pool(1, "resizing", Value::Null)[0].starts_with("pool p will get 3 more nodes"));
+        assert!(pool(1, "resizing", json!([]))[0].starts_with("pool p will get 3 more nodes"));
     }
 }

@@ -6,11 +6,12 @@ use anyhow::{Context, ensure};
 use lote_api::job_filter::{QueueFilter, TaskDetail};
 use lote_api::job_views::JobStatus;
 use lote_api::schedule::{ScheduleSubmission, ScheduleTimes};
+use lote_client::batch_types::{BatchJob, BatchSchedule, WithJson, add_members};
 use lote_client::common_options::{ClientOptions, choose_wording, client, print_json_value};
 use lote_client::{Client, encode_segment};
 use lote_jobs::submit::{self, SubmitArguments};
 use lote_jobs::{local_time, sent_files};
-use lote_terminal::output::{self, OutputFormat, TableColumn, cell};
+use lote_terminal::output::{self, OutputFormat, TableColumn, one_line, or_dash};
 use lote_terminal::{note, outln};
 use lote_types::parse::duration::Seconds;
 use serde_json::{Value, json};
@@ -117,18 +118,15 @@ impl From<ScheduleTimeOptions> for ScheduleTimes {
 impl ScheduleTimeOptions {
     /// Writes the given options into the schedule, and keeps its other values.
     fn apply(self, schedule: &mut Value) {
-        let span = |Seconds(seconds)| json!(format!("PT{seconds}S"));
-        let time = |FutureTime(at)| json!(at.to_string());
-        let properties = [
-            ("recurrenceInterval", self.every.map(span)),
-            ("startWindow", self.window.map(span)),
-            ("doNotRunUntil", self.start_after.map(time)),
-            ("doNotRunAfter", self.end.map(time)),
-        ];
-        for (name, value) in properties.into_iter().filter_map(|(name, value)| Some((name, value?)))
-        {
-            schedule[name] = value;
-        }
+        let span = |Seconds(seconds)| format!("PT{seconds}S");
+        let time = |FutureTime(at)| at.to_string();
+        let given = json!({
+            "recurrenceInterval": self.every.map(span),
+            "startWindow": self.window.map(span),
+            "doNotRunUntil": self.start_after.map(time),
+            "doNotRunAfter": self.end.map(time),
+        });
+        add_members(schedule, given);
     }
 }
 
@@ -140,11 +138,11 @@ pub fn main(command: ScheduleCommand) -> anyhow::Result<ExitCode> {
             ScheduleCommand::Show(arguments) => self::show_schedule(&arguments).await?,
             ScheduleCommand::Change { schedule, times, common } => {
                 let client = client(&common)?;
-                let mut settings = client.get(&schedule_path(&schedule)).await?["schedule"].take();
-                let before = settings.clone();
+                let current: BatchSchedule = client.fetch(&schedule_path(&schedule)).await?;
+                let mut settings = current.schedule.json.clone();
                 times.apply(&mut settings);
                 ensure!(
-                    settings != before,
+                    settings != current.schedule.json,
                     "nothing to change: give --every, --start-after, --end or --window"
                 );
 
@@ -163,10 +161,11 @@ pub fn main(command: ScheduleCommand) -> anyhow::Result<ExitCode> {
             }
             ScheduleCommand::Delete(ScheduleIdArguments { schedule, common }) => {
                 let client = client(&common)?;
-                let details = client.get(&schedule_path(&schedule)).await?;
+                let details: BatchSchedule = client.fetch(&schedule_path(&schedule)).await?;
                 client.delete(&schedule_path(&schedule)).await?;
 
-                if let Some(container) = sent_files::job_container(&details["jobSpecification"]) {
+                if let Some(container) = sent_files::job_container(&details.job_specification.json)
+                {
                     let cleaned = sent_files::delete_container_if_unused(&client, container).await;
                     cleaned
                         .context("could not remove the files that were sent with the schedule")?;
@@ -233,39 +232,36 @@ async fn report_next_job(
     schedule: &str,
     output: OutputFormat,
 ) -> anyhow::Result<()> {
-    let details = client.get(&schedule_path(schedule)).await?;
-    let info = &details["executionInfo"];
-    let latest = match &info["recentJob"]["id"] {
-        Value::Null => String::new(),
-        job => piped::latest_output_hint(cell(job)),
-    };
-    let next = match &info["nextRunTime"] {
-        Value::Null => piped::no_next_job().to_owned(),
+    let details: WithJson<BatchSchedule> = client.fetch(&schedule_path(schedule)).await?;
+    let latest = latest_job(&details).map(piped::latest_output_hint).unwrap_or_default();
+    let next = match details.execution_info.next_run_time.as_deref() {
+        None => piped::no_next_job().to_owned(),
         next => piped::next_job(times::when(next)),
     };
 
-    output::print_result(output, &details, &format!("schedule {schedule} {next}{latest}"))
+    output::print_result(output, &details.json, &format!("schedule {schedule} {next}{latest}"))
+}
+
+fn latest_job(schedule: &BatchSchedule) -> Option<String> {
+    schedule.execution_info.recent_job.as_ref().map(|job| one_line(&job.id))
 }
 
 async fn list(common: &ClientOptions) -> anyhow::Result<()> {
     let client = client(common)?;
-    let schedules =
-        client.list("/jobschedules", usize::MAX).await.context("could not list schedules")?;
+    let schedules: Vec<WithJson<BatchSchedule>> =
+        client.fetch_list("/jobschedules", usize::MAX).await.context("could not list schedules")?;
     output::print_list(common.output, "schedules", &schedules, &COLUMNS, row)?;
 
     if common.output == OutputFormat::Text {
-        let latest: Vec<&Value> =
-            schedules.iter().map(|schedule| &schedule["executionInfo"]["recentJob"]).collect();
+        let latest: Vec<String> =
+            schedules.iter().filter_map(|schedule| latest_job(schedule)).collect();
         report_failures(&fetch_job_statuses(&client, &latest).await);
     }
     Ok(())
 }
 
 /// The status of each job by its id. Azure's answers call a job `completed` even if it has failed.
-async fn fetch_job_statuses(client: &Client, jobs: &[&Value]) -> BTreeMap<String, JobStatus> {
-    let ids: Vec<String> =
-        jobs.iter().filter_map(|job| job["id"].as_str().map(str::to_owned)).collect();
-
+async fn fetch_job_statuses(client: &Client, ids: &[String]) -> BTreeMap<String, JobStatus> {
     let mut statuses = BTreeMap::new();
     for ids in ids.chunks(IDS_PER_QUERY) {
         let query =
@@ -288,19 +284,14 @@ fn report_failures(statuses: &BTreeMap<String, JobStatus>) {
     }
 }
 
-fn row(schedule: &Value) -> Vec<String> {
-    let info = &schedule["executionInfo"];
+fn row(schedule: &WithJson<BatchSchedule>) -> Vec<String> {
     vec![
-        cell(&schedule["id"]),
-        cell(&schedule["state"]),
-        cell(&schedule["jobSpecification"]["poolInfo"]["poolId"]),
-        times::span(&schedule["schedule"]["recurrenceInterval"]),
-        if info["nextRunTime"].is_null() {
-            "-".to_owned()
-        } else {
-            times::when(&info["nextRunTime"])
-        },
-        cell(&info["recentJob"]["id"]),
+        one_line(&schedule.id),
+        one_line(&schedule.state),
+        or_dash(schedule.job_specification.pool_info.pool_id.as_ref()),
+        times::span(schedule.schedule.recurrence_interval.as_deref()),
+        times::when(schedule.execution_info.next_run_time.as_deref()),
+        or_dash(latest_job(schedule)),
     ]
 }
 
@@ -308,41 +299,43 @@ async fn show_schedule(
     ScheduleIdArguments { schedule, common }: &ScheduleIdArguments,
 ) -> anyhow::Result<()> {
     let client = client(common)?;
-    let mut details = client.get(&schedule_path(schedule)).await?;
-    let jobs = client.list(&format!("{}/jobs", schedule_path(schedule)), usize::MAX).await?;
+    let path = schedule_path(schedule);
+    let mut details: WithJson<BatchSchedule> = client.fetch(&path).await?;
+    let jobs: Vec<BatchJob> = client.fetch_list(&format!("{path}/jobs"), usize::MAX).await?;
+    let ids: Vec<String> = jobs.iter().map(|job| job.id.clone()).collect();
     if common.output == OutputFormat::Json {
-        details["jobs"] = jobs.iter().map(|job| job["id"].clone()).collect();
-        return print_json_value(&details);
+        add_members(&mut details.json, json!({ "jobs": ids }));
+        return print_json_value(&details.json);
     }
 
     outln!("{}", output::table(&COLUMNS, &[row(&details)]));
-    let times = &details["schedule"];
-    for (name, label) in [("doNotRunUntil", "first job"), ("doNotRunAfter", "no jobs after")] {
-        if !times[name].is_null() {
-            outln!("{label}: {}", cell(&times[name]));
-        }
+    let recurrence = &details.schedule;
+    if let Some(time) = &recurrence.do_not_run_until {
+        outln!("first job: {}", one_line(time));
     }
-    if !times["startWindow"].is_null() {
-        outln!("a job that is {} late is skipped", times::span(&times["startWindow"]));
+    if let Some(time) = &recurrence.do_not_run_after {
+        outln!("no jobs after: {}", one_line(time));
+    }
+    if let Some(window) = &recurrence.start_window {
+        outln!("a job that is {} late is skipped", times::span(Some(window)));
+    }
+    if let Some(command) = &details.job_specification.job_manager_task.command_line {
+        outln!("runs: {}", one_line(command));
     }
 
-    let command = &details["jobSpecification"]["jobManagerTask"]["commandLine"];
-    if !command.is_null() {
-        outln!("runs: {}", cell(command));
-    }
-
-    let latest: Vec<&Value> = jobs.iter().rev().take(JOBS_SHOWN_MAX).collect();
-    let statuses = fetch_job_statuses(&client, &latest).await;
-    let rows: Vec<_> = latest
+    let first_shown = jobs.len().saturating_sub(JOBS_SHOWN_MAX);
+    let statuses = fetch_job_statuses(&client, &ids[first_shown..]).await;
+    let rows: Vec<_> = jobs[first_shown..]
         .iter()
+        .rev()
         .map(|job| {
-            let info = &job["executionInfo"];
-            let status = statuses.get(&cell(&job["id"])).map(|status| status.word().to_owned());
+            let status = statuses.get(&job.id).map(|status| status.word());
+            let created = job.creation_time.as_deref();
             vec![
-                cell(&job["id"]),
-                choose_wording(status, None).unwrap_or_else(|| cell(&job["state"])),
-                times::ago(&job["creationTime"]),
-                times::took(&job["creationTime"], &info["endTime"]),
+                one_line(&job.id),
+                one_line(choose_wording(status, None).unwrap_or(job.state.as_str())),
+                times::ago(created),
+                times::took(created, job.execution_info.end_time.as_deref()),
             ]
         })
         .collect();

@@ -5,44 +5,41 @@ use lote_shared::clock;
 use lote_types::format;
 use lote_types::model::{Span, Timestamp};
 use lote_types::parse::duration::Seconds;
-use serde_json::Value;
 use std::str::FromStr;
 
-fn parse_timestamp(value: &Value) -> Option<Timestamp> {
-    value.as_str().and_then(Timestamp::parse)
-}
-
 /// The time since `at`, e.g. `2 min`.
-pub fn age(at: &Value) -> String {
-    parse_timestamp(at).map_or_else(|| "-".to_owned(), |at| format::age(clock::wall().since_ms(at)))
+pub fn age(at: Option<&str>) -> String {
+    at.and_then(Timestamp::parse)
+        .map_or_else(|| "-".to_owned(), |at| format::age(clock::wall().since_ms(at)))
 }
 
 /// Formats a past time as `2 min ago`.
-pub fn ago(at: &Value) -> String {
-    parse_timestamp(at).map_or_else(
+pub fn ago(at: Option<&str>) -> String {
+    at.and_then(Timestamp::parse).map_or_else(
         || "-".to_owned(),
         |at| format!("{} ago", format::age(clock::wall().since_ms(at))),
     )
 }
 
 /// `in 50 min`, or `2 min ago` for a past time.
-pub fn when(at: &Value) -> String {
-    let left = parse_timestamp(at).map_or(0, |at| at.since_ms(clock::wall()));
+pub fn when(at: Option<&str>) -> String {
+    let left = at.and_then(Timestamp::parse).map_or(0, |at| at.since_ms(clock::wall()));
     if left > 0 { format!("in {}", format::age(left)) } else { ago(at) }
 }
 
 /// The duration from `from` to `until`, or to now if `until` is missing.
-pub fn took(from: &Value, until: &Value) -> String {
-    let until = if until.is_null() { Some(clock::wall()) } else { parse_timestamp(until) };
-    let took = parse_timestamp(from)
+pub fn took(from: Option<&str>, until: Option<&str>) -> String {
+    let until = until.map_or_else(|| Some(clock::wall()), Timestamp::parse);
+    let took = from
+        .and_then(Timestamp::parse)
         .zip(until)
         .map(|(from, until)| format::duration(until.since_ms(from)));
     took.unwrap_or_else(|| "-".to_owned())
 }
 
 /// Formats an ISO duration such as `PT1H30M` as `1h30m`.
-pub fn span(value: &Value) -> String {
-    let ms = value.as_str().and_then(Span::parse).and_then(Span::as_limit_ms);
+pub fn span(value: Option<&str>) -> String {
+    let ms = value.and_then(Span::parse).and_then(Span::as_limit_ms);
     ms.map_or_else(|| "-".to_owned(), |ms| Seconds(ms / 1_000).to_string())
 }
 
@@ -84,24 +81,20 @@ impl FromStr for FutureTime {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use serde_json::json;
 
     #[test]
     fn what_has_no_time_has_a_dash() {
+        assert_eq!([age(None), ago(None), took(None, None)], ["-"; 3]);
+        let [from, until] = ["2026-12-22T18:46:35.69Z", "2026-12-22T19:50:36Z"].map(Some);
+        assert_eq!(took(from, until), "1 h 4 min");
         assert_eq!(
-            [age(&Value::Null), ago(&Value::Null), took(&Value::Null, &Value::Null)],
-            ["-"; 3]
-        );
-        let [from, until] = ["2026-12-22T18:46:35.69Z", "2026-12-22T19:50:36Z"].map(|at| json!(at));
-        assert_eq!(took(&from, &until), "1 h 4 min");
-        assert_eq!(
-            ago(&json!(clock::wall().plus_ms(60_000).to_string())),
+            ago(Some(&clock::wall().plus_ms(60_000).to_string())),
             "0 s ago",
             "clocks differ"
         );
-        assert_eq!(when(&json!(clock::wall().plus_ms(3_000_900).to_string())), "in 50 min");
-        assert_eq!(when(&from), ago(&from));
-        assert_eq!([span(&json!("PT1H30M")), span(&Value::Null)], ["1h30m", "-"]);
+        assert_eq!(when(Some(&clock::wall().plus_ms(3_000_900).to_string())), "in 50 min");
+        assert_eq!(when(from), ago(from));
+        assert_eq!([span(Some("PT1H30M")), span(None)], ["1h30m", "-"]);
     }
 
     #[test]

@@ -10,6 +10,7 @@ use crate::report::CheckOutcome;
 use lote_api::inspect_job_and_task::TaskDetails;
 use lote_api::running_tasks::{SignalRequest, signal_path};
 use lote_api::submission::Submission;
+use lote_client::batch_types::{BatchTask, TaskExecution};
 use lote_client::run_as_submitter::VouchedSubmitter;
 use lote_client::{Client, api_error, error_code, is_transient, outage_retry};
 use lote_jobs::submit::send;
@@ -19,7 +20,7 @@ use lote_types::model::{
 };
 use lote_types::spec::JobSpec;
 use serde::de::DeserializeOwned;
-use serde_json::{Value, json};
+use serde_json::json;
 use std::cell::Cell;
 use std::time::Duration;
 use tokio::time::{Instant, sleep, timeout};
@@ -329,18 +330,18 @@ impl ProbeRunner {
         }
     }
 
-    async fn fetch_task(&self, job: &ProbeJob) -> anyhow::Result<Value> {
-        self.client.get_patiently(&format!("{}/tasks/{TASK_ID}", job.path())).await
+    async fn fetch_task(&self, job: &ProbeJob) -> anyhow::Result<BatchTask> {
+        self.client.fetch_patiently(&format!("{}/tasks/{TASK_ID}", job.path())).await
     }
 
     /// False while the task has not ended.
     async fn has_succeeded(&self, job: &ProbeJob) -> Result<bool, ProbeError> {
         let task = self.fetch_task(job).await?;
-        let execution = &task["executionInfo"];
-        if task["state"] != "completed" {
+        let execution = &task.execution_info;
+        if task.state != TaskState::Completed {
             return Ok(false);
         }
-        if execution["failureInfo"].is_null() {
+        if execution.failure_info.is_none() {
             return Ok(true);
         }
 
@@ -371,9 +372,8 @@ pub fn unsupported_by_worker() -> ProbeError {
     )
 }
 
-fn explain_failure(execution: &Value, errors: &str) -> ProbeError {
-    let failure = &execution["failureInfo"];
-    let message = failure["message"].as_str().unwrap_or_default().to_owned();
+fn explain_failure(execution: &TaskExecution, errors: &str) -> ProbeError {
+    let message = execution.failure_message().unwrap_or_default().to_owned();
     let last_error: String = errors
         .lines()
         .last()
@@ -382,21 +382,21 @@ fn explain_failure(execution: &Value, errors: &str) -> ProbeError {
         .take(QUOTED_CHARS_MAX)
         .collect();
 
-    match (failure["code"].as_str(), execution["exitCode"].as_i64()) {
-        (Some("TaskOverMemory"), _) => ProbeError::OverMemory,
-        (Some("TaskEnded"), _)
+    match (execution.failure_code(), execution.exit_code) {
+        ("TaskOverMemory", _) => ProbeError::OverMemory,
+        ("TaskEnded", _)
             if EndCause::from_failure("TaskEnded", &message) == Some(EndCause::TimeLimit) =>
         {
             ProbeError::Failed("the task did not finish within its time limit".to_owned())
         }
-        (Some("TaskEnded"), _) => ProbeError::NotRun(message),
-        (Some("FailureExitCode"), Some(code))
+        ("TaskEnded", _) => ProbeError::NotRun(message),
+        ("FailureExitCode", Some(code))
             if code == i64::from(probe_programs::UNKNOWN_PROBE_EXIT_CODE) =>
         {
             unsupported_by_worker()
         }
-        (Some("FailureExitCode"), Some(126 | 127)) => ProbeError::NoProgram(last_error),
-        (Some("FailureExitCode"), Some(code)) => {
+        ("FailureExitCode", Some(126 | 127)) => ProbeError::NoProgram(last_error),
+        ("FailureExitCode", Some(code)) => {
             ProbeError::Failed(format!("{last_error} (exit code {code})"))
         }
         (_, Some(_)) => ProbeError::Failed(message),

@@ -14,11 +14,13 @@ use crate::snapshot::upload;
 use anyhow::{Context, bail, ensure};
 use futures::{StreamExt, TryStreamExt, stream};
 use indicatif::{ProgressBar, ProgressStyle};
+use lote_client::batch_types::{BatchJob, BatchSchedule, WithJson};
 use lote_client::env_file::ENV_FILE;
 use lote_client::{BlobFingerprint, Client, error_code};
 use lote_shared::snapshots::index;
 use lote_terminal::note;
 use lote_types::content::Md5Hasher;
+use lote_types::model::JobState;
 use lote_types::model::file::FILES_PREFIX as PREFIX;
 use lote_types::spec::process::{FileSums, SUMS_FILE, TREE_FILE};
 use serde_json::{Value, json};
@@ -491,17 +493,13 @@ pub fn job_container(job: &Value) -> Option<&str> {
 
 /// Removes a container if neither a job nor a schedule names it any more.
 pub async fn delete_container_if_unused(client: &Client, container: &str) -> anyhow::Result<()> {
-    let is_live = |resource: &&Value| resource["state"] != "deleting";
-    let jobs = client.list("/jobs", usize::MAX).await?;
-    let schedules = client.list("/jobschedules", usize::MAX).await?;
-    let specifications =
-        schedules.iter().filter(is_live).map(|schedule| &schedule["jobSpecification"]);
-    if jobs
-        .iter()
-        .filter(is_live)
-        .chain(specifications)
-        .any(|job| job_container(job) == Some(container))
-    {
+    let jobs: Vec<WithJson<BatchJob>> = client.fetch_list("/jobs", usize::MAX).await?;
+    let schedules: Vec<BatchSchedule> = client.fetch_list("/jobschedules", usize::MAX).await?;
+
+    let jobs = jobs.iter().filter(|job| job.state != JobState::Deleting);
+    let schedules = schedules.iter().filter(|schedule| schedule.state != "deleting");
+    let mut users = jobs.chain(schedules.map(|schedule| &schedule.job_specification));
+    if users.any(|job| job_container(&job.json) == Some(container)) {
         return Ok(());
     }
 

@@ -11,6 +11,7 @@ use actix_http::ws::Message;
 use anyhow::bail;
 use futures::SinkExt;
 use lote_api::running_tasks::StreamStart;
+use lote_client::batch_types::BatchTask;
 use lote_client::interrupts::Interrupts;
 use lote_client::websocket::{
     WebSocketMessage, WebSocketReceiver, WebSocketSender, wait_with_keep_alive,
@@ -18,6 +19,7 @@ use lote_client::websocket::{
 use lote_client::{Client, encode_segment, error_code};
 use lote_shared::tty::{LocalTerminal, RawMode};
 use lote_terminal::{Output, note};
+use lote_types::model::TaskState;
 use serde_json::json;
 use std::pin::pin;
 use std::process::ExitCode;
@@ -180,10 +182,9 @@ async fn relay_with_reconnect(
             // Do not retry a permanent error, such as a missing job or denied access.
             Err(error) if !is_retryable(&error) => return Err(error),
             Err(error) => {
-                let task = client
-                    .get(&format!("/jobs/{}/tasks/{SHELL_TASK_ID}", encode_segment(job)))
-                    .await;
-                if task.is_ok_and(|task| task["state"] == "completed") {
+                let path = format!("/jobs/{}/tasks/{SHELL_TASK_ID}", encode_segment(job));
+                let task = client.fetch::<BatchTask>(&path).await;
+                if task.is_ok_and(|task| task.state == TaskState::Completed) {
                     return Ok(ConnectionEnd::CommandEnded);
                 }
                 tracing::debug!(%error, "could not connect to the task's terminal");

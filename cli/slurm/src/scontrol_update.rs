@@ -9,13 +9,14 @@ use crate::{array_elements, partitions};
 use lote_api::change_resources::{GpuRequest, NeedsChange, TaskNeeds};
 use lote_api::job_filter::JobQuery;
 use lote_api::slurm_options::{self, SlurmOptionChange};
+use lote_client::batch_types::BatchJob;
 use lote_client::{Client, encode_segment, jobs};
 use lote_jobs::submit::slurm::dependency::{self, JobNaming, parse_job_and_index};
 use lote_jobs::submit::slurm::rare_options::{self, PRIORITY_BASE};
 use lote_jobs::submit::slurm::{hosts, timestamps};
 use lote_shared::clock;
 use lote_terminal::errln;
-use lote_types::model::{HostChoice, Resources, TaskResources, Timestamp};
+use lote_types::model::{HostChoice, JobState, Resources, TaskResources, Timestamp};
 use lote_types::parse::MemorySize;
 use lote_types::parse::duration::slurm_seconds;
 use lote_types::spec::StartChange;
@@ -149,8 +150,14 @@ fn parse_gpus(value: &str) -> Option<GpuRequest> {
     }
 }
 
+/// A change with the name of its field, as the user wrote it.
+type NamedUpdate<'a> = (&'a str, JobUpdate);
+
 /// Parses the job's id and the requested changes.
-fn parse_arguments(arguments: &[&str], now: u64) -> Result<(String, Vec<JobUpdate>), String> {
+fn parse_arguments<'a>(
+    arguments: &[&'a str],
+    now: u64,
+) -> Result<(String, Vec<NamedUpdate<'a>>), String> {
     let mut job = None;
     let mut changes = Vec::new();
     let mut arguments = arguments.iter();
@@ -165,7 +172,7 @@ fn parse_arguments(arguments: &[&str], now: u64) -> Result<(String, Vec<JobUpdat
         if ["jobid", "job"].contains(&name.to_lowercase().as_str()) {
             job = Some(value.to_owned());
         } else {
-            changes.push(parse_update(name, value, now)?);
+            changes.push((name, parse_update(name, value, now)?));
         }
     }
 
@@ -220,7 +227,8 @@ pub async fn update(client: &Client, arguments: &[&str]) -> Result<(), EarlyExit
         return update_nodes(arguments).await;
     }
 
-    let (job_id, mut changes) = parse_arguments(arguments, clock::wall().0).map_err(failure)?;
+    let (job_id, changes) = parse_arguments(arguments, clock::wall().0).map_err(failure)?;
+    let (names, mut changes): (Vec<&str>, Vec<JobUpdate>) = changes.into_iter().unzip();
     let unknown = || EarlyExit::Failed(format!("Invalid job id specified for job {job_id}"));
     let (job, index) =
         array_elements::resolve_one(client, parse_job_and_index(&job_id).ok_or_else(unknown)?)
@@ -261,7 +269,7 @@ pub async fn update(client: &Client, arguments: &[&str]) -> Result<(), EarlyExit
     let apply_time_limit = |limit| set_time_limit(client, &first.job.id, tasks.clone(), limit);
     let mut hosts = first.job.hosts.clone().unwrap_or_default();
 
-    for change in changes {
+    for (applied, change) in changes.into_iter().enumerate() {
         let result = match change {
             JobUpdate::TimeLimit(limit) => apply_time_limit(limit).await,
             JobUpdate::TimeLimitDelta(delta) => match first
@@ -278,6 +286,9 @@ pub async fn update(client: &Client, arguments: &[&str]) -> Result<(), EarlyExit
 
             change => apply_to_job(client, &rows, change, &mut hosts).await,
         };
+        if result.is_err() && applied > 0 {
+            errln!("scontrol: changed only {}", names[..applied].join(", "));
+        }
         result.map_err(|early_exit| match early_exit {
             EarlyExit::Failed(reason) => EarlyExit::Failed(format!("{reason} for job {job_id}")),
             early_exit => early_exit,
@@ -451,7 +462,7 @@ async fn move_to_pool(client: &Client, rows: &[JobRow], pool: &str) -> Result<()
 
     let result = async {
         for _ in 0..POLLS_MAX {
-            if client.get(&path).await?["state"] == "disabled" {
+            if client.fetch::<BatchJob>(&path).await?.state == JobState::Disabled {
                 return client
                     .patch(&path, &json!({ "poolInfo": { "poolId": pool } }))
                     .await
@@ -485,10 +496,10 @@ mod tests {
             "StartTime=now+60",
         ];
         let expected = vec![
-            JobUpdate::TimeLimit(Some(3_600)),
-            JobUpdate::Priority(1),
-            JobUpdate::MaxParallel(-1),
-            JobUpdate::Start(StartChange::NotBefore(Some(Timestamp(now + 60_000)))),
+            ("TimeLimit", JobUpdate::TimeLimit(Some(3_600))),
+            ("priority", JobUpdate::Priority(1)),
+            ("ArrayTaskThrottle", JobUpdate::MaxParallel(-1)),
+            ("StartTime", JobUpdate::Start(StartChange::NotBefore(Some(Timestamp(now + 60_000))))),
         ];
         assert_eq!(parse_arguments(&arguments, now), Ok(("12".to_owned(), expected)));
         for (arguments, reason) in [

@@ -1,11 +1,11 @@
 //! A job with its retries. The Azure Batch API shows each retry as a job of its own, so commands
 //! look up where a task ran last.
 
+use crate::batch_types::{BatchTask, ResourceId, WithJson};
 use crate::{Client, encode_segment, error_code};
 use anyhow::Context;
 use lote_api::retry::JobRuns;
 use lote_api::task_table::{TaskPage, TaskRow};
-use lote_terminal::output::cell;
 use std::cmp::Ordering;
 use std::collections::BTreeMap;
 
@@ -74,10 +74,9 @@ impl LatestRuns {
 
         let mut retried = BTreeMap::new();
         for (index, retry) in runs.iter().enumerate().skip(1) {
-            let tasks = client
-                .list(&format!("/jobs/{}/tasks?$select=id", encode_segment(retry)), usize::MAX)
-                .await?;
-            retried.extend(tasks.iter().map(|task| (cell(&task["id"]).to_lowercase(), index)));
+            let path = format!("/jobs/{}/tasks?$select=id", encode_segment(retry));
+            let tasks: Vec<ResourceId> = client.fetch_list(&path, usize::MAX).await?;
+            retried.extend(tasks.iter().map(|task| (task.id.to_lowercase(), index)));
         }
 
         Ok(LatestRuns { runs, retried })
@@ -92,17 +91,18 @@ impl LatestRuns {
     }
 
     /// Up to `limit` tasks as the Azure Batch API lists them for `query`, each from its latest run.
-    pub async fn tasks(
+    pub async fn fetch_tasks(
         &self,
         client: &Client,
         query: &str,
         limit: usize,
-    ) -> anyhow::Result<Vec<serde_json::Value>> {
+    ) -> anyhow::Result<Vec<WithJson<BatchTask>>> {
         let mut all = Vec::new();
         for run in &self.runs {
             let path = format!("/jobs/{}/tasks{query}", encode_segment(run));
-            let tasks = client.list(&path, limit.saturating_add(self.retried.len())).await?;
-            all.extend(tasks.into_iter().filter(|task| self.run(&cell(&task["id"])) == run));
+            let tasks: Vec<WithJson<BatchTask>> =
+                client.fetch_list(&path, limit.saturating_add(self.retried.len())).await?;
+            all.extend(tasks.into_iter().filter(|task| self.run(&task.id) == run));
         }
 
         all.truncate(limit);

@@ -3,6 +3,7 @@
 
 use super::first_task;
 use crate::Client;
+use crate::batch_types::{self, BatchTask};
 use anyhow::Context;
 
 /// What to do instead of `lote job retry`.
@@ -12,7 +13,7 @@ pub const RETRY_ADVICE: &str = "to repeat a call of lote.Executor, submit it aga
 /// Whether `lote.Executor` has submitted the job.
 pub async fn is_executor_job(client: &Client, job: &str) -> anyhow::Result<bool> {
     let task = first_task(client, job).await.context("could not read the job's first task")?;
-    Ok(task["commandLine"].as_str().is_some_and(runs_a_call))
+    Ok(batch_types::read::<BatchTask>(&task)?.command_line.as_deref().is_some_and(runs_a_call))
 }
 
 /// The program of its tasks identifies such a job, whichever release of the module submitted it.

@@ -6,6 +6,7 @@
 //! a job take none.
 
 use super::labels::{self, OPTIONAL_LOOKUP_TIMEOUT};
+use crate::batch_types::BatchJob;
 use crate::common_options::stdout_is_terminal;
 use crate::error_report::cluster_error;
 use crate::{Client, encode_segment, error_code};
@@ -202,6 +203,6 @@ async fn find_own_latest(client: &Client) -> anyhow::Result<Option<String>> {
 
 /// Whether `--notify` made this job.
 pub async fn is_notification(client: &Client, job: &str) -> anyhow::Result<bool> {
-    let job = client.get(&format!("/jobs/{}", encode_segment(job))).await?;
-    Ok(job["metadata"].as_array().into_iter().flatten().any(|item| item["name"] == NOTIFY_METADATA))
+    let job: BatchJob = client.fetch(&format!("/jobs/{}", encode_segment(job))).await?;
+    Ok(job.metadata.iter().any(|item| item.name == NOTIFY_METADATA))
 }

@@ -51,13 +51,13 @@ async fn fetch_details(client: &Client, host: &str) -> anyhow::Result<Value> {
 
 fn render_properties(details: &HostDetails) -> String {
     let summary = &details.summary;
-    let ago = |at: &str| times::ago(&at.into());
+    let ago = |at: &str| times::ago(Some(at));
     let state =
         if details.is_removed { "removed".to_owned() } else { or_dash(summary.state.as_ref()) };
     let drain = summary
         .drain
         .as_ref()
-        .map(|drain| format!("{} ({})", drain.reason, times::when(&drain.at.as_str().into())));
+        .map(|drain| format!("{} ({})", drain.reason, times::when(Some(&drain.at))));
     let load = summary.load.as_ref().map(|load| {
         let [cpu, memory, disk] = format_load(Some(load));
         format!("CPU {cpu}, memory {memory}, disk {disk}")

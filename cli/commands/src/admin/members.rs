@@ -188,7 +188,7 @@ pub fn token(command: JoinTokenCommand) -> anyhow::Result<ExitCode> {
                     let uses_left = token.uses_left_text();
                     let expires = match token.remote {
                         Some(_) => "never".to_owned(),
-                        None => times::when(&Value::from(token.expires.as_str())),
+                        None => times::when(Some(&token.expires)),
                     };
                     let [id, role, state, note] =
                         [token.id.clone(), token.admits(), token.state.to_string(), token.note]

@@ -4,11 +4,10 @@ use crate::admin::inspect;
 use crate::piped;
 use lote_api::inspect_pool_and_node::PoolDetails;
 use lote_api::wording;
+use lote_client::batch_types::{BatchNode, ResourceId, WithJson};
 use lote_client::common_options::{ClientOptions, client, plain_sentence};
 use lote_client::{Client, encode_segment, error_code};
-use lote_terminal::output::{
-    self, OutputFormat, TableColumn, cell, one_line, or_dash, print_result,
-};
+use lote_terminal::output::{self, OutputFormat, TableColumn, one_line, or_dash, print_result};
 use lote_terminal::{Output, outln};
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
@@ -184,10 +183,9 @@ pub async fn resolve_node_id(client: &Client, pool: &str, name: &str) -> anyhow:
         return Ok(name.to_owned());
     }
 
-    let nodes = client
-        .list(&format!("/pools/{}/nodes?$select=id", encode_segment(pool)), usize::MAX)
-        .await?;
-    let found = nodes.iter().map(|node| cell(&node["id"])).find(|id| wording::node(id) == name);
+    let path = format!("/pools/{}/nodes?$select=id", encode_segment(pool));
+    let nodes: Vec<ResourceId> = client.fetch_list(&path, usize::MAX).await?;
+    let found = nodes.into_iter().map(|node| node.id).find(|id| wording::node(id) == name);
     Ok(found.unwrap_or_else(|| name.to_owned()))
 }
 
@@ -206,20 +204,23 @@ fn machines_by_node(details: &PoolDetails) -> BTreeMap<String, String> {
 
 async fn list(common: &ClientOptions, pool: &str) -> anyhow::Result<()> {
     let client = client(common)?;
-    let nodes = client.list(&format!("/pools/{}/nodes", encode_segment(pool)), usize::MAX).await?;
+    let nodes =
+        client.fetch_list(&format!("/pools/{}/nodes", encode_segment(pool)), usize::MAX).await?;
     let details = match common.output {
         OutputFormat::Text => fetch_pool_details(&client, pool).await,
         OutputFormat::Json => PoolDetails::default(),
     };
 
     let machines = machines_by_node(&details);
-    let row = |node: &Value| {
-        let kind = if node["isDedicated"] == false { "low priority" } else { "dedicated" };
-        let id = cell(&node["id"]);
-        let machine = machines.get(&id).cloned().unwrap_or_else(|| cell(&node["ipAddress"]));
-        let [state, running, run] =
-            ["state", "runningTasksCount", "totalTasksRun"].map(|name| cell(&node[name]));
-        vec![plain_sentence(&id), state, machine, running, run, kind.to_owned()]
+    let row = |node: &WithJson<BatchNode>| {
+        vec![
+            plain_sentence(&node.id),
+            one_line(node.state.as_str()),
+            or_dash(machines.get(&node.id).or(node.ip_address.as_ref())),
+            or_dash(node.running_tasks_count),
+            or_dash(node.total_tasks_run),
+            if node.is_dedicated == Some(false) { "low priority" } else { "dedicated" }.to_owned(),
+        ]
     };
 
     let columns = [

@@ -166,7 +166,7 @@ fn print_status(client: &Client, status: &ClusterStatus) {
         or_dash(replica.applied_index),
         or_dash(replica.last_log_index)
     );
-    let backup = status.last_backup.as_deref().map(|at| crate::times::ago(&at.into()));
+    let backup = status.last_backup.as_deref().map(|at| crate::times::ago(Some(at)));
     outln!("backup   {}", backup.as_deref().unwrap_or("none recorded"));
     outln!("version  {}", crate::admin::upgrade::describe_version(status));
 

@@ -6,13 +6,12 @@ mod tail;
 use super::history;
 use anyhow::{Context, bail};
 use lote_api::task_history::{self, TaskAttempt};
+use lote_client::batch_types::{self, BatchTask, ResourceId};
 use lote_client::common_options::stdout_is_terminal;
 use lote_client::jobs::{latest_runs, reference};
 use lote_client::{Client, encode_segment, error_code};
 use lote_jobs::follow::task::{FollowedFile, ensure_can_run, stream_output};
 use lote_terminal::{Output, note};
-use lote_types::model::OutputTo;
-use serde_json::Value;
 use std::cell::RefCell;
 use std::io::Write;
 use std::num::NonZeroU32;
@@ -124,13 +123,8 @@ pub async fn main(arguments: &CatArguments) -> anyhow::Result<()> {
 /// The job's only task, whatever a program has called it, and otherwise the task `1`.
 async fn default_task(client: &Client, job: &str) -> anyhow::Result<String> {
     let path = format!("/jobs/{}/tasks?$select=id&maxresults=2", encode_segment(job));
-    let tasks = client.list(&path, 2).await?;
-
-    let only_id = match &tasks[..] {
-        [only] => only["id"].as_str(),
-        _ => None,
-    };
-    Ok(only_id.unwrap_or("1").to_owned())
+    let tasks: Vec<ResourceId> = client.fetch_list(&path, 2).await?;
+    Ok(if let [only] = &tasks[..] { only.id.clone() } else { "1".to_owned() })
 }
 
 /// Tells the user if the log that was printed is not the task's only one.
@@ -263,7 +257,7 @@ impl TaskOutputSource<'_> {
 
             let (completed_task, read_error) = stream_output(client, run, task, &mut files).await?;
             if arguments.file.is_none() {
-                report_redirection(task, &completed_task);
+                report_redirection(task, &batch_types::read(&completed_task)?);
             }
             return read_error.map_or(Ok(()), |error| {
                 Err(error.context("could not read the output of the completed task"))
@@ -272,14 +266,14 @@ impl TaskOutputSource<'_> {
 
         let written = self.copy(client, out).await;
         if matches!(written, Ok(0)) && arguments.file.is_none() {
-            report_redirection(task, &client.get(&self.task_path()).await?);
+            report_redirection(task, &client.fetch(&self.task_path()).await?);
         }
 
         if written.as_ref().is_err_and(|error| error_code(error) == "TaskFilesUnavailable")
             && client
-                .get(&self.task_path())
+                .fetch::<BatchTask>(&self.task_path())
                 .await
-                .is_ok_and(|task| task["executionInfo"]["startTime"].is_null())
+                .is_ok_and(|task| task.execution_info.start_time.is_none())
         {
             ensure_can_run(client, run, task).await?;
             bail!(
@@ -312,8 +306,8 @@ impl<W: Write> Write for SharedWriter<'_, W> {
 }
 
 /// Tells the user the files to which a task's output is redirected.
-fn report_redirection(id: &str, task: &Value) {
-    if let Ok(destination) = serde_json::from_value::<OutputTo>(task[OutputTo::MEMBER].clone()) {
+fn report_redirection(id: &str, task: &BatchTask) {
+    if let Some(destination) = &task.output_to {
         note!("task {id}: {}", destination.describe());
     }
 }

@@ -9,16 +9,16 @@ use lote_api::job_views::JobStatus;
 use lote_api::jobs::{
     JobStatusInputs, JobSummary, LISTED_JOBS_MAX, NewestJobs, QueuePosition, ReportedTaskCounts,
 };
-use lote_api::states::NamedState;
+use lote_client::batch_types::{BatchJob, JobTaskCounts, ResourceId, WithJson, add_members};
 use lote_client::common_options::{ClientOptions, choose_wording, client, stdout_is_terminal};
 use lote_client::{Client, encode_segment, error_code};
 use lote_jobs::follow::progress::batch_counts;
-use lote_terminal::output::{self, OutputFormat, TableColumn, cell, one_line, or_dash};
+use lote_terminal::output::{self, OutputFormat, TableColumn, one_line, or_dash};
 use lote_terminal::{note, outln};
 use lote_types::format;
 use lote_types::model::{JobState, Timestamp};
 use serde::Deserialize;
-use serde_json::{Value, json};
+use serde_json::json;
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use std::fmt::Write;
@@ -243,24 +243,26 @@ async fn fetch_newest_one_by_one(
     ensure!(!filter.needs_owners(), OWNERS_UNSUPPORTED);
     ensure!(filter.search.is_none(), SEARCH_UNSUPPORTED);
 
-    let mut jobs = client.list("/jobs", usize::MAX).await.context("could not list jobs")?;
-    jobs.sort_by_cached_key(|job| Reverse(job["creationTime"].as_str().and_then(Timestamp::parse)));
+    let mut jobs: Vec<BatchJob> =
+        client.fetch_list("/jobs", usize::MAX).await.context("could not list jobs")?;
+    jobs.sort_by_cached_key(|job| Reverse(job.creation_time.as_deref().and_then(Timestamp::parse)));
     let total = jobs.len();
     if !filter.has_conditions() {
         jobs.truncate(limit);
     }
 
     let requests = stream::iter(&jobs).map(|job| async move {
-        let id = encode_segment(job["id"].as_str().unwrap_or_default());
+        let id = encode_segment(&job.id);
         // A job that has been deleted since it was listed has no counts.
-        let counts = client.get(&format!("/jobs/{id}/taskcounts")).await.unwrap_or_default();
-        let is_held = job["state"] == "disabled";
+        let counts: JobTaskCounts =
+            client.fetch(&format!("/jobs/{id}/taskcounts")).await.unwrap_or_default();
+        let is_held = job.state == JobState::Disabled;
         let details = if is_held {
             client.fetch::<JobDetails>(&format!("/lote/inspect/jobs/{id}")).await.ok()
         } else {
             None
         };
-        summarize_job(job, &counts["taskCounts"], &details.unwrap_or_default().awaits)
+        summarize_job(job, counts.task_counts, &details.unwrap_or_default().awaits)
     });
 
     let mut shown: Vec<JobSummary> = requests.buffered(CONCURRENT_REQUESTS_MAX).collect().await;
@@ -271,15 +273,17 @@ async fn fetch_newest_one_by_one(
     Ok((shown, more as u64))
 }
 
-fn summarize_job(job: &Value, counts: &Value, awaits: &[String]) -> JobSummary {
-    let info = &job["executionInfo"];
-    let counts = ReportedTaskCounts::deserialize(counts).ok();
+fn summarize_job(
+    job: &BatchJob,
+    counts: Option<ReportedTaskCounts>,
+    awaits: &[String],
+) -> JobSummary {
+    let info = &job.execution_info;
     let ReportedTaskCounts { active, running, failed, .. } = counts.unwrap_or_default();
-    let text = |value: &Value| value.as_str().map(str::to_owned);
 
     let inputs = JobStatusInputs {
-        state: job["state"].as_str().and_then(JobState::from_name).unwrap_or_default(),
-        terminate_reason: info["terminateReason"].as_str().unwrap_or_default(),
+        state: job.state.known().unwrap_or_default(),
+        terminate_reason: info.terminate_reason.as_deref().unwrap_or_default(),
         waits_for_jobs: !awaits.is_empty(),
         active,
         running,
@@ -287,13 +291,13 @@ fn summarize_job(job: &Value, counts: &Value, awaits: &[String]) -> JobSummary {
         ended: 0,
     };
     JobSummary {
-        job: cell(&job["id"]),
+        job: job.id.clone(),
         standing: Some(inputs.status().into()),
         waits_for: awaits.first().cloned(),
-        pool: cell(&info["poolId"]),
+        pool: or_dash(info.pool_id.as_ref()),
         counts,
-        created: text(&job["creationTime"]),
-        ended: text(&info["endTime"]),
+        created: job.creation_time.clone(),
+        ended: info.end_time.clone(),
         ..JobSummary::default()
     }
 }
@@ -303,37 +307,29 @@ async fn fetch_batch_jobs(
     client: &Client,
     shown: &[JobSummary],
     is_partial: bool,
-) -> anyhow::Result<Vec<Value>> {
-    let mut jobs = client.list("/jobs", usize::MAX).await.context("could not list jobs")?;
+) -> anyhow::Result<Vec<WithJson<ResourceId>>> {
+    let mut jobs: Vec<WithJson<ResourceId>> =
+        client.fetch_list("/jobs", usize::MAX).await.context("could not list jobs")?;
     let shown: BTreeMap<&str, &JobSummary> =
         shown.iter().map(|job| (job.job.as_str(), job)).collect();
-    let find = |job: &Value| shown.get(job["id"].as_str()?).copied();
-    jobs.retain(|job| !is_partial || find(job).is_some());
+    jobs.retain(|job| !is_partial || shown.contains_key(job.id.as_str()));
 
     for job in &mut jobs {
         let Some(JobSummary { counts: Some(counts), number, owner, queue, results_wait, .. }) =
-            find(job)
+            shown.get(job.id.as_str()).copied()
         else {
             continue;
         };
 
-        let position = queue.map(|queue| queue.place);
-        let in_ms = queue.and_then(|queue| queue.in_ms);
-        for (name, value) in
-            [("owner", json!(owner)), ("place", json!(position)), ("startsInMs", json!(in_ms))]
-        {
-            if !value.is_null() {
-                job[name] = value;
-            }
-        }
-
-        if *number > 0 {
-            job["number"] = json!(number);
-        }
-        if *results_wait {
-            job["resultsWait"] = json!(true);
-        }
-        job["taskCounts"] = batch_counts(*counts);
+        let additions = json!({
+            "owner": owner,
+            "place": queue.map(|queue| queue.place),
+            "startsInMs": queue.and_then(|queue| queue.in_ms),
+            "number": (*number > 0).then_some(number),
+            "resultsWait": results_wait.then_some(true),
+            "taskCounts": batch_counts(*counts),
+        });
+        add_members(&mut job.json, additions);
     }
 
     Ok(jobs)
@@ -384,7 +380,7 @@ fn row(job: &JobSummary) -> Vec<String> {
     // An ended job has no waiting tasks, although some of its tasks may never have run.
     let waiting =
         job.counts.map(|counts| counts.active).filter(|active| job.ended.is_none() || *active == 0);
-    let created = json!(job.created);
+    let created = job.created.as_deref();
     let label = job.label.as_ref().filter(|_| stdout_is_terminal());
     vec![
         one_line(&label.map_or_else(|| job.job.clone(), ToString::to_string)),
@@ -394,32 +390,34 @@ fn row(job: &JobSummary) -> Vec<String> {
         or_dash(job.counts.map(|counts| counts.running)),
         or_dash(job.counts.map(|counts| counts.succeeded)),
         or_dash(job.counts.map(|counts| counts.failed)),
-        times::age(&created),
-        or_dash(job.ended.as_ref().map(|ended| times::took(&created, &json!(ended)))),
+        times::age(created),
+        or_dash(job.ended.as_ref().map(|ended| times::took(created, Some(ended)))),
     ]
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use serde_json::Value;
     use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
     #[test]
     fn a_job_says_how_it_stands() {
         let job = |state: &str, reason: &str| {
-            json!({
+            let job = json!({
                 "id": "j",
                 "state": state,
                 "executionInfo": { "poolId": "p", "terminateReason": reason },
-            })
+            });
+            BatchJob::deserialize(job).unwrap()
         };
-        let counts = json!({ "active": 5, "running": 0, "succeeded": 2, "failed": 0 });
+        let counts = Some(ReportedTaskCounts { active: 5, running: 0, succeeded: 2, failed: 0 });
         let state =
-            |job: &Value, awaits: &[String]| row(&summarize_job(job, &counts, awaits))[1].clone();
+            |job: &BatchJob, awaits: &[String]| row(&summarize_job(job, counts, awaits))[1].clone();
         assert_eq!(state(&job("disabled", ""), &["align".to_owned()]), "waiting for align");
         assert_eq!(state(&job("disabled", ""), &[]), "held");
         assert_eq!(state(&job("active", ""), &[]), "waiting");
-        let mut cancelled = summarize_job(&job("completed", "UserTerminate"), &counts, &[]);
+        let mut cancelled = summarize_job(&job("completed", "UserTerminate"), counts, &[]);
         cancelled.ended = Some("2026-12-22T18:46:35Z".to_owned());
         assert_eq!(row(&cancelled)[1..7], ["cancelled", "p", "-", "0", "2", "0"]);
     }

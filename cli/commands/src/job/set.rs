@@ -6,17 +6,19 @@ use lote_api::change_resources::{GpuRequest, NeedsChange, TaskNeeds};
 use lote_api::pools::may_idle_path;
 use lote_api::retry::JobRuns;
 use lote_api::submission::Submission;
+use lote_client::applied_changes::AppliedChanges;
+use lote_client::batch_types::{self, BatchJob, BatchTask, NameValue, add_members};
 use lote_client::common_options::{ClientOptions, client};
 use lote_client::jobs::{change_resources, first_task, labels, latest_runs, reference};
 use lote_client::{Client, encode_segment, error_code, personal_queue};
 use lote_shared::clock;
 use lote_terminal::{note, output};
 use lote_types::format;
-use lote_types::model::Timestamp;
+use lote_types::model::{JobState, Timestamp};
 use lote_types::parse::MemorySize;
 use lote_types::parse::duration::Seconds;
-use serde_json::{Map, Value, json};
-use std::collections::BTreeSet;
+use serde_json::{Value, json};
+use std::collections::{BTreeMap, BTreeSet};
 use std::str::FromStr;
 
 #[doc(hidden)]
@@ -111,23 +113,27 @@ impl NewResourceOptions {
 }
 
 impl JobSetArguments {
-    /// The changes that the Batch API takes, except the deadline.
-    fn patch(&self) -> Map<String, Value> {
-        let properties = [
-            ("priority", self.priority.map(Value::from)),
-            ("maxParallelTasks", self.max_parallel.map(Value::from)),
-            ("share", self.share.map(Value::from)),
-            ("keep", self.keep.map(Value::from)),
-        ];
-        properties.into_iter().filter_map(|(name, value)| Some((name.to_owned(), value?))).collect()
+    /// The changes that the Batch API takes, except the deadline; `null` if there are none.
+    fn patch(&self) -> Value {
+        let mut patch = self.patch_for_ended();
+        let scheduling =
+            json!({ "priority": self.priority, "maxParallelTasks": self.max_parallel });
+        add_members(&mut patch, scheduling);
+        patch
+    }
+
+    /// The part of [`Self::patch`] that a run accepts after its end.
+    fn patch_for_ended(&self) -> Value {
+        let mut patch = Value::Null;
+        add_members(&mut patch, json!({ "share": self.share, "keep": self.keep }));
+        patch
     }
 }
 
 pub async fn main(arguments: &JobSetArguments) -> anyhow::Result<()> {
-    let patch = arguments.patch();
     let needs = arguments.resources.with_time_limit(arguments.task_time_limit);
     ensure!(
-        !patch.is_empty()
+        !arguments.patch().is_null()
             || !needs.is_empty()
             || arguments.may_idle.is_some()
             || arguments.deadline.is_some(),
@@ -151,27 +157,42 @@ pub async fn main(arguments: &JobSetArguments) -> anyhow::Result<()> {
         }
     }
 
-    let mut changed = json!(patch);
-    // The deadline changes first, because the answer to a new time limit warns of it.
+    let mut constraints = BTreeMap::new();
     if let Some(deadline) = arguments.deadline {
-        notes.extend(set_deadline(&client, &job, &runs, deadline).await?);
-        changed["constraints"] = deadline.as_constraints();
+        notes.extend(plan_deadline(&client, &job, &runs, deadline, &mut constraints).await?);
+    }
+
+    // The cluster is most likely to refuse the needs, so they come first. The deadline can stop the
+    // job, so it comes last.
+    let mut applied = AppliedChanges::default();
+    if !needs.is_empty() {
+        let change = NeedsChange { needs: needs.clone(), ..NeedsChange::default() };
+        let response = change_resources(&client, &job, &change).await;
+        let mut warnings = applied.record("the tasks' time limit or resources", response)?.warnings;
+        // Leave out advice on the deadline that is about to be replaced.
+        warnings.retain(|warning| arguments.deadline.is_none() || !warning.contains("--deadline"));
+        notes.extend(warnings);
     }
     if let Some(may_idle) = arguments.may_idle {
-        client.post(&may_idle_path(&encode_segment(&job)), &json!(may_idle)).await?;
-        changed["mayIdle"] = may_idle.into();
+        let path = may_idle_path(&encode_segment(&job));
+        applied.record("--may-idle", client.post(&path, &json!(may_idle)).await)?;
     }
-    if !needs.is_empty() {
-        changed["needs"] = json!(needs);
-        notes.extend(
-            change_resources(&client, &job, &NeedsChange { needs, ..NeedsChange::default() })
-                .await?
-                .warnings,
-        );
+    for run in run_ids(&job, &runs) {
+        let mut patch = arguments.patch();
+        add_members(&mut patch, json!({ "constraints": constraints.get(run) }));
+        if !patch.is_null() {
+            let patched = patch_run(&client, arguments, run, &runs, &patch).await;
+            applied.record(&format!("the settings of the run `{run}`"), patched)?;
+        }
     }
-    if !patch.is_empty() {
-        patch_runs(&client, &job, &runs, &patch).await?;
-    }
+
+    let mut changed = arguments.patch();
+    let other_changes = json!({
+        "constraints": arguments.deadline.map(JobDeadline::as_constraints),
+        "mayIdle": arguments.may_idle,
+        "needs": (!needs.is_empty()).then_some(&needs),
+    });
+    add_members(&mut changed, other_changes);
 
     let text = piped::job_updated(labels::label(&job));
     output::print_result(arguments.common.output, &changed, &text)?;
@@ -194,10 +215,10 @@ async fn warning_about_variables(
     let mut names = BTreeSet::new();
     for run in run_ids(job, runs) {
         // The variables are stored with the tasks if these run as a person, else with the job.
-        let details = client.get(&format!("/jobs/{}", encode_segment(run))).await?;
-        let task = first_task(client, run).await?;
-        names.extend(private_variables(&details["commonEnvironmentSettings"]));
-        names.extend(private_variables(&task["environmentSettings"]));
+        let details: BatchJob = client.fetch(&format!("/jobs/{}", encode_segment(run))).await?;
+        let task: BatchTask = batch_types::read(&first_task(client, run).await?)?;
+        let variables = [details.common_environment_settings, task.environment_settings].concat();
+        names.extend(variables.into_iter().filter(is_private).map(|variable| variable.name));
     }
 
     if names.is_empty() {
@@ -211,30 +232,31 @@ async fn warning_about_variables(
     )))
 }
 
-/// The names in a list of variables, without those that Lote sets or copies for every job.
-fn private_variables(settings: &Value) -> Vec<String> {
-    let settings = settings.as_array().into_iter().flatten();
-    let names = settings.filter_map(|setting| setting["name"].as_str());
+/// False for the variables that Lote sets or copies for every job.
+fn is_private(NameValue { name, .. }: &NameValue) -> bool {
     let (unbuffered, _) = Submission::UNBUFFERED_PYTHON;
-    let is_private =
-        |name: &&str| !["HOME", "PATH", unbuffered].contains(name) && !name.starts_with("LOTE_");
-    names.filter(is_private).map(str::to_owned).collect()
+    !["HOME", "PATH", unbuffered].contains(&name.as_str()) && !name.starts_with("LOTE_")
 }
 
-/// Sets the deadline of each run that has not ended. Returns a note on when the job ends.
-async fn set_deadline(
+/// If all runs have ended, the cluster refuses the change of the current one, and says why.
+fn is_earlier_run(run: &str, runs: &JobRuns) -> bool {
+    !runs.retries.is_empty() && run != runs.current
+}
+
+/// Checks the deadline, and adds the new constraints of each run that has not ended. Returns a note
+/// on when the job ends.
+async fn plan_deadline(
     client: &Client,
     job: &str,
     runs: &JobRuns,
     deadline: JobDeadline,
+    constraints_by_run: &mut BTreeMap<String, Value>,
 ) -> anyhow::Result<Option<String>> {
     let mut note = None;
     for run in run_ids(job, runs) {
-        let path = format!("/jobs/{}", encode_segment(run));
-        let details = client.get(&path).await?;
-        let has_ended = details["state"] == "completed";
-        // If all runs have ended, the cluster refuses the change of the current one, and says why.
-        if has_ended && !runs.retries.is_empty() && run != runs.current {
+        let details: BatchJob = client.fetch(&format!("/jobs/{}", encode_segment(run))).await?;
+        let has_ended = details.state == JobState::Completed;
+        if has_ended && is_earlier_run(run, runs) {
             continue;
         }
 
@@ -248,19 +270,18 @@ async fn set_deadline(
 
         // The Batch API replaces all constraints at once.
         let mut constraints = deadline.as_constraints();
-        if let Some(count) = details["constraints"].get("maxTaskRetryCount") {
-            constraints["maxTaskRetryCount"] = count.clone();
-        }
-        client.patch(&path, &json!({ "constraints": constraints })).await?;
+        let retries = details.constraints.max_task_retry_count;
+        add_members(&mut constraints, json!({ "maxTaskRetryCount": retries }));
+        constraints_by_run.insert(run.to_owned(), constraints);
     }
     Ok(note)
 }
 
 /// Refuses a deadline that would end this run at once. Otherwise returns a note on what it means.
-fn check_deadline(run: &Value, limit: Seconds) -> anyhow::Result<String> {
+fn check_deadline(run: &BatchJob, limit: Seconds) -> anyhow::Result<String> {
     const OTHER_OPTION: &str = "to limit the run time of each task instead, use --task-time-limit";
 
-    let created = run["creationTime"].as_str().and_then(Timestamp::parse);
+    let created = run.creation_time.as_deref().and_then(Timestamp::parse);
     let age_ms = clock::wall().since_ms(created.context("could not read the job's creation time")?);
     let left_ms = limit.0.saturating_mul(1_000).saturating_sub(age_ms);
     ensure!(
@@ -277,31 +298,20 @@ fn check_deadline(run: &Value, limit: Seconds) -> anyhow::Result<String> {
     ))
 }
 
-/// Patches a job, its retries and its resumed runs. For a run that has ended, only `share` and
-/// `keep` are changed.
-async fn patch_runs(
+/// Patches a job, or one of its retries or resumed runs.
+async fn patch_run(
     client: &Client,
-    job: &str,
+    arguments: &JobSetArguments,
+    run: &str,
     runs: &JobRuns,
-    patch: &Map<String, Value>,
+    patch: &Value,
 ) -> anyhow::Result<()> {
-    let mut patch_for_ended = patch.clone();
-    patch_for_ended.retain(|name, _| name == "share" || name == "keep");
-
-    for run in run_ids(job, runs) {
-        let path = format!("/jobs/{}", encode_segment(run));
-        match client.patch(&path, &json!(patch)).await {
-            Err(error)
-                if error_code(&error) == "JobCompleted"
-                    && !runs.retries.is_empty()
-                    && run != runs.current =>
-            {
-                if !patch_for_ended.is_empty() {
-                    client.patch(&path, &json!(patch_for_ended)).await?;
-                }
-            }
-            changed => changed?,
+    let path = format!("/jobs/{}", encode_segment(run));
+    match client.patch(&path, patch).await {
+        Err(error) if error_code(&error) == "JobCompleted" && is_earlier_run(run, runs) => {
+            let patch = arguments.patch_for_ended();
+            if patch.is_null() { Ok(()) } else { client.patch(&path, &patch).await }
         }
+        patched => patched,
     }
-    Ok(())
 }

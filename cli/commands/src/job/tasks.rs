@@ -2,16 +2,16 @@
 
 use crate::admin::node;
 use crate::{spreadsheet, times};
-use lote_api::states::NamedState;
 use lote_api::task_table::{TaskRow, TaskStatus};
 use lote_client::Client;
+use lote_client::batch_types::{BatchTask, WithJson};
 use lote_client::common_options::{ClientOptions, client, plain_failure, plain_sentence};
 use lote_client::jobs::latest_runs::{self, LatestRuns, compare_task_ids};
 use lote_client::jobs::reference;
-use lote_terminal::output::{self, OutputFormat, TableColumn, cell};
+use lote_terminal::output::{self, OutputFormat, TableColumn, one_line, or_dash};
 use lote_terminal::{Output, note, outln};
 use lote_types::model::{JobState, TaskState};
-use serde_json::{Value, json};
+use serde_json::json;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
@@ -80,12 +80,12 @@ pub async fn main(arguments: &JobTasksArguments) -> anyhow::Result<()> {
     let client = client(&arguments.common)?;
     let job = reference::resolve_lenient(&client, &arguments.job).await?;
     let mut tasks =
-        LatestRuns::fetch(&client, &job).await?.tasks(&client, filter, SHOWN_MAX).await?;
+        LatestRuns::fetch(&client, &job).await?.fetch_tasks(&client, filter, SHOWN_MAX).await?;
 
     if arguments.common.output == OutputFormat::Json {
         output::print_result(OutputFormat::Json, &json!({ "tasks": tasks }), "")?;
     } else {
-        tasks.sort_by(|left, right| compare_task_ids(&cell(&left["id"]), &cell(&right["id"])));
+        tasks.sort_by(|left, right| compare_task_ids(&left.id, &right.id));
         let machines = fetch_node_machines(&client, &tasks).await;
         let has_ended = latest_runs::fetch(&client, &job).await?.state == JobState::Completed;
         let (columns, rows) = build_table(&tasks, &machines, has_ended);
@@ -133,9 +133,12 @@ async fn print_csv(arguments: &JobTasksArguments) -> anyhow::Result<()> {
 }
 
 /// Maps the nodes of these tasks to their machines. Removed nodes are left out.
-async fn fetch_node_machines(client: &Client, tasks: &[Value]) -> BTreeMap<String, String> {
+async fn fetch_node_machines(
+    client: &Client,
+    tasks: &[WithJson<BatchTask>],
+) -> BTreeMap<String, String> {
     let mut pools: Vec<&str> =
-        tasks.iter().filter_map(|task| task["nodeInfo"]["poolId"].as_str()).collect();
+        tasks.iter().filter_map(|task| task.node_info.pool_id.as_deref()).collect();
     pools.sort_unstable();
     pools.dedup();
 
@@ -149,48 +152,43 @@ async fn fetch_node_machines(client: &Client, tasks: &[Value]) -> BTreeMap<Strin
 /// Builds the task table. The columns for the reason and the name appear only if some task has a
 /// value for them.
 fn build_table(
-    tasks: &[Value],
+    tasks: &[WithJson<BatchTask>],
     machines: &BTreeMap<String, String>,
     job_has_ended: bool,
 ) -> (Vec<TableColumn<'static>>, Vec<Vec<String>>) {
     // The column EXIT already shows a failure by exit code.
-    let reason = |task: &Value| {
-        let failure = &task["executionInfo"]["failureInfo"];
-        let code = failure["code"].as_str().unwrap_or_default();
-        if code == "FailureExitCode" {
-            String::new()
-        } else {
-            plain_failure(code, failure["message"].as_str().unwrap_or_default())
-        }
+    let reason = |task: &BatchTask| match task.execution_info.failure_code() {
+        "FailureExitCode" => String::new(),
+        code => plain_failure(code, task.execution_info.failure_message().unwrap_or_default()),
     };
     let has_reasons = tasks.iter().any(|task| !reason(task).is_empty());
     // The display name of a task from a list is its input.
-    let has_names = tasks.iter().any(|task| task["displayName"].is_string());
+    let has_names = tasks.iter().any(|task| task.display_name.is_some());
 
-    let row = |task: &Value| {
-        let info = &task["executionInfo"];
-        let state =
-            task["state"].as_str().and_then(TaskState::from_name).unwrap_or(TaskState::Active);
-        let status = TaskStatus::from_state(state, info["result"] == "failure", job_has_ended);
+    let row = |task: &WithJson<BatchTask>| {
+        let info = &task.execution_info;
+        let state = task.state.known().unwrap_or(TaskState::Active);
+        let status = TaskStatus::from_state(state, info.has_failed(), job_has_ended);
         // Only a user who may read the job sees the result of each task.
-        let status =
-            if status == TaskStatus::Done && info.is_null() { "ended" } else { status.word() };
-        let node = cell(&task["nodeInfo"]["nodeId"]);
-        let machine = plain_sentence(machines.get(&node).unwrap_or(&node));
+        let status = if status == TaskStatus::Done && info.result.is_none() {
+            "ended"
+        } else {
+            status.word()
+        };
+        let node = or_dash(task.node_info.node_id.as_ref());
         // A requeued task still has the start time of its previous attempt.
-        let has_started = task["state"] != "active" && !info["startTime"].is_null();
-        let time = |text: String| if has_started { text } else { "-".to_owned() };
+        let started = info.start_time.as_deref().filter(|_| task.state != TaskState::Active);
 
         let mut row = vec![
-            cell(&task["id"]),
+            one_line(&task.id),
             status.to_owned(),
-            cell(&info["exitCode"]),
-            machine,
-            time(times::ago(&info["startTime"])),
-            time(times::took(&info["startTime"], &info["endTime"])),
+            or_dash(info.exit_code),
+            plain_sentence(machines.get(&node).unwrap_or(&node)),
+            times::ago(started),
+            times::took(started, info.end_time.as_deref()),
         ];
         row.extend(has_reasons.then(|| reason(task)));
-        row.extend(has_names.then(|| cell(&task["displayName"])));
+        row.extend(has_names.then(|| or_dash(task.display_name.as_ref())));
         row
     };
 
@@ -233,7 +231,8 @@ mod tests {
         failed["executionInfo"]["failureInfo"] = json!({ "code": "FailureExitCode" });
         let waits = json!({ "id": "8", "state": "active" });
         let machines = BTreeMap::from([("tvm-1".to_owned(), "n1".to_owned())]);
-        let (columns, rows) = build_table(&[failed, waits], &machines, false);
+        let tasks = [failed, waits].map(|task| serde_json::from_value(task).unwrap());
+        let (columns, rows) = build_table(&tasks, &machines, false);
         assert_eq!(
             (columns.len(), &rows[0][..4], &rows[0][5..]),
             (6, &["7", "failed", "1", "n1"].map(str::to_owned)[..], &["200 ms".to_owned()][..])

@@ -6,7 +6,6 @@ use lote_api::job_overview::JobOverview;
 use lote_api::jobs::JobSummary;
 use lote_terminal::output::{self, TableColumn, or_dash};
 use lote_types::format;
-use serde_json::json;
 
 type CellFormatter = fn(&JobSummary, &JobOverview) -> Option<String>;
 
@@ -21,7 +20,7 @@ const COLUMNS: [(TableColumn<'_>, CellFormatter); 9] = [
     }),
     (TableColumn::Words("MACHINE"), |_, overview| overview.machines_text()),
     (TableColumn::Number("RUN TIME"), |_, overview| overview.run_ms.map(format::duration)),
-    (TableColumn::Number("AGE"), |job, _| Some(times::age(&json!(job.created)))),
+    (TableColumn::Number("AGE"), |job, _| Some(times::age(job.created.as_deref()))),
 ];
 
 /// Formats the jobs that have an overview. A column appears only if some job has a value for it.

@@ -1,14 +1,16 @@
 //! The options that `lote pool create` and `lote pool set` share: what a pool's nodes install and
 //! run first, and the formula for their number.
 
-use super::fetch_details;
+use super::{fetch_details, fetch_pool};
 use anyhow::{Context, bail, ensure};
 use lote_api::applications::parse_reference;
 use lote_api::{azure_pool, wording};
+use lote_client::applied_changes::AppliedChanges;
+use lote_client::batch_types::add_members;
 use lote_client::{Client, encode_segment, error_code};
 use lote_terminal::note;
-use lote_types::model::NodeState;
 use lote_types::model::pool::WHOLE_MACHINE;
+use lote_types::model::{AllocationState, NodeState};
 use serde_json::{Value, json};
 
 /// The value that turns a setting off.
@@ -43,77 +45,87 @@ impl NodeSetupOptions {
     }
 
     pub fn add_to_new_pool(&self, pool: &mut Value) -> anyhow::Result<()> {
-        self.add_packages(pool)?;
-        if let Some(command) = &self.start {
-            pool["startTask"] = azure_pool::start_task_with_command(pool, command);
-        }
+        let patch = self.patch_for(pool)?;
+        add_members(pool, patch);
         if let Some(formula) = self.formula() {
-            pool["enableAutoScale"] = json!(true);
-            add_formula(pool, formula);
+            add_members(pool, json!({ "enableAutoScale": true }));
+            add_members(pool, formula_request(formula));
         }
         Ok(())
     }
 
     /// Changes an existing pool.
-    pub async fn apply(&self, client: &Client, pool: &str) -> anyhow::Result<()> {
-        let path = format!("/pools/{}", encode_segment(pool));
-        let current = client.get(&path).await?;
-        ensure!(
-            self.formula().is_none() || current["vmSize"] != WHOLE_MACHINE,
-            "the pool `{pool}` has one node on each machine, so a formula cannot set its size; \
-             create another pool with --autoscale"
-        );
-
-        let mut patch = Value::Null;
-        self.add_packages(&mut patch)?;
-        if let Some(command) = &self.start {
-            patch["startTask"] = azure_pool::start_task_with_command(&current, command);
+    pub async fn apply(
+        &self,
+        client: &Client,
+        pool: &str,
+        applied: &mut AppliedChanges,
+    ) -> anyhow::Result<()> {
+        let current = fetch_pool(client, pool).await?;
+        if self.formula().is_some() {
+            ensure!(
+                current.vm_size != WHOLE_MACHINE,
+                "the pool `{pool}` has one node on each machine, so a formula cannot set its \
+                 size; create another pool with --autoscale"
+            );
+            ensure!(
+                current.enable_auto_scale || current.allocation_state == AllocationState::Steady,
+                "--autoscale: the pool `{pool}` is still being resized; wait for that, or end it \
+                 with `lote pool resize {pool} --nodes N --wait` and the current number of nodes"
+            );
         }
+
+        let path = format!("/pools/{}", encode_segment(pool));
+        let patch = self.patch_for(&current.json)?;
         if !patch.is_null() {
-            client.patch(&path, &patch).await?;
+            let options = match (&self.packages[..], &self.start) {
+                (_, None) => "--app",
+                ([], _) => "--start",
+                _ => "--app, --start",
+            };
+            applied.record(options, client.patch(&path, &patch).await)?;
         }
         if self.start.is_some() {
-            reboot_failed_nodes(client, pool).await.context("the start task has been changed")?;
+            applied.explain(reboot_failed_nodes(client, pool).await)?;
         }
 
         if let Some(formula) = self.formula() {
-            set_formula(client, pool, formula).await?;
+            applied.record("--autoscale", set_formula(client, pool, formula).await)?;
         } else if self.autoscale.is_some() {
-            client.post(&format!("{path}/disableautoscale"), &json!({})).await?;
+            let path = format!("{path}/disableautoscale");
+            applied.record("--autoscale", client.post(&path, &json!({})).await)?;
         }
         Ok(())
     }
 
-    fn add_packages(&self, request: &mut Value) -> anyhow::Result<()> {
-        let names: &[String] = match &self.packages[..] {
-            [] => return Ok(()),
-            [only] if only == NONE => &[],
-            names => names,
-        };
-
+    /// The new packages and start task of `pool`; `null` if both stay.
+    fn patch_for(&self, pool: &Value) -> anyhow::Result<Value> {
+        let names = if self.packages == [NONE] { &[] } else { &self.packages[..] };
         let packages: Result<Vec<_>, _> = names.iter().map(|name| parse_reference(name)).collect();
         let packages = packages.map_err(anyhow::Error::msg).context("--app")?;
-        request["applicationPackageReferences"] = azure_pool::package_references(&packages);
-        Ok(())
+        let packages =
+            (!self.packages.is_empty()).then(|| azure_pool::package_references(&packages));
+
+        let command = self.start.as_deref();
+        let start_task = command.map(|command| azure_pool::start_task_with_command(pool, command));
+
+        let mut patch = Value::Null;
+        add_members(
+            &mut patch,
+            json!({ "applicationPackageReferences": packages, "startTask": start_task }),
+        );
+        Ok(patch)
     }
 }
 
-fn add_formula(request: &mut Value, formula: &str) {
-    request["autoScaleFormula"] = json!(formula);
-    request["autoScaleEvaluationInterval"] = json!(FORMULA_INTERVAL);
+fn formula_request(formula: &str) -> Value {
+    json!({ "autoScaleFormula": formula, "autoScaleEvaluationInterval": FORMULA_INTERVAL })
 }
 
 async fn set_formula(client: &Client, pool: &str, formula: &str) -> anyhow::Result<()> {
-    let mut request = json!({});
-    add_formula(&mut request, formula);
-
     let path = format!("/pools/{}/enableautoscale", encode_segment(pool));
-    let Err(error) = client.post(&path, &request).await else { return Ok(()) };
+    let Err(error) = client.post(&path, &formula_request(formula)).await else { return Ok(()) };
     match error_code(&error) {
-        "PoolBeingResized" => bail!(
-            "--autoscale: the pool `{pool}` is still being resized; wait for that, or end it with \
-             `lote pool resize {pool} --nodes N --wait` and the current number of nodes"
-        ),
         "TooManyEnableAutoScaleRequests" => {
             bail!("--autoscale: a formula can change only once in 30 seconds; try again shortly")
         }

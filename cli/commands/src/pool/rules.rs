@@ -3,6 +3,7 @@
 use super::node_setup::NodeSetupOptions;
 use crate::piped;
 use lote_api::pools::{PATH, PoolRulesView};
+use lote_client::applied_changes::AppliedChanges;
 use lote_client::common_options::{ClientOptions, client};
 use lote_client::encode_segment;
 use lote_terminal::output::print_result;
@@ -142,26 +143,22 @@ pub async fn main(arguments: PoolSetArguments) -> anyhow::Result<()> {
     };
 
     let client = client(&arguments.common)?;
+    let mut applied = AppliedChanges::default();
     if !arguments.setup.is_empty() {
-        arguments.setup.apply(&client, &arguments.pool).await?;
+        arguments.setup.apply(&client, &arguments.pool, &mut applied).await?;
     }
 
     let keeps_rules = patch == PoolRulesPatch::default();
     let view: PoolRulesView = if keeps_rules {
-        let views: Vec<PoolRulesView> = serde_json::from_value(client.get(PATH).await?)?;
+        let views: Vec<PoolRulesView> = client.fetch(PATH).await?;
         let found = views.into_iter().find(|view| view.pool.eq_ignore_ascii_case(&arguments.pool));
         found.ok_or_else(|| {
             anyhow::anyhow!("there is no pool `{}`; `lote pool list` shows them", arguments.pool)
         })?
     } else {
-        serde_json::from_slice(
-            &client
-                .post(
-                    &format!("{PATH}/{}/rules", encode_segment(&arguments.pool)),
-                    &serde_json::to_value(patch)?,
-                )
-                .await?,
-        )?
+        let path = format!("{PATH}/{}/rules", encode_segment(&arguments.pool));
+        let response = client.post(&path, &serde_json::to_value(patch)?).await;
+        serde_json::from_slice(&applied.explain(response)?)?
     };
 
     let text = if keeps_rules && !arguments.setup.is_empty() {

@@ -7,16 +7,26 @@ use anyhow::{bail, ensure};
 use futures::{StreamExt, TryStreamExt, stream};
 use indicatif::BinaryBytes;
 use lote_api::storage::SignedLink;
+use lote_client::common_options::print_json_value;
 use lote_client::{Client, encode_path};
 use lote_terminal::confirmation;
 use lote_terminal::outln;
-use lote_terminal::output::{self, OutputFormat, TableColumn};
+use lote_terminal::output::{self, OutputFormat, TableColumn, one_line};
 use lote_types::parse::duration::Seconds;
-use serde_json::{Value, json};
+use serde::Serialize;
+use serde_json::json;
 use std::collections::BTreeMap;
 use std::io::IsTerminal;
 
 const CONCURRENT_DELETES_MAX: usize = 8;
+
+/// A file, or a folder with the sums of its files.
+#[derive(Serialize)]
+struct ListedEntry {
+    bytes: u64,
+    files: usize,
+    name: String,
+}
 
 /// Lists the files and folders at `location`, or else all containers.
 pub async fn list(
@@ -24,61 +34,43 @@ pub async fn list(
     location: Option<&str>,
     output: OutputFormat,
 ) -> anyhow::Result<()> {
-    let entries: Vec<Value> = match location {
-        None => client
-            .list_containers("")
-            .await?
-            .into_iter()
-            .map(|name| json!({ "name": name }))
-            .collect(),
-        Some(text) => {
-            let location = parse_remote(text)?;
-            let blobs = list_remote(client, &location).await?;
-            ensure!(!blobs.is_empty(), "there is nothing at `{location}`");
+    let Some(text) = location else {
+        let names = client.list_containers("").await?;
+        if output == OutputFormat::Json {
+            return print_json_value(&names.iter().map(|name| json!({ "name": name })).collect());
+        }
+        names.iter().for_each(|name| outln!("{}", one_line(name)));
+        return Ok(());
+    };
 
-            let mut children: BTreeMap<String, (u64, usize)> = BTreeMap::new();
-            for (name, (length, _)) in blobs {
-                let child = match name.split_once('/') {
-                    Some((folder, _)) => format!("{folder}/"),
-                    None if name.is_empty() => {
-                        location.name.rsplit('/').next().unwrap_or_default().to_owned()
-                    }
-                    None => name,
-                };
-                let (bytes, files) = children.entry(child).or_default();
-                (*bytes, *files) = (*bytes + length, *files + 1);
+    let location = parse_remote(text)?;
+    let blobs = list_remote(client, &location).await?;
+    ensure!(!blobs.is_empty(), "there is nothing at `{location}`");
+
+    let mut children: BTreeMap<String, (u64, usize)> = BTreeMap::new();
+    for (name, (length, _)) in blobs {
+        let child = match name.split_once('/') {
+            Some((folder, _)) => format!("{folder}/"),
+            None if name.is_empty() => {
+                location.name.rsplit('/').next().unwrap_or_default().to_owned()
             }
-
-            let entries = children.into_iter().map(
-                |(name, (bytes, files))| json!({ "name": name, "bytes": bytes, "files": files }),
-            );
-            entries.collect()
-        }
-    };
-
-    let row = |entry: &Value| {
-        let size = entry["bytes"]
-            .as_u64()
-            .map_or_else(String::new, |bytes| BinaryBytes(bytes).to_string());
-        let files = entry["files"].as_u64().map_or_else(String::new, |files| files.to_string());
-        vec![output::cell(&entry["name"]), size, files]
-    };
-
-    match (output, location) {
-        (OutputFormat::Json, _) => outln!("{}", serde_json::to_string_pretty(&entries)?),
-        (OutputFormat::Text, None) => {
-            entries.iter().for_each(|entry| outln!("{}", output::cell(&entry["name"])))
-        }
-        (OutputFormat::Text, Some(_)) => {
-            let columns = [
-                TableColumn::Name("NAME"),
-                TableColumn::Number("SIZE"),
-                TableColumn::Number("FILES"),
-            ];
-            outln!("{}", output::table(&columns, &entries.iter().map(row).collect::<Vec<_>>()));
-        }
+            None => name,
+        };
+        let (bytes, files) = children.entry(child).or_default();
+        (*bytes, *files) = (*bytes + length, *files + 1);
     }
-    Ok(())
+
+    let entries: Vec<ListedEntry> = children
+        .into_iter()
+        .map(|(name, (bytes, files))| ListedEntry { bytes, files, name })
+        .collect();
+    let row = |ListedEntry { bytes, files, name }: &ListedEntry| {
+        vec![one_line(name), BinaryBytes(*bytes).to_string(), files.to_string()]
+    };
+    let columns =
+        [TableColumn::Name("NAME"), TableColumn::Number("SIZE"), TableColumn::Number("FILES")];
+    let table = output::table(&columns, &entries.iter().map(row).collect::<Vec<_>>());
+    output::print_result(output, &json!(entries), &table)
 }
 
 /// Whether the user agrees. Without a terminal there is no one to ask, which counts as yes.

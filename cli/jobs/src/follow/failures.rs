@@ -3,11 +3,12 @@
 use crate::piped;
 use lote_api::jobs::{FailedTasks, FailureGroupList, FailureSummary};
 use lote_client::api_error::UNKNOWN_ROUTE_CODES;
+use lote_client::batch_types::BatchTask;
 use lote_client::common_options::{ClientOptions, client, plain_failure_with_cause};
 use lote_client::jobs::latest_runs::LatestRuns;
 use lote_client::jobs::{details, python_calls, reference};
 use lote_client::{Client, encode_segment, error_code, error_status};
-use lote_terminal::output::{self, cell, one_line, or_dash, table};
+use lote_terminal::output::{self, one_line, or_dash, table};
 use lote_terminal::{outln, say};
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
@@ -100,9 +101,9 @@ async fn add_task_names(
             );
             // Stop at a task that is deleted or unnamed: if one task has no name, the job's other
             // tasks have none either.
-            let task = client.get(&path).await.unwrap_or_default();
-            let Some(name) = task["displayName"].as_str() else { break 'groups };
-            names.insert(id.clone(), name.to_owned());
+            let task: BatchTask = client.fetch(&path).await.unwrap_or_default();
+            let Some(name) = task.display_name else { break 'groups };
+            names.insert(id.clone(), name);
         }
         group.names = Some(names);
     }
@@ -186,15 +187,16 @@ pub async fn failed_tasks_json(
 
     let latest = LatestRuns::fetch(client, job).await?;
     let failed = latest
-        .tasks(client, "?$filter=executionInfo/result eq 'failure'", LISTED_TASKS_MAX)
+        .fetch_tasks(client, "?$filter=executionInfo/result eq 'failure'", LISTED_TASKS_MAX)
         .await?;
 
     let rows = failed.iter().map(|task| {
-        let info = &task["executionInfo"];
-        let failure_line = failure_line.get(&cell(&task["id"])).copied();
+        let info = &task.execution_info;
         json!({
-            "task": task["id"], "exitCode": info["exitCode"], "why": info["failureInfo"]["code"],
-            "said": failure_line.or(info["failureInfo"]["message"].as_str()),
+            "task": task.id,
+            "exitCode": info.exit_code,
+            "why": info.failure_info.as_ref().map(|failure| &failure.code),
+            "said": failure_line.get(&task.id).copied().or(info.failure_message()),
         })
     });
     Ok(rows.collect())

@@ -1,6 +1,7 @@
 //! Says that a task has failed because it filled its disk, which its output cannot show.
 
 use lote_api::job_overview::{self, JobOverview};
+use lote_client::batch_types::{self, BatchTask};
 use lote_client::{Client, encode_segment};
 use lote_terminal::note;
 use lote_terminal::output::one_line;
@@ -13,7 +14,8 @@ const POLL_DELAYS_MS: [u64; 3] = [0, 20, 80];
 
 /// `task` is the job's only task, and has ended.
 pub(crate) async fn explain(client: &Client, job: &str, task: &Value) {
-    if task["executionInfo"]["failureInfo"]["code"] != "FailureExitCode" {
+    let task = batch_types::read::<BatchTask>(task);
+    if !task.is_ok_and(|task| task.execution_info.failure_code() == "FailureExitCode") {
         return;
     }
 

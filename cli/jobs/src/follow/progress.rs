@@ -13,6 +13,7 @@ use lote_api::jobs::{FailureSummary, JobSummary, ReportedTaskCounts};
 use lote_api::retry::JobRuns;
 use lote_api::states::Reported;
 use lote_api::wording;
+use lote_client::batch_types::{BatchJob, JobTaskCounts};
 use lote_client::common_options::print_json_value;
 use lote_client::error_report::{CodedMessage, command_error};
 use lote_client::jobs::{details, labels, python_calls, waiting_reason};
@@ -211,16 +212,16 @@ async fn fetch_progress(client: &Client, job: &str) -> anyhow::Result<JobProgres
     }
 
     // Read the job before its tasks, because the job may end with its last task at any moment.
-    let job_json = client.get_patiently(&format!("/jobs/{}", encode_segment(job))).await?;
-    let counts = client.get_patiently(&format!("/jobs/{}/taskcounts", encode_segment(job))).await?;
+    let path = format!("/jobs/{}", encode_segment(job));
+    let BatchJob { state, execution_info, .. } = client.fetch_patiently(&path).await?;
+    let JobTaskCounts { task_counts } =
+        client.fetch_patiently(&format!("{path}/taskcounts")).await?;
 
-    let counts = ReportedTaskCounts::deserialize(&counts["taskCounts"])?;
-    let terminate_reason = job_json["executionInfo"]["terminateReason"].as_str().map(str::to_owned);
     Ok(JobProgressReport {
         run: job.to_owned(),
-        state: Reported::deserialize(&job_json["state"])?,
-        terminate_reason,
-        counts,
+        state,
+        terminate_reason: execution_info.terminate_reason,
+        counts: task_counts.context("the cluster's answer has no task counts")?,
     })
 }
 
@@ -255,9 +256,9 @@ async fn poll_until_complete(
             bar.finish_and_clear();
             // Deleting a job removes its waiting tasks first, so a job that is being deleted can
             // look complete.
-            let current = client.get(&format!("/jobs/{job}")).await;
+            let current = client.fetch::<BatchJob>(&format!("/jobs/{job}")).await;
             ensure!(
-                !current.is_ok_and(|current| current["state"] == "deleting"),
+                !current.is_ok_and(|current| current.state == JobState::Deleting),
                 "the job `{job}` is being deleted"
             );
             return Ok(CompletedJob { counts, has_reached_max_failures });

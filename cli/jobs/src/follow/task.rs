@@ -5,9 +5,11 @@ use anyhow::{bail, ensure};
 use futures::future::LocalBoxFuture;
 use lote_api::events::EventPage;
 use lote_api::inspect_job_and_task::TaskDetails;
+use lote_client::batch_types::{self, BatchJob, BatchNode, BatchTask, WithJson};
 use lote_client::jobs::waiting_reason;
 use lote_client::{Client, encode_segment, error_code, is_transient};
 use lote_terminal::{Output, note};
+use lote_types::model::{JobState, NodeState, TaskState};
 use serde::de::IgnoredAny;
 use serde_json::{Value, json};
 use std::io::Write;
@@ -37,9 +39,10 @@ const LAST_READS_MAX: u32 = 100;
 
 /// Fails if the job has ended or is ending, so that the task will never start.
 pub async fn ensure_can_run(client: &Client, job: &str, task: &str) -> anyhow::Result<()> {
-    let job = client.get(&format!("/jobs/{}", encode_segment(job))).await;
-    let is_over = |job: Value| {
-        ["terminating", "completed", "deleting"].iter().any(|state| job["state"] == *state)
+    let job = client.fetch(&format!("/jobs/{}", encode_segment(job))).await;
+    let is_over = |job: BatchJob| {
+        use JobState::{Completed, Deleting, Terminating};
+        matches!(job.state.known(), Some(Terminating | Completed | Deleting))
     };
     ensure!(!job.is_ok_and(is_over), "task {task} never ran, and its job is over");
     Ok(())
@@ -49,37 +52,37 @@ pub async fn ensure_can_run(client: &Client, job: &str, task: &str) -> anyhow::R
 /// not report this.
 async fn may_still_run(client: &Client, job: &str, task: &str) -> bool {
     let path = format!("/lote/inspect/tasks/{}/{}", encode_segment(job), encode_segment(task));
-    let details = client.get_patiently(&path).await.map(serde_json::from_value);
-    matches!(details, Ok(Ok(TaskDetails { end_confirmed: Some(false), .. })))
+    let details = client.fetch_patiently(&path).await;
+    matches!(details, Ok(TaskDetails { end_confirmed: Some(false), .. }))
 }
 
 /// Waits until a task has started or ended, and prints why it waits. Returns the task.
 pub async fn wait_until_started(client: &Client, job: &str, task: &str) -> anyhow::Result<Value> {
-    wait_for_state(client, job, task, |state| ["running", "completed"].contains(&state)).await
+    wait_for_state(client, job, task, &[TaskState::Running, TaskState::Completed]).await
 }
 
 /// Waits until a task has ended, and returns it.
 pub async fn wait_until_ended(client: &Client, job: &str, task: &str) -> anyhow::Result<Value> {
-    wait_for_state(client, job, task, |state| state == "completed").await
+    wait_for_state(client, job, task, &[TaskState::Completed]).await
 }
 
 async fn wait_for_state(
     client: &Client,
     job: &str,
     task: &str,
-    is_reached: impl Fn(&str) -> bool,
+    states: &[TaskState],
 ) -> anyhow::Result<Value> {
     let path = format!("/jobs/{}/tasks/{}", encode_segment(job), encode_segment(task));
     let mut events = TaskEventPoller::new(client, job);
     let mut reporter = WaitReporter::default();
 
     loop {
-        let task_json = client.get_patiently(&path).await?;
-        if task_json["state"].as_str().is_some_and(&is_reached) {
-            return Ok(task_json);
+        let current: WithJson<BatchTask> = client.fetch_patiently(&path).await?;
+        if states.iter().any(|state| current.state == *state) {
+            return Ok(current.json);
         }
 
-        reporter.report_reason(client, (job, task), &task_json).await?;
+        reporter.report_reason(client, (job, task), &current).await?;
         events.wait(POLL_INTERVAL).await;
     }
 }
@@ -122,7 +125,7 @@ pub async fn print_output(client: &Client, job: &str, task: &str) -> anyhow::Res
         }
         Some(error)
             if error_code(&error) == "TaskFilesUnavailable"
-                && !task["executionInfo"]["exitCode"].is_null() =>
+                && batch_types::read::<BatchTask>(&task)?.execution_info.exit_code.is_some() =>
         {
             note!("the end of the output may be missing: {error}");
             Ok(task)
@@ -176,25 +179,25 @@ pub async fn stream_output(
     loop {
         // Read the state before the files, so that the last read comes after the task's confirmed
         // end.
-        let task_json = client.get_patiently(&path).await?;
-        let mut is_completed = task_json["state"] == "completed";
-        if is_completed && task_json["executionInfo"]["failureInfo"]["code"] == "TaskEnded" {
+        let current: WithJson<BatchTask> = client.fetch_patiently(&path).await?;
+        let mut is_completed = current.state == TaskState::Completed;
+        if is_completed && current.execution_info.failure_code() == "TaskEnded" {
             let is_late =
                 cancelled_at.get_or_insert_with(Instant::now).elapsed() >= CANCEL_GRACE_PERIOD;
             is_completed = is_late || !may_still_run(client, job, task).await;
         }
 
-        let start_time = &task_json["executionInfo"]["startTime"];
+        let start_time = &current.execution_info.start_time;
         if attempt_start.replace(start_time.clone()).is_some_and(|known| known != *start_time) {
             // Each attempt starts with new files.
             streams.iter_mut().for_each(|stream| stream.written = 0);
         }
 
-        reporter.report_reason(client, (job, task), &task_json).await?;
+        reporter.report_reason(client, (job, task), &current).await?;
 
         let mut read_error = None;
         // A waiting task may still have the files of its previous attempt, so they are not read.
-        if is_completed || cancelled_at.is_some() || task_json["state"] == "running" {
+        if is_completed || cancelled_at.is_some() || current.state == TaskState::Running {
             for stream in &mut *streams {
                 match stream.copy_new_output(client).await {
                     // Writing the output locally failed.
@@ -212,8 +215,8 @@ pub async fn stream_output(
             match &read_error {
                 Some(error)
                     if last_reads < LAST_READS_MAX
-                        && may_become_readable(client, &task_json, error).await => {}
-                _ => return Ok((task_json, read_error)),
+                        && may_become_readable(client, &current, error).await => {}
+                _ => return Ok((current.json, read_error)),
             }
         }
 
@@ -223,18 +226,17 @@ pub async fn stream_output(
 
 /// Whether the files of a completed task may be readable in a moment: the coordinator was lost, or
 /// the node exists but did not answer.
-async fn may_become_readable(client: &Client, task: &Value, error: &anyhow::Error) -> bool {
+async fn may_become_readable(client: &Client, task: &BatchTask, error: &anyhow::Error) -> bool {
     if error_code(error) != "TaskFilesUnavailable" {
         return is_transient(error) && error_code(error) != "InternalError";
     }
 
-    let Some(pool) = task["nodeInfo"]["poolId"].as_str() else { return false };
-    let Some(node) = task["nodeInfo"]["nodeId"].as_str() else { return false };
+    let Some(pool) = &task.node_info.pool_id else { return false };
+    let Some(node) = &task.node_info.node_id else { return false };
 
-    let node = client
-        .get_patiently(&format!("/pools/{}/nodes/{}", encode_segment(pool), encode_segment(node)))
-        .await;
-    node.is_ok_and(|node| node["state"] == "idle" || node["state"] == "running")
+    let path = format!("/pools/{}/nodes/{}", encode_segment(pool), encode_segment(node));
+    let node = client.fetch_patiently::<BatchNode>(&path).await;
+    node.is_ok_and(|node| node.state == NodeState::Idle || node.state == NodeState::Running)
 }
 
 /// Tracks a waiting task in order to print why it waits.
@@ -260,17 +262,17 @@ impl WaitReporter {
         &mut self,
         client: &Client,
         (job, task): (&str, &str),
-        task_json: &Value,
+        current: &BatchTask,
     ) -> anyhow::Result<()> {
         if let Some(silence) = self.silence_watch.poll(client, job).await {
             note!("{silence}");
         }
-        if task_json["state"] == "active" && self.since.elapsed() < REASON_DELAY {
+        if current.state == TaskState::Active && self.since.elapsed() < REASON_DELAY {
             return Ok(());
         }
 
         self.since = Instant::now();
-        if task_json["state"] == "active" {
+        if current.state == TaskState::Active {
             ensure_can_run(client, job, task).await?;
             if let Some(reason) =
                 waiting_reason(client, job).await.filter(|reason| *reason != self.last_reason)
@@ -334,21 +336,19 @@ pub async fn cancel_job(client: &Client, job: &str) -> anyhow::Result<()> {
 /// The exit code of a completed task, or why it has none. Prints the reason of a failure that the
 /// code does not explain.
 pub fn task_exit_code(task: &Value) -> anyhow::Result<ExitCode> {
-    let info = &task["executionInfo"];
-    let reason = info["failureInfo"]["message"].as_str();
-    if let Some(code) = info["exitCode"].as_i64() {
-        if let Some(reason) = reason.filter(|_| info["failureInfo"]["code"] != "FailureExitCode") {
+    let info = batch_types::read::<BatchTask>(task)?.execution_info;
+    let reason = info.failure_message();
+    if let Some(code) = info.exit_code {
+        if let Some(reason) = reason.filter(|_| info.failure_code() != "FailureExitCode") {
             note!("{reason}");
         }
 
         // Report a failure if the command's output files could not be uploaded.
-        let lacks_files = info["failureInfo"]["code"]
-            .as_str()
-            .is_some_and(|failure_code| failure_code.starts_with("FileUpload"));
+        let lacks_files = info.failure_code().starts_with("FileUpload");
         return Ok(ExitCode::from(u8::try_from(code).unwrap_or(1).max(lacks_files.into())));
     }
 
-    if info["result"] == "failure" {
+    if info.has_failed() {
         bail!("{}", reason.unwrap_or("the task did not start"));
     }
     Ok(ExitCode::SUCCESS)

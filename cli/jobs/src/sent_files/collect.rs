@@ -3,6 +3,7 @@
 use crate::sent_files::{self, keep_attributes};
 use anyhow::{Context, ensure};
 use futures::{StreamExt, TryStreamExt, stream};
+use lote_client::batch_types::{BatchFile, BatchJob, WithJson};
 use lote_client::jobs::latest_runs::LatestRuns;
 use lote_client::{Client, encode_path, encode_segment};
 use lote_shared::clock;
@@ -58,13 +59,14 @@ pub async fn collect_files(
         return Ok(());
     }
 
-    let details = client.get(&format!("/jobs/{}", encode_segment(job))).await?;
+    let details: WithJson<BatchJob> =
+        client.fetch(&format!("/jobs/{}", encode_segment(job))).await?;
     let latest = LatestRuns::fetch(client, job).await?;
 
     let mut sent = BTreeMap::new();
     for run in latest.runs() {
         let details = if run == job {
-            details.clone()
+            details.json.clone()
         } else {
             client.get(&format!("/jobs/{}", encode_segment(run))).await?
         };
@@ -77,7 +79,7 @@ pub async fn collect_files(
         sent.insert(run.as_str(), files);
     }
 
-    let created = || details["creationTime"].as_str().and_then(Timestamp::parse);
+    let created = || details.creation_time.as_deref().and_then(Timestamp::parse);
     let since = since
         .or_else(created)
         .context("the cluster's response does not include the job's creation time")?;
@@ -86,8 +88,8 @@ pub async fn collect_files(
     let runs: &BTreeMap<&str, FileCollector> = &sent.into_iter().map(collector_for_run).collect();
     let latest = &latest;
 
-    let tasks = latest.tasks(client, "?$select=id", usize::MAX).await?;
-    let tasks: Vec<&str> = tasks.iter().filter_map(|task| task["id"].as_str()).collect();
+    let tasks = latest.fetch_tasks(client, "?$select=id", usize::MAX).await?;
+    let tasks: Vec<&str> = tasks.iter().map(|task| task.id.as_str()).collect();
     let is_single_task = tasks.len() == 1;
 
     let downloads = stream::iter(&tasks).map(|task| async move {
@@ -136,21 +138,13 @@ impl FileCollector<'_> {
     async fn collect_task(&self, task: &str, destination: &Path) -> anyhow::Result<TaskDownloads> {
         let files =
             format!("/jobs/{}/tasks/{}/files", encode_segment(self.job), encode_segment(task));
-        let listed = self
-            .client
-            .list(
-                &format!("{files}?recursive=true&$filter=startswith(name,'{WORKING_DIR_PREFIX}')"),
-                usize::MAX,
-            )
-            .await?;
+        let path =
+            format!("{files}?recursive=true&$filter=startswith(name,'{WORKING_DIR_PREFIX}')");
+        let listed: Vec<BatchFile> = self.client.fetch_list(&path, usize::MAX).await?;
 
         let mut downloads = TaskDownloads::default();
-        for file in listed.iter().filter(|file| file["isDirectory"] != true) {
-            let Some(name) =
-                file["name"].as_str().and_then(|name| name.strip_prefix(WORKING_DIR_PREFIX))
-            else {
-                continue;
-            };
+        for file in listed.iter().filter(|file| !file.is_directory) {
+            let Some(name) = file.name.strip_prefix(WORKING_DIR_PREFIX) else { continue };
 
             let matching: Vec<&String> =
                 self.patterns.iter().filter(|pattern| matches_pattern(pattern, name)).collect();

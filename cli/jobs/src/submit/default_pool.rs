@@ -5,9 +5,11 @@ use anyhow::{Context, bail};
 use lote_api::azure_pool;
 use lote_api::pools::{PATH, PoolRulesView};
 use lote_api::status::HostStatusReport;
+use lote_client::batch_types::{self, BatchPool, WithJson};
 use lote_client::run_as_submitter::VouchedSubmitter;
 use lote_client::{Client, data_dir, error_code, find_members, personal_queue};
 use lote_terminal::note;
+use lote_types::model::PoolState;
 use lote_types::model::pool::FIRST_POOL as FIRST;
 use lote_types::spec::PoolRulesPatch;
 use serde_json::Value;
@@ -20,12 +22,12 @@ const POLLS_MAX: u32 = 40;
 /// Fetches the default pool. If a cluster started by `lote up` has no pools, creates a pool with
 /// all cores.
 pub async fn find_or_create(client: &Client, data_dir: &Path) -> anyhow::Result<Value> {
-    let pools = client.list("/pools", usize::MAX).await.context("could not list the pools")?;
-    let mut existing: Vec<Value> =
-        pools.into_iter().filter(|pool| pool["state"] != "deleting").collect();
+    let mut existing: Vec<WithJson<BatchPool>> =
+        client.fetch_list("/pools", usize::MAX).await.context("could not list the pools")?;
+    existing.retain(|pool| pool.state != PoolState::Deleting);
 
     match existing.len() {
-        1 => Ok(existing.remove(0)),
+        1 => Ok(existing.remove(0).json),
         0 if data_dir::is_embedded_cluster(data_dir) => {
             let is_joinable = data_dir.join(data_dir::JOINABLE_FILE).try_exists()?;
             let is_personal = personal_queue::is_personal(data_dir);
@@ -45,8 +47,9 @@ pub async fn find_or_create(client: &Client, data_dir: &Path) -> anyhow::Result<
             )?;
             let default = views.iter().find(|view| view.is_default);
             let default_pool = default
-                .and_then(|default| existing.into_iter().find(|pool| pool["id"] == *default.pool));
+                .and_then(|default| existing.into_iter().find(|pool| pool.id == default.pool));
             default_pool
+                .map(|pool| pool.json)
                 .context("the pools have just changed; try again, or specify a pool with --pool")
         }
     }
@@ -61,7 +64,8 @@ async fn create_first_pool(client: &Client, may_grow: bool) -> anyhow::Result<Va
     let size = if may_grow {
         "with the cores of every machine".to_owned()
     } else {
-        format!("for {} tasks at the same time", body["taskSlotsPerNode"])
+        let slots = batch_types::read::<BatchPool>(&body)?.task_slots_per_node;
+        format!("for {} tasks at the same time", slots.unwrap_or(1))
     };
 
     // Default to the submitter's folder only if tasks run as the submitter: other users could not

@@ -7,11 +7,11 @@ use crate::piped;
 use anyhow::{Context, bail, ensure};
 use lote_api::azure_pool;
 use lote_client::Client;
+use lote_client::batch_types::{BatchTask, JobTaskCounts};
 use lote_coordinator::auth::blob::sas::{self, ContainerSas};
 use lote_shared::clock;
 use lote_terminal::outln;
 use lote_types::model::application::{APPLICATIONS_CONTAINER, blob_name};
-use serde::Deserialize;
 use serde_json::{Value, json};
 
 const TEXT_COUNT: usize = 24;
@@ -28,13 +28,6 @@ const APPLICATION_VERSION: &str = "1";
 const POOL: &str = "demo";
 const JOB: &str = "wordcount";
 const SIGNATURE_LIFETIME_MS: u64 = 3_600_000;
-
-/// The part of Azure's task counts that the demo reads.
-#[derive(Deserialize)]
-struct JobProgress {
-    completed: usize,
-    failed: usize,
-}
 
 pub async fn run(cluster: &mut DemoCluster<'_>) -> anyhow::Result<()> {
     let client = cluster.client.clone();
@@ -198,8 +191,8 @@ fn signed_url(client: &Client, container: &str, path: &str, permissions: &str) -
 }
 
 async fn monitor_through_failover(cluster: &mut DemoCluster<'_>) -> anyhow::Result<()> {
-    let progress = wait_for_tasks(cluster, TASKS_BEFORE_KILL).await?;
-    outln!("    {} of {TASK_COUNT} tasks have succeeded so far.", progress.completed);
+    let succeeded = wait_for_tasks(cluster, TASKS_BEFORE_KILL).await?;
+    outln!("    {succeeded} of {TASK_COUNT} tasks have succeeded so far.");
 
     let killed = cluster.kill_leader().await?;
     let killed_at = clock::monotonic();
@@ -214,31 +207,32 @@ async fn monitor_through_failover(cluster: &mut DemoCluster<'_>) -> anyhow::Resu
     Ok(())
 }
 
-/// Waits until this many tasks have completed. A failed task ends the demo with its reason.
-async fn wait_for_tasks(
-    cluster: &mut DemoCluster<'_>,
-    completed: usize,
-) -> anyhow::Result<JobProgress> {
+/// Waits until this many tasks have succeeded, and returns their number. A failed task ends the
+/// demo with its reason.
+async fn wait_for_tasks(cluster: &mut DemoCluster<'_>, count: usize) -> anyhow::Result<u64> {
     loop {
-        let response = cluster.client.get_patiently(&format!("/jobs/{JOB}/taskcounts")).await?;
-        let progress = JobProgress::deserialize(&response["taskCounts"])?;
+        let JobTaskCounts { task_counts } =
+            cluster.client.fetch_patiently(&format!("/jobs/{JOB}/taskcounts")).await?;
+        let progress = task_counts.context("the coordinator's reply has no task counts")?;
         if progress.failed > 0 {
             bail!("a task failed: {}", first_failure(&cluster.client).await?);
         }
-        if progress.completed >= completed {
-            return Ok(progress);
+        if progress.succeeded >= count as u64 {
+            return Ok(progress.succeeded);
         }
         cluster.pause().await?;
     }
 }
 
 async fn first_failure(client: &Client) -> anyhow::Result<String> {
-    let tasks = client.list(&format!("/jobs/{JOB}/tasks"), TASK_COUNT).await?;
-    let failed = tasks.iter().find(|task| task["executionInfo"]["result"] == "failure");
+    let tasks: Vec<BatchTask> =
+        client.fetch_list(&format!("/jobs/{JOB}/tasks"), TASK_COUNT).await?;
+    let failed = tasks.iter().find(|task| task.execution_info.has_failed());
     let failed = failed.context(
         "internal error: the job reports a failed task, but none of its tasks has failed",
     )?;
-    Ok(format!("{}: {}", failed["id"], failed["executionInfo"]))
+    let reason = failed.execution_info.failure_message().unwrap_or_default();
+    Ok(format!("{}: {reason}", failed.id))
 }
 
 /// Compares the result of every task with the same count made in this process.

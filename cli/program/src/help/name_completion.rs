@@ -7,13 +7,13 @@ use anyhow::Context;
 use clap::{Arg, Command};
 use lote_api::jobs::JobSummary;
 use lote_api::usage::LimitList;
+use lote_client::batch_types::ResourceId;
 use lote_client::common_options::{ClientOptions, client};
 use lote_client::jobs::reference;
 use lote_client::{Client, encode_segment};
 use lote_commands::job::list::{JobListFilter, fetch_newest};
 use lote_terminal::outln;
 use lote_types::model::{JobId, JobLabel};
-use serde_json::Value;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
@@ -120,13 +120,11 @@ async fn fetch_names(
     let path_segment = |name: &str| {
         earlier_values.get(name).map(|name| encode_segment(name)).context("it is not there yet")
     };
-    let ids = |items: Vec<Value>| {
-        items.iter().filter_map(|item| item["id"].as_str().map(str::to_owned)).collect()
-    };
+    let ids = |items: Vec<ResourceId>| items.into_iter().map(|item| item.id).collect();
 
     Ok(match id {
-        "pool" => ids(client.list("/pools", NAMES_MAX).await?),
-        "schedule" => ids(client.list("/jobschedules", NAMES_MAX).await?),
+        "pool" => ids(client.fetch_list("/pools", NAMES_MAX).await?),
+        "schedule" => ids(client.fetch_list("/jobschedules", NAMES_MAX).await?),
         "job" | "after" | "attach" => {
             let (newest, _) = fetch_newest(client, &JobListFilter::default(), NAMES_MAX).await?;
             newest.into_iter().flat_map(|job| job_words(job, words)).collect()
@@ -134,11 +132,11 @@ async fn fetch_names(
         "task" | "tasks" => {
             let job = earlier_values.get("job").context("it is not there yet")?;
             let job = encode_segment(&reference::resolve_any(client, job).await?);
-            ids(client.list(&format!("/jobs/{job}/tasks"), NAMES_MAX).await?)
+            ids(client.fetch_list(&format!("/jobs/{job}/tasks"), NAMES_MAX).await?)
         }
-        "node" => {
-            ids(client.list(&format!("/pools/{}/nodes", path_segment("pool")?), NAMES_MAX).await?)
-        }
+        "node" => ids(client
+            .fetch_list(&format!("/pools/{}/nodes", path_segment("pool")?), NAMES_MAX)
+            .await?),
         "host" => lote_client::find_members::hosts(client)
             .await?
             .into_iter()

@@ -1,5 +1,6 @@
 //! `lote logs --tail`: finds where the last lines of a file begin, without downloading all of it.
 
+use lote_client::batch_types::BatchFile;
 use lote_client::{Client, encode_segment};
 use std::collections::VecDeque;
 use std::io::{self, Write};
@@ -17,11 +18,12 @@ pub(super) async fn find_in_file(
     lines: usize,
 ) -> anyhow::Result<u64> {
     let filter = format!("startswith(name,'{}')", name.replace('\'', "''").replace('&', "%26"));
-    let listed = client.list(&format!("{files_path}?$filter={filter}"), 1).await?;
+    let listed: Vec<BatchFile> =
+        client.fetch_list(&format!("{files_path}?$filter={filter}"), 1).await?;
     let length = listed
         .iter()
-        .find(|file| file["name"] == name)
-        .and_then(|file| file["properties"]["contentLength"].as_str()?.parse::<u64>().ok());
+        .find(|file| file.name == name)
+        .and_then(|file| file.properties.content_length.as_ref()?.parse::<u64>().ok());
 
     let path = format!("{files_path}/{}", encode_segment(name));
     let mut window = FIRST_WINDOW_BYTES;
