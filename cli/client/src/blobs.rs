@@ -150,6 +150,10 @@ impl Client {
         Ok(Some(blobs.into_iter().map(to_entry).collect()))
     }
 
+    pub async fn blob_exists(&self, container: &str, name: &str) -> anyhow::Result<bool> {
+        Ok(self.fetch_etag(&blob_path(container, name)).await?.is_some())
+    }
+
     /// Whether the name of any blob starts with this prefix.
     pub async fn has_blobs(&self, container: &str, prefix: &str) -> anyhow::Result<bool> {
         let query = [("comp", "list"), ("maxresults", "1"), ("prefix", prefix), CONTAINER];

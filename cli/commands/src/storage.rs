@@ -5,6 +5,7 @@ pub(crate) mod copy;
 mod files;
 mod location;
 mod maintenance;
+mod names;
 mod partial_file;
 
 use lote_client::common_options::{ClientOptions, client};

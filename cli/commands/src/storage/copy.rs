@@ -2,6 +2,7 @@
 //! interrupted transfers.
 
 use super::location::{CopyDirection, RemotePath, decide_direction};
+use super::names::{self, find_clash, is_folder_marker, local_name};
 use super::partial_file::PartialFile;
 use crate::piped;
 use anyhow::{Context, bail, ensure};
@@ -10,8 +11,11 @@ use indicatif::{BinaryBytes, ProgressBar, ProgressStyle};
 use lote_client::common_options::choose_wording;
 use lote_client::{BlobFingerprint, Client, FileChanged, FileTransfers, withhold_credentials};
 use lote_jobs::sent_files::{fingerprint_file, keep_attributes};
-use std::collections::BTreeMap;
-use std::fs;
+use lote_terminal::note;
+use std::collections::{BTreeMap, BTreeSet};
+use std::fs::{self, File};
+use std::io;
+use std::os::fd::AsRawFd;
 use std::os::unix::fs::{MetadataExt, PermissionsExt};
 use std::path::{Component, Path, PathBuf};
 use tokio::task::spawn_blocking;
@@ -21,6 +25,9 @@ use walkdir::WalkDir;
 /// fewer large ones run at once.
 const CONCURRENT_TRANSFERS_MAX: usize = 32;
 const CONCURRENT_REMOTE_COPIES_MAX: usize = 4;
+
+/// The length and any known checksum of stored files, by relative name.
+type RemoteFiles = BTreeMap<String, (u64, Option<BlobFingerprint>)>;
 
 /// The totals of a copy.
 #[derive(Debug, Default, Clone, Copy, PartialEq, Eq)]
@@ -56,10 +63,7 @@ pub async fn copy(client: &Client, from: &str, to: &str) -> anyhow::Result<CopyT
 }
 
 /// Lists one stored file, or a folder's files by relative name; empty if the path does not exist.
-pub async fn list_remote(
-    client: &Client,
-    location: &RemotePath,
-) -> anyhow::Result<BTreeMap<String, (u64, Option<BlobFingerprint>)>> {
+pub async fn list_remote(client: &Client, location: &RemotePath) -> anyhow::Result<RemoteFiles> {
     let name = location.name.trim_end_matches('/');
     let blobs = client.blobs_from(&location.container, name).await?;
     let Some(blobs) = blobs else { return Ok(BTreeMap::new()) };
@@ -70,7 +74,7 @@ pub async fn list_remote(
         } else {
             blob.strip_prefix(name)?.strip_prefix('/')
         };
-        // Blob names that end in a slash stand for empty folders.
+        // Leave out the marker of the folder itself.
         Some((rest.filter(|rest| !rest.is_empty())?.to_owned(), fingerprint))
     };
 
@@ -78,6 +82,18 @@ pub async fn list_remote(
         return Ok([(String::new(), *fingerprint)].into());
     }
     Ok(blobs.into_iter().filter_map(relative_entry).collect())
+}
+
+/// Like [`list_remote`], with a warning if a file hides the folder of the same name.
+async fn list_remote_sources(client: &Client, from: &RemotePath) -> anyhow::Result<RemoteFiles> {
+    let blobs = list_remote(client, from).await?;
+    let folder = format!("{}/", from.name);
+    if blobs.contains_key("") && client.has_blobs(&from.container, &folder).await? {
+        note!(
+            "warning: copying only the file `{from}`; write `{from}/` for the folder of that name"
+        );
+    }
+    Ok(blobs)
 }
 
 /// The target name of a single file. As with `cp`, a file that is copied into a folder keeps its
@@ -88,6 +104,12 @@ fn target_name(target: &str, file: &str) -> String {
         None if target.is_empty() => file.to_owned(),
         None => target.to_owned(),
     }
+}
+
+/// What the names of a folder's files begin with.
+fn folder_prefix(folder: &str) -> String {
+    let folder = folder.trim_end_matches('/');
+    if folder.is_empty() { String::new() } else { format!("{folder}/") }
 }
 
 fn progress_bar(bytes: u64) -> anyhow::Result<ProgressBar> {
@@ -119,8 +141,7 @@ pub(crate) fn list_local(folder: &Path) -> anyhow::Result<BTreeMap<String, PathB
 /// Lists the files to upload by the names of their blobs, and returns the prefix of these names.
 fn list_sources(from: &Path, to: &RemotePath) -> anyhow::Result<(String, Vec<(String, PathBuf)>)> {
     if read_metadata(from)?.is_dir() {
-        let folder = to.name.trim_end_matches('/');
-        let prefix = if folder.is_empty() { String::new() } else { format!("{folder}/") };
+        let prefix = folder_prefix(&to.name);
         let files = list_local(from)?.into_iter();
         let files = files.map(|(name, path)| (format!("{prefix}{name}"), path)).collect();
         return Ok((prefix, files));
@@ -136,6 +157,19 @@ fn list_sources(from: &Path, to: &RemotePath) -> anyhow::Result<(String, Vec<(St
 
 fn read_metadata(path: &Path) -> anyhow::Result<fs::Metadata> {
     fs::metadata(path).with_context(|| format!("could not read {}", path.display()))
+}
+
+/// Saves what a pipe or a device delivers in a file without a name, since an upload reads it twice.
+fn spool(source: &Path) -> anyhow::Result<Option<File>> {
+    let metadata = read_metadata(source)?;
+    if metadata.is_file() || metadata.is_dir() {
+        return Ok(None);
+    }
+
+    let context = || format!("could not save {} in a temporary file", source.display());
+    let mut copy = tempfile::tempfile().with_context(context)?;
+    io::copy(&mut File::open(source).with_context(context)?, &mut copy).with_context(context)?;
+    Ok(Some(copy))
 }
 
 /// Whether a local file equals a blob. The file is read only if their lengths agree.
@@ -154,9 +188,16 @@ struct PendingUpload {
 }
 
 async fn upload(client: &Client, from: &Path, to: &RemotePath) -> anyhow::Result<CopyTotals> {
-    let (prefix, files) = list_sources(from, to)?;
+    let (prefix, mut files) = list_sources(from, to)?;
+    let spooled = spool(from)?;
+    if let (Some(copy), [(_, path)]) = (&spooled, &mut files[..]) {
+        *path = format!("/proc/self/fd/{}", copy.as_raw_fd()).into();
+    }
+
     client.ensure_container(&to.container).await?;
     let existing = client.intact_blobs_from(&to.container, &prefix).await?.unwrap_or_default();
+    let new = files.iter().map(|(name, _)| name);
+    names::warn_about_new(client, (&to.container, &prefix), new, existing.keys()).await?;
 
     let total = files.len();
     let missing = spawn_blocking(move || {
@@ -186,7 +227,10 @@ async fn upload(client: &Client, from: &Path, to: &RemotePath) -> anyhow::Result
         match uploaded {
             Ok(length) => totals.bytes += length,
             Err(error) if error.is::<FileChanged>() => changed.push(path.display().to_string()),
-            Err(error) => return Err(error.context(format!("could not copy {}", path.display()))),
+            Err(error) => {
+                let source = if spooled.is_some() { from } else { &path };
+                return Err(error.context(format!("could not copy {}", source.display())));
+            }
         }
     }
 
@@ -200,9 +244,38 @@ async fn upload(client: &Client, from: &Path, to: &RemotePath) -> anyhow::Result
     Ok(totals)
 }
 
+/// Refuses files that cannot all be written into one local folder.
+fn check_local_names(blobs: &RemoteFiles, from: &RemotePath) -> anyhow::Result<()> {
+    let local_names: Vec<String> = blobs.keys().map(|name| local_name(name)).collect();
+    let mut distinct = BTreeSet::new();
+    let mut repeated = None;
+    for name in &local_names {
+        ensure!(
+            Path::new(name).components().all(|part| matches!(part, Component::Normal(_))),
+            "cannot download `{name}`, because it would be written outside the destination"
+        );
+        if !distinct.insert(name.as_str()) {
+            repeated = Some(name.as_str());
+        }
+    }
+
+    if let Some(name) = repeated.or_else(|| find_clash(&distinct)) {
+        bail!(
+            "cannot download `{from}`, because the file `{name}` in it has the same path as a \
+             folder or another file; download them separately, or delete one with `lote storage rm`"
+        );
+    }
+    Ok(())
+}
+
 async fn download(client: &Client, from: &RemotePath, to: &Path) -> anyhow::Result<CopyTotals> {
-    let blobs = list_remote(client, from).await?;
+    let mut blobs = list_remote_sources(client, from).await?;
     ensure!(!blobs.is_empty(), "there is no `{from}` on the cluster");
+    blobs.retain(|name, (length, _)| !is_folder_marker(name, *length));
+    check_local_names(&blobs, from)?;
+    if to.as_os_str() == "-" {
+        note!("warning: `-` is not standard output here; the copy is saved as ./-");
+    }
 
     let file_name = from.name.rsplit('/').next().unwrap_or_default().to_owned();
     let is_file = blobs.contains_key("");
@@ -210,15 +283,8 @@ async fn download(client: &Client, from: &RemotePath, to: &Path) -> anyhow::Resu
 
     let mut files = Vec::new();
     for (name, (length, fingerprint)) in blobs {
-        let is_inside =
-            Path::new(&name).components().all(|part| matches!(part, Component::Normal(_)));
-        ensure!(
-            is_inside,
-            "cannot download `{name}`, because it would be written outside {}",
-            to.display()
-        );
         let target = if !is_file {
-            to.join(&name)
+            to.join(local_name(&name))
         } else if is_into_folder {
             to.join(&file_name)
         } else {
@@ -315,7 +381,7 @@ async fn copy_remote(
     from: &RemotePath,
     to: &RemotePath,
 ) -> anyhow::Result<CopyTotals> {
-    let blobs = list_remote(client, from).await?;
+    let blobs = list_remote_sources(client, from).await?;
     // An empty container exists, but an empty folder does not.
     let exists = !blobs.is_empty()
         || (from.name.is_empty() && client.blobs_from(&from.container, "").await?.is_some());
@@ -328,22 +394,20 @@ async fn copy_remote(
         unchanged: 0,
     };
 
-    let copies = stream::iter(blobs.into_keys()).map(|name| async move {
-        let source_name = from.name.trim_end_matches('/');
-        let (source, target) = if name.is_empty() {
-            (
-                source_name.to_owned(),
-                target_name(&to.name, source_name.rsplit('/').next().unwrap_or_default()),
-            )
-        } else {
-            let under = |folder: &str| {
-                if folder.is_empty() { name.clone() } else { format!("{folder}/{name}") }
-            };
-            (under(source_name), under(to.name.trim_end_matches('/')))
-        };
-        client.copy_blob((&from.container, &source), (&to.container, &target)).await
-    });
+    let (source_prefix, prefix) = if blobs.contains_key("") {
+        (from.name.clone(), target_name(&to.name, from.name.rsplit('/').next().unwrap_or_default()))
+    } else {
+        (folder_prefix(&from.name), folder_prefix(&to.name))
+    };
+    let targets: Vec<String> = blobs.keys().map(|name| format!("{prefix}{name}")).collect();
+    let existing = client.blobs_from(&to.container, &prefix).await?.unwrap_or_default();
+    names::warn_about_new(client, (&to.container, &prefix), targets.iter(), existing.keys())
+        .await?;
 
+    let sources = blobs.keys().map(|name| format!("{source_prefix}{name}"));
+    let copies = stream::iter(sources.zip(&targets)).map(|(source, target)| async move {
+        client.copy_blob((&from.container, &source), (&to.container, target)).await
+    });
     copies.buffer_unordered(CONCURRENT_REMOTE_COPIES_MAX).try_collect::<Vec<()>>().await?;
     Ok(totals)
 }

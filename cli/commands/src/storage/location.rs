@@ -34,6 +34,13 @@ pub fn parse_remote(text: &str) -> anyhow::Result<RemotePath> {
     Ok(RemotePath { container: container.to_owned(), name: name.to_owned() })
 }
 
+/// As for `cp`, the part `.` stands for the folder before it.
+fn parse_for_copy(text: &str) -> anyhow::Result<RemotePath> {
+    let RemotePath { container, name } = parse_remote(text)?;
+    let name = name.split_inclusive('/').filter(|part| !matches!(*part, "." | "./")).collect();
+    Ok(RemotePath { container, name })
+}
+
 #[derive(Debug, PartialEq, Eq)]
 pub enum CopyDirection {
     Upload(PathBuf, RemotePath),
@@ -66,26 +73,28 @@ pub async fn decide_direction<F: Future<Output = anyhow::Result<bool>>>(
         ([true, true], _) => {
             bail!("both {from} and {to} are on this machine; use `cp` for a local copy")
         }
-        ([true, false], _) => CopyDirection::Upload(from.into(), parse_remote(to)?),
-        ([false, true], _) => CopyDirection::Download(parse_remote(from)?, to.into()),
-        (_, [true, true]) => CopyDirection::WithinCluster(parse_remote(from)?, parse_remote(to)?),
+        ([true, false], _) => CopyDirection::Upload(from.into(), parse_for_copy(to)?),
+        ([false, true], _) => CopyDirection::Download(parse_for_copy(from)?, to.into()),
+        (_, [true, true]) => {
+            CopyDirection::WithinCluster(parse_for_copy(from)?, parse_for_copy(to)?)
+        }
         // If only one path is marked as remote, the other one is local, as with scp.
-        (_, [true, false]) => CopyDirection::Download(parse_remote(from)?, to.into()),
+        (_, [true, false]) => CopyDirection::Download(parse_for_copy(from)?, to.into()),
         (_, [false, true]) if Path::new(from).exists() => {
-            CopyDirection::Upload(from.into(), parse_remote(to)?)
+            CopyDirection::Upload(from.into(), parse_for_copy(to)?)
         }
         _ => {
             let is_found_locally = Path::new(from).exists();
-            let is_found_remotely = match parse_remote(from) {
+            let is_found_remotely = match parse_for_copy(from) {
                 Ok(remote) => exists_remotely(remote).await?,
                 Err(_) => false,
             };
 
             match (is_found_locally, is_found_remotely) {
                 (true, true) => return Err(ambiguous(from)),
-                (true, false) => CopyDirection::Upload(from.into(), parse_remote(to)?),
+                (true, false) => CopyDirection::Upload(from.into(), parse_for_copy(to)?),
                 (false, true) if is_remote[1] => {
-                    CopyDirection::WithinCluster(parse_remote(from)?, parse_remote(to)?)
+                    CopyDirection::WithinCluster(parse_for_copy(from)?, parse_for_copy(to)?)
                 }
                 (false, true) => return Err(ambiguous(to)),
                 (false, false) => bail!("there is no `{from}` on this machine or on the cluster"),
@@ -97,6 +106,12 @@ pub async fn decide_direction<F: Future<Output = anyhow::Result<bool>>>(
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_dot_is_the_folder_before_it() {
+        let name = |text: &str| parse_for_copy(text).unwrap().name;
+        assert_eq!(["box/.", "box/in/.", "box/./a", "box/.a."].map(name), ["", "in/", "a", ".a."]);
+    }
 
     #[tokio::test]
     async fn paths_are_here_or_there_or_refused() {
