@@ -55,6 +55,8 @@ def test_a_task_that_sees_no_gpu_says_so(ann, gate):
 def test_time_left_respects_the_deadline_until_it_is_removed(ann, gate):
     start(ann, "fit", "--time-limit 1h", gate.wait)
     ann("lote job set fit --deadline 20m")
+    # A refused command stores no deadline.
+    assert "has not started" in ann("lote job set fit --deadline 5m --memory 1G", 1)
 
     assert "--deadline none" in ann("lote job set fit --task-time-limit 8h")
     assert re.search(r"^time left +(19|20) min", in_terminal(ann, "lote job show fit"), re.MULTILINE)

@@ -5,6 +5,7 @@ from __future__ import annotations
 import http.client
 import http.server
 import json
+import os
 import subprocess
 import threading
 import urllib.error
@@ -13,6 +14,7 @@ from pathlib import Path
 from urllib.parse import urlsplit
 
 import pytest
+from azure.storage.blob import BlobServiceClient
 from harness.promises import RIGHTS_ARE_KEPT, promise
 from lote_cluster import Endpoints, binary
 
@@ -111,6 +113,38 @@ def test_a_path_on_the_cluster_makes_the_other_one_local(storage, unique):
     assert storage("cp", box, f"lote:{box}")["same"] == 1
     storage("cp", f"lote:{box}", "down")
     assert files(storage.folder / "down") == {"a": b"a"}
+
+
+def test_odd_names_and_pipes_can_be_read_back(cluster, storage, unique):
+    box = unique("odd-names")
+    (storage.folder / "d").mkdir()
+    (storage.folder / "d/a").write_text("a")
+    (storage.folder / "empty").touch()
+
+    def warnings(source: str, target: str, piped: bytes = b"") -> str:
+        command = [binary(), "storage", "cp", source, target, "--data-dir", str(cluster.data_dir)]
+        done = subprocess.run(command, cwd=storage.folder, input=piped, capture_output=True, timeout=100, check=False)
+        assert done.returncode == 0, done.stderr
+        return done.stderr.decode()
+
+    assert warnings("./d", f"{box}/in") == warnings("./d/a", f"{box}/.") == ""
+    assert f"you may have meant `{box}/y`" in warnings("./d", f"{box}//y")
+    assert warnings("/dev/stdin", f"{box}/piped", b"p" * 3 * MIB) == ""
+    BlobServiceClient.from_connection_string(cluster.endpoints.connection_string).get_blob_client(
+        box, "out/sub/"
+    ).upload_blob(b"")
+    storage("cp", box, "./down")
+    assert files(storage.folder / "down") == {"a": b"a", "in/a": b"a", "y/a": b"a", "piped": b"p" * 3 * MIB}
+    assert "not standard output" in warnings(f"lote:{box}/a", "-")
+
+    for source, target in [("./d/a", "in"), ("./d", "a/deep"), (f"lote:{box}/piped", "in")]:
+        assert "both a file and a folder" in warnings(source, f"lote:{box}/{target}")
+    assert f"write `{box}/in/`" in warnings(f"lote:{box}/in", "./one")
+    assert "has the same path as a folder" in storage("cp", box, "./again", code=1)
+
+    os.truncate(storage.folder / "empty", 900 << 30)
+    assert "at most 781" in storage("cp", "./empty", f"{box}/", code=1)
+    (storage.folder / "empty").unlink()
 
 
 def test_a_file_that_changes_during_its_upload_is_not_stored(storage, unique):
