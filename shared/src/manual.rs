@@ -108,7 +108,7 @@ mod tests {
     #[test]
     fn errors_are_found_on_the_page_that_explains_them() {
         let manual = from_checkout().unwrap();
-        assert!(manual.explains("no cluster seems to run here: there is no .lote in /home/anna"));
+        assert!(manual.explains("no cluster was found here: there is no .lote in /home/anna"));
         assert!(!manual.explains("the cluster has no pool `p`"));
         assert!(!manual.explains(""));
     }

@@ -124,7 +124,7 @@ def test_a_job_has_one_name_in_a_terminal(new_user):
     assert f"{second} (held), {job} (failed)" in anna.refused("logs align")
     by_id = ben.submit("--id align --hold")
     assert re.search(rf"job +{by_id} align", typed(anna, "show align")), "an id comes before a name"
-    assert "has a retry, which stays" in anna("job", "delete", job)[2]
+    assert "that later run stays" in anna("job", "delete", job)[2]
     ben.ok(f"job delete {his} {by_id}")
 
 

@@ -35,6 +35,9 @@ def test_a_folder_is_a_package_for_jobs_and_pools(ann):
     ann("lote pool set machine --app tool")
     with promise(RIGHTS_ARE_KEPT):
         assert ann("lote run --shell 'ls $AZ_BATCH_APP_PACKAGE_tool' 2>/dev/null") == "bin\n"
+    ann("lote app set tool --allow-updates true; lote app package add tool 2 tool")
+    assert "warning" not in ann("lote app package delete tool 2")
+    assert "the pool `machine` uses tool:1" in ann("lote app package delete tool 1")
     ann("lote pool set machine --app none; lote run --shell 'test -z $AZ_BATCH_APP_PACKAGE_tool'")
 
 
@@ -77,3 +80,27 @@ def test_a_formula_is_corrected_and_turned_off(ann):
     assert "once in 30 seconds" in ann("lote pool set auto --autoscale '$TargetDedicatedNodes = 2'", 1)
     wait_for("a node", lambda: json.loads(ann("lote pool list --output json"))["pools"][0]["currentDedicatedNodes"], 60)
     ann("lote pool set auto --autoscale none; lote pool resize auto --nodes 0 --wait")
+
+
+def test_a_formula_without_a_target_and_a_start_task_are_undone(ann):
+    ann("lote up --detach; mkdir tool; touch tool/a; lote app package add tool 1 tool")
+    assert "sets neither" in ann("lote pool create typo --autoscale '$TargetDedicatedNode = 2'")
+
+    assert "exit code 1" in ann("lote pool create p --nodes 1 --here --app tool:1 --start false --wait", 1)
+    before = json.loads(ann("lote pool list --output json"))["pools"][0]
+    assert "rebooting without a start task" in ann("lote pool set p --start none")
+    ann("lote run --pool p true")
+    after = json.loads(ann("lote pool list --output json"))["pools"][0]
+    assert "startTask" in before and "startTask" not in after
+    assert all(after[kept] == before[kept] for kept in ("metadata", "applicationPackageReferences"))
+
+    assert "changed only --app" in ann("lote pool set p --app none --default-time 2h --max-time 1h", 1)
+
+
+def test_a_package_beyond_the_limit_leaves_no_file(ann):
+    ann("lote up --detach; mkdir tool; touch tool/a; for n in $(seq 40); do lote app package add tool $n tool; done")
+    containers = ann("lote storage ls").split()
+    stored = ann(f"lote storage ls {containers[0]} --output json")
+    assert "has 40 packages" in ann("lote app package add tool 41 tool", 1)
+    assert len(containers) == 1 and ann(f"lote storage ls {containers[0]} --output json") == stored
+    assert "lote app package delete tool VERSION" in ann("lote app delete tool", 1)

@@ -80,8 +80,8 @@ def test_the_queue_starts_even_if_its_output_is_not_read(ann):
 
 def test_the_queue_never_stands_in_for_another_cluster(ann):
     ann("lote up --detach; lote queue")
-    assert "no cluster seems to run" in ann("lote queue --data-dir .lote", 1)
-    assert "no cluster seems to run" in ann("LOTE_DATA_DIR=gone lote slurm squeue", 1)
+    assert "no cluster was found" in ann("lote queue --data-dir .lote", 1)
+    assert "no cluster was found" in ann("LOTE_DATA_DIR=gone lote slurm squeue", 1)
     assert "no coordinator answers" in ann("mkdir -p own/below; cd own; lote init; cd below; lote queue", 1)
 
     # A lab whose worker has crashed.

@@ -141,6 +141,7 @@ impl ApiError {
                 format!("the pool `{}` has no node `{}`", name("pools"), name("nodes"))
             }
             "FileNotFound" => format!("there is no file `{}`", name("files")),
+            "TaskFilesUnavailable" => "the task's files are not available".to_owned(),
             "ApplicationNotFound" => format!("there is no application `{}`", name("applications")),
             "ActiveJobAndScheduleQuotaReached" => {
                 "the account has reached its limit of active jobs".to_owned()
@@ -243,11 +244,16 @@ impl ApiError {
                     .to_owned()
             }
             "TaskFilesUnavailable" if detail(code, &self.message).is_empty() => {
-                "the task's node has been removed or is not responding (see `lote node list \
-                 POOL`). Removing a node deletes its files, so have your tasks upload the files \
-                 that you need"
+                "the task's node is not responding (see `lote node list POOL`), or has been \
+                 removed, for example with its pool. Files on a node are deleted with it, so have \
+                 your tasks upload the ones that you need"
                     .to_owned()
             }
+            "OperationNotValidOnNode" if self.path.contains("/files") => format!(
+                "a node's files can be read only while it is running on a connected worker; `lote \
+                 node list {}` shows its state, and why it has failed",
+                name("pools", "POOL")
+            ),
             "AuthenticationFailed" if self.is_about_key() => {
                 "the account's current key is in `lote.env` in the cluster's data folder".to_owned()
             }

@@ -27,7 +27,16 @@ pub struct BatchPool {
     pub resize_errors: Vec<BatchFailure>,
     pub enable_auto_scale: bool,
     pub auto_scale_run: Option<AutoScaleRun>,
+    pub application_package_references: Vec<WithJson<PackageName>>,
     pub metadata: Vec<NameValue>,
+}
+
+#[derive(Debug, Clone, Default, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
+pub struct PackageName {
+    pub application_id: String,
+    /// `None` for the default version.
+    pub version: Option<String>,
 }
 
 #[derive(Debug, Clone, Default, Deserialize)]
@@ -178,7 +187,7 @@ pub struct BatchFailure {
     pub values: Vec<NameValue>,
 }
 
-#[derive(Debug, Clone, Default, Deserialize)]
+#[derive(Debug, Clone, Default, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub struct NameValue {
     /// The error of a request calls it `key`.

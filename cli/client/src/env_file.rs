@@ -226,7 +226,7 @@ fn read_error_message(path: &Path, error: &std::io::Error) -> String {
     };
 
     format!(
-        "no cluster seems to run here: there is no {file}; start one with `lote up` or `lote up \
+        "no cluster was found here: there is no {file}; start one with `lote up` or `lote up \
          --detach`, or specify the data folder of an existing cluster with --data-dir or \
          LOTE_DATA_DIR{worker_hint}"
     )

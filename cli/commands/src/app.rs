@@ -4,9 +4,10 @@ mod pack_folder;
 
 use crate::piped;
 use anyhow::{Context, ensure};
-use lote_api::applications::ApplicationList;
+use lote_api::applications::{ApplicationList, ApplicationSummary, PackageSummary};
+use lote_client::batch_types::{BatchPool, PackageName};
 use lote_client::common_options::{ClientOptions, client};
-use lote_client::{Client, error_code};
+use lote_client::{Client, error_code, error_status};
 use lote_terminal::note;
 use lote_terminal::output::{one_line, print_result, table};
 use lote_types::model::application::{APPLICATIONS_CONTAINER, blob_name};
@@ -96,21 +97,14 @@ pub fn main(command: AppCommand) -> anyhow::Result<ExitCode> {
         match command {
             AppCommand::Package(PackageCommand::Add { name, version, zip, default, common }) => {
                 let client = client(&common)?;
-                upload(&client, &name, &version, &zip).await?;
-                let path = format!("/lote/applications/{name}/versions/{version}");
-                client.post(&path, &json!({ "isDefault": default })).await?;
+                add_package(&client, &name, &version, &zip, default).await?;
 
                 let package = PackageReference { application: name, version: Some(version) };
                 let text = piped::package_added(&package);
                 print_result(common.output, &json!({ "added": package.to_string() }), &text)?;
             }
             AppCommand::Package(PackageCommand::Delete { name, version, common }) => {
-                let client = client(&common)?;
-                let container = find_package_container(&client, &name, &version).await?;
-                let deleted =
-                    client.delete(&format!("/lote/applications/{name}/versions/{version}")).await;
-                explain_missing_version(&client, &name, Some(&version), deleted).await?;
-                client.delete_blob(&container, &blob_name(&name, &version)).await?;
+                delete_package(&client(&common)?, &name, &version).await?;
 
                 let package = PackageReference { application: name, version: Some(version) };
                 let text = piped::deleted(&package);
@@ -135,7 +129,14 @@ pub fn main(command: AppCommand) -> anyhow::Result<ExitCode> {
                 print_result(common.output, &json!({ "changed": name.to_string() }), &text)?;
             }
             AppCommand::Delete { name, common } => {
-                client(&common)?.delete(&format!("/lote/applications/{name}")).await?;
+                match client(&common)?.delete(&format!("/lote/applications/{name}")).await {
+                    Err(error) if error_code(&error) == "OperationInvalidForCurrentState" => {
+                        let hint = format!("use `lote app package delete {name} VERSION` for each");
+                        return Err(error.context(hint));
+                    }
+                    deleted => drop(deleted?),
+                }
+
                 let text = piped::deleted(&name);
                 print_result(common.output, &json!({ "deleted": name.to_string() }), &text)?;
             }
@@ -165,30 +166,55 @@ async fn explain_missing_version<T>(
     result
 }
 
-async fn upload(
+fn find_application<'a>(
+    list: &'a ApplicationList,
+    name: &ApplicationId,
+) -> Option<&'a ApplicationSummary> {
+    list.applications.iter().find(|application| application.id.eq_ignore_ascii_case(name.as_str()))
+}
+
+fn find_package<'a>(
+    application: &'a ApplicationSummary,
+    version: &PackageVersion,
+) -> Option<&'a PackageSummary> {
+    application.packages.iter().find(|known| known.version.eq_ignore_ascii_case(version.as_str()))
+}
+
+async fn add_package(
     client: &Client,
     name: &ApplicationId,
     version: &PackageVersion,
     source: &Path,
+    is_default: bool,
 ) -> anyhow::Result<()> {
     let list: ApplicationList = client.fetch("/lote/applications").await?;
-    let replaced = list.applications.iter().find(|application| {
-        let mut versions = application.packages.iter().map(|package| &package.version);
-        application.id.eq_ignore_ascii_case(name.as_str())
-            && versions.any(|known| known.eq_ignore_ascii_case(version.as_str()))
-    });
-    // The cluster will refuse the activation, so the stored content must stay as it is.
-    if replaced.is_some_and(|application| !application.allow_updates) {
-        return Ok(());
+    let replaced = find_application(&list, name)
+        .filter(|application| find_package(application, version).is_some());
+    let container = list.container.as_deref().unwrap_or(APPLICATIONS_CONTAINER);
+    let blob = blob_name(name, version);
+
+    // Without updates the cluster will refuse the activation, so the stored content must stay.
+    if replaced.is_none_or(|application| application.allow_updates) {
+        let packed = source.is_dir().then(|| pack_folder::pack(source)).transpose()?;
+        let zip = packed.as_ref().map_or(source, |archive| archive.path());
+        let length = check_zip(zip)?;
+
+        client.ensure_container(container).await?;
+        client.put_blob_file(container, &blob, zip, length).await?;
     }
 
-    let packed = source.is_dir().then(|| pack_folder::pack(source)).transpose()?;
-    let zip = packed.as_ref().map_or(source, |archive| archive.path());
-    let length = check_zip(zip)?;
-
-    let container = list.container.as_deref().unwrap_or(APPLICATIONS_CONTAINER);
-    client.ensure_container(container).await?;
-    client.put_blob_file(container, &blob_name(name, version), zip, length).await?;
+    let path = format!("/lote/applications/{name}/versions/{version}");
+    if let Err(error) = client.post(&path, &json!({ "isDefault": is_default })).await {
+        // After any other failure, the package may be in use.
+        let is_refused = error_status(&error).is_some_and(|status| status < 500);
+        if is_refused
+            && replaced.is_none()
+            && let Err(cleanup) = client.delete_blob(container, &blob).await
+        {
+            note!("could not delete the uploaded file `{container}/{blob}`: {cleanup:#}");
+        }
+        return Err(error);
+    }
 
     if replaced.is_some() {
         note!(
@@ -197,6 +223,42 @@ async fn upload(
         );
     }
     Ok(())
+}
+
+async fn delete_package(
+    client: &Client,
+    name: &ApplicationId,
+    version: &PackageVersion,
+) -> anyhow::Result<()> {
+    let list: ApplicationList = client.fetch("/lote/applications").await?;
+    let pools: Vec<BatchPool> = client.fetch_list("/pools", usize::MAX).await?;
+    let application = find_application(&list, name);
+
+    let deleted = client.delete(&format!("/lote/applications/{name}/versions/{version}")).await;
+    explain_missing_version(client, name, Some(version), deleted).await?;
+
+    let default = application.and_then(|application| application.default_version.as_ref());
+    let means_deleted = |used: &PackageName| {
+        let used_version = used.version.as_ref().or(default);
+        used.application_id.eq_ignore_ascii_case(name.as_str())
+            && used_version.is_some_and(|used| used.eq_ignore_ascii_case(version.as_str()))
+    };
+    for BatchPool { id, application_package_references: used, .. } in &pools {
+        if used.iter().any(|used| means_deleted(used)) {
+            note!(
+                "warning: the pool `{id}` uses {name}:{version}, so its tasks may now fail; choose \
+                 another version with `lote app set {name} --default-version VERSION` or `lote \
+                 pool set {id} --app {name}:VERSION`"
+            );
+        }
+    }
+
+    // Each person has a separate container.
+    let package = application.and_then(|application| find_package(application, version));
+    let container = package.and_then(|package| package.container.as_deref());
+    let container = container.unwrap_or(APPLICATIONS_CONTAINER);
+    let removed = client.delete_blob(container, &blob_name(name, version)).await;
+    removed.context("the package has been deleted, but its file is still in storage")
 }
 
 /// Refuses a file that nodes could not unpack, and returns its length.
@@ -227,22 +289,6 @@ fn check_zip(zip: &Path) -> anyhow::Result<u64> {
     })?;
 
     Ok(length)
-}
-
-/// The container that holds a package's zip. It is looked up because each person has separate
-/// containers.
-async fn find_package_container(
-    client: &Client,
-    name: &ApplicationId,
-    version: &PackageVersion,
-) -> anyhow::Result<String> {
-    let known: ApplicationList = client.fetch("/lote/applications").await?;
-    let matching = known.applications.into_iter().filter(|known| known.id == name.as_str());
-    let package =
-        matching.flat_map(|known| known.packages).find(|known| known.version == version.as_str());
-    Ok(package
-        .and_then(|package| package.container)
-        .unwrap_or_else(|| APPLICATIONS_CONTAINER.to_owned()))
 }
 
 fn render_table(list: &ApplicationList) -> String {

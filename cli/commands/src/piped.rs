@@ -110,6 +110,10 @@ lote_terminal::wordings! {
         "{host} ({peer}) is leaving, and has to run until it is out, which `lote host list` of \
          another coordinator shows: {chunks} are copied to others first, and one that is to vote \
          in its place has to have caught up";
+    host_giving_up_nodes(host, nodes):
+        "{host} is draining, and will be removed once its nodes have stopped ({nodes} left)",
+        "{host} is draining, and has {nodes} nodes to give up before it can be removed";
+    polled_limits: "polled", "meter";
     worker_removed(host, peer):
         "{host} ({peer}) has been removed; its tasks will restart on other machines when the \
          worker's lease expires",
@@ -202,6 +206,8 @@ lote_terminal::wordings! {
         "pool {pool} gets {target} node(s); `lote pool list` shows how many it has";
     pool_ready(pool, target):
         "pool {pool} is ready (nodes: {target})", "pool {pool} has {target} node(s)";
+    pool_ready_without_nodes(pool):
+        "pool {pool} is ready, and has no nodes at present", "pool {pool} has 0 node(s)";
 
     default_cut_off_rule:
         "run (jobs from signed-in users and Slurm commands), stop (all other jobs)",

@@ -361,6 +361,8 @@ async fn create(arguments: &PoolCreateArguments) -> anyhow::Result<()> {
     } else {
         client.post(&azure_pool::creation_path(MACHINE_SYSTEM), &pool).await?;
     }
+
+    arguments.setup.warn_about_formula();
     report_or_wait(&client, &arguments.pool, arguments.wait, &arguments.common).await
 }
 
@@ -443,7 +445,11 @@ async fn report_or_wait(
     };
 
     wait_until_ready(client, pool).await?;
-    let text = piped::pool_ready(pool, target);
+    let text = if target == 0 {
+        piped::pool_ready_without_nodes(pool)
+    } else {
+        piped::pool_ready(pool, target)
+    };
     print_result(output, &json!({ "pool": pool, "nodes": target }), &text)
 }
 
@@ -468,11 +474,18 @@ async fn check_room(client: &Client, pool: &str) -> anyhow::Result<()> {
     if let Some(reason) = systems::missing_image(&details) {
         bail!("pool {pool}: {reason}");
     }
+
+    // Deleting a pool that has nodes would delete the logs on them.
+    let remedy = if details.nodes.is_empty() {
+        format!("run `lote pool delete {pool}` and ask for fewer or smaller nodes")
+    } else {
+        format!("ask for fewer nodes with `lote pool resize {pool} --nodes N`")
+    };
     ensure!(
         details.no_room.is_none(),
         "this machine has room for only {} of the {} nodes of the pool `{pool}`, and no other \
-         machine can join your queue; delete another pool, or run `lote pool delete {pool}` and \
-         ask for fewer or smaller nodes (`lote host list` shows the room for nodes)",
+         machine can join your queue; delete another pool, or {remedy} (`lote host list` shows the \
+         room for nodes)",
         details.nodes.len(),
         details.target
     );
@@ -528,8 +541,11 @@ async fn wait_until_ready(client: &Client, pool: &str) -> anyhow::Result<()> {
         if let Some(node) = find_in(&[NodeState::StartTaskFailed, NodeState::Unusable]) {
             let id = one_line(&node.id);
             let name = choose_wording(wording::node(&id), id.clone());
-            let hint =
-                format!("`lote node cat {pool} {name}` shows what its start task wrote to stderr");
+            let hint = if node.state == NodeState::StartTaskFailed {
+                format!("`lote node cat {pool} {name}` shows what its start task wrote to stderr")
+            } else {
+                format!("fix the cause, and then run `lote node reboot {pool} {name}`")
+            };
             let hint = hints::next_step(hint, &format!("nodes/{id}"));
             bail!("{name} could not be set up: {}; {hint}", describe_node_failure(node));
         }

@@ -429,7 +429,7 @@ async fn wait_until_gone(
     let mut report = |nodes: Option<usize>| {
         let nodes = nodes.unwrap_or(0);
         if output == OutputFormat::Text && last_reported != Some(nodes) {
-            errln!("{host} is draining, and has {nodes} nodes to give up before it can be removed");
+            errln!("{}", piped::host_giving_up_nodes(host, nodes));
             last_reported = Some(nodes);
         }
     };
@@ -543,7 +543,7 @@ fn member_table(
     let has_notes = machines().any(|member| !notes(member).is_empty());
 
     let limits = |member: &MachineSummary| {
-        let memory = if member.kernel_limits? { "kernel" } else { "meter" };
+        let memory = if member.kernel_limits? { "kernel" } else { piped::polled_limits() };
         Some(if member.gpu_filter == Some(true) {
             format!("{memory}, GPU filter")
         } else {

@@ -158,8 +158,8 @@ async fn report_remaining_retries(client: &Client, job: &str, retries: &[String]
     for retry in retries {
         labels::look_up(client, retry).await;
         note!(
-            "job `{job}` has a retry, which stays in the queue as job `{retry}`; `lote job delete \
-             {retry}` deletes the retry"
+            "job `{job}` was retried or resumed, and that later run stays in the queue as job \
+             `{retry}`; `lote job delete {retry}` deletes it"
         );
     }
 }

@@ -18,6 +18,9 @@ const NONE: &str = "none";
 /// The shortest interval that the API allows. A request that names an interval also makes the
 /// formula run within seconds.
 const FORMULA_INTERVAL: &str = "PT5M";
+/// The variables by which a formula sets the number of nodes, in lower case.
+const TARGET_VARIABLES: [&str; 4] =
+    ["targetdedicatednodes", "targetdedicated", "targetlowprioritynodes", "targetlowpriority"];
 
 #[derive(Debug, clap::Args)]
 pub(super) struct NodeSetupOptions {
@@ -26,7 +29,7 @@ pub(super) struct NodeSetupOptions {
     /// AZ_BATCH_APP_PACKAGE_NAME_1_0 for NAME:1.0
     #[arg(long = "app", value_name = "NAME[:VERSION]")]
     packages: Vec<String>,
-    /// Start task: a shell command that each node runs before it accepts tasks
+    /// Start task: a shell command that each node runs before it accepts tasks; `none` removes it
     #[arg(long, value_name = "COMMAND")]
     start: Option<String>,
     /// Set the number of nodes with this Azure autoscale formula, which runs after five seconds and
@@ -42,6 +45,19 @@ impl NodeSetupOptions {
 
     pub fn formula(&self) -> Option<&str> {
         self.autoscale.as_deref().filter(|formula| *formula != NONE)
+    }
+
+    fn start_command(&self) -> Option<&str> {
+        self.start.as_deref().filter(|command| *command != NONE)
+    }
+
+    pub fn warn_about_formula(&self) {
+        if self.formula().is_some_and(|formula| !sets_a_target(formula)) {
+            note!(
+                "warning: the formula sets neither $TargetDedicatedNodes nor \
+                 $TargetLowPriorityNodes, so it will never change the number of nodes"
+            );
+        }
     }
 
     pub fn add_to_new_pool(&self, pool: &mut Value) -> anyhow::Result<()> {
@@ -77,16 +93,26 @@ impl NodeSetupOptions {
 
         let path = format!("/pools/{}", encode_segment(pool));
         let patch = self.patch_for(&current.json)?;
-        if !patch.is_null() {
-            let options = match (&self.packages[..], &self.start) {
-                (_, None) => "--app",
-                ([], _) => "--start",
-                _ => "--app, --start",
-            };
+        let options = match (&self.packages[..], &self.start) {
+            (_, None) => "--app",
+            ([], _) => "--start",
+            _ => "--app, --start",
+        };
+        if self.start.as_deref() == Some(NONE) {
+            // Only this request can remove a start task. It replaces these two lists as well.
+            let mut properties = json!({
+                "applicationPackageReferences": current.application_package_references,
+                "metadata": current.metadata,
+            });
+            add_members(&mut properties, patch);
+            let path = format!("{path}/updateproperties");
+            applied.record(options, client.post(&path, &properties).await)?;
+        } else if !patch.is_null() {
             applied.record(options, client.patch(&path, &patch).await)?;
         }
         if self.start.is_some() {
-            applied.explain(reboot_failed_nodes(client, pool).await)?;
+            applied
+                .explain(reboot_failed_nodes(client, pool, self.start_command().is_some()).await)?;
         }
 
         if let Some(formula) = self.formula() {
@@ -106,7 +132,7 @@ impl NodeSetupOptions {
         let packages =
             (!self.packages.is_empty()).then(|| azure_pool::package_references(&packages));
 
-        let command = self.start.as_deref();
+        let command = self.start_command();
         let start_task = command.map(|command| azure_pool::start_task_with_command(pool, command));
 
         let mut patch = Value::Null;
@@ -116,6 +142,16 @@ impl NodeSetupOptions {
         );
         Ok(patch)
     }
+}
+
+/// A misspelled target is a variable like any other, so the cluster accepts such a formula.
+fn sets_a_target(formula: &str) -> bool {
+    let code = formula.lines().map(|line| line.split_once("//").map_or(line, |(code, _)| code));
+    let code = code.collect::<Vec<_>>().join(" ").to_lowercase();
+
+    code.split(';')
+        .filter_map(|statement| statement.split_once('='))
+        .any(|(variable, _)| TARGET_VARIABLES.contains(&variable.trim().trim_start_matches('$')))
 }
 
 fn formula_request(formula: &str) -> Value {
@@ -135,7 +171,11 @@ async fn set_formula(client: &Client, pool: &str, formula: &str) -> anyhow::Resu
 
 /// A node runs a new start task only when it boots. Reboots the nodes that lose nothing by it, and
 /// says how to reboot the others.
-async fn reboot_failed_nodes(client: &Client, pool: &str) -> anyhow::Result<()> {
+async fn reboot_failed_nodes(
+    client: &Client,
+    pool: &str,
+    has_start_task: bool,
+) -> anyhow::Result<()> {
     let nodes = fetch_details(client, pool).await?.nodes;
     let (failed, others): (Vec<_>, Vec<_>) = nodes
         .iter()
@@ -145,10 +185,13 @@ async fn reboot_failed_nodes(client: &Client, pool: &str) -> anyhow::Result<()> 
         let name = wording::node(&node.node);
         let path = format!("/pools/{}/nodes/{}/reboot", encode_segment(pool), node.node);
         client.post(&path, &json!({})).await.with_context(|| format!("could not reboot {name}"))?;
-        note!("{name} is rebooting to run the new start task");
+        let purpose = if has_start_task { "to run the new" } else { "without a" };
+        note!("{name} is rebooting {purpose} start task");
     }
 
-    if let Some(first) = others.first() {
+    if let Some(first) = others.first()
+        && has_start_task
+    {
         note!(
             "nodes that have not failed ({}) run the new start task only after a reboot, e.g. \
              `lote node reboot {pool} {}`",
@@ -157,4 +200,21 @@ async fn reboot_failed_nodes(client: &Client, pool: &str) -> anyhow::Result<()> 
         );
     }
     Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_an_assignment_to_a_target_sets_it() {
+        for (formula, expected) in [
+            ("$TargetDedicatedNodes = 2", true),
+            ("n = 2; // one; or two\n  $targetLowPriority=n == 2 ? 1 : 0;", true),
+            ("$TargetDedicatedNode = 2", false),
+            ("n = $TargetDedicatedNodes // ; $TargetDedicatedNodes = n", false),
+        ] {
+            assert_eq!(sets_a_target(formula), expected, "{formula}");
+        }
+    }
 }

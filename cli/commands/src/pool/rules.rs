@@ -146,6 +146,7 @@ pub async fn main(arguments: PoolSetArguments) -> anyhow::Result<()> {
     let mut applied = AppliedChanges::default();
     if !arguments.setup.is_empty() {
         arguments.setup.apply(&client, &arguments.pool, &mut applied).await?;
+        arguments.setup.warn_about_formula();
     }
 
     let keeps_rules = patch == PoolRulesPatch::default();
