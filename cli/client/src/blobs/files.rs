@@ -116,13 +116,11 @@ impl<'a> FileTransfers<'a> {
 
     pub(crate) async fn upload_in_blocks(&self, name: &str, path: &Path) -> anyhow::Result<u64> {
         // The list only saves work. It may be lost with the blob that this upload is to repair.
-        let stored_ids =
-            self.client.block_ids(self.container, name).await.unwrap_or_else(|error| {
-                note!(
-                    "could not look for parts of `{name}` in storage, so all of it is sent: {error}"
-                );
-                BTreeSet::new()
-            });
+        let listed = self.client.block_ids(self.container, name).await;
+        let stored_ids = listed.unwrap_or_else(|error| {
+            note!("could not list the stored blocks of `{name}`, so all of it is sent: {error}");
+            BTreeSet::new()
+        });
         let source = Arc::new(BlockSource::open(path).with_context(|| unreadable(path))?);
         let length = source.opened.len();
 

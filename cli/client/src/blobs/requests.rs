@@ -122,7 +122,8 @@ impl Client {
         error: anyhow::Error,
         retries: &mut Option<Retries>,
     ) -> anyhow::Result<()> {
-        if unanswered_kind(&error).is_none() || !self.coordinators.has_ever_answered() {
+        let may_pass = unanswered_kind(&error).is_some() || error_status(&error) == Some(429);
+        if !may_pass || !self.coordinators.has_ever_answered() {
             return Err(error);
         }
         retries.get_or_insert_with(|| RetryPolicy::TRANSFER.start()).pause_after(error).await

@@ -111,8 +111,8 @@ impl NodeSetupOptions {
             applied.record(options, client.patch(&path, &patch).await)?;
         }
         if self.start.is_some() {
-            applied
-                .explain(reboot_failed_nodes(client, pool, self.start_command().is_some()).await)?;
+            let has_start_task = self.start_command().is_some();
+            applied.explain(reboot_failed_nodes(client, pool, has_start_task).await)?;
         }
 
         if let Some(formula) = self.formula() {
