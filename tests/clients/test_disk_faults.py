@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import contextlib
 import os
+import re
+import shlex
 import shutil
 import subprocess
 import time
@@ -72,39 +74,54 @@ def test_what_comes_for_tasks_does_not_fill_the_disk(small_disk, tmp_path):
     assert job.succeeded(job.run("/bin/echo goes on")) == "goes on\n"
 
 
-@pytest.mark.parametrize("command", ["yes", "while :; do yes; done"])
-def test_a_runaway_log_costs_only_its_task(small_disk, gate, command):
+# This writer is slow enough to be killed in time even on a loaded machine. It never ends by itself.
+RUNAWAY = "while :; do head -c 1M /dev/zero; sleep 0.005; done"
+
+
+def advised_command(cluster, pattern: str) -> str:
+    """The command with which `lote status` advises to remove a file."""
+    found = wait_for("the advice", lambda: re.search(f"`({pattern} [^`]+)`", cluster.lote("status")))
+    return found[1]
+
+
+def test_a_runaway_log_costs_only_its_task(small_disk, gate):
     small_disk.start()
     job = with_a_job(small_disk)
-    job.add(gate.wait, id="quiet")
+    job.add(shell(f"head -c 350M /dev/zero; {gate.wait}"), id="quiet")
     wait_for("the quiet task", gate.waiting)
 
-    job.run(shell(f"echo first; echo 42 >result; {command}"), id="loud", timeout=90)
+    job.run(shell(f"echo first; echo 42 >result; {RUNAWAY}"), id="loud", timeout=90)
     wait_for("the reason", lambda: "has filled the node's disk" in small_disk.lote("job", "failures", "j"))
-    log = small_disk.lote("job", "cat", "j", "loud")
-    assert log.startswith("first\n") and "were removed here" in log and len(log) < 3 << 20
+    (quiet_log,) = small_disk.data_dir.glob("**/quiet/stdout.txt")
+    (loud_log,) = small_disk.data_dir.glob("**/loud/stdout.txt")
     with promise(NOTHING_IS_LOST):
-        assert [path.read_text() for path in small_disk.data_dir.glob("**/loud/wd/result")] == ["42\n"]
+        assert quiet_log.stat().st_size == 350 << 20
+        assert loud_log.stat().st_size > 100 << 20
+        assert loud_log.read_bytes().rstrip(b"\0") == b"first\n"
+        assert (loud_log.parent / "wd/result").read_text() == "42\n"
 
+    _, *arguments = shlex.split(advised_command(small_disk, "lote disk remove"))
+    assert arguments[-1] == str(quiet_log)
+    subprocess.run([binary(), *arguments], check=True, timeout=60)
     assert job.succeeded(job.run("/bin/echo next", timeout=90)) == "next\n"
     assert gate.waiting()
 
 
-@pytest.mark.parametrize("is_rerun", [False, True])
-def test_a_redirected_runaway_log_is_cut(small_disk, monkeypatch, is_rerun):
+def test_a_redirected_runaway_log_is_kept_and_named(small_disk, monkeypatch):
     monkeypatch.setenv("LOTE_TASK_USERS", "worker")
     small_disk.start()
-    log = small_disk.home / "loud.log"
-    if is_rerun:
-        log.write_text("the output of an earlier job\n")
+    log = small_disk.home / "loud $1.log"
 
     monkeypatch.setenv("LOTE_DATA_DIR", str(small_disk.data_dir))
-    sbatch = [binary(), "slurm", "sbatch", "--wait", f"--output={log}", "--wrap=echo first; yes"]
+    sbatch = [binary(), "slurm", "sbatch", "--wait", f"--output={log}", f"--wrap=echo first; {RUNAWAY}"]
     assert subprocess.run(sbatch, cwd=small_disk.home, timeout=90, check=False).returncode != 0
 
     wait_for("the reason", lambda: "has filled the node's disk" in small_disk.lote("job", "failures", "@1"))
-    assert log.stat().st_size < 3 << 20
-    assert log.read_text().startswith("first\n") and "were removed here" in log.read_text()
+    with promise(NOTHING_IS_LOST):
+        assert log.stat().st_size > 400 << 20
+
+    assert shlex.split(advised_command(small_disk, "rm")) == ["rm", str(log)]
+    log.unlink()
     small_disk.lote("submit", "--wait", "--shell", "true")
 
 

@@ -161,7 +161,7 @@ pub const LONG_CLIENT_TESTS: &[&str] = &[
     "test_clock.py",
     "test_clock_steps.py",
     "test_disk_faults.py::test_a_full_disk_is_named_and_can_be_emptied",
-    "test_disk_faults.py::test_a_redirected_runaway_log_is_cut",
+    "test_disk_faults.py::test_a_redirected_runaway_log_is_kept_and_named",
     "test_service.py::test_a_lab_is_restored_from_a_backup_with_a_damaged_chunk",
     "test_closed_output.py::test_a_command_does_its_work_without_a_reader[upkeep]",
     "test_notes_and_reasons.py::test_a_job_on_a_silent_machine_names_it",

@@ -79,7 +79,8 @@ pub use machine_boot::{
 pub use machine_load::{MachineLoad, SpaceUsage};
 pub use member::{MemberName, MemberRole, TokenId};
 pub use node::{
-    HostCapacity, NodeError, NodeState, SchedulingState, StartTaskInfo, StartTaskState,
+    FullWorkerDisk, HostCapacity, NodeError, NodeState, SchedulingState, StartTaskInfo,
+    StartTaskState,
 };
 pub use output_redirection::OutputTo;
 pub use owner::Owner;

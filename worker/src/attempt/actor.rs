@@ -385,9 +385,10 @@ impl AttemptActor {
 
         if matches!(input, AttemptEvent::Process(_))
             && let Some(task) = self.watched.take()
-            && (task.verdict.get().is_some() || self.host.disk_watch.is_nearly_full())
+            && let Some(verdict) = task.verdict.get()
         {
-            return self.settle_disk(task, input, ctx);
+            self.failure_line.clone_from(verdict);
+            return self.step(input, ctx);
         }
 
         if !diagnose::needs_diagnosis(&input) {

@@ -134,22 +134,13 @@ impl DiskStatus {
 /// Returns a directory's disk usage, without following symlinks. Stops counting at
 /// `COUNTED_FILES_MAX` files.
 pub fn disk_usage(directory: &Path) -> DiskSpace {
-    usage_by(directory, allocated_bytes)
-}
-
-pub(super) fn allocated_bytes(metadata: &Metadata) -> u64 {
-    metadata.blocks().saturating_mul(512)
-}
-
-/// Like [`disk_usage`], but `bytes_of` says how much of each file counts.
-pub(super) fn usage_by(directory: &Path, bytes_of: impl Fn(&Metadata) -> u64) -> DiskSpace {
     let mut usage = DiskSpace::default();
     let mut pending: VecDeque<PathBuf> = [directory.to_owned()].into();
     while let Some(directory) = pending.pop_front() {
         // Skip unreadable entries, which have just been deleted.
         for entry in std::fs::read_dir(directory).into_iter().flatten().flatten() {
             let Ok(metadata) = entry.metadata() else { continue };
-            usage = usage + DiskSpace { bytes: bytes_of(&metadata), files: 1 };
+            usage = usage + DiskSpace { bytes: allocated_bytes(&metadata), files: 1 };
             if usage.files >= COUNTED_FILES_MAX {
                 return usage;
             }
@@ -159,6 +150,10 @@ pub(super) fn usage_by(directory: &Path, bytes_of: impl Fn(&Metadata) -> u64) ->
         }
     }
     usage
+}
+
+pub(super) fn allocated_bytes(metadata: &Metadata) -> u64 {
+    metadata.blocks().saturating_mul(512)
 }
 
 #[cfg(test)]

@@ -5,7 +5,7 @@
 //! them from the disk and the keeper. Running task processes are not affected.
 
 mod admin_start_task;
-
+mod full_disk;
 mod preparing;
 
 use super::journal::NodeJournal;
@@ -23,7 +23,6 @@ use crate::attempt::packages::eviction::PackagesInUse;
 use crate::attempt::state_machine::{AttemptEvent, ProcessEnd};
 use crate::context::{HostContext, NodeContext, catch_panic, signal};
 use crate::disk::layout::{NodeLayout, removed_directory, set_aside, task_path};
-use crate::disk::space::DiskStatus;
 use crate::machine::clock::HostTime;
 use crate::node_files::node_log::NodeLog;
 use crate::node_files::{Packs, ServedNodes, kept_logs, task_history};
@@ -120,6 +119,7 @@ pub struct NodeActor {
     journal: Option<NodeJournal>,
     attempts: BTreeMap<AttemptRef, Addr<AttemptActor>>,
     packages: PackagesInUse,
+    disk: full_disk::DiskChecks,
     start_task_actor: Option<(u32, Addr<AttemptActor>)>,
     /// Set while the start task runs as the machine's root.
     root_run: Option<RootRun<'static>>,
@@ -169,6 +169,7 @@ impl NodeActor {
             journal,
             attempts: BTreeMap::new(),
             packages: PackagesInUse::default(),
+            disk: full_disk::DiskChecks::default(),
             start_task_actor: None,
             root_run: None,
             signals,
@@ -517,32 +518,6 @@ impl NodeActor {
             self.step(ctx, |machine, now| machine.on_shares(now, check));
         }
         self.check_disk(ctx);
-    }
-
-    fn check_disk(&mut self, ctx: &mut Context<Self>) {
-        // A disk that cannot be measured does not count as full.
-        if let Ok(disk) =
-            DiskStatus::measure(&self.context.layout.root, self.host.reserved_disk_bytes)
-        {
-            self.step(ctx, |machine, now| machine.on_disk(now, disk.is_low()));
-            if disk.is_low() {
-                self.evict_packages(ctx);
-            }
-        }
-    }
-
-    /// Removes users' unused packages, and then checks the disk again. Only running attempts count,
-    /// because a node with a low disk has returned its queued tasks.
-    fn evict_packages(&mut self, ctx: &mut Context<Self>) {
-        for package in self.packages.set_unused_aside(&self.context.layout.root) {
-            let removal = self.background.spawn_blocking(move || {
-                if let Err(error) = remove_tree(&package) {
-                    let package = package.display();
-                    tracing::warn!(%package, %error, "could not remove an unused package");
-                }
-            });
-            ctx.spawn(removal.into_actor(self).map(|_, actor, ctx| actor.check_disk(ctx)));
-        }
     }
 
     /// Sets the node's single timer. An earlier timer is kept: firing early costs less than

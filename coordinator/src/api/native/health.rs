@@ -18,7 +18,7 @@ use crate::version_upgrade::CoordinatorBuild;
 use lote_api::status::ClusterHealth;
 use lote_core::state::blobs::COPIES_DEFAULT;
 use lote_core::state::{BackupFault, BlockedWorker, Cluster, HostRecord, HostState, PoolRecord};
-use lote_types::model::Timestamp;
+use lote_types::model::{FullWorkerDisk, NodeError, Timestamp};
 use lote_types::protocol::coordinator_health::{CoordinatorCondition, CopiesHealth};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -164,8 +164,8 @@ struct HealthInputs {
     unusable_elsewhere: usize,
     /// The pools in which only some nodes have an operating system of their own.
     mixed_pools: Vec<String>,
-    /// Names of the workers whose nodes take no tasks for lack of disk space.
-    full_disk_workers: Vec<String>,
+    /// Names of the workers whose nodes take no tasks for lack of disk space, with their findings.
+    full_disk_workers: Vec<(String, Option<FullWorkerDisk>)>,
     /// Names of the workers that do not answer, and are not lost yet.
     unresponsive_workers: Vec<String>,
     /// Names of the workers that have not returned from a reboot in time.
@@ -364,10 +364,15 @@ fn unresponsive_workers(cluster: &Cluster, now: Timestamp) -> Vec<String> {
     member_hosts(cluster).filter(is_awaited).map(|host| host.name.clone()).collect()
 }
 
-fn full_disk_workers(cluster: &Cluster) -> Vec<String> {
+fn full_disk_workers(cluster: &Cluster) -> Vec<(String, Option<FullWorkerDisk>)> {
+    let findings = |host: &HostRecord| {
+        let errors = cluster.nodes_on_host(host.key).flat_map(|node| &node.errors);
+        errors.filter_map(NodeError::full_disk).max_by_key(|disk| disk.largest_bytes)
+    };
+
     member_hosts(cluster)
         .filter(|host| cluster.full_since(host).is_some())
-        .map(|host| host.name.clone())
+        .map(|host| (host.name.clone(), findings(host)))
         .collect()
 }
 
@@ -608,6 +613,29 @@ mod tests {
             texts(&alone),
             "the disk of the coordinator is full, and nothing can be written"
         );
+    }
+
+    #[test]
+    fn only_the_operator_learns_which_file_keeps_a_worker_closed() {
+        let with = |file: Option<&str>, is_operator| {
+            let disk = FullWorkerDisk {
+                data_dir: "/data/my worker".to_owned(),
+                largest_file: file.map(str::to_owned),
+                largest_bytes: 9 << 20,
+            };
+            let full_disk_workers = vec![("w".to_owned(), Some(disk))];
+            texts(&HealthInputs { full_disk_workers, is_operator, ..cluster("a") })
+        };
+
+        let of_task = Some("/data/my worker/nodes/$1");
+        for (file, command) in [
+            (of_task, "`lote disk remove --data-dir '/data/my worker' '/data/my worker/nodes/$1'`"),
+            (Some("/home/ann/slurm-1.out"), "`rm /home/ann/slurm-1.out`"),
+            (None, "`lote disk show --data-dir '/data/my worker'`"),
+        ] {
+            assert!(with(file, true).contains(command), "{}", with(file, true));
+            assert!(!with(file, false).contains('/'), "{}", with(file, false));
+        }
     }
 
     #[test]

@@ -129,6 +129,31 @@ pub struct NodeError {
 impl NodeError {
     /// Error code of a node that only lacks disk space; its running tasks continue.
     pub const DISK_FULL: &str = "DiskFull";
+
+    /// The details of a [`NodeError::DISK_FULL`]; `None` until the worker has examined its disk.
+    pub fn full_disk(&self) -> Option<FullWorkerDisk> {
+        let (_, json) = self.details.iter().find(|(name, _)| name == FullWorkerDisk::DETAIL)?;
+        serde_json::from_str(json).ok()
+    }
+}
+
+/// What a node has found on its full disk. Only operators may see these paths.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub struct FullWorkerDisk {
+    pub data_dir: String,
+    /// The path of the largest file of the node's tasks, if that file matters.
+    pub largest_file: Option<String>,
+    pub largest_bytes: u64,
+}
+
+impl FullWorkerDisk {
+    const DETAIL: &str = "fullDisk";
+
+    /// The stored form of [`NodeError`] cannot grow, so this travels as one of its details.
+    pub fn to_detail(&self) -> (String, String) {
+        (FullWorkerDisk::DETAIL.to_owned(), serde_json::to_string(self).unwrap_or_default())
+    }
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]

@@ -1,8 +1,7 @@
-//! Stops an attempt that fills the disk, and has its logs cut once its process has ended.
+//! Stops an attempt that fills the disk.
 
-use super::{AttemptActor, DIAGNOSIS_TIMEOUT};
+use super::AttemptActor;
 use crate::attempt::state_machine::AttemptEvent;
-use crate::disk::runaway::WatchedTask;
 use actix::{ActorFutureExt, AsyncContext, Context, WrapFuture};
 use lote_types::model::OutputTo;
 use std::sync::Arc;
@@ -28,26 +27,5 @@ impl AttemptActor {
         }
 
         self.output_to().unwrap_or_default()
-    }
-
-    /// Handles the end of a process that may have filled the disk.
-    pub(super) fn settle_disk(
-        &self,
-        task: Arc<WatchedTask>,
-        end: AttemptEvent,
-        ctx: &mut Context<Self>,
-    ) {
-        let watch = Arc::clone(&self.host.disk_watch);
-        let settled_task = Arc::clone(&task);
-        let settling = tokio::task::spawn_blocking(move || watch.settle(&settled_task));
-        let settling = tokio::time::timeout(DIAGNOSIS_TIMEOUT, settling);
-
-        ctx.spawn(settling.into_actor(self).map(move |_, actor, ctx| match task.verdict.get() {
-            Some(verdict) => {
-                actor.failure_line.clone_from(verdict);
-                actor.step(end, ctx);
-            }
-            None => actor.on_input(end, ctx),
-        }));
     }
 }

@@ -2,7 +2,7 @@
 
 use super::{JournalRecord, NodeEffect, NodeMachine, RemovalState, SWEEP_INTERVAL_MS, SWEEP_MAX};
 use crate::machine::clock::HostTime;
-use lote_types::model::{AttemptOutcome, NodeError};
+use lote_types::model::{AttemptOutcome, FullWorkerDisk, NodeError};
 use lote_types::protocol::host::NodePhase;
 
 impl NodeMachine {
@@ -65,8 +65,24 @@ impl NodeMachine {
         self.finish_step(now, vec![phase_report])
     }
 
+    /// Tells the leader what fills the disk, unless the disk has room again.
+    pub(crate) fn on_disk_examined(
+        &mut self,
+        now: HostTime,
+        disk: &FullWorkerDisk,
+    ) -> Vec<NodeEffect> {
+        let details = vec![disk.to_detail()];
+        match self.errors.iter_mut().find(|error| error.code == NodeError::DISK_FULL) {
+            Some(error) if error.details != details => error.details = details,
+            _ => return Vec::new(),
+        }
+
+        let phase_report = self.phase_report();
+        self.finish_step(now, vec![phase_report])
+    }
+
     /// Whether a full disk is the node's only problem.
-    pub(super) fn is_full(&self) -> bool {
+    pub(crate) fn is_full(&self) -> bool {
         self.phase == NodePhase::Unusable
             && !self.errors.is_empty()
             && self.errors.iter().all(|error| error.code == NodeError::DISK_FULL)

@@ -51,7 +51,9 @@ pub fn write(object: &mut ObjectWriter, base: &str, node: &NodeView) {
     object.list("errors", &record.errors, |object, error| {
         object.text("code", &error.code);
         object.text("message", &error.message);
-        object.list("errorDetails", &error.details, name_value);
+        // The details of a full disk name files of other users.
+        let details = if error.full_disk().is_some() { &[] } else { error.details.as_slice() };
+        object.list("errorDetails", details, name_value);
     });
 
     object.boolean("isDedicated", record.dedicated);

@@ -5,8 +5,11 @@ use crate::health_exchange::refuses_clients;
 use crate::replaced_coordinators::STOP_COMMAND;
 use crate::replication::CLOCK_OFF_MS;
 use lote_core::state::BackupFault;
-use lote_types::format::age;
+use lote_types::format::{age, size};
+use lote_types::model::FullWorkerDisk;
+use lote_types::parse::shell::quote_for_shell;
 use lote_types::protocol::coordinator_health::{CoordinatorCondition, CopiesHealth};
+use std::path::Path;
 
 /// Do not report a cluster time that is ahead by less than this: it corrects itself within minutes.
 const AHEAD_MAX_MS: u64 = 60_000;
@@ -324,11 +327,12 @@ impl Diagnosis<'_> {
     fn check_nodes(&mut self) {
         let inputs = self.inputs;
 
-        for name in &inputs.full_disk_workers {
-            let text = format!(
-                "worker {name} takes no tasks, because its disk is full (`lote disk show` on \
-                 that machine shows what uses the space)"
-            );
+        for (name, disk) in &inputs.full_disk_workers {
+            let remedy = match disk.as_ref().filter(|_| inputs.is_operator) {
+                Some(disk) => remedy_for_full_worker(disk),
+                None => "`lote disk show` on that machine shows what uses the space".to_owned(),
+            };
+            let text = format!("worker {name} takes no tasks, because its disk is full ({remedy})");
             self.report(ProblemKind::UnusableNodes, false, text);
         }
 
@@ -354,6 +358,30 @@ impl Diagnosis<'_> {
             self.report(ProblemKind::UnusableNodes, false, text);
         }
     }
+}
+
+fn remedy_for_full_worker(disk: &FullWorkerDisk) -> String {
+    let quoted = |path: &str| quote_for_shell(&[path.to_owned()]);
+    let data_dir = quoted(&disk.data_dir);
+    // A task chooses the name, which must not control the operator's terminal.
+    let Some(file) = disk.largest_file.as_ref().filter(|file| !file.contains(char::is_control))
+    else {
+        return format!(
+            "`lote disk show --data-dir {data_dir}` on that machine shows what uses the space"
+        );
+    };
+
+    let command = if Path::new(file).starts_with(&disk.data_dir) {
+        format!("lote disk remove --data-dir {data_dir}")
+    } else {
+        "rm".to_owned()
+    };
+    format!(
+        "the largest file of its tasks has {}; if nobody needs it, run `{command} {}` on that \
+         machine",
+        size(disk.largest_bytes),
+        quoted(file)
+    )
 }
 
 impl HealthInputs {

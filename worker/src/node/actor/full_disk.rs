@@ -1,0 +1,104 @@
+//! Closes a node whose disk is low, frees what it may, and finds the file that keeps it closed.
+
+use super::NodeActor;
+use crate::context::HostContext;
+use crate::disk::space::DiskStatus;
+use actix::{ActorFutureExt, AsyncContext, Context, WrapFuture};
+use lote_keeper::remove_tree::remove_tree;
+use lote_shared::large_files;
+use lote_types::model::FullWorkerDisk;
+use std::path::Path;
+use std::sync::Arc;
+use std::time::Duration;
+
+/// A smaller file is not named, and a smaller change of the free space starts no new search.
+const NOTABLE_BYTES: u64 = 4 << 20;
+/// How soon a low disk is checked again.
+const RECHECK_DELAY: Duration = Duration::from_secs(1);
+
+#[derive(Debug, Default)]
+pub(super) struct DiskChecks {
+    is_recheck_planned: bool,
+    is_examining: bool,
+    /// The free space when the closed node last searched for its largest file.
+    examined_free_bytes: Option<u64>,
+}
+
+impl NodeActor {
+    pub(super) fn check_disk(&mut self, ctx: &mut Context<Self>) {
+        // A disk that cannot be measured does not count as full.
+        let root = &self.context.layout.root;
+        let Ok(disk) = DiskStatus::measure(root, self.host.reserved_disk_bytes) else { return };
+
+        self.step(ctx, |machine, now| machine.on_disk(now, disk.is_low()));
+        if disk.is_low() {
+            self.evict_packages(ctx);
+            self.plan_recheck(ctx);
+        }
+
+        if self.machine.is_full() {
+            self.examine_disk(disk, ctx);
+        } else {
+            self.disk.examined_free_bytes = None;
+        }
+    }
+
+    fn plan_recheck(&mut self, ctx: &mut Context<Self>) {
+        if std::mem::replace(&mut self.disk.is_recheck_planned, true) {
+            return;
+        }
+
+        ctx.run_later(RECHECK_DELAY, |actor, ctx| {
+            actor.disk.is_recheck_planned = false;
+            actor.check_disk(ctx);
+        });
+    }
+
+    /// Removes users' unused packages, and then checks the disk again. Only running attempts count,
+    /// because a node with a low disk has returned its queued tasks.
+    fn evict_packages(&mut self, ctx: &mut Context<Self>) {
+        for package in self.packages.set_unused_aside(&self.context.layout.root) {
+            let removal = self.background.spawn_blocking(move || {
+                if let Err(error) = remove_tree(&package) {
+                    let package = package.display();
+                    tracing::warn!(%package, %error, "could not remove an unused package");
+                }
+            });
+            ctx.spawn(removal.into_actor(self).map(|_, actor, ctx| actor.check_disk(ctx)));
+        }
+    }
+
+    fn examine_disk(&mut self, disk: DiskStatus, ctx: &mut Context<Self>) {
+        let is_unchanged = |examined: u64| examined.abs_diff(disk.free.bytes) < NOTABLE_BYTES;
+        if self.disk.is_examining || self.disk.examined_free_bytes.is_some_and(is_unchanged) {
+            return;
+        }
+        self.disk.is_examining = true;
+        self.disk.examined_free_bytes = Some(disk.free.bytes);
+
+        let host = Arc::clone(&self.host);
+        let root = self.context.layout.root.clone();
+        let search = tokio::task::spawn_blocking(move || find_largest_file(&host, &root, disk));
+        ctx.spawn(search.into_actor(self).map(|found, actor, ctx| {
+            actor.disk.is_examining = false;
+            if let Ok(found) = found {
+                actor.step(ctx, |machine, now| machine.on_disk_examined(now, &found));
+            }
+        }));
+    }
+}
+
+/// Names no file that is small beside the space that is lacking. Blocking.
+fn find_largest_file(host: &HostContext, root: &Path, disk: DiskStatus) -> FullWorkerDisk {
+    let mut files = large_files::largest(&root.join("workitems"), 1);
+    files.extend(host.disk_watch.logs_of_culprits());
+
+    let lacking_bytes = disk.kept.bytes.saturating_sub(disk.free.bytes);
+    let notable_bytes = NOTABLE_BYTES.max(lacking_bytes / 10);
+    let largest = files.into_iter().max().filter(|file| file.bytes >= notable_bytes);
+    FullWorkerDisk {
+        data_dir: host.data_dir.to_string_lossy().into_owned(),
+        largest_bytes: largest.as_ref().map_or(0, |file| file.bytes),
+        largest_file: largest.and_then(|file| file.path.into_os_string().into_string().ok()),
+    }
+}
