@@ -8,15 +8,18 @@
 //! * [`replicas`] makes the second copy of every chunk, and fetches missing chunks.
 //! * [`maintenance`] removes and copies chunks in the background. [`gc`] and [`repair`] decide for
 //!   it, and [`referenced_chunks`] lists the chunks in use.
+//! * `capacity` says how much more fits, and `folder_marker` notices a missing mount.
 //! * [`lost_files`] names the files that a lost chunk belongs to.
 //! * [`sweeper`] drives the removal of detached records.
 //!
-//! Apart from the status file of [`copies_status`], nothing here survives a crash, and nothing
-//! needs to: chunks are on the disk, records in the state.
+//! Apart from the status file of [`copies_status`] and the marker, nothing here survives a crash,
+//! and nothing needs to: chunks are on the disk, records in the state.
 
 pub mod blob_address;
+pub(crate) mod capacity;
 pub mod container_rights;
 pub mod copies_status;
+pub(crate) mod folder_marker;
 pub mod gc;
 pub mod identity_url;
 pub mod lost_files;

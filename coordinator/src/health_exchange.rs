@@ -5,8 +5,6 @@ use crate::auth::CLOCK_SKEW_MAX_MS;
 use crate::chunks::copies_status::CopiesStatus;
 use crate::replaced_coordinators::ReplacedCoordinators;
 use crate::replication::{CLOCK_OFF_MS, Replica, UploadSpaceCheck};
-use lote_shared::chunks::CHUNK;
-use lote_shared::chunks::store::DiskReservation;
 use lote_shared::network::{IncomingStreams, Network, OpenError, PeerId, Protocol};
 use lote_types::protocol::coordinator_health::CoordinatorCondition;
 use std::sync::Arc;
@@ -49,7 +47,7 @@ impl OwnHealth {
         let clock_off_ms = self.replica.clocks().off_ms.get(&status.member).copied().unwrap_or(0);
         CoordinatorCondition {
             full: status.disk_trouble,
-            refuses_content: self.disk_space.ask(CHUNK as u64).is_err(),
+            refuses_content: self.disk_space.refuses_uploads(),
             clock_off_ms,
             copies: self.copies.get(),
         }

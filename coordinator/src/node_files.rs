@@ -22,17 +22,17 @@ use crate::engine::Engine;
 use crate::leadership::Leadership;
 use async_trait::async_trait;
 use bytes::Bytes;
-use futures::StreamExt;
+use futures::{StreamExt, TryStreamExt};
 use host_requests::{LogUploadRequest, NodeFileAccess, NodeFileContent, NodeFileListRequest};
 use lote_core::state::HostState;
-use lote_shared::chunks::ChunkStore;
+use lote_shared::chunks::{self, ChunkStore};
 use lote_shared::network::{
     IncomingStreams, Network, PeerId, PeerStream, PeerStreamError, Protocol,
 };
 use lote_types::model::{AttemptRef, HostKey, LiveUsage, NodeKey, TaskKey};
 use lote_types::protocol::files::{
     AttemptRecord, Error, LoginChange, NodeFileEntry, NodeFileOperation, NodeFileProperties,
-    NodeFileRequest, NodeFileResponse,
+    NodeFileRequest, NodeFileResponse, RemovedFile,
 };
 use lote_types::protocol::folder;
 use std::io;
@@ -69,7 +69,7 @@ pub struct HostFiles {
     network: Network,
     leadership: watch::Receiver<Leadership>,
     builder: MessageBuilder,
-    /// Holds the logs that temporary workers have stored.
+    /// Holds the logs that temporary workers have stored, and the files that nodes have removed.
     chunks: Option<ChunkStore>,
     pub tunnels: Arc<OpenTunnels>,
 }
@@ -161,6 +161,37 @@ impl HostFiles {
         let request = NodeFileRequest { node, operation };
         let peer = self.target_peer(&request).ok_or(Error::NodeUnavailable)?;
         exchange(self.open(peer, Protocol::Files).await?, &request).await
+    }
+
+    /// Reads a file that its node has removed from the file's blob, if that still has the same
+    /// content. The caller may read exactly these bytes in the task's directory, so it needs no
+    /// right to the blob.
+    fn read_removed(
+        &self,
+        file: Box<RemovedFile>,
+        start: u64,
+        end: Option<u64>,
+    ) -> Result<NodeFileContent, Error> {
+        let (container, name) = file.blob.split_once('/').unwrap_or_default();
+        let is_stored = self.engine.read(|cluster| {
+            cluster.accounts().any(|(account, _)| {
+                let blob = cluster.blobs().blob(account, container, name);
+                blob.is_ok_and(|blob| blob.content == file.content)
+            })
+        });
+        let Some(store) = self.chunks.clone().filter(|_| is_stored) else {
+            return Err(Error::Removed(file));
+        };
+
+        let length = file.content.length;
+        let end = end.unwrap_or(length).min(length);
+        if start >= end {
+            return Err(Error::InvalidRange { length });
+        }
+
+        let bytes = chunks::read::stream(store, file.content, start..end).map_err(io::Error::other);
+        let properties = file.properties;
+        Ok(NodeFileContent { properties, start, length: end - start, bytes: bytes.boxed() })
     }
 
     pub async fn ask_about_folder(
@@ -325,9 +356,11 @@ impl NodeFileAccess for HostFiles {
         start: u64,
         end: Option<u64>,
     ) -> Result<NodeFileContent, Error> {
-        let (response, stream) = self
-            .send_request(node, NodeFileOperation::Read { path: path.to_owned(), start, end })
-            .await?;
+        let operation = NodeFileOperation::Read { path: path.to_owned(), start, end };
+        let (response, stream) = match self.send_request(node, operation).await {
+            Err(Error::Removed(file)) => return self.read_removed(file, start, end),
+            answer => answer?,
+        };
         let NodeFileResponse::Content { properties, start, length } = response else {
             return Err(unexpected_response());
         };

@@ -30,6 +30,7 @@
 //!   [`concatenate`]: one manifest from many; [`verify_manifest`]: verifies a peer's manifest.
 //! * [`fetch`]: the calling side of `protocol::data`; [`swarm`]: both sides of `protocol::swarm`,
 //!   over [`in_flight`], the chunks in transit, and [`wire_unit`], which compresses their units.
+//! * [`placement`]: which coordinators should keep a blob. Pure.
 //! * [`read_from_task_files`]: chunks that a cache reads from a task's file until it has copied them.
 //!
 //! **Crash safety.** A chunk is renamed into place only after its bytes are synced, and a writer's
@@ -42,6 +43,7 @@ pub mod concatenate;
 pub mod fetch;
 pub mod file_trailer;
 pub mod in_flight;
+pub mod placement;
 pub mod read;
 pub mod read_from_task_files;
 pub mod store;

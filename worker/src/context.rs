@@ -8,6 +8,7 @@ use crate::machine::MachineResources;
 use crate::machine::address::AnnouncedAddress;
 use crate::machine::clock::HostClock;
 use crate::machine::known_folders::KnownFolders;
+use crate::node_files::reclaim::Reclaimer;
 use crate::node_files::usage_recorder::UsageRecorder;
 use crate::session::outbox::HostOutbox;
 use crate::session::saved_ends::EndStore;
@@ -15,7 +16,8 @@ use crate::snapshots::SnapshotStore;
 use crate::system::SystemContainer;
 use crate::temporary::TemporaryHandle;
 use crate::terminals::Terminals;
-use crate::transfer::{DownloadSource, Retries, UploadSink};
+use crate::transfer::Retries;
+use crate::transfer::cluster_store::ClusterStore;
 use crate::users::TaskUsers;
 use crate::users::local_users::LocalPeople;
 use actix::dev::ToEnvelope;
@@ -47,8 +49,7 @@ pub struct HostContext {
     pub keeper: KeeperLink,
     pub outgoing: HostOutbox,
     pub(crate) ends: Arc<EndStore>,
-    pub source: Arc<dyn DownloadSource>,
-    pub sink: Arc<dyn UploadSink>,
+    pub(crate) store: ClusterStore,
     pub retries: Retries,
     /// The time between SIGTERM and SIGKILL when a task is ended.
     pub grace_ms: u64,
@@ -71,6 +72,7 @@ pub struct HostContext {
     pub(crate) azure_proxies: TaskProxies,
     pub reserved_disk_bytes: u64,
     pub(crate) disk_watch: Arc<DiskWatch>,
+    pub(crate) reclaimer: Arc<Reclaimer>,
     /// The directory to which logs are copied before they are deleted.
     pub kept_logs: Option<PathBuf>,
     pub hooks: Arc<HookRunner>,

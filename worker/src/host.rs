@@ -45,6 +45,7 @@ use crate::node::journal::{NodeJournal, SavedNode};
 use crate::node::state_machine::NodeMachine;
 use crate::node::system;
 use crate::node_files::ServedNodes;
+use crate::node_files::reclaim::Reclaimer;
 use crate::session::SessionEvent;
 use crate::session::coordinators::KnownCoordinators;
 use crate::system::SystemContainer;
@@ -112,6 +113,7 @@ pub(crate) struct Supervisor {
     pub roots: ServedNodes,
     pub terminals: Terminals,
     pub store: ClusterStore,
+    pub reclaimer: Arc<Reclaimer>,
     pub folders: Arc<crate::snapshots::SnapshotStore>,
     pub control: mpsc::Receiver<Control>,
 }

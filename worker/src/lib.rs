@@ -22,7 +22,7 @@
 //! * [`temporary`]: the settings and the activity of a worker that is meant to end.
 //! * [`hooks`]: the operator's health check, prolog and epilog.
 //! * [`session`]: finds the leader, and exchanges messages with it.
-//! * [`node_files`]: reads and archives the files that tasks have left on a node.
+//! * [`node_files`]: reads, archives and removes the files that tasks have left on a node.
 //! * [`snapshots`]: runs tasks in a snapshot of their folder, and stores their changes.
 //! * [`transfer`]: downloads and uploads files, and shares their chunks with other workers.
 //! * [`terminals`]: the terminals of `lote shell`.
@@ -260,6 +260,7 @@ impl Worker {
         let store = startup::start_store(&config, &network)?;
         let snapshots = Arc::new(SnapshotStore::open(&config.data_dir, store.clone()));
         let sweeper = startup::start_sweeper(&store, &snapshots, cache_bytes);
+        let reclaimer = startup::start_reclaimer(&config, &store, disk_bytes);
 
         // The supervisor holds these parts for the actors, and shares them with two servers.
         let (control, receiver) = mpsc::channel(1);
@@ -270,6 +271,7 @@ impl Worker {
             terminals: Terminals::new(config.data_dir.join("keeper")),
             folders: Arc::clone(&snapshots),
             store,
+            reclaimer,
             control: receiver,
             config,
         };

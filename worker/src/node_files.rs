@@ -6,8 +6,10 @@
 //! directory, where only files that the task could read are served. Deletion never follows a final
 //! symlink.
 //!
-//! A file that is not on the disk may be in a [pack](packs), and is then served from there.
+//! A file that is not on the disk may be in a [pack](packs), and is then served from there. Or it
+//! was removed to make room (`reclaim`), and is still listed (`removed_view`).
 
+pub(crate) mod cluster_files;
 pub mod kept_logs;
 mod listing;
 pub mod log_uploads;
@@ -15,6 +17,8 @@ pub mod node_log;
 mod pack_format;
 mod packing;
 mod packs;
+pub(crate) mod reclaim;
+mod removed_view;
 pub(crate) mod task_history;
 pub(crate) mod task_signals;
 pub(crate) mod usage_recorder;
@@ -24,6 +28,7 @@ pub use packs::Packs;
 use crate::disk::layout::NODE_DIRECTORIES;
 use crate::disk::safe_open::open_beneath;
 use crate::users::permissions::{self, acting_as};
+use cluster_files::{RemovedFiles, TaskRecords};
 use listing::{FileListQuery, Listings};
 use lote_keeper::remove_tree;
 use lote_shared::file_names;
@@ -31,7 +36,7 @@ use lote_types::model::{NodeKey, Timestamp};
 use lote_types::protocol::files::{Error, NodeFileOperation, NodeFileProperties, NodeFileResponse};
 use node_log::NodeLog;
 use packs::is_in_packs_folder;
-use parking_lot::{RwLock, RwLockReadGuard};
+use parking_lot::{Mutex, RwLock, RwLockReadGuard};
 use rustix::fs::{
     AtFlags, FileType, MemfdFlags, OFlags, Stat, fstat, memfd_create, statat, unlinkat,
 };
@@ -198,38 +203,53 @@ pub struct NodeFileView<'a> {
     root: NodeRoot,
     packs: &'a Packs,
     _packing_guard: RwLockReadGuard<'a, ()>,
+    last_removals: Mutex<Option<(TaskRecords, Arc<RemovedFiles>)>>,
 }
 
-/// Falls back to the packs if the file is not on the disk.
-fn or_packed<T>(
+/// Looks elsewhere, such as in the packs, if the file was not found.
+fn or_elsewhere<T>(
     found: Result<T, Error>,
-    packed: impl FnOnce() -> Result<T, Error>,
+    elsewhere: impl FnOnce() -> Result<T, Error>,
 ) -> Result<T, Error> {
-    if matches!(found, Err(Error::NotFound)) { packed() } else { found }
+    if matches!(found, Err(Error::NotFound)) { elsewhere() } else { found }
 }
 
 impl<'a> NodeFileView<'a> {
     pub fn open(packs: &'a Packs) -> Result<NodeFileView<'a>, Error> {
         let root = NodeRoot::at(&packs.root).map_err(|_| Error::NodeUnavailable)?;
-        Ok(NodeFileView { root, packs, _packing_guard: packs.moving.read() })
+        let last_removals = Mutex::default();
+        Ok(NodeFileView { root, packs, _packing_guard: packs.moving.read(), last_removals })
     }
 
     pub fn properties(&self, path: &str) -> Result<NodeFileProperties, Error> {
+        or_elsewhere(self.present_properties(path), || Ok(self.removed_file(path)?.properties))
+    }
+
+    fn present_properties(&self, path: &str) -> Result<NodeFileProperties, Error> {
         let found =
             self.root.open(path, OFlags::PATH).and_then(|file| fstat(file).map_err(map_errno));
-        or_packed(found.map(|stat| properties(&stat)), || Ok(self.packs.item(path)?.properties))
+        or_elsewhere(found.map(|stat| properties(&stat)), || Ok(self.packs.item(path)?.properties))
     }
 
     pub fn open_file(&self, path: &str) -> Result<(File, NodeFileProperties), Error> {
-        or_packed(self.root.open_file(path).map(|(file, stat)| (file, properties(&stat))), || {
-            let item = Some(self.packs.item(path)?)
-                .filter(|item| !item.properties.directory)
-                .ok_or(Error::NotFound)?;
-            Ok((
-                in_memory(&item.content).map_err(|error| Error::Io(error.to_string()))?,
-                item.properties,
-            ))
+        or_elsewhere(self.open_present_file(path), || {
+            Err(Error::Removed(Box::new(self.removed_file(path)?)))
         })
+    }
+
+    fn open_present_file(&self, path: &str) -> Result<(File, NodeFileProperties), Error> {
+        or_elsewhere(
+            self.root.open_file(path).map(|(file, stat)| (file, properties(&stat))),
+            || {
+                let item = Some(self.packs.item(path)?)
+                    .filter(|item| !item.properties.directory)
+                    .ok_or(Error::NotFound)?;
+                Ok((
+                    in_memory(&item.content).map_err(|error| Error::Io(error.to_string()))?,
+                    item.properties,
+                ))
+            },
+        )
     }
 
     fn delete(&self, path: &str, recursive: bool) -> Result<(), Error> {
@@ -242,7 +262,8 @@ impl<'a> NodeFileView<'a> {
             // Erase the packed copy too, or a packed task of the same name would reappear.
             self.packs.erase(path).map_err(|error| Error::Io(error.to_string()))?;
         }
-        or_packed(deleted, || self.packs.delete(path, recursive))
+        let deleted = or_elsewhere(deleted, || self.packs.delete(path, recursive));
+        or_elsewhere(deleted, || self.delete_removed(path))
     }
 }
 

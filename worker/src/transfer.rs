@@ -7,6 +7,7 @@
 mod authorities;
 pub mod cache;
 pub mod chunk_folder;
+pub(crate) mod cluster_copy;
 pub mod cluster_store;
 pub(crate) mod content_part;
 pub mod http;
@@ -137,6 +138,12 @@ pub trait DownloadSource: Send + Sync {
         prefix: &'a str,
         marker: Option<&'a str>,
     ) -> BoxFuture<'a, Result<ContainerListPage, Error>>;
+
+    /// Removes all that the host can spare, after a write has found the disk full. Returns whether
+    /// that was anything.
+    fn free_disk(&self) -> BoxFuture<'_, bool> {
+        Box::pin(async { false })
+    }
 
     /// The URL of one blob of a container.
     fn blob_url(&self, container: &str, name: &str) -> Result<String, Error>;

@@ -64,6 +64,9 @@ pub enum Bench {
     /// A virtualenv over slow links and results back, beside the link's rate and another build;
     /// needs root and rsync.
     Transfer,
+    /// More data than one disk or link carries, on three coordinators and three workers, beside
+    /// another build; needs root and loop devices.
+    Volume,
     /// Uploads, tasks with an input and an output, and downloads, beside `xargs`, `dd` and another
     /// build; needs root.
     Workflow,
@@ -98,6 +101,7 @@ impl Bench {
             Bench::LongQueue => Some("long_queue.py"),
             Bench::Remote => Some("remote.py"),
             Bench::Transfer => Some("transfer.py"),
+            Bench::Volume => Some("volume.py"),
             Bench::Workflow => Some("workflow.py"),
             Bench::LargeJobs
             | Bench::Lock

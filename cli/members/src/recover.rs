@@ -44,8 +44,9 @@ pub fn main(arguments: RecoverArguments) -> anyhow::Result<ExitCode> {
             "recovering {} turns it into a cluster with a single coordinator, using only the data \
              in that folder. Any changes that are missing or damaged in that folder will be lost, \
              and the other coordinators must never run again. If another coordinator's data is \
-             intact, recover that coordinator instead, or let this machine join again. To \
-             continue, add --force-single",
+             intact, recover that coordinator instead, or let this machine join again. One of \
+             several coordinators does not hold every stored file, so first add those of a backup \
+             (`lote docs cluster`). To continue, add --force-single",
             folder.display()
         );
     }
@@ -80,6 +81,14 @@ fn recover(folder: &Path, output: OutputFormat) -> anyhow::Result<RecoveryOutcom
         if prepared.recovery.unchanged { None } else { split_warning(folder, &prepared.cluster)? };
     if let Some(warning) = &warning {
         warn_and_confirm(warning, output)?;
+    }
+    if !lost.is_empty() && !prepared.recovery.unchanged {
+        let warning = format!(
+            "this coordinator lacks the content of {} of the stored files; to keep them, add the \
+             files of a backup or of another coordinator (`lote docs cluster`)",
+            lost.len()
+        );
+        warn_and_confirm(&warning, output)?;
     }
 
     let recovery = keeping_owner(folder, || Ok(prepared.commit()?))?;

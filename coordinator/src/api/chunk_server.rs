@@ -165,6 +165,8 @@ impl<'a> ChunkServer<'a> {
             DataRequest::Output { producer, url, manifest, headers, metadata } => {
                 self.commit(&url, manifest, headers, metadata, Some(producer)).await
             }
+            DataRequest::HasRoom { url, bytes } => self.has_room(&url, bytes).await,
+            DataRequest::IsStored { url, manifest } => self.is_stored(&url, manifest).await,
         };
 
         Ok((response.unwrap_or_else(DataResponse::Error), None))
@@ -240,6 +242,36 @@ impl<'a> ChunkServer<'a> {
                 .map_err(refusal_error)
         });
         result.unwrap_or_else(|| Err(Error::Failed("the cluster's state could not be read".into())))
+    }
+
+    async fn has_room(&self, url: &str, bytes: u64) -> Result<DataResponse, Error> {
+        let target =
+            access::authorize(self.api, url, BlobOperation::PutBlob, self.caller.address).await?;
+        // A coordinator that reaches no majority could not commit the upload.
+        self.linearize().await?;
+
+        self.api.storage.ask_for_room(target.account, bytes).await.map_err(store_error)?;
+        Ok(DataResponse::Kept)
+    }
+
+    /// After `Kept`, a worker deletes its own copy of the content.
+    async fn is_stored(&self, url: &str, content: Manifest) -> Result<DataResponse, Error> {
+        let (account, container, blob) = access::locate_blob(self.api, url).await?;
+        self.linearize().await?;
+
+        let storage = &self.api.storage;
+        let stored = storage
+            .backend
+            .read(|blobs| blobs.blob(account, &container, &blob).ok().map(|blob| blob.content))
+            .ok_or_else(|| Error::Failed("the cluster's state could not be read".into()))?;
+        if stored != Some(content) {
+            return Err(Error::BlobNotFound);
+        }
+
+        if !storage.has_all_copies(account, content).await {
+            return Err(Error::Busy("the blob does not have all its copies".into()));
+        }
+        Ok(DataResponse::Kept)
     }
 
     async fn read_file(

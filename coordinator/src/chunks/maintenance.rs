@@ -25,9 +25,10 @@ use super::lost_files::LossReport;
 use super::peer_coordinators::{LeavingCoordinators, PeerCoordinators, PeerCoordinatorsFn};
 use crate::chunks::storage::FileStorage;
 use crate::clock;
+use lote_shared::chunks::store::AddedChunks;
 use lote_shared::network::{Network, PeerId};
 use lote_types::protocol::storage::{
-    CoordinatorStorageStatus, MaintenanceKind, ScanProgress, StorageRequest,
+    CoordinatorStorageStatus, MaintenanceKind, ScanProgress, StorageRequest, StorageSpace,
 };
 use parking_lot::Mutex;
 use std::sync::Arc;
@@ -115,6 +116,8 @@ struct MaintenanceInner {
     copies: CopiesStatus,
     settings: MaintenanceSettings,
     status: Mutex<CoordinatorStorageStatus>,
+    /// The additions to the store that the totals in `status` include. Locked after `status`.
+    counted_additions: Mutex<AddedChunks>,
     free_requested: Notify,
     repair_requested: Notify,
     verify_requested: Notify,
@@ -166,6 +169,7 @@ impl ChunkMaintenance {
             copies,
             settings,
             status,
+            counted_additions: Mutex::default(),
             free_requested: Notify::new(),
             repair_requested: Notify::new(),
             verify_requested: Notify::new(),
@@ -258,7 +262,24 @@ impl ChunkMaintenance {
 
     /// The status of maintenance on this coordinator.
     pub fn status(&self) -> CoordinatorStorageStatus {
-        self.inner.status.lock().clone()
+        let status = self.inner.status.lock();
+        let counted = *self.inner.counted_additions.lock();
+        let added = self.inner.storage.chunks.added();
+        CoordinatorStorageStatus {
+            chunks: status.chunks + (added.count - counted.count),
+            bytes: status.bytes + (added.bytes - counted.bytes),
+            ..status.clone()
+        }
+    }
+
+    /// The space on this coordinator's disk; `None` if it cannot be measured.
+    pub(crate) fn space(&self) -> Option<StorageSpace> {
+        let check = self.inner.storage.space.as_ref()?;
+        Some(StorageSpace {
+            stored_bytes: self.status().bytes,
+            spare_bytes: check.spare_bytes().ok()?,
+            refused_ms: check.last_refusal().map(|at| at.0),
+        })
     }
 
     fn is_stopping(&self) -> bool {

@@ -6,7 +6,7 @@
 //! that lack it, and the first ones copy it. A disagreement only makes a harmless extra copy.
 //! Leaving coordinators are asked too: their copy does not count, but may be the only one.
 
-use lote_shared::chunks::ChunkId;
+use lote_shared::chunks::{ChunkId, placement};
 use std::collections::BTreeMap;
 
 /// One coordinator's answer about a chunk.
@@ -31,12 +31,6 @@ pub enum RepairVerdict {
     Lost,
 }
 
-/// Ranks a coordinator as the location for a chunk; the highest score wins (rendezvous hashing).
-fn placement_score(id: ChunkId, peer: &[u8]) -> u64 {
-    let hash = blake3::Hasher::new().update(&id.0).update(peer).finalize();
-    hash.as_bytes().first_chunk().map_or(0, |bytes| u64::from_be_bytes(*bytes))
-}
-
 /// Decides how to repair a chunk that needs `copies` copies (at most one per coordinator).
 /// `answers` holds the answer of each of `peers`, this coordinator included, and `leaving` holds
 /// the answers of leaving coordinators. The caller omits coordinators that count as gone.
@@ -46,6 +40,19 @@ pub fn decide(
     peers: &[&[u8]],
     answers: &[ChunkPresence],
     leaving: &[ChunkPresence],
+) -> RepairVerdict {
+    decide_with_room(id, copies, peers, answers, leaving, &[])
+}
+
+/// Like [`decide`]. `full` has the indexes of the `peers` without room, which copy a chunk only if
+/// no other can.
+pub(super) fn decide_with_room(
+    id: ChunkId,
+    copies: u8,
+    peers: &[&[u8]],
+    answers: &[ChunkPresence],
+    leaving: &[ChunkPresence],
+    full: &[usize],
 ) -> RepairVerdict {
     let count =
         |presence: ChunkPresence| answers.iter().filter(|holding| **holding == presence).count();
@@ -70,7 +77,10 @@ pub fn decide(
     let mut lacking: Vec<usize> = (0..peers.len())
         .filter(|index| answers.get(*index) == Some(&ChunkPresence::Lacks))
         .collect();
-    lacking.sort_by_key(|index| std::cmp::Reverse((placement_score(id, peers[*index]), *index)));
+    lacking.sort_by_key(|index| {
+        let score = placement::score(&id.0, peers[*index]);
+        (full.contains(index), std::cmp::Reverse((score, *index)))
+    });
     lacking.truncate(missing);
     RepairVerdict::Copy(lacking)
 }
@@ -201,6 +211,17 @@ mod tests {
                 _ => 0,
             };
             assert_eq!(made, missing, "of {copies}");
+        }
+    }
+
+    #[test]
+    fn a_full_coordinator_copies_only_what_no_other_can() {
+        let peers: [&[u8]; 3] = [b"a", b"b", b"c"];
+        for n in 0..20 {
+            let with =
+                |copies| decide_with_room(id(n), copies, &peers, &[Holds, Lacks, Lacks], &[], &[1]);
+            assert_eq!(with(2), RepairVerdict::Copy(vec![2]));
+            assert_eq!(with(3), RepairVerdict::Copy(vec![2, 1]));
         }
     }
 

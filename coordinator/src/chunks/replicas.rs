@@ -7,17 +7,22 @@
 //! nothing. If no other coordinator can be reached, the write is refused as busy, because one lost
 //! disk would lose it. No record says which coordinators hold a chunk, so a reader asks them in
 //! turn. A commit that reuses old content sends the others the chunks that they lack. Leaving
-//! coordinators are read from, but get no chunks.
+//! coordinators are read from, but get no chunks. The blob's name decides which of the others are
+//! tried first ([`placement`]).
 
+use super::maintenance::rpc;
 use super::peer_coordinators::{PeerCoordinators, PeerCoordinatorsFn};
+use crate::clock;
+use futures::future::join_all;
 use lote_shared::chunks::fetch::{self, DataClient};
 use lote_shared::chunks::file_trailer::Seal;
 use lote_shared::chunks::store::RemoteChunkSource;
-use lote_shared::chunks::{ChunkId, ChunkStore, Manifest};
+use lote_shared::chunks::{ChunkId, ChunkStore, Manifest, placement};
 use lote_shared::network::{IdleTimeoutStream, Network, OpenError, PeerId, Protocol, StreamPool};
-use lote_shared::protocol_io::data::is_small_file;
+use lote_shared::protocol_io::data::{self, is_small_file};
+use lote_types::protocol::storage::{HOLDS_MAX, StorageRequest, StorageResponse};
 use parking_lot::Mutex;
-use std::collections::BTreeSet;
+use std::collections::BTreeMap;
 use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
@@ -33,6 +38,8 @@ const PERMIT_TIMEOUT: Duration = Duration::from_secs(20);
 const OPEN_TIMEOUT: Duration = Duration::from_secs(3);
 /// Idle timeout for a request to another coordinator. The limit allows for a busy disk.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(10);
+/// For how long a coordinator is tried last after it has failed or was full.
+const AVOIDED_MS: u64 = 5 * 60_000;
 
 /// Why a second copy was not made. The caller may retry later.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -55,8 +62,14 @@ enum PeerRequestError {
 }
 
 impl PeerRequestError {
-    fn is_unreachable(&self) -> bool {
-        matches!(self, PeerRequestError::Open(_) | PeerRequestError::Fetch(fetch::Error::Stream(_)))
+    fn is_unreachable_or_full(&self) -> bool {
+        matches!(
+            self,
+            PeerRequestError::Open(_)
+                | PeerRequestError::Fetch(
+                    fetch::Error::Stream(_) | fetch::Error::Refused(data::Error::Busy(_))
+                )
+        )
     }
 }
 
@@ -68,8 +81,8 @@ pub struct ReplicaClient {
     peers: PeerCoordinatorsFn,
     send_permits: Arc<Semaphore>,
     fetch_permits: Arc<Semaphore>,
-    /// Coordinators to which the last request failed or timed out.
-    failing: Arc<Mutex<BTreeSet<PeerId>>>,
+    /// When the last request to a coordinator failed, in ms of the monotonic clock.
+    failing: Arc<Mutex<BTreeMap<PeerId, u64>>>,
     runtime: Handle,
 }
 
@@ -108,15 +121,18 @@ impl ReplicaClient {
     /// connected, so peers that failed last time come after the rest.
     fn sort_by_reachability(&self, mut peers: Vec<PeerId>) -> Vec<PeerId> {
         let connected = self.network.connected();
-        let failing = self.failing.lock();
-        peers.sort_by_key(|peer| (!connected.contains(peer), failing.contains(peer)));
+        let now_ms = clock::monotonic_ms();
+        let mut failing = self.failing.lock();
+        failing.retain(|_, failed_ms| now_ms < *failed_ms + AVOIDED_MS);
+
+        peers.sort_by_key(|peer| (!connected.contains(peer), failing.contains_key(peer)));
         peers
     }
 
     fn record_outcome<T>(&self, peer: PeerId, outcome: &Result<T, PeerRequestError>) {
         let mut failing = self.failing.lock();
-        if outcome.as_ref().is_err_and(PeerRequestError::is_unreachable) {
-            failing.insert(peer);
+        if outcome.as_ref().is_err_and(PeerRequestError::is_unreachable_or_full) {
+            failing.insert(peer, clock::monotonic_ms());
         } else {
             failing.remove(&peer);
         }
@@ -130,13 +146,27 @@ impl ReplicaClient {
         content: &Manifest,
         copies: u8,
     ) -> Result<(), Error> {
-        let coordinators = (self.peers)();
-        let local_copies = usize::from(!coordinators.own_leaves);
-        let peers = self.sort_by_reachability(coordinators.staying);
-        let mut missing = peers.len().min(usize::from(copies).saturating_sub(local_copies));
+        self.replicate_blob(store, "", content, copies).await
+    }
+
+    /// Like [`ReplicaClient::replicate`], to the places of the blob `container/name`.
+    pub(super) async fn replicate_blob(
+        &self,
+        store: &ChunkStore,
+        blob: &str,
+        content: &Manifest,
+        copies: u8,
+    ) -> Result<(), Error> {
+        let mut coordinators = (self.peers)();
+        let mut missing = copies_elsewhere(&coordinators, copies);
         if missing == 0 || content.length == 0 {
             return Ok(());
         }
+
+        if !blob.is_empty() {
+            placement::sort_for_blob(&mut coordinators.staying, blob);
+        }
+        let peers = self.sort_by_reachability(coordinators.staying);
 
         let permit = tokio::time::timeout(PERMIT_TIMEOUT, self.send_permits.acquire()).await;
         let Ok(Ok(_permit)) = permit else { return Err(Error::Busy) };
@@ -157,6 +187,57 @@ impl ReplicaClient {
         }
 
         Err(Error::TooFew { missing, others: peers.len() })
+    }
+
+    /// Fails if so many coordinators have no room for `bytes` that too few copies would be made. One
+    /// that does not answer, such as an older build, may have room.
+    pub(super) async fn ask_for_room(&self, bytes: u64, copies: u8) -> Result<(), Error> {
+        let coordinators = (self.peers)();
+        let answers = self.ask_all(&coordinators.staying, &StorageRequest::HasRoom { bytes }).await;
+        let refusal = Some(StorageResponse::HasRoom(false));
+        let with_room = answers.iter().filter(|answer| **answer != refusal).count();
+
+        match copies_elsewhere(&coordinators, copies).saturating_sub(with_room) {
+            0 => Ok(()),
+            missing => Err(Error::TooFew { missing, others: answers.len() }),
+        }
+    }
+
+    /// Whether the coordinators that stay have enough copies of these chunks. Each chunk comes with
+    /// whether this coordinator holds it.
+    pub(super) async fn have_copies(&self, chunks: &[(ChunkId, bool)], copies: u8) -> bool {
+        let coordinators = (self.peers)();
+        let stays = !coordinators.own_leaves;
+        let wanted = (copies_elsewhere(&coordinators, copies) + usize::from(stays)).max(1);
+
+        for batch in chunks.chunks(HOLDS_MAX) {
+            let mut counts: Vec<usize> =
+                batch.iter().map(|(_, is_here)| usize::from(stays && *is_here)).collect();
+            let request = StorageRequest::Holds { ids: batch.iter().map(|(id, _)| *id).collect() };
+            for answer in self.ask_all(&coordinators.staying, &request).await {
+                let Some(StorageResponse::Holds(held)) = answer else { continue };
+                for (count, holds) in counts.iter_mut().zip(held) {
+                    *count += usize::from(holds);
+                }
+            }
+
+            if counts.iter().any(|count| *count < wanted) {
+                return false;
+            }
+        }
+        true
+    }
+
+    async fn ask_all(
+        &self,
+        peers: &[PeerId],
+        request: &StorageRequest,
+    ) -> Vec<Option<StorageResponse>> {
+        let ask = |peer: &PeerId| {
+            tokio::time::timeout(OPEN_TIMEOUT, rpc::request_once(&self.network, *peer, request))
+        };
+        let answers = join_all(peers.iter().map(ask)).await;
+        answers.into_iter().map(|answer| answer.ok()?.ok()).collect()
     }
 
     async fn send_content(
@@ -211,6 +292,12 @@ impl ReplicaClient {
 
         None
     }
+}
+
+/// How many of `copies` belong on other coordinators.
+fn copies_elsewhere(coordinators: &PeerCoordinators, copies: u8) -> usize {
+    let local_copies = usize::from(!coordinators.own_leaves);
+    coordinators.staying.len().min(usize::from(copies).saturating_sub(local_copies))
 }
 
 impl RemoteChunkSource for ReplicaClient {

@@ -6,9 +6,10 @@ use super::quota::{QuotaReservation, StorageQuota};
 use super::replicas::{self, ReplicaClient};
 use super::state_backend::Backend;
 use crate::engine::{Engine, Unavailable};
+use crate::replication::UploadSpaceCheck;
 use lote_core::state::Reply;
 use lote_core::state::blobs::{BlobAction, COPIES_DEFAULT};
-use lote_shared::chunks::{ChunkStore, Manifest};
+use lote_shared::chunks::{self, ChunkStore, Manifest};
 use lote_types::model::{AccountId, Producer, Timestamp};
 use std::sync::Arc;
 
@@ -33,6 +34,8 @@ pub struct FileStorage {
     /// `None` for a backend without people.
     pub quota: Option<Arc<StorageQuota>>,
     pub(crate) losses: Arc<KnownLosses>,
+    /// Measures the disk of the chunks; `None` for a store without a reservation.
+    pub(super) space: Option<Arc<UploadSpaceCheck>>,
 }
 
 impl FileStorage {
@@ -48,15 +51,21 @@ impl FileStorage {
             replicas: None,
             quota: None,
             losses: Arc::default(),
+            space: None,
         }
     }
 
     /// Adds the other coordinators. Content is copied there before its commit, and missing chunks
-    /// are read from there.
+    /// are read from there. Reads keep nothing, or every coordinator would end up with every file.
     #[must_use]
     pub fn with_replicas(self, replicas: ReplicaClient) -> FileStorage {
-        let chunks = self.chunks.with_remote_source(Arc::new(replicas.clone()));
+        let chunks = self.chunks.with_remote_source(Arc::new(replicas.clone())).without_keeping();
         FileStorage { chunks, replicas: Some(replicas), ..self }
+    }
+
+    #[must_use]
+    pub(crate) fn with_space_check(self, space: Arc<UploadSpaceCheck>) -> FileStorage {
+        FileStorage { space: Some(space), ..self }
     }
 
     /// Holds people to their storage limit. Call this after [`FileStorage::with_replicas`], because
@@ -90,8 +99,9 @@ impl FileStorage {
         };
 
         let contents = action.contents();
+        let blob = blob_name(&action);
         let peers_before = self.peer_coordinators();
-        self.replicate(account, &contents).await?;
+        self.replicate(account, &blob, &contents).await?;
         let reply = match producer {
             None => self.backend.propose(account, action).await?,
             Some((producer, peer)) => {
@@ -100,7 +110,7 @@ impl FileStorage {
         };
 
         if reply.is_ok() && self.peer_coordinators() != peers_before {
-            self.replicate(account, &contents).await?;
+            self.replicate(account, &blob, &contents).await?;
         }
         self.losses.note_write(&contents);
         Ok(reply)
@@ -110,16 +120,62 @@ impl FileStorage {
         self.replicas.as_ref().map(ReplicaClient::others)
     }
 
+    fn copies_wanted(&self, account: AccountId) -> u8 {
+        self.backend.read(|blobs| blobs.copies(account)).unwrap_or(COPIES_DEFAULT)
+    }
+
     async fn replicate(
         &self,
         account: AccountId,
+        blob: &str,
         contents: &[Manifest],
     ) -> Result<(), replicas::Error> {
         let Some(replicas) = &self.replicas else { return Ok(()) };
-        let copies = self.backend.read(|blobs| blobs.copies(account)).unwrap_or(COPIES_DEFAULT);
+        let copies = self.copies_wanted(account);
         for content in contents {
-            replicas.replicate(&self.chunks, content, copies).await?;
+            replicas.replicate_blob(&self.chunks, blob, content, copies).await?;
         }
         Ok(())
+    }
+
+    /// Fails unless this coordinator and enough others have room for `bytes` of the account.
+    pub(crate) async fn ask_for_room(
+        &self,
+        account: AccountId,
+        bytes: u64,
+    ) -> Result<(), chunks::Error> {
+        self.chunks.ask_for_room(bytes)?;
+
+        let Some(replicas) = &self.replicas else { return Ok(()) };
+        let asked = replicas.ask_for_room(bytes, self.copies_wanted(account)).await;
+        asked.map_err(|error| chunks::Error::Full(error.to_string()))
+    }
+
+    /// Whether every chunk of the content has as many copies now as the account asks for.
+    pub(crate) async fn has_all_copies(&self, account: AccountId, content: Manifest) -> bool {
+        let store = self.chunks.clone();
+        let list_chunks = move || {
+            let mut held = Vec::new();
+            let mut visit = |id| held.push((id, store.contains(id)));
+            chunks::read::references(&store, &content, &mut visit).map(|()| held)
+        };
+        let Ok(Ok(held)) = tokio::task::spawn_blocking(list_chunks).await else { return false };
+
+        match &self.replicas {
+            Some(replicas) => replicas.have_copies(&held, self.copies_wanted(account)).await,
+            None => held.iter().all(|(_, is_here)| *is_here),
+        }
+    }
+}
+
+/// The name by which the places of an action's content are chosen; empty if it has no content.
+fn blob_name(action: &BlobAction) -> String {
+    match action {
+        BlobAction::Put { container, blob, .. }
+        | BlobAction::PutWith { container, blob, .. }
+        | BlobAction::Stage { container, blob, .. }
+        | BlobAction::Append { container, blob, .. } => format!("{container}/{blob}"),
+        BlobAction::Holding { action, .. } => blob_name(action),
+        _ => String::new(),
     }
 }

@@ -18,6 +18,7 @@ use super::{Coordinator, CoordinatorConfig, Error, StartConsole, TestOverrides};
 use crate::auth::own_clock::OwnClock;
 use crate::background::BackgroundTasks;
 use crate::chunks::copies_status::CopiesStatus;
+use crate::chunks::folder_marker;
 use crate::clock_steps;
 use crate::discovery::MemberDirectory;
 use crate::engine::Engine;
@@ -43,6 +44,8 @@ impl Coordinator {
         // The ports and the data folder.
         let listeners = Listeners::bind(&config)?;
         create_data_dir(&config)?;
+        folder_marker::check(&config.chunks_dir())
+            .map_err(|source| config.data_dir_error(source))?;
         let addresses = listeners.addresses().map_err(|source| config.data_dir_error(source))?;
         let endpoints = addresses.advertised(&config);
 
@@ -168,7 +171,7 @@ impl HealthChecks {
     fn start(context: &StartContext) -> Result<HealthChecks, Error> {
         let StartContext { config, network, replica, background, .. } = context;
 
-        let upload_space = Arc::new(UploadSpaceCheck::for_folder(&config.data_dir));
+        let upload_space = Arc::new(UploadSpaceCheck::for_folder(&config.chunks_dir()));
         let copies_status = CopiesStatus::open(&config.chunks_dir());
         let own =
             OwnHealth::new(Arc::clone(replica), Arc::clone(&upload_space), copies_status.clone());

@@ -81,7 +81,15 @@ pub struct JobUse {
     /// See [`SEES_NO_GPU_NOTE`].
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub sees_no_gpu: bool,
+    /// See [`WAITS_FOR_STORAGE_NOTE`].
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub waits_for_storage: bool,
 }
+
+/// Explains why a task whose command has ended still counts as running.
+pub const WAITS_FOR_STORAGE_NOTE: &str = "a task waits to store its results, because the \
+                                          coordinators' disks are full or too few coordinators \
+                                          answer; see `lote status`";
 
 /// Explains why a job that asked for no GPU did not get a free one either.
 pub const SEES_NO_GPU_NOTE: &str = "no GPU was visible to a task of this job, because all GPUs \

@@ -25,6 +25,11 @@ pub struct StorageStatus {
     /// The first 1 000 of the files that have a lost chunk.
     pub lost_files: Vec<LostFile>,
     pub lost_file_count: usize,
+    /// How many more bytes of files fit with all their copies; `None` unless every coordinator has
+    /// reported its space.
+    pub room_bytes: Option<u64>,
+    /// Sentences about storage that will soon be full.
+    pub warnings: Vec<String>,
 }
 
 /// With this value of the parameter `include`, List Blobs and Get Block List omit lost content. A
@@ -79,6 +84,10 @@ pub struct ChunkStoreStatus {
     pub collection: MaintenancePass,
     pub repair: MaintenancePass,
     pub verification: MaintenancePass,
+    /// How much more this coordinator accepts. Coordinators before version 15 do not report it.
+    pub spare_bytes: Option<u64>,
+    /// When this coordinator last refused an upload for lack of space.
+    pub last_refusal: Option<String>,
 }
 
 /// The current or last pass over all chunks.

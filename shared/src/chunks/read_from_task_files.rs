@@ -12,9 +12,9 @@ use super::{ChunkSpan, ChunkStore, Error};
 use bytes::Bytes;
 use parking_lot::Mutex;
 use std::collections::{BTreeMap, BTreeSet};
-use std::fs::File;
+use std::fs::{File, Metadata};
 use std::ops::Range;
-use std::os::unix::fs::FileExt;
+use std::os::unix::fs::{FileExt, MetadataExt};
 use std::sync::Arc;
 
 #[doc(hidden)]
@@ -143,6 +143,18 @@ impl ChunkStore {
     /// Whether any borrowed chunks remain to be copied.
     pub fn borrows(&self) -> bool {
         !self.inner().borrowed.0.lock().is_empty()
+    }
+
+    /// Forgets the chunks that are borrowed from this file, and so closes it. Blocks.
+    pub fn stop_borrowing_from(&self, file: &Metadata) {
+        let is_same = |other: Metadata| (other.dev(), other.ino()) == (file.dev(), file.ino());
+        let mut borrowed = self.inner().borrowed.0.lock();
+
+        let mut verdicts = BTreeMap::new();
+        borrowed.retain(|_, chunk| {
+            let verdict = verdicts.entry(Arc::as_ptr(&chunk.file));
+            !*verdict.or_insert_with(|| chunk.file.metadata().is_ok_and(is_same))
+        });
     }
 
     /// Copies one borrowed chunk into the store's folder. Returns false if no chunk is borrowed.

@@ -73,6 +73,7 @@ pub(super) struct ChunkStoreInner {
     refused: Notify,
     /// Notified when a damaged chunk has been moved aside.
     quarantined: Notify,
+    added: Mutex<AddedChunks>,
     pub(super) borrowed: BorrowedChunks,
 }
 
@@ -105,6 +106,14 @@ pub struct ListedChunk {
     /// When the chunk was last written or reused by a writer.
     pub written: SystemTime,
     /// The size of the chunk's file.
+    pub bytes: u64,
+}
+
+/// The chunks that durable writes have added to a store since it was opened.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub struct AddedChunks {
+    pub count: u64,
+    /// The size of the chunks' files.
     pub bytes: u64,
 }
 
@@ -143,6 +152,7 @@ impl ChunkStore {
             holds: Mutex::default(),
             refused: Notify::new(),
             quarantined: Notify::new(),
+            added: Mutex::default(),
             borrowed: BorrowedChunks::default(),
         };
         Ok(ChunkStore {
@@ -165,7 +175,13 @@ impl ChunkStore {
         ChunkStore { remote: Some(remote), ..self.clone() }
     }
 
-    /// Returns a handle whose reads do not store the chunks that they fetch.
+    /// Returns a handle whose reads store the chunks that they fetch.
+    #[must_use]
+    pub fn with_keeping(&self) -> ChunkStore {
+        ChunkStore { stores_fetched: true, ..self.clone() }
+    }
+
+    /// Returns a handle whose reads store a fetched chunk only to replace a damaged one.
     #[must_use]
     pub fn without_keeping(&self) -> ChunkStore {
         ChunkStore { stores_fetched: false, ..self.clone() }
@@ -205,7 +221,7 @@ impl ChunkStore {
             (&result, &self.remote)
             && let Some((bytes, seal)) = remote.fetch(id)
         {
-            if self.stores_fetched
+            if (self.stores_fetched || matches!(result, Err(Error::Damaged { .. })))
                 && let Err(error) = self.store_fetched(id, &seal, &bytes)
             {
                 tracing::debug!(
@@ -379,6 +395,16 @@ impl ChunkStore {
         self.inner.holds.lock().started.first_key_value().map(|(_, since)| since.elapsed())
     }
 
+    /// Fails unless the disk reservation allows `bytes` more.
+    pub fn ask_for_room(&self, bytes: u64) -> Result<(), Error> {
+        let Some(reservation) = &self.reservation else { return Ok(()) };
+        reservation.ask(bytes).inspect_err(|_| self.inner.refused.notify_one())
+    }
+
+    pub fn added(&self) -> AddedChunks {
+        *self.inner.added.lock()
+    }
+
     /// Waits until a chunk is refused for lack of disk space. A refusal since the last call counts
     /// too.
     pub async fn refused(&self) {
@@ -524,6 +550,7 @@ pub struct ChunkWriteGroup {
 #[derive(Debug)]
 struct UnflushedChunk {
     id: ChunkId,
+    bytes: u64,
     path: PathBuf,
     file: Option<File>,
 }
@@ -599,16 +626,15 @@ impl ChunkWriteGroup {
         seal: &Seal,
         units: &[impl AsRef<[u8]>],
     ) -> Result<(), Error> {
-        if let (true, Some(reservation)) = (self.durable, &self.store.reservation) {
-            let allowed =
-                reservation.ask((seal.length + file_trailer::trailer_length(seal.length)) as u64);
-            allowed.inspect_err(|_| self.store.inner.refused.notify_one())?;
+        let bytes = (seal.length + file_trailer::trailer_length(seal.length)) as u64;
+        if self.durable {
+            self.store.ask_for_room(bytes)?;
         }
 
         let number = self.store.inner.next_temporary.fetch_add(1, Ordering::Relaxed);
         let path = self.store.inner.root.join("tmp").join(format!("{number:016x}"));
         let file = File::create_new(&path).map_err(Error::io("creating a temporary file"))?;
-        let mut pending = UnflushedChunk { id, path, file: Some(file) };
+        let mut pending = UnflushedChunk { id, bytes, path, file: Some(file) };
         if let Some(file) = &mut pending.file {
             for unit in units {
                 SparseWriter(file)
@@ -668,8 +694,15 @@ impl ChunkWriteGroup {
         for mut pending in self.pending.drain(..) {
             let _guard = self.store.inner.rename_lock.lock();
             let path = self.store.path(pending.id);
+            let is_added = self.durable && !path.exists();
             fs::rename(&pending.path, path).map_err(Error::io("renaming a chunk"))?;
             pending.file = None;
+
+            if is_added {
+                let mut added = self.store.inner.added.lock();
+                added.count += 1;
+                added.bytes += pending.bytes;
+            }
         }
         Ok(())
     }

@@ -39,6 +39,16 @@ impl WriterDetector {
 /// The kernel grants a read lease only if no process writes. Returns `None` where leases tell
 /// nothing, as for another user's file.
 pub fn probe_with_lease(file: &File) -> Option<bool> {
+    is_lease_refused(file, libc::F_RDLCK)
+}
+
+/// Whether the file is open or mapped through any other descriptor, even for reading. Returns
+/// `None` where leases tell nothing.
+pub fn is_open_elsewhere(file: &File) -> Option<bool> {
+    is_lease_refused(file, libc::F_WRLCK)
+}
+
+fn is_lease_refused(file: &File, kind: libc::c_int) -> Option<bool> {
     if NETWORK_FILE_SYSTEMS.contains(&(rustix::fs::fstatfs(file).ok()?.f_type as u32)) {
         return None;
     }
@@ -50,7 +60,7 @@ pub fn probe_with_lease(file: &File) -> Option<bool> {
 
     // A writer that comes during the lease raises a signal here. SIGIO would end the process, and
     // SIGURG is ignored.
-    if fcntl(F_SETSIG, libc::SIGURG) && fcntl(libc::F_SETLEASE, libc::F_RDLCK) {
+    if fcntl(F_SETSIG, libc::SIGURG) && fcntl(libc::F_SETLEASE, kind) {
         fcntl(libc::F_SETLEASE, libc::F_UNLCK);
         return Some(false);
     }

@@ -8,6 +8,7 @@
 
 mod azure_names;
 mod checks_before_start;
+mod cluster_files;
 mod ending;
 mod full_disk;
 mod history;
@@ -139,6 +140,8 @@ pub enum AttemptProgress {
     Contained(AttemptRef, String),
     /// The attempt's process sees no GPU, because other tasks hold all of them.
     SeesNoGpu(AttemptRef),
+    /// The cluster's storage has put off an upload of the attempt.
+    WaitsForStorage(AttemptRef),
 }
 
 /// The addresses to which an attempt sends its `AttemptProgress` and `AttemptDone` messages.
@@ -209,6 +212,8 @@ pub struct AttemptActor {
     counted_process: Option<CountedProcess>,
     /// Set while the process runs, and so could fill the disk.
     watched: Option<Arc<WatchedTask>>,
+    /// Set once the attempt has begun to transfer files.
+    transfers: Option<Arc<cluster_files::AttemptTransfers>>,
     /// Whether the worker has taken over the files that the process made in a system.
     has_reclaimed_files: bool,
     is_done: bool,
@@ -332,6 +337,7 @@ impl AttemptActor {
             recording: None,
             counted_process: None,
             watched: None,
+            transfers: None,
             has_reclaimed_files: false,
             is_done: false,
         };
@@ -494,7 +500,7 @@ impl AttemptActor {
     }
 
     fn upload_files(&mut self, indices: &[usize], ctx: &mut Context<Self>) {
-        let host = Arc::clone(&self.host);
+        let store = self.store();
         let files = self.output_files(indices);
         let context = UploadContext {
             node_root: self.node.layout.root.clone(),
@@ -512,7 +518,7 @@ impl AttemptActor {
         let retries = self.upload_retries();
         let work = async move {
             let files: Vec<&OutputFile> = files.iter().collect();
-            Ok(upload::upload_all(&*host.sink, &files, &context, retries).await)
+            Ok(upload::upload_all(&store, &files, &context, retries).await)
         };
         self.transfer = Some(self.spawn_step(work, AttemptEvent::Uploaded, ctx));
     }

@@ -40,7 +40,7 @@ pub fn release(task: &TaskLayout, owner: Option<TreeOwnership>) -> Result<(), Fa
     released.map_err(|error| creation_failure(&error))
 }
 
-fn creation_failure(error: &io::Error) -> FailureInfo {
+pub(super) fn creation_failure(error: &io::Error) -> FailureInfo {
     let message = format!("the task directory cannot be created: {error}");
     local_failure(error, "ResourceDirectoryCreateFailed", message)
 }

@@ -81,20 +81,15 @@ pub(crate) async fn install_for(
     let result = match fetched {
         Err(error) => Err(failed(error.to_string())),
         Ok(_) => {
-            let from = zip.clone();
-            let to = unpacked.clone();
-            let work = move || {
-                unpack(&from, &to, users)?;
-                // Sync before the rename, or a power loss could leave empty files. One `syncfs` is
-                // faster than a sync per file.
-                syncfs(File::open(&to)?).map_err(io::Error::from)?;
-                Ok(fs::rename(&to, &target)?)
-            };
-
-            let installed = tokio::task::spawn_blocking(work).await;
-            installed
-                .unwrap_or_else(|error| Err(Error::Io(io::Error::other(error))))
-                .map_err(|error| failed(error.to_string()))
+            let mut installed = unpack_and_rename(&zip, &unpacked, &target, users).await;
+            let is_full = matches!(
+                &installed,
+                Err(Error::Io(error)) if error.kind() == io::ErrorKind::StorageFull
+            );
+            if is_full && source.free_disk().await {
+                installed = unpack_and_rename(&zip, &unpacked, &target, users).await;
+            }
+            installed.map_err(|error| failed(error.to_string()))
         }
     };
 
@@ -104,6 +99,25 @@ pub(crate) async fn install_for(
         let _ = tokio::task::spawn_blocking(move || remove_tree(&unpacked)).await;
     }
     result
+}
+
+async fn unpack_and_rename(
+    zip: &Path,
+    unpacked: &Path,
+    target: &Path,
+    users: TaskUsers,
+) -> Result<(), Error> {
+    let [zip, unpacked, target] = [zip, unpacked, target].map(Path::to_owned);
+    let work = move || {
+        unpack(&zip, &unpacked, users)?;
+        // Sync before the rename, or a power loss could leave empty files. One `syncfs` is faster
+        // than a sync per file.
+        syncfs(File::open(&unpacked)?).map_err(io::Error::from)?;
+        Ok(fs::rename(&unpacked, &target)?)
+    };
+
+    let installed = tokio::task::spawn_blocking(work).await;
+    installed.unwrap_or_else(|error| Err(Error::Io(io::Error::other(error))))
 }
 
 /// Removes the leftovers of installations and evictions that a worker's exit interrupted.

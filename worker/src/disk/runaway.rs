@@ -8,7 +8,7 @@ mod blame;
 
 use self::blame::{Culprit, DiskLevel, GrowthJudge, TaskNumber};
 use super::layout::TaskLayout;
-use super::space::{allocated_bytes, disk_usage, last_reserve_for};
+use super::space::{allocated_bytes, disk_usage, last_reserve_for, wanted_free_bytes};
 use lote_shared::large_files::LargeFile;
 use lote_types::format::size;
 use lote_types::model::{FailureInfo, OutputTo};
@@ -34,6 +34,8 @@ pub(crate) struct DiskWatch {
     tasks: Mutex<BTreeMap<TaskNumber, Weak<WatchedTask>>>,
     next_number: AtomicU64,
     task_added: Arc<Notify>,
+    /// Notified at each check that finds less free space than the worker wants.
+    pub space_wanted: Notify,
     judge: Mutex<GrowthJudge>,
     /// The redirected logs of the tasks that were killed last, the oldest first.
     culprits: Mutex<Vec<OutputTo>>,
@@ -60,6 +62,7 @@ impl DiskWatch {
             tasks: Mutex::default(),
             next_number: AtomicU64::new(0),
             task_added: Arc::clone(&task_added),
+            space_wanted: Notify::new(),
             judge: Mutex::default(),
             culprits: Mutex::default(),
         });
@@ -111,7 +114,17 @@ impl DiskWatch {
             *judge = GrowthJudge::default();
             return None;
         }
-        let Some(level) = self.measure() else { return Some(blame::PAUSE_MAX) };
+
+        let Ok(disk) = statvfs(&self.data_dir) else { return Some(blame::PAUSE_MAX) };
+        let total_bytes = disk.f_blocks.saturating_mul(disk.f_frsize);
+        let level = DiskLevel {
+            free_bytes: disk.f_bavail.saturating_mul(disk.f_frsize),
+            limit_bytes: last_reserve_for(total_bytes),
+            reserved_bytes: self.reserved_bytes,
+        };
+        if level.free_bytes < wanted_free_bytes(total_bytes, self.reserved_bytes) {
+            self.space_wanted.notify_one();
+        }
 
         let numbers: Vec<TaskNumber> = tasks.keys().copied().collect();
         let size_of = |number| tasks[&number].size(&self.data_dir);
@@ -125,16 +138,6 @@ impl DiskWatch {
         let mut tasks = self.tasks.lock();
         tasks.retain(|_, task| task.strong_count() > 0);
         tasks.iter().filter_map(|(number, task)| Some((*number, task.upgrade()?))).collect()
-    }
-
-    fn measure(&self) -> Option<DiskLevel> {
-        let disk = statvfs(&self.data_dir).ok()?;
-        let bytes = |blocks: u64| blocks.saturating_mul(disk.f_frsize);
-        Some(DiskLevel {
-            free_bytes: bytes(disk.f_bavail),
-            limit_bytes: last_reserve_for(bytes(disk.f_blocks)),
-            reserved_bytes: self.reserved_bytes,
-        })
     }
 
     fn stop(&self, task: &WatchedTask, culprit: Culprit, level: DiskLevel) {

@@ -28,6 +28,12 @@ pub(super) fn last_reserve_for(total: u64) -> u64 {
     (total / 32 * 3).min(RESERVE_MIN)
 }
 
+/// The free space below which a worker removes what it can spare. On a small disk this is more than
+/// the nodes' reserve, so that the worker is done before a writing task would be killed.
+pub(crate) fn wanted_free_bytes(total: u64, reserved: u64) -> u64 {
+    reserved.max(4 * last_reserve_for(total))
+}
+
 /// Checks that `bytes` more fit on the disk of this open file or directory; otherwise returns a
 /// disk-full error.
 pub fn ensure_free(file: impl AsFd, bytes: u64) -> io::Result<()> {

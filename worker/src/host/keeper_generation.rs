@@ -34,6 +34,8 @@ use std::time::Duration;
 use tokio::sync::mpsc;
 
 const SESSION_EVENTS_MAX: usize = 256;
+/// The pause after a search for disk space that has found nothing to remove.
+const RECLAIM_PAUSE: Duration = Duration::from_secs(1);
 
 struct ConnectedKeeper {
     connection: KeeperConnection,
@@ -95,6 +97,7 @@ impl Supervisor {
 
         // The reports about this machine, and the session that carries them to the leader.
         self.start_reporters(&context);
+        actix_rt::spawn(make_room_for_running_tasks(Arc::clone(&context)));
         self.start_session(context, session_sender, lease);
 
         match self.config.temporary.clone() {
@@ -148,7 +151,6 @@ impl Supervisor {
         keeper_process: u32,
     ) -> HostContext {
         let config = &self.config;
-        let store = Arc::new(self.store.clone());
         let ends = EndStore::new(&config.data_dir, boot);
         let outgoing = HostOutbox::with_end_store(Arc::clone(&ends));
         let hooks = HookRunner::new(config.hooks.clone(), &config.data_dir, outgoing.clone());
@@ -163,8 +165,7 @@ impl Supervisor {
             keeper,
             outgoing,
             ends,
-            source: store.clone(),
-            sink: store,
+            store: self.store.clone(),
             retries: config.retries,
             grace_ms: u64::try_from(config.grace.as_millis()).unwrap_or(u64::MAX),
             slurm_grace_ms: config.slurm_grace_ms,
@@ -183,6 +184,7 @@ impl Supervisor {
             azure_proxies: TaskProxies::new(&config.data_dir, keeper_process, self.task_users()),
             reserved_disk_bytes: config.reserved_disk_bytes,
             disk_watch: DiskWatch::start(config.data_dir.clone(), config.reserved_disk_bytes),
+            reclaimer: Arc::clone(&self.reclaimer),
             kept_logs: config.kept_logs.clone(),
             hooks: Arc::new(hooks),
             known_folders: KnownFolders::open(&config.data_dir),
@@ -268,6 +270,15 @@ impl Supervisor {
             folders: Some(Arc::clone(&self.folders)),
         };
         actix_rt::spawn(session.run());
+    }
+}
+
+async fn make_room_for_running_tasks(host: Arc<HostContext>) {
+    loop {
+        host.disk_watch.space_wanted.notified().await;
+        if !host.reclaimer.make_room(0).await {
+            tokio::time::sleep(RECLAIM_PAUSE).await;
+        }
     }
 }
 

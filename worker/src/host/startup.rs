@@ -3,7 +3,9 @@
 //! What they start runs on the caller's tokio runtime, and so survives a restart of the actors.
 
 use super::Supervisor;
+use crate::disk::space::wanted_free_bytes;
 use crate::node_files::log_uploads::LogUploads;
+use crate::node_files::reclaim::{ConfirmFn, Reclaimer};
 use crate::services::ssh_logins::Logins;
 use crate::services::tunnel::{self, TunnelTargets};
 use crate::services::{self, Services};
@@ -97,7 +99,32 @@ pub fn start_store(config: &WorkerConfig, network: &Network) -> Result<ClusterSt
     }
 
     let http = HttpStore::new(config.transfers)?;
-    Ok(ClusterStore::new(network.clone(), cache, http, idle_timeout, swarm))
+    let store = ClusterStore::new(network.clone(), cache, http, idle_timeout, swarm);
+    if config.gateway.is_some() {
+        store.prefer_leader();
+    }
+    Ok(store)
+}
+
+/// Returns the part that frees disk space, and lets it find the tasks that have ended earlier.
+pub(crate) fn start_reclaimer(
+    config: &WorkerConfig,
+    store: &ClusterStore,
+    disk_bytes: u64,
+) -> Arc<Reclaimer> {
+    let asked_store = store.clone();
+    let confirm: ConfirmFn = Box::new(move |copy| {
+        let store = asked_store.clone();
+        Box::pin(async move { store.confirm(&copy).await })
+    });
+
+    let data_dir = config.data_dir.clone();
+    let wanted_bytes = wanted_free_bytes(disk_bytes, config.reserved_disk_bytes);
+    let reclaimer = Reclaimer::new(data_dir.clone(), wanted_bytes, store.cache().clone(), confirm);
+
+    let tasks = Arc::clone(&reclaimer.tasks);
+    tokio::task::spawn_blocking(move || tasks.load(&data_dir));
+    Arc::new(reclaimer)
 }
 
 /// Starts the background tasks that limit the size of the chunk cache and store unsent results.

@@ -24,6 +24,7 @@ use crate::attempt::state_machine::{AttemptEvent, ProcessEnd};
 use crate::context::{HostContext, NodeContext, catch_panic, signal};
 use crate::disk::layout::{NodeLayout, removed_directory, set_aside, task_path};
 use crate::machine::clock::HostTime;
+use crate::node_files::cluster_files::TaskRecords;
 use crate::node_files::node_log::NodeLog;
 use crate::node_files::{Packs, ServedNodes, kept_logs, task_history};
 use crate::system::SystemContainer;
@@ -33,7 +34,9 @@ use actix::{
 };
 use lote_keeper::remove_tree::remove_tree;
 use lote_keeper::wire::KeeperRequest;
-use lote_types::model::{AttemptOutcome, AttemptRef, ExtraProperties, NodeKey, Usage};
+use lote_types::model::{
+    AttemptOutcome, AttemptRef, ExtraProperties, NodeKey, Usage, WAITED_FOR_STORAGE_PROPERTY,
+};
 use lote_types::protocol::host::{KillReason, LeaderMessage, NodeGrant};
 use smol_str::SmolStr;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -378,6 +381,11 @@ impl NodeActor {
         let aside = removed_directory(root);
         let tasks =
             directory_names.iter().filter_map(|name| task_path(&name.job_id, &name.task_id));
+        for task in tasks.clone() {
+            let records = TaskRecords { node_root: root.clone(), task_path: task.into() };
+            self.host.reclaimer.tasks.forget(&records);
+        }
+
         let directories: Vec<(Option<PathBuf>, String)> =
             tasks.map(|task| (set_aside(&root.join(&task), &aside), task)).collect();
         let histories: Vec<PathBuf> = directories
@@ -465,6 +473,7 @@ impl NodeActor {
             ctx.cancel_future(preparation);
         }
         self.packs.stop_all();
+        self.host.reclaimer.tasks.forget_node(&self.context.layout.root);
         self.roots.remove(self.node());
         self.journal = None;
 
@@ -667,6 +676,11 @@ impl Handler<AttemptProgress> for NodeActor {
             }
             AttemptProgress::SeesNoGpu(attempt) => {
                 self.step(ctx, |machine, now| machine.on_sees_no_gpu(now, attempt))
+            }
+            AttemptProgress::WaitsForStorage(attempt) => {
+                let mut properties = ExtraProperties::default();
+                properties.set(WAITED_FOR_STORAGE_PROPERTY, true.into());
+                self.step(ctx, |machine, now| machine.on_result(now, attempt, properties))
             }
         }
     }

@@ -3,7 +3,7 @@
 //! A page begins where the last one ended: names that were read but not yet returned are kept for a
 //! minute, so that a directory of many files is read once and not once for each page.
 
-use super::{ENTRIES_MAX, NodeFileView, NodeRoot, TASK_DEPTH, map_errno, or_packed, packs};
+use super::{ENTRIES_MAX, NodeFileView, NodeRoot, TASK_DEPTH, map_errno, or_elsewhere, packs};
 use crate::disk::layout::safe_relative_path;
 use lote_keeper::sys::boottime_ms;
 use lote_shared::file_names;
@@ -136,7 +136,10 @@ impl NodeFileView<'_> {
             .root
             .entries(&path, flags)
             .and_then(|children| children.map(|entry| entry.map(to_text)).collect());
-        let mut children: Vec<(String, bool)> = or_packed(children, || self.packs.children(&path))?;
+        let mut children: Vec<(String, bool)> =
+            or_elsewhere(children, || self.packs.children(&path))?;
+
+        children.extend(self.removed_children(&path)?.into_iter().map(|name| (name, false)));
 
         let is_job =
             |path: &PathBuf| path.starts_with("workitems") && path.iter().count() == TASK_DEPTH - 1;

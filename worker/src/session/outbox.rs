@@ -156,6 +156,11 @@ impl HostOutbox {
         held_back.into_iter().for_each(|report| self.push(report));
     }
 
+    /// Whether the last leader has this version of the protocol, or a later one.
+    pub(crate) fn leader_speaks(&self, version: u32) -> bool {
+        matches!(self.state.lock().leader, LeaderBuild::Current { protocol } if protocol >= version)
+    }
+
     /// Whether the leader has durably recorded every message of this session.
     pub(crate) fn is_all_acknowledged(&self) -> bool {
         let state = self.state.lock();

@@ -48,7 +48,7 @@ pub fn default_size(disk_bytes: u64) -> u64 {
 
 /// A chunk in the cache.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) struct CachedChunk {
+pub(crate) struct CachedChunk {
     pub last_used: SystemTime,
     pub id: ChunkId,
     pub bytes: u64,
@@ -162,14 +162,25 @@ fn settle(cache: &ChunkStore, is_due: bool) -> Result<(), chunks::Error> {
     Ok(())
 }
 
+pub(crate) fn sweep(cache: &ChunkStore, bytes_max: u64) -> Result<(), chunks::Error> {
+    let cutoff = eviction_cutoff(cache);
+    let evicted = choose_evictions(list(cache)?, bytes_max, cutoff);
+    // A chunk that was touched since the listing stays.
+    evicted.into_iter().try_for_each(|id| cache.remove_older(id, cutoff).map(drop))
+}
+
+/// A running transfer may need the chunks that were used at this time or later.
 #[expect(
     clippy::disallowed_methods,
     reason = "compared with the file system's times, which are this clock's"
 )]
-pub(crate) fn sweep(cache: &ChunkStore, bytes_max: u64) -> Result<(), chunks::Error> {
+pub(crate) fn eviction_cutoff(cache: &ChunkStore) -> SystemTime {
     let age = cache.oldest_hold().unwrap_or(Duration::ZERO).saturating_add(TIMESTAMP_MARGIN);
-    let Some(cutoff) = SystemTime::now().checked_sub(age) else { return Ok(()) };
+    SystemTime::now().checked_sub(age).unwrap_or(SystemTime::UNIX_EPOCH)
+}
 
+/// Lists the cached chunks in no particular order. Blocking.
+pub(crate) fn list(cache: &ChunkStore) -> Result<Vec<CachedChunk>, chunks::Error> {
     let mut cached = Vec::new();
     for byte in 0..=255_u8 {
         cache.list(byte, |chunk| {
@@ -180,10 +191,7 @@ pub(crate) fn sweep(cache: &ChunkStore, bytes_max: u64) -> Result<(), chunks::Er
             });
         })?;
     }
-
-    let evicted = choose_evictions(cached, bytes_max, cutoff);
-    // A chunk that was touched since the listing stays.
-    evicted.into_iter().try_for_each(|id| cache.remove_older(id, cutoff).map(drop))
+    Ok(cached)
 }
 
 #[cfg(test)]

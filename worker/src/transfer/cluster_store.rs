@@ -13,32 +13,41 @@
 //! Small files bypass the cache, and take one round trip on a stream that is kept for the next one
 //! (`small_inputs`, `outputs`).
 //!
+//! The data of a large blob travels to and from the coordinators that its name ranks first
+//! (`coordinator_order`).
+//!
 //! An upload to the cluster's storage names its attempt, and is refused if the attempt is outdated
 //! (fenced). So it never overwrites the next attempt's output. Other URLs have no such protection.
 //!
 //! The cache survives crashes, but nothing depends on it: a torn or missing chunk is noticed and
 //! fetched again.
 
+mod coordinator_order;
+mod observed;
 mod outputs;
 mod reader;
 mod results;
 mod small_inputs;
 
+pub(crate) use observed::Confirmation;
 pub(crate) use reader::RunningDownload;
 pub(crate) use results::send_content;
 
+use self::coordinator_order::CoordinatorOrder;
 use self::small_inputs::RecentInputs;
+use super::cluster_copy::TransferObserver;
 use super::content_part::{ContentPart, LocalChunks};
 use super::http::HttpStore;
 use super::write_from_cache::{self, ChunksPending, write_file};
 use super::{ContainerListPage, DownloadSource, Error, FileToFetch, ListedBlob, UploadSink};
 use crate::transfer::cache;
-use crate::transfer::swarm::{Bundle, HostSwarm};
+use crate::transfer::swarm::{Bundle, HoldingCoordinator, HostSwarm};
 use futures::future::BoxFuture;
 use futures::{StreamExt, stream};
 use lote_shared::chunks::fetch::{self, ChunkFetcher, DataClient};
 use lote_shared::chunks::in_flight::InFlightChunks;
 use lote_shared::chunks::{self, ChunkId, ChunkStore, Manifest};
+use lote_shared::clock::monotonic_ms;
 use lote_shared::network::{
     IdleTimeoutStream, Network, OpenError, PeerId, PeerStream, Protocol, StreamPool,
 };
@@ -46,6 +55,7 @@ use lote_shared::protocol_io::data::{self, DataStreamError, LIST_MAX};
 use lote_types::model::Producer;
 use lote_types::protocol::swarm::SWARM_BYTES_MIN;
 use parking_lot::Mutex;
+use percent_encoding::percent_decode_str;
 use reqwest::Url;
 use std::io;
 use std::path::Path;
@@ -144,18 +154,30 @@ impl StorageEndpoints {
         self.routes.lock().iter().flat_map(StorageRoutes::peers).collect()
     }
 
-    /// For a URL of the cluster's own storage, returns the coordinators to try, in order, and the
-    /// normalised URL.
-    fn route(&self, url: &str) -> Option<(Vec<PeerId>, String)> {
+    /// Returns `None` unless the URL is one of the cluster's own storage.
+    fn route(&self, url: &str) -> Option<StorageRoute> {
         let url = String::from(Url::parse(url).ok()?);
 
         let current = self.routes.lock();
         let routes = current.as_ref()?;
-        let is_below = |endpoint: &String| {
-            url.strip_prefix(endpoint.as_str()).is_some_and(|rest| rest.starts_with('/'))
-        };
-        routes.endpoints.iter().any(is_below).then(|| (routes.peers(), url.clone()))
+        let below = |endpoint: &String| url.strip_prefix(endpoint.as_str())?.strip_prefix('/');
+        // An endpoint with the account in its path lies below one with the account in its host.
+        let rest = routes.endpoints.iter().filter_map(below).min_by_key(|rest| rest.len())?;
+
+        let path = rest.split(['?', '#']).next().unwrap_or_default();
+        let blob = percent_decode_str(path).decode_utf8_lossy().into_owned();
+        Some(StorageRoute { peers: routes.peers(), url, blob })
     }
+}
+
+/// The way to a blob or a container of the cluster's own storage.
+struct StorageRoute {
+    /// The coordinators, the leader first.
+    peers: Vec<PeerId>,
+    /// The normalised URL.
+    url: String,
+    /// The blob's name, as `container/name`.
+    blob: String,
 }
 
 /// A client of the cluster's own storage that uses HTTP for all other URLs. Cheap to clone.
@@ -171,6 +193,9 @@ pub struct ClusterStore {
     streams: StreamPool,
     recent_inputs: RecentInputs,
     swarm: HostSwarm,
+    order: Arc<Mutex<CoordinatorOrder>>,
+    /// Set in the clone that one attempt uses.
+    observer: Option<Arc<dyn TransferObserver>>,
 }
 
 type StorageClient = DataClient<IdleTimeoutStream>;
@@ -209,7 +234,29 @@ impl ClusterStore {
             streams: StreamPool::default(),
             recent_inputs: RecentInputs::default(),
             swarm,
+            order: Arc::default(),
+            observer: None,
         }
+    }
+
+    /// Sends large blobs through the leader too, for a worker that has only one way to the cluster.
+    pub(crate) fn prefer_leader(&self) {
+        self.order.lock().prefers_leader = true;
+    }
+
+    /// The coordinators in the order in which they are asked for the data of a blob.
+    fn places(&self, route: &StorageRoute, length: u64) -> Vec<PeerId> {
+        let mut peers = route.peers.clone();
+        self.order.lock().sort_for_blob(monotonic_ms(), &mut peers, &route.blob, length);
+        peers
+    }
+
+    fn note_unreachable(&self, peer: PeerId) {
+        self.order.lock().note_unreachable(monotonic_ms(), peer);
+    }
+
+    fn note_busy(&self, peer: PeerId) {
+        self.order.lock().note_busy(monotonic_ms(), peer);
     }
 
     pub fn home(&self) -> StorageEndpoints {
@@ -274,11 +321,14 @@ impl ClusterStore {
             {
                 // Coordinators are interchangeable, so `NotServed` from one of them is final too.
                 result @ (Ok(_) | Err(OpenError::NotServed)) => return result,
-                Err(error) => tracing::debug!(
-                    %peer,
-                    %error,
-                    "could not reach a coordinator for a file transfer; trying the next one"
-                ),
+                Err(error) => {
+                    tracing::debug!(
+                        %peer,
+                        %error,
+                        "could not reach a coordinator for a file transfer; trying the next one"
+                    );
+                    self.note_unreachable(*peer);
+                }
             }
         }
 
@@ -358,7 +408,7 @@ impl ClusterStore {
         // signature covers all listed blobs.
         let listed =
             files.iter().zip(&routes).find_map(|(file, route)| file.content.and(route.as_ref()));
-        if let Some((peers, url)) = listed
+        if let Some(StorageRoute { peers, url, .. }) = listed
             && !self.recent_inputs.take_read_proof(url)
             && let Err(error) = self.resolve(peers, url, count).await
         {
@@ -373,7 +423,8 @@ impl ClusterStore {
 
         let unresolved =
             files.iter().zip(&routes).enumerate().filter_map(|(index, (file, route))| {
-                let (peers, url) = route.as_ref().filter(|_| file.content.is_none())?;
+                let StorageRoute { peers, url, .. } =
+                    route.as_ref().filter(|_| file.content.is_none())?;
                 Some(async move { (index, self.resolve(peers, url, count).await.ok()) })
             });
         // A single file is resolved later, by its fetch.
@@ -387,7 +438,7 @@ impl ClusterStore {
 
         let small = files.iter().zip(&routes).filter(|(_, route)| route.is_some());
         let bundle = Bundle::of(small.filter_map(|(file, _)| file.content.as_ref()));
-        let peers = routes.iter().flatten().next().map(|(peers, _)| peers.as_slice());
+        let peers = routes.iter().flatten().next().map(|route| route.peers.as_slice());
         if let (Some(bundle), Some([coordinator, ..])) = (bundle, peers)
             && !bundle.is_here(&self.cache)
         {
@@ -407,32 +458,44 @@ impl ClusterStore {
         files
     }
 
-    async fn fetch_blob(
+    async fn fetch_anywhere(
         &self,
-        peers: &[PeerId],
-        url: &str,
-        content: Option<Manifest>,
+        file: &FileToFetch,
         target: &Path,
         mode: u32,
     ) -> Result<u64, Error> {
-        // This guard prevents eviction of the chunks from the cache until the file is written.
-        let _hold = self.cache.hold();
-
-        let manifest = match content {
+        let Some(route) = self.endpoints.route(&file.url) else {
+            return self.http.fetch(file, target, mode).await;
+        };
+        let manifest = match file.content {
             Some(manifest) => manifest,
-            None => self.resolve(peers, url, 1).await?,
+            None => self.resolve(&route.peers, &route.url, 1).await?,
         };
 
+        // This guard prevents eviction of the chunks from the cache until the file is written.
+        let _hold = self.cache.hold();
+        self.make_room_for_input(manifest).await;
+        self.fetch_blob(&route, manifest, target, mode).await?;
+        self.note_input(&route, manifest, target).await;
+        Ok(manifest.length)
+    }
+
+    async fn fetch_blob(
+        &self,
+        route: &StorageRoute,
+        manifest: Manifest,
+        target: &Path,
+        mode: u32,
+    ) -> Result<(), Error> {
         if let Some(bytes) = self.recent_inputs.bytes_of(&manifest) {
-            small_inputs::write(bytes, target, mode).await?;
-            return Ok(manifest.length);
+            return small_inputs::write(bytes, target, mode).await;
         }
 
         // A large file comes from the peer that the coordinator names.
         if manifest.length >= SWARM_BYTES_MIN
-            && self.fetch_from_swarm(peers, &manifest, target, mode).await?
+            && self.fetch_from_swarm(route, &manifest, target, mode).await?
         {
-            return Ok(manifest.length);
+            return Ok(());
         }
 
         if !self.write_cached_file(manifest, target, mode, false).await? {
@@ -442,14 +505,14 @@ impl ClusterStore {
                 self.fetch_over(client, &manifest, &ContentPart::Whole).await
             };
             if manifest.length < SWARM_BYTES_MIN {
-                self.with_reusable_client(peers, fetch).await?;
+                self.with_reusable_client(&route.peers, fetch).await?;
             } else {
-                self.with_client(peers, fetch).await?;
+                self.with_client(&route.peers, fetch).await?;
             }
             self.write_cached_file(manifest, target, mode, true).await?;
         }
 
-        Ok(manifest.length)
+        Ok(())
     }
 
     /// Writes a file from the cache in one blocking call, as there may be thousands of small files.
@@ -484,12 +547,12 @@ impl ClusterStore {
     /// not arrive.
     async fn fetch_from_swarm(
         &self,
-        peers: &[PeerId],
+        route: &StorageRoute,
         manifest: &Manifest,
         target: &Path,
         mode: u32,
     ) -> Result<bool, Error> {
-        let Some(coordinator) = peers.first() else { return Ok(false) };
+        let Some(coordinator) = route.peers.first() else { return Ok(false) };
 
         // Writing occupies a thread for the whole download, so wait for a download slot first.
         let permit = self.swarm.acquire_permit(manifest.root).await?;
@@ -507,7 +570,11 @@ impl ClusterStore {
             write_file(&cache, &in_flight, &content, (file, direct.as_deref()), &pending_reader)
         });
 
-        let fetched = permit.fetch(*coordinator, manifest, target).await;
+        let places = self.places(route, manifest.length);
+        let on_failure = |peer| self.note_unreachable(peer);
+        let holder = places.first().filter(|holder| *holder != coordinator);
+        let holder = holder.map(|peer| HoldingCoordinator { peer: *peer, on_failure: &on_failure });
+        let fetched = permit.fetch_with_holder(*coordinator, holder, manifest, target).await;
         if let Err(error) = &fetched {
             tracing::info!(
                 %error,
@@ -576,14 +643,22 @@ impl DownloadSource for ClusterStore {
         target: &'a Path,
         mode: u32,
     ) -> BoxFuture<'a, Result<u64, Error>> {
-        match self.endpoints.route(&file.url) {
-            Some((peers, url)) => {
-                Box::pin(
-                    async move { self.fetch_blob(&peers, &url, file.content, target, mode).await },
-                )
+        Box::pin(async move {
+            let fetched = self.fetch_anywhere(file, target, mode).await;
+            let is_full = matches!(
+                &fetched,
+                Err(Error::Create(error) | Error::Write(error))
+                    if error.kind() == io::ErrorKind::StorageFull
+            );
+            if is_full && self.free_disk().await {
+                return self.fetch_anywhere(file, target, mode).await;
             }
-            None => self.http.fetch(file, target, mode),
-        }
+            fetched
+        })
+    }
+
+    fn free_disk(&self) -> BoxFuture<'_, bool> {
+        Box::pin(self.make_room(u64::MAX))
     }
 
     fn list<'a>(
@@ -593,7 +668,7 @@ impl DownloadSource for ClusterStore {
         marker: Option<&'a str>,
     ) -> BoxFuture<'a, Result<ContainerListPage, Error>> {
         match self.endpoints.route(container) {
-            Some((peers, url)) => {
+            Some(StorageRoute { peers, url, .. }) => {
                 Box::pin(async move { self.list_blobs(&peers, &url, prefix, marker).await })
             }
             None => self.http.list(container, prefix, marker),
@@ -640,7 +715,7 @@ impl UploadSink for ClusterStore {
             let route =
                 self.blob_url(container, name).ok().and_then(|url| self.endpoints.route(&url));
             match route {
-                Some((peers, url)) => self.upload_file(&peers, &url, file, headers, producer).await,
+                Some(route) => self.upload_file(&route, file, headers, producer).await,
                 None => self.http.upload_open(container, name, file, headers, producer).await,
             }
         })

@@ -47,6 +47,8 @@ const PROGRESS_INTERVAL_BYTES: u64 = 4 * 1024 * 1024;
 const FAILURES_MAX: usize = 64;
 /// How long the coordinator has to name sources.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(10);
+/// How long a task's end may be delayed by telling the coordinator of an output.
+const ANNOUNCE_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The log target of the `debug` event that ends each download. Its fields are [`DownloadedBytes`].
 pub const DOWNLOAD_LOG_TARGET: &str = "lote_worker::downloads";
@@ -175,7 +177,28 @@ impl HostSwarm {
             download.is_partial = !has_all.await.unwrap_or(false);
             Ok(())
         };
-        permit.download(coordinator, (name, content.length), fetch_chunks).await
+        permit.download(coordinator, None, (name, content.length), fetch_chunks).await
+    }
+
+    /// Tells the coordinator that the cache has this content, so that a task which needs it runs on
+    /// this host or pulls it from here. A failure costs only that advantage.
+    pub(super) async fn announce(&self, coordinator: PeerId, content: &Manifest) {
+        let Manifest { root, length, .. } = *content;
+        let addresses = self.reachable_addresses();
+        let want = SwarmRequest::Want { content: root, length, have: length, addresses };
+
+        let exchange = async {
+            let mut stream = self.network.open(coordinator, Protocol::Swarm).await.ok()?;
+            data::send(&mut stream, &want).await.ok()?;
+            data::send(&mut stream, &SwarmRequest::Done).await.ok()?;
+            stream.flush().await.ok()?;
+            data::receive::<SwarmResponse>(&mut stream).await.ok()?;
+            stream.close().await;
+            Some(())
+        };
+        if !matches!(tokio::time::timeout(ANNOUNCE_TIMEOUT, exchange).await, Ok(Some(()))) {
+            tracing::debug!(content = %root, "could not tell a coordinator of a cached output");
+        }
     }
 
     /// Opens a stream for pulling chunks, with compression unless the peer runs an older build.
@@ -269,6 +292,14 @@ impl Bundle {
     }
 }
 
+/// The coordinator that should have a content, if that is not the one that plans the download.
+#[derive(Clone, Copy)]
+pub(super) struct HoldingCoordinator<'a> {
+    pub peer: PeerId,
+    /// Is called if it fails. The download then continues from the planning coordinator.
+    pub on_failure: &'a (dyn Fn(PeerId) + Sync),
+}
+
 /// The exclusive right to download one file or bundle.
 pub struct DownloadPermit<'a> {
     swarm: &'a HostSwarm,
@@ -285,22 +316,34 @@ impl DownloadPermit<'_> {
         manifest: &Manifest,
         target: Option<Arc<TargetFile>>,
     ) -> Result<bool, Error> {
+        self.fetch_with_holder(coordinator, None, manifest, target).await
+    }
+
+    /// As [`DownloadPermit::fetch`], but pulls from `holder` where the plan names the coordinator.
+    pub(super) async fn fetch_with_holder(
+        self,
+        coordinator: PeerId,
+        holder: Option<HoldingCoordinator<'_>>,
+        manifest: &Manifest,
+        target: Option<Arc<TargetFile>>,
+    ) -> Result<bool, Error> {
         let fetch_chunks = async |download: &mut SwarmDownload| {
             download.target = target;
             fetch_file(&self.swarm.local.cache, manifest, download).await
         };
-        self.download(coordinator, (manifest.root, manifest.length), fetch_chunks).await
+        self.download(coordinator, holder, (manifest.root, manifest.length), fetch_chunks).await
     }
 
     /// As [`DownloadPermit::fetch`], for the contents of a bundle.
     pub async fn fetch_bundle(self, coordinator: PeerId, bundle: &Bundle) -> Result<bool, Error> {
         let fetch_chunks = async |download: &mut SwarmDownload| download.get(&bundle.chunks).await;
-        self.download(coordinator, (bundle.id, bundle.length), fetch_chunks).await
+        self.download(coordinator, None, (bundle.id, bundle.length), fetch_chunks).await
     }
 
     async fn download(
         &self,
         coordinator: PeerId,
+        holder: Option<HoldingCoordinator<'_>>,
         (content, length): (ChunkId, u64),
         fetch_chunks: impl AsyncFnOnce(&mut SwarmDownload) -> Result<(), fetch::Error>,
     ) -> Result<bool, Error> {
@@ -325,6 +368,7 @@ impl DownloadPermit<'_> {
         let mut download = SwarmDownload {
             swarm,
             coordinator,
+            holder,
             planner: Planner { stream: Some(stream), reported_bytes: 0 },
             sources: VecDeque::new(),
             current: None,
@@ -358,6 +402,7 @@ impl DownloadPermit<'_> {
 struct SwarmDownload<'a> {
     swarm: &'a HostSwarm,
     coordinator: PeerId,
+    holder: Option<HoldingCoordinator<'a>>,
     planner: Planner,
     /// The sources that have not been tried yet, best first.
     sources: VecDeque<SwarmSource>,
@@ -504,6 +549,9 @@ impl SwarmDownload<'_> {
             SwarmSource::Host { peer, .. } => Some(peer),
             SwarmSource::Coordinator => None,
         };
+        if let Some(holder) = self.holder.take_if(|_| source.is_none()) {
+            (holder.on_failure)(holder.peer);
+        }
         if let Err(error) = self.request_sources(&SwarmRequest::Failed { source, why }).await {
             tracing::info!(
                 %error,
@@ -517,7 +565,10 @@ impl SwarmDownload<'_> {
     async fn open_next_source(&mut self) -> Result<bool, fetch::Error> {
         while let Some(source) = self.sources.pop_front() {
             let (peer, idle_timeout) = match &source {
-                SwarmSource::Coordinator => (self.coordinator, self.swarm.idle_timeout),
+                SwarmSource::Coordinator => {
+                    let peer = self.holder.map_or(self.coordinator, |holder| holder.peer);
+                    (peer, self.swarm.idle_timeout)
+                }
                 SwarmSource::Host { peer, addresses } => {
                     let Ok(peer) = peer.parse::<PeerId>() else { continue };
                     let parsed = addresses

@@ -8,7 +8,7 @@ use lote_api::inspect_pool_and_node::{ActorGroup, NodeDetails, NodeSummary, Pool
 use lote_api::job_overview::{self, JobOverview};
 use lote_api::job_views::JobStatus;
 use lote_api::jobs::JobSummary;
-use lote_api::resource_usage::{JobUse, MachineUse, SEES_NO_GPU_NOTE};
+use lote_api::resource_usage::{JobUse, MachineUse, SEES_NO_GPU_NOTE, WAITS_FOR_STORAGE_NOTE};
 use lote_api::task_table::TaskStatus;
 use lote_api::wording;
 use lote_client::common_options::{
@@ -365,6 +365,9 @@ fn render_job_notes(job: &JobDetails, usage: Option<JobUse>) -> Vec<String> {
     let mut lines = Vec::new();
     if usage.as_ref().is_some_and(|usage| usage.sees_no_gpu) {
         lines.push(SEES_NO_GPU_NOTE.to_owned());
+    }
+    if usage.as_ref().is_some_and(|usage| usage.waits_for_storage) {
+        lines.push(WAITS_FOR_STORAGE_NOTE.to_owned());
     }
     lines.extend(usage.iter().flat_map(|usage| &usage.idle).map(|warning| one_line(warning)));
     lines.extend(usage.filter(|usage| usage.measured > 0).map(|usage| usage.to_string()));

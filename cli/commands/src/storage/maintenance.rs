@@ -5,7 +5,7 @@ use anyhow::{Context, ensure};
 use indicatif::{BinaryBytes, ProgressBar, ProgressStyle};
 use lote_api::storage::{ChunkStoreStatus, CoordinatorStorage, MaintenancePass, StorageStatus};
 use lote_client::Client;
-use lote_client::common_options::{ClientOptions, choose_wording, client};
+use lote_client::common_options::{ClientOptions, choose_wording, client, stdout_is_terminal};
 use lote_terminal::output::{one_line, or_dash, print_result, table};
 use serde::Deserialize;
 use serde_json::{Value, json};
@@ -183,8 +183,36 @@ fn render_status(status: &StorageStatus) -> String {
             );
         }
     }
+    // The text in a pipe keeps its released lines.
+    if stdout_is_terminal() {
+        lines.extend(describe_space(status));
+    }
     lines.extend(describe_lost_files(status));
     lines.join("\n")
+}
+
+fn describe_space(status: &StorageStatus) -> Vec<String> {
+    let mut lines = Vec::new();
+    if let Some(room_bytes) = status.room_bytes {
+        lines
+            .push(format!("\nthere is room for {} more, with all copies", BinaryBytes(room_bytes)));
+    }
+
+    for coordinator in &status.coordinators {
+        let Some(storage) = &coordinator.storage else { continue };
+        let Some(spare_bytes) = storage.spare_bytes else { continue };
+        let refusal =
+            storage.last_refusal.as_ref().map(|at| format!(", and last refused an upload at {at}"));
+        lines.push(format!(
+            "  {} accepts {} more{}",
+            coordinator_name(coordinator),
+            BinaryBytes(spare_bytes),
+            refusal.unwrap_or_default()
+        ));
+    }
+
+    lines.extend(status.warnings.iter().map(|warning| format!("warning: {warning}")));
+    lines
 }
 
 fn describe_lost_files(status: &StorageStatus) -> Vec<String> {

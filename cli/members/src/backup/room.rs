@@ -13,7 +13,8 @@ use std::path::{Path, PathBuf};
 /// uploads do.
 #[derive(Debug, Clone)]
 pub(super) struct BackupRoom {
-    data_dir: PathBuf,
+    /// The coordinator's folder that shares its disk with the backup.
+    folder: PathBuf,
 }
 
 impl BackupRoom {
@@ -26,19 +27,25 @@ impl BackupRoom {
                 .with_context(|| format!("could not read {}", path.display()))
         };
 
-        let is_shared = device(destination)? == device(data_dir)?;
-        Ok(is_shared.then(|| BackupRoom { data_dir: data_dir.to_owned() }))
+        let destination = device(destination)?;
+        if destination == device(data_dir)? {
+            return Ok(Some(BackupRoom { folder: data_dir.to_owned() }));
+        }
+
+        // The stored files may have a disk of their own.
+        let folder = data_dir.join("coordinator/chunks");
+        let is_shared = device(&folder).is_ok_and(|device| device == destination);
+        Ok(is_shared.then_some(BackupRoom { folder }))
     }
 }
 
 impl DiskReservation for BackupRoom {
     fn ask(&self, bytes: u64) -> Result<(), chunks::Error> {
-        let spare =
-            UploadSpaceCheck::for_folder(&self.data_dir).spare_bytes().map_err(|error| {
-                chunks::Error::Full(format!(
-                    "cannot determine the free space on the coordinator's disk: {error}"
-                ))
-            })?;
+        let spare = UploadSpaceCheck::for_folder(&self.folder).spare_bytes().map_err(|error| {
+            chunks::Error::Full(format!(
+                "cannot determine the free space on the coordinator's disk: {error}"
+            ))
+        })?;
         if bytes <= spare {
             return Ok(());
         }

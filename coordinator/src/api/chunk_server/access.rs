@@ -31,23 +31,9 @@ pub async fn authorize(
     operation: BlobOperation,
     peer: Option<IpAddr>,
 ) -> Result<AuthorizedTarget, Error> {
-    let UrlParts { host, path, query, .. } = blob_address::split(url).ok_or(Error::NotOurs)?;
-    let headers = HeaderMap::new();
-    let head = BlobRequestHead {
-        method: "GET",
-        path,
-        query,
-        headers: &headers,
-        host: Some(host),
-        secure: true,
-        peer,
-    };
-
-    let target = ResolvedTarget::resolve(head, api).await.map_err(|error| match error {
-        TargetError::NotText => Error::Invalid(error.to_string()),
-        TargetError::NoAccount(_) => Error::NotOurs,
-        TargetError::Unavailable(unavailable) => Error::Busy(unavailable.to_string()),
-    })?;
+    let parts = blob_address::split(url).ok_or(Error::NotOurs)?;
+    let query = parts.query;
+    let target = resolve(api, parts, peer).await?;
     let level = target.level();
     let ResolvedTarget { account, container, blob, access, .. } = target;
 
@@ -73,5 +59,39 @@ pub async fn authorize(
         container: container.unwrap_or_default(),
         blob: blob.unwrap_or_default(),
         only_if_new: verdict == AccessVerdict::OnlyIfNew,
+    })
+}
+
+/// Returns the account, the container and the blob that a URL names, without checking any right.
+pub(super) async fn locate_blob(
+    api: &BlobApi,
+    url: &str,
+) -> Result<(AccountId, String, String), Error> {
+    let parts = blob_address::split(url).ok_or(Error::NotOurs)?;
+    let ResolvedTarget { account, container, blob, .. } = resolve(api, parts, None).await?;
+    let (container, blob) = container.zip(blob).ok_or(Error::BlobNotFound)?;
+    Ok((account.id, container, blob))
+}
+
+async fn resolve(
+    api: &BlobApi,
+    UrlParts { host, path, query, .. }: UrlParts<'_>,
+    peer: Option<IpAddr>,
+) -> Result<ResolvedTarget, Error> {
+    let headers = HeaderMap::new();
+    let head = BlobRequestHead {
+        method: "GET",
+        path,
+        query,
+        headers: &headers,
+        host: Some(host),
+        secure: true,
+        peer,
+    };
+
+    ResolvedTarget::resolve(head, api).await.map_err(|error| match error {
+        TargetError::NotText => Error::Invalid(error.to_string()),
+        TargetError::NoAccount(_) => Error::NotOurs,
+        TargetError::Unavailable(unavailable) => Error::Busy(unavailable.to_string()),
     })
 }

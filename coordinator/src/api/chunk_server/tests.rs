@@ -353,3 +353,30 @@ async fn a_full_disk_is_the_error_of_a_small_file_and_of_its_second_copy() {
     let copy = client.keep_small_file(&store, manifest.root).await;
     assert!(matches!(copy, Err(fetch::Error::Refused(Error::Busy(_)))), "{copy:?}");
 }
+
+#[actix_rt::test]
+async fn a_blob_counts_as_stored_only_with_the_same_content_and_all_its_chunks() {
+    let rig = Rig::new();
+    rig.create("cont").await;
+    let mut client = connect(&rig);
+    let mut contents = Vec::new();
+    for seed in [1, 2] {
+        rig.put("/acct/cont/a%20b", &[], &bytes(CHUNK, seed)).await;
+        contents.push(client.resolve(&url(&rig, "cont/a%20b", "r")).await.unwrap().manifest);
+    }
+
+    let mut ask = async |name: &str, manifest| {
+        let url = format!("http://127.0.0.1:11001/acct/cont/{name}");
+        match client.send_acknowledged(&DataRequest::IsStored { url, manifest }).await {
+            Ok(()) => Ok(()),
+            Err(fetch::Error::Refused(refusal)) => Err(refusal),
+            Err(other) => panic!("{other}"),
+        }
+    };
+    assert_eq!(ask("a%20b", contents[1]).await, Ok(()));
+    assert_eq!(ask("a%20b", contents[0]).await, Err(Error::BlobNotFound));
+    assert_eq!(ask("other", contents[1]).await, Err(Error::BlobNotFound));
+
+    std::fs::remove_file(rig.api.storage.chunks.path(contents[1].root)).unwrap();
+    assert!(matches!(ask("a%20b", contents[1]).await, Err(Error::Busy(_))));
+}

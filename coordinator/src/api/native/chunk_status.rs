@@ -4,6 +4,7 @@
 
 use super::members::{AdminContext, propose_account_change};
 use crate::api::batch::{self, BatchCaller, GuardedRoutes, RouteAccess};
+use crate::chunks::capacity::StorageCapacity;
 use crate::chunks::copies_status::{self, CopiesStatus};
 use crate::chunks::maintenance::{ChunkMaintenance, rpc};
 use crate::chunks::peer_coordinators::{PeerCoordinatorsFn, holders_hash};
@@ -19,8 +20,10 @@ use lote_shared::network::{Network, PeerId};
 use lote_types::model::{AccountId, Timestamp};
 use lote_types::protocol::storage::{
     CoordinatorStorageStatus, MaintenanceKind, ScanProgress, StorageRequest, StorageResponse,
+    StorageSpace,
 };
 use serde_json::json;
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 #[doc(hidden)]
@@ -28,6 +31,8 @@ pub use crate::released_paths::api_native_storage::*;
 
 /// Timeout for a coordinator's answer. A slower coordinator is shown as not answering.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(5);
+/// Timeout for a coordinator's space. `lote status` waits for it.
+const SPACE_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Gives the handlers access to the stores of all coordinators.
 #[derive(Clone)]
@@ -158,6 +163,44 @@ async fn send_request(
         .ok()
 }
 
+/// The space of each coordinator that tells it. Asks only those that have just reported their
+/// health.
+async fn spaces(stores: &CoordinatorStores) -> BTreeMap<PeerId, StorageSpace> {
+    let answering = stores.versions.builds();
+    let mut peers = (stores.others)().all();
+    peers.retain(|peer| answering.contains_key(&peer.to_string()));
+
+    let ask = |peer| async move {
+        let asking = tokio::time::timeout(SPACE_TIMEOUT, rpc::request_space(&stores.network, peer));
+        Some((peer, asking.await.ok()??))
+    };
+    let answers = join_all(peers.into_iter().map(ask)).await;
+    let own = stores.upkeep.space().map(|space| (stores.network.peer(), space));
+    answers.into_iter().flatten().chain(own).collect()
+}
+
+/// `None` unless the space of every coordinator that stays is known.
+fn capacity(
+    stores: &CoordinatorStores,
+    spaces: &BTreeMap<PeerId, StorageSpace>,
+    account: AccountId,
+) -> Option<StorageCapacity> {
+    let mut coordinators = (stores.others)();
+    if !coordinators.own_leaves {
+        coordinators.staying.push(stores.network.peer());
+    }
+
+    let disks = coordinators.staying.iter().map(|peer| spaces.get(peer).copied());
+    let copies = stores.engine.read(|cluster| cluster.blobs().copies(account));
+    Some(StorageCapacity::new(disks.collect::<Option<_>>()?, copies))
+}
+
+/// The notes for `lote status` about storage that will soon be full.
+pub(super) async fn warnings(stores: &CoordinatorStores, account: AccountId) -> Vec<String> {
+    let capacity = capacity(stores, &spaces(stores).await, account);
+    capacity.iter().flat_map(StorageCapacity::warnings).collect()
+}
+
 pub async fn storage_status(stores: &CoordinatorStores, account: AccountId) -> StorageStatus {
     let own_peer = stores.network.peer();
     let known = (stores.others)();
@@ -201,6 +244,8 @@ pub async fn storage_status(stores: &CoordinatorStores, account: AccountId) -> S
         known.iter().map(|status| field(status)).sum::<u64>()
     };
 
+    let spaces = spaces(stores).await;
+    let capacity = capacity(stores, &spaces, account);
     let losses = stores.upkeep.losses();
     StorageStatus {
         files: files as u64,
@@ -217,6 +262,8 @@ pub async fn storage_status(stores: &CoordinatorStores, account: AccountId) -> S
         lost: copy_status.lost,
         lost_files: losses.files.clone(),
         lost_file_count: losses.file_count,
+        room_bytes: capacity.as_ref().map(StorageCapacity::room_bytes),
+        warnings: capacity.iter().flat_map(StorageCapacity::warnings).collect(),
         damaged: sum(|status| status.damaged),
         deduplication_ratio: ratio,
         coordinators: statuses
@@ -224,7 +271,7 @@ pub async fn storage_status(stores: &CoordinatorStores, account: AccountId) -> S
             .map(|(peer, status)| CoordinatorStorage {
                 name: name(peer),
                 peer: peer.to_string(),
-                storage: status.as_ref().map(chunk_store_status),
+                storage: status.as_ref().map(|status| chunk_store_status(status, spaces.get(peer))),
                 begun: None,
             })
             .collect(),
@@ -236,7 +283,10 @@ fn count_files(blobs: &BlobCatalog) -> (usize, u64) {
     (blobs.counts().1, blobs.bytes())
 }
 
-fn chunk_store_status(status: &CoordinatorStorageStatus) -> ChunkStoreStatus {
+fn chunk_store_status(
+    status: &CoordinatorStorageStatus,
+    space: Option<&StorageSpace>,
+) -> ChunkStoreStatus {
     ChunkStoreStatus {
         chunks: status.chunks,
         bytes: status.bytes,
@@ -252,11 +302,16 @@ fn chunk_store_status(status: &CoordinatorStorageStatus) -> ChunkStoreStatus {
         collection: pass(&status.collection),
         repair: pass(&status.repair),
         verification: pass(&status.verification),
+        spare_bytes: space.map(|space| space.spare_bytes),
+        last_refusal: time(space.and_then(|space| space.refused_ms)),
     }
 }
 
+fn time(ms: Option<u64>) -> Option<String> {
+    ms.map(|ms| Timestamp(ms.min(Timestamp::MAX.0)).to_string())
+}
+
 fn pass(scan_progress: &ScanProgress) -> MaintenancePass {
-    let time = |ms: Option<u64>| ms.map(|ms| Timestamp(ms.min(Timestamp::MAX.0)).to_string());
     MaintenancePass {
         running: scan_progress.running,
         started: time(scan_progress.started_ms),

@@ -1,37 +1,14 @@
 //! Tells a job's owner about GPUs that its tasks do not get, although they might expect them.
 
-use super::resource_usage::read_row;
+use super::resource_usage::{EXAMINED_MAX, has_marked_task};
 use crate::engine::Engine;
-use lote_core::state::{Cluster, JobRecord, keys};
-use lote_types::model::{
-    Attempt, ExtraProperties, HostChoice, JobKey, Machine, SEES_NO_GPU_PROPERTY, TaskKey,
-};
-
-/// This many of a job's running tasks are examined, and as many of its first tasks.
-const EXAMINED_MAX: usize = 16;
+use lote_core::state::{Cluster, JobRecord};
+use lote_types::model::{HostChoice, JobKey, Machine, SEES_NO_GPU_PROPERTY};
 
 /// Whether a task of the job started while other tasks held all GPUs of its machine, so that it
 /// could see none. Reads from disk.
 pub fn has_task_without_gpu(engine: &Engine, job: JobKey) -> bool {
-    let rows: Vec<_> = engine.read(|cluster| {
-        let Some(run) = cluster.job(job).map(|job| cluster.current_run(job)) else {
-            return Vec::new();
-        };
-
-        let running = cluster.tasks_on_nodes(run.key, TaskKey::default()).take(EXAMINED_MAX);
-        let first = cluster.tasks_of(run.key, None).take(EXAMINED_MAX);
-        running
-            .chain(first)
-            .filter(|task| task.last_node.is_some())
-            .map(|task| (keys::result(task.account, task.key, task.attempt), task.attempt))
-            .collect()
-    });
-
-    rows.iter().any(|(key, attempt)| {
-        read_row::<(Attempt, ExtraProperties)>(engine, key).is_some_and(|(stored, result)| {
-            stored == *attempt && result.get(SEES_NO_GPU_PROPERTY) == Some(true)
-        })
-    })
+    has_marked_task(engine, job, SEES_NO_GPU_PROPERTY, EXAMINED_MAX)
 }
 
 /// Warns if the only machines that have enough GPUs for the job offer them as shares, and refuse

@@ -17,7 +17,7 @@ use lote_types::format::duration;
 use lote_types::model::{
     AccountId, Attempt, AttemptRef, ExtraProperties, FAULTS_PROTOCOL, GPU_PERCENT_PROPERTY,
     GpuProblem, HostKey, JobKey, NOTABLE_RUN_MS, NodeKey, SHUTDOWN_PROTOCOL, TaskKey, TaskState,
-    Usage,
+    Usage, WAITED_FOR_STORAGE_PROPERTY,
 };
 use lote_types::protocol::{codec, files};
 use serde::de::DeserializeOwned;
@@ -26,6 +26,8 @@ use std::time::Duration;
 
 /// Maximum number of tasks, counted from the first, that a job's usage figures cover.
 const TASKS_MAX: usize = 1_000;
+/// The number of a job's tasks that are examined for a note about the job.
+pub(super) const EXAMINED_MAX: usize = 16;
 /// How long after a task's end its usage report may arrive. After this time the report counts as
 /// lost.
 const REPORT_TIMEOUT_MS: u64 = 3_000;
@@ -159,6 +161,7 @@ pub fn job_usage(engine: &Engine, account: AccountId, id: &str) -> Result<JobUse
         Ok::<_, Error>((job.key, total, tasks.cloned().collect::<Vec<_>>()))
     })?;
     total.sees_no_gpu = super::gpu_notes::has_task_without_gpu(engine, key);
+    total.waits_for_storage = has_marked_task(engine, key, WAITED_FOR_STORAGE_PROPERTY, 0);
 
     let mut gpu_loads = Vec::new();
     for task in tasks {
@@ -207,6 +210,35 @@ pub(super) fn peak_mib(
     let (stored_attempt, mib) =
         read_row::<(Attempt, u32)>(engine, &keys::peak(account, task, attempt))?;
     (stored_attempt == attempt).then_some(mib.into())
+}
+
+/// Whether a task's result has the flag `property`. Examines [`EXAMINED_MAX`] of the job's running
+/// tasks, and its first `first_tasks` tasks. Reads from disk.
+pub(super) fn has_marked_task(
+    engine: &Engine,
+    job: JobKey,
+    property: &str,
+    first_tasks: usize,
+) -> bool {
+    let rows: Vec<_> = engine.read(|cluster| {
+        let Some(run) = cluster.job(job).map(|job| cluster.current_run(job)) else {
+            return Vec::new();
+        };
+
+        let running = cluster.tasks_on_nodes(run.key, TaskKey::default()).take(EXAMINED_MAX);
+        let first = cluster.tasks_of(run.key, None).take(first_tasks);
+        running
+            .chain(first)
+            .filter(|task| task.last_node.is_some())
+            .map(|task| (keys::result(task.account, task.key, task.attempt), task.attempt))
+            .collect()
+    });
+
+    rows.iter().any(|(key, attempt)| {
+        read_row::<(Attempt, ExtraProperties)>(engine, key).is_some_and(|(stored, result)| {
+            stored == *attempt && result.get(property) == Some(true)
+        })
+    })
 }
 
 pub(super) fn read_row<T: DeserializeOwned>(engine: &Engine, key: &[u8]) -> Option<T> {

@@ -1,6 +1,7 @@
 //! `/lote/status`: an overview of the cluster's members and work, for `lote status`. Requests must
 //! be signed like Batch API requests, because the answer names pools and jobs.
 
+use super::chunk_status::{self, CoordinatorStores};
 use super::{health, jobs, upgrade};
 use crate::actors::input_locator::InputLocator;
 use crate::actors::{LeaderActors, PoolActorStatus};
@@ -62,11 +63,18 @@ pub fn service(config: &mut web::ServiceConfig, sources: StatusSources) {
     );
 }
 
-async fn get(caller: BatchCaller, sources: web::Data<StatusSources>) -> HttpResponse {
+async fn get(
+    caller: BatchCaller,
+    sources: web::Data<StatusSources>,
+    stores: web::Data<CoordinatorStores>,
+) -> HttpResponse {
     let is_operator = sources.engine.read(|cluster| caller.who(cluster)) == Principal::Operator;
     let mut body = build_status(&sources, caller.account, is_operator).await;
     body.notes =
         sources.engine.read(|cluster| super::resource_usage::status_notes(cluster, &caller));
+    if is_operator {
+        body.notes.extend(chunk_status::warnings(&stores, caller.account).await);
+    }
     HttpResponse::Ok().json(body)
 }
 

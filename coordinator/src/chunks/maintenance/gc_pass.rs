@@ -10,6 +10,7 @@ use super::super::referenced_chunks;
 use super::{ChunkMaintenance, ClockReading, rpc};
 use futures::future::join_all;
 use lote_shared::chunks::ChunkId;
+use lote_shared::chunks::store::AddedChunks;
 use lote_types::model::Mib;
 use lote_types::protocol::storage::{StorageRequest, StorageResponse};
 use std::ops::RangeInclusive;
@@ -174,6 +175,7 @@ async fn run_pass(
     let mut totals = GcTotals::default();
     let mut blockers = GcBlockers::default();
     let mut next = Some(0_u8);
+    let mut listed_additions = AddedChunks::default();
 
     while let Some(first) = next {
         let now = ClockReading::now();
@@ -186,6 +188,7 @@ async fn run_pass(
 
         let handle = maintenance.clone();
         let (folders, mut scanned) = run_blocking(move || list_slice(&handle, first)).await?;
+        listed_additions = maintenance.inner.storage.chunks.added();
 
         // Bring the local state up to date, because the mark phase must see every acknowledged
         // write.
@@ -223,6 +226,7 @@ async fn run_pass(
     }
 
     let mut status = maintenance.inner.status.lock();
+    *maintenance.inner.counted_additions.lock() = listed_additions;
     (status.chunks, status.bytes) = (totals.chunks, totals.bytes);
     (status.unreferenced, status.unreferenced_bytes) =
         (totals.unreferenced, totals.unreferenced_bytes);
@@ -290,11 +294,10 @@ fn mark_referenced(
     let storage = &maintenance.inner.storage;
     let is_stopping = || maintenance.is_stopping();
     // Fail the pass if a blob's chunk list is unreadable, because that list could refer to any
-    // chunk.
-    referenced_chunks::for_each(&*storage.backend, &storage.chunks, &is_stopping, Err, |id, _| {
-        mark(id)
-    })
-    .map_err(|error| error.to_string())?;
+    // chunk. Fetched lists are kept, so that later passes do not depend on other coordinators.
+    let chunks = storage.chunks.with_keeping();
+    referenced_chunks::for_each(&*storage.backend, &chunks, &is_stopping, Err, |id, _| mark(id))
+        .map_err(|error| error.to_string())?;
     Ok(scanned)
 }
 

@@ -5,7 +5,9 @@ use super::super::copies_status::RepairCounts;
 use super::super::lost_files::LossReport;
 use super::super::peer_coordinators::PeerCoordinators;
 use super::super::referenced_chunks;
-use super::super::repair::{ChunkPresence, RepairVerdict, UnreachableSince, decide, is_needed};
+use super::super::repair::{
+    ChunkPresence, RepairVerdict, UnreachableSince, decide_with_room, is_needed,
+};
 use super::rpc::{self, PeerConnection};
 use super::{ChunkMaintenance, ClockReading, copy_chunks};
 use crate::clock;
@@ -29,6 +31,8 @@ const SUSPECTS_MAX: usize = 64 * 1024;
 const LOST_CHUNKS_MAX: usize = 1024 * 1024;
 /// Maximum number of unreadable files that the report names.
 const REPORTED_FILES_MAX: usize = 8;
+/// A coordinator with less spare space may have no room for a chunk and its trailer.
+const FULL_BELOW_BYTES: u64 = 2 * chunks::CHUNK as u64;
 
 /// Runs one pass, and adds the time spent on copies to `copy_time`.
 pub(super) async fn pass(
@@ -365,6 +369,7 @@ impl<'a> RepairPass<'a> {
         let store = self.maintenance.inner.storage.chunks.clone();
         let mut peers = Vec::new();
         let mut answers = Vec::new();
+        let mut full = Vec::new();
         for peer in self.peers.clone() {
             let presence: Option<Vec<ChunkPresence>> = if peer == self.peers[0] {
                 Some(ids.iter().map(|id| presence_from_bool(store.contains(*id))).collect())
@@ -373,6 +378,9 @@ impl<'a> RepairPass<'a> {
             };
             // Coordinators that are gone for good are left out, so that the others make the copies.
             if let Some(presence) = presence {
+                if presence.contains(&ChunkPresence::Lacks) && self.is_full(peer) {
+                    full.push(peers.len());
+                }
                 peers.push(peer.to_bytes());
                 answers.push(presence);
             }
@@ -391,7 +399,8 @@ impl<'a> RepairPass<'a> {
                 answers.iter().filter_map(|presence| presence.get(index).copied()).collect();
             let leaving_presence: Vec<ChunkPresence> =
                 leaving.iter().filter_map(|(_, presence)| presence.get(index).copied()).collect();
-            let verdict = decide(*id, *copies, &peer_ids, &presence, &leaving_presence);
+            let verdict =
+                decide_with_room(*id, *copies, &peer_ids, &presence, &leaving_presence, &full);
 
             match &verdict {
                 RepairVerdict::Enough => {
@@ -451,6 +460,17 @@ impl<'a> RepairPass<'a> {
         let mut status = self.maintenance.inner.status.lock();
         status.repair.done = self.references;
         status.repair.total = status.references.max(self.references);
+    }
+
+    /// A coordinator that does not tell, such as an older build, counts as having room.
+    fn is_full(&self, peer: PeerId) -> bool {
+        let network = &self.maintenance.inner.network;
+        let space = if peer == network.peer() {
+            self.maintenance.space()
+        } else {
+            self.runtime.block_on(rpc::request_space(network, peer))
+        };
+        space.is_some_and(|space| space.spare_bytes < FULL_BELOW_BYTES)
     }
 
     /// Records which leaving coordinators must stay because of this verdict.

@@ -2,7 +2,7 @@
 
 use super::ChunkMaintenance;
 use lote_shared::network::{IncomingStreams, Network, OpenError, PeerId, PeerStream, Protocol};
-use lote_types::protocol::storage::{HOLDS_MAX, StorageRequest, StorageResponse};
+use lote_types::protocol::storage::{HOLDS_MAX, StorageRequest, StorageResponse, StorageSpace};
 use std::time::Duration;
 
 /// Idle timeout for both sides of a stream. The limit allows for a busy disk.
@@ -68,6 +68,14 @@ pub async fn request_once(
     Ok(response)
 }
 
+/// Asks a coordinator for its space; `None` if it does not tell.
+pub(crate) async fn request_space(network: &Network, peer: PeerId) -> Option<StorageSpace> {
+    match request_once(network, peer, &StorageRequest::Space).await {
+        Ok(StorageResponse::Space(space)) => Some(space),
+        _ => None,
+    }
+}
+
 /// Answers the other coordinators until the network shuts down.
 pub async fn serve(mut incoming: IncomingStreams, maintenance: ChunkMaintenance) {
     while let Some((peer, stream)) = incoming.next().await {
@@ -114,6 +122,14 @@ async fn serve_stream(mut stream: PeerStream, maintenance: &ChunkMaintenance) ->
             StorageRequest::Defer => {
                 maintenance.defer_locally();
                 StorageResponse::Begun
+            }
+            StorageRequest::Space => {
+                let unknown = || broken("the disk cannot be measured".to_owned());
+                StorageResponse::Space(maintenance.space().ok_or_else(unknown)?)
+            }
+            StorageRequest::HasRoom { bytes } => {
+                let asked = maintenance.inner.storage.chunks.ask_for_room(bytes);
+                StorageResponse::HasRoom(asked.is_ok())
             }
         };
 

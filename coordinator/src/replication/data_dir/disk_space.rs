@@ -8,9 +8,11 @@
 //! even if another program has filled the disk.
 
 use super::disk_trait::{self, Disks};
+use crate::clock;
 use crate::replication::clock_skew::watch::ClusterClocks;
 use crate::replication::openraft_types::RaftTypes;
 use lote_shared::chunks;
+use lote_types::model::Timestamp;
 use lote_types::protocol::coordinator_health::FullDisk;
 use openraft::Raft;
 use parking_lot::Mutex;
@@ -35,6 +37,10 @@ const CONTENT_RESERVE_DIVISOR: u64 = 8;
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 const LARGEST_FILE_INTERVAL: Duration = Duration::from_secs(10);
 const BALLAST_FILE: &str = "ballast";
+/// For how long a refused upload counts as a problem.
+const REFUSAL_REPORTED_MS: u64 = 5 * 60_000;
+/// A disk is nearly full if the space for uploads is less than its size divided by this number.
+const NEARLY_FULL_DIVISOR: u64 = 5;
 
 /// The thresholds of free space for one disk, in bytes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -228,12 +234,40 @@ impl fmt::Debug for DiskSpaceCheck {
 #[derive(Debug)]
 pub struct UploadSpaceCheck {
     folder: PathBuf,
+    last_refusal: Mutex<Option<RefusedUpload>>,
+}
+
+#[derive(Debug, Clone, Copy)]
+struct RefusedUpload {
+    at: Timestamp,
+    bytes: u64,
+}
+
+/// Whether uploads do not fit. A refused upload gives back what it had written, so the free space
+/// alone does not show that. The refusal counts for a while, unless much space has been freed.
+fn refuses_uploads(refusal: Option<RefusedUpload>, now: Timestamp, free: u64, total: u64) -> bool {
+    let spare = free.saturating_sub(FreeSpaceThresholds::for_disk_size(total).content);
+    let needed = match refusal.filter(|refusal| now.since_ms(refusal.at) < REFUSAL_REPORTED_MS) {
+        Some(refusal) => refusal.bytes.max(total / NEARLY_FULL_DIVISOR),
+        None => chunks::CHUNK as u64,
+    };
+    spare < needed
 }
 
 impl UploadSpaceCheck {
     /// Creates the check for the disk that holds `folder`.
     pub fn for_folder(folder: &Path) -> UploadSpaceCheck {
-        UploadSpaceCheck { folder: folder.to_owned() }
+        UploadSpaceCheck { folder: folder.to_owned(), last_refusal: Mutex::default() }
+    }
+
+    pub(crate) fn refuses_uploads(&self) -> bool {
+        let refusal = *self.last_refusal.lock();
+        disk_trait::measure(&self.folder)
+            .is_ok_and(|(free, total)| refuses_uploads(refusal, clock::wall(), free, total))
+    }
+
+    pub(crate) fn last_refusal(&self) -> Option<Timestamp> {
+        self.last_refusal.lock().map(|refusal| refusal.at)
     }
 
     /// How many bytes may be written before uploads are refused.
@@ -247,6 +281,8 @@ impl UploadSpaceCheck {
         if free >= reserved.saturating_add(bytes) {
             return Ok(());
         }
+
+        *self.last_refusal.lock() = Some(RefusedUpload { at: clock::wall(), bytes });
         Err(chunks::Error::Full(format!(
             "The disk of this coordinator has {} MiB free, and {} MiB are reserved for the \
              cluster's records. Delete blobs or other files to free up space. The space used by a \
@@ -375,6 +411,22 @@ mod tests {
             ] {
                 assert!(refused.contains(expected), "{expected}: {refused}");
             }
+        }
+    }
+
+    #[test]
+    fn a_refusal_counts_for_five_minutes_or_until_much_space_is_free() {
+        let refusal = Some(RefusedUpload { at: Timestamp(0), bytes: MIB });
+        // Of 400 MiB, uploads leave 75 free.
+        for (refusal, now_ms, free_mib, expected) in [
+            (None, 0, 75, true),
+            (None, 0, 85, false),
+            (refusal, 0, 85, true),
+            (refusal, REFUSAL_REPORTED_MS, 85, false),
+            (refusal, 0, 160, false),
+        ] {
+            let refuses = refuses_uploads(refusal, Timestamp(now_ms), free_mib * MIB, 400 * MIB);
+            assert_eq!(refuses, expected, "{refusal:?} at {now_ms} with {free_mib} MiB");
         }
     }
 

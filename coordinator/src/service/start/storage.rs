@@ -9,7 +9,7 @@ use crate::chunks::peer_coordinators::{LeavingCoordinators, PeerCoordinatorsFn};
 use crate::chunks::replicas::ReplicaClient;
 use crate::chunks::storage::FileStorage;
 use crate::chunks::swarm::{Holdings, SwarmService};
-use crate::chunks::sweeper;
+use crate::chunks::{folder_marker, sweeper};
 use crate::service::{Error, accept_content_streams};
 use crate::{clock, members};
 use lote_shared::chunks::ChunkStore;
@@ -22,8 +22,12 @@ pub(super) fn open_chunk_store(
     context: &StartContext,
     health: &HealthChecks,
 ) -> Result<ChunkStore, Error> {
+    let folder = context.config.chunks_dir();
+    let store = ChunkStore::open(&folder)?;
+    folder_marker::write(&folder);
+
     let upload_space = Arc::clone(&health.upload_space);
-    Ok(ChunkStore::open(&context.config.chunks_dir())?.with_disk_reservation(upload_space))
+    Ok(store.with_disk_reservation(upload_space))
 }
 
 /// The file storage, and the services that keep it in order.
@@ -53,6 +57,7 @@ impl StorageServices {
         let replicas = ReplicaClient::new(network.clone(), Arc::clone(&peers));
         let files = FileStorage::new(Arc::new(engine.clone()), chunks, clock::wall)
             .with_replicas(replicas.clone())
+            .with_space_check(Arc::clone(&health.upload_space))
             .with_quota(engine.clone());
         let mut blob_api = BlobApi::new(files.clone(), &config.account_name);
         blob_api.own_clock = context.own_clock();

@@ -44,6 +44,8 @@ pub const GPU_PERCENT_PROPERTY: &str = "gpuPercent";
 /// The property of an attempt's result that is `true` if the attempt would have seen the free GPUs
 /// of its machine, but other tasks held all of them.
 pub const SEES_NO_GPU_PROPERTY: &str = "seesNoGpu";
+/// The property of a result that says that the cluster's storage has put off an upload.
+pub const WAITED_FOR_STORAGE_PROPERTY: &str = "waitedForStorage";
 
 /// A running task's current resource usage on one machine. A worker measures it on request; it is
 /// never stored.

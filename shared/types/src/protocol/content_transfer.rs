@@ -92,6 +92,15 @@ pub enum DataRequest {
     /// Like `Resolve`, but a small file is answered by `SmallFile`, unless its root is `known`.
     /// Only on `/lote/data/2`.
     Read { url: String, known: Option<ChunkId> },
+    /// Asks whether the receiver could store this many bytes at the URL, with all their copies;
+    /// answered by `Kept` or [`Error::Busy`]. Needs the right to write. Since protocol 15, as the
+    /// next; an older coordinator ends the stream.
+    HasRoom { url: String, bytes: u64 },
+    /// Asks whether the blob at this URL has exactly this content, with all its copies. Answered by
+    /// `Kept`, by [`Error::BlobNotFound`] if the blob is gone or has other content, and by
+    /// [`Error::Busy`] while copies are missing. It needs no signature, because the caller knows
+    /// the content already.
+    IsStored { url: String, manifest: Manifest },
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]

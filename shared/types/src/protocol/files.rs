@@ -7,6 +7,7 @@
 //! opened, links that leave it are not followed.
 
 use super::folder;
+use crate::content::Manifest;
 use crate::model::{AttemptRef, HostKey, LiveUsage, NodeKey, SignalTarget, TaskKey, Timestamp};
 use serde::{Deserialize, Serialize};
 use std::fmt;
@@ -19,6 +20,8 @@ pub use crate::released_paths::protocol_files::*;
 pub const LOGINS_LABEL: &str = "lote.logins";
 /// The first version of the hosts' protocol that has [`NodeFileOperation::ReadRecord`].
 pub const HISTORY_PROTOCOL: u32 = 13;
+/// The first version of the hosts' protocol that has [`Error::Removed`].
+pub const REMOVED_FILES_PROTOCOL: u32 = 15;
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct NodeFileRequest {
@@ -200,6 +203,17 @@ pub enum Error {
     /// The request cannot be carried out; the text is a human-readable reason.
     #[error("{0}")]
     Refused(String),
+    #[error("the node has removed its copy of the stored file {}", .0.blob)]
+    Removed(Box<RemovedFile>),
+}
+
+/// A file that a node has removed to make room, because it had the same bytes as a blob.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct RemovedFile {
+    /// The blob's name, as `container/name`.
+    pub blob: String,
+    pub content: Manifest,
+    pub properties: NodeFileProperties,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]

@@ -27,6 +27,12 @@ pub enum StorageRequest {
     Defer,
     /// Asks how long the receiver's oldest write has been open.
     OldestHold,
+    /// Asks for the space on the receiver's disk. Since version 15, as the next; an older
+    /// coordinator ends the stream.
+    Space,
+    /// Asks whether the receiver has room for this many bytes. A refusal counts like that of an
+    /// upload.
+    HasRoom { bytes: u64 },
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -39,6 +45,19 @@ pub enum StorageResponse {
     TooMany,
     /// The age of the oldest open write in milliseconds; `None`: no write is open.
     OldestHold(Option<u64>),
+    Space(StorageSpace),
+    HasRoom(bool),
+}
+
+/// The space on the disk that holds a coordinator's chunks.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct StorageSpace {
+    /// The total size of the chunks.
+    pub stored_bytes: u64,
+    /// How much more may be written before uploads are refused.
+    pub spare_bytes: u64,
+    /// When an upload was last refused for lack of space, in wall-clock milliseconds since 1970.
+    pub refused_ms: Option<u64>,
 }
 
 /// Maintenance work that an operator can start on demand.
@@ -69,9 +88,9 @@ pub struct ScanProgress {
 /// The storage of one coordinator.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct CoordinatorStorageStatus {
-    /// The number of chunks on this disk, as of the last garbage collection.
+    /// The number of chunks on this disk.
     pub chunks: u64,
-    /// The total size of the chunks on this disk, as of the last garbage collection.
+    /// The total size of the chunks on this disk.
     pub bytes: u64,
     /// The number of unreferenced chunks that wait for the end of the grace period.
     pub unreferenced: u64,

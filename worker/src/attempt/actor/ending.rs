@@ -44,7 +44,13 @@ impl AttemptActor {
 
         let noting = self.note_end(&outcome);
         let storing = self.store_files(&outcome);
-        if closing.is_none() && noting.is_none() && storing.is_none() && epilog.is_none() {
+        let listing = self.record_cluster_files(&outcome, survivors);
+        if closing.is_none()
+            && noting.is_none()
+            && storing.is_none()
+            && epilog.is_none()
+            && listing.is_none()
+        {
             return self.report_done(outcome, survivors, None, ctx);
         }
 
@@ -65,6 +71,7 @@ impl AttemptActor {
                 (outcome, _) => outcome,
             };
             OptionFuture::from(epilog).await;
+            OptionFuture::from(listing).await;
             (outcome, result)
         };
 

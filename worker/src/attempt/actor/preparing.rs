@@ -23,6 +23,7 @@ impl AttemptActor {
         let refusal = self.user.as_ref().err().cloned().or_else(|| self.store_refusal());
         let is_application = self.role() == AttemptRole::Application;
         let save_earlier_logs = self.save_earlier_logs();
+        let erase_cluster_files = self.erase_cluster_files();
         let reclaim_files = self.has_subordinate_ids().then(|| self.reclaim_files());
 
         let work = tokio::task::spawn_blocking(move || {
@@ -39,6 +40,7 @@ impl AttemptActor {
             if let Some(save) = save_earlier_logs {
                 save();
             }
+            erase_cluster_files().map_err(|error| directories::creation_failure(&error))?;
             directories::prepare(&directories)?;
             packages
                 .map_or(Ok(()), |(folder, group)| directories::prepare_packages(&folder, group))?;
@@ -81,6 +83,7 @@ impl AttemptActor {
 
     pub(super) fn fetch_files(&mut self, ctx: &mut Context<Self>) {
         let host = Arc::clone(&self.host);
+        let store = self.store();
         let working_dir = self.directories.working();
         let root = self.node.layout.root.clone();
         let mut common_files = self.resource_files().to_vec();
@@ -105,8 +108,7 @@ impl AttemptActor {
 
             let fetch = async |files: &[ResourceFile], destination: &Path| {
                 let folders = (destination, root.as_path());
-                fetch::fetch_all_for(host.task_users, &*host.source, files, folders, host.retries)
-                    .await
+                fetch::fetch_all_for(host.task_users, &store, files, folders, host.retries).await
             };
 
             if let Err(failure) = fetch(&common_files, &directories.directory).await {

@@ -155,9 +155,24 @@ impl AttemptActor {
             let record = StageRecord { contents: contents.map_err(io::Error::other)?, ..record };
 
             let needed_paths = vec![host.data_dir.clone(), host.program.clone().into()];
-            let plan = Arc::clone(&host.folders)
-                .prepare(stage.clone(), record, (user, needed_paths), host.retries)
-                .await?;
+            let prepare = || {
+                let access = (user.clone(), needed_paths.clone());
+                Arc::clone(&host.folders).prepare(
+                    stage.clone(),
+                    record.clone(),
+                    access,
+                    host.retries,
+                )
+            };
+            let plan = match prepare().await {
+                Err(error)
+                    if error.kind() == io::ErrorKind::StorageFull
+                        && host.reclaimer.make_room(u64::MAX).await =>
+                {
+                    prepare().await?
+                }
+                prepared => prepared?,
+            };
 
             let needs_uv_sync =
                 blocking(move || Ok(host.folders.needs_uv_sync(&stage, &snapshot))).await?;

@@ -19,6 +19,7 @@ const RECHECK_DELAY: Duration = Duration::from_secs(1);
 #[derive(Debug, Default)]
 pub(super) struct DiskChecks {
     is_recheck_planned: bool,
+    is_making_room: bool,
     is_examining: bool,
     /// The free space when the closed node last searched for its largest file.
     examined_free_bytes: Option<u64>,
@@ -26,14 +27,24 @@ pub(super) struct DiskChecks {
 
 impl NodeActor {
     pub(super) fn check_disk(&mut self, ctx: &mut Context<Self>) {
-        // A disk that cannot be measured does not count as full.
-        let root = &self.context.layout.root;
-        let Ok(disk) = DiskStatus::measure(root, self.host.reserved_disk_bytes) else { return };
-
-        self.step(ctx, |machine, now| machine.on_disk(now, disk.is_low()));
-        if disk.is_low() {
+        if self.close_or_open(ctx) {
+            self.make_room(ctx);
             self.evict_packages(ctx);
             self.plan_recheck(ctx);
+        }
+    }
+
+    /// Returns whether the disk is low. One that cannot be measured does not count as low.
+    fn close_or_open(&mut self, ctx: &mut Context<Self>) -> bool {
+        let root = &self.context.layout.root;
+        let Ok(disk) = DiskStatus::measure(root, self.host.reserved_disk_bytes) else {
+            return false;
+        };
+
+        // The node stays open while copies of stored files may still make room.
+        let may_recover = self.host.reclaimer.may_help() && !disk.is_exhausted();
+        if !(disk.is_low() && may_recover) {
+            self.step(ctx, |machine, now| machine.on_disk(now, disk.is_low()));
         }
 
         if self.machine.is_full() {
@@ -41,6 +52,20 @@ impl NodeActor {
         } else {
             self.disk.examined_free_bytes = None;
         }
+        disk.is_low()
+    }
+
+    fn make_room(&mut self, ctx: &mut Context<Self>) {
+        if std::mem::replace(&mut self.disk.is_making_room, true) {
+            return;
+        }
+
+        let reclaimer = Arc::clone(&self.host.reclaimer);
+        let making_room = async move { reclaimer.make_room(0).await };
+        ctx.spawn(making_room.into_actor(self).map(|_, actor, ctx| {
+            actor.disk.is_making_room = false;
+            actor.close_or_open(ctx);
+        }));
     }
 
     fn plan_recheck(&mut self, ctx: &mut Context<Self>) {

@@ -1,59 +1,163 @@
 //! Uploads a file as a blob. A small file is sent from memory, together with its commit. A larger
 //! one is split into chunks in the cache, and the coordinator gets those that it lacks.
+//!
+//! A coordinator that is busy or full is passed over. For a while after such a refusal, uploads ask
+//! for room first, so that a result which does not fit is not sent again and again.
 
-use super::{ClusterStore, StorageClient, blocking, convert_error};
+use super::{ClusterStore, StorageClient, StorageRoute, blocking, convert_error};
 use crate::transfer::Error;
 use base64::Engine;
-use lote_shared::chunks::{self, ChunkStore, FileWriter, Manifest};
-use lote_shared::network::{PeerId, Protocol};
-use lote_shared::protocol_io::data::{BlobHeaders, SMALL_FILE_BYTES_MAX};
+use lote_shared::chunks::{self, ChunkId, ChunkLayout, ChunkStore, FileWriter, Manifest};
+use lote_shared::clock::monotonic_ms;
+use lote_shared::network::{PeerId, PeerStream, Protocol};
+use lote_shared::protocol_io::data::{BlobHeaders, DataRequest, SMALL_FILE_BYTES_MAX};
 use lote_types::content::Md5Hasher;
 use lote_types::model::Producer;
+use lote_types::protocol::swarm::SWARM_BYTES_MIN;
+use std::fs::File;
 use std::io::{self, Read};
 use std::os::unix::fs::FileExt;
 use std::sync::{Arc, Weak};
 
+/// A blob that is ready to be sent.
+struct PreparedOutput<'a> {
+    url: &'a str,
+    content: OutputContent,
+    headers: BlobHeaders,
+    metadata: Metadata,
+    producer: Option<Producer>,
+}
+
 impl ClusterStore {
     pub(super) async fn upload_file(
         &self,
-        peers: &[PeerId],
-        url: &str,
-        file: Arc<std::fs::File>,
+        route: &StorageRoute,
+        file: Arc<File>,
         headers: &[(String, String)],
         producer: Option<Producer>,
     ) -> Result<u64, Error> {
-        let (mut headers, metadata) = blob_headers(headers)?;
+        let uploaded = self.upload_to_places(route, &file, headers, producer).await;
+        if let (Err(Error::Away(_)), Some(observer)) = (&uploaded, &self.observer) {
+            observer.on_upload_put_off();
+        }
+        let content = uploaded?;
 
+        self.note_output(route, content, &file);
+        if let Some(leader) = route.peers.first().filter(|_| content.length >= SWARM_BYTES_MIN) {
+            self.swarm.announce(*leader, &content).await;
+        }
+        Ok(content.length)
+    }
+
+    async fn upload_to_places(
+        &self,
+        route: &StorageRoute,
+        file: &Arc<File>,
+        headers: &[(String, String)],
+        producer: Option<Producer>,
+    ) -> Result<Manifest, Error> {
+        let (mut headers, metadata) = blob_headers(headers)?;
+        // The file may be on a server that hangs.
+        let measured = Arc::clone(file);
+        let length = blocking(move || Ok(measured.metadata().map_err(Error::Read)?.len())).await?;
+
+        let mut peers = self.places(route, length);
+        let was_refused = self.order.lock().was_refused_lately(monotonic_ms());
+        if was_refused {
+            self.skip_full(&mut peers, &route.url, length).await?;
+        }
+
+        self.make_room(length).await;
         let _hold = self.cache.hold();
         let cache = self.cache.clone();
         let caller = Arc::new(());
-        let file = CancellableFile { file, offset: 0, caller_alive: Arc::downgrade(&caller) };
+        let caller_alive = Arc::downgrade(&caller);
+        let file = CancellableFile { file: Arc::clone(file), offset: 0, caller_alive };
         let (content, md5) = blocking(move || OutputContent::read(file, &cache)).await?;
         headers.content_md5.get_or_insert(md5);
 
-        let _permit = self.acquire_stream_permit().await?;
-        let stream = self.open(peers, content.protocols()).await;
+        let output = PreparedOutput { url: &route.url, content, headers, metadata, producer };
+        loop {
+            let (peer, error) = match self.send_output(&peers, &output).await {
+                (_, Ok(())) => return Ok(output.content.manifest()),
+                (None, Err(error)) => return Err(error),
+                (Some(peer), Err(error)) => (peer, error),
+            };
+            if matches!(error, Error::TimedOut | Error::Broken(_)) {
+                self.note_unreachable(peer);
+            }
+            if !matches!(error, Error::Away(_)) || !self.pass_over(&mut peers, peer) {
+                return Err(error);
+            }
+            self.skip_full(&mut peers, &route.url, length).await?;
+        }
+    }
+
+    /// Sends the output to the first of `peers` that can be reached, and also returns that one.
+    async fn send_output(
+        &self,
+        peers: &[PeerId],
+        output: &PreparedOutput<'_>,
+    ) -> (Option<PeerId>, Result<(), Error>) {
+        let _permit = match self.acquire_stream_permit().await {
+            Ok(permit) => permit,
+            Err(error) => return (None, Err(error)),
+        };
+        let stream = self.open(peers, output.content.protocols()).await;
+        let peer = stream.as_ref().ok().map(PeerStream::peer);
         // A coordinator that serves only `Data` cannot refuse the uploads of outdated attempts.
         let producer = match &stream {
             Ok(stream) if stream.protocol() == Protocol::Data => None,
-            _ => producer,
+            _ => output.producer,
         };
 
-        let length = content.length();
+        let url = output.url;
+        let headers = output.headers.clone();
+        let metadata = output.metadata.clone();
         let send = async |client: &mut StorageClient| {
-            let committed = match content {
+            let committed = match &output.content {
                 OutputContent::InMemory(bytes) => {
-                    client.commit_bytes(url, bytes, headers, metadata, producer).await
+                    client.commit_bytes(url, bytes.clone(), headers, metadata, producer).await
                 }
                 OutputContent::Cached(manifest) => {
-                    client.give(&self.cache, &manifest).await.map_err(convert_error)?;
-                    client.commit(url, &manifest, headers, metadata, producer).await
+                    client.give(&self.cache, manifest).await.map_err(convert_error)?;
+                    client.commit(url, manifest, headers, metadata, producer).await
                 }
             };
-            committed.map_err(convert_error)
+            committed.map(drop).map_err(convert_error)
         };
-        self.with_client_on(stream, send).await?;
-        Ok(length)
+        (peer, self.with_client_on(stream, send).await)
+    }
+
+    /// Removes coordinators from the front of `peers` until one does not deny having room. Fails if
+    /// none is left.
+    async fn skip_full(&self, peers: &mut Vec<PeerId>, url: &str, bytes: u64) -> Result<(), Error> {
+        let request = DataRequest::HasRoom { url: url.to_owned(), bytes };
+        loop {
+            let _permit = self.acquire_stream_permit().await?;
+            let stream = self.open(peers, &[Protocol::ReusableData, Protocol::Data]).await;
+            let peer = stream.as_ref().ok().map(PeerStream::peer);
+            let ask = async |client: &mut StorageClient| {
+                client.send_acknowledged(&request).await.map_err(convert_error)
+            };
+
+            // The upload itself reports other errors, and an older coordinator cannot answer.
+            let Err(refusal @ Error::Away(_)) = self.with_client_on(stream, ask).await else {
+                return Ok(());
+            };
+            if !peer.is_some_and(|peer| self.pass_over(peers, peer)) {
+                return Err(refusal);
+            }
+        }
+    }
+
+    /// Removes a busy coordinator from `peers`, with the unreachable ones before it. Returns whether
+    /// any is left.
+    fn pass_over(&self, peers: &mut Vec<PeerId>, busy: PeerId) -> bool {
+        self.note_busy(busy);
+        let tried = peers.iter().position(|peer| *peer == busy).map_or(peers.len(), |at| at + 1);
+        peers.drain(..tried);
+        !peers.is_empty()
     }
 }
 
@@ -83,10 +187,14 @@ impl OutputContent {
         }
     }
 
-    fn length(&self) -> u64 {
+    fn manifest(&self) -> Manifest {
         match self {
-            OutputContent::InMemory(bytes) => bytes.len() as u64,
-            OutputContent::Cached(manifest) => manifest.length,
+            OutputContent::InMemory(bytes) => Manifest {
+                length: bytes.len() as u64,
+                root: ChunkId(*blake3::hash(bytes).as_bytes()),
+                tree: ChunkLayout::Chunk,
+            },
+            OutputContent::Cached(manifest) => *manifest,
         }
     }
 
@@ -105,7 +213,7 @@ impl OutputContent {
 /// A file whose reads fail once the caller stops waiting. A blocking thread cannot be cancelled,
 /// and would delay the worker's exit.
 struct CancellableFile {
-    file: Arc<std::fs::File>,
+    file: Arc<File>,
     /// Each try of an upload has its own offset, because they share the descriptor.
     offset: u64,
     caller_alive: Weak<()>,
@@ -164,7 +272,7 @@ mod tests {
     #[test]
     fn what_nobody_waits_for_is_not_read_on() {
         let wanted = Arc::new(());
-        let file = Arc::new(std::fs::File::open("/dev/zero").unwrap());
+        let file = Arc::new(File::open("/dev/zero").unwrap());
         let mut reader = CancellableFile { file, offset: 0, caller_alive: Arc::downgrade(&wanted) };
         assert_eq!(reader.read(&mut [1; 8]).unwrap(), 8);
         drop(wanted);

@@ -7,6 +7,8 @@ use lote_shared::chunks::fetch::upload::{ChunkUpload, SealedChunk};
 use lote_shared::chunks::file_trailer::Seal;
 use lote_shared::chunks::write::{ChunkSink, ChunkWriter};
 use lote_shared::chunks::{self, ChunkId, ChunkPosition, Manifest};
+use lote_shared::clock::monotonic_ms;
+use lote_shared::network::PeerStream;
 use lote_shared::protocol_io::data::DataRequest;
 use lote_types::protocol::snapshot_results::ResultTicket;
 use std::io;
@@ -26,7 +28,18 @@ impl ClusterStore {
     ) -> Result<(Manifest, T), Error> {
         let send = async move |client: &mut StorageClient| send_content(client, pack, commit).await;
 
-        self.with_client(&self.endpoints.peers(), send).await
+        let mut peers = self.endpoints.peers();
+        self.order.lock().sort_for_stream(monotonic_ms(), &mut peers);
+        let _permit = self.acquire_stream_permit().await?;
+        let stream = self.open(&peers, &[Protocol::Data]).await;
+        let peer = stream.as_ref().ok().map(PeerStream::peer);
+
+        let sent = self.with_client_on(stream, send).await;
+        if let (Err(Error::Away(_)), Some(peer)) = (&sent, peer) {
+            // The next try begins at another coordinator.
+            self.note_busy(peer);
+        }
+        sent
     }
 
     /// Returns once the cluster refuses the ticket, as it does for a deleted job. This takes no

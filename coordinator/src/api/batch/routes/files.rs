@@ -237,6 +237,11 @@ impl FileLocation {
                 );
                 Error::new(Code::InternalError).because("The node could not read the file.")
             }
+            FileError::Removed(file) => Error::new(Code::FileNotFound).because(format!(
+                "The node removed this file to make room, because it was a copy of the stored file \
+                 `{}`, which has been replaced or deleted.",
+                file.blob
+            )),
             // A file request never involves a login.
             FileError::LoginExists | FileError::LoginNotFound => Code::InternalError.into(),
         }

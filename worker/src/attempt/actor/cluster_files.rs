@@ -1,0 +1,137 @@
+//! Notes which files of an attempt the cluster's storage has too. Once the attempt has ended, the
+//! worker may remove them to make room ([`crate::node_files::reclaim`]).
+
+use super::{AttemptActor, AttemptName, AttemptProgress, AttemptSubject};
+use crate::node_files::cluster_files::{RecordedFile, TaskRecords};
+use crate::node_files::reclaim::Reclaimer;
+use crate::transfer::cluster_copy::{ClusterCopy, TransferObserver};
+use crate::transfer::cluster_store::ClusterStore;
+use actix::Recipient;
+use futures::future::BoxFuture;
+use lote_types::model::{AttemptOutcome, AttemptRef};
+use lote_types::protocol::files::REMOVED_FILES_PROTOCOL;
+use lote_types::protocol::host::AttemptRole;
+use parking_lot::Mutex;
+use std::io;
+use std::path::PathBuf;
+use std::sync::Arc;
+
+/// Further files of an attempt are kept.
+const FILES_MAX: usize = 100_000;
+/// A task with fewer bytes is not worth a record.
+const RECORDED_BYTES_MIN: u64 = 256 * 1024;
+
+/// The transfers of one attempt.
+pub(super) struct AttemptTransfers {
+    reclaimer: Arc<Reclaimer>,
+    files: Mutex<Vec<(PathBuf, ClusterCopy)>>,
+    /// Whom to tell, once, that the attempt waits for the cluster's storage.
+    waiting_report: Mutex<Option<(Recipient<AttemptProgress>, AttemptRef)>>,
+}
+
+impl TransferObserver for AttemptTransfers {
+    fn make_room(&self, bytes: u64) -> BoxFuture<'_, bool> {
+        Box::pin(self.reclaimer.make_room(bytes))
+    }
+
+    fn on_transferred(&self, path: PathBuf, copy: ClusterCopy) {
+        let mut files = self.files.lock();
+        if files.len() < FILES_MAX {
+            files.push((path, copy));
+        }
+    }
+
+    fn on_upload_put_off(&self) {
+        if let Some((node, attempt)) = self.waiting_report.lock().take() {
+            node.do_send(AttemptProgress::WaitsForStorage(attempt));
+        }
+    }
+}
+
+impl AttemptActor {
+    /// The store for this attempt's downloads and uploads.
+    pub(super) fn store(&mut self) -> ClusterStore {
+        let transfers = self.transfers.get_or_insert_with(|| {
+            let waiting_report = match self.name {
+                AttemptName::Task(attempt) => Some((self.parent.progress.clone(), attempt)),
+                AttemptName::Start(_) => None,
+            };
+            Arc::new(AttemptTransfers {
+                reclaimer: Arc::clone(&self.host.reclaimer),
+                files: Mutex::default(),
+                waiting_report: Mutex::new(waiting_report),
+            })
+        });
+        self.host.store.observed_by(Arc::<AttemptTransfers>::clone(transfers))
+    }
+
+    fn task_records(&self) -> Option<TaskRecords> {
+        let node_root = self.node.layout.root.clone();
+        let task_path = self.directories.directory.strip_prefix(&node_root).ok()?.to_owned();
+        Some(TaskRecords { node_root, task_path })
+    }
+
+    /// Returns the blocking work that keeps the worker from removing files of this attempt in the
+    /// name of an earlier one.
+    pub(super) fn erase_cluster_files(&self) -> impl FnOnce() -> io::Result<()> + Send + use<> {
+        let tasks = Arc::clone(&self.host.reclaimer.tasks);
+        let records = self.task_records();
+        move || records.map_or(Ok(()), |records| tasks.erase(&records))
+    }
+
+    /// Returns the work that allows the worker to remove the files of this ended attempt.
+    pub(super) fn record_cluster_files(
+        &mut self,
+        outcome: &AttemptOutcome,
+        survivors: u32,
+    ) -> Option<impl Future<Output = ()> + use<>> {
+        let transfers = self.transfers.take()?;
+        // Other tasks use the files of a job's preparation, and those of a multi-node task.
+        let is_ordinary = matches!(
+            &self.subject,
+            AttemptSubject::Task(work) if !work.is_chore() && work.launch.part == AttemptRole::Whole
+        );
+        let may_still_run = survivors > 0 || matches!(outcome, AttemptOutcome::Lost { .. });
+        // An older coordinator could not serve a removed file.
+        let is_served = self.host.outgoing.leader_speaks(REMOVED_FILES_PROTOCOL);
+        if !is_ordinary || may_still_run || !is_served {
+            return None;
+        }
+
+        let files = self.removable_files(std::mem::take(&mut *transfers.files.lock()));
+        if files.iter().map(|file| file.copy.content.length).sum::<u64>() < RECORDED_BYTES_MIN {
+            return None;
+        }
+
+        let records = self.task_records()?;
+        let tasks = Arc::clone(&self.host.reclaimer.tasks);
+        let key = self.key();
+        let record = move || {
+            if let Err(error) = tasks.add(records, &files) {
+                tracing::warn!(
+                    attempt = key,
+                    %error,
+                    "could not record a task's stored files, so they stay when the disk is low"
+                );
+            }
+        };
+        Some(async move { drop(tokio::task::spawn_blocking(record).await) })
+    }
+
+    /// Keeps the files in the task's own working directory, except for its logs.
+    fn removable_files(&self, files: Vec<(PathBuf, ClusterCopy)>) -> Vec<RecordedFile> {
+        let working_dir = self.directories.working();
+        let output = self.output_to().unwrap_or_default();
+        let logs: Vec<PathBuf> = output.paths().map(|log| working_dir.join(log)).collect();
+
+        let to_recorded = |(path, copy): (PathBuf, ClusterCopy)| {
+            let below_task = path.strip_prefix(&self.directories.directory).ok()?;
+            Some(RecordedFile { path: below_task.to_str()?.to_owned(), copy })
+        };
+        files
+            .into_iter()
+            .filter(|(path, _)| path.starts_with(&working_dir) && !logs.contains(path))
+            .filter_map(to_recorded)
+            .collect()
+    }
+}

@@ -1,0 +1,137 @@
+//! What a node remembers of an ended task's files that the cluster's storage has too. All functions
+//! block.
+//!
+//! ```text
+//! <node>/history/<task's path>/cluster-files   a JSON list of the files that may be removed
+//!                              removed-files   a line of JSON for each removal
+//! ```
+//!
+//! The list is not synced, because its loss only keeps the files. A removal is durable before its
+//! file goes, because a file that vanished from the listings would be missed without an error.
+
+use super::task_history;
+use crate::transfer::cluster_copy::ClusterCopy;
+use lote_types::protocol::files::RemovedFile;
+use serde::{Deserialize, Serialize};
+use std::collections::BTreeMap;
+use std::fs::{self, DirBuilder, File};
+use std::io::{self, ErrorKind, Read, Write};
+use std::os::unix::fs::DirBuilderExt;
+use std::path::{Path, PathBuf};
+use std::time::SystemTime;
+
+const LIST_FILE: &str = "cluster-files";
+const REMOVALS_FILE: &str = "removed-files";
+const FILE_BYTES_MAX: u64 = 256 << 20;
+
+/// A file that had the bytes of a blob when it was transferred.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct RecordedFile {
+    /// The path below the task's directory.
+    pub path: String,
+    pub copy: ClusterCopy,
+}
+
+/// A later line replaces an earlier one of the same path.
+#[derive(Debug, Serialize, Deserialize)]
+pub(super) struct RemovalLine {
+    pub path: String,
+    /// `None` if the path is not to be listed any longer.
+    pub file: Option<RemovedFile>,
+}
+
+/// The removed files of a task, by their paths below its directory.
+pub(super) type RemovedFiles = BTreeMap<String, RemovedFile>;
+
+/// The records of one task's directory.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct TaskRecords {
+    pub node_root: PathBuf,
+    /// The path of the task's directory below the node's root.
+    pub task_path: PathBuf,
+}
+
+impl TaskRecords {
+    fn folder(&self) -> PathBuf {
+        task_history::folder(&self.node_root, &self.task_path)
+    }
+
+    pub(super) fn write_list(&self, files: &[RecordedFile]) -> io::Result<()> {
+        let folder = self.folder();
+        DirBuilder::new().recursive(true).mode(0o700).create(&folder)?;
+        fs::write(folder.join(LIST_FILE), serde_json::to_vec(files)?)
+    }
+
+    pub(super) fn read_list(&self) -> io::Result<Vec<RecordedFile>> {
+        Ok(serde_json::from_slice(&self.read(LIST_FILE)?)?)
+    }
+
+    /// When the task ended. Fails if it has no list.
+    pub(super) fn listed_at(&self) -> io::Result<SystemTime> {
+        fs::metadata(self.folder().join(LIST_FILE))?.modified()
+    }
+
+    /// Returns the file of the removals, for the caller to sync.
+    pub(super) fn append_removals(&self, lines: &[RemovalLine]) -> io::Result<File> {
+        // Each line begins with a line break, in case a crash has cut off the line before it.
+        let mut bytes = Vec::new();
+        for line in lines {
+            bytes.push(b'\n');
+            serde_json::to_writer(&mut bytes, line)?;
+        }
+
+        let path = self.folder().join(REMOVALS_FILE);
+        let mut file = File::options().create(true).append(true).open(path)?;
+        file.write_all(&bytes)?;
+        Ok(file)
+    }
+
+    pub(super) fn read_removals(&self) -> io::Result<RemovedFiles> {
+        let bytes = match self.read(REMOVALS_FILE) {
+            Err(error) if error.kind() == ErrorKind::NotFound => Vec::new(),
+            bytes => bytes?,
+        };
+
+        let mut removed = RemovedFiles::new();
+        // A line that was cut off belongs to a removal that did not take place.
+        for line in bytes.split(|byte| *byte == b'\n').flat_map(serde_json::from_slice) {
+            match line {
+                RemovalLine { path, file: Some(file) } => removed.insert(path, file),
+                RemovalLine { path, file: None } => removed.remove(&path),
+            };
+        }
+        Ok(removed)
+    }
+
+    pub(super) fn erase(&self) -> io::Result<()> {
+        let folder = self.folder();
+        for name in [LIST_FILE, REMOVALS_FILE] {
+            match fs::remove_file(folder.join(name)) {
+                Err(error) if error.kind() != ErrorKind::NotFound => return Err(error),
+                _ => {}
+            }
+        }
+        Ok(())
+    }
+
+    fn read(&self, name: &str) -> io::Result<Vec<u8>> {
+        let mut bytes = Vec::new();
+        File::open(self.folder().join(name))?.take(FILE_BYTES_MAX).read_to_end(&mut bytes)?;
+        Ok(bytes)
+    }
+}
+
+/// Finds the tasks of all nodes below a worker's data folder that have a list.
+pub(super) fn find_all(data_dir: &Path) -> impl Iterator<Item = TaskRecords> + use<> {
+    let nodes = fs::read_dir(data_dir.join("nodes")).into_iter().flatten().flatten();
+    nodes.flat_map(|node| {
+        let node_root = node.path().join("root");
+        let history = task_history::folder(&node_root, Path::new(""));
+
+        let entries = walkdir::WalkDir::new(&history).into_iter().flatten();
+        entries.filter(|entry| entry.file_name() == LIST_FILE).filter_map(move |list| {
+            let task_path = list.path().parent()?.strip_prefix(&history).ok()?.to_owned();
+            Some(TaskRecords { node_root: node_root.clone(), task_path })
+        })
+    })
+}

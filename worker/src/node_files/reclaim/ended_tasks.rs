@@ -1,0 +1,216 @@
+//! The directories of ended tasks from which files may be removed.
+//!
+//! A directory is added once its attempt is over, and is forgotten before another attempt uses it.
+//! A file is unlinked only under the lock of this list, so a running task never loses one.
+
+use super::unchanged_file::{UnchangedFile, WhyKept};
+use crate::node_files::cluster_files::{self, RecordedFile, RemovalLine, TaskRecords};
+use lote_shared::chunks::ChunkStore;
+use lote_types::protocol::files::RemovedFile;
+use parking_lot::{MappedMutexGuard, Mutex, MutexGuard};
+use std::collections::{BTreeMap, BTreeSet};
+use std::io;
+use std::path::Path;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::SystemTime;
+use tokio_util::sync::CancellationToken;
+
+/// The pause before files that were open or not confirmed are tried again.
+const RETRY_PAUSE_MS: u64 = 10_000;
+
+#[derive(Debug, Default)]
+pub(crate) struct EndedTasks {
+    pending: Mutex<BTreeMap<TaskRecords, PendingTask>>,
+    added_count: AtomicU64,
+}
+
+#[derive(Debug)]
+struct PendingTask {
+    /// Tells this attempt from others that have used the same directory.
+    number: u64,
+    ended: SystemTime,
+    /// The indexes of the listed files that are gone, or stay for good.
+    settled: BTreeSet<usize>,
+    /// Known once the list has been read.
+    file_count: Option<usize>,
+    retry_at_ms: u64,
+}
+
+/// An ended attempt, as a pass has found it.
+#[derive(Debug, Clone)]
+pub(super) struct EndedTask {
+    records: TaskRecords,
+    number: u64,
+    pub ended: SystemTime,
+}
+
+impl EndedTasks {
+    /// Adds the tasks that ended before this worker started. Blocking.
+    pub fn load(&self, data_dir: &Path) {
+        for records in cluster_files::find_all(data_dir) {
+            // A new attempt may have taken the directory since the search found it.
+            let _ = self.add_listed(records);
+        }
+    }
+
+    /// Allows these files to be removed. No process of their task may be left. Blocking.
+    pub fn add(&self, records: TaskRecords, files: &[RecordedFile]) -> io::Result<()> {
+        records.write_list(files)?;
+        self.add_listed(records)
+    }
+
+    fn add_listed(&self, records: TaskRecords) -> io::Result<()> {
+        let mut pending = self.pending.lock();
+        let task = PendingTask {
+            ended: records.listed_at()?,
+            number: self.added_count.fetch_add(1, Ordering::Relaxed),
+            settled: BTreeSet::new(),
+            file_count: None,
+            retry_at_ms: 0,
+        };
+        pending.insert(records, task);
+        Ok(())
+    }
+
+    /// Must be called before another attempt uses the directory. Blocking.
+    pub fn erase(&self, records: &TaskRecords) -> io::Result<()> {
+        let mut pending = self.pending.lock();
+        pending.remove(records);
+        records.erase()
+    }
+
+    /// Forgets a directory that is being deleted, together with its records.
+    pub fn forget(&self, records: &TaskRecords) {
+        self.pending.lock().remove(records);
+    }
+
+    pub fn forget_node(&self, node_root: &Path) {
+        self.pending.lock().retain(|records, _| records.node_root != node_root);
+    }
+
+    pub(super) fn added_count(&self) -> u64 {
+        self.added_count.load(Ordering::Relaxed)
+    }
+
+    pub(super) fn oldest_first(&self, now_ms: u64) -> Vec<EndedTask> {
+        let pending = self.pending.lock();
+        let due = pending.iter().filter(|(_, task)| task.retry_at_ms <= now_ms);
+        let mut tasks: Vec<EndedTask> = due
+            .map(|(records, task)| EndedTask {
+                records: records.clone(),
+                number: task.number,
+                ended: task.ended,
+            })
+            .collect();
+        tasks.sort_by_key(|task| (task.ended, task.number));
+        tasks
+    }
+
+    /// Locks the list, unless the directory has ceased to be that of this attempt.
+    fn lock(&self, task: &EndedTask) -> Option<MappedMutexGuard<'_, PendingTask>> {
+        let found = MutexGuard::try_map(self.pending.lock(), |pending| {
+            pending.get_mut(&task.records).filter(|pending| pending.number == task.number)
+        });
+        found.ok()
+    }
+
+    /// Returns the files with their indexes. A damaged list keeps all its files. Blocking.
+    pub(super) fn unsettled_files(&self, task: &EndedTask) -> Vec<(usize, RecordedFile)> {
+        let files = task.records.read_list().unwrap_or_default();
+        let Some(mut pending) = self.lock(task) else { return Vec::new() };
+
+        pending.file_count = Some(files.len());
+        files
+            .into_iter()
+            .enumerate()
+            .filter(|(index, _)| !pending.settled.contains(index))
+            .collect()
+    }
+
+    pub(super) fn settle(&self, task: &EndedTask, index: usize) {
+        if let Some(mut pending) = self.lock(task) {
+            pending.settled.insert(index);
+        }
+    }
+
+    /// Records that all files of the task were tried.
+    pub(super) fn put_off(&self, task: &EndedTask, now_ms: u64) {
+        let mut pending = self.pending.lock();
+        let found = pending.get_mut(&task.records).filter(|found| found.number == task.number);
+        let Some(found) = found else { return };
+
+        found.retry_at_ms = now_ms + RETRY_PAUSE_MS;
+        if found.file_count == Some(found.settled.len()) {
+            pending.remove(&task.records);
+        }
+    }
+
+    /// Removes those of the files that are unchanged and not open. Returns whether it has removed
+    /// any. Blocking.
+    pub(super) fn remove(
+        &self,
+        task: &EndedTask,
+        files: Vec<(usize, RecordedFile)>,
+        cache: &ChunkStore,
+        cancel: &CancellationToken,
+    ) -> bool {
+        let mut verified = Vec::new();
+        let mut removals = Vec::new();
+        for (index, recorded) in files {
+            // An input that was uploaded again is listed twice.
+            if removals.iter().any(|removal: &RemovalLine| removal.path == recorded.path) {
+                continue;
+            }
+
+            match UnchangedFile::verify(&task.records, &recorded, cache, cancel) {
+                Ok(file) => {
+                    let RecordedFile { path, copy } = recorded;
+                    let properties = file.properties();
+                    let removed =
+                        RemovedFile { blob: copy.blob, content: copy.content, properties };
+                    removals.push(RemovalLine { path: path.clone(), file: Some(removed) });
+                    verified.push((index, path, file));
+                }
+                Err(WhyKept::ForGood) => self.settle(task, index),
+                Err(WhyKept::ForNow) => {}
+            }
+        }
+        if verified.is_empty() {
+            return false;
+        }
+
+        if let Err(error) = self.write_durably(task, &removals) {
+            tracing::warn!(
+                task = %task.records.task_path.display(),
+                %error,
+                "could not record the removal of a task's stored files, so they stay"
+            );
+            return false;
+        }
+
+        let mut has_removed = false;
+        for (index, path, file) in &verified {
+            let Some(mut pending) = self.lock(task) else { break };
+            let unlinked = file.unlink();
+            if unlinked != Err(WhyKept::ForNow) {
+                pending.settled.insert(*index);
+            }
+
+            has_removed |= unlinked.is_ok();
+            if unlinked.is_err() {
+                // If this fails, the file on the disk still hides the earlier line.
+                let line = RemovalLine { path: path.clone(), file: None };
+                let _ = task.records.append_removals(&[line]);
+            }
+        }
+        has_removed
+    }
+
+    fn write_durably(&self, task: &EndedTask, removals: &[RemovalLine]) -> io::Result<()> {
+        let Some(pending) = self.lock(task) else { return Ok(()) };
+        let file = task.records.append_removals(removals)?;
+        drop(pending);
+
+        file.sync_all()
+    }
+}
