@@ -108,7 +108,8 @@ pub fn refusal_message(
     if right == Right::Operate {
         return "Changes to pools, nodes, certificates and job retention are for operators only, \
                 and so are priorities above 0. An operator is someone who has a key for the \
-                cluster's first account."
+                cluster's first account. For a team that needs its own pools, an operator can \
+                create an account with `lote account add`."
             .to_owned();
     }
 

@@ -27,6 +27,11 @@ use tokio_rustls::TlsConnector;
 use tower_service::Service;
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
+/// The pause between the probes of a connection that waits for an answer.
+const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(5);
+/// How long a coordinator's machine may acknowledge neither data nor probes. A machine that loses
+/// power closes no connection, and the kernel would wait for many minutes.
+const SILENCE_TIMEOUT: Duration = Duration::from_secs(30);
 const SIGN_IN_FORM_BYTES_MAX: usize = 64 * 1024;
 /// Each item of a blob's metadata is a header, so hyper's default of 100 is too low.
 const HEADERS_MAX: usize = 256;
@@ -80,7 +85,12 @@ impl ClusterPort {
         &self,
         url: &Uri,
     ) -> Result<(SendRequest<RelayedBody>, ConnectionTask), BoxedError> {
-        let stream = tcp_connector().call(url.clone()).await?.into_inner();
+        let mut connector = tcp_connector();
+        connector.set_keepalive(Some(KEEPALIVE_INTERVAL));
+        connector.set_keepalive_interval(Some(KEEPALIVE_INTERVAL));
+        connector.set_tcp_user_timeout(Some(SILENCE_TIMEOUT));
+
+        let stream = connector.call(url.clone()).await?.into_inner();
         let Some(tls) = &self.tls else { return start_http(stream).await };
 
         let host = url.host().unwrap_or_default().trim_matches(['[', ']']).to_owned();
@@ -159,13 +169,18 @@ impl Forwarder {
         let mut sender = self.sender.lock().await;
         sender.ready().await.map_err(io::Error::other)?;
         let response = sender.send_request(Request::from_parts(head, body)).await;
-        let mut response = response.map_err(io::Error::other)?;
+        let mut response =
+            response.inspect_err(|_| self.prefer_next()).map_err(io::Error::other)?;
 
         // This coordinator may be cut off from the others, so the client's retry goes to the next.
         if response.status() == StatusCode::SERVICE_UNAVAILABLE {
-            self.preferred.store(self.index + 1, Ordering::Relaxed);
+            self.prefer_next();
             response.headers_mut().insert(CONNECTION, HeaderValue::from_static("close"));
         }
         Ok(response.map(Either::Left))
+    }
+
+    fn prefer_next(&self) {
+        self.preferred.store(self.index + 1, Ordering::Relaxed);
     }
 }

@@ -8,8 +8,12 @@ use base64::engine::general_purpose::STANDARD;
 use lote_api::credentials::access_token::AccessTokenClaims;
 use lote_azure_proxy::AzureProxy;
 use lote_azure_proxy::client_settings::{self, NO_PROXY_VARIABLES, TrustFiles, WGETRC_VARIABLE};
+use lote_client::sign_in::{PassSource, RenewingPass};
 use lote_client::{Client, text_encoding};
+use lote_shared::sign_in::Pass;
 use lote_shared::{ca_bundle, clock};
+use lote_terminal::Output;
+use lote_types::format;
 use lote_types::model::azure_names::{
     LOGIN_HOST, MANAGEMENT_HOST, STORAGE_SUFFIX, batch_host, blob_host,
 };
@@ -63,8 +67,16 @@ fn secret_variables(client: &Client) -> anyhow::Result<Vec<(&'static str, Option
 
     let (key, identity_token, client_secret) = match client.holder() {
         Some(holder) => {
-            let token = holder.token();
-            let expires_soon = holder.pass().expires <= latest_expiry;
+            let Pass { token, expires, .. } = fresh_pass(holder);
+            let expires_soon = expires <= latest_expiry;
+            // Scripts may take any output on standard error for a failure.
+            if expires_soon && Output::Stderr.is_terminal() {
+                show_note(&format!(
+                    "the program's sign-in expires in {}; a longer run needs `lote login` or an \
+                     account's key",
+                    format::duration(expires.since_ms(clock::wall()))
+                ));
+            }
             (None, token.clone(), expires_soon.then_some(token))
         }
         None => {
@@ -95,6 +107,17 @@ fn secret_variables(client: &Client) -> anyhow::Result<Vec<(&'static str, Option
         }
     }
     Ok(secrets)
+}
+
+/// Renews the pass if its machine can, because the program copies the token only once.
+fn fresh_pass(holder: &RenewingPass) -> Pass {
+    let pass = holder.pass();
+    if matches!(holder.source, PassSource::Machine(_))
+        && let Err(error) = holder.replace(&pass.token)
+    {
+        show_note(&format!("warning: could not renew your sign-in: {error:#}"));
+    }
+    holder.pass()
 }
 
 /// The authorities that the user's own variables name, which the program must keep trusting.
