@@ -10,7 +10,7 @@ use crate::piped;
 use anyhow::{Context, bail, ensure};
 use indicatif::{ProgressBar, ProgressStyle};
 use lote_api::azure_pool::{self, MACHINE_SYSTEM, NAMED_SYSTEM, vm_configuration};
-use lote_api::inspect_pool_and_node::PoolDetails;
+use lote_api::inspect_pool_and_node::{PoolDetails, PoolShortfall};
 use lote_api::wording;
 use lote_client::batch_types::{self, BatchFailure, BatchNode, BatchPool, WithJson, add_members};
 use lote_client::common_options::{ClientOptions, choose_wording, client};
@@ -352,9 +352,8 @@ async fn create(arguments: &PoolCreateArguments) -> anyhow::Result<()> {
     if arguments.os.is_some() {
         systems::check_cluster_version(&client).await?;
         client.post(&azure_pool::creation_path(NAMED_SYSTEM), &pool).await?;
-        if let Some(reason) =
-            systems::missing_image(&fetch_details(&client, &arguments.pool).await?)
-        {
+        let details = fetch_details(&client, &arguments.pool).await?;
+        if let Some(PoolShortfall::NoImage(reason)) = details.shortfall() {
             ensure!(!arguments.wait, "the pool `{}` was created, but {reason}", arguments.pool);
             note!("{reason}");
         }
@@ -471,7 +470,7 @@ async fn check_room(client: &Client, pool: &str) -> anyhow::Result<()> {
     }
 
     let details = fetch_details(client, pool).await?;
-    if let Some(reason) = systems::missing_image(&details) {
+    if let Some(PoolShortfall::NoImage(reason)) = details.shortfall() {
         bail!("pool {pool}: {reason}");
     }
 
@@ -584,12 +583,7 @@ async fn list(common: &ClientOptions) -> anyhow::Result<()> {
     };
     output::print_list(common.output, "pools", &pools, &headings, row)?;
 
-    for (pool, details) in &inspected {
-        match details.as_ref().ok().and_then(systems::missing_image) {
-            Some(reason) => outln!("pool {}: {reason}", one_line(&pool.id)),
-            None => shortfall_reasons(pool).iter().for_each(|line| outln!("{line}")),
-        }
-    }
+    all_details().for_each(print_shortfall);
     for (pool, details) in inspected {
         print_failures(pool, details);
     }
@@ -614,17 +608,10 @@ fn pool_cells(pool: &BatchPool) -> Vec<String> {
     ]
 }
 
-/// Prints why a pool's nodes do not fit, and the failures of its formula and nodes. These lines go
-/// to standard error, because scripts read the table.
+/// Prints the failures of a pool's formula and nodes. These lines go to standard error, because
+/// scripts read the table.
 fn print_failures(pool: &BatchPool, details: anyhow::Result<PoolDetails>) {
     let id = one_line(&pool.id);
-    if let Ok(details) = &details
-        && let Some(reason) = &details.no_room
-        && systems::missing_image(details).is_none()
-    {
-        note!("pool {id}: {reason}");
-    }
-
     let node_failures = match details {
         Ok(details) => render_node_failures(&details),
         // The pool has just been deleted.
@@ -637,29 +624,30 @@ fn print_failures(pool: &BatchPool, details: anyhow::Result<PoolDetails>) {
     }
 }
 
-/// The reasons why a pool has fewer nodes than its target.
-fn shortfall_reasons(pool: &BatchPool) -> Vec<String> {
-    let id = one_line(&pool.id);
-    let errors: Vec<String> = pool
-        .resize_errors
-        .iter()
-        .map(|error| format!("{id}: {}", describe_resize_error(error)))
-        .collect();
-
-    let dedicated = pool.target_dedicated_nodes.saturating_sub(pool.current_dedicated_nodes);
-    let low_priority =
-        pool.target_low_priority_nodes.saturating_sub(pool.current_low_priority_nodes);
-    match dedicated + low_priority {
-        missing @ 1..
-            if errors.is_empty() && pool.allocation_state == AllocationState::Resizing =>
-        {
+fn print_shortfall(details: &PoolDetails) {
+    let id = &details.pool;
+    let explanation = match details.shortfall() {
+        None => None,
+        Some(PoolShortfall::NoImage(reason)) => {
+            outln!("pool {id}: {reason}");
+            None
+        }
+        Some(PoolShortfall::ResizeFailed { errors, advice }) => {
+            errors.iter().for_each(|error| outln!("{id}: {}", one_line(error)));
+            advice
+        }
+        Some(PoolShortfall::Growing { missing, reason }) => {
             let noun = if missing == 1 { "node" } else { "nodes" };
-            vec![format!(
+            outln!(
                 "pool {id} will get {missing} more {noun} as soon as workers have room; `lote host \
                  list` shows their capacity"
-            )]
+            );
+            reason
         }
-        _ => errors,
+    };
+
+    if let Some(explanation) = explanation {
+        note!("pool {id}: {explanation}");
     }
 }
 
@@ -676,25 +664,5 @@ mod tests {
         let many = refusal("1cores", 62).unwrap();
         assert!(many.contains("need 62 cores, and this machine has 2: try --nodes 2,"), "{many}");
         assert!(refusal("3cores", 1).unwrap().contains("try --cores 2,"));
-    }
-
-    #[test]
-    fn a_pool_that_lacks_nodes_says_why() {
-        let pool = |current: u32, state: &str, errors: Value| {
-            let pool = json!({
-                "id": "p",
-                "currentDedicatedNodes": current,
-                "targetDedicatedNodes": 4,
-                "allocationState": state,
-                "resizeErrors": errors,
-            });
-            shortfall_reasons(&batch_types::read(&pool).unwrap())
-        };
-        assert!(
-            pool(4, "steady", json!([])).is_empty() && pool(1, "stopping", json!([])).is_empty()
-        );
-        let error = json!([{ "code": "AllocationFailed", "message": "no host has the 4 cores" }]);
-        assert_eq!(pool(0, "steady", error), ["p: AllocationFailed: no host has the 4 cores"]);
-        assert!(pool(1, "resizing", json!([]))[0].starts_with("pool p will get 3 more nodes"));
     }
 }

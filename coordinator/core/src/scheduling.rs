@@ -35,8 +35,8 @@ mod resources_and_slots;
 pub use allocator::idle_capacity::{GIVES_WAY_METADATA, any_pool_awaits_first_node};
 pub use allocator::machine_pools::cores_of;
 pub use allocator::{
-    Allocator, AllocatorDecision, explain_no_capacity, free_capacity_by_host, node_name,
-    resize_deadline,
+    Allocator, AllocatorDecision, can_resize_again, explain_no_capacity, free_capacity_by_host,
+    node_name, resize_deadline,
 };
 pub use dispatcher::{ASSIGN_BATCH_MAX, DispatchDecision, Dispatcher, IN_FLIGHT_MAX};
 pub use gang_member::GangMember;

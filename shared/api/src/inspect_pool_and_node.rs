@@ -15,6 +15,9 @@ pub struct PoolDetails {
     pub resize_errors: Vec<String>,
     /// Why no worker can take another node.
     pub no_room: Option<String>,
+    /// Whether a worker has room for a node that the pool has stopped asking for.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub can_resize_again: bool,
     /// The system that the pool was created with (`--os`).
     #[serde(skip_serializing_if = "Option::is_none")]
     pub required_system: Option<String>,
@@ -26,6 +29,39 @@ pub struct PoolDetails {
     /// Only the leader has the pool's actors.
     pub group: Option<ActorGroup>,
     pub nodes: Vec<NodeSummary>,
+}
+
+/// Why a pool has fewer nodes than its target.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum PoolShortfall<'a> {
+    /// No worker offers the pool's system, as the text explains.
+    NoImage(&'a str),
+    /// The resize has ended with these errors.
+    ResizeFailed { errors: &'a [String], advice: Option<&'static str> },
+    /// The resize goes on. There is a reason unless a worker has room at this moment.
+    Growing { missing: u64, reason: Option<&'a str> },
+}
+
+impl PoolDetails {
+    pub fn shortfall(&self) -> Option<PoolShortfall<'_>> {
+        let reason = self.no_room.as_deref();
+        if self.lacks_image
+            && let Some(reason) = reason
+        {
+            return Some(PoolShortfall::NoImage(reason));
+        }
+
+        if !self.resize_errors.is_empty() {
+            let advice = self.can_resize_again.then_some(
+                "a worker has room now; `lote pool resize` asks for the missing nodes again",
+            );
+            return Some(PoolShortfall::ResizeFailed { errors: &self.resize_errors, advice });
+        }
+
+        let missing = u64::from(self.target).saturating_sub(self.nodes.len() as u64);
+        let is_growing = missing > 0 && self.allocation == AllocationState::Resizing;
+        is_growing.then_some(PoolShortfall::Growing { missing, reason })
+    }
 }
 
 /// The last result of an autoscale formula, and the time of its next evaluation.
@@ -104,4 +140,34 @@ pub struct AttemptOnNode {
     pub started: bool,
     /// Why the node was asked to end the attempt.
     pub ending: Option<String>,
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_pool_that_lacks_nodes_says_why() {
+        let pool = |nodes: usize, allocation: AllocationState| PoolDetails {
+            allocation: allocation.into(),
+            target: 4,
+            nodes: vec![NodeSummary::default(); nodes],
+            ..PoolDetails::default()
+        };
+        assert_eq!(pool(4, AllocationState::Steady).shortfall(), None);
+        assert_eq!(pool(1, AllocationState::Stopping).shortfall(), None);
+
+        let mut growing = pool(1, AllocationState::Resizing);
+        growing.no_room = Some("why".to_owned());
+        let expected = PoolShortfall::Growing { missing: 3, reason: Some("why") };
+        assert_eq!(growing.shortfall(), Some(expected));
+        growing.lacks_image = true;
+        assert_eq!(growing.shortfall(), Some(PoolShortfall::NoImage("why")));
+
+        let mut failed = pool(0, AllocationState::Steady);
+        let errors = ["AllocationFailed: no host has the 4 cores".to_owned()];
+        failed.resize_errors = errors.to_vec();
+        let expected = PoolShortfall::ResizeFailed { errors: &errors, advice: None };
+        assert_eq!(failed.shortfall(), Some(expected));
+    }
 }

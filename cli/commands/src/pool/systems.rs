@@ -31,11 +31,6 @@ pub(super) async fn check_cluster_version(client: &Client) -> anyhow::Result<()>
     Ok(())
 }
 
-/// Says that the pool waits for a worker with its image, if it does.
-pub(super) fn missing_image(pool: &PoolDetails) -> Option<&str> {
-    if pool.lacks_image { pool.no_room.as_deref() } else { None }
-}
-
 pub(super) fn has_own(pool: &PoolDetails) -> bool {
     pool.required_system.is_some() || pool.nodes.iter().any(|node| node.system.is_some())
 }

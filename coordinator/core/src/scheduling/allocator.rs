@@ -219,6 +219,25 @@ pub fn explain_no_capacity(cluster: &Cluster, pool: &PoolRecord) -> Option<Strin
     })
 }
 
+/// Whether a new resize would give the pool a node that its last resize did not get. A pool does
+/// not ask again by itself, unless it has a formula (`pools-and-nodes.md` §6.4).
+pub fn can_resize_again(cluster: &Cluster, pool: &PoolRecord) -> bool {
+    let has_formula =
+        cluster.pool_scaling(pool.key).is_some_and(|scaling| scaling.settings.is_some());
+    let counts = cluster.node_counts(pool.key);
+    let has_given_up = pool.state == PoolState::Active
+        && pool.allocation == AllocationState::Steady
+        && [true, false].into_iter().any(|kind| counts.total(kind) < target(pool, kind));
+    if !has_given_up || has_formula || pool.spec.follows_machines || !pool.spec.image_servable {
+        return false;
+    }
+
+    let allocator = Allocator::default();
+    let size = allocator.size_of(cluster, pool);
+    let mut hosts = allocator.free_capacity(cluster).into_iter();
+    hosts.any(|(host, free)| free.fits(size) && supports_pool(cluster, host, pool))
+}
+
 /// Sort key that decides which nodes a shrinking pool removes first.
 type RemovalKey = (u8, bool, u32, Reverse<Timestamp>, Reverse<NodeKey>);
 
@@ -443,6 +462,7 @@ impl Allocator {
         let rank = |host: HostKey, free: FreeCapacity, count: u32| {
             let count = i64::from(count);
             (
+                cluster.lacks_preferred_system(host, pool),
                 if pool.spec.inter_node_communication { -count } else { count },
                 Reverse(free.cores),
                 host,
@@ -459,7 +479,7 @@ impl Allocator {
             if allocations.len() >= DECISIONS_MAX {
                 return;
             }
-            let Some((_, _, host)) = fitting.pop_first() else { return };
+            let Some((.., host)) = fitting.pop_first() else { return };
 
             let count = nodes_per_host.entry(host).or_default();
             *count += 1;

@@ -21,7 +21,9 @@ use lote_api::inspect_pool_and_node::{
 };
 use lote_api::jobs::JobSummary;
 use lote_core::scheduling::locality_rank::NodeLocality;
-use lote_core::scheduling::{Forecast, explain_no_capacity, explain_queue_position};
+use lote_core::scheduling::{
+    Forecast, can_resize_again, explain_no_capacity, explain_queue_position,
+};
 use lote_core::state::query::WaitReason;
 use lote_core::state::{
     AwaitedEnd, Cluster, JobRecord, NodeRecord, PAST_ATTEMPTS_MAX, PastAttempt, PastOutcome,
@@ -592,6 +594,7 @@ fn describe_pool(cluster: &Cluster, pool: &PoolRecord) -> PoolDetails {
         target: pool.spec.target_dedicated.saturating_add(pool.spec.target_low_priority),
         resize_errors: pool.resize_errors.iter().map(format_resize_error).collect(),
         no_room: explain_no_capacity(cluster, pool),
+        can_resize_again: can_resize_again(cluster, pool),
         required_system: pool.spec.required_system(),
         lacks_image: cluster.unoffered_system(pool).is_some(),
         scaled_by_formula: formula_run(cluster, pool.key),

@@ -107,11 +107,10 @@ impl Allocator {
             let fitting = available.into_iter().filter(|(host, available)| {
                 available.fits(size) && supports_pool(cluster, *host, pool)
             });
-            let Some((host, _)) =
-                fitting.min_by_key(|(host, available)| (Reverse(*available), *host))
-            else {
-                continue;
-            };
+            let best = fitting.min_by_key(|(host, available)| {
+                (cluster.lacks_preferred_system(*host, pool), Reverse(*available), *host)
+            });
+            let Some((host, _)) = best else { continue };
 
             *self.granting.entry((pool.key, host, true)).or_default() += 1;
             let node_id = node_name(pool, pool.next_node_number, now);

@@ -191,11 +191,10 @@ impl Allocator {
             let fitting = free
                 .iter_mut()
                 .filter(|(host, free)| free.fits(size) && supports_pool(cluster, **host, pool));
-            let Some((host, capacity)) =
-                fitting.min_by_key(|(host, free)| (Reverse(free.cores), **host))
-            else {
-                continue;
-            };
+            let best = fitting.min_by_key(|(host, free)| {
+                (cluster.lacks_preferred_system(**host, pool), Reverse(free.cores), **host)
+            });
+            let Some((host, capacity)) = best else { continue };
 
             if allocations.len() >= DECISIONS_MAX {
                 return;

@@ -84,6 +84,25 @@ fn spec_p_p1_reaches_its_target_spread_over_hosts() {
 }
 
 #[test]
+fn a_pool_that_has_given_up_can_resize_again_once_there_is_room() {
+    let mut rig = Rig::new(2, |_| ());
+    rig.w.host("first", 1);
+    rig.settle();
+    rig.stop();
+    rig.settle();
+    assert!(!can_resize_again(&rig.w.cluster, rig.pool()));
+
+    rig.w.host("second", 1);
+    rig.settle();
+    assert_eq!(rig.current(true), 1);
+    assert!(can_resize_again(&rig.w.cluster, rig.pool()));
+
+    rig.w.resize("p", 2, DeallocationOption::Requeue).unwrap();
+    rig.settle();
+    assert_eq!(rig.current(true), 2);
+}
+
+#[test]
 fn nodes_that_talk_to_one_another_share_a_host() {
     let mut rig = Rig::new(3, |spec| spec.inter_node_communication = true);
     rig.w.host("small", 2);

@@ -47,6 +47,21 @@ impl Cluster {
             && self.offered_system(host, pool).is_none()
     }
 
+    /// Whether other hosts should come first, because the pool's start task wants to be root, and
+    /// would not get a system of its own here. A pool with mounts is better off without one, since
+    /// a node's own system may be refused the shares.
+    pub(crate) fn lacks_preferred_system(&self, host: HostKey, pool: &PoolRecord) -> bool {
+        let start_task = pool.spec.start_task.as_ref();
+        let has_mounts = || {
+            let mounts = pool.spec.others.get::<Vec<serde_json::Value>>("mountConfiguration");
+            mounts.is_some_and(|mounts| !mounts.is_empty())
+        };
+
+        start_task.is_some_and(|task| task.user_identity.is_admin())
+            && !has_mounts()
+            && self.offered_system(host, pool.key).is_none()
+    }
+
     fn offered_system(&self, host: HostKey, pool: PoolKey) -> Option<NodeSystem> {
         let name = self.pool(pool)?.spec.system_name()?;
         self.host(host)?.capacity.offered_system(&name)

@@ -51,6 +51,29 @@ fn the_pools_choice_decides_the_workers_and_the_systems() {
 }
 
 #[test]
+fn a_start_task_that_wants_root_goes_where_its_system_is_offered() {
+    let share = json!([{ "nfsMountConfiguration": { "source": "nas:/data" } }]);
+    for (elevation, mounts, expected) in [
+        (ElevationLevel::Admin, json!([]), ["alma", "alma"]),
+        (ElevationLevel::Admin, share, ["-", "alma"]),
+        (ElevationLevel::NonAdmin, json!([]), ["-", "alma"]),
+    ] {
+        let mut rig = Rig::new(2, |spec| {
+            let user_identity = UserIdentity::AutoUser { scope: AutoUserScope::Pool, elevation };
+            spec.start_task = Some(StartTask { user_identity, ..StartTask::default() });
+            spec.system = SystemChoice::IfOffered;
+            let machine = json!({ "nodeAgentSKUId": "batch.node.el 9" });
+            spec.others.set("virtualMachineConfiguration", machine);
+            spec.others.set("mountConfiguration", mounts);
+        });
+        join(&mut rig, "a", "el 8=old");
+        join(&mut rig, "b", "el 9=alma");
+
+        assert_eq!(images(&mut rig), expected);
+    }
+}
+
+#[test]
 fn only_a_reimage_changes_the_system_of_a_node() {
     for (choice, later_offer, expected) in [
         (SystemChoice::IfOffered, "rocky", ["alma", "rocky"]),
