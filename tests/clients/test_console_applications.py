@@ -42,6 +42,7 @@ def test_two_versions_reach_a_pool_and_a_job(farm, visit, tmp_path):
     assert "is not a zip file" in press(page, "Upload")
     upload(page, tmp_path, "1")
     upload(page, tmp_path, "2", LARGE)
+    expect(page.locator("#contents li")).to_have_text(["padding", "version"])
     assert "already has a version" in put(page, "/package/tool/1").text()
     assert "Version 1 is the default" in press(page, "Make default")
 
@@ -68,6 +69,10 @@ def test_two_versions_reach_a_pool_and_a_job(farm, visit, tmp_path):
     with promise(RIGHTS_ARE_KEPT):
         assert put(visit(link(farm, "--read-only")), "/package/tool/3").status == 403
 
+    settled(page, "/applications/tool").get_by_role("button", name="Delete …").click()
+    expect(page.locator("#applications")).to_contain_text("None.")
+    assert "tool" not in farm.lote("storage", "ls", "lote-applications")
+
 
 def test_only_its_owner_changes_an_application(people, visit, tmp_path):
     anna, ben = people
@@ -84,3 +89,7 @@ def test_only_its_owner_changes_an_application(people, visit, tmp_path):
         expect(page.locator("main form")).to_have_count(0)
         assert not put(page, "/package/hers/3").ok
         assert page.request.post(f"{page.base}/do", form=form, headers=origin).status == 403
+        form = {"what": "application-delete", "application": "hers"}
+        assert page.request.post(f"{page.base}/do", form=form, headers=origin).status == 403
+        expect(page.locator("#contents li")).to_have_count(0)
+        assert page.request.get(f"{page.base}/storage-zip/lote-applications-{anna.user}").status == 404

@@ -81,7 +81,6 @@ def test_a_resumed_job_shows_the_latest_run_of_old_and_new_tasks(people, visit):
     assert page.request.get(page.base + "/map/more").text().split() == ["d3", "1*3"]
     settled(page, "/jobs/more?view=results")
     expect(page.locator("#results")).to_contain_text("left no files")
-    expect(page.locator("#results a")).to_have_text("more-resume-1")
 
 
 def test_copy_needs_no_https(people, visit):

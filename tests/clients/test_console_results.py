@@ -154,3 +154,67 @@ def test_a_zip_that_breaks_off_is_no_zip(members, browser):
     members.kill("w1")
     with pytest.raises((http.client.HTTPException, OSError)):
         answer.read()
+
+
+def test_a_retried_job_is_one_job(farm, visit, gate):
+    script = (
+        f'case "$AZ_BATCH_TASK_ID $AZ_BATCH_JOB_ID" in "2 mended") touch broken; exit 1;; "2 "*) {gate.wait};; esac'
+    )
+    submit(farm, "mended", "1-3", f"{script}; echo $AZ_BATCH_JOB_ID >run.txt")
+    ended(farm, "mended")
+    submit(farm, "newer", "1-1", "true")
+    ended(farm, "newer")
+    farm.lote("retry", "mended")
+    wait_for("the retry", gate.waiting)
+
+    page = settled(visit(link(farm)), "")
+    titles = page.locator("#jobs tbody a.title")
+    playwright.expect(titles.first).to_have_text("mended")
+    playwright.expect(titles.filter(has_text="mended")).to_have_count(1)
+    assert farm.lote("status").count("mended") == 1
+    assert "mended-retry-1" in farm.lote("status", "--output", "json")
+
+    gate.open()
+    ended(farm, "mended-retry-1")
+    settled(page, "/jobs/mended?view=results")
+    playwright.expect(page.locator("#results li a")).to_have_text(["run.txt"] * 3)
+    with page.expect_download() as download:
+        page.get_by_role("link", name="Download all as a zip").click()
+    with zipfile.ZipFile(download.value.path()) as zipped:
+        runs = {name: zipped.read(name).decode().strip() for name in zipped.namelist()}
+    assert runs == {"1/run.txt": "mended", "2/run.txt": "mended-retry-1", "3/run.txt": "mended"}
+
+    page.get_by_role("button", name="Delete …").click()
+    wait_for("the end of both runs", lambda: "mended" not in farm.lote("status", "--output", "json"))
+
+
+def test_a_stored_folder_is_one_zip(farm, visit):
+    files = {"my 写真/a #1 100%.txt": b"a", "my 写真/deep/b.txt": b"b", "my 写真.txt": b"beside"}
+    with Blobs(farm.endpoints).new_container("folders") as container:
+        for name, content in files.items():
+            container.put(name, content)
+        page = settled(visit(link(farm, "--read-only")), f"/storage?container={container.name}")
+
+        with page.expect_download() as download:
+            page.get_by_role("link", name="Download my 写真/ as a zip").click()
+        with zipfile.ZipFile(download.value.path()) as zipped:
+            assert {name: zipped.read(name) for name in zipped.namelist()} == {
+                "a #1 100%.txt": b"a",
+                "deep/b.txt": b"b",
+            }
+
+        container.put("my 写真/deep\\b.txt", b"another")
+        assert "no name of its own" in page.request.get(f"{page.base}/storage-zip/{container.name}").text()
+
+
+def test_a_pool_shows_its_jobs_and_why_it_is_short(farm, visit):
+    farm.lote("pool", "create", "vast", "--nodes", "3", "--cores", "20")
+    page = settled(visit(link(farm)), "/pools/vast")
+    playwright.expect(page.locator("#head .warning")).to_contain_text("no worker has room for a 20-core node")
+    playwright.expect(page.locator("#jobs")).to_contain_text("None.")
+    farm.lote("pool", "delete", "vast")
+
+    settled(page, "/pools/farm")
+    playwright.expect(page.locator("#jobs tbody a.title", has_text="frames")).to_have_count(1)
+    playwright.expect(page.locator("#nodes tbody tr")).to_contain_text(["0 of 4", "0 of 4"])
+    assert not faults(page)

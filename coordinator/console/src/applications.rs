@@ -1,14 +1,14 @@
 //! Application pages: the versions of each application, the pools that use them, and the form that
 //! uploads a version.
 
-use super::PageRequest;
 use super::button_actions::{ActionOutcome, SubmittedForm};
 use super::format::{state, timestamp};
 use super::layout::{FormAction, HtmlPage, button, form, unseen_heading};
-use super::page_url::link;
+use super::page_url::{PageUrl, link};
+use super::{PageRequest, package_contents};
 use lote_coordinator::api::batch::errors::Error;
 use lote_coordinator::api::native::applications;
-use lote_core::state::{ApplicationRecord, Cluster, PackageRecord};
+use lote_core::state::{ApplicationRecord, Cluster, PackageRecord, PoolRecord};
 use lote_types::format::size;
 use lote_types::model::{ApplicationId, PackageReference};
 use maud::{Markup, html};
@@ -54,12 +54,18 @@ fn application_row(cluster: &Cluster, record: &ApplicationRecord) -> Markup {
     }
 }
 
-pub fn detail_page(request: &PageRequest, id: &str) -> Option<HtmlPage> {
+pub async fn detail_page(request: &PageRequest, address: &PageUrl, id: &str) -> Option<HtmlPage> {
     let id = ApplicationId::new(id).ok()?;
-    let versions = request.console.api.engine.read(|cluster| {
-        let record = cluster.application(request.visitor.caller.account, &id)?;
-        Some(html! {
-            h1 { a href=(link(&["applications"])) { "Applications" } " › " (record.id) }
+    let engine = &request.console.api.engine;
+    let account = request.visitor.caller.account;
+    let record = &engine.read(|cluster| cluster.application(account, &id).cloned())?;
+
+    let versions = engine.read(|cluster| {
+        html! {
+            div.head {
+                h1 { a href=(link(&["applications"])) { "Applications" } " › " (record.id) }
+                div.deeds { (render_delete_button(request, cluster, record)) }
+            }
             (render_usage(record))
             table {
                 thead {
@@ -77,11 +83,40 @@ pub fn detail_page(request: &PageRequest, id: &str) -> Option<HtmlPage> {
                     }
                 }
             }
-        })
-    })?;
+        }
+    });
+
+    // Unless the address names another version, show the one that was just uploaded.
+    let is_named = |package: &&PackageRecord| package.version.as_str() == address.get("version");
+    let contents = match record.packages.iter().find(is_named).or(record.packages.last()) {
+        Some(package) => package_contents::render(request, package).await,
+        None => html! {},
+    };
 
     let upload = render_upload_form(request, Some(&id));
-    Some(HtmlPage::new(id.as_str(), vec![("versions", versions), ("upload", upload)]))
+    let sections = vec![("versions", versions), ("upload", upload), ("contents", contents)];
+    Some(HtmlPage::new(id.as_str(), sections))
+}
+
+fn render_delete_button(
+    request: &PageRequest,
+    cluster: &Cluster,
+    record: &ApplicationRecord,
+) -> Markup {
+    let pools: Vec<&str> =
+        pools_using(cluster, record, None).map(|pool| pool.id.as_str()).collect();
+    let mut question = "Delete the application with all its versions?".to_owned();
+    if !pools.is_empty() {
+        question +=
+            &format!(" New tasks will fail in the pools that use it: {}.", pools.join(", "));
+    }
+
+    let action = FormAction {
+        kind: "application-delete",
+        targets: &[("application", record.id.as_str())],
+        confirmation: Some(&question),
+    };
+    button(request, "Delete …", &action)
 }
 
 /// Explains how a task gets the default version and the newest one.
@@ -108,6 +143,8 @@ fn version_row(
     package: &PackageRecord,
 ) -> Markup {
     let zip = cluster.blobs().blob(record.account, &package.container, &package.blob);
+    let page = PageUrl::from_segments(&["applications", record.id.as_str()]);
+    let contents_url = format!("{}#contents", page.with(&[("version", package.version.as_str())]));
     let make_default = FormAction {
         kind: "package-default",
         targets: &[("application", record.id.as_str()), ("version", package.version.as_str())],
@@ -116,7 +153,7 @@ fn version_row(
 
     html! {
         tr {
-            th scope="row" { (package.version) }
+            th scope="row" { a href=(contents_url) title="Show its files" { (package.version) } }
             td.number {
                 @if let Ok(zip) = zip { (size(zip.content.length)) }
                 @else { (state("failed", "its file was deleted")) }
@@ -134,22 +171,28 @@ fn version_row(
     }
 }
 
-/// Links to the pools that use the application, or only to those that use `package`.
-fn pool_links(
-    cluster: &Cluster,
-    record: &ApplicationRecord,
-    package: Option<&PackageRecord>,
-) -> Markup {
-    let pools = cluster.pools(record.account, None).filter(|pool| {
+/// The pools that use the application, or only those that use `package`.
+fn pools_using<'a>(
+    cluster: &'a Cluster,
+    record: &'a ApplicationRecord,
+    package: Option<&'a PackageRecord>,
+) -> impl Iterator<Item = &'a PoolRecord> {
+    cluster.pools(record.account, None).filter(move |pool| {
         pool.spec.packages.iter().any(|reference| {
             reference.application == record.id
                 && (package.is_none()
                     || record.resolve_version(reference.version.as_ref()) == package)
         })
-    });
+    })
+}
 
+fn pool_links(
+    cluster: &Cluster,
+    record: &ApplicationRecord,
+    package: Option<&PackageRecord>,
+) -> Markup {
     html! {
-        @for (index, pool) in pools.enumerate() {
+        @for (index, pool) in pools_using(cluster, record, package).enumerate() {
             @if index > 0 { ", " }
             a href=(link(&["pools", pool.id.as_str()])) { (pool.id) }
         }
@@ -183,7 +226,7 @@ fn render_upload_form(request: &PageRequest, application: Option<&ApplicationId>
     }
 }
 
-/// Whether the visitor may add versions to the application, and choose its default.
+/// Whether the visitor may add versions to the application, choose its default, and delete it.
 pub fn may_change(request: &PageRequest, id: &str) -> bool {
     let Ok(id) = ApplicationId::new(id) else { return false };
     let caller = &request.visitor.caller;
@@ -212,4 +255,10 @@ pub async fn set_default(
     let caller = &request.visitor.caller;
     applications::set_default_version(&request.console.api, caller, id, version).await?;
     ActionOutcome::message(&format!("Version {version} is the default for tasks that start now."))
+}
+
+pub async fn delete(request: &PageRequest, form: &SubmittedForm) -> Result<ActionOutcome, Error> {
+    let id = form.get("application");
+    applications::delete_with_packages(&request.console.api, &request.visitor.caller, id).await?;
+    ActionOutcome::redirect("The application has been deleted.", link(&["applications"]))
 }

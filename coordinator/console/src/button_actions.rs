@@ -1,7 +1,7 @@
 //! Handles the console's buttons. Each performs an API operation with the rights of the signed-in
 //! visitor.
 
-use super::format::counted;
+use super::format::{counted, error_text};
 use super::job_labels;
 use super::layout::{self, HtmlPage};
 use super::page_url::link;
@@ -16,7 +16,8 @@ use lote_api::azure_pool;
 use lote_api::retry::{RetryResponse, RetrySelection};
 use lote_coordinator::api::batch::errors::{Code, Error};
 use lote_coordinator::api::batch::operations::Operation;
-use lote_coordinator::api::batch::{self, BatchCaller};
+use lote_coordinator::api::batch::{self, BatchCaller, lookup};
+use lote_coordinator::auth::rights::Right;
 use lote_coordinator::clock::monotonic;
 use lote_coordinator::{audit, members};
 use lote_core::state::command::NodeChange;
@@ -99,7 +100,7 @@ pub async fn handle_action(
         Err(error) => {
             let status =
                 StatusCode::from_u16(error.status).unwrap_or(StatusCode::INTERNAL_SERVER_ERROR);
-            let message = job_labels::reword(&request, &error.text());
+            let message = job_labels::reword(&request, &error_text(&error));
             if is_script {
                 return with_security_headers(HttpResponse::build(status))
                     .json(json!({ "said": message }));
@@ -180,6 +181,7 @@ async fn perform_action(
 
         "package-activate" => applications::activate(request, form).await,
         "package-default" => applications::set_default(request, form).await,
+        "application-delete" => applications::delete(request, form).await,
 
         "container-make" => create_container(request, form).await,
         "blobs-delete" => delete_files::delete_files(request, form).await,
@@ -268,8 +270,18 @@ async fn cancel_job(request: &PageRequest, job: &str) -> Result<ActionOutcome, E
     ActionOutcome::message("The job is being cancelled.")
 }
 
+/// Deletes a job with its retries.
 async fn delete_job(request: &PageRequest, job: &str) -> Result<ActionOutcome, Error> {
-    request.perform(Operation::JobDelete, &[job], &Value::Null).await?;
+    let runs: Vec<String> = request.console.api.engine.read(|cluster| {
+        let key = lookup::job_key(cluster, request.visitor.caller.account, job)?;
+        Ok::<_, Error>(cluster.runs_to_delete(key).map(|run| run.id.to_string()).collect())
+    })?;
+
+    // A refusal must not leave the job with only some of its runs.
+    runs.iter().try_for_each(|run| request.check(Right::Change, run))?;
+    for run in &runs {
+        request.perform(Operation::JobDelete, &[run], &Value::Null).await?;
+    }
     ActionOutcome::redirect("The job is being deleted.", link(&[]))
 }
 

@@ -208,7 +208,7 @@ fn describe_gpus(request: &PageRequest, host: &HostStatusReport) -> Option<Strin
 }
 
 /// Renders a machine's total CPU, memory and disk use.
-fn render_load(load: &LoadSummary) -> [Markup; 3] {
+pub fn render_load(load: &LoadSummary) -> [Markup; 3] {
     let bytes = |used, total| Some(format!("{} of {}", Mib(used), Mib(total)));
     let [processor, memory, disk] = load.percents();
     [

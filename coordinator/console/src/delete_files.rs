@@ -3,47 +3,17 @@
 use super::button_actions::{ActionOutcome, SubmittedForm};
 use super::layout::{FormAction, HtmlPage, button, not_found_page};
 use super::page_url::{PageUrl, link};
+use super::storage::{is_folder, list_batch};
 use super::{PageRequest, format};
 use futures::{StreamExt, stream};
 use lote_coordinator::api::batch::errors::{Code, Error};
 use lote_coordinator::auth::rights::{ResourceRef, Right, refusal_message};
-use lote_core::state::blobs::{BlobAction, BlobListEntry};
-use lote_core::state::{Action, Refusal};
+use lote_core::state::Action;
+use lote_core::state::blobs::BlobAction;
 use lote_types::format::size;
 use maud::html;
 
-/// Number of files listed per batch.
-const BATCH_SIZE: usize = 1_000;
 const CONCURRENT_DELETES_MAX: usize = 64;
-
-type FileWithLength = (String, u64);
-
-/// Lists one batch of the files with `prefix`, starting at `marker` inclusive. Also returns the
-/// next batch's marker.
-fn list_batch(
-    request: &PageRequest,
-    container: &str,
-    prefix: &str,
-    marker: &str,
-) -> Result<(Vec<FileWithLength>, Option<String>), Refusal> {
-    request.console.api.engine.read(|cluster| {
-        let account = request.visitor.caller.account;
-        let page =
-            cluster.blobs().list_blobs(account, container, prefix, None, marker, BATCH_SIZE)?;
-
-        let name_and_length = |item: BlobListEntry| match item {
-            BlobListEntry::Blob(name, blob) => Some((name.to_owned(), blob.content.length)),
-            BlobListEntry::Prefix(_) => None,
-        };
-        Ok((page.items.into_iter().filter_map(name_and_length).collect(), page.next))
-    })
-}
-
-/// A folder's name ends in a slash, and the empty name means the whole container. All other names
-/// are files.
-fn is_folder(name: &str) -> bool {
-    name.is_empty() || name.ends_with('/')
-}
 
 /// Asks the user to confirm the deletion of the file or folder in the address.
 pub async fn page(request: &PageRequest, address: &PageUrl, container: &str) -> HtmlPage {

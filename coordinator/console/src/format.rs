@@ -1,6 +1,7 @@
 //! Formats numbers, times and states for pages.
 
 use lote_api::wording;
+use lote_coordinator::api::batch::errors::{Code, Error};
 use lote_coordinator::api::native::inspect::machine_name;
 use lote_coordinator::api::native::jobs::JobStatus;
 use lote_core::state::{Cluster, JobTaskCounts, TaskPlace, TaskRecord};
@@ -16,6 +17,21 @@ pub const RETRY: &str = "Retry";
 pub const RETRY_RUNNING: &str = "Retry …";
 pub const RETRY_CONFIRMATION: &str = "Cancel this attempt, and run the task again?";
 pub const CANCEL: &str = "Cancel …";
+
+/// Says what went wrong. Some of Azure's sentences tell a person nothing, so they are left out or
+/// replaced.
+pub fn error_text(error: &Error) -> String {
+    let has_detail = !error.detail.is_empty();
+    match error.code {
+        Code::InvalidRequestBody | Code::OperationInvalidForCurrentState if has_detail => {
+            error.detail.clone()
+        }
+        Code::TaskFilesUnavailable if !has_detail => {
+            "The task's files were on a node that has been removed or is not responding.".to_owned()
+        }
+        _ => error.text(),
+    }
+}
 
 /// Formats a number with thin spaces between thousands.
 pub fn count(number: u64) -> String {

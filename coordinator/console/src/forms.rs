@@ -17,7 +17,7 @@ mod schedule;
 use super::button_actions::is_same_origin;
 use super::layout::{self, HtmlPage};
 use super::page_url::PageUrl;
-use super::{PageRequest, with_security_headers};
+use super::{PageRequest, format, with_security_headers};
 use actix_web::http::header;
 use actix_web::{HttpResponse, web};
 pub use copy::copy_job;
@@ -290,7 +290,7 @@ pub async fn submit(request: PageRequest, form: web::Form<Vec<(String, String)>>
                 .finish();
         }
         Ok(None) => {}
-        Err(error) => values.add_error(field_for_error(&error), error.text()),
+        Err(error) => values.add_error(field_for_error(&error), format::error_text(&error)),
     }
 
     let error_count = values.errors.len();

@@ -167,6 +167,13 @@ impl JobPageContext<'_> {
             self.cluster.job(job.key).and_then(|job| self.cluster.job(job.spec.retry_of?));
         let name = display_name(self.cluster, &request.visitor.caller, job);
         let is_deleting = job.state == JobState::Deleting;
+        let delete_question = if first_run.is_some() {
+            "Delete only this retry? The earlier runs of its tasks will count again."
+        } else if self.cluster.runs(job.key).nth(1).is_some() {
+            "Delete the job and its retries, with their tasks and files?"
+        } else {
+            "Delete the job, with its tasks and their files?"
+        };
 
         let tab = |view: &str, text: &str| {
             let is_current = self.address.get("view") == view;
@@ -234,14 +241,7 @@ impl JobPageContext<'_> {
                         }
                     }
                     @if !is_deleting {
-                        (button(
-                            request,
-                            "Delete …",
-                            &action(
-                                "delete",
-                                Some("Delete the job, with its tasks and their files?"),
-                            ),
-                        ))
+                        (button(request, "Delete …", &action("delete", Some(delete_question))))
                     }
                 }
             }

@@ -459,7 +459,7 @@ impl TaskTable<'_> {
                     }
                 }
                 @for (column, _) in self.columns {
-                    td.input { @if let Some(input) = input { (input.cell(*column)) } }
+                    td.input { @if let Some(input) = input { span { (input.cell(*column)) } } }
                 }
                 td { (self.result(task)) }
                 td.number { (task.retry_count) }

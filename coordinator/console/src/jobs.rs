@@ -1,4 +1,5 @@
-//! The job list: unfinished jobs first, then the others, newest first.
+//! The job list: unfinished jobs first, then the others, newest first. A job has one row with all
+//! its retries, in the place of its current run.
 
 use super::format::{self, DisplayState, JobWording, count, timestamp};
 use super::layout::HtmlPage;
@@ -111,13 +112,49 @@ fn parse_cursor(text: &str) -> Option<JobCursor> {
     Some((is_over == "1", JobKey(job.parse().ok()?)))
 }
 
+/// Finds up to `limit` matching jobs after `cursor`, and renders their rows. Also returns the
+/// cursor of the next page, if more may follow.
+pub async fn find_rows(
+    request: &PageRequest,
+    cursor: Option<JobCursor>,
+    is_match: impl Fn(&Cluster, &JobRecord) -> bool,
+    limit: usize,
+) -> (Vec<Markup>, Option<JobCursor>) {
+    let engine = &request.console.api.engine;
+    let account = request.visitor.caller.account;
+
+    let is_listed = |cluster: &Cluster, run: &JobRecord| {
+        let job = cluster.listed_job(run);
+        cluster.current_run(job).key == run.key && is_match(cluster, job)
+    };
+    let from = (JobListOrder::OpenFirst, cursor);
+    let (runs, next) = find(engine, account, from, is_listed, limit, SCANNED_JOBS_MAX).await;
+    let keys: Vec<JobKey> = engine.read(|cluster| {
+        let runs = runs.iter().filter_map(|run| cluster.job(*run));
+        runs.map(|run| cluster.listed_job(run).key).collect()
+    });
+
+    job_charts::refresh_strips(&request.console, &keys).await;
+    let outlook = PageForecast::new(request, (request.console.api.clock)());
+
+    // Finding a job's wait reason may scan all nodes of its pool, so each row takes the read lock
+    // separately.
+    let row = |key: JobKey| {
+        let job_overview = job_overview::read(request, key);
+        engine.read(|cluster| {
+            let job = cluster.with_retries(cluster.job(key)?);
+            Some(row(request, cluster, &job, &job_overview, &outlook))
+        })
+    };
+    (keys.into_iter().filter_map(row).collect(), next)
+}
+
 pub async fn page(request: &PageRequest, address: &PageUrl) -> HtmlPage {
     let now = (request.console.api.clock)();
     let engine = &request.console.api.engine;
     let account = request.visitor.caller.account;
 
     let state_filter = address.get("state");
-    let from = (JobListOrder::OpenFirst, parse_cursor(address.get("after")));
     let has_state = |cluster: &Cluster, job: &JobRecord| {
         state_filter.is_empty()
             || DisplayState::from_job_status(jobs::job_status(cluster, job)).name() == state_filter
@@ -131,27 +168,10 @@ pub async fn page(request: &PageRequest, address: &PageUrl) -> HtmlPage {
             && has_state(cluster, job)
     };
 
-    let (keys, next) = find(engine, account, from, is_match, PAGE_SIZE, SCANNED_JOBS_MAX).await;
-    job_charts::refresh_strips(&request.console, &keys).await;
-    let outlook = PageForecast::new(request, now);
+    let cursor = parse_cursor(address.get("after"));
+    let (rows, next) = find_rows(request, cursor, is_match, PAGE_SIZE).await;
 
-    // Finding a job's wait reason may scan all nodes of its pool, so each row takes the read lock
-    // separately.
-    let row = |key: JobKey| {
-        let job_overview = job_overview::read(request, key);
-        engine.read(|cluster| {
-            Some(row(
-                request,
-                cluster,
-                &cluster.with_retries(cluster.job(key)?),
-                &job_overview,
-                &outlook,
-            ))
-        })
-    };
-    let rows: Vec<Markup> = keys.into_iter().filter_map(row).collect();
-
-    let total = engine.read(|cluster| cluster.job_count(account));
+    let total = engine.read(|cluster| cluster.listed_job_count(account));
     let attention = alerts::render(request, now).await;
     HtmlPage::new(
         "Jobs",
@@ -167,9 +187,7 @@ fn row(
     outlook: &PageForecast,
 ) -> Markup {
     let id = job.id.as_str();
-    // The overview of a retry has the name of its job, so show the retry's own id.
-    let name =
-        if cluster.is_part_of_another(job) { Some(id) } else { job_overview.name.as_deref() };
+    let name = job_overview.name.as_deref();
     let note = blocked_reason(cluster, &request.visitor.caller, outlook, job)
         .or_else(|| estimate_time_left(cluster, job, outlook.now));
 
@@ -277,18 +295,7 @@ fn render_list(
             }
         }
         @if !rows.is_empty() {
-            table {
-                thead { tr {
-                    th { "Job" }
-                    th { "State" }
-                    th { "Progress" }
-                    th.number { "GPUs" }
-                    th { "Machine" }
-                    th.number { "Run time" }
-                    th { "Created" }
-                } }
-                tbody { @for row in rows { (row) } }
-            }
+            (render_table(rows))
         } @else if next.is_some() {
             p { "No matching jobs on this page; the next page has older jobs." }
         } @else {
@@ -301,6 +308,23 @@ fn render_list(
             address,
             next.map(|(is_over, job)| format!("{}.{job}", u8::from(is_over))),
         ))
+    }
+}
+
+pub fn render_table(rows: &[Markup]) -> Markup {
+    html! {
+        table {
+            thead { tr {
+                th { "Job" }
+                th { "State" }
+                th { "Progress" }
+                th.number { "GPUs" }
+                th { "Machine" }
+                th.number { "Run time" }
+                th { "Created" }
+            } }
+            tbody { @for row in rows { (row) } }
+        }
     }
 }
 

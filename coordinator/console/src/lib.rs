@@ -31,7 +31,9 @@ mod layout;
 mod live_updates;
 mod manual_pages;
 mod nodes;
+mod package_contents;
 mod page_url;
+mod pool_history;
 mod pools;
 mod results;
 mod retried_tasks;
@@ -100,6 +102,7 @@ struct Console {
     folder_results: Arc<results::gallery::FolderCache>,
     last_lines: Arc<last_lines::LastLineCache>,
     past_usage: Arc<usage::PastUsageCache>,
+    package_contents: Arc<package_contents::ContentsCache>,
 }
 
 /// Starts the console, and returns what registers its pages. Pass this function to
@@ -118,6 +121,7 @@ pub fn routes(sources: ConsoleSources) -> Arc<ConfigureRoutes> {
         folder_results: Arc::default(),
         last_lines: Arc::default(),
         past_usage: Arc::default(),
+        package_contents: Arc::default(),
     };
     Arc::new(move |config| register(config, console.clone()))
 }
@@ -148,6 +152,7 @@ fn register(config: &mut web::ServiceConfig, console: Console) {
         )
         .route("/lote/ui/folder/{job}/{path:.*}", web::get().to(task_files::serve_folder_file))
         .route("/lote/ui/zip/{job}", web::get().to(results::zip::serve))
+        .route("/lote/ui/storage-zip/{container}", web::get().to(results::stored_folder_zip::serve))
         .route(CATCH_ALL_ROUTE, web::post().to(forms::submit))
         .route(CATCH_ALL_ROUTE, web::get().to(serve_page));
 }
@@ -356,7 +361,7 @@ async fn render_page(request: &PageRequest) -> Option<HtmlPage> {
         ["pools"] => Some(pools::page(request)),
         ["pools", pool] => pools::detail_page(request, pool).await,
         ["applications"] => Some(applications::page(request)),
-        ["applications", id] => applications::detail_page(request, id),
+        ["applications", id] => applications::detail_page(request, &address, id).await,
         ["timeline"] => timeline::page(request, &address).await,
         ["usage"] => Some(usage::page(request, &address).await),
         ["storage"] => Some(storage::page(request, &address).await),

@@ -52,6 +52,14 @@ impl MapColouring {
     }
 }
 
+/// How many of a node's slots are in use. In a pool of machines, a slot is a core, so the cores
+/// that tasks have claimed count.
+pub fn busy_slots(cluster: &Cluster, node: &NodeRecord) -> u32 {
+    let machine = cluster.machine_of(node.host).filter(|_| cluster.is_per_machine_pool(node.pool));
+    let claimed = machine.map_or(0, |(capacity, free)| capacity.minus(&free).cores);
+    cluster.node_load(node.key).slots().max(claimed.min(node.slots.into()))
+}
+
 /// Ranks a class of nodes by how urgently it needs an operator.
 fn urgency_rank(class: &str) -> Option<usize> {
     ["failed", "unknown", "waiting", "running", "idle"]

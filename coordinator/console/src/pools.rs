@@ -1,18 +1,24 @@
-//! Pool pages: current and target sizes, and the errors that keep a pool from its target.
+//! Pool pages: current and target sizes, what keeps a pool from its target, its jobs, and the use
+//! of its nodes.
 
-use super::PageRequest;
 use super::format::{self, counted, state};
 use super::layout::{FormAction, HtmlPage, button, form, unseen_heading};
-use super::page_url::link;
-use lote_api::inspect_pool_and_node::{NodeSummary, PoolDetails};
+use super::page_url::{encode, link};
+use super::{PageRequest, cluster_page, jobs, nodes, pool_history};
+use lote_api::inspect_pool_and_node::{PoolDetails, PoolShortfall};
+use lote_api::members::LoadSummary;
 use lote_api::wording;
 use lote_coordinator::api::batch::operations::Operation;
 use lote_coordinator::api::native::inspect::pool_details;
 use lote_core::scheduling::explain_no_capacity;
-use lote_types::model::NodeState;
+use lote_core::state::{Cluster, JobRecord, NodeRecord};
 use lote_types::model::pool::WHOLE_MACHINE;
+use lote_types::model::{NodeState, PoolKey};
 use maud::{Markup, html};
 use serde_json::Value;
+
+const SHOWN_JOBS_MAX: usize = 10;
+const SHOWN_NODES_MAX: usize = 100;
 
 pub fn page(request: &PageRequest) -> HtmlPage {
     let html = request.console.api.engine.read(|cluster| {
@@ -91,8 +97,8 @@ fn text(value: &Value) -> &str {
 }
 
 pub async fn detail_page(request: &PageRequest, id: &str) -> Option<HtmlPage> {
-    let (_, details) =
-        pool_details(&request.console.api.engine, &request.visitor.caller, id).await?;
+    let engine = &request.console.api.engine;
+    let (key, details) = pool_details(engine, &request.visitor.caller, id).await?;
     let pool = request.perform(Operation::PoolGet, &[id], &Value::Null).await.ok()?;
     let nodes = &details.nodes;
     let failed: Vec<&str> = nodes
@@ -121,10 +127,7 @@ pub async fn detail_page(request: &PageRequest, id: &str) -> Option<HtmlPage> {
             }
         }
         (render_packages(&pool))
-        @for error in &details.resize_errors { p.warning { (error) } }
-        @if details.lacks_image {
-            @if let Some(reason) = &details.no_room { p.warning { (reason) } }
-        }
+        @if let Some(shortfall) = details.shortfall() { (render_shortfall(shortfall)) }
         @if let Some(first) = failed.first() {
             p.warning {
                 "The start task failed on " (counted(failed.len() as u64, "node")) ". "
@@ -139,14 +142,49 @@ pub async fn detail_page(request: &PageRequest, id: &str) -> Option<HtmlPage> {
         }
     };
 
+    let history = engine.read(|cluster| cluster.pool_history(key));
     Some(HtmlPage::new(
         id,
         vec![
             ("head", head),
             ("size", render_size(request, id, &details, &pool)),
-            ("nodes", render_nodes(id, nodes, pool["vmSize"] == WHOLE_MACHINE)),
+            ("jobs", render_jobs(request, key).await),
+            ("history", pool_history::render(&history, (request.console.api.clock)())),
+            ("nodes", engine.read(|cluster| render_nodes(cluster, key, &details))),
         ],
     ))
+}
+
+fn render_shortfall(shortfall: PoolShortfall) -> Markup {
+    html! {
+        @match shortfall {
+            PoolShortfall::NoImage(reason) => p.warning { (format::sentence(reason)) },
+            PoolShortfall::ResizeFailed { errors, advice } => {
+                @for error in errors { p.warning { (error) } }
+                @if let Some(advice) = advice { p.note { (format::sentence(advice)) } }
+            }
+            PoolShortfall::Growing { missing, reason: Some(reason) } => p.warning {
+                "The pool is waiting for " (counted(missing, "more node")) ". "
+                (format::sentence(reason))
+            },
+            PoolShortfall::Growing { reason: None, .. } => {}
+        }
+    }
+}
+
+async fn render_jobs(request: &PageRequest, pool: PoolKey) -> Markup {
+    let is_in_pool = |cluster: &Cluster, job: &JobRecord| {
+        cluster.pool(pool).is_some_and(|pool| cluster.current_run(job).spec.pool == pool.id)
+    };
+    let (rows, next) = jobs::find_rows(request, None, is_in_pool, SHOWN_JOBS_MAX).await;
+
+    html! {
+        h2 { "Jobs" }
+        @if rows.is_empty() { p { "None." } } @else { (jobs::render_table(&rows)) }
+        @if next.is_some() {
+            p.note { "The pool may have more jobs; " a href=(link(&[])) { "show all jobs" } }
+        }
+    }
 }
 
 fn render_packages(pool: &Value) -> Markup {
@@ -242,48 +280,66 @@ fn render_size(request: &PageRequest, id: &str, details: &PoolDetails, pool: &Va
     }
 }
 
-fn render_nodes(pool: &str, nodes: &[NodeSummary], is_machine_pool: bool) -> Markup {
-    let has_systems = nodes.iter().any(|node| node.system.is_some());
+fn render_nodes(cluster: &Cluster, pool: PoolKey, details: &PoolDetails) -> Markup {
+    let has_systems = details.nodes.iter().any(|node| node.system.is_some());
+    let slots_heading =
+        if cluster.is_per_machine_pool(pool) { "Cores in use" } else { "Slots in use" };
 
     html! {
         h2 { "Nodes" }
-        @if nodes.len() > 100 {
+        @if details.nodes.len() > SHOWN_NODES_MAX {
             p.note {
-                "Only the first 100 nodes are shown; "
-                a href=(format!("{}?pool={}", link(&["nodes"]), super::page_url::encode(pool))) {
+                "Only the first " (SHOWN_NODES_MAX) " nodes are shown; "
+                a href=(format!("{}?pool={}", link(&["nodes"]), encode(&details.pool))) {
                     "show all"
                 }
             }
         }
-        table {
-            thead {
-                tr {
-                    th { "Node" }
-                    th { "State" }
-                    th { "Machine" }
-                    @if has_systems { th { "System" } }
-                    th.number { "Slots used" }
-                    th.number { "Slots" }
-                }
-            }
-            tbody {
-                @for node in nodes.iter().take(100) {
+        @if details.nodes.is_empty() { p { "None." } }
+        @else {
+            table {
+                thead {
                     tr {
-                        th scope="row" {
-                            a href=(link(&["nodes", pool, node.node.as_str()])) {
-                                (wording::node(&node.node))
-                            }
-                        }
-                        td {
-                            (format::node_state(node.state.known().unwrap_or(NodeState::Unknown)))
-                        }
-                        td { (node.host.as_deref().unwrap_or_default()) }
-                        @if has_systems { td { (wording::system(node.system.as_ref())) } }
-                        td.number { (node.running_slots) }
-                        td.number { @if is_machine_pool { "by cores" } @else { (node.slots) } }
+                        th { "Node" }
+                        th { "State" }
+                        th { (slots_heading) }
+                        @if has_systems { th { "System" } }
+                        th { "Machine" }
+                        th { "Machine's processor" }
+                        th { "Machine's memory" }
+                    }
+                }
+                tbody {
+                    @for node in cluster.nodes_of(pool, None).take(SHOWN_NODES_MAX) {
+                        (node_row(cluster, &details.pool, node, has_systems))
                     }
                 }
             }
+        }
+    }
+}
+
+fn node_row(cluster: &Cluster, pool: &str, node: &NodeRecord, has_systems: bool) -> Markup {
+    let busy = nodes::busy_slots(cluster, node);
+    let load = cluster.machine_load(node.host).map(LoadSummary::from);
+    let [processor, memory, _] = load.as_ref().map(cluster_page::render_load).unwrap_or_default();
+
+    html! {
+        tr {
+            th scope="row" {
+                a href=(link(&["nodes", pool, &node.id])) { (wording::node(&node.id)) }
+            }
+            td { (format::node_state(node.state)) }
+            td {
+                span.in-use {
+                    progress max=(node.slots) value=(busy) aria-hidden="true" {}
+                    (busy) " of " (node.slots)
+                }
+            }
+            @if has_systems { td { (wording::system(cluster.node_system(node.key))) } }
+            td { @if let Some(host) = cluster.host(node.host) { (host.name) } }
+            td { (processor) }
+            td { (memory) }
         }
     }
 }

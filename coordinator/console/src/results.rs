@@ -10,6 +10,7 @@
 mod folder;
 pub mod gallery;
 pub mod preview;
+pub mod stored_folder_zip;
 pub mod zip;
 
 use super::page_url::{encode, encode_path};
@@ -188,10 +189,12 @@ impl RunSpan {
     }
 }
 
-/// Finds the result files of a job's tasks.
+/// Finds the result files of the tasks of a job and its retries.
 pub struct ResultFinder<'a> {
     request: &'a PageRequest,
     job: &'a str,
+    /// The id of each run, or why the visitor may not read it.
+    runs: BTreeMap<JobKey, Result<String, Error>>,
     /// Two sample tasks of the job. If a task stores into the same folder as a sample, all tasks
     /// share that folder.
     sample_tasks: Vec<TaskId>,
@@ -201,46 +204,64 @@ pub struct ResultFinder<'a> {
 
 impl<'a> ResultFinder<'a> {
     pub fn new(request: &'a PageRequest, job: &'a str, key: JobKey) -> ResultFinder<'a> {
-        let sample_tasks = request.console.api.engine.read(|cluster| {
+        let engine = &request.console.api.engine;
+        let sample_tasks = engine.read(|cluster| {
             cluster.tasks_of(key, None).take(2).map(|task| task.id.clone()).collect()
         });
-        ResultFinder { request, job, sample_tasks, input_cache: Mutex::default() }
+
+        let ids: Vec<(JobKey, String)> = engine
+            .read(|cluster| cluster.runs(key).map(|run| (run.key, run.id.to_string())).collect());
+        let runs =
+            ids.into_iter().map(|(run, id)| (run, request.check(Right::Read, &id).map(|()| id)));
+        ResultFinder {
+            request,
+            job,
+            runs: runs.collect(),
+            sample_tasks,
+            input_cache: Mutex::default(),
+        }
     }
 
-    async fn spec(&self, task: &str) -> Result<Value, Error> {
-        self.request.perform(Operation::TaskGet, &[self.job, task], &Value::Null).await
+    /// The id of one of the job's runs, if the visitor may read that run.
+    pub fn run_id(&self, run: JobKey) -> Result<&str, Error> {
+        self.runs.get(&run).ok_or(Code::JobNotFound)?.as_deref().map_err(Error::clone)
     }
 
-    /// Finds the result files of a task that ran during `run_span`. Stops soon after `limit` files.
+    async fn spec(&self, run: &str, task: &str) -> Result<Value, Error> {
+        self.request.perform(Operation::TaskGet, &[run, task], &Value::Null).await
+    }
+
+    /// Finds the result files of a task of `run` that ran during `run_span`. Stops soon after
+    /// `limit` files.
     pub async fn find(
         &self,
+        run: JobKey,
         task: &str,
         run_span: RunSpan,
         limit: usize,
     ) -> Result<TaskResults, Error> {
-        let listed =
-            match task_files::list(self.request, (self.job, task), WORKING_DIR, limit).await {
-                // The list is also empty if the task's whole folder is gone, so check for that.
-                Ok((files, _)) if files.is_empty() => {
-                    task_files::list(self.request, (self.job, task), "", 1)
-                        .await
-                        .map(|_| (Vec::new(), false))
-                }
-                listed => listed,
-            };
+        let run = self.run_id(run)?;
+        let listed = match task_files::list(self.request, (run, task), WORKING_DIR, limit).await {
+            // The list is also empty if the task's whole folder is gone, so check for that.
+            Ok((files, _)) if files.is_empty() => {
+                task_files::list(self.request, (run, task), "", 1)
+                    .await
+                    .map(|_| (Vec::new(), false))
+            }
+            listed => listed,
+        };
 
         match listed {
             Ok((files, _)) if files.is_empty() => Ok(TaskResults::default()),
             Ok((files, has_more)) => {
-                let spec = self.spec(task).await?;
+                let spec = self.spec(run, task).await?;
                 let inputs = self.input_files(&spec["resourceFiles"]);
                 let is_input = |file: &TaskFileEntry| {
                     let name = file.name.strip_prefix(WORKING_DIR).unwrap_or(&file.name);
                     inputs.get(name) == Some(&file.length)
                 };
 
-                let location =
-                    ResultLocation::Task { job: self.job.to_owned(), task: task.to_owned() };
+                let location = ResultLocation::Task { job: run.to_owned(), task: task.to_owned() };
                 let to_result = |file: TaskFileEntry| ResultFile {
                     location: location.clone(),
                     path: file.name,
@@ -252,7 +273,7 @@ impl<'a> ResultFinder<'a> {
                 Ok(TaskResults { files, has_more, ..TaskResults::default() })
             }
             Err(error) => {
-                let stored = self.find_stored(task, &self.spec(task).await?, run_span).await?;
+                let stored = self.find_stored(task, &self.spec(run, task).await?, run_span).await?;
                 let is_empty =
                     stored.files.is_empty() && stored.shared.is_empty() && !stored.is_cut;
                 if is_empty { Err(error) } else { Ok(stored) }
@@ -317,7 +338,8 @@ impl<'a> ResultFinder<'a> {
 
         let sample_outputs = match self.sample_tasks.iter().find(|other| other.as_str() != task) {
             Some(other) => {
-                destinations(self.request, &self.spec(other.as_str()).await?["outputFiles"])
+                let sample = self.spec(self.job, other.as_str()).await?;
+                destinations(self.request, &sample["outputFiles"])
             }
             None => BTreeSet::new(),
         };

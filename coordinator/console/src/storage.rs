@@ -3,19 +3,51 @@
 use super::format::{counted, state, timestamp};
 use super::layout::{FormAction, HtmlPage, button, form, unseen_heading};
 use super::page_url::{PageUrl, encode, encode_path, link};
-use super::results::{ResultFile, ResultLocation, preview};
+use super::results::{ResultFile, ResultLocation, preview, stored_folder_zip};
 use super::{PageRequest, ROOT, delete_files};
 use lote_api::storage::{CoordinatorStorage, StorageStatus};
 use lote_coordinator::api::blob::reserved_containers;
 use lote_coordinator::api::native::chunk_status::{CoordinatorStores, storage_status};
 use lote_coordinator::auth::rights::Right;
 use lote_coordinator::chunks::container_rights;
+use lote_core::state::Refusal;
 use lote_core::state::blobs::{BlobContainer, BlobListEntry, COPIES_MAX};
 use lote_types::format::size;
 use lote_types::model::Timestamp;
 use maud::{Markup, html};
 
 const PAGE_SIZE: usize = 500;
+/// Number of files listed per batch.
+const BATCH_SIZE: usize = 1_000;
+
+type FileWithLength = (String, u64);
+
+/// Lists one batch of the files with `prefix`, starting at `marker` inclusive. Also returns the
+/// next batch's marker.
+pub fn list_batch(
+    request: &PageRequest,
+    container: &str,
+    prefix: &str,
+    marker: &str,
+) -> Result<(Vec<FileWithLength>, Option<String>), Refusal> {
+    request.console.api.engine.read(|cluster| {
+        let account = request.visitor.caller.account;
+        let page =
+            cluster.blobs().list_blobs(account, container, prefix, None, marker, BATCH_SIZE)?;
+
+        let name_and_length = |item: BlobListEntry| match item {
+            BlobListEntry::Blob(name, blob) => Some((name.to_owned(), blob.content.length)),
+            BlobListEntry::Prefix(_) => None,
+        };
+        Ok((page.items.into_iter().filter_map(name_and_length).collect(), page.next))
+    })
+}
+
+/// A folder's name ends in a slash, and the empty name means the whole container. All other names
+/// are files.
+pub fn is_folder(name: &str) -> bool {
+    name.is_empty() || name.ends_with('/')
+}
 
 pub async fn page(request: &PageRequest, address: &PageUrl) -> HtmlPage {
     match address.get("container") {
@@ -114,16 +146,28 @@ fn render_containers(request: &PageRequest, address: &PageUrl) -> Markup {
 fn container_table(address: &PageUrl, containers: &[&BlobContainer]) -> Markup {
     html! {
         table {
-            thead { tr { th { "Container" } th { "Changed" } } }
+            thead { tr { th { "Container" } th { "Changed" } (unseen_heading("Actions")) } }
             tbody {
                 @for container in containers {
                     @let url = address.with(&[("container", &container.name), ("after", "")]);
                     tr {
                         th scope="row" { a href=(url) { (container.name) } }
                         td { (timestamp(container.version.modified)) }
+                        td { (folder_download_link(&container.name, "")) }
                     }
                 }
             }
+        }
+    }
+}
+
+fn folder_download_link(container: &str, folder: &str) -> Markup {
+    let name = if folder.is_empty() { container } else { folder };
+    html! {
+        a href=(stored_folder_zip::url(container, folder))
+            aria-label=(format!("Download {name} as a zip"))
+        {
+            "Download as a zip"
         }
     }
 }
@@ -251,7 +295,8 @@ fn render_rows(
                                 (name.strip_prefix(prefix).unwrap_or(name))
                             }
                         }
-                        td {} td {} td { (delete_link(name)) }
+                        td {} td {}
+                        td { (folder_download_link(container, name)) (delete_link(name)) }
                     }
                     BlobListEntry::Blob(name, blob) => {
                         @let display_name = name.strip_prefix(prefix).unwrap_or(name);

@@ -226,7 +226,7 @@ fn render_files(
     html! {
         h2 { "Files" }
         @match files {
-            Err(error) => { p { (error.text()) } }
+            Err(error) => { p { (format::error_text(error)) } }
             Ok((files, has_more)) => {
                 @if files.is_empty() { p { "None." } }
                 ul.files {

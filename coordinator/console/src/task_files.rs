@@ -3,7 +3,7 @@
 
 use super::page_url::{self, encode};
 use super::results::{ResultLocation, preview};
-use super::{PageRequest, ROOT, with_security_headers};
+use super::{PageRequest, ROOT, format, with_security_headers};
 use actix_web::body::SizedStream;
 use actix_web::http::StatusCode;
 use actix_web::http::header::{self, HeaderMap, HeaderName, HeaderValue};
@@ -199,14 +199,14 @@ pub fn respond_with_error(error: &Error, file_query: &FileContentQuery) -> HttpR
             StatusCode::from_u16(error.status).unwrap_or(StatusCode::INTERNAL_SERVER_ERROR);
         return with_security_headers(HttpResponse::build(status))
             .content_type("text/plain; charset=utf-8")
-            .body(error.text());
+            .body(format::error_text(error));
     }
 
     // A log that does not exist yet is not an error, so respond with 200.
     let mut response = with_security_headers(HttpResponse::Ok());
     response.content_type("text/plain; charset=utf-8").insert_header((LENGTH_HEADER, "0"));
     if error.code != Code::FileNotFound || !error.detail.is_empty() {
-        response.insert_header((OBSTACLE_HEADER, encode(&error.text())));
+        response.insert_header((OBSTACLE_HEADER, encode(&format::error_text(error))));
     }
     response.finish()
 }

@@ -1,7 +1,7 @@
 //! Uploads from the browser: one request per file, or per part of a large file.
 
 use super::button_actions::is_same_origin;
-use super::{PageRequest, with_security_headers};
+use super::{PageRequest, format, with_security_headers};
 use actix_web::http::header;
 use actix_web::{HttpResponse, web};
 use base64::Engine as _;
@@ -64,7 +64,8 @@ pub async fn receive_package(
         Err(error) => {
             // A browser reads the answer only after it has sent the whole request.
             while let Some(Ok(_)) = body.next().await {}
-            with_security_headers(HttpResponse::Conflict()).json(json!({ "said": error.text() }))
+            with_security_headers(HttpResponse::Conflict())
+                .json(json!({ "said": format::error_text(&error) }))
         }
     }
 }

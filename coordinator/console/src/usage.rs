@@ -42,13 +42,7 @@ async fn count_slots(request: &PageRequest, account: AccountId) -> (u64, u64) {
     let mut total = 0;
     let scan = nodes::for_each_node(request, pools, |cluster, node| {
         if matches!(node.state, NodeState::Idle | NodeState::Running) {
-            // In a pool of machines, a slot is a core, so count the cores that tasks have claimed.
-            let machine =
-                cluster.machine_of(node.host).filter(|_| cluster.is_per_machine_pool(node.pool));
-            let claimed = machine
-                .map_or(0, |(capacity, free)| capacity.minus(&free).cores)
-                .min(node.slots.into());
-            busy += u64::from(cluster.node_load(node.key).slots().max(claimed));
+            busy += u64::from(nodes::busy_slots(cluster, node));
             total += u64::from(node.slots);
         }
     });

@@ -2,6 +2,7 @@
 
 use crate::{job, piped};
 use anyhow::{Context, bail};
+use lote_api::jobs::JobSummary;
 use lote_api::remotes::RemoteStatus;
 use lote_api::states::MemberState;
 use lote_api::status::{
@@ -17,6 +18,7 @@ use lote_types::model::member::CLOCK_OFF_MS;
 use lote_types::parse::duration::Seconds;
 use serde::Deserialize;
 use serde_json::{Value, json};
+use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 use std::time::Duration;
@@ -202,13 +204,26 @@ fn print_status(client: &Client, status: &ClusterStatus) {
     }
 
     outln!("\n{}", render_pools(status));
-    outln!(
-        "\n{}",
-        if status.jobs.is_empty() { "no jobs".to_owned() } else { job::list::table(&status.jobs) }
-    );
+    let jobs = without_retries(&status.jobs);
+    outln!("\n{}", if jobs.is_empty() { "no jobs".to_owned() } else { job::list::table(&jobs) });
     for line in status.held_up.iter().chain(&status.notes) {
         say!("\n{}", one_line(line));
     }
+}
+
+/// Lists each job once, in the place of its newest run. A retry stays only if an older coordinator
+/// has left out its job.
+fn without_retries(runs: &[JobSummary]) -> Vec<JobSummary> {
+    let mut listed = BTreeSet::new();
+    let mut jobs = Vec::new();
+    for run in runs {
+        let number = run.label.as_ref().map_or(run.number, |label| label.number);
+        let job = runs.iter().find(|job| run.is_retry && job.number == number).unwrap_or(run);
+        if listed.insert(&job.job) {
+            jobs.push(job.clone());
+        }
+    }
+    jobs
 }
 
 fn render_coordinators(status: &ClusterStatus) -> String {

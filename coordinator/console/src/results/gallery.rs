@@ -1,18 +1,18 @@
 //! Shows a job's results, up to a hundred tasks per page: a gallery of pictures with placeholders
-//! for missing pictures, and a list of the other files.
+//! for missing pictures, and a list of the other files. Each task is shown in its latest run.
 
 use super::preview::is_picture;
 use super::{
     BLOBS_MAX, ResultFile, ResultFinder, ResultLocation, RunSpan, SharedFolders, TaskResults,
     folder, list_stored_blobs,
 };
-use crate::format::{DisplayState, count, state};
+use crate::format::{DisplayState, count, error_text, state};
 use crate::jobs::{is_over, pagination_links};
 use crate::page_url::{PageUrl, encode, link};
-use crate::{PageRequest, task_inputs};
+use crate::{PageRequest, retried_tasks, task_inputs};
 use futures::{StreamExt, stream};
 use lote_coordinator::clock::monotonic;
-use lote_core::state::{JobRecord, TaskRecord};
+use lote_core::state::{Cluster, JobRecord, TaskRecord};
 use lote_types::format::size;
 use lote_types::model::{Attempt, JobKey, TaskKey};
 use maud::{Markup, html};
@@ -96,7 +96,10 @@ pub struct FolderCache(Mutex<BTreeMap<JobKey, CachedResults>>);
 
 /// The fields of a task that are copied while the state is locked.
 struct GalleryTask {
+    /// The key of the task's first run, which decides its place on the pages.
+    position: TaskKey,
     key: (TaskKey, Attempt),
+    run: JobKey,
     id: String,
     kind: DisplayState,
     run_span: Option<RunSpan>,
@@ -107,10 +110,13 @@ impl GalleryTask {
         task_inputs::name(request, self.key.0, &self.id)
     }
 
-    fn from_task(task: &TaskRecord) -> GalleryTask {
+    fn from_first_run(cluster: &Cluster, job: JobKey, first_run: &TaskRecord) -> GalleryTask {
+        let task = cluster.latest_of(job, first_run);
         let run_span = RunSpan::from_task(task);
         GalleryTask {
+            position: first_run.key,
             key: (task.key, task.attempt),
+            run: task.job,
             id: task.id.to_string(),
             kind: DisplayState::from_task(task),
             run_span,
@@ -147,15 +153,15 @@ async fn list_tasks(
     let mut found = Vec::new();
 
     let scan = request.console.api.engine.read_in_batches(|cluster, budget| {
-        let remaining = cluster.task_count(job).saturating_sub(start.before);
+        let remaining = retried_tasks::task_count(cluster, job).saturating_sub(start.before);
         for task in cluster.tasks_from(from) {
             if found.len() == remaining.min(PAGE_SIZE) {
                 return ControlFlow::Break(found.len() < remaining);
             }
 
             from = TaskKey(task.key.0 + 1);
-            if task.job == job {
-                found.push(GalleryTask::from_task(task));
+            if retried_tasks::is_first_run(cluster, job, task) {
+                found.push(GalleryTask::from_first_run(cluster, job, task));
             }
             if budget.is_over() {
                 return ControlFlow::Continue(());
@@ -177,15 +183,20 @@ async fn fetch_results(
 ) -> Option<Arc<GalleryResult>> {
     let now = monotonic();
     let run_span = task.run_span?;
+    // All visitors share the cache, so their rights are checked first.
+    if let Err(refusal) = finder.run_id(task.run) {
+        return Some(Arc::new(Err(error_text(&refusal))));
+    }
+
     let cached =
         |cached: &CachedResults| (now < cached.expires_at).then(|| Arc::clone(&cached.outcome));
     if let Some(outcome) = request.console.results.0.lock().get(&task.key).and_then(cached) {
         return Some(outcome);
     }
 
-    let outcome = match finder.find(&task.id, run_span, LISTED_FILES_MAX).await {
+    let outcome = match finder.find(task.run, &task.id, run_span, LISTED_FILES_MAX).await {
         Ok(found) => Ok(Gallery::from_results(request, found, FILES_PER_TASK_MAX).await),
-        Err(error) => Err(error.text()),
+        Err(error) => Err(error_text(&error)),
     };
 
     let expires_at = now + if outcome.is_ok() { CACHE_LIFETIME } else { RETRY_DELAY };
@@ -233,6 +244,7 @@ fn render_picture(file: &ResultFile, source_name: &str, is_input: bool) -> Marku
 fn render_placeholder(
     request: &PageRequest,
     job: &JobRecord,
+    run_id: &str,
     task: &GalleryTask,
     is_missing: bool,
 ) -> Markup {
@@ -243,7 +255,7 @@ fn render_placeholder(
     };
     html! {
         figure {
-            a.gap href=(link(&["jobs", job.id.as_str(), &task.id])) {
+            a.gap href=(link(&["jobs", run_id, &task.id])) {
                 (state(task.kind.name(), text))
             }
             figcaption { (task.name(request)) }
@@ -356,9 +368,9 @@ fn find_overflow(outcomes: &[Option<Arc<GalleryResult>>]) -> Option<usize> {
 }
 
 pub async fn render(request: &PageRequest, address: &PageUrl, job: JobKey) -> Markup {
-    let Some(job) = request.console.api.engine.read(|cluster| cluster.job(job).cloned()) else {
-        return html! {};
-    };
+    let with_retries =
+        |cluster: &Cluster| Some(cluster.with_retries(cluster.job(job)?).into_owned());
+    let Some(job) = request.console.api.engine.read(with_retries) else { return html! {} };
 
     let first_task = || {
         request.console.api.engine.read(|cluster| cluster.first_task(job.key)).unwrap_or_default()
@@ -373,7 +385,7 @@ pub async fn render(request: &PageRequest, address: &PageUrl, job: JobKey) -> Ma
         .buffered(CONCURRENT_REQUESTS_MAX);
     let outcomes: Vec<Option<Arc<GalleryResult>>> = outcomes.collect().await;
     if let Some(end) = find_overflow(&outcomes) {
-        next = Some(GalleryCursor { task: tasks[end].key.0, before: start.before + end });
+        next = Some(GalleryCursor { task: tasks[end].position, before: start.before + end });
         tasks.truncate(end);
     }
 
@@ -395,11 +407,6 @@ pub async fn render(request: &PageRequest, address: &PageUrl, job: JobKey) -> Ma
     let listed = || galleries.iter().filter_map(|(task, gallery)| Some((*task, (*gallery)?)));
     let has_pictures = listed().any(|(_, gallery)| gallery.filter_files(true).next().is_some());
     let has_others = listed().any(|(_, gallery)| gallery.filter_files(false).next().is_some());
-    let later_runs: Vec<_> = request
-        .console
-        .api
-        .engine
-        .read(|cluster| cluster.runs(job.key).skip(1).map(|run| run.id.clone()).collect());
     let is_empty = !has_pictures && !has_others && shared_galleries.is_empty();
     let is_cut = listed().any(|(_, gallery)| gallery.is_cut)
         || shared_galleries.iter().any(|(_, gallery)| gallery.is_cut);
@@ -413,17 +420,6 @@ pub async fn render(request: &PageRequest, address: &PageUrl, job: JobKey) -> Ma
             h2 { "Result files" }
             @if !is_empty || next.is_some() {
                 a.button href=(link(&["zip", job.id.as_str()])) { "Download all as a zip" }
-            }
-        }
-        @if !later_runs.is_empty() && folder_results.is_none() {
-            p {
-                "These files are from the first run. The files of later runs are on separate pages:"
-                @for run in &later_runs {
-                    " "
-                    a href=(
-                        PageUrl::from_segments(&["jobs", run.as_str()]).with(&[("view", "results")])
-                    ) { (run) }
-                }
             }
         }
         @if let Some(reason) = missing.first() {
@@ -460,6 +456,7 @@ pub async fn render(request: &PageRequest, address: &PageUrl, job: JobKey) -> Ma
                         (render_placeholder(
                             request,
                             &job,
+                            finder.run_id(task.run).unwrap_or(job.id.as_str()),
                             task,
                             gallery.is_none() && task.run_span.is_some()
                         ))

@@ -1,7 +1,7 @@
 //! Detects a file's type from its first bytes, and previews it as a picture, a table or text.
 
 use super::{FileStream, ResultFile, ResultLocation, open};
-use crate::{PageRequest, with_security_headers};
+use crate::{PageRequest, format, with_security_headers};
 use actix_web::HttpResponse;
 use actix_web::body::SizedStream;
 use actix_web::http::{StatusCode, header};
@@ -87,7 +87,7 @@ pub async fn serve(
                 StatusCode::from_u16(error.status).unwrap_or(StatusCode::INTERNAL_SERVER_ERROR);
             return with_security_headers(HttpResponse::build(status))
                 .content_type("text/plain; charset=utf-8")
-                .body(error.text());
+                .body(format::error_text(&error));
         }
     };
     let Ok(prefix) = read_prefix(&mut stream, SNIFF_BYTES).await else {
@@ -120,7 +120,7 @@ pub async fn render(request: &PageRequest, file: &ResultFile) -> Markup {
     let read = async {
         let (_, mut stream) = open(request, &file.location, &file.path, Some(PREVIEW_BYTES_MAX))
             .await
-            .map_err(|error| error.text())?;
+            .map_err(|error| format::error_text(&error))?;
         read_prefix(&mut stream, PREVIEW_BYTES_MAX as usize)
             .await
             .map_err(|error| error.to_string())

@@ -1,26 +1,25 @@
-//! Streams all results of a job as one zip. If files are missing, a page lists them before the
-//! download.
+//! Streams all results of a job as one zip, from the latest run of each task. If files are missing,
+//! a page lists them before the download.
 
 use super::{
     ResultFile, ResultFinder, ResultLocation, RunSpan, SharedFolders, list_stored_blobs, open,
 };
-use crate::format::{DisplayState, count, counted};
+use crate::format::{DisplayState, count, counted, error_text};
 use crate::page_url::{encode, link};
-use crate::{PageRequest, layout, with_security_headers};
+use crate::{PageRequest, layout, retried_tasks, with_security_headers};
 use actix_web::http::header;
 use actix_web::{HttpResponse, error, rt, web};
 use bytes::Bytes;
 use futures::{StreamExt, TryStreamExt, stream};
 use lote_coordinator::auth::rights::Right;
-use lote_core::state::JobRecord;
+use lote_core::state::{JobRecord, TaskRecord};
 use lote_types::format::size;
-use lote_types::model::{JobId, TaskKey, Timestamp};
+use lote_types::model::{JobId, TaskId, Timestamp};
 use maud::html;
 use serde::Deserialize;
 use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::io::{self, Write};
-use std::ops::ControlFlow;
 use std::rc::Rc;
 use tokio::sync::mpsc;
 use zip::write::SimpleFileOptions;
@@ -29,10 +28,12 @@ use zip::{CompressionMethod, ZipWriter};
 /// Maximum number of tasks in a zip, because their nodes are queried before the download starts.
 const TASKS_MAX: usize = 50_000;
 /// Maximum number of files in a zip, because their names stay in memory until it is sent.
-const FILES_MAX: usize = 200_000;
+pub(super) const FILES_MAX: usize = 200_000;
 const FILES_PER_TASK_MAX: usize = 100_000;
 /// Maximum number of concurrent requests to nodes.
 const CONCURRENT_REQUESTS_MAX: usize = 32;
+/// Number of tasks that are read each time the state's lock is taken.
+const BATCH_SIZE: usize = 256;
 /// Number of files that are opened in advance.
 const PREFETCHED_FILES: usize = 16;
 /// Maximum number of tasks named in the list of missing results.
@@ -58,7 +59,7 @@ struct ZipPlan {
 }
 
 /// Sanitises a file name, so that unpacking the zip cannot write outside the target folder.
-fn sanitise_path(name: &str) -> String {
+pub(super) fn sanitise_path(name: &str) -> String {
     let parts = name.split(['/', '\\']).filter(|part| !matches!(*part, "" | "." | ".."));
     parts.collect::<Vec<_>>().join("/")
 }
@@ -70,48 +71,32 @@ async fn plan_zip(request: &PageRequest, job: &JobRecord) -> ZipPlan {
     let mut total_span = None::<RunSpan>;
 
     let engine = &request.console.api.engine;
-    let (first, task_count) =
-        engine.read(|cluster| (cluster.first_task(job.key), cluster.task_count(job.key)));
+    let task_count = engine.read(|cluster| retried_tasks::task_count(cluster, job.key));
     plan.is_too_large = task_count > TASKS_MAX;
-    let mut from = first.unwrap_or_default();
-    let mut remaining = task_count;
+    let mut position = None::<TaskId>;
 
-    while remaining > 0 && !plan.is_too_large {
-        let mut batch = Vec::new();
-        let scan = engine.read_in_batches(|cluster, budget| {
-            for task in cluster.tasks_from(from) {
-                from = TaskKey(task.key.0 + 1);
-                if task.job == job.key {
-                    remaining -= 1;
-                    plan.running +=
-                        u64::from(DisplayState::from_task(task) == DisplayState::Running);
-                    let run_span = RunSpan::from_task(task);
-                    batch.extend(run_span.map(|run_span| (task.id.to_string(), run_span)));
-                }
-
-                if remaining == 0 || batch.len() == CONCURRENT_REQUESTS_MAX * 8 {
-                    return ControlFlow::Break(());
-                }
-                if budget.is_over() {
-                    return ControlFlow::Continue(());
-                }
-            }
-
-            remaining = 0;
-            ControlFlow::Break(())
+    while !plan.is_too_large {
+        let batch: Vec<TaskRecord> = engine.read(|cluster| {
+            cluster.latest_tasks(job.key, position.as_ref()).take(BATCH_SIZE).cloned().collect()
         });
-        scan.await;
+        let Some(last) = batch.last() else { break };
+        position = Some(last.id.clone());
 
-        let found = stream::iter(batch).map(|(task, run_span)| async move {
-            let found = finder.find(&task, run_span, FILES_PER_TASK_MAX).await;
-            (task, run_span, found)
+        let is_running =
+            |task: &&TaskRecord| DisplayState::from_task(task) == DisplayState::Running;
+        plan.running += batch.iter().filter(is_running).count() as u64;
+
+        let ended = batch.iter().filter_map(|task| Some((task, RunSpan::from_task(task)?)));
+        let found = stream::iter(ended).map(|(task, run_span)| async move {
+            let found = finder.find(task.job, task.id.as_str(), run_span, FILES_PER_TASK_MAX).await;
+            (task.id.to_string(), run_span, found)
         });
         let mut found = found.buffered(CONCURRENT_REQUESTS_MAX);
         while let Some((task, run_span, found)) = found.next().await {
             let found = match found {
                 Ok(found) => found,
                 Err(error) => {
-                    plan.missing.push((task, error.text()));
+                    plan.missing.push((task, error_text(&error)));
                     continue;
                 }
             };
@@ -132,6 +117,7 @@ async fn plan_zip(request: &PageRequest, job: &JobRecord) -> ZipPlan {
         }
 
         plan.is_too_large |= plan.files.len() > FILES_MAX;
+        tokio::task::yield_now().await;
     }
 
     for (container, prefix) in shared {
@@ -170,14 +156,23 @@ pub async fn serve(
         return confirmation_page(&job, &plan);
     }
 
-    let disposition = format!("attachment; filename*=UTF-8''{}.zip", encode(job.id.as_str()));
+    download(request, job.id.to_string(), plan.files)
+}
+
+/// Responds with the archive `NAME.zip`. The keys of `files` are their names in the archive.
+pub(super) fn download(
+    request: PageRequest,
+    name: String,
+    files: BTreeMap<String, ResultFile>,
+) -> HttpResponse {
+    let disposition = format!("attachment; filename*=UTF-8''{}.zip", encode(&name));
     let (sender, receiver) = mpsc::channel(PREFETCHED_FILES);
     rt::spawn(async move {
-        if let Err(error) = write_zip(&request, plan.files, &sender).await {
+        if let Err(error) = write_zip(&request, files, &sender).await {
             tracing::warn!(
-                job = %job.id,
+                archive = name,
                 %error,
-                "could not finish writing the zip archive of a job's files, so the download failed"
+                "could not finish writing a zip archive, so the download failed"
             );
             // Abort the response, so that the browser reports a failed download.
             let _ = sender.send(Err(error::ErrorInternalServerError(error))).await;

@@ -90,9 +90,9 @@ pub fn format_amount(thousandths: u64) -> String {
 }
 
 /// Returns a round step for the vertical axis, in thousandths, and how many steps reach `max`.
-fn ticks(max: u64) -> (u64, u64) {
+fn ticks(max: u64, step_min: u64) -> (u64, u64) {
     let mut steps = (2..19).flat_map(|power| [1, 2, 5].map(|digit| digit * 10_u64.pow(power)));
-    let step = steps.find(|step| max.div_ceil(*step) <= 5).unwrap_or(max);
+    let step = steps.find(|step| *step >= step_min && max.div_ceil(*step) <= 5).unwrap_or(max);
     (step, max.div_ceil(step).max(1))
 }
 
@@ -112,6 +112,80 @@ fn area(lower: &[u64], upper: &[u64]) -> String {
     steps(&mut upper.iter().enumerate().map(|(x, y)| (x + 1, *y)));
     steps(&mut lower.iter().copied().enumerate().rev());
     path + "Z"
+}
+
+/// Areas that lie on top of each other over time.
+pub struct StackedChart<'a> {
+    pub caption: &'a str,
+    /// What a screen reader says in place of the drawing.
+    pub description: &'a str,
+    /// The colour class and the name of each area, from the lowest up.
+    pub layers: Vec<(String, &'a str)>,
+    /// When each column begins.
+    pub times: Vec<Timestamp>,
+    /// The amount of each layer in each column, in thousandths.
+    pub columns: &'a [Vec<u64>],
+    /// Whether the amounts are counts, so that the axis shows no fractions.
+    pub is_whole_number: bool,
+}
+
+impl StackedChart<'_> {
+    pub fn peak(&self) -> u64 {
+        self.columns.iter().map(|column| column.iter().sum()).max().unwrap_or(0)
+    }
+
+    /// Ticks are evenly spaced, so their number must divide the number of columns.
+    fn columns_per_tick(&self) -> usize {
+        let total = self.columns.len().max(1);
+        total / [4, 5, 7].into_iter().find(|ticks| total.is_multiple_of(*ticks)).unwrap_or(1)
+    }
+
+    pub fn draw(&self) -> Markup {
+        let peak = self.peak();
+        let (step, ticks) = ticks(peak, if self.is_whole_number { 1_000 } else { 100 });
+
+        let mut lower = vec![HEIGHT; self.columns.len()];
+        let mut areas = Vec::new();
+        for (rank, (color, name)) in self.layers.iter().enumerate() {
+            let layer_height = |column: &Vec<u64>| {
+                column.get(rank).copied().unwrap_or(0) * HEIGHT / (step * ticks)
+            };
+            let upper: Vec<u64> = self
+                .columns
+                .iter()
+                .zip(&lower)
+                .map(|(column, below)| below.saturating_sub(layer_height(column)))
+                .collect();
+
+            if upper != lower {
+                areas.push((color, name, area(&lower, &upper)));
+            }
+            lower = upper;
+        }
+
+        html! {
+            figure.over-time {
+                figcaption { (self.caption) ", with a peak of " b { (format_amount(peak)) } }
+                div.levels {
+                    @for tick in (1..=ticks).rev() { span { (format_amount(step * tick)) } }
+                }
+                svg viewBox=(format!("0 0 {} {HEIGHT}", self.columns.len()))
+                    preserveAspectRatio="none"
+                    role="img"
+                    aria-label=(self.description)
+                {
+                    @for (color, name, area) in &areas {
+                        path.(color) d=(area) { title { (name) } }
+                    }
+                }
+                div.ticks {
+                    @for time in self.times.iter().step_by(self.columns_per_tick()) {
+                        span { (timestamp(*time)) }
+                    }
+                }
+            }
+        }
+    }
 }
 
 impl Chart {
@@ -149,12 +223,6 @@ impl Chart {
         split
     }
 
-    /// Ticks are evenly spaced, so their number must divide the number of columns.
-    fn columns_per_tick(&self) -> usize {
-        let total = self.columns.len().max(1);
-        total / [4, 5, 7].into_iter().find(|ticks| total.is_multiple_of(*ticks)).unwrap_or(1)
-    }
-
     /// Renders the chart with a caption such as `cores in use`.
     pub fn draw(&self, resource: ChartResource, caption: &str) -> Markup {
         let top_users = self.top_users(resource);
@@ -163,52 +231,21 @@ impl Chart {
             .iter()
             .map(|column| Chart::split(&column.people, &top_users, resource))
             .collect();
-        let max = columns.iter().map(|column| column.iter().sum()).max().unwrap_or(0);
-        let (step, ticks) = ticks(max);
 
-        let mut lower = vec![HEIGHT; columns.len()];
-        let mut areas = Vec::new();
-        for (rank, user) in top_users.iter().chain([&ChartUser::Others]).enumerate() {
-            let layer_height = |column: &Vec<u64>| {
-                column.get(rank).copied().unwrap_or(0) * HEIGHT / (step * ticks)
-            };
-            let upper: Vec<u64> = columns
-                .iter()
-                .zip(&lower)
-                .map(|(column, below)| below.saturating_sub(layer_height(column)))
-                .collect();
-
-            if upper != lower {
-                areas.push((color(rank, top_users.len()), user.name(), area(&lower, &upper)));
-            }
-            lower = upper;
-        }
+        let users = top_users.iter().chain([&ChartUser::Others]).enumerate();
+        let chart = StackedChart {
+            caption,
+            description: &format!("{caption}, by user; the table below has the numbers"),
+            layers: users.map(|(rank, user)| (color(rank, top_users.len()), user.name())).collect(),
+            times: self.columns.iter().map(|column| column.from).collect(),
+            columns: &columns,
+            is_whole_number: false,
+        };
 
         html! {
-            @if max == 0 { p { "No usage was recorded in this period." } }
+            @if chart.peak() == 0 { p { "No usage was recorded in this period." } }
             @else {
-                figure.over-time {
-                    figcaption { (caption) ", with a peak of " b { (format_amount(max)) } }
-                    div.levels {
-                        @for tick in (1..=ticks).rev() { span { (format_amount(step * tick)) } }
-                    }
-                    svg viewBox=(format!("0 0 {} {HEIGHT}", columns.len()))
-                        preserveAspectRatio="none"
-                        role="img"
-                        aria-label=(format!(
-                            "{caption}, by user; the table below has the numbers"
-                        ))
-                    {
-                        @for (color, name, area) in &areas {
-                            path.(color) d=(area) { title { (name) } }
-                        }
-                    }
-                    div.ticks {
-                        @for group in self.columns.chunks(self.columns_per_tick()) {
-                            span { (timestamp(group[0].from)) }
-                        }
-                    }
-                }
+                (chart.draw())
                 details {
                     summary { "As a table" }
                     (self.table(&top_users, &columns))

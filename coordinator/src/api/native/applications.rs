@@ -12,8 +12,9 @@ use crate::auth::rights::{ResourceRef, Right};
 use actix_web::http::Method;
 use actix_web::{HttpResponse, web};
 use lote_api::applications::{ApplicationList, ApplicationSummary, PackageSummary};
+use lote_core::state::blobs::BlobAction;
 use lote_core::state::command::PackageChange;
-use lote_core::state::{Action, ApplicationRecord, Cluster};
+use lote_core::state::{Action, ApplicationRecord, Cluster, PackageRecord, Precondition};
 use lote_types::model::{AccountId, ApplicationId, Owner, PackageVersion};
 use serde::Deserialize;
 use serde_json::json;
@@ -89,7 +90,7 @@ fn parse_version(version_text: &str) -> Result<PackageVersion, Error> {
 }
 
 fn summarize(record: &ApplicationRecord, owner: Option<&str>) -> ApplicationSummary {
-    let package = |package: &lote_core::state::PackageRecord| PackageSummary {
+    let package = |package: &PackageRecord| PackageSummary {
         version: package.version.to_string(),
         last_activation_time: package.activated.to_string(),
         container: Some(package.container.clone()),
@@ -232,6 +233,36 @@ pub async fn set_default_version(
         Ok(PackageChange::Settings { display_name: None, allow_updates: None, default_version })
     })
     .await
+}
+
+/// Deletes an application with all its versions and their zips.
+pub async fn delete_with_packages(
+    api: &BatchApi,
+    caller: &BatchCaller,
+    id: &str,
+) -> Result<(), Error> {
+    let application = parse_id(id)?;
+    let record =
+        api.engine.read(|cluster| cluster.application(caller.account, &application).cloned());
+    let packages = record.ok_or(Code::ApplicationNotFound)?.packages;
+
+    // The first package decides who owns the application, so it goes last.
+    for PackageRecord { version, container, blob, .. } in packages.into_iter().rev() {
+        propose_change(api, caller, id, |_| Ok(PackageChange::Delete { version })).await?;
+
+        let may_delete_zip = api.engine.read(|cluster| {
+            cluster.blobs().blob(caller.account, &container, &blob).is_ok()
+                && (caller.person.is_none()
+                    || check_container_access(cluster, caller, &container).is_ok())
+        });
+        if may_delete_zip {
+            let deletion =
+                BlobAction::Delete { container, blob, condition: Precondition::default() };
+            api.engine.propose(caller.account, Action::Blob(Box::new(deletion))).await??;
+        }
+    }
+
+    propose_change(api, caller, id, |_| Ok(PackageChange::Remove)).await
 }
 
 async fn activate(

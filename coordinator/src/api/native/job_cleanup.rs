@@ -102,9 +102,7 @@ fn judge(
             && job.state != JobState::Deleting
             && !cluster.is_part_of_another(job)
     });
-    // The retries come first: one that outlives its job would appear as a job of its own.
-    let runs: Vec<&JobRecord> =
-        cluster.runs(key).rev().filter(|run| run.state != JobState::Deleting).collect();
+    let runs: Vec<&JobRecord> = cluster.runs_to_delete(key).collect();
     if !is_own || !runs.iter().all(|run| may_delete(cluster, caller, run)) {
         return Verdict::Ignore;
     }

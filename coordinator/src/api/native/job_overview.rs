@@ -14,6 +14,7 @@ use lote_api::job_overview::{JobOverview, SilentMachine, path};
 use lote_api::wording;
 use lote_core::state::{Cluster, HostState, JobRecord, TaskRecord};
 use lote_types::model::{EndCause, FailureInfo, JobKey, TaskKey, TaskState, Timestamp};
+use lote_types::parse::script;
 use lote_types::protocol::session::lost_after_ms;
 use lote_types::spec::{FailureLimit, TaskSpec};
 use std::collections::BTreeSet;
@@ -87,7 +88,7 @@ pub fn job_overview(
         && let Some(spec) = engine.task_spec(caller.account, task)?
     {
         overview.command = Some(command_text(&spec));
-        overview.command_template = spec.command_template.as_deref().map(cut_command);
+        overview.command_template = spec.command_template.as_deref().map(template_text);
         overview.folder = spec.process.and_then(|process| process.folder);
     }
 
@@ -114,6 +115,10 @@ fn command_text(spec: &TaskSpec) -> String {
         .unwrap_or(&spec.command_line);
 
     cut_command(full_command)
+}
+
+fn template_text(template: &str) -> String {
+    cut_command(script::without_arguments(template).as_deref().unwrap_or(template))
 }
 
 fn cut_command(command: &str) -> String {

@@ -15,12 +15,13 @@ use crate::replication::{MemberId, MemberStatus, Replica};
 use crate::version_upgrade::{CoordinatorBuild, VersionTracker};
 use actix_web::http::Method;
 use actix_web::{HttpResponse, web};
+use lote_api::jobs::JobSummary;
 use lote_api::members::{Drain, LoadSummary};
 use lote_api::states::MemberState;
 use lote_api::status::{self as view, ClusterStatus, PATH};
 use lote_core::leader::HostSessionStatus;
 use lote_core::scheduling::Forecast;
-use lote_core::state::{Cluster, HostRecord, HostState, MemberRecord, cluster_version};
+use lote_core::state::{Cluster, HostRecord, HostState, JobRecord, MemberRecord, cluster_version};
 use lote_types::model::{AccountId, CONTAINERS_LABEL, HostKey, USER_LABEL, USERS_LABEL};
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::ControlFlow;
@@ -94,14 +95,9 @@ pub async fn build_status(
         if is_operator { format!("the disk is full: {}", full.details()) } else { full.to_string() }
     });
 
-    let (pools, jobs) = sources.engine.read(|cluster| {
-        let newest =
-            jobs::jobs_after(cluster, account, jobs::JobListOrder::Newest, None).take(JOBS_MAX);
-        (
-            pool_views(cluster, account, &groups),
-            newest.map(|job| jobs::job_summary(cluster, job)).collect(),
-        )
-    });
+    let (pools, jobs) = sources
+        .engine
+        .read(|cluster| (pool_views(cluster, account, &groups), newest_jobs(cluster, account)));
     let hosts = host_views(&sources.engine, &sessions).await;
     let remotes = sources.engine.read(|cluster| {
         let is_own_account = cluster.operator() == Some(account);
@@ -165,6 +161,20 @@ pub async fn build_status(
         notes: Vec::new(),
         last_backup: sources.engine.read(Cluster::last_backup).map(|at| at.to_string()),
     }
+}
+
+/// Lists the newest jobs, and after them the older jobs that some of them retry, because a retry is
+/// shown in the row of its job.
+fn newest_jobs(cluster: &Cluster, account: AccountId) -> Vec<JobSummary> {
+    let newest = jobs::jobs_after(cluster, account, jobs::JobListOrder::Newest, None);
+    let mut listed: Vec<&JobRecord> = newest.take(JOBS_MAX).collect();
+
+    for job in listed.clone().into_iter().map(|run| cluster.listed_job(run)) {
+        if listed.iter().all(|other| other.key != job.key) {
+            listed.push(job);
+        }
+    }
+    listed.into_iter().map(|job| jobs::job_summary(cluster, job)).collect()
 }
 
 /// Lists the admitted members, with the Raft status of each coordinator. Only the leader knows

@@ -129,10 +129,34 @@ pub fn with_arguments(script: &str, values: &[String]) -> Option<Vec<String>> {
 
     // Copy the arguments into variables, because inside a shell function `$1` is the function's own
     // argument.
-    let variables = (1..=placeholders.len()).map(|number| format!("value_{number}=$1; shift; "));
+    let variables = (1..=placeholders.len()).map(argument_assignment);
     let script = variables.chain([rewritten]).collect::<String>();
     let words = ["/bin/sh", "-c", &script, "sh"].map(str::to_owned);
     (!placeholders.is_empty()).then(|| words.into_iter().chain(placeholders).collect())
+}
+
+fn argument_assignment(number: usize) -> String {
+    format!("value_{number}=$1; shift; ")
+}
+
+/// Reverses [`with_arguments`] for display: returns the command line with the script as it was
+/// typed. `None` for any other command line.
+pub fn without_arguments(command_line: &str) -> Option<String> {
+    let words = shell::split(command_line)?;
+    let [program, option, script, _, placeholders @ ..] = &words[..] else { return None };
+    if placeholders.is_empty() {
+        return None;
+    }
+
+    let variables: String = (1..=placeholders.len()).map(argument_assignment).collect();
+    let mut script = script.strip_prefix(&variables)?.to_owned();
+    for (index, placeholder) in placeholders.iter().enumerate() {
+        // Each of these forms contains the next one.
+        for quoting in [Quoting::SingleQuotes, Quoting::Words, Quoting::DoubleQuotes] {
+            script = script.replace(&quoting.variable(index + 1), placeholder);
+        }
+    }
+    Some(shell::join(&[program.clone(), option.clone(), script]))
 }
 
 /// Whether a script contains a placeholder such as `{}`.
@@ -277,6 +301,16 @@ mod tests {
             "{line}"
         );
         String::from_utf8(output.stdout).unwrap()
+    }
+
+    #[test]
+    fn a_script_is_shown_as_it_was_typed() {
+        let script = "convert {} -label 'of {/}' \"out/{.}.png\" > log";
+        let typed = ["/bin/sh", "-c", script].map(str::to_owned);
+        let rewritten = with_arguments(script, &[VALUE.to_owned()]).unwrap();
+
+        assert_eq!(without_arguments(&shell::join(&rewritten)), Some(shell::join(&typed)));
+        assert_eq!(without_arguments("/bin/sh -c 'echo $1' sh {}"), None);
     }
 
     #[test]

@@ -116,6 +116,19 @@ impl Cluster {
         self.run_jobs(job).map(|run| &run.record)
     }
 
+    /// The runs that deleting a job removes, in order. The retries come first, because one that
+    /// outlives its job would appear as a job of its own.
+    pub fn runs_to_delete(&self, job: JobKey) -> impl Iterator<Item = &JobRecord> {
+        self.runs(job).rev().filter(|run| run.state != JobState::Deleting)
+    }
+
+    /// How many jobs an account has, if a job counts as one with its retries.
+    pub fn listed_job_count(&self, account: AccountId) -> usize {
+        let retries = self.retries.values().flatten().filter_map(|retry| self.job(*retry));
+        let hidden = retries.filter(|job| job.account == account && self.is_part_of_another(job));
+        self.job_count(account).saturating_sub(hidden.count())
+    }
+
     /// Among a job and its retries, returns the latest unfinished run, or the latest run if all
     /// have ended. Users see that run's state.
     pub fn current_run<'a>(&'a self, job: &'a JobRecord) -> &'a JobRecord {
