@@ -2,7 +2,10 @@
 //! due, and proposes the results.
 
 use crate::engine::{Engine, Unavailable};
-use lote_core::leader::scaling::{AutoscalePoller, POLL_INTERVAL_MS, sample_commands};
+use lote_core::leader::scaling::{
+    AutoscalePoller, POLL_INTERVAL_MS, WakeAttempt, sample_commands, wake_attempts,
+};
+use lote_core::state::Action;
 use lote_core::state::autoscale::TaskSums;
 use lote_core::state::keys::CLUSTER;
 use lote_types::model::PoolKey;
@@ -54,32 +57,54 @@ async fn run_round(engine: &Engine, scaling: &mut AutoscalePoller) -> Result<(),
             continue;
         };
 
-        if let Err(refusal) = engine.propose(CLUSTER, action).await? {
-            tracing::debug!(
-                %refusal,
-                %pool,
-                "the cluster rejected the result of a pool's autoscale formula"
-            );
-        }
+        propose_result(engine, action).await?;
+    }
+
+    let pools = engine.read(|cluster| scaling.pools_to_wake(cluster));
+    if !pools.is_empty() {
+        wake_pools(engine, &pools).await?;
     }
     Ok(())
 }
 
-/// Counts tasks in batches, yielding between batches, then proposes a sample of all pools, or of
-/// the pool `only`.
+/// Runs the formulas of empty pools before their time.
+async fn wake_pools(engine: &Engine, pools: &[PoolKey]) -> Result<(), Unavailable> {
+    let sums = count_tasks(engine).await;
+    let attempts = engine.read(|cluster| wake_attempts(engine.now(), cluster, &sums, pools));
+
+    let evaluate = move || Vec::from_iter(attempts.iter().filter_map(WakeAttempt::run));
+    // A formula that cannot be evaluated is reported at its regular run.
+    for action in tokio::task::spawn_blocking(evaluate).await.unwrap_or_default() {
+        propose_result(engine, action).await?;
+    }
+    Ok(())
+}
+
+async fn propose_result(engine: &Engine, action: Action) -> Result<(), Unavailable> {
+    if let Err(refusal) = engine.propose(CLUSTER, action).await? {
+        tracing::debug!(%refusal, "the cluster rejected the result of a pool's autoscale formula");
+    }
+    Ok(())
+}
+
+/// Proposes a sample of all pools, or of the pool `only`.
 async fn sample_pools(engine: &Engine, only: Option<PoolKey>) -> Result<(), Unavailable> {
+    let sums = count_tasks(engine).await;
+    for action in engine.read(|cluster| sample_commands(cluster, &sums, only)) {
+        let _ = engine.propose(CLUSTER, action).await?;
+    }
+    Ok(())
+}
+
+/// Counts the tasks of all pools in batches, and yields between batches.
+async fn count_tasks(engine: &Engine) -> TaskSums {
     let mut sums = TaskSums::default();
     let mut cursor = None;
     loop {
         cursor = engine.read(|cluster| cluster.count_tasks(cursor, &mut sums));
         if cursor.is_none() {
-            break;
+            return sums;
         }
         tokio::task::yield_now().await;
     }
-
-    for action in engine.read(|cluster| sample_commands(cluster, &sums, only)) {
-        let _ = engine.propose(CLUSTER, action).await?;
-    }
-    Ok(())
 }

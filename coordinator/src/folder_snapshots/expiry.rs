@@ -1,6 +1,6 @@
 //! Deletes folder snapshots (trees) a week after their last job, and task results a week after
-//! their delivery. Undelivered results are deleted a week after their job. The logs that temporary
-//! workers have stored are deleted after their task's retention time.
+//! their delivery. Undelivered results are deleted a week after their job. The logs that workers
+//! have stored are deleted after their task's retention time, or after their pool.
 
 use crate::engine::{Engine, Unavailable};
 use lote_core::state::blobs::BlobAction;
@@ -153,7 +153,7 @@ mod tests {
         ACCOUNT, World, admit_worker, capacity, host_joined, job_id, job_spec, pool_spec,
     };
     use lote_shared::chunks::Manifest;
-    use lote_types::model::Producer;
+    use lote_types::model::{DeallocationOption, Producer};
     use lote_types::spec::JobSpec;
     use lote_types::spec::folder_snapshot::{MOUNTS_LABEL, SentTree, Snapshot};
     use std::sync::Arc;
@@ -285,6 +285,8 @@ mod tests {
         let (_, actions) = store(&w, "own").unwrap();
         apply(&mut w, actions);
         w.exit(node, attempt, 0);
+        w.ok(Action::NodeRevoke { node, option: DeallocationOption::Requeue });
+        w.obey();
 
         for (id, days, is_kept) in [("soon", 6, true), ("leap", 2, true), ("later", 1, false)] {
             // Only a command advances the cluster's clock.

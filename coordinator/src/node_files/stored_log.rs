@@ -1,4 +1,4 @@
-//! The end of a log that a temporary worker has stored, read like the file that the worker had.
+//! The end of a log that a worker has stored, read like the file that the worker had.
 //!
 //! Offsets and the length are those of the whole log, so a client that followed the file on the
 //! worker continues where it stopped.

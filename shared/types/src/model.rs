@@ -59,8 +59,8 @@ pub use duration::Span;
 pub use extra_properties::ExtraProperties;
 pub use fault_policy::{
     Assignment, FAULTS_PROTOCOL, FaultRules, HOOKS_PROTOCOL, HookReport, IfCutOff,
-    InaccessibleResource, OWNER_SLOTS_PROTOCOL, RestartCause, SHUTDOWN_PROTOCOL, SetupFailure,
-    TASK_HOOK_TIMEOUT_MS, VisibleGpus,
+    InaccessibleResource, LogsToStore, OWNER_SLOTS_PROTOCOL, RestartCause, SHUTDOWN_PROTOCOL,
+    SetupFailure, TASK_HOOK_TIMEOUT_MS, VisibleGpus,
 };
 pub use file::{ContainerDestination, OutputFile, ResourceFile, ResourceSource, UploadCondition};
 pub use host_choice::HostChoice;

@@ -12,7 +12,7 @@
 //! * [`swarm`]: content from host to host, and the plan of who pulls from whom.
 //! * [`storage`]: which chunks a coordinator keeps, and how its upkeep of them is doing.
 //! * [`files`]: reading a node's files through a substream.
-//! * [`log_ends`]: the ends of logs that a temporary worker stores.
+//! * [`log_ends`]: the ends of logs that a worker stores in the cluster.
 //! * [`tunnel`]: bytes to and from a running task: its terminal, or a port of its machine.
 
 pub mod build_report;

@@ -16,7 +16,9 @@ use crate::simulation::World;
 use crate::workload::find_job;
 use crate::world::{NetworkSessionId, peer};
 use lote_coordinator::chunks::swarm_plan::DistributionPlan;
-use lote_core::leader::scaling::{AutoscalePoller, POLL_INTERVAL_MS, sample_commands};
+use lote_core::leader::scaling::{
+    AutoscalePoller, POLL_INTERVAL_MS, sample_commands, wake_attempts,
+};
 use lote_core::leader::{
     Hosts, HostsEffect, HostsProposal, LeaderTime, NextAction, PoolScheduler, TICK_MS, due_commands,
 };
@@ -672,7 +674,9 @@ impl SimulatedCoordinator {
         let mut actions: Vec<Action> =
             due.formulas.iter().filter_map(|formula| formula.run()).collect();
 
-        if due.count_all || !due.uncounted.is_empty() {
+        let needs_samples = due.count_all || !due.uncounted.is_empty();
+        let pools_to_wake = leader.scaling.pools_to_wake(cluster);
+        if needs_samples || !pools_to_wake.is_empty() {
             let mut sums = TaskSums::default();
             let mut after = None;
             loop {
@@ -681,7 +685,12 @@ impl SimulatedCoordinator {
                     break;
                 }
             }
-            actions.extend(sample_commands(cluster, &sums, None));
+
+            if needs_samples {
+                actions.extend(sample_commands(cluster, &sums, None));
+            }
+            let attempts = wake_attempts(now, cluster, &sums, &pools_to_wake);
+            actions.extend(attempts.iter().filter_map(|attempt| attempt.run()));
         }
 
         for action in actions {

@@ -194,16 +194,20 @@ impl TaskHistory {
 /// Reads the end of a log. If that is not the whole log, a first line says how much is missing.
 fn read_log_end(log: File) -> io::Result<Vec<u8>> {
     let mut kept = Vec::new();
-    let end = copy_log_end(log, &mut kept)?;
+    let end = copy_log_end(log, LOG_END_BYTES_MAX, &mut kept)?;
     Ok([end.omission_line().into_bytes(), kept].concat())
 }
 
-/// Copies the part of a log that is kept.
-pub(crate) fn copy_log_end(mut log: File, destination: &mut Vec<u8>) -> io::Result<LogEnd> {
-    let skipped_bytes = log.metadata()?.len().saturating_sub(LOG_END_BYTES_MAX);
+/// Copies at most the last `bytes_max` bytes of a log.
+pub(crate) fn copy_log_end(
+    mut log: File,
+    bytes_max: u64,
+    destination: &mut Vec<u8>,
+) -> io::Result<LogEnd> {
+    let skipped_bytes = log.metadata()?.len().saturating_sub(bytes_max);
     log.seek(SeekFrom::Start(skipped_bytes))?;
 
-    let kept_bytes = log.take(LOG_END_BYTES_MAX).read_to_end(destination)? as u64;
+    let kept_bytes = log.take(bytes_max).read_to_end(destination)? as u64;
     Ok(LogEnd { skipped_bytes, kept_bytes })
 }
 

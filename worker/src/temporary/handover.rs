@@ -38,6 +38,8 @@ pub(crate) struct EndedAttempt {
 pub(crate) struct AttemptLogs {
     pub node_root: PathBuf,
     pub directories: TaskLayout,
+    /// How much of the end of each log is stored.
+    pub bytes_max: u64,
 }
 
 impl Handover {
@@ -85,7 +87,7 @@ impl AttemptLogs {
     pub fn read_ends(&self) -> io::Result<(LogEnds, Vec<u8>)> {
         let mut content = Vec::new();
         let mut copy = |path: PathBuf| match open_below(&self.node_root, &path) {
-            Ok(log) => copy_log_end(log, &mut content),
+            Ok(log) => copy_log_end(log, self.bytes_max, &mut content),
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(LogEnd::default()),
             Err(error) => Err(error),
         };

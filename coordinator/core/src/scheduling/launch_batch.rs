@@ -283,6 +283,7 @@ fn assignment(
         outlives_lease: cluster.outlives_lease(task.key, node),
         restarts,
         cause: cluster.restart_cause(task.key),
+        logs_to_store: cluster.logs_to_store(task.job, node),
         ..job_assignment(cluster, task.job, node)?
     }))
 }

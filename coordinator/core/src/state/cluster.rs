@@ -354,6 +354,9 @@ impl Cluster {
             Action::PoolScaled { pool, revision, run, targets, option } => {
                 self.apply_scaling_run(context, *pool, *revision, run, *targets, *option)
             }
+            Action::PoolWoken { pool, revision, run, targets, option } => {
+                self.wake_pool(context, *pool, *revision, run, *targets, *option)
+            }
             Action::PoolsSampled { samples } => self.sample_pools(context, samples),
             Action::PoolDelete { pool, condition } => self.delete_pool(context, pool, condition),
             Action::PoolSettled { pool, errors } => self.finish_resize(context, *pool, errors),

@@ -71,6 +71,7 @@ impl ClusterVersion {
     /// A remote's worker is not forgotten at its end time, so that its results can be delivered.
     pub const V14: ClusterVersion = ClusterVersion(14);
     /// Adds: stored jobs, whose inputs and results are named files in the cluster's storage.
+    /// A job wakes an empty autoscaled pool, and the ends of its logs outlive their nodes.
     pub const V15: ClusterVersion = ClusterVersion(15);
     /// The version of the simulated [next build](play_next_build). Tests recognise it by its
     /// behaviour: ETags go up by two, and it has one extra command.
@@ -310,6 +311,7 @@ impl Action {
             {
                 ClusterVersion::V13
             }
+            Action::PoolWoken { .. } => ClusterVersion::V15,
             Action::ClockStep { .. } => ClusterVersion::V14,
             Action::BackupSchedule { .. }
             | Action::RemoteChange { .. }

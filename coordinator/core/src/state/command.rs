@@ -722,6 +722,15 @@ pub enum Action {
     ClockStep {
         to: Timestamp,
     },
+    /// Like [`Action::PoolScaled`], for a run before its time that gives an empty pool nodes. The
+    /// pool's interval starts again.
+    PoolWoken {
+        pool: PoolKey,
+        revision: u64,
+        run: Box<ScalingRun>,
+        targets: Targets,
+        option: DeallocationOption,
+    },
     /// A dummy command of the future release that upgrade tests simulate
     /// (`cluster_version::play_next_build`). Must stay the last variant.
     #[cfg(debug_assertions)]

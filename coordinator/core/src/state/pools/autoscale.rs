@@ -5,12 +5,16 @@
 //! ([`Action::PoolScaled`](crate::state::Action::PoolScaled)); the due time follows from the
 //! settings and the last run alone ([`ScalingRecord::due`]). The leader also takes the samples
 //! ([`Cluster::count_tasks`], [`Cluster::count_pools`]), since that may read more jobs than one
-//! command may. See `docs/development/decisions/0020`.
+//! command may. A job of Lote's own does not wait for the due time in an empty pool
+//! ([`Action::PoolWoken`](crate::state::Action::PoolWoken)). See
+//! `docs/development/decisions/0020`.
 
 use crate::autoscale::{FormulaOutcome, SAMPLE_INTERVAL_MS, SampleSource, SampledMetric, Targets};
 use crate::state::apply_context::ApplyContext;
 use crate::state::cluster::{Cluster, StateEvent};
+use crate::state::cluster_version::ClusterVersion;
 use crate::state::command::Precondition;
+use crate::state::index::IndexedPool;
 use crate::state::keys;
 use crate::state::long_operations::CursorOperation;
 use crate::state::records::PoolRecord;
@@ -167,6 +171,20 @@ impl PoolCounts {
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct PoolSampleHistory(pub Vec<(Timestamp, PoolCounts)>);
 
+impl PoolSampleHistory {
+    /// Makes `counts` the sample of the half minute of `now`, in place of an earlier one.
+    pub(crate) fn set_latest(&mut self, now: Timestamp, counts: PoolCounts) {
+        let at = sample_time(now);
+        self.0.retain(|(earlier, _)| *earlier < at);
+        self.0.push((at, counts));
+    }
+}
+
+/// The start of the half minute of `now`, by which a sample is dated.
+fn sample_time(now: Timestamp) -> Timestamp {
+    Timestamp(now.0 / SAMPLE_INTERVAL_MS * SAMPLE_INTERVAL_MS)
+}
+
 impl SampleSource for PoolSampleHistory {
     fn of(&self, variable: SampledMetric) -> Vec<(Timestamp, f64)> {
         self.0.iter().filter_map(|(at, counts)| Some((*at, counts.value(variable)?))).collect()
@@ -223,7 +241,7 @@ impl AutoscaleState {
     }
 
     fn add_sample(&mut self, context: &mut ApplyContext, pool: &PoolRecord, counts: PoolCounts) {
-        let at = Timestamp(context.now.0 / SAMPLE_INTERVAL_MS * SAMPLE_INTERVAL_MS);
+        let at = sample_time(context.now);
         let last = self.samples.values().next_back().and_then(|block| block.last());
         if last.is_some_and(|(last, _)| *last >= at) {
             return;
@@ -246,6 +264,17 @@ impl AutoscaleState {
             context.delete(keys::pool_samples(pool.account, pool.key, *oldest.key()));
             oldest.remove();
         }
+    }
+}
+
+impl IndexedPool {
+    /// Whether the pool has a formula, and neither has nodes nor waits for any.
+    fn is_asleep(&self) -> bool {
+        self.record.state == PoolState::Active
+            && self.scaling.is_enabled()
+            && self.nodes.is_empty()
+            && self.target(true) == 0
+            && self.target(false) == 0
     }
 }
 
@@ -399,6 +428,29 @@ impl Cluster {
         Ok(CommandOutcome::Done)
     }
 
+    /// Applies a run that came before its time, as the first run of a new interval. No-op if the
+    /// pool is no longer asleep, or its settings have changed since.
+    pub(in crate::state) fn wake_pool(
+        &mut self,
+        context: &mut ApplyContext,
+        key: PoolKey,
+        revision: u64,
+        run: &ScalingRun,
+        targets: Targets,
+        option: DeallocationOption,
+    ) -> Reply {
+        let pool = self.pools.get_mut(&key).ok_or(RefusalCode::Fenced)?;
+        if !pool.is_asleep() || pool.scaling.record.revision != revision {
+            return Err(RefusalCode::Fenced.into());
+        }
+
+        // With this start, the first run is due now, and no other follows it in five seconds.
+        let scaling = &mut pool.scaling.record;
+        scaling.since = Timestamp(context.now.0.saturating_sub(FIRST_RUN_DELAY_MS));
+        scaling.last_run = None;
+        self.apply_scaling_run(context, key, revision, run, targets, option)
+    }
+
     pub(in crate::state) fn sample_pools(
         &mut self,
         context: &mut ApplyContext,
@@ -429,11 +481,26 @@ impl Cluster {
 
     /// Pools whose formula is to be evaluated now.
     pub fn scaling_due(&self, now: Timestamp) -> impl Iterator<Item = PoolKey> + use<'_> {
-        let is_due = move |pool: &crate::state::index::IndexedPool| {
+        let is_due = move |pool: &IndexedPool| {
             pool.record.state == PoolState::Active
                 && pool.scaling.record.due().is_some_and(|due| due <= now)
         };
         self.pools.iter().filter(move |(_, pool)| is_due(pool)).map(|(key, _)| *key)
+    }
+
+    /// The autoscaled pools without nodes in which a job of Lote's own could start. Programs for
+    /// Azure keep their intervals.
+    pub(crate) fn pools_to_wake(&self) -> impl Iterator<Item = PoolKey> + use<'_> {
+        let is_supported = self.version() >= ClusterVersion::V15;
+        let asleep = self.pools.iter().filter(move |(_, pool)| is_supported && pool.is_asleep());
+        asleep.map(|(key, _)| *key).filter(|pool| self.has_native_job_ready(*pool))
+    }
+
+    fn has_native_job_ready(&self, pool: PoolKey) -> bool {
+        let Some(ready) = self.pool_ready(pool) else { return false };
+        let mut jobs = ready.jobs_by_age().filter_map(|ready_job| self.job(ready_job.job));
+        // A formula must see all tasks of a job, or it would ask for too few nodes.
+        jobs.any(|job| job.spec.faults.is_native() && !job.spec.is_partial)
     }
 
     /// Adds the tasks of the next batch of jobs to `sums`. Returns the job to continue after, if

@@ -1,5 +1,5 @@
 //! Files of tasks and nodes (`files-and-storage.md` §7). Both are files below a directory of some
-//! node; only the directory differs. The logs of a task outlive a temporary worker, which stores
+//! node; only the directory differs. The logs of a task outlive its node if the worker has stored
 //! their ends in the cluster.
 
 use super::{field, list_response};

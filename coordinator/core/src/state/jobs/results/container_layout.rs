@@ -8,7 +8,7 @@
 //! | `noted/NAME` | a delivery unlike a run in a shared folder; it stays as long as the job |
 //! | `unsent/JOB/TASK/ATTEMPT-PART-` | why a worker still has the attempt's files |
 //! | `deleted/JOB/` | nothing; its age is the time since the job was found deleted |
-//! | `logs/JOB/TASKKEY/ATTEMPT` | the ends of the logs of an attempt on a temporary worker |
+//! | `logs/JOB/TASKKEY/ATTEMPT` | the ends of the logs of an attempt, which outlive its node |
 //!
 //! The typed values are JSON in the blobs' metadata, because the format of a blob's row is frozen.
 

@@ -82,7 +82,7 @@ impl Cluster {
                     has_no_result(format!("{RESULT_PREFIX}{result}"))
                         && (is_deleted || blob.version.modified < changed_before)
                 }
-                None if name.starts_with(LOG_ENDS_PREFIX) => self.have_logs_expired(name),
+                None if name.starts_with(LOG_ENDS_PREFIX) => self.have_logs_expired(name, blob),
                 None => is_deleted && has_no_result(blob_prefix(RESULT_PREFIX, job, None)),
             };
             return if is_orphaned {
