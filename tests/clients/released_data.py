@@ -49,6 +49,12 @@ TRANSIENT = {
     "taskRootDirectoryUrl",
     "url",
 }
+ADD_JOB_AS_ON_AZURE = """
+import os, sys, urllib.request
+url = os.environ["AZURE_BATCH_ENDPOINT"] + "/jobs?api-version=2024-07-01.20.0"
+headers = {"Authorization": "Bearer " + os.environ["IDENTITY_HEADER"], "Content-Type": "application/json; odata=minimalmetadata"}
+urllib.request.urlopen(urllib.request.Request(url, sys.argv[1].encode(), headers))
+"""
 
 
 class User:
@@ -197,6 +203,18 @@ def add_failure_limits_and_lines(user: User) -> None:
     user.lote("job submit --pool lab --id lines --hold :::", "echo a | cat", "echo b")
 
 
+def add_systems_and_azure_names(user: User) -> None:
+    (user.folder / "tool").mkdir()
+    (user.folder / "tool/settings").write_text("from a folder\n")
+    user.lote("app package add tool 1.0 tool --default")
+    user.lote("pool create system --nodes 0 --app tool --start true --os", "ubuntu 22.04")
+    user.lote("pool create scaled --app tool:1.0 --autoscale", "$TargetDedicatedNodes = 0;")
+    user.lote("submit --pool system --id packaged --app greeter --input files/words.txt --store *.out -- true")
+
+    job = json.dumps({"id": "proxied", "poolInfo": {"poolId": "empty"}})
+    user.lote("azure --", sys.executable, "-c", ADD_JOB_AS_ON_AZURE, job)
+
+
 # What each release stores beyond the earlier ones, oldest first.
 ADDITIONS = {
     "07d097f": add_azure_resources,
@@ -205,6 +223,7 @@ ADDITIONS = {
     "7732dae": add_snapshots_and_steps,
     "5a9d32bd": add_lending_and_tables,
     "da4d1c04": add_failure_limits_and_lines,
+    "c1bbbf64": add_systems_and_azure_names,
 }
 
 

@@ -8,6 +8,7 @@ The calls are those of the releases: add to them, but do not adapt them to a lat
 
 These are not pinned:
 
+- `lote azure` prints only what its program does.
 - `lote run`, `lote shell` and `lote node cat` accept `--output json`, but print what a task wrote.
 - `lote sim run` and `lote sim sweep` are those of another program, `lote-sim`.
 - `lote logout --everywhere` and `lote login --token` without `--person` need a worker that is root.
@@ -424,6 +425,16 @@ def operating_of_da4d1c04(c: Calls):
     c.lote("remote list")
 
 
+def packages_of_c1bbbf64(c: Calls):
+    (c.folder / "unpacked").mkdir()
+    (c.folder / "unpacked/tool").write_text("true")
+    c.lote("app package add unpacked 1.0 unpacked --default")
+    c.lote("pool create system --nodes 0 --os 'ubuntu 22.04' --app unpacked")
+    c.lote("pool set system --app unpacked:1.0 --start true")
+    c.lote("pool create scaled --autoscale '$TargetDedicatedNodes = 0'")
+    c.lote("submit --id packaged --pool system --app unpacked -- true")
+
+
 PARTS_OF_8974E15 = (
     hosts,
     pools,
@@ -444,9 +455,11 @@ PARTS_OF_8974E15 = (
 )
 PARTS_OF_7732DAE = (*PARTS_OF_8974E15, jobs_of_7732dae, operating_of_7732dae)
 PARTS_OF_5A9D32BD = (*PARTS_OF_7732DAE, jobs_of_5a9d32bd, operating_of_5a9d32bd)
+PARTS_OF_DA4D1C04 = (*PARTS_OF_5A9D32BD, jobs_of_da4d1c04, operating_of_da4d1c04)
 PARTS = {
     "8974e15": PARTS_OF_8974E15,
     "7732dae": PARTS_OF_7732DAE,
     "5a9d32bd": PARTS_OF_5A9D32BD,
-    "da4d1c04": (*PARTS_OF_5A9D32BD, jobs_of_da4d1c04, operating_of_da4d1c04),
+    "da4d1c04": PARTS_OF_DA4D1C04,
+    "c1bbbf64": (*PARTS_OF_DA4D1C04, packages_of_c1bbbf64),
 }
