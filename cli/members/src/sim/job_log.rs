@@ -10,6 +10,9 @@ use lote_types::model::Resources;
 /// would never end.
 pub const TIME_MAX_S: f64 = 3.2e9;
 
+/// The run time of a job that started and shows zero seconds, because logs count whole seconds.
+pub const SHORTEST_RUN_MS: u64 = 500;
+
 #[derive(Debug, Default, PartialEq)]
 pub struct JobLog {
     pub jobs: Vec<LoggedJob>,
@@ -187,10 +190,13 @@ impl JobLog {
         };
         let limit_ms = Some(parse_ms(limit)?).filter(|ms| *ms > 0);
 
+        let is_instant = run.parse::<f64>() == Ok(0.0) && parse_number(allocated)? > 0.0;
+        let run_ms = if is_instant { SHORTEST_RUN_MS } else { parse_ms(run)? };
+
         Ok(Some(LoggedJob {
             user: user.to_owned(),
             submit_ms: parse_ms(submit)?,
-            run_ms: parse_ms(run)?,
+            run_ms,
             limit_ms,
             resources,
             ..LoggedJob::default()
@@ -252,6 +258,27 @@ mod tests {
             LoggedJob { array: Some(8), ..job("ben", 60, 120, None, (1, 0, 0)) },
         ];
         assert_eq!(read(text).unwrap(), JobLog { jobs, never_ran: 1, ..JobLog::default() });
+    }
+
+    #[test]
+    fn a_job_of_zero_seconds_counts_only_if_it_started() {
+        let sacct = |columns: &str, fields: &str| {
+            format!("Submit|Elapsed|{columns}\n2026-01-01T08:00:00|00:00:00|{fields}")
+        };
+        for (text, has_started) in [
+            (sacct("AllocTRES", "cpu=1"), true),
+            (sacct("AllocTRES|NCPUS", "|1"), false),
+            (sacct("ReqTRES", "cpu=1"), false),
+            (sacct("Start|NCPUS", "2026-01-01T08:00:00|1"), true),
+            (sacct("Start|NCPUS", "None|1"), false),
+            (sacct("Start|AllocTRES", "Unknown|cpu=1"), false),
+            ("1 0 5 0 1 -1 -1 1 -1 -1 1 7".to_owned(), true),
+            ("1 0 5 0 -1 -1 -1 1 -1 -1 5 7".to_owned(), false),
+            ("1 0 5 -1 1 -1 -1 1 -1 -1 5 7".to_owned(), false),
+        ] {
+            let run_ms = read(&text).ok().map(|log| log.jobs[0].run_ms);
+            assert_eq!(run_ms, has_started.then_some(SHORTEST_RUN_MS), "{text}");
+        }
     }
 
     #[test]

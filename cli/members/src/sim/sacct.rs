@@ -1,6 +1,6 @@
 //! Reads the header and the lines of `sacct -P`.
 
-use super::job_log::TIME_MAX_S;
+use super::job_log::{SHORTEST_RUN_MS, TIME_MAX_S};
 use anyhow::{Context, ensure};
 use lote_core::scheduling::job_log_replay::LoggedJob;
 use lote_types::model::{Resources, Timestamp};
@@ -12,6 +12,7 @@ const ID: &[&str] = &["JobID", "JobIDRaw"];
 const USER: &[&str] = &["User", "UID"];
 const SUBMIT: &[&str] = &["Submit"];
 const ELIGIBLE: &[&str] = &["Eligible"];
+const START: &[&str] = &["Start"];
 const ELAPSED: &[&str] = &["Elapsed"];
 const LIMIT: &[&str] = &["Timelimit"];
 const CORES: &[&str] = &["AllocCPUS", "NCPUS", "ReqCPUS"];
@@ -19,14 +20,16 @@ const NODES: &[&str] = &["AllocNodes", "NNodes", "ReqNodes"];
 const MEMORY: &[&str] = &["ReqMem"];
 const GRES: &[&str] = &["AllocGRES"];
 const GRES_PER_NODE: &[&str] = &["ReqGRES"];
-const TRES: &[&str] = &["AllocTRES", "ReqTRES"];
+const ALLOCATED_TRES: &str = "AllocTRES";
+const TRES: &[&str] = &[ALLOCATED_TRES, "ReqTRES"];
 /// Slurm has no such column; a site adds it from its monitoring.
 const GPU_BUSY: &[&str] = &["GpuBusy"];
-const KNOWN_COLUMNS: [&[&str]; 13] = [
+const KNOWN_COLUMNS: [&[&str]; 14] = [
     ID,
     USER,
     SUBMIT,
     ELIGIBLE,
+    START,
     ELAPSED,
     LIMIT,
     CORES,
@@ -37,6 +40,9 @@ const KNOWN_COLUMNS: [&[&str]; 13] = [
     TRES,
     GPU_BUSY,
 ];
+
+/// The values of a time that a job has not reached.
+const NO_TIME: [&str; 2] = ["Unknown", "None"];
 
 /// Old versions of Slurm print the number of the GPU plugin in place of its name.
 const GPU_NAMES: [&str; 2] = ["gpu", "7696487"];
@@ -110,9 +116,14 @@ impl SacctColumns {
 
         // Until a job is eligible, it waits for another job or a begin time, and more machines
         // would not help.
-        let eligible = field(ELIGIBLE).filter(|time| !["Unknown", "None"].contains(time));
+        let eligible = field(ELIGIBLE).filter(|time| !NO_TIME.contains(time));
         let submit = parse_time(field(SUBMIT).unwrap_or_default())?;
         let ready = eligible.map(parse_time).transpose()?.unwrap_or(submit).max(submit);
+
+        let run_ms = match field(ELAPSED).map(parse_duration_ms).transpose()? {
+            Some(0) if self.has_started(fields) => SHORTEST_RUN_MS,
+            elapsed_ms => elapsed_ms.unwrap_or(0),
+        };
 
         let limit = field(LIMIT)
             .filter(|limit| !["UNLIMITED", "Partition_Limit", "INVALID"].contains(limit));
@@ -120,7 +131,7 @@ impl SacctColumns {
         Ok(Some(LoggedJob {
             user: field(USER).unwrap_or("unknown").to_owned(),
             submit_ms: ready.0,
-            run_ms: field(ELAPSED).map(parse_duration_ms).transpose()?.unwrap_or(0),
+            run_ms,
             limit_ms: limit.map(parse_duration_ms).transpose()?.filter(|ms| *ms > 0),
             busy_ms: field(GPU_BUSY).map(parse_duration_ms).transpose()?,
             resources,
@@ -128,6 +139,14 @@ impl SacctColumns {
             array: id.split_once('_').and_then(|(array, _)| array.parse().ok()),
             ..LoggedJob::default()
         }))
+    }
+
+    /// A number of cores proves nothing, because `sacct` also shows it for jobs that still wait.
+    fn has_started(&self, fields: &[&str]) -> bool {
+        match self.field(fields, START) {
+            Some(start) => !NO_TIME.contains(&start),
+            None => self.field(fields, &[ALLOCATED_TRES]).is_some(),
+        }
     }
 
     /// Returns a job's total resources and its number of machines.

@@ -4,8 +4,10 @@
 //! ends after its recorded run time. A preempted task takes its whole grace time, and later starts
 //! from the beginning. So a year of a real cluster takes seconds.
 
+mod machine_loads;
 mod waits_within_limits;
 
+use self::machine_loads::MachineLoads;
 use self::waits_within_limits::tasks_waiting_within_limits;
 use super::{DispatchDecision, Dispatcher};
 use crate::state::cluster_version::NEWEST;
@@ -205,6 +207,9 @@ struct ReplayRunner<'a> {
     jobs: &'a [LoggedJob],
     /// The index in `jobs` of each task.
     indexes: BTreeMap<TaskKey, usize>,
+    /// The resources that each task holds on each of its machines.
+    shares: BTreeMap<TaskKey, Resources>,
+    loads: MachineLoads,
     pending_ends: BTreeMap<(Timestamp, NodeKey, AttemptRef), AttemptOutcome>,
     /// The times from which running tasks may be preempted.
     preemptible_from: BTreeSet<Timestamp>,
@@ -227,6 +232,8 @@ impl<'a> ReplayRunner<'a> {
             events: VecDeque::new(),
             jobs,
             indexes: BTreeMap::new(),
+            shares: BTreeMap::new(),
+            loads: MachineLoads::default(),
             pending_ends: BTreeMap::new(),
             preemptible_from: BTreeSet::new(),
             reclaim_idle_ms: None,
@@ -269,7 +276,14 @@ impl<'a> ReplayRunner<'a> {
                     errors: Vec::new(),
                 })?;
             }
-            replay.dispatcher.on_ask(node, SLOTS_MAX.into());
+
+            // A node that asks for more tasks than it has slots gets some in advance. A worker
+            // queues those, but here they would start at once.
+            let slots = replay.cluster.dispatch_node(node).ok_or(ReplayError::SetUp)?.record.slots;
+            replay.dispatcher.on_ask(node, slots.into());
+
+            let machine = replay.cluster.host(host).and_then(|host| Machine::of(&host.capacity));
+            replay.loads.add_machine(node, machine.ok_or(ReplayError::SetUp)?.has);
         }
 
         Ok(replay)
@@ -424,6 +438,7 @@ impl<'a> ReplayRunner<'a> {
                 .task_by_id(job, &TaskId::of_number(number))
                 .ok_or(ReplayError::SetUp)?;
             self.indexes.insert(task.key, *index);
+            self.shares.insert(task.key, resources);
         }
         Ok(())
     }
@@ -434,6 +449,10 @@ impl<'a> ReplayRunner<'a> {
         attempt: AttemptRef,
         outcome: Option<AttemptOutcome>,
     ) -> Result<CommandOutcome, Refusal> {
+        if outcome.is_some() {
+            self.loads.release(node, attempt);
+        }
+
         let started = outcome.is_none().then_some(self.now);
         let end = outcome.map(|outcome| AttemptEnd { at: self.now, outcome });
         self.apply(Action::Report { node, attempts: vec![AttemptReport { attempt, started, end }] })
@@ -530,7 +549,22 @@ impl<'a> ReplayRunner<'a> {
         Ok(())
     }
 
+    /// The resources that a task or subtask holds on its machine. A task on several machines has a
+    /// subtask on each, and holds nothing itself.
+    fn held_by(&self, key: TaskKey) -> Option<Resources> {
+        let task = match self.cluster.subtask(key) {
+            Some(subtask) => subtask.task,
+            None if self.cluster.subtasks_of(key).next().is_some() => return None,
+            None => key,
+        };
+        self.shares.get(&task).copied()
+    }
+
     fn launch(&mut self, node: NodeKey, attempt: AttemptRef) -> Result<(), Refusal> {
+        if let Some(resources) = self.held_by(attempt.task) {
+            self.loads.hold(node, attempt, resources);
+        }
+
         let Some(&index) = self.indexes.get(&attempt.task) else {
             // A subtask of a multi-node task: its coordination command returns at once.
             return self.apply(Action::Coordinated { node, attempts: vec![attempt] }).map(drop);

@@ -78,6 +78,43 @@ fn an_old_array_is_one_job_and_lets_others_have_the_next_gpus() {
     assert!(results.iter().all(Result::is_ok));
 }
 
+fn cores(cores: u32) -> Resources {
+    Resources { cores, ..Resources::default() }
+}
+
+#[test]
+fn an_array_takes_as_long_as_the_same_single_jobs() {
+    for (machines, width, expected_hours) in [
+        (&[cores(2)][..], 1, 20),
+        (&[cores(5)], 1, 8),
+        (&[cores(2); 5], 1, 4),
+        (&[cores(4)], 2, 20),
+        (&[cores(2); 4], 4, 20),
+    ] {
+        for array in [None, Some(7)] {
+            let element = LoggedJob { array, resources: cores(width), ..job("ann", 0, 1) };
+            let results = replay(machines, &ReplayPolicy::default(), &vec![element; 40]).unwrap();
+            let last_start_ms = results.iter().map(|result| result.unwrap().start_ms).max();
+            assert_eq!(
+                last_start_ms,
+                Some((expected_hours - 1) * HOUR_MS),
+                "{machines:?}, {width} cores, array {array:?}"
+            );
+        }
+    }
+}
+
+#[test]
+#[should_panic(expected = "the replay started a task that needs")]
+fn a_machine_that_runs_more_than_it_has_is_noticed() {
+    let jobs = vec![LoggedJob { resources: cores(1), array: Some(1), ..job("ann", 0, 1) }; 3];
+    let mut runner = ReplayRunner::new(&[cores(2)], &jobs).unwrap();
+    let (node, _) = runner.dispatcher.asks().next().unwrap();
+    runner.dispatcher.on_ask(node, SLOTS_MAX.into());
+    runner.submit(&[0, 1, 2], (1, cores(1))).unwrap();
+    runner.dispatch().unwrap();
+}
+
 #[test]
 fn a_forgotten_job_is_ended_once_it_has_been_idle_for_the_pool_s_time() {
     let rules = PoolRulesPatch { reclaim_idle_s: Some(Some(7_200)), ..PoolRulesPatch::default() };
