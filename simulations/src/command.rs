@@ -3,17 +3,16 @@
 
 mod raft;
 
-use anyhow::{Context, bail};
+use anyhow::Context;
 use indicatif::{ProgressBar, ProgressStyle};
 use lote_keeper::process_stat::ProcessStat;
-use lote_simulations::scenario::BUILT_IN;
 use lote_simulations::{
     Counts, OracleViolation, Sabotage, Scenario, SimulationOptions, SimulationReport, html,
     raft as members, run, run_with,
 };
-use lote_terminal::outln;
 use lote_terminal::output::{OutputFormat, table};
 use lote_terminal::sim_arguments::{ScenarioArguments, SimCommand};
+use lote_terminal::{outln, sim_scenarios};
 use lote_types::parse::duration::Seconds;
 use serde_json::{Value, json};
 use std::fmt::Debug;
@@ -32,17 +31,10 @@ struct Invocation {
 
 impl Invocation {
     fn from_arguments(arguments: ScenarioArguments) -> anyhow::Result<Invocation> {
-        let built_in = BUILT_IN.iter().find(|(name, _)| *name == arguments.scenario);
-        let text = match built_in {
-            Some((_, text)) => (*text).to_owned(),
-            None if Path::new(&arguments.scenario).exists() => {
-                std::fs::read_to_string(&arguments.scenario)
-                    .with_context(|| format!("could not read `{}`", arguments.scenario))?
-            }
-            None => bail!(
-                "`{}` is neither a file nor a scenario that `lote sim list` shows",
-                arguments.scenario
-            ),
+        let text = match sim_scenarios::find(&arguments.scenario)? {
+            Some(text) => text.to_owned(),
+            None => std::fs::read_to_string(&arguments.scenario)
+                .with_context(|| format!("could not read `{}`", arguments.scenario))?,
         };
 
         let scenario = Scenario::parse_with(&text, &arguments.changes);
@@ -97,7 +89,7 @@ pub fn main(command: SimCommand) -> anyhow::Result<ExitCode> {
         SimCommand::Bugs { seeds } => Ok(print_bug_table(seeds)),
         SimCommand::Raft(arguments) => raft::main(&arguments),
         SimCommand::List => {
-            outln!("{}", lote_terminal::sim_scenarios::list());
+            outln!("{}", sim_scenarios::list());
             Ok(ExitCode::SUCCESS)
         }
     }

@@ -1,6 +1,7 @@
 //! The simulator's built-in scenarios. They are here so that `lote sim list` needs no simulator.
 
 use crate::output::table;
+use std::path::Path;
 
 macro_rules! scenarios {
     ($($name:literal,)*) => {
@@ -37,6 +38,17 @@ pub const BUILT_IN: [(&str, &str); 26] = scenarios![
     "one-million-tasks",
     "ten-thousand-nodes",
 ];
+
+/// Returns the text of the built-in scenario with this name, or `None` if it names a file. The file
+/// is not opened, because it may be a pipe that only the simulator should read.
+pub fn find(name: &str) -> anyhow::Result<Option<&'static str>> {
+    let text = BUILT_IN.iter().find(|(built_in, _)| *built_in == name).map(|(_, text)| *text);
+    anyhow::ensure!(
+        text.is_some() || Path::new(name).exists(),
+        "`{name}` is neither a file nor a scenario that `lote sim list` shows"
+    );
+    Ok(text)
+}
 
 /// The table that `lote sim list` prints.
 pub fn list() -> String {
