@@ -9,6 +9,7 @@ mod clients;
 mod cluster;
 mod conformance;
 mod dist;
+mod ignored;
 mod isolation;
 mod long_run;
 mod package;

@@ -4,6 +4,8 @@
 //!   only those end-to-end tests that are named here, so that it cannot grow unnoticed.
 //! * *CI* adds the tests that every change has to pass. A new client test joins it by default.
 //! * The *long run* has every test.
+//!
+//! A slow Rust test names its suite in an attribute ([`crate::ignored`]).
 
 /// The tests of `tests/clients` in the short suite: one for each main feature.
 pub const SHORT_CLIENT_TESTS: &[&str] = &[
@@ -40,14 +42,6 @@ pub const SHORT_CLIENT_TESTS: &[&str] = &[
 pub const SHORT_CLUSTER_TESTS: &[&str] = &[
     "test_lost_hosts.py::test_spec_e_f3_a_host_that_is_cut_off",
     "test_folder_snapshot_results.py::test_a_training_goes_on_from_its_checkpoint_after_a_reboot",
-];
-
-/// Parts of the names of the slow unit tests and simulations that CI adds to the short suite.
-pub const CI_UNIT_TESTS: &[&str] = &[
-    "even_seeds_are_clean",
-    "seeds_1_to_4_finish_10_000_tasks",
-    "nodes_start_anew_and_no_task_is_lost",
-    "scheduling::planner::tests::random::",
 ];
 
 /// The tests of `tests/cluster` that CI adds, and that measure time or pin their tasks to cores.
@@ -99,17 +93,6 @@ pub const CI_CLUSTER_TESTS: &[&str] = &[
 /// The client tests that CI runs a second time, with the newest azure-batch.
 pub const NEWEST_SDK_TESTS: &[&str] =
     &["test_jobs.py", "test_pools.py", "test_sign_in.py", "test_tasks.py"];
-
-/// Parts of the names of the unit tests and simulations that only the long run has.
-pub const LONG_UNIT_TESTS: &[&str] = &[
-    "random_histories_reach_",
-    "damage_is_harmless_or_refused_and_what_is_refused_can_be_recovered",
-    "three_members_outlive_damage_and_older_copies",
-    "odd_seeds_are_clean",
-    "further_seeds_are_clean",
-    "three_people_get_the_same_and_no_slot_stays_empty",
-    "seeds_5_to_8_finish_10_000_tasks",
-];
 
 /// Name prefixes of the files and tests in `tests/clients` that only the long run has.
 pub const LONG_CLIENT_TESTS: &[&str] = &[

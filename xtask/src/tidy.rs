@@ -7,7 +7,7 @@
 mod manual;
 mod races;
 
-use crate::prerequisites::Prerequisite;
+use crate::ignored;
 use crate::sources::{SourceFile, read_all};
 use anyhow::{Result, bail};
 use std::collections::{BTreeMap, BTreeSet};
@@ -64,6 +64,8 @@ pub fn check() -> Result<()> {
         check_leftovers,
         check_module_docs,
         check_no_doctests,
+        check_doctests_are_off,
+        check_test_imports,
         check_pure_cores,
         check_cores_exist,
         check_named_tests,
@@ -112,7 +114,7 @@ fn check_leftovers(files: &[SourceFile]) -> Vec<String> {
     let mut complaints = Vec::new();
     for file in rust_files(files) {
         for (index, line) in file.text.lines().enumerate() {
-            if Prerequisite::from_attribute(line).is_some() {
+            if ignored::has_known_reason(line) {
                 continue;
             }
             for word in DEBUG_LEFTOVERS.iter().filter(|word| line.contains(**word)) {
@@ -147,6 +149,40 @@ fn check_no_doctests(files: &[SourceFile]) -> Vec<String> {
             if matches!(language, "" | "rust" | "no_run" | "should_panic" | "compile_fail") {
                 complaints.push(format!(
                     "{}:{line}: an example that nobody runs; make it a test",
+                    file.path
+                ));
+            }
+        }
+    }
+    complaints
+}
+
+/// Without this setting, `cargo test` runs rustdoc on each library only to find no doctest.
+fn check_doctests_are_off(files: &[SourceFile]) -> Vec<String> {
+    let libraries = files.iter().filter_map(|file| file.path.strip_suffix("src/lib.rs"));
+    let manifests: BTreeSet<String> =
+        libraries.map(|folder| format!("{folder}Cargo.toml")).collect();
+    let is_member = |file: &&SourceFile| {
+        manifests.contains(&file.path) && file.text.contains("version.workspace")
+    };
+
+    files
+        .iter()
+        .filter(is_member)
+        .filter(|manifest| !manifest.text.contains("doctest = false"))
+        .map(|manifest| format!("{}: set `doctest = false` in `[lib]`", manifest.path))
+        .collect()
+}
+
+/// A test file is no library: importing it also runs its skips, and ties the two files together.
+fn check_test_imports(files: &[SourceFile]) -> Vec<String> {
+    let mut complaints = Vec::new();
+    for file in files.iter().filter(|file| file.path.ends_with(".py")) {
+        for (number, line) in (1..).zip(file.text.lines()) {
+            let line = line.trim_start();
+            if line.starts_with("from test_") || line.starts_with("import test_") {
+                complaints.push(format!(
+                    "{}:{number}: imports a test file; move the shared code into tests/harness",
                     file.path
                 ));
             }
@@ -319,14 +355,15 @@ mod tests {
             ),
             file("coordinator/core/src/state/x.rs", core),
             file("docs/development/tested.md", "`test_known` `test_unknown`"),
-            file("tests/clients/test_x.py", "def test_known(sdk):\n"),
+            file("tests/clients/test_x.py", "def test_known(sdk):\n    from test_y import a\n"),
             file("docs/development/behaviour/a-b.md", "# A\n## 7. Seven\n### 7.1 More\n"),
             file(
                 "a/src/cites.rs",
                 "//! (`a-b.md` \u{a7}7, \u{a7}7.1), (`a-b.md` \u{a7}7–\u{a7}8) and c.md \u{a7}1.\n",
             ),
             file("Cargo.toml", cargo),
-            file("a/Cargo.toml", "[dependencies]\nused.workspace = true\n"),
+            file("a/Cargo.toml", "version.workspace = true\nused.workspace = true\n"),
+            file("a/src/lib.rs", "//! A library.\n"),
             file("docs/development/dependencies.md", "`used` and `unused`"),
         ];
         let found = |rule: fn(&[SourceFile]) -> Vec<String>| rule(&files).join("\n");
@@ -343,6 +380,8 @@ mod tests {
             found(check_no_doctests),
             "a/src/shown.rs:5: an example that nobody runs; make it a test"
         );
+        assert_eq!(found(check_doctests_are_off), "a/Cargo.toml: set `doctest = false` in `[lib]`");
+        assert!(found(check_test_imports).starts_with("tests/clients/test_x.py:2: imports a test"));
         assert_eq!(
             found(check_pure_cores),
             "coordinator/core/src/state/x.rs:2: a core mentions `Instant`"

@@ -1,6 +1,7 @@
 //! Runs the Rust tests of every crate, including the simulator. Failed tests are not retried.
 
-use crate::selection::{CI_UNIT_TESTS, LONG_UNIT_TESTS};
+use crate::ignored::{self, SLOW_FOR_CI, SLOW_FOR_LONG_RUN};
+use crate::sources::{self, SourceFile};
 use crate::steps::Steps;
 use crate::workspace::{self, TEST_PROGRAMS, cargo, cores, has_cargo_command};
 use crate::{conformance, isolation, prerequisites};
@@ -31,23 +32,33 @@ impl UnitTests {
         }
     }
 
-    /// Parts of the names of the tests to run; empty for all.
-    fn included(self) -> &'static [&'static str] {
-        if self == UnitTests::RestOfCi { CI_UNIT_TESTS } else { &[] }
-    }
-
-    /// Parts of the names of the tests to leave out.
-    fn excluded(self) -> Vec<&'static str> {
-        if self == UnitTests::Short {
-            [CI_UNIT_TESTS, LONG_UNIT_TESTS].concat()
-        } else {
-            Vec::new()
+    fn filter(self, files: &[SourceFile]) -> NameFilter {
+        let marked = |reason| ignored::tests(files, reason);
+        match self {
+            UnitTests::Short => NameFilter {
+                excluded: [marked(SLOW_FOR_CI), marked(SLOW_FOR_LONG_RUN)].concat(),
+                ..NameFilter::default()
+            },
+            UnitTests::RestOfCi => {
+                NameFilter { included: marked(SLOW_FOR_CI), ..NameFilter::default() }
+            }
+            UnitTests::All | UnitTests::Simulator | UnitTests::WithoutSimulator => {
+                NameFilter::default()
+            }
         }
     }
 
     fn has_all_conformance_tests(self) -> bool {
         matches!(self, UnitTests::All | UnitTests::Short | UnitTests::WithoutSimulator)
     }
+}
+
+/// Selects tests by parts of their names.
+#[derive(Debug, Default)]
+struct NameFilter {
+    /// Empty for all tests.
+    included: Vec<String>,
+    excluded: Vec<String>,
 }
 
 /// Runs the tests by nextest where it is installed; `extra_args` goes to the runner. Tests that
@@ -62,14 +73,15 @@ pub fn run(steps: &mut Steps, tests: UnitTests, extra_args: &[String]) {
     }
 
     let counts = steps.run_for_value(tests.step_name(), || {
-        let unrunnable = prerequisites::unrunnable_tests(&mut notes)?;
-        let mut excluded: Vec<&str> = tests.excluded();
-        excluded.extend(unrunnable.iter().map(String::as_str));
+        let files = sources::read_all()?;
+        let unrunnable = prerequisites::unrunnable_tests(&files, &mut notes);
+        let mut names = tests.filter(&files);
+        names.excluded.extend_from_slice(&unrunnable);
 
         let passed = if has_nextest {
-            nextest(tests, &excluded, extra_args)?
+            nextest(tests, &names, extra_args)?
         } else {
-            cargo_test(tests, &excluded, extra_args)?;
+            cargo_test(tests, &names, extra_args)?;
             0
         };
         Ok((passed, unrunnable.len()))
@@ -87,13 +99,13 @@ pub fn is_slow() -> bool {
 
 /// Runs nextest. Passes the whole workspace and a filter, because cargo builds other variants of
 /// the dependencies for each selection of crates. Returns how many passed tests it has recorded.
-fn nextest(tests: UnitTests, excluded: &[&str], extra_args: &[String]) -> Result<usize> {
+fn nextest(tests: UnitTests, names: &NameFilter, extra_args: &[String]) -> Result<usize> {
     let mut filter = match tests {
         UnitTests::Simulator => format!("package({SIMULATOR})"),
         UnitTests::WithoutSimulator => format!("not package({SIMULATOR})"),
         UnitTests::All | UnitTests::Short | UnitTests::RestOfCi => "all()".to_owned(),
     };
-    filter.extend(excluded.iter().map(|name| format!(" and not test({name})")));
+    filter.extend(names.excluded.iter().map(|name| format!(" and not test({name})")));
 
     let profile = if is_slow() { "slow" } else { "default" };
     // Tests spend half of their time waiting for disks, processes and timers.
@@ -111,7 +123,7 @@ fn nextest(tests: UnitTests, excluded: &[&str], extra_args: &[String]) -> Result
             "--test-threads",
             &threads.to_string(),
         ]);
-    workspace::run(command.args(tests.included()).args(extra_args))?;
+    workspace::run(command.args(&names.included).args(extra_args))?;
 
     if tests.has_all_conformance_tests() && extra_args.is_empty() {
         return conformance::save_nextest_results(profile);
@@ -119,7 +131,7 @@ fn nextest(tests: UnitTests, excluded: &[&str], extra_args: &[String]) -> Result
     Ok(0)
 }
 
-fn cargo_test(tests: UnitTests, excluded: &[&str], extra_args: &[String]) -> Result<()> {
+fn cargo_test(tests: UnitTests, names: &NameFilter, extra_args: &[String]) -> Result<()> {
     // Time out the whole test binary: cargo cannot stop a single test, but it names each test that
     // has run for a minute.
     let limit = if is_slow() { "4h" } else { "20m" };
@@ -134,6 +146,6 @@ fn cargo_test(tests: UnitTests, excluded: &[&str], extra_args: &[String]) -> Res
         UnitTests::All | UnitTests::Short | UnitTests::RestOfCi => command.args(TEST_PROGRAMS),
     };
     command.args(["--", "--include-ignored", &format!("--test-threads={}", 2 * cores())]);
-    command.args(excluded.iter().flat_map(|name| ["--skip", name]));
-    workspace::run(command.args(tests.included()).args(extra_args))
+    command.args(names.excluded.iter().flat_map(|name| ["--skip", name.as_str()]));
+    workspace::run(command.args(&names.included).args(extra_args))
 }

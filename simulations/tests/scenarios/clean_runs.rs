@@ -21,6 +21,7 @@ macro_rules! clean {
             }
 
             #[test]
+            #[ignore = "slow: runs in the long run"]
             fn further_seeds_are_clean() {
                 super::check($scenario, $further);
             }

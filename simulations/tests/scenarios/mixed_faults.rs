@@ -33,11 +33,13 @@ fn check(seeds: impl Iterator<Item = u64>) {
 // The seeds are split between two tests, so that they run on two cores.
 
 #[test]
+#[ignore = "slow: runs in the long run"]
 fn odd_seeds_are_clean() {
     check((1..=SEEDS).step_by(2));
 }
 
 #[test]
+#[ignore = "slow: runs in CI"]
 fn even_seeds_are_clean() {
     check((2..=SEEDS).step_by(2));
 }

@@ -36,11 +36,13 @@ fn check(seeds: impl Iterator<Item = u64>) {
 }
 
 #[test]
+#[ignore = "slow: runs in CI"]
 fn seeds_1_to_4_finish_10_000_tasks() {
     check(1..=4);
 }
 
 #[test]
+#[ignore = "slow: runs in the long run"]
 fn seeds_5_to_8_finish_10_000_tasks() {
     check(5..=8);
 }
@@ -82,6 +84,7 @@ fn what_one_node_hoards_goes_to_idle_nodes_and_does_not_come_and_go() {
 /// The users' shares over a day are equal, regardless of how they divide their work into jobs and
 /// tasks.
 #[test]
+#[ignore = "slow: runs in the long run"]
 fn three_people_get_the_same_and_no_slot_stays_empty() {
     let report = run(&Scenario::named("turns").expect("it is built in"), 1);
     assert!(report.is_clean(), "{report}");

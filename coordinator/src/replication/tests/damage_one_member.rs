@@ -202,6 +202,7 @@ pub(super) fn number(name: &str) -> Option<u64> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow: runs in the long run"]
 async fn damage_is_harmless_or_refused_and_what_is_refused_can_be_recovered() {
     let slow = std::env::var_os("LOTE_SLOW").is_some_and(|value| value == "1");
     let cases = number("LOTE_FAULTS").unwrap_or(if slow { 1_000 } else { 40 });

@@ -304,6 +304,7 @@ fn replace(from: &Path, to: &Path) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow: runs in the long run"]
 async fn three_members_outlive_damage_and_older_copies() {
     let slow = std::env::var_os("LOTE_SLOW").is_some_and(|value| value == "1");
     let cases = number("LOTE_FAULTS").unwrap_or(if slow { 1_000 } else { CASES_SHORT });

@@ -53,6 +53,7 @@ proptest! {
 }
 
 #[test]
+#[ignore = "slow: runs in the long run"]
 fn random_histories_reach_the_interesting_places() {
     // Check that the random commands make progress: a generator whose commands are all refused
     // would prove nothing.
@@ -178,6 +179,7 @@ fn a_command_seen_twice_is_applied_once() {
 }
 
 #[test]
+#[ignore = "slow: runs in the long run"]
 fn random_histories_reach_tasks_on_several_nodes() {
     let mut next = numbers(11);
     let mut reached: BTreeMap<&str, BTreeSet<(u32, TaskKey)>> = BTreeMap::new();

@@ -53,6 +53,7 @@ fn has_overdue_start(lab: &Lab) -> bool {
 }
 
 #[test]
+#[ignore = "slow: runs in CI"]
 fn backfilling_never_delays_the_first_overdue_job_and_all_jobs_end() {
     let mut kept = 0;
     for seed in 0..SEEDS {
@@ -94,6 +95,7 @@ fn backfilling_never_delays_the_first_overdue_job_and_all_jobs_end() {
 }
 
 #[test]
+#[ignore = "slow: runs in CI"]
 fn the_state_stays_sound_under_drains_rules_preemption_and_successors() {
     let mut successors = 0;
     let mut preempted = 0;
@@ -174,6 +176,7 @@ fn endless_job(dice: &mut Dice) -> Ask {
 }
 
 #[test]
+#[ignore = "slow: runs in CI"]
 fn preemption_stops_once_submissions_do() {
     let mut preempted = 0;
     for seed in 0..SEEDS * 5 {
