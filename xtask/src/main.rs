@@ -17,6 +17,7 @@ mod prerequisites;
 mod pytest;
 mod released;
 mod selection;
+mod shared_build;
 mod site;
 mod sources;
 mod steps;

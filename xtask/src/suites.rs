@@ -3,7 +3,7 @@
 use crate::clients::{self, TestTools};
 use crate::steps::Steps;
 use crate::unit::{self, UnitTests};
-use crate::{cluster, conformance, long_run, released, selection, workspace};
+use crate::{cluster, conformance, long_run, released, selection, shared_build, workspace};
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, clap::ValueEnum)]
 pub enum Suite {
@@ -88,6 +88,7 @@ fn short(steps: &mut Steps) {
 }
 
 fn rest_of_ci(steps: &mut Steps) {
+    steps.run("one build for the demo, the tests and the simulator", shared_build::check);
     unit::run(steps, UnitTests::RestOfCi, &[]);
     clients::rest_of_ci(steps);
     cluster::run_side_by_side(steps, selection::CI_CLUSTER_TESTS);

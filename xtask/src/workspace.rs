@@ -45,13 +45,14 @@ pub fn has_cargo_command(name: &str) -> bool {
 pub const PROGRAMS: [&str; 8] =
     ["--package", "lote", "--package", "lote-simulations", "--bin", "lote", "--bin", "lote-sim"];
 
-/// Builds `lote` for the tests. Selecting the workspace and one small test program gives every
-/// dependency the same features as in the unit tests, so cargo reuses their build.
+/// The arguments of `cargo build` that select `lote` and the simulator as the tests build them.
+/// Selecting the workspace and one small test program gives every dependency the same features as
+/// in the unit tests.
+pub const PROGRAMS_FOR_TESTS: [&str; 7] =
+    ["--bin", "lote", "--bin", "lote-sim", "--workspace", "--test", "version"];
+
 pub fn build_lote() -> Result<()> {
-    let same_features = ["--workspace", "--test", "version"];
-    run(cargo()
-        .args(["build", "--quiet", "--bin", "lote", "--bin", "lote-sim"])
-        .args(same_features))
+    run(cargo().args(["build", "--quiet"]).args(PROGRAMS_FOR_TESTS))
 }
 
 /// The arguments of cargo that select all test programs. Without them it also builds the benches.
