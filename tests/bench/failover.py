@@ -25,7 +25,7 @@ from rig.client import connect
 from rig.cluster import LoteCluster
 from rig.network import Network
 
-#: What other systems take, as issue 3 tells it: measured on such a machine, and Slurm's default.
+#: What other systems take: measured on such a machine, and Slurm's default.
 REFERENCES = "for comparison: etcd 0.995 s on such a machine; Slurm's backup controller waits 120 s"
 #: Seconds after a kill that are looked at.
 WINDOW = 10.0

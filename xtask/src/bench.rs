@@ -37,6 +37,8 @@ pub enum Bench {
     /// Calls of Python functions through `lote.Executor`, beside submitit and
     /// `ProcessPoolExecutor`.
     Functions,
+    /// Waits in generated logs of a GPU lab, with the settings for such a lab and without.
+    GpuLab,
     /// A task's end → the start of the one that depends on it, on one coordinator and on three;
     /// needs root.
     Latency,
@@ -96,6 +98,7 @@ impl Bench {
             Bench::Failover => Some("failover.py"),
             Bench::Folder => Some("folder.py"),
             Bench::Functions => Some("functions.py"),
+            Bench::GpuLab => Some("gpu_lab.py"),
             Bench::Latency => Some("latency.py"),
             Bench::Leader => Some("leader.py"),
             Bench::LongQueue => Some("long_queue.py"),
