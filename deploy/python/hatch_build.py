@@ -6,6 +6,7 @@ from pathlib import Path
 from typing import Any
 
 from hatchling.builders.hooks.plugin.interface import BuildHookInterface
+from hatchling.metadata.plugin.interface import MetadataHookInterface
 
 
 def lote_version() -> str:
@@ -15,12 +16,16 @@ def lote_version() -> str:
     return str(re.findall(r'(?m)^version = "(.+)"', workspace.read_text(encoding="utf-8"))[0])
 
 
+class Dependencies(MetadataHookInterface):
+    def update(self, metadata: dict[str, Any]) -> None:
+        # The wheel with the programs requires nothing, because it has to install without a network.
+        metadata["dependencies"] = [] if "LOTE_PLATFORM" in os.environ else ["cloudpickle>=2.1"]
+
+
 class Platform(BuildHookInterface[Any]):
     def initialize(self, version: str, build_data: dict[str, Any]) -> None:
         platform = os.environ.get("LOTE_PLATFORM")
         if platform is None:
-            # The wheel with the programs requires nothing, because it has to install without a network.
-            build_data["dependencies"] = ["cloudpickle>=2.1"]
             return
 
         build_data["pure_python"] = False
