@@ -37,6 +37,7 @@ pub(crate) mod saved_ends;
 mod session_codec;
 pub mod signed_urls;
 mod store_urls;
+mod stored_launch;
 mod task_users;
 mod term_actors;
 

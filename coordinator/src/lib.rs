@@ -40,6 +40,7 @@ pub mod service;
 pub mod sign_in;
 pub mod sled_store;
 mod status_command;
+mod stored_jobs;
 pub mod tunnels;
 pub mod version_upgrade;
 

@@ -42,6 +42,8 @@ enum PatternComponent {
     Wildcard(Vec<GlobToken>),
     /// `**`: matches any number of directories.
     AnyDirectories,
+    /// Matches every file below a folder, hidden ones too. It is always the last component.
+    Tree,
 }
 
 /// A parsed pattern.
@@ -100,6 +102,20 @@ impl FilePattern {
 
     pub fn has_wildcard(&self) -> bool {
         !self.rest.is_empty()
+    }
+
+    /// The pattern for all files in the folders that this pattern names. The names of its matches
+    /// begin with the folder's own name.
+    #[must_use]
+    pub fn into_tree(mut self) -> FilePattern {
+        let folder = self.base.file_name().and_then(OsStr::to_str).map(str::to_owned);
+        if let Some(folder) = folder.filter(|_| self.rest.is_empty()) {
+            self.base.pop();
+            self.rest.push(PatternComponent::Name(folder));
+        }
+
+        self.rest.push(PatternComponent::Tree);
+        self
     }
 
     /// The regular files that match now. A dangling symlink matches if `may_exist` says that its
@@ -186,9 +202,9 @@ impl FileSearch<'_> {
             PatternComponent::Name(name) => {
                 return self.visit_name(&step, OsStr::new(name), is_last);
             }
-            PatternComponent::Wildcard(_) | PatternComponent::AnyDirectories => {
-                self.list_names(&step.path)
-            }
+            PatternComponent::Wildcard(_)
+            | PatternComponent::AnyDirectories
+            | PatternComponent::Tree => self.list_names(&step.path),
         };
 
         if let PatternComponent::Wildcard(tokens) = part {
@@ -196,8 +212,10 @@ impl FileSearch<'_> {
             return matching.for_each(|name| self.visit_name(&step, name, is_last));
         }
 
-        let visible: Vec<OsString> =
-            names.into_iter().filter(|name| !name.as_encoded_bytes().starts_with(b".")).collect();
+        let is_visible = |name: &OsString| {
+            *part == PatternComponent::Tree || !name.as_encoded_bytes().starts_with(b".")
+        };
+        let visible: Vec<OsString> = names.into_iter().filter(is_visible).collect();
         // First let `**` match zero directories.
         if is_last {
             visible.iter().for_each(|name| self.visit_name(&step, name, true));
@@ -416,7 +434,7 @@ pub fn matches_path(pattern: &str, path: &str) -> bool {
                 next[index + 1] |= match part {
                     PatternComponent::Name(expected) => expected == name,
                     PatternComponent::Wildcard(tokens) => matches(tokens, name),
-                    PatternComponent::AnyDirectories => {
+                    PatternComponent::AnyDirectories | PatternComponent::Tree => {
                         index + 1 == parts.len() && !name.starts_with('.')
                     }
                 };

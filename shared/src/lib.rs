@@ -18,6 +18,7 @@ pub mod chunks;
 pub mod clock;
 pub mod file_names;
 pub mod file_pattern;
+pub mod file_selection;
 pub mod hook;
 pub mod keyed_lock;
 pub mod large_files;

@@ -38,7 +38,15 @@ ROUND_TRIP_MS = 50
 DISTANT_TASKS = 12
 #: The application is `dd`. An output that equalled its input would need no new chunk.
 TASK_ARGUMENTS = ["if={}.in", "of={}.out", "conv=swab", "status=none"]
-PARTS = ["steps", "three-coordinators", "distant", "large"]
+PARTS = ["steps", "three-coordinators", "distant", "large", "resume"]
+SNAKEFILE = """
+rule all:
+    input: expand("{name}.out", name=glob_wildcards("{name,[0-9]+}.in").name)
+rule copy:
+    input: "{name}.in"
+    output: "{name}.out"
+    shell: "cp {input} {output}"
+"""
 
 
 @dataclass(frozen=True)
@@ -87,8 +95,18 @@ class User:
         self.batch = RawBatch(self.coordinator.endpoints())
 
     def lote(self, *words: str | Path) -> str:
-        variables = {**os.environ, "LOTE_DATA_DIR": str(self.coordinator.data_dir), "HOME": str(self.folder)}
-        return run(binary(), *words, cwd=self.folder, env=variables)
+        return run(binary(), *words, cwd=self.folder, env=self.variables())
+
+    def variables(self) -> dict[str, str]:
+        return {**os.environ, "LOTE_DATA_DIR": str(self.coordinator.data_dir), "HOME": str(self.folder)}
+
+    def peak_mib(self, *words: str) -> int:
+        """Runs `lote`, and returns the most memory that it had."""
+        quiet = {"stdin": subprocess.DEVNULL, "stdout": subprocess.DEVNULL, "stderr": subprocess.DEVNULL}
+        command = subprocess.Popen([binary(), *words], cwd=self.folder, env=self.variables(), **quiet)
+        _, status, usage = os.wait4(command.pid, 0)
+        assert status == 0, words
+        return usage.ru_maxrss // 1_024
 
     def get(self, path: str) -> dict:
         return self.batch.send("GET", path).expect(200).json()
@@ -212,6 +230,42 @@ class Bench:
                 sides[build].append(Figure(statistics.median(later - earlier for earlier, later in pairwise(starts))))
         sides["one round trip"].append(Figure(ROUND_TRIP_MS / 1_000))
 
+    def resume(self, count: int, snakemake: Path | None) -> None:
+        """Only this build has stored jobs. Snakemake gets a tenth of the files, because it takes far longer."""
+        timing = self.figures.timing
+        inputs = self.new_folder()
+        for number in range(count):
+            (inputs / f"{number}.in").write_text(str(number))
+        options = "--pool bench --id copy --resume --wait --each lote:inputs --store {.}.out --store-in lote:outputs"
+        submit = ["submit", *options.split(), "--", "cp", "{}", "{.}.out"]
+        step = f"find that the results of {count} files are up to date"
+
+        with self.cluster("this build") as user:
+            user.lote("storage", "cp", inputs, "lote:inputs")
+            user.lote("pool", "create", "bench", "--nodes", "1", "--slots", "8", "--wait")
+            user.lote(*submit)
+
+            for _ in range(self.turns):
+                with timing(step, "lote storage ls"):
+                    user.lote("storage", "ls", "inputs")
+                with timing(step, "this build"):
+                    user.lote(*submit)
+            print(f"  the client's peak memory in a resume: {user.peak_mib(*submit)} MiB")
+
+        if snakemake:
+            self.resume_snakemake(snakemake, count // 10)
+
+    def resume_snakemake(self, snakemake: Path, count: int) -> None:
+        folder = self.new_folder()
+        (folder / "Snakefile").write_text(SNAKEFILE)
+        for extension in ("in", "out"):
+            for number in range(count):
+                (folder / f"{number}.{extension}").write_text(str(number))
+
+        for _ in range(self.turns):
+            with self.figures.timing(f"find that the results of {count} files are up to date", "Snakemake"):
+                run(snakemake, "--cores", "2", "--quiet", cwd=folder)
+
     def large(self, mib: int) -> None:
         timing = self.figures.timing
         source = self.folder / "large"
@@ -262,6 +316,9 @@ def run_part(bench: Bench, part: str, arguments: argparse.Namespace) -> None:
     elif part == "distant":
         print(f"a worker behind a round trip of {ROUND_TRIP_MS} ms")
         bench.distant()
+    elif part == "resume":
+        print("a stored job that is resumed")
+        bench.resume(arguments.files, arguments.snakemake)
     else:
         print(f"one file of {arguments.mib} MiB")
         bench.large(arguments.mib)
@@ -274,6 +331,8 @@ def main() -> None:
     parser.add_argument("--parts", nargs="+", choices=PARTS, default=PARTS)
     parser.add_argument("--turns", type=int, default=3)
     parser.add_argument("--tasks", type=int, default=1_000, help="and as many inputs and results")
+    parser.add_argument("--files", type=int, default=100_000, help="the inputs of the job that is resumed")
+    parser.add_argument("--snakemake", type=Path, metavar="PROGRAM", help="the peer of the job that is resumed")
     parser.add_argument("--mib", type=int, default=1_024, help="the size of the large file")
     parser.add_argument("--against", type=Path, metavar="LOTE", help="another build to measure")
     parser.add_argument("--seaweedfs", type=Path, metavar="WEED", help="the baseline of small uploads; needs curl")

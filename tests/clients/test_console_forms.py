@@ -149,6 +149,36 @@ def test_files_from_their_upload_to_their_end(farm, visit, tmp_path):
     playwright.expect(page.locator("#blobs tbody tr")).to_have_count(1)
 
 
+def test_a_stored_job_is_resumed_from_its_page(farm, visit, tmp_path):
+    (tmp_path / "deep").mkdir()
+    for name in ("a 1.txt", "deep/$b.txt"):
+        (tmp_path / name).write_text("old")
+    farm.lote("storage", "cp", str(tmp_path), "lote:drafts")
+
+    page = visit(link(farm))
+    settled(page, "/new/job")
+    page.get_by_label("Command").fill("tr a-z A-Z <{} >{.}.out")
+    page.get_by_label("One for each file of a container").check()
+    page.get_by_label("Container", exact=True).fill("lote:drafts/**/*.txt")
+    page.get_by_label("Results to keep").fill("{.}.out")
+    page.get_by_label("Container for results").fill("lote:finals")
+    playwright.expect(page.locator("#as-command pre")).to_contain_text("--each 'lote:drafts/**/*.txt'")
+    create(page)
+    job = job_of(page)
+    farm.lote("wait", job)
+
+    (tmp_path / "a 1.txt").write_text("new")
+    farm.lote("storage", "cp", str(tmp_path), "lote:drafts")
+    settled(page, f"/new/job?like={job}")
+    create(page)
+    assert job_of(page) == job
+    farm.lote("wait", job)
+
+    assert len(farm.sdk.list_tasks(f"{job}-resume-1")) == 1
+    farm.lote("storage", "cp", "lote:finals", str(tmp_path / "out"))
+    assert [(tmp_path / "out" / name).read_text() for name in ("a 1.out", "deep/$b.out")] == ["NEW", "OLD"]
+
+
 def test_pools(farm, visit):
     page = visit(link(farm))
     settled(page, "/pools")

@@ -64,6 +64,16 @@ def test_files_that_match_nothing_are_reported(ann):
     assert "no storage container `text`" in said and "`text` does not exist" in said, said
 
 
+def test_a_task_gets_a_home_that_it_can_enter(ann):
+    ann("lote up --detach; mkdir gone")
+    show = "lote run --file gone --shell 'echo $HOME' 2>/dev/null"
+    assert ann(show) == f"{ann.home}\n"
+
+    elsewhere = "XDG_STATE_HOME=~/.local/state XDG_CACHE_HOME=~/.cache HOME=/missing"
+    assert ann(f"{elsewhere} {show}").endswith("/wd\n")
+    assert ann(f"{elsewhere} {show} --env HOME") == "/missing\n"
+
+
 def test_a_job_says_that_it_waits_for_a_formula(ann):
     ann("lote up --detach; lote pool create empty --autoscale '$TargetDedicatedNodes = 0'")
     assert "its autoscale formula runs within" in ann("lote submit --pool empty true; lote show @last")

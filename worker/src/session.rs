@@ -152,8 +152,8 @@ impl SessionTask {
                         tracing::error!(
                             %peer,
                             %error,
-                            "no session could be established, because the leader refused this \
-                             host; retrying"
+                            "the cluster does not accept this worker; if the worker has been \
+                             removed, join it again with a new token"
                         );
                     }
                 }

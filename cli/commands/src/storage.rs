@@ -43,13 +43,16 @@ pub enum StorageCommand {
         /// copied into the destination
         to: String,
     },
-    /// Delete a file, a folder or a container.
+    /// Delete files, folders or containers.
     Rm {
         #[command(flatten)]
         common: ClientOptions,
         /// Path on the cluster, e.g. `box/results`
         #[arg(value_name = "CONTAINER[/PATH]")]
         place: String,
+        /// More paths to delete
+        #[arg(value_name = "MORE")]
+        more: Vec<String>,
         /// Do not ask for confirmation
         #[arg(short, long)]
         yes: bool,
@@ -119,9 +122,12 @@ async fn run(command: &StorageCommand) -> anyhow::Result<ExitCode> {
                 json!({ "files": copied.files, "bytes": copied.bytes, "same": copied.unchanged });
             report(common, json, copied.to_string())?;
         }
-        StorageCommand::Rm { common, place: location, yes } => {
-            let text = files::remove(&client(common)?, location, *yes).await?;
-            report(common, json!({ "deleted": location }), text)?;
+        StorageCommand::Rm { common, place, more, yes } => {
+            let client = client(common)?;
+            for location in [place].into_iter().chain(more) {
+                let text = files::remove(&client, location, *yes).await?;
+                report(common, json!({ "deleted": location }), text)?;
+            }
         }
         StorageCommand::Link { common, place: location, revoke: true, .. } => {
             let text = files::revoke(&client(common)?, location).await?;

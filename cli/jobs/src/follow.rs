@@ -6,6 +6,7 @@ pub(crate) mod full_disk;
 pub(crate) mod gpu_note;
 pub mod progress;
 mod silence;
+pub mod stored_files;
 pub mod task;
 mod time_left;
 pub mod usage_summary;

@@ -22,6 +22,7 @@ use lote_terminal::note;
 use lote_types::content::Md5Hasher;
 use lote_types::model::JobState;
 use lote_types::model::file::FILES_PREFIX as PREFIX;
+use lote_types::model::result_stamp::Digest as ShortDigest;
 use lote_types::spec::process::{FileSums, SUMS_FILE, TREE_FILE};
 use serde_json::{Value, json};
 use sha2::{Digest, Sha256};
@@ -48,11 +49,10 @@ pub struct FileOptions {
     /// `.lote`
     #[arg(long, value_name = "FOLDER")]
     folder: Option<PathBuf>,
-    /// Download the files in this storage container into each task's working directory, e.g.
-    /// `scenes`. Add a prefix to download only some of them, e.g. `scenes/shot-12/`. `{}` stands
-    /// for the task's number or input line. Write `frames/{}.png` or `frames/{}/`, because
-    /// `frames/{}` also gives task 1 the files of tasks 10 and 11
-    #[arg(long = "input", value_name = "CONTAINER[/PREFIX]")]
+    /// Give each task a stored file or folder, under its name in the container, e.g.
+    /// `lote:reads/{sample}.fq` or `lote:genome/`; can be repeated. In a job without any `lote:`
+    /// path, the name is a prefix: `frames/{}` also gives task 1 the files of tasks 10 and 11
+    #[arg(long = "input", value_name = "lote:CONTAINER[/PATH]")]
     pub inputs: Vec<String>,
 }
 
@@ -208,6 +208,13 @@ impl FileSet {
         let hash = Sha256::digest(&sums).iter().map(|byte| format!("{byte:02x}")).collect();
         self.add_text(SUMS_FILE, sums.into_bytes());
         Ok(FileSums { hash, count: count.try_into()? })
+    }
+
+    /// Hashes the names and the contents of the files. Blocking.
+    pub(crate) fn digest(&self) -> anyhow::Result<ShortDigest> {
+        let files = fingerprint_files(self.by_name.clone())?;
+        let parts = files.iter().flat_map(|(name, (_, content))| [name.as_bytes(), &content.md5]);
+        Ok(ShortDigest::of(parts))
     }
 
     pub fn can_be_summed(&self) -> bool {

@@ -6,6 +6,7 @@ mod command_source;
 pub mod default_pool;
 mod dry_run;
 pub mod env_file;
+mod file_warnings;
 pub mod getopt;
 mod list_file;
 pub mod lists;
@@ -26,6 +27,7 @@ pub mod slurm_settings;
 pub mod start_conditions;
 pub mod stdin;
 mod store_option;
+mod stored_job;
 mod sweep_checks;
 pub mod table;
 pub mod table_rows;
@@ -60,6 +62,7 @@ use start_conditions::AfterSpec;
 use std::num::NonZeroU32;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
+use stored_job::StoredSubmission;
 use task_set::TasksToSubmit;
 use typed_options::OptionsWithBraces;
 use workdir_and_env::PlaceArguments;
@@ -97,17 +100,18 @@ pub struct SubmitArguments {
     /// Unique id of the job [default: generated]
     #[arg(long)]
     id: Option<String>,
-    /// If you already have a job with this --id, skip the commands that have succeeded, are waiting
-    /// or are running in that job. Lote only compares the commands, and does not detect changed
-    /// files
+    /// Continue the job with this --id, and run only the tasks that are new, have changed or have
+    /// failed. With `lote:` paths, Lote compares inputs, programs and results; otherwise it
+    /// compares only the commands
     #[arg(long, requires = "id")]
     resume: bool,
     /// Run one task for each number: `1-100`, `0-1000:10`, `20-25,3,7`, `0001-0100`. The number
     /// replaces `{}` in the command, and is also in LOTE_ARRAY_INDEX
     #[arg(long)]
     pub array: Option<TaskNumbers>,
-    /// Run one task for each line of this file, or of standard input (`-`). The line replaces `{}`
-    /// in the command, and is also in LOTE_ENTRY
+    /// Run one task for each stored file, e.g. 'lote:photos/**/*.jpg', or for each line of this
+    /// local file or of standard input (`-`). The file's name or the line replaces `{}` in the
+    /// command, and is also in LOTE_ENTRY
     #[arg(long, value_name = "FILE", group = "rows", conflicts_with = "array")]
     each: Option<PathBuf>,
     /// Run one task for each row of this CSV or TSV file. In the command, `{sample}` stands for the
@@ -247,6 +251,9 @@ pub async fn submit(mut arguments: SubmitArguments) -> anyhow::Result<ExitCode> 
     arguments.take_input()?;
     script_options::apply_directives(&mut arguments)?;
     if arguments.dry_run {
+        if arguments.is_stored_job() {
+            arguments.resolve_jobs(&client(&arguments.common)?).await?;
+        }
         return dry_run::print(&arguments).await;
     }
 
@@ -259,9 +266,6 @@ pub async fn submit(mut arguments: SubmitArguments) -> anyhow::Result<ExitCode> 
         let exit_code = follow::progress::wait(&client, &id, arguments.common.output).await;
         collect::collect_files(&client, &id, &arguments.collect, Path::new("."), Some(started_at))
             .await?;
-        if exit_code.as_ref().is_ok_and(|code| *code == ExitCode::SUCCESS) {
-            arguments.store.warn_if_nothing_is_stored(&client, &id).await;
-        }
         return exit_code;
     }
 
@@ -324,6 +328,11 @@ impl SubmitArguments {
         self.array.is_some() || self.list_file().is_some() || lists::has_lists(&self.command)
     }
 
+    /// Whether the options give the tasks any file.
+    fn has_files(&self) -> bool {
+        !self.files.is_nothing() || self.is_stored_job()
+    }
+
     /// The file that has a line, row or value for each task.
     fn list_file(&self) -> Option<&Path> {
         let implies_stdin = self.null && !lists::has_lists(&self.command);
@@ -364,11 +373,18 @@ pub async fn create_job(
     client: &Client,
     arguments: &SubmitArguments,
 ) -> anyhow::Result<(String, u64)> {
+    let mut stored = None;
+    if arguments.is_stored_job() {
+        stored = Some(StoredSubmission::begin(client, arguments).await?);
+    }
+
     // The list is read first, so that an error in it leaves no job behind.
-    let mut task_set = TasksToSubmit::from_arguments(arguments)?;
+    let stored_rows = stored.as_mut().and_then(|stored| stored.rows.take());
+    let mut task_set = TasksToSubmit::read(arguments, stored_rows)?;
     let mut resumed = None;
     if let Some(job) = arguments.id.as_ref()
         && arguments.resume
+        && stored.is_none()
     {
         resumed = ResumedJob::find(client, job, &arguments.after, &mut task_set).await?;
         if task_set.tasks.count() == 0 {
@@ -376,7 +392,11 @@ pub async fn create_job(
         }
     }
 
-    let remotes = arguments.remote.choice(resumed.as_ref().and_then(ResumedJob::remotes));
+    let earlier_remotes = match &stored {
+        Some(stored) => stored.remotes(),
+        None => resumed.as_ref().and_then(ResumedJob::remotes),
+    };
+    let remotes = arguments.remote.choice(earlier_remotes);
     if remotes.is_some() {
         remote_option::check_collect(arguments)?;
     }
@@ -391,7 +411,7 @@ pub async fn create_job(
             snapshot::find_tree_container(client, &destination.pool).await?;
     }
 
-    let PreparedJob { mut submission, origin, person } =
+    let PreparedJob { mut submission, origin, person, results } =
         PreparedJob::build(client, arguments, task_set, &destination).await?;
     if let Some(resumed) = &resumed {
         submission.start.after.extend_from_slice(resumed.dependencies());
@@ -409,11 +429,24 @@ pub async fn create_job(
     }
 
     let id = submission.id.clone();
+    let folder_warning = match (&mut stored, resumed, &results) {
+        (Some(stored), ..) => {
+            stored.select_tasks(client, arguments, &mut submission).await?;
+            results.and_then(|folder| stored.foreign_files_warning(&folder))
+        }
+        (None, Some(resumed), _) => {
+            resumed.apply(&mut submission);
+            None
+        }
+        (None, None, Some(folder)) if arguments.id.is_some() => {
+            store_option::check_occupied(client, folder).await
+        }
+        (None, None, _) => None,
+    };
+
     let count = submission.tasks.count();
     let sent_container = submission.sent.clone();
-    if let Some(resumed) = resumed {
-        resumed.apply(&mut submission);
-    }
+    let has_orphans = submission.stored.as_ref().is_some_and(|stored| !stored.dropped.is_empty());
 
     let needs_pull =
         submission.snapshot.as_ref().is_some_and(|snapshot| snapshot.courier.is_none());
@@ -430,8 +463,15 @@ pub async fn create_job(
         receipt => receipt?,
     };
 
-    if let Some(container) = &sent_container {
+    if let Some(container) = sent_container.as_ref().filter(|_| count > 0) {
         origin.remember(client, &run_id, container);
+    }
+
+    if let Some(warning) = folder_warning {
+        note!("warning: {warning}");
+    }
+    if has_orphans && !arguments.wait {
+        follow::stored_files::warn_about_orphans(client, &id).await;
     }
 
     labels::look_up(client, &id).await;
@@ -440,7 +480,7 @@ pub async fn create_job(
     }
     if let Some(slurm) = &arguments.batch {
         let _ = slurm.number.set(receipt.number);
-    } else if arguments.when.hold {
+    } else if arguments.when.hold && count > 0 {
         labels::look_up(client, &run_id).await;
         note!("the job is held; `lote job release {run_id}` lets it start");
     }

@@ -13,6 +13,7 @@ pub mod new_job;
 mod packages;
 mod pool;
 mod schedule;
+mod stored_job;
 
 use super::button_actions::is_same_origin;
 use super::layout::{self, HtmlPage};

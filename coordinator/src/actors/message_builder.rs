@@ -6,7 +6,7 @@
 //! storage gets a URL with a SAS here, so nodes never hold an account key.
 
 use super::signed_urls::TaskIdentity;
-use super::{azure_urls, packages, pool_mounts, store_urls, task_users};
+use super::{azure_urls, packages, pool_mounts, store_urls, stored_launch, task_users};
 use crate::auth::blob::sas::{self, ContainerSas};
 use crate::auth::rights::Right;
 use crate::auth::task_token::{self, JobToken};
@@ -14,6 +14,7 @@ use crate::auth::{bearer, pool_identity};
 use crate::chunks::blob_address;
 use crate::engine::Engine;
 use crate::join::PublicEndpoints;
+use crate::stored_jobs::fingerprint::Fingerprinters;
 use lote_api::credentials::pin;
 use lote_api::remotes::REMOTE_VARIABLE;
 use lote_core::scheduling::{Catalogue, LaunchBatch, cores_of};
@@ -147,6 +148,7 @@ impl MessageBuilder {
         let remote =
             engine.read(|cluster| cluster.remote_of_host(cluster.node(node)?.host).cloned());
 
+        let mut fingerprinters = Fingerprinters::new(engine);
         batch.into_message(node, |task| {
             let spec = task.spec.clone().or_else(|| {
                 load_task_spec(engine, task.account, task.whole(), task.job, remote.as_ref())
@@ -193,6 +195,11 @@ impl MessageBuilder {
                 has_pool_identity: engine
                     .read(|cluster| pool_identity::applies_to_job(cluster, task.job)),
             };
+            let url =
+                |container: &str, blob: &str| self.blob_url(engine, task.account, container, blob);
+            if let Some(fingerprinter) = fingerprinters.of(task.job) {
+                stored_launch::prepare(fingerprinter, &mut spec, url);
+            }
             self.sign_auto_storage(engine, identity, &mut spec.resource_files);
             identity.sign(self, engine, &mut spec.resource_files, &mut spec.output_files);
 
@@ -206,8 +213,6 @@ impl MessageBuilder {
             let task_packages = std::mem::take(&mut spec.packages);
             let packages = engine
                 .read(|cluster| packages::resolve(cluster, node, &task_packages, owner.as_ref()))?;
-            let url =
-                |container: &str, blob: &str| self.blob_url(engine, task.account, container, blob);
             if let AttemptRole::Coordination { common, .. } = &mut part {
                 // The packages go to the front of the file list, so they count as common files.
                 *common = common.saturating_add(u32::try_from(packages.len()).unwrap_or(u32::MAX));

@@ -4,10 +4,11 @@ use crate::auth::rights::Right;
 use crate::auth::store_grant::store_query;
 use crate::chunks::container_rights;
 use lote_core::state::Cluster;
-use lote_types::model::{AccountId, JobKey, Timestamp};
+use lote_types::model::{AccountId, JobKey, StoreRules, Timestamp};
 use lote_types::spec::{GrantedStore, TaskSpec};
 
-/// Renews the URLs of the task's output files that go to the container which its job was granted.
+/// Renews the URLs of the task's output files that go to the container which its job was granted,
+/// and lets their patterns name folders.
 pub(super) fn renew(
     cluster: &Cluster,
     job: JobKey,
@@ -17,6 +18,10 @@ pub(super) fn renew(
 ) {
     let Some(job) = cluster.job(job) else { return };
     let Some(store) = &job.spec.store else { return };
+    if job.spec.stored.is_none() {
+        spec.assignment.get_or_insert_default().store_rules = StoreRules::WithFolders;
+    }
+
     let signed = signed_url(cluster, job.account, store, blob_endpoint, now);
 
     for url in spec.output_files.iter_mut().map(|file| &mut file.destination.url) {

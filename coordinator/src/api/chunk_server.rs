@@ -5,6 +5,7 @@
 //! them. Requests are answered in order, so a slow reader slows only itself down.
 
 pub mod access;
+mod own_results;
 mod results;
 mod reusable_stream;
 #[cfg(test)]
@@ -27,6 +28,7 @@ use lote_shared::protocol_io::data::{
     self, BlobHeaders, DataRequest, DataResponse, Error, HAVE_MAX, LIST_MAX, ResolvedBlob,
 };
 use lote_types::model::Producer;
+use lote_types::model::result_stamp::ResultStamp;
 use lote_types::protocol::snapshot_results::{ResultKind, ResultMetadata};
 use std::net::IpAddr;
 use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt};
@@ -341,9 +343,12 @@ impl<'a> ChunkServer<'a> {
         check_metadata(&metadata)?;
         self.make_durable(manifest).await?;
 
-        let condition = Precondition {
-            if_none_match: only_if_new.then(|| vec!["*".to_owned()]),
-            ..Precondition::default()
+        let condition = match ResultStamp::find(&metadata).filter(|_| !only_if_new) {
+            Some(stamp) => self.replace_only_own(account, &container, &blob, &stamp).await?,
+            None => Precondition {
+                if_none_match: only_if_new.then(|| vec!["*".to_owned()]),
+                ..Precondition::default()
+            },
         };
         let action = BlobAction::Put {
             container,
@@ -373,6 +378,10 @@ impl<'a> ChunkServer<'a> {
             Ok(_) => Err(Error::Failed(
                 "internal error: saving the blob returned an unexpected result".into(),
             )),
+            // The next try sees the blob that has just been written, and decides again.
+            Err(refusal) if !only_if_new && own_results::has_lost_race(refusal.code) => {
+                Err(Error::Busy("the blob has changed during the upload".into()))
+            }
             Err(refusal) if refusal.code == RefusalCode::BlobAlreadyExists => Err(Error::Denied(
                 "the blob already exists, and the shared access signature does not allow \
                  overwriting it"

@@ -18,6 +18,7 @@ pub mod health;
 pub mod host_show_and_reboot;
 pub mod inspect;
 pub mod job_cleanup;
+pub(crate) mod job_files;
 pub mod job_names;
 pub mod job_overview;
 pub mod job_search;

@@ -63,6 +63,7 @@ impl RouteState {
         native::job_overview::service(config);
         native::job_names::service(config);
         native::job_cleanup::service(config);
+        native::job_files::service(config);
         task_resources::service(config);
         usage::service(config);
         retention::service(config);

@@ -46,6 +46,7 @@ pub enum UnschedulableOption {
     OfOtherCommands,
     MaxFailures,
     Remote,
+    StoredJob,
 }
 
 impl UnschedulableOption {
@@ -65,6 +66,7 @@ impl UnschedulableOption {
                 job.request.as_ref().is_some_and(|demand| demand.is_preemptible),
                 UnschedulableOption::Preemptible,
             ),
+            (job.stored.is_some(), UnschedulableOption::StoredJob),
             (job.store.is_some(), UnschedulableOption::Store),
             (job.remotes.is_some(), UnschedulableOption::Remote),
             (job.snapshot.is_some(), UnschedulableOption::Snapshot),
@@ -102,6 +104,11 @@ impl std::fmt::Display for UnschedulableOption {
                 "--store",
                 "each job would replace the files of the previous one; download them with `lote \
                  job collect` instead",
+            ),
+            UnschedulableOption::StoredJob => (
+                "`lote:` paths",
+                "they make a stored job, which is resumed and not repeated; write --input \
+                 CONTAINER/PREFIX instead",
             ),
             UnschedulableOption::Snapshot => (
                 "--bring, --with and --sync",

@@ -9,6 +9,7 @@ use lote_types::parse::parallel_placeholders::SweepEntry;
 use lote_types::spec::StartConditions;
 use lote_types::spec::folder_snapshot::Snapshot;
 use lote_types::spec::process::ProcessSettings;
+use lote_types::spec::stored_job::StoredJob;
 use serde::{Deserialize, Serialize};
 use std::num::NonZeroU32;
 
@@ -48,6 +49,10 @@ pub struct Submission {
     /// field, but would ignore those files.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub has_output_per_entry: bool,
+    /// Whether the entries of a list have their own inputs and results. An older coordinator
+    /// refuses this field, but would ignore those files.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub has_files_per_entry: bool,
     /// Whether this request only adds tasks to an existing job ([`Submission::into_requests`]).
     pub continues: bool,
     /// Whether a later request adds more tasks. If so, the job does not end when this request's
@@ -74,6 +79,9 @@ pub struct Submission {
     /// number or line.
     pub inputs: Vec<String>,
     pub store: Option<ResultUpload>,
+    /// Makes the job a stored job, which may have no task at all.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub stored: Option<StoredJob>,
     pub terminal: Option<Terminal>,
 
     /// The slots that each task takes; `None` means one slot.
@@ -237,6 +245,37 @@ impl SubmissionTasks {
             SubmissionTasks::List { entries, .. } => entries.len() as u64,
         }
     }
+
+    /// Keeps the tasks for whose positions `is_kept` is true. Numbers stay the tasks' ids.
+    pub fn retain(&mut self, is_kept: impl Fn(usize) -> bool) {
+        match self {
+            SubmissionTasks::One if is_kept(0) => {}
+            SubmissionTasks::One => *self = SubmissionTasks::List { first: 1, entries: Vec::new() },
+            SubmissionTasks::Numbers { ranges, .. } => {
+                let numbers = std::mem::take(ranges).into_iter().flat_map(NumberRange::numbers);
+                for (_, number) in numbers.enumerate().filter(|(index, _)| is_kept(*index)) {
+                    append_number(ranges, number);
+                }
+            }
+            SubmissionTasks::List { entries, .. } => {
+                let mut positions = 0..;
+                entries.retain(|_| positions.next().is_some_and(&is_kept));
+            }
+        }
+    }
+}
+
+/// Adds a number to the ranges. Extends the last range if possible, because a range takes the same
+/// space whatever its length.
+pub fn append_number(ranges: &mut Vec<NumberRange>, number: u64) {
+    match ranges.last_mut() {
+        Some(range)
+            if number > range.last && (range.count() == 1 || number - range.last == range.step) =>
+        {
+            (range.step, range.last) = (number - range.last, number);
+        }
+        _ => ranges.push(NumberRange { first: number, last: number, step: 1 }),
+    }
 }
 
 impl Submission {
@@ -270,14 +309,24 @@ impl Submission {
     }
 
     /// Splits the submission into several requests if its tasks do not fit into one request.
-    pub fn into_requests(mut self) -> impl Iterator<Item = Submission> {
+    pub fn into_requests(self) -> impl Iterator<Item = Submission> {
+        self.split(true)
+    }
+
+    /// Like [`Submission::into_requests`], for a route that answers for each task. No part has more
+    /// than [`SINGLE_TASKS_MAX`] tasks.
+    pub fn into_pages(self) -> impl Iterator<Item = Submission> {
+        self.split(false)
+    }
+
+    fn split(mut self, keeps_arrays: bool) -> impl Iterator<Item = Submission> {
         let parts = match &mut self.tasks {
             SubmissionTasks::One => vec![SubmissionTasks::One],
             SubmissionTasks::List { first, entries } => split_list(*first, std::mem::take(entries)),
             SubmissionTasks::Numbers { ranges, width } => {
                 let ranges = std::mem::take(ranges);
                 let width = *width;
-                let parts = split_ranges(ranges, |range| self.is_array(range));
+                let parts = split_ranges(ranges, |range| keeps_arrays && self.is_array(range));
                 parts.into_iter().map(|ranges| SubmissionTasks::Numbers { ranges, width }).collect()
             }
         };
@@ -309,8 +358,12 @@ fn split_list(mut first: u64, all_entries: Vec<SweepEntry>) -> Vec<SubmissionTas
         let paths =
             entry.output.iter().flat_map(|output| output.stdout.iter().chain(&output.stderr));
         let row_size = entry.table_row.as_ref().map_or(0, |row| row.size_bytes());
-        let size =
-            word_sizes.chain(paths.map(|path| path.len() + 40)).sum::<usize>() + row_size + 20;
+        let files_size = entry.files.as_ref().map_or(0, |files| {
+            files.inputs.iter().chain(&files.patterns).map(|path| path.len() + 3).sum::<usize>()
+                + 60
+        });
+        let texts_size: usize = word_sizes.chain(paths.map(|path| path.len() + 40)).sum();
+        let size = texts_size + row_size + files_size + 20;
 
         let count = entries.len() as u64;
         if count == SINGLE_TASKS_MAX || (count > 0 && bytes + size > LIST_BYTES_MAX) {
@@ -391,6 +444,7 @@ mod tests {
             name: number.to_string(),
             output: None,
             table_row: None,
+            files: None,
         };
         let mut next = 1;
         for request in

@@ -1,6 +1,7 @@
 //! The tasks of a job with their inputs and results: the answer of `/lote/jobs/{job}/table`.
 
 use lote_types::model::TaskState;
+use lote_types::model::result_stamp::{Digest, Fingerprint};
 use lote_types::spec::table_row::RowKey;
 use serde::{Deserialize, Serialize};
 
@@ -36,6 +37,13 @@ pub struct TaskRow {
     /// Identifies the task's row, if it comes from a table in which its first cell was unique.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub row_key: Option<RowKey>,
+    /// Identifies the task in the stamps of a stored job.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub value: Option<Digest>,
+    /// The fingerprint with which a waiting or running task of a stored job will stamp its results.
+    /// `None` if it lacks an input, or if its files have changed since it started.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub fingerprint: Option<Fingerprint>,
 }
 
 impl TaskRow {

@@ -34,6 +34,7 @@ mod port_range;
 mod ranks;
 mod remote;
 mod resources;
+pub mod result_stamp;
 pub mod schedule;
 mod signals;
 pub mod size_catalogue;
@@ -60,7 +61,7 @@ pub use extra_properties::ExtraProperties;
 pub use fault_policy::{
     Assignment, FAULTS_PROTOCOL, FaultRules, HOOKS_PROTOCOL, HookReport, IfCutOff,
     InaccessibleResource, LogsToStore, OWNER_SLOTS_PROTOCOL, RestartCause, SHUTDOWN_PROTOCOL,
-    SetupFailure, TASK_HOOK_TIMEOUT_MS, VisibleGpus,
+    SetupFailure, StoreRules, TASK_HOOK_TIMEOUT_MS, VisibleGpus,
 };
 pub use file::{ContainerDestination, OutputFile, ResourceFile, ResourceSource, UploadCondition};
 pub use host_choice::HostChoice;

@@ -2,6 +2,7 @@
 
 pub mod array_ranges;
 pub mod duration;
+pub mod file_templates;
 pub mod hostlist;
 mod memory;
 pub mod parallel_placeholders;

@@ -59,6 +59,7 @@ pub mod process;
 mod schedule;
 pub mod slurm;
 mod start_conditions;
+pub mod stored_job;
 pub mod table_row;
 mod task;
 

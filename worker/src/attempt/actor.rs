@@ -12,6 +12,7 @@ mod cluster_files;
 mod ending;
 mod full_disk;
 mod history;
+mod implied_home;
 mod launching;
 mod log_ends;
 mod preparing;
@@ -62,7 +63,7 @@ use lote_types::spec::process::{FileSums, ProcessSettings};
 use std::collections::VecDeque;
 use std::panic::AssertUnwindSafe;
 use std::path::PathBuf;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 #[doc(hidden)]
@@ -216,6 +217,8 @@ pub struct AttemptActor {
     transfers: Option<Arc<cluster_files::AttemptTransfers>>,
     /// Whether the worker has taken over the files that the process made in a system.
     has_reclaimed_files: bool,
+    /// Whether the task cannot enter its implied `HOME`. It is set while the directories are made.
+    lacks_home: Arc<OnceLock<bool>>,
     is_done: bool,
 }
 
@@ -339,6 +342,7 @@ impl AttemptActor {
             watched: None,
             transfers: None,
             has_reclaimed_files: false,
+            lacks_home: Arc::default(),
             is_done: false,
         };
         actor.choose_system_user();
@@ -516,9 +520,10 @@ impl AttemptActor {
         };
 
         let retries = self.upload_retries();
+        let rules = self.subject.store_rules().clone();
         let work = async move {
             let files: Vec<&OutputFile> = files.iter().collect();
-            Ok(upload::upload_all(&store, &files, &context, retries).await)
+            Ok(upload::upload_by_rules(&store, &files, &context, &rules, retries).await)
         };
         self.transfer = Some(self.spawn_step(work, AttemptEvent::Uploaded, ctx));
     }
@@ -693,6 +698,7 @@ fn attempt_settings(host: &HostContext, subject: &AttemptSubject) -> AttemptSett
             has_resource_files: !work.launch.spec.resource_files.is_empty()
                 || subject.assignment().is_some_and(|task| task.mounted.is_some())
                 || subject.file_sums().is_some()
+                || subject.records_inputs()
                 || subject.azure_route().is_some(),
             uploads: work.launch.spec.output_files.iter().map(|file| file.condition).collect(),
             wall_clock_ms: work.launch.wall_clock_ms,

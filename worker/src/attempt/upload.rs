@@ -1,6 +1,8 @@
 //! Uploading output files (`files-and-storage.md` §5, codes §12): finds the matching files, names
 //! their blobs, sends them, and records the results in the task's upload logs.
 
+pub(super) mod input_record;
+pub(super) mod store_rules;
 mod system_files;
 
 use super::environment::expand;
@@ -12,8 +14,9 @@ use crate::node_files::open_below;
 use crate::transfer::{Error, Retries, UploadSink, redact_url, retrying};
 use crate::users::permissions::acting_with_groups;
 use futures::stream::{self, StreamExt};
+use input_record::InputRecord;
 use lote_keeper::wire::UnixCredentials;
-use lote_types::model::{FailureInfo, OutputFile, Producer};
+use lote_types::model::{FailureInfo, OutputFile, Producer, StoreRules};
 use rustix::fs::OFlags;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::File;
@@ -97,29 +100,39 @@ pub async fn upload_all(
     context: &UploadContext,
     retries: Retries,
 ) -> Option<FailureInfo> {
+    upload_by_rules(sink, files, context, &StoreRules::Batch, retries).await
+}
+
+/// Like [`upload_all`], for a task whose files may come from `--store`.
+pub(crate) async fn upload_by_rules(
+    sink: &dyn UploadSink,
+    files: &[&OutputFile],
+    context: &UploadContext,
+    rules: &StoreRules,
+    retries: Retries,
+) -> Option<FailureInfo> {
     let log_context = context.clone();
     let logs = tokio::task::spawn_blocking(move || UploadLogFiles::open(&log_context)).await;
     let mut logs = logs.unwrap_or_default();
 
+    let mut matches = find_all(files, context, rules).await;
+    let stamp = match rules {
+        StoreRules::Stamped(task) => match store_rules::stamp(task, files, &mut matches) {
+            Ok(header) => Some(header),
+            Err(failure) => {
+                logs.log_error(&failure.message);
+                return Some(failure);
+            }
+        },
+        _ => None,
+    };
+
     let mut first_failure = None;
     let mut uploaded = UploadedBlobs::default();
-    for file in files {
-        let pattern = file.pattern.clone();
+    for (file, OutputMatches { items, obstacles }) in files.iter().zip(matches) {
+        let pattern = &file.pattern;
         let container = &file.destination.url;
-        let output_file = (*file).clone();
-        let search_context = context.clone();
-        let found = tokio::task::spawn_blocking(move || {
-            search_context.as_task(|| Ok(find_matches(&output_file, &search_context)))
-        })
-        .await;
-        let OutputMatches { items, obstacles } = match found.map_err(io::Error::other).flatten() {
-            Ok(output_file) => output_file,
-            Err(error) => {
-                let why = format!("the search for matching files failed: {error}");
-                let obstacle = SearchProblem { path: PathBuf::from(&pattern), why };
-                OutputMatches { items: Vec::new(), obstacles: vec![obstacle] }
-            }
-        };
+        let headers = &[&file.destination.headers, stamp.as_slice()].concat();
 
         if items.is_empty() && obstacles.is_empty() {
             logs.log_output(&format!("no file matches `{pattern}`"));
@@ -138,7 +151,6 @@ pub async fn upload_all(
                 Err(error) => Err(Error::Read(error)),
                 Ok(opened) => {
                     let opened = Arc::new(opened);
-                    let headers = &file.destination.headers;
                     retrying(retries, || {
                         let opened = Arc::clone(&opened);
                         sink.upload_open(container, &item.blob, opened, headers, context.producer)
@@ -165,8 +177,10 @@ pub async fn upload_all(
                 }
                 Err(error) => {
                     logs.log_error(&format!("could not upload {message}: {error}"));
-                    first_failure
-                        .get_or_insert_with(|| upload_failure(&error, container, &item.file));
+                    first_failure.get_or_insert_with(|| {
+                        store_rules::explain_conflict(rules, &error, &item.blob)
+                            .unwrap_or_else(|| upload_failure(&error, container, &item.file))
+                    });
                 }
             }
         }
@@ -183,6 +197,37 @@ pub async fn upload_all(
     }
 
     first_failure
+}
+
+/// Finds the matches of each output file. A search that fails is an obstacle of every pattern.
+async fn find_all(
+    files: &[&OutputFile],
+    context: &UploadContext,
+    rules: &StoreRules,
+) -> Vec<OutputMatches> {
+    let owned_files: Vec<OutputFile> = files.iter().copied().cloned().collect();
+    let context = context.clone();
+    let rules = rules.clone();
+    let search = move || {
+        let inputs = if store_rules::needs_input_record(&rules, &owned_files) {
+            InputRecord::read(&context.directories)?
+        } else {
+            InputRecord::default()
+        };
+
+        let find = |file| store_rules::find(file, &context, &rules, &inputs);
+        context.as_task(|| Ok(owned_files.iter().map(find).collect()))
+    };
+
+    let found = tokio::task::spawn_blocking(search).await.map_err(io::Error::other).flatten();
+    found.unwrap_or_else(|error| {
+        let failed = |file: &&OutputFile| {
+            let why = format!("the search for matching files failed: {error}");
+            let obstacle = SearchProblem { path: PathBuf::from(&file.pattern), why };
+            OutputMatches { items: Vec::new(), obstacles: vec![obstacle] }
+        };
+        files.iter().map(failed).collect()
+    })
 }
 
 fn missing_file_failure(file: &Path, message: &str) -> FailureInfo {
@@ -276,12 +321,28 @@ impl UploadedBlobs {
     }
 }
 
-fn find_matches(file: &OutputFile, context: &UploadContext) -> OutputMatches {
+/// What the matches of a pattern are.
+#[derive(Debug, Clone, Copy)]
+enum SearchScope {
+    Files,
+    /// All files in the folders that match.
+    Folders,
+}
+
+impl SearchScope {
+    fn parse(self, text: &str, working_dir: &Path) -> FilePattern {
+        let pattern = FilePattern::parse(text, working_dir);
+        match self {
+            SearchScope::Files => pattern,
+            SearchScope::Folders => pattern.into_tree(),
+        }
+    }
+}
+
+fn find_in(file: &OutputFile, context: &UploadContext, scope: SearchScope) -> OutputMatches {
     let text = expand(&file.pattern, |name| context.environment.get(name).map(String::as_str));
-    let pattern = FilePattern::parse(
-        &text,
-        &context.folder.clone().unwrap_or_else(|| context.directories.working()),
-    );
+    let pattern = scope
+        .parse(&text, &context.folder.clone().unwrap_or_else(|| context.directories.working()));
 
     // Any file that the task could read may match, even through symlinks. A container sees a
     // different file system from the worker's, so a container's matches are confined to the
@@ -291,7 +352,7 @@ fn find_matches(file: &OutputFile, context: &UploadContext) -> OutputMatches {
             Some(root) => Some(root.canonicalize().unwrap_or(root)),
             None => return OutputMatches::default(),
         },
-        ReadPermissions::System => return system_files::find_matches(file, &text, context),
+        ReadPermissions::System => return system_files::find_matches(file, &text, context, scope),
         ReadPermissions::Worker | ReadPermissions::Task(_) => None,
     };
 
@@ -461,7 +522,7 @@ mod tests {
                 },
                 condition: UploadCondition::TaskCompletion,
             };
-            let found = find_matches(&file, &context);
+            let found = find_in(&file, &context, SearchScope::Files);
             let blobs: Vec<_> = found.items.iter().map(|item| item.blob.as_str()).collect();
             assert_eq!(
                 (blobs.as_slice(), found.obstacles.as_slice()),
@@ -494,7 +555,7 @@ mod tests {
                 },
                 condition: UploadCondition::TaskCompletion,
             };
-            let found = find_matches(&file, &of_container);
+            let found = find_in(&file, &of_container, SearchScope::Files);
             assert_eq!((found.items.len(), found.obstacles.len()), (0, obstacles), "{pattern}");
         }
     }

@@ -736,6 +736,7 @@ pub(crate) fn convert_error(error: fetch::Error) -> Error {
         fetch::Error::Refused(refusal) => match refusal {
             data::Error::ContainerNotFound | data::Error::BlobNotFound => Error::NotFound,
             data::Error::Denied(reason) => Error::Denied(403, reason),
+            data::Error::NotOwnResult => Error::Conflict(409),
             data::Error::Invalid(_) => Error::Status(400),
             data::Error::Busy(reason) => {
                 Error::Away(format!("the cluster's storage is busy: {reason}"))

@@ -5,6 +5,7 @@ use crate::piped;
 use anyhow::Context;
 use lote_api::inspect_job_and_task::{JobDetails, TaskDetails};
 use lote_api::inspect_pool_and_node::{ActorGroup, NodeDetails, NodeSummary, PoolDetails};
+use lote_api::job_files::JobFiles;
 use lote_api::job_overview::{self, JobOverview};
 use lote_api::job_views::JobStatus;
 use lote_api::jobs::JobSummary;
@@ -16,7 +17,7 @@ use lote_client::common_options::{
 };
 use lote_client::jobs::{details, labels, latest_runs, reference};
 use lote_client::{Client, api_error, encode_segment, error_code};
-use lote_jobs::follow::failures;
+use lote_jobs::follow::{failures, stored_files};
 use lote_terminal::output::{OutputFormat, one_line, or_dash, plain, print_result, table};
 use lote_terminal::{errln, note, outln, say};
 use lote_types::model::{JobLabel, JobState};
@@ -135,9 +136,13 @@ async fn print_job(client: &Client, id: &str, output: OutputFormat) -> anyhow::R
         };
 
     let job_history = history::fetch_job_history(client, id).await?;
+    let files = stored_files::fetch(client, id).await?;
 
     if output == OutputFormat::Json {
         response["history"] = serde_json::to_value(job_history)?;
+        if files != JobFiles::default() {
+            response["files"] = serde_json::to_value(files)?;
+        }
         response["use"] = usage;
         response["overview"] = serde_json::to_value(overview)?;
         return lote_client::common_options::print_json_value(&response);
@@ -172,7 +177,10 @@ async fn print_job(client: &Client, id: &str, output: OutputFormat) -> anyhow::R
 
     let history_lines =
         job_history.iter().flat_map(|found| history::describe_job_history(found, id));
-    for line in history_lines.chain(failure_table.map(|table| format!("\n{table}"))) {
+    let file_lines = stored_files::describe(&files, id).into_iter();
+    for line in
+        file_lines.chain(history_lines).chain(failure_table.map(|table| format!("\n{table}")))
+    {
         // Programs read the lines above, so these stay out of a pipe.
         if stdout_is_terminal() {
             say!("{line}");

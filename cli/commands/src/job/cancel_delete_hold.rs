@@ -12,6 +12,7 @@ use lote_client::error_report::CodedMessage;
 use lote_client::jobs::latest_runs::{self, LatestRuns};
 use lote_client::jobs::{labels, reference, start_conditions};
 use lote_client::{Client, api_error, encode_segment, error_code};
+use lote_jobs::follow::stored_files;
 use lote_jobs::sent_files;
 use lote_jobs::snapshot::cancelled_files;
 use lote_terminal::output::{self, OutputFormat};
@@ -97,7 +98,13 @@ impl JobAction {
             JobAction::Delete => {
                 let batch_job = client.get(&path).await.unwrap_or_default();
                 let details = lote_client::jobs::details(client, job).await.ok();
-                let retries = latest_runs::fetch(client, job).await?.retries;
+                let mut retries = latest_runs::fetch(client, job).await?.retries;
+                if !retries.is_empty() && stored_files::fetch(client, job).await?.is_stored_job {
+                    // The id can be used again only when all runs are gone.
+                    for run in std::mem::take(&mut retries).iter().rev() {
+                        Box::pin(JobAction::Delete.apply(client, run)).await?;
+                    }
+                }
                 client.delete(&path).await?;
                 report_remaining_retries(client, job, &retries).await;
 

@@ -2,7 +2,7 @@
 
 use super::silence::SilenceWatch;
 use super::time_left::Countdown;
-use super::{failure_origin, failures, usage_summary};
+use super::{failure_origin, failures, stored_files, usage_summary};
 use crate::piped;
 use crate::snapshot::pull;
 use anyhow::{Context, ensure};
@@ -145,11 +145,16 @@ async fn wait_and_report(
         }
     }
 
+    let has_outdated_results = stored_files::report(client, job, failed + counts.active > 0).await;
     if has_reached_max_failures {
         let message = wording::failure_limit_reached(job);
         return Err(command_error(CommandCode::MaxFailuresReached, message));
     }
-    Ok(if failed > 0 { WaitOutcome::Failed } else { WaitOutcome::Succeeded })
+    Ok(if failed > 0 || has_outdated_results {
+        WaitOutcome::Failed
+    } else {
+        WaitOutcome::Succeeded
+    })
 }
 
 /// Suggests what to do about the failed tasks of a job.
@@ -241,7 +246,11 @@ async fn poll_until_complete(
             fetch_progress(client, job).await.context("could not read the job's progress")?;
         let completed = counts.succeeded + counts.failed;
         let total = counts.active + counts.running + completed;
-        ensure!(total > 0, "the job `{job}` has no tasks");
+        // A stored job has no task if all its results were up to date.
+        ensure!(
+            total > 0 || stored_files::fetch(client, job).await?.is_stored_job,
+            "the job `{job}` has no tasks"
+        );
 
         bar.set_length(total);
         let time_left =

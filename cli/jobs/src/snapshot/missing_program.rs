@@ -57,6 +57,8 @@ fn describe_problem(program: &str, search_path: &str, folder: &Path) -> Option<S
         format!(
             "`{program}` is not in PATH; to run the file in the current folder, write `./{program}`"
         )
+    } else if program.starts_with('$') {
+        format!("only a shell replaces the variable in `{program}`; write --shell 'COMMAND'")
     } else if program.contains('=') {
         format!("`{program}` is not a program; to set a variable, write `--env {program}`")
     } else if is_path {

@@ -1,8 +1,11 @@
 //! `--dry-run`: prints the command of each task, as a shell would read it.
 
 use super::command_source::CommandSource;
+use super::prepare::{PreparedJob, SubmitDestination};
 use super::resume::ResumedJob;
+use super::stored_job::StoredSubmission;
 use super::{SubmitArguments, TasksToSubmit};
+use lote_api::stored_jobs::resume::RunReason;
 use lote_api::submission::SubmissionTasks;
 use lote_client::common_options::{client, print_json_value};
 use lote_terminal::outln;
@@ -14,18 +17,18 @@ use lote_types::spec::process::SCRIPT_FILE;
 use serde_json::json;
 use std::process::ExitCode;
 
-/// Needs a cluster only with `--resume`.
+/// Needs a cluster only with `--resume` or `lote:` paths.
 pub async fn print(arguments: &SubmitArguments) -> anyhow::Result<ExitCode> {
-    let mut task_set = TasksToSubmit::from_arguments(arguments)?;
+    let (mut task_set, reasons) = select_tasks(arguments).await?;
     let resumed = match &arguments.id {
-        Some(job) if arguments.resume => {
+        Some(job) if arguments.resume && !arguments.is_stored_job() => {
             ResumedJob::find(&client(&arguments.common)?, job, &arguments.after, &mut task_set)
                 .await?
         }
         _ => None,
     };
 
-    let TasksToSubmit { tasks, command } = &task_set;
+    let TasksToSubmit { tasks, command, .. } = &task_set;
     let output = arguments.output.templates();
     let lines: Box<dyn Iterator<Item = String>> = match tasks {
         SubmissionTasks::One => {
@@ -51,11 +54,39 @@ pub async fn print(arguments: &SubmitArguments) -> anyhow::Result<ExitCode> {
         }
     };
 
+    let mut reasons = reasons.into_iter();
+    let lines = lines.map(|line| match reasons.next() {
+        Some(reason) => format!("{line}  # {}", reason.text()),
+        None => line,
+    });
     match arguments.common.output {
         OutputFormat::Json => print_json_value(&json!({ "commands": Vec::from_iter(lines) }))?,
         OutputFormat::Text => lines.for_each(|line| outln!("{line}")),
     }
     Ok(ExitCode::SUCCESS)
+}
+
+/// Reads the tasks. Of a stored job that is resumed, returns only those that have to run, each with
+/// its reason.
+async fn select_tasks(
+    arguments: &SubmitArguments,
+) -> anyhow::Result<(TasksToSubmit, Vec<RunReason>)> {
+    if !arguments.is_stored_job() {
+        return Ok((TasksToSubmit::from_arguments(arguments)?, Vec::new()));
+    }
+
+    let client = client(&arguments.common)?;
+    let mut stored = StoredSubmission::begin(&client, arguments).await?;
+    let mut task_set = TasksToSubmit::read(arguments, stored.rows.take())?;
+
+    let destination = SubmitDestination::find(&client, arguments, None).await?;
+    let mut job = PreparedJob::build(&client, arguments, task_set.clone(), &destination).await?;
+    let Some(plan) = stored.select_tasks(&client, arguments, &mut job.submission).await? else {
+        return Ok((task_set, Vec::new()));
+    };
+
+    task_set.tasks.retain(|index| plan.reasons[index].is_some());
+    Ok((task_set, plan.reasons.into_iter().flatten().collect()))
 }
 
 fn command_line(

@@ -312,7 +312,8 @@ mod tests {
                 command: ["x", "0.1 42", "{.}", "{2}"].map(str::to_owned).into(),
                 name: "0.1 42".to_owned(),
                 output: None,
-                table_row: None
+                table_row: None,
+                files: None,
             }
         );
         assert_eq!(first(&list(Some(" "))).command, ["x", "0.1", "42", "0", "42", "42"]);

@@ -1,24 +1,29 @@
 //! Fills the [`Submission`] of a command from its options, and finds where and as whom its tasks
 //! run.
 
+use super::command_source::CommandSource;
 use super::output::{self, PatternValues};
+use super::store_option::StoringJob;
+use super::stored_job::local_digest;
 use super::task_command::CommandWithFiles;
 use super::workdir_and_env::PlaceArguments;
 use super::{
-    SubmitArguments, TasksToSubmit, default_pool, job_id_from_name, new_job_id, notify,
-    script_variables, start_conditions,
+    SubmitArguments, TasksToSubmit, default_pool, file_warnings, job_id_from_name, new_job_id,
+    notify, script_variables, start_conditions,
 };
 use crate::sent_files::FileSet;
 use crate::sent_files::origin_record::FileOrigins;
-use anyhow::{Context, ensure};
+use anyhow::{Context, anyhow, ensure};
+use lote_api::stored_jobs::checks;
 use lote_api::submission::{Submission, SubmissionTasks};
 use lote_client::run_as_submitter::VouchedSubmitter;
 use lote_client::{Client, encode_segment, personal_queue};
 use lote_terminal::note;
-use lote_terminal::output::cell;
+use lote_terminal::output::{cell, one_line};
 use lote_types::model::{EnvironmentSetting, RemoteChoice};
 use lote_types::parse::duration::Seconds;
 use lote_types::spec::process::{FUNCTION_PREFIX, ProcessSettings};
+use lote_types::spec::stored_job::{StoredFolder, StoredJob};
 use serde_json::{Value, json};
 
 /// Where tasks run, and as whom.
@@ -58,7 +63,7 @@ impl SubmitDestination {
             pool_lookup => pool_lookup,
         };
 
-        let wants_scratch_folder = !arguments.files.is_nothing() || arguments.image.is_some();
+        let wants_scratch_folder = arguments.has_files() || arguments.image.is_some();
         let mut place = match &pool_lookup {
             _ if wants_scratch_folder => arguments.place.clone(),
             _ if remotes.is_some() => arguments.place.here_by_default(),
@@ -82,7 +87,10 @@ impl SubmitDestination {
             personal_queue::exports_all(data_dir)?
         };
         // The variables of this machine would replace the `PATH` of an image.
-        if arguments.image.is_none() && exports_all {
+        let implies_variables = arguments.image.is_none() && exports_all;
+        if implies_variables && arguments.is_stored_job() {
+            place.export_path_by_default();
+        } else if implies_variables {
             let is_implied = place.export_all_by_default();
             if is_implied && arguments.share {
                 personal_queue::warn_about_exported_variables(
@@ -97,7 +105,7 @@ impl SubmitDestination {
             None
         } else if place.is_here() {
             VouchedSubmitter::find(client).await?
-        } else if arguments.files.inputs.is_empty() {
+        } else if arguments.files.inputs.is_empty() && !arguments.is_stored_job() {
             VouchedSubmitter::signed_in(client)
         } else {
             // A voucher (a worker's proof of who submitted what) cannot cover files that are
@@ -137,6 +145,8 @@ pub struct PreparedJob {
     pub origin: FileOrigins,
     /// The submitter, whose identity a local worker confirms.
     pub person: Option<VouchedSubmitter>,
+    /// The folder in which the tasks store their results.
+    pub results: Option<StoredFolder>,
 }
 
 impl PreparedJob {
@@ -148,7 +158,7 @@ impl PreparedJob {
         destination: &SubmitDestination,
     ) -> anyhow::Result<PreparedJob> {
         let place = &destination.place;
-        let TasksToSubmit { mut tasks, command } = task_set;
+        let TasksToSubmit { mut tasks, command, files } = task_set;
         let mut program = CommandWithFiles::new(arguments, &command, place)?;
         if let SubmissionTasks::List { entries, .. } = &mut tasks
             && program.start.is_script()
@@ -179,17 +189,48 @@ impl PreparedJob {
         let has_output_per_entry = output::resolve_entries(&mut tasks, place)?;
 
         let mut environment = place.environment(&client.secret())?;
+        process.has_implied_home =
+            environment.get("HOME").is_some_and(|home| place.implies_home(home));
+        let code = command_texts(arguments, &command, &tasks);
+        let mut stored = None;
+        if arguments.is_stored_job() {
+            let digest =
+                local_digest::prepare(arguments, place, &code, &mut environment, &mut program)?;
+            let each = arguments.stored_selection().map(str::to_owned);
+            stored = Some(StoredJob {
+                command,
+                inputs: files.inputs[usize::from(each.is_some())..].to_vec(),
+                each,
+                patterns: files.patterns.clone(),
+                digest,
+                ..StoredJob::default()
+            });
+        }
+
         script_variables::add(&mut environment, arguments, destination, &id)?;
         let settings =
             environment.into_iter().map(|(name, value)| EnvironmentSetting { name, value });
         let (functions, environment) =
             settings.partition(|setting| setting.name.starts_with(FUNCTION_PREFIX));
 
-        let inputs = &arguments.files.inputs;
         ensure!(
-            person.is_none() || inputs.is_empty(),
+            person.is_none() || files.inputs.is_empty(),
             "--input cannot be used with --here: other users could change the files before the \
              task reads them"
+        );
+
+        let storing_job = StoringJob {
+            id: &id,
+            patterns: &files.patterns,
+            is_stored: stored.is_some(),
+            is_dry_run: arguments.dry_run,
+        };
+        let destination_of_results = arguments.store.request_store(client, storing_job).await?;
+        let (store, results) =
+            destination_of_results.map(|found| (found.upload, found.folder)).unzip();
+        let has_files_per_entry = matches!(
+            &tasks,
+            SubmissionTasks::List { entries, .. } if entries.iter().any(|entry| entry.files.is_some())
         );
 
         let notification = arguments.notify.as_ref().map(|notify| notify::for_job(notify, &id));
@@ -199,17 +240,19 @@ impl PreparedJob {
         let mut submission = Submission {
             is_person_optional: !place.is_here() && process.output.is_none(),
             key: uuid::Uuid::new_v4().simple().to_string(),
+            dry_run: arguments.dry_run,
             name: name.map(str::to_owned),
             pool: destination.pool.clone(),
             command: program.command,
             tasks,
             has_output_per_entry,
+            has_files_per_entry,
             image: arguments.image.clone(),
             packages: arguments.packages.clone(),
             process: ProcessSettings { functions, ..process },
             environment,
             sent: arguments.files.earlier().cloned(),
-            inputs: inputs.clone(),
+            inputs: files.inputs,
             terminal: arguments.terminal.clone(),
             slots: destination.slots(arguments),
             request,
@@ -228,7 +271,8 @@ impl PreparedJob {
             keep: arguments.keep,
             output_time_s: arguments.keep_output.map(|Seconds(seconds)| seconds),
             share: arguments.share,
-            store: arguments.store.request_store(client).await?,
+            store,
+            stored: stored.map(|stored| StoredJob { results: results.clone(), ..stored }),
             id,
             ..Submission::default()
         };
@@ -237,6 +281,12 @@ impl PreparedJob {
         }
         submission.unbuffer_python();
 
+        checks::check(&submission).map_err(|reason| anyhow!(reason))?;
+        let is_set_here = |name: &str| std::env::var_os(name).is_some();
+        for warning in file_warnings::check(&submission, &code.join("\n"), is_set_here) {
+            note!("warning: {}", one_line(&warning));
+        }
+
         let origin = FileOrigins::of(&program.files);
         if !program.files.is_empty() && !submission.dry_run {
             let container = destination.upload(client, program.files).await?;
@@ -244,6 +294,26 @@ impl PreparedJob {
             submission.sent = Some(container);
         }
 
-        Ok(PreparedJob { submission, origin, person })
+        Ok(PreparedJob { submission, origin, person, results })
     }
+}
+
+/// The words and the shell code that the tasks run, with their placeholders.
+fn command_texts(
+    arguments: &SubmitArguments,
+    command: &[String],
+    tasks: &SubmissionTasks,
+) -> Vec<String> {
+    let mut texts = command.to_vec();
+    match (arguments.command_source(), tasks) {
+        (CommandSource::Script, _) => {
+            let script = arguments.input.iter().map(|text| String::from_utf8_lossy(text));
+            texts.extend(script.map(String::from));
+        }
+        (CommandSource::InputLines, SubmissionTasks::List { entries, .. }) => {
+            texts.extend(entries.iter().filter_map(|entry| entry.command.last().cloned()));
+        }
+        _ => {}
+    }
+    texts
 }

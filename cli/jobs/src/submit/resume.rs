@@ -9,14 +9,13 @@ use super::TasksToSubmit;
 use super::start_conditions::AfterSpec;
 use anyhow::{Context, ensure};
 use earlier_stages::EarlierStage;
-use lote_api::submission::{NextRun, ResumeTarget, Submission, SubmissionTasks};
+use lote_api::submission::{NextRun, ResumeTarget, Submission, SubmissionTasks, append_number};
 use lote_api::task_table::{TaskRow, TaskStatus};
 use lote_client::jobs::{labels, latest_runs};
 use lote_client::{Client, encode_segment, error_code};
 use lote_terminal::note;
 use lote_terminal::output::one_line;
 use lote_types::model::RemoteChoice;
-use lote_types::parse::array_ranges::NumberRange;
 use lote_types::parse::parallel_placeholders::{SweepEntry, fill_plain};
 use lote_types::parse::shell;
 use lote_types::spec::JobDependency;
@@ -40,13 +39,7 @@ impl ResumedJob {
         after: &[AfterSpec],
         task_set: &mut TasksToSubmit,
     ) -> anyhow::Result<Option<ResumedJob>> {
-        // Get the new run's id before listing the tasks, so that a concurrent run that the list
-        // misses causes an id conflict.
-        let run = match client.get(&format!("/lote/jobs/{}/resume", encode_segment(job))).await {
-            Err(error) if error_code(&error) == "JobNotFound" => return Ok(None),
-            response => serde_json::from_value(response?)
-                .context("could not parse the cluster's response")?,
-        };
+        let Some(run) = fetch_next_run(client, job).await? else { return Ok(None) };
 
         let rows = latest_runs::fetch_task_rows(client, job).await?;
         let has_table = list_entries(task_set).iter().any(|entry| entry.table_row.is_some());
@@ -95,6 +88,17 @@ impl ResumedJob {
 
     pub(super) fn apply(self, submission: &mut Submission) {
         (submission.id, submission.resumes) = (self.run.id, Some(self.resume));
+    }
+}
+
+/// Names the run that would resume the job; `None` if the job does not exist. Call this before
+/// listing the job's tasks, so that a concurrent run that the list misses causes an id conflict.
+pub(super) async fn fetch_next_run(client: &Client, job: &str) -> anyhow::Result<Option<NextRun>> {
+    match client.get(&format!("/lote/jobs/{}/resume", encode_segment(job))).await {
+        Err(error) if error_code(&error) == "JobNotFound" => Ok(None),
+        response => {
+            serde_json::from_value(response?).context("could not parse the cluster's response")
+        }
     }
 }
 
@@ -319,18 +323,5 @@ impl<'a> TaskMatcher<'a> {
         let earlier_id = self.stages.iter().find_map(|stage| stage.id_of(entry));
         let next_id = used_ids.last().map_or(1, |highest| highest + 1);
         earlier_id.filter(|id| !used_ids.contains(id)).unwrap_or(next_id)
-    }
-}
-
-/// Adds a number to the ranges. Extends the last range if possible, because a range takes the same
-/// space whatever its length.
-fn append_number(ranges: &mut Vec<NumberRange>, number: u64) {
-    match ranges.last_mut() {
-        Some(range)
-            if number > range.last && (range.count() == 1 || number - range.last == range.step) =>
-        {
-            (range.step, range.last) = (number - range.last, number);
-        }
-        _ => ranges.push(NumberRange { first: number, last: number, step: 1 }),
     }
 }

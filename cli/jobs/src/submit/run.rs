@@ -67,10 +67,13 @@ pub async fn main(mut arguments: SubmitArguments) -> anyhow::Result<ExitCode> {
     let job = arguments.id.as_deref().unwrap_or_default();
     collect::collect_files(&client, job, &arguments.collect, Path::new("."), Some(started_at))
         .await?;
-    arguments.store.warn_if_nothing_is_stored(&client, job).await;
+    let exit_code = task_exit_code(&task);
+    let has_failed = !exit_code.as_ref().is_ok_and(|code| *code == ExitCode::SUCCESS);
+    let has_outdated_results =
+        !arguments.store.is_empty() && follow::stored_files::report(&client, job, has_failed).await;
     follow::usage_summary::print(&client, job).await;
     follow::full_disk::explain(&client, job, &task).await;
-    task_exit_code(&task)
+    if has_outdated_results && !has_failed { Ok(ExitCode::FAILURE) } else { exit_code }
 }
 
 /// Creates the job, and prints its task's output until the task ends. Returns the task, or the exit

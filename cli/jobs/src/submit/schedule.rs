@@ -71,6 +71,7 @@ fn find_unsupported_option(arguments: &SubmitArguments) -> Option<UnschedulableO
 
     let options = [
         (arguments.id.is_some(), UnschedulableOption::Id),
+        (arguments.is_stored_job(), UnschedulableOption::StoredJob),
         (arguments.is_sweep(), UnschedulableOption::SeveralTasks),
         (arguments.max_parallel.is_some(), UnschedulableOption::MaxParallel),
         (arguments.max_failures.is_some(), UnschedulableOption::MaxFailures),

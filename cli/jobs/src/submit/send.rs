@@ -51,6 +51,7 @@ pub async fn send_submission(
     let id = submission.id.clone();
     let count = submission.tasks.count();
     let is_slurm_job = submission.process.slurm.is_some();
+    let is_stored_job = submission.stored.is_some();
     let style = ProgressStyle::with_template("{bar:40} {pos}/{len} tasks added")?;
     let bar =
         if count > 1 { ProgressBar::new(count).with_style(style) } else { ProgressBar::hidden() };
@@ -111,13 +112,17 @@ pub async fn send_submission(
     }
 
     bar.finish_and_clear();
-    warn_about_inputs(&unmatched_inputs);
+    warn_about_inputs(&unmatched_inputs, is_stored_job);
     Ok(receipt)
 }
 
-fn warn_about_inputs(unmatched: &[UnmatchedInput]) {
+fn warn_about_inputs(unmatched: &[UnmatchedInput], is_stored_job: bool) {
     for UnmatchedInput { container, prefix } in unmatched.iter().take(UNMATCHED_SHOWN_MAX) {
         match prefix {
+            Some(name) if is_stored_job => note!(
+                "warning: the input `lote:{container}/{name}` does not exist, so its task will \
+                 fail; `lote storage ls {container}` lists the files"
+            ),
             Some(prefix) => note!(
                 "warning: --input `{container}/{prefix}` matches no file, but the job runs anyway; \
                  `lote storage ls {container}` lists the files"

@@ -1,20 +1,29 @@
 //! `--store`: results that outlive their node.
 
-use anyhow::Context;
+use anyhow::{Context, ensure};
+use lote_api::job_files::removal_command;
 use lote_api::submission::{ResultUpload, StoreGrant, StoreRequest};
 use lote_client::Client;
 use lote_terminal::note;
+use lote_types::spec::stored_job::{STORAGE_PREFIX, StoredFolder};
 
 #[derive(Debug, Clone, Default, clap::Args)]
 pub struct StoreArguments {
-    /// When a task ends, upload its matching files, e.g. `out/*.png`, to `JOB/TASK/` in the
-    /// cluster's storage
+    /// When a task ends, store its matching files or folders in the cluster, e.g. `{.}.png`,
+    /// `out/*.csv` or `tables/`; can be repeated. In a job with `lote:` paths, results keep their
+    /// paths, and a task fails if it has none. Other jobs store them under `JOB/TASK/`
     #[arg(long = "store", value_name = "PATTERN")]
-    patterns: Vec<String>,
-    /// Storage container for --store; it is created if necessary [default: results; for a signed-in
-    /// user, lote-results-ID, where ID is the user id]
-    #[arg(long, value_name = "CONTAINER")]
+    pub(super) patterns: Vec<String>,
+    /// Where --store puts the results; the container is created if necessary [default: JOB/ in the
+    /// container `results`, or for a signed-in user in lote-results-ID, where ID is the user id]
+    #[arg(long, value_name = "lote:CONTAINER[/FOLDER]")]
     store_in: Option<String>,
+}
+
+/// The right to store a job's results, and their folder.
+pub(super) struct ResultDestination {
+    pub upload: ResultUpload,
+    pub folder: StoredFolder,
 }
 
 impl StoreArguments {
@@ -22,45 +31,80 @@ impl StoreArguments {
         self.patterns.is_empty()
     }
 
-    /// Requests storage access for `--store`, and returns the settings with which each task uploads
-    /// its output files.
-    pub async fn request_store(&self, client: &Client) -> anyhow::Result<Option<ResultUpload>> {
+    /// Whether `--store-in` makes the job a stored job.
+    pub(super) fn has_stored_folder(&self) -> bool {
+        !self.is_empty()
+            && self.store_in.as_ref().is_some_and(|path| path.starts_with(STORAGE_PREFIX))
+    }
+
+    /// Requests storage access for the results of the job `id`.
+    pub(super) async fn request_store(
+        &self,
+        client: &Client,
+        job: StoringJob<'_>,
+    ) -> anyhow::Result<Option<ResultDestination>> {
         if self.is_empty() {
             return Ok(None);
         }
 
-        let grant = self.request_grant(client).await?;
-        if self.store_in.is_none() && client.person().is_some() {
+        let named = self.store_in.as_deref().map(StoredFolder::parse);
+        if let Some(folder) = &named {
+            ensure!(
+                job.is_stored || folder.prefix.is_empty(),
+                "--store-in names a folder, which only a job with `{STORAGE_PREFIX}` paths can \
+                 have; write --store-in {folder}"
+            );
+        }
+
+        let grant = match &named {
+            // A dry run creates no container.
+            Some(folder) if job.is_dry_run => {
+                StoreGrant { container: folder.container.clone(), query: String::new() }
+            }
+            _ => request_grant(client, named.as_ref()).await?,
+        };
+        if named.is_none() && client.person().is_some() {
             note!("the results are stored in lote:{}", grant.container);
         }
-        Ok(Some(grant.store(&client.blob_endpoint, &self.patterns)))
+
+        let upload = grant.store(&client.blob_endpoint, job.patterns);
+        let folder = named.filter(|_| job.is_stored).unwrap_or_else(|| StoredFolder {
+            container: grant.container,
+            prefix: format!("{}/", job.id),
+        });
+        Ok(Some(ResultDestination { upload, folder }))
     }
+}
 
-    async fn request_grant(&self, client: &Client) -> anyhow::Result<StoreGrant> {
-        let request = serde_json::to_value(StoreRequest { container: self.store_in.clone() })?;
-        let response = client.post("/lote/storage/results", &request).await.context("--store")?;
-        Ok(serde_json::from_slice(&response)?)
-    }
+/// What decides where a job stores its results.
+#[derive(Clone, Copy)]
+pub(super) struct StoringJob<'a> {
+    pub id: &'a str,
+    /// The patterns of `--store`, which refer to columns by number.
+    pub patterns: &'a [String],
+    pub is_stored: bool,
+    pub is_dry_run: bool,
+}
 
-    /// Warns if the finished job has stored no file, because its tasks succeed all the same.
-    pub(super) async fn warn_if_nothing_is_stored(&self, client: &Client, job: &str) {
-        if self.is_empty() {
-            return;
-        }
+async fn request_grant(
+    client: &Client,
+    folder: Option<&StoredFolder>,
+) -> anyhow::Result<StoreGrant> {
+    let container = folder.map(|folder| folder.container.clone());
+    let request = serde_json::to_value(StoreRequest { container })?;
+    let response = client.post("/lote/storage/results", &request).await.context("--store")?;
+    Ok(serde_json::from_slice(&response)?)
+}
 
-        match self.has_results(client, job).await {
-            Ok(true) => {}
-            Ok(false) => note!(
-                "warning: no file matched --store `{}`, so the job has stored no results",
-                self.patterns.join("` or `")
-            ),
-            Err(error) => note!("could not check whether the job has stored results: {error:#}"),
-        }
-    }
-
-    async fn has_results(&self, client: &Client, job: &str) -> anyhow::Result<bool> {
-        // Only the cluster knows the caller's default container.
-        let container = self.request_grant(client).await?.container;
-        client.has_blobs(&container, &format!("{job}/")).await
+/// The warning for a new ordinary job whose folder has the results of an earlier job with its id.
+pub(super) async fn check_occupied(client: &Client, folder: &StoredFolder) -> Option<String> {
+    match client.has_blobs(&folder.container, &folder.prefix).await {
+        Ok(false) => None,
+        Ok(true) => Some(format!(
+            "{folder} already has files, and this job's results will be mixed with them; for a \
+             clean folder, choose another --id, or first run: {}",
+            removal_command(&[folder.to_string()])
+        )),
+        Err(error) => Some(format!("could not check whether {folder} has older files: {error:#}")),
     }
 }

@@ -168,7 +168,8 @@ fn check_columns(arguments: &SubmitArguments, sweep: &Sweep) -> anyhow::Result<O
     let width = sweep.list.entries.iter().map(Vec::len).max().unwrap_or(0);
     let command = if sweep.list.is_plain { &[] } else { &sweep.list.command[..] };
 
-    for template in command.iter().map(String::as_str).chain(sweep.output.paths()) {
+    let words = command.iter().chain(&sweep.files.inputs).chain(&sweep.files.patterns);
+    for template in words.map(String::as_str).chain(sweep.output.paths()) {
         if let Some((text, _)) =
             used_columns(template, &[], width)?.into_iter().find(|(_, column)| column.is_none())
         {
@@ -194,8 +195,8 @@ fn replaced_outputs(output: &OutputTo) -> impl Iterator<Item = &str> {
 
 /// The files that a script replaces, unless each task is likely to have a folder of its own.
 fn replaced_files(arguments: &SubmitArguments, script: &str) -> Vec<String> {
-    let has_scratch_folder = !arguments.place.is_shared()
-        && (!arguments.files.is_nothing() || arguments.image.is_some());
+    let has_scratch_folder =
+        !arguments.place.is_shared() && (arguments.has_files() || arguments.image.is_some());
     if has_scratch_folder || script.split([' ', ';', '&', '(', '\n']).any(|word| word == "cd") {
         return Vec::new();
     }

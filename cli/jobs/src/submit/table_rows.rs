@@ -45,10 +45,11 @@ pub(super) fn marked_row(width: usize) -> Vec<String> {
     (0..width).map(|column| format!("{COLUMN_MARK}{column}_/{COLUMN_MARK}{column}_")).collect()
 }
 
-/// The columns that reach the command or the output files of an entry made from [`marked_row`].
+/// The columns that reach the command or the files of an entry made from [`marked_row`].
 pub(super) fn marked_columns(entry: &SweepEntry) -> BTreeSet<usize> {
     let paths = entry.output.iter().flat_map(|output| output.paths());
-    let texts = entry.command.iter().map(String::as_str).chain(paths);
+    let files = entry.files.iter().flat_map(|files| files.inputs.iter().chain(&files.patterns));
+    let texts = entry.command.iter().chain(files).map(String::as_str).chain(paths);
     let after_marks = texts.flat_map(|text| text.split(COLUMN_MARK).skip(1));
     after_marks.filter_map(|rest| rest.split_once('_')?.0.parse().ok()).collect()
 }

@@ -72,7 +72,7 @@ impl CommandWithFiles {
         }
 
         if !place.is_shared() && arguments.files.earlier().is_none() {
-            for file in named_files(command, &arguments.collect, arguments.files.is_nothing()) {
+            for file in named_files(command, &arguments.collect, !arguments.has_files()) {
                 files.add(file)?;
             }
             if arguments.command_source() == CommandSource::InputLines {

@@ -8,25 +8,32 @@ use crate::snapshot::missing_program::{is_executable, is_in_search_path};
 use anyhow::{bail, ensure};
 use clap::Args;
 use lote_api::submission::SubmissionTasks;
+use lote_shared::file_selection::FileSelection;
 use lote_terminal::output::one_line;
 use lote_terminal::{Output, note};
 use lote_types::model::OutputTo;
+use lote_types::parse::file_templates::{FileTemplates, RowSource};
 use lote_types::parse::parallel_placeholders::{SweepEntry, fill_path, placeholders};
 use lote_types::parse::script::ShellLine;
+use lote_types::spec::stored_job::{split_path, without_prefix};
 use lote_types::spec::table_row::TableVersion;
 use std::path::Path;
 
 /// The tasks of a job, and the command that they share.
+#[derive(Clone)]
 pub(super) struct TasksToSubmit {
     pub tasks: SubmissionTasks,
     /// The command without its `:::` lists.
     pub command: Vec<String>,
+    /// The paths of `--input` and `--store`, which refer to columns by number.
+    pub files: FileTemplates,
 }
 
 /// A command with the values of its tasks. Its templates refer to columns by number.
 pub(super) struct Sweep {
     pub list: SweepList,
     pub output: OutputTo,
+    pub files: FileTemplates,
     /// The header of `--table`.
     pub names: Vec<String>,
     /// The file of `--table`, unless it is a pipe.
@@ -36,9 +43,17 @@ pub(super) struct Sweep {
 impl TasksToSubmit {
     /// Reads the lists, and prints warnings about them.
     pub fn from_arguments(arguments: &SubmitArguments) -> anyhow::Result<TasksToSubmit> {
+        TasksToSubmit::read(arguments, None)
+    }
+
+    /// Like [`TasksToSubmit::from_arguments`]. `stored_rows` are the files of `--each lote:…`.
+    pub fn read(
+        arguments: &SubmitArguments,
+        stored_rows: Option<Vec<Vec<String>>>,
+    ) -> anyhow::Result<TasksToSubmit> {
         check_lists(arguments)?;
 
-        if let Some(mut sweep) = Sweep::read(arguments)? {
+        if let Some(mut sweep) = Sweep::read(arguments, stored_rows)? {
             print_warnings(&sweep_checks::check_list(arguments, &sweep)?);
             print_pipefail_hint(arguments, Some(&sweep));
             let mut entries = sweep.entries(arguments)?;
@@ -46,6 +61,7 @@ impl TasksToSubmit {
             return Ok(TasksToSubmit {
                 tasks: SubmissionTasks::List { first: 1, entries },
                 command: sweep.list.command,
+                files: sweep.files,
             });
         }
 
@@ -60,7 +76,18 @@ impl TasksToSubmit {
             },
             None => SubmissionTasks::One,
         };
-        Ok(TasksToSubmit { tasks, command: arguments.command.clone() })
+        let files = file_templates(arguments);
+        Ok(TasksToSubmit { tasks, command: arguments.command.clone(), files })
+    }
+}
+
+/// The input that `--each lote:…` implies comes first.
+fn file_templates(arguments: &SubmitArguments) -> FileTemplates {
+    let implied = arguments.stored_selection().map(|path| FileSelection::parse(path).input());
+    let typed = arguments.files.inputs.iter().map(|input| without_prefix(input).to_owned());
+    FileTemplates {
+        inputs: implied.into_iter().chain(typed).collect(),
+        patterns: arguments.store.patterns.clone(),
     }
 }
 
@@ -137,6 +164,7 @@ fn check_lists(arguments: &SubmitArguments) -> anyhow::Result<()> {
     if arguments.command_source() != CommandSource::Words
         || arguments.table.is_some()
         || arguments.null
+        || arguments.is_stored_job()
     {
         ensure!(
             arguments.array.is_none() && arguments.list_file().is_none(),
@@ -163,17 +191,21 @@ fn check_lists(arguments: &SubmitArguments) -> anyhow::Result<()> {
 
 impl Sweep {
     /// Returns `None` for a range or a single task.
-    fn read(arguments: &SubmitArguments) -> anyhow::Result<Option<Sweep>> {
+    fn read(
+        arguments: &SubmitArguments,
+        stored_rows: Option<Vec<Vec<String>>>,
+    ) -> anyhow::Result<Option<Sweep>> {
         let command = &arguments.command;
         let output = arguments.output.templates();
+        let mut files = file_templates(arguments);
         let separator = arguments.colsep.as_deref();
         let header = arguments.header.map(|lines| lines.map_or(Header::Present, Header::Lines));
         let with_values =
             |entries| SweepList { command: command.clone(), entries, is_plain: false };
 
         if let Some(file) = &arguments.table {
-            let templates: Vec<&str> =
-                command.iter().map(String::as_str).chain(output.paths()).collect();
+            let words = command.iter().chain(&files.inputs).chain(&files.patterns);
+            let templates: Vec<&str> = words.map(String::as_str).chain(output.paths()).collect();
             let (sheet, table) = lists::read_table_file(file, separator, header, &templates)?;
             let command = command
                 .iter()
@@ -181,9 +213,13 @@ impl Sweep {
                 .collect();
             let output =
                 output.map(|path| column_names::replace_names_with_numbers(&path, &sheet.names));
+            for path in files.inputs.iter_mut().chain(&mut files.patterns) {
+                *path = column_names::replace_names_with_numbers(path, &sheet.names);
+            }
             return Ok(Some(Sweep {
                 list: SweepList { command, ..with_values(sheet.rows) },
                 output,
+                files,
                 names: sheet.names,
                 table,
             }));
@@ -191,11 +227,12 @@ impl Sweep {
 
         let header = header.unwrap_or(Header::Absent);
         let list = match arguments.list_file() {
+            _ if stored_rows.is_some() => stored_rows.map(with_values),
             Some(file) if arguments.null => Some(with_values(
                 lists::read_null_terminated(file)?.into_iter().map(|value| vec![value]).collect(),
             )),
-            // A line of shell has all placeholders, so the checks of --each do not apply to it.
-            Some(file) if arguments.shell.is_some() => {
+            // These have all placeholders, so the checks of --each do not apply to them.
+            Some(file) if arguments.shell.is_some() || arguments.is_stored_job() => {
                 Some(with_values(lists::read_each_file(file, separator, header, &[])?.entries))
             }
             Some(file) => Some(lists::read_each_file(file, separator, header, command)?),
@@ -208,7 +245,7 @@ impl Sweep {
             }
             None => lists::from_command(command)?,
         };
-        Ok(list.map(|list| Sweep { list, output, names: Vec::new(), table: None }))
+        Ok(list.map(|list| Sweep { list, output, files, names: Vec::new(), table: None }))
     }
 
     fn entries(&self, arguments: &SubmitArguments) -> anyhow::Result<Vec<SweepEntry>> {
@@ -228,7 +265,28 @@ impl Sweep {
                 entry.output = Some(Box::new(self.task_output(values, number)?));
             }
         }
+
+        if arguments.is_stored_job() || self.has_files_per_entry() {
+            let source = match arguments.stored_selection() {
+                Some(path) => RowSource::Container(FileSelection::parse(path).container),
+                None if arguments.table.is_some() => RowSource::Table,
+                None => RowSource::List,
+            };
+            self.files.fill(&mut entries, &self.list.entries, source);
+        }
         Ok(entries)
+    }
+
+    /// Whether the files have placeholders that the cluster cannot fill. It knows only the `{}`
+    /// after an input's container.
+    fn has_files_per_entry(&self) -> bool {
+        let has_placeholder = |text: &str| placeholders(text).next().is_some();
+        let is_beyond_cluster = |input: &String| {
+            let (container, prefix) = split_path(input);
+            has_placeholder(container) || has_placeholder(&prefix.replace("{}", ""))
+        };
+        self.files.inputs.iter().any(is_beyond_cluster)
+            || self.files.patterns.iter().any(|pattern| has_placeholder(pattern))
     }
 
     /// Moves each row of a table into the entry that was made from it.
@@ -278,6 +336,7 @@ impl Sweep {
             name: values.join(" "),
             output: None,
             table_row: None,
+            files: None,
         };
         (1..).zip(&self.list.entries).map(entry).collect()
     }

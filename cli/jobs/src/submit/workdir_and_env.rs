@@ -43,6 +43,9 @@ pub struct PlaceArguments {
     /// Whether `export_all` is a default, and was not typed.
     #[arg(skip)]
     is_export_implied: bool,
+    /// Whether the tasks get `PATH` and the locale, in place of an implied `--export-all`.
+    #[arg(skip)]
+    is_path_implied: bool,
     /// Set for `sbatch`, which prints no extra notes because programs parse its output.
     #[arg(skip)]
     is_sbatch: bool,
@@ -90,6 +93,21 @@ impl PlaceArguments {
         self.is_export_implied
     }
 
+    /// Passes on only `PATH` and the locale, unless the user has chosen the variables. The other
+    /// variables change from one login to the next, and would make a stored job run again.
+    pub(super) fn export_path_by_default(&mut self) {
+        self.is_path_implied = !(self.export_all || self.no_export_all);
+    }
+
+    /// The variables of [`PlaceArguments::export_path_by_default`].
+    pub(super) fn implied_variables(&self) -> impl Iterator<Item = (String, String)> {
+        own_variables().filter(|(name, _)| {
+            self.is_path_implied
+                && (["PATH", "LANG", "LANGUAGE"].contains(&name.as_str())
+                    || name.starts_with("LC_"))
+        })
+    }
+
     pub(super) fn prefers_export_all(&self) -> bool {
         self.prefer_export_all
     }
@@ -127,6 +145,11 @@ impl PlaceArguments {
         self.export_all
             && !is_named
             && std::env::var(name).is_ok_and(|own_value| own_value == value)
+    }
+
+    /// Whether a task in a scratch folder has this `HOME` only by default.
+    pub(super) fn implies_home(&self, home: &str) -> bool {
+        self.is_export_implied && !self.is_shared() && self.is_inherited("HOME", home)
     }
 
     /// Applies the items of `sbatch --export`: `ALL`, `NONE`, `NAME` and `NAME=VALUE`. The command

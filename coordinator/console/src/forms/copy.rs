@@ -14,6 +14,7 @@ use lote_types::model::{
 };
 use lote_types::parse::parallel_placeholders::SweepList;
 use lote_types::parse::shell;
+use lote_types::spec::stored_job::{STORAGE_PREFIX, StoredJob};
 use lote_types::spec::{JobSpec, TaskSpec};
 use std::sync::Arc;
 
@@ -65,7 +66,7 @@ struct OriginalJob {
 }
 
 /// Returns the form values for a copy of job `id`. The copy's id is left empty, because the
-/// existing job already uses it.
+/// existing job already uses it; only a stored job keeps its id, and is resumed.
 pub fn copy_job(
     request: &PageRequest,
     id: &JobId,
@@ -95,22 +96,37 @@ pub fn copy_job(
 
 impl OriginalJob {
     fn read(cluster: &Cluster, job: &JobRecord) -> Result<OriginalJob, NotCopyable> {
+        // Only the latest submission of a resumed job has its current command.
+        let is_part = |run: &&JobRecord| run.spec.is_resumed && run.spec.stored.is_some();
+        let latest = cluster.runs(job.key).rev().find(is_part).unwrap_or(job);
+        let has_selection = latest.spec.stored.as_ref().is_some_and(|stored| stored.each.is_some());
+        let is_resumed = latest.key != job.key;
+        if is_resumed && !has_selection {
+            return Err(NotCopyable::Differ);
+        }
+
         let array = only_array(cluster, job);
-        if array.is_none() && cluster.task_count(job.key) > TASKS_MAX {
+        if array.is_none() && !has_selection && cluster.task_count(job.key) > TASKS_MAX {
             return Err(NotCopyable::TooMany);
         }
 
-        let first = cluster.tasks_of(job.key, None).next().ok_or(NotCopyable::HasMore)?;
+        let has_tasks = |run: &&JobRecord| cluster.task_count(run.key) > 0;
+        let sampled = cluster.runs(job.key).rev().filter(is_part).find(has_tasks).unwrap_or(job);
+        let first = cluster.tasks_of(sampled.key, None).next().ok_or(NotCopyable::HasMore)?;
         if cluster.task_ties(first).is_some() {
             return Err(NotCopyable::HasMore);
         }
 
         // Two tasks of an array show which inputs depend on the task's number.
-        let sample_size = if array.is_some() { 2 } else { TASKS_MAX };
+        let sample_size = if array.is_some() || has_selection { 2 } else { TASKS_MAX };
         Ok(OriginalJob {
-            spec: Arc::clone(&job.spec),
+            spec: Arc::new(JobSpec { id: job.id.clone(), ..JobSpec::clone(&latest.spec) }),
             array,
-            tasks: cluster.tasks_of(job.key, None).take(sample_size).map(|task| task.key).collect(),
+            tasks: cluster
+                .tasks_of(sampled.key, None)
+                .take(sample_size)
+                .map(|task| task.key)
+                .collect(),
             slots: first.slots,
             constraints: first.constraints,
         })
@@ -129,8 +145,20 @@ impl OriginalJob {
             return Err(NotCopyable::Differ);
         }
 
-        let (task_values, line) =
-            self.array.or_else(|| infer_task_values(tasks)).ok_or(NotCopyable::Differ)?;
+        let stored = job.stored.as_deref();
+        let (task_values, line) = match stored.filter(|stored| stored.each.is_some()) {
+            // The form cannot quote values for another shell.
+            Some(stored) if has_foreign_shell(&stored.command) => return Err(NotCopyable::HasMore),
+            Some(stored) => (TaskValues::One, shell::join(&stored.command)),
+            None => self.array.or_else(|| infer_task_values(tasks)).ok_or(NotCopyable::Differ)?,
+        };
+        let (inputs, stores) = match stored {
+            Some(stored) => stored_files(stored, first)?,
+            None => {
+                let stores = stored_outputs(job, first).ok_or(NotCopyable::HasMore)?;
+                (input_containers(tasks)?, stores)
+            }
+        };
         let is_default = |variable: &EnvironmentSetting| {
             (variable.name.as_str(), variable.value.as_str()) == Submission::UNBUFFERED_PYTHON
         };
@@ -141,7 +169,10 @@ impl OriginalJob {
             .filter(|variable| !is_per_task(variable) && !is_default(variable));
 
         Ok(JobFormData {
-            id: String::new(),
+            // Under another id, the copy of a stored job could replace none of its results.
+            id: stored.map(|_| job.id.to_string()).unwrap_or_default(),
+            resumes: stored.is_some(),
+            each: stored.and_then(|stored| stored.each.clone()),
             pool: job.pool.to_string(),
             words: shell::split(&line).ok_or(NotCopyable::HasMore)?,
             task_values,
@@ -155,8 +186,8 @@ impl OriginalJob {
                 .map(|variable| (variable.name.clone(), variable.value.clone()))
                 .collect(),
             packages: first.packages.clone(),
-            inputs: input_containers(tasks)?,
-            stores: stored_outputs(job, first).ok_or(NotCopyable::HasMore)?,
+            inputs,
+            stores,
             copied: first
                 .process
                 .clone()
@@ -216,6 +247,29 @@ fn is_per_task(variable: &EnvironmentSetting) -> bool {
 fn own_variable(task: &TaskSpec) -> Option<&EnvironmentSetting> {
     // The task's own variable comes last; an earlier one was exported by the submitter.
     task.environment.iter().rfind(|variable| is_per_task(variable))
+}
+
+fn has_foreign_shell(command: &[String]) -> bool {
+    matches!(command, [shell, option, ..] if shell != "/bin/sh" && option == "-c")
+}
+
+/// The patterns of the results, and their folder.
+type ResultFields = (Vec<String>, String);
+
+/// Returns the inputs and the results of a stored job, as they were typed.
+fn stored_files(
+    stored: &StoredJob,
+    task: &TaskSpec,
+) -> Result<(Vec<String>, ResultFields), NotCopyable> {
+    let typed_count = stored.inputs.len() + usize::from(stored.each.is_some());
+    // Any further input holds local files, which the form cannot compare or send again.
+    if task.resource_files.len() != typed_count {
+        return Err(NotCopyable::HasMore);
+    }
+
+    let inputs = stored.inputs.iter().map(|input| format!("{STORAGE_PREFIX}{input}")).collect();
+    let folder = stored.results.as_ref().map(ToString::to_string).unwrap_or_default();
+    Ok((inputs, (stored.patterns.clone(), folder)))
 }
 
 /// Returns the patterns of the files that the task stores, and their one container.

@@ -1,10 +1,11 @@
 //! The form for a new job, which can also start as a copy of an existing job.
 
 use super::new_job::{JobFormData, TaskValues};
-use super::{FormValues, TextField, copy_job, packages};
+use super::{FormValues, TextField, copy_job, packages, stored_job};
 use crate::PageRequest;
 use crate::page_url::{PageUrl, link};
 use crate::results::{BLOBS_MAX, BlobListing, list_stored_blobs};
+use lote_api::stored_jobs::checks;
 use lote_api::submission::{ResultUpload, Submission};
 use lote_coordinator::api::batch::errors::Error;
 use lote_coordinator::api::blob::reserved_containers;
@@ -12,10 +13,12 @@ use lote_coordinator::api::native::results_container;
 use lote_coordinator::api::native::submission::specs::ENTRY_VARIABLE;
 use lote_coordinator::api::native::submission::{self};
 use lote_coordinator::auth::rights::Right;
+use lote_shared::file_selection::FileSelection;
 use lote_types::model::{JobId, Resources, TaskResources};
 use lote_types::parse::array_ranges::TaskNumbers;
 use lote_types::parse::duration::Seconds;
 use lote_types::parse::{MemorySize, script, shell};
+use lote_types::spec::stored_job::{STORAGE_PREFIX, StoredFolder, split_path};
 use maud::{Markup, html};
 
 const CONTAINER_CHOICES_MAX: usize = 200;
@@ -81,6 +84,15 @@ fn fill(values: &mut FormValues, job: &JobFormData) {
         }
     }
 
+    if let Some(each) = &job.each {
+        values.set("many", "files");
+        values.set("from", format!("{STORAGE_PREFIX}{each}"));
+    }
+    if job.resumes {
+        values.set("id", &job.id);
+        values.set("resume", "on");
+    }
+
     values.set("cores", optional(resources.cores.into(), 0));
     values.set("gpus", optional(resources.gpus.into(), 0));
     if resources.memory_mib > 0 {
@@ -118,7 +130,8 @@ pub fn parse(values: &mut FormValues) -> JobFormData {
         }
         // Only require the container's name here: `list_files` lists its files later.
         "files" => {
-            values.require("from", "Enter a storage container");
+            let from = values.require("from", "Enter a storage container");
+            job.each = from.strip_prefix(STORAGE_PREFIX).map(str::to_owned);
             TaskValues::One
         }
         "lines" => {
@@ -151,6 +164,11 @@ pub fn parse(values: &mut FormValues) -> JobFormData {
     job.max_parallel = u32::try_from(values.number("max_parallel", (1, i32::MAX.into()), 0))
         .ok()
         .filter(|max| *max > 0);
+
+    job.resumes = !values.get("resume").is_empty();
+    if job.resumes && (job.id.is_empty() || !job.is_stored_job()) {
+        values.add_error("id", "to resume a job, enter its id, and give its files as lote: paths");
+    }
     job
 }
 
@@ -213,7 +231,7 @@ pub fn pool_ids(request: &PageRequest) -> Vec<String> {
         .read(|cluster| cluster.pools(account, None).map(|pool| pool.id.to_string()).collect())
 }
 
-/// The containers that the visitor may read, except Lote's own.
+/// The containers that the visitor may read, except Lote's own, as `lote:NAME/`.
 fn readable_containers(request: &PageRequest) -> Vec<String> {
     let account = request.visitor.caller.account;
     let names: Vec<String> = request.console.api.engine.read(|cluster| {
@@ -224,7 +242,7 @@ fn readable_containers(request: &PageRequest) -> Vec<String> {
     let is_offered = |name: &String| {
         !reserved_containers::is_internal(name) && request.has_container_right(Right::Read, name)
     };
-    names.into_iter().filter(is_offered).collect()
+    names.into_iter().filter(is_offered).map(|name| format!("{STORAGE_PREFIX}{name}/")).collect()
 }
 
 /// Adds what the form only names: a copied process, and a container's files. Prevents the shell
@@ -254,25 +272,28 @@ fn list_files(request: &PageRequest, values: &mut FormValues, job: &mut JobFormD
     }
 
     let from = values.get("from").to_owned();
-    let (container, prefix) = from.split_once('/').unwrap_or((&from, ""));
-    let BlobListing { blobs: files, is_cut } = list_stored_blobs(request, container, prefix, None);
-    if is_cut {
-        values.add_error(
-            "from",
-            format!(
-                "`{from}` has more than {BLOBS_MAX} files; choose a longer prefix, or use `lote \
-                 submit --each`"
-            ),
-        );
-    } else if files.is_empty() {
-        values.add_error(
-            "from",
-            format!("there are no files in `{from}`, or they belong to another user"),
-        );
-    }
+    let selection = job.each.as_deref().map(FileSelection::parse);
+    let (container, prefix) =
+        selection.map_or(split_path(&from), |selection| (selection.container, selection.prefix()));
 
-    job.task_values = TaskValues::Lines(files.into_iter().map(|(name, _)| name).collect());
-    job.inputs.push(format!("{container}/{{}}"));
+    let BlobListing { blobs, is_cut } = list_stored_blobs(request, container, prefix, None);
+    let names = match selection {
+        _ if is_cut => Err(format!(
+            "`{from}` has more than {BLOBS_MAX} files; choose a smaller folder, or use `lote submit \
+             --each`"
+        )),
+        _ if blobs.is_empty() => {
+            Err(format!("there are no files in `{from}`, or they belong to another user"))
+        }
+        Some(selection) => selection.rows(blobs).map(|rows| rows.concat()),
+        None => Ok(blobs.into_iter().map(|(name, _)| name).collect()),
+    };
+
+    if selection.is_none() {
+        job.inputs.push(format!("{container}/{{}}"));
+    }
+    let names = names.map_err(|reason| values.add_error("from", reason));
+    job.task_values = TaskValues::Lines(names.unwrap_or_default());
 }
 
 /// Renders the fields for the command, the pool and the applications.
@@ -391,8 +412,8 @@ pub fn fields(request: &PageRequest, values: &FormValues) -> Markup {
             (TextField {
                 name: "from",
                 label: "Container",
-                hint: "A storage container or a folder in one, such as scenes/shot-12/; {} in the \
-                       command stands for the file",
+                hint: "A folder or a pattern, such as lote:photos/ or lote:photos/**/*.jpg; {} in \
+                       the command stands for the file, {.} for its name without the extension",
                 choices: &containers,
                 ..TextField::default()
             }.render(values))
@@ -400,8 +421,8 @@ pub fn fields(request: &PageRequest, values: &FormValues) -> Markup {
         (TextField {
             name: "inputs",
             label: "Input files",
-            hint: "Storage containers whose files are copied to each task, e.g. tools, \
-                   scenes/shot-12/",
+            hint: "Stored files or folders that each task gets, e.g. lote:genome/, \
+                   lote:masks/{.}.png",
             choices: &containers,
             ..TextField::default()
         }.render(values))
@@ -409,12 +430,13 @@ pub fn fields(request: &PageRequest, values: &FormValues) -> Markup {
             (field(
                 "store",
                 "Results to keep",
-                "Files that are stored when a task ends, e.g. out/*.png",
+                "Files that are stored when a task ends, e.g. {.}.png, tables/",
             ))
             (TextField {
                 name: "store_in",
                 label: "Container for results",
-                hint: "Files are stored under JOB/TASK/; if empty, your default container is used",
+                hint: "For example lote:thumbs; if empty, a folder with the job's id in your \
+                       default container",
                 choices: &containers,
                 ..TextField::default()
             }.render(values))
@@ -423,6 +445,10 @@ pub fn fields(request: &PageRequest, values: &FormValues) -> Markup {
         details open[has_advanced_input(values, &["id", "max_parallel"])] {
             summary { "More" }
             (field("id", "Job id", "Generated if empty"))
+            label {
+                input type="checkbox" name="resume" checked[!values.get("resume").is_empty()];
+                " Resume it: run only the tasks that are new, have changed or have failed"
+            }
             (field("max_parallel", "Maximum parallel tasks", ""))
             (advanced_fields(values))
         }
@@ -434,17 +460,29 @@ async fn prepare_store(
     request: &PageRequest,
     values: &mut FormValues,
     job: &JobFormData,
-) -> Option<ResultUpload> {
-    let (patterns, container) = &job.stores;
+    id: &str,
+) -> Option<(ResultUpload, StoredFolder)> {
+    let (patterns, typed) = &job.stores;
     if patterns.is_empty() {
         return None;
     }
 
+    let named = (!typed.is_empty()).then(|| StoredFolder::parse(typed));
+    if let Some(folder) = named.as_ref().filter(|folder| !folder.prefix.is_empty())
+        && !job.is_stored_job()
+    {
+        values.add_error("store_in", format!("to store results in a folder, write {folder}"));
+        return None;
+    }
+
     let caller = &request.visitor.caller;
-    let container_name = Some(container.as_str()).filter(|name| !name.is_empty());
+    let container_name = named.as_ref().map(|folder| folder.container.as_str());
     let granted = results_container::grant(&request.console.api, caller, container_name).await;
     let grant = granted.map_err(|error| values.add_error("store_in", error.text())).ok()?;
-    Some(grant.store(&format!("{}/{}", request.console.blob_url, caller.name), patterns))
+
+    let upload = grant.store(&format!("{}/{}", request.console.blob_url, caller.name), patterns);
+    let default = StoredFolder { container: grant.container, prefix: format!("{id}/") };
+    Some((upload, named.unwrap_or(default)))
 }
 
 pub async fn create(
@@ -459,8 +497,10 @@ pub async fn create(
         id => id.to_owned(),
     };
 
-    let stores = if values.is_valid() { prepare_store(request, values, &job).await } else { None };
-    let new_submission = match job.submission(&id, stores) {
+    let stores =
+        if values.is_valid() { prepare_store(request, values, &job, &id).await } else { None };
+    let (stores, folder) = stores.unzip();
+    let mut new_submission = match job.submission(&id, stores) {
         Ok(new_submission) if values.is_valid() => {
             Submission { key: uuid::Uuid::new_v4().simple().to_string(), ..new_submission }
         }
@@ -472,6 +512,15 @@ pub async fn create(
             return Ok(None);
         }
     };
+
+    if job.is_stored_job() {
+        new_submission.stored = Some(job.stored_job(folder));
+        if let Err(reason) = checks::check(&new_submission) {
+            values.add_error("", reason);
+            return Ok(None);
+        }
+        stored_job::select_tasks(request, &mut new_submission, job.resumes).await?;
+    }
 
     for submit_request in new_submission.into_requests() {
         submission::submit(&request.console.api, &request.visitor.caller, &submit_request, None)

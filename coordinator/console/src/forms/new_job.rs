@@ -3,13 +3,17 @@
 
 use lote_api::submission::{ResultUpload, Submission, SubmissionTasks};
 use lote_coordinator::api::blob::reserved_containers::RESULTS;
+use lote_shared::file_selection::FileSelection;
 use lote_types::model::file::FILES_PREFIX;
+use lote_types::model::result_stamp::Digest;
 use lote_types::model::{EnvironmentSetting, JobId, PackageReference, TaskResources};
 use lote_types::parse::array_ranges::TaskNumbers;
 use lote_types::parse::duration::Seconds;
+use lote_types::parse::file_templates::{FileTemplates, RowSource};
 use lote_types::parse::parallel_placeholders::SweepList;
 use lote_types::parse::shell;
 use lote_types::spec::process::ProcessSettings;
+use lote_types::spec::stored_job::{STORAGE_PREFIX, StoredFolder, StoredJob, without_prefix};
 
 /// Maximum number of tasks that are created individually.
 const INDIVIDUAL_TASKS_MAX: u64 = 100_000;
@@ -32,6 +36,11 @@ pub struct JobFormData {
     /// The command's words, as the node runs them.
     pub words: Vec<String>,
     pub task_values: TaskValues,
+    /// The stored files for each of which the job has a task, as `CONTAINER/PATTERN`. Once they are
+    /// listed, `task_values` has their names.
+    pub each: Option<String>,
+    /// Whether only those tasks run whose results are missing or outdated.
+    pub resumes: bool,
     pub priority: i16,
     /// Slots per task; 0 counts as 1.
     pub slots: u16,
@@ -58,6 +67,14 @@ pub struct CopiedProcess {
 }
 
 impl JobFormData {
+    /// Whether the job has `lote:` paths.
+    pub fn is_stored_job(&self) -> bool {
+        let (patterns, folder) = &self.stores;
+        self.each.is_some()
+            || self.inputs.iter().any(|input| input.starts_with(STORAGE_PREFIX))
+            || (!patterns.is_empty() && folder.starts_with(STORAGE_PREFIX))
+    }
+
     /// Returns the CLI options that the job commands share.
     pub fn options(&self) -> Vec<String> {
         let TaskResources { resources, memory_growth, limits, .. } = &self.request;
@@ -106,14 +123,22 @@ impl JobFormData {
         if let TaskValues::Numbers(numbers) = &self.task_values {
             add_option("--array", numbers.clone());
         }
+        if let Some(each) = &self.each {
+            add_option("--each", format!("{STORAGE_PREFIX}{each}"));
+        }
 
         let (patterns, container) = &self.stores;
         patterns.iter().for_each(|pattern| add_option("--store", pattern.clone()));
-        if !patterns.is_empty() && !container.is_empty() && container != RESULTS {
+        let is_default = container.is_empty() || (container == RESULTS && !self.is_stored_job());
+        if !patterns.is_empty() && !is_default {
             add_option("--store-in", container.clone());
         }
         if let Some(max) = self.max_parallel {
             add_option("--max-parallel", max.to_string());
+        }
+
+        if self.resumes {
+            submit_options.push("--resume".to_owned());
         }
 
         let mut words = ["lote", "submit"].map(str::to_owned).to_vec();
@@ -123,7 +148,7 @@ impl JobFormData {
         words.extend(pool.iter().chain(&submit_options).chain(other_options).cloned());
         words.push("--".to_owned());
         words.extend(self.words.iter().cloned());
-        if let TaskValues::Lines(lines) = &self.task_values {
+        if let (TaskValues::Lines(lines), None) = (&self.task_values, &self.each) {
             words.push(":::".to_owned());
             words.extend(lines.iter().cloned());
         }
@@ -131,9 +156,33 @@ impl JobFormData {
         shell::quote_for_shell(&words)
     }
 
+    fn file_templates(&self) -> FileTemplates {
+        let implied = self.each.iter().map(|each| FileSelection::parse(each).input());
+        let typed = self.inputs.iter().map(|input| without_prefix(input).to_owned());
+        FileTemplates { inputs: implied.chain(typed).collect(), patterns: self.stores.0.clone() }
+    }
+
+    /// Describes a stored job whose results go to `results`.
+    pub fn stored_job(&self, results: Option<StoredFolder>) -> StoredJob {
+        // Fingerprints leave out the files that were sent with a job, which a copy reuses.
+        let sent = self.inputs.iter().filter(|input| input.contains(FILES_PREFIX));
+        let variables = self.variables.iter().flat_map(|(name, value)| [name, value]);
+
+        StoredJob {
+            command: self.words.clone(),
+            each: self.each.clone(),
+            inputs: self.inputs.iter().map(|input| without_prefix(input).to_owned()).collect(),
+            patterns: self.stores.0.clone(),
+            results,
+            digest: Digest::of(variables.chain(sent)),
+            ..StoredJob::default()
+        }
+    }
+
     /// Builds the submission of this job under `id`. Returns an error message if the task numbers
     /// are invalid.
     pub fn submission(&self, id: &str, store: Option<ResultUpload>) -> Result<Submission, String> {
+        let files = self.file_templates();
         let tasks = match &self.task_values {
             TaskValues::One => SubmissionTasks::One,
             TaskValues::Numbers(text) => {
@@ -154,7 +203,13 @@ impl JobFormData {
             TaskValues::Lines(lines) => {
                 let entries = lines.iter().map(|line| vec![line.clone()]).collect();
                 let list = SweepList { command: self.words.clone(), entries, is_plain: false };
-                SubmissionTasks::List { first: 1, entries: list.entries().collect() }
+                let mut entries: Vec<_> = list.entries().collect();
+
+                let container =
+                    self.each.as_deref().map(|each| FileSelection::parse(each).container);
+                let source = container.map_or(RowSource::List, RowSource::Container);
+                files.fill(&mut entries, &list.entries, source);
+                SubmissionTasks::List { first: 1, entries }
             }
         };
 
@@ -163,13 +218,14 @@ impl JobFormData {
             id: id.to_owned(),
             pool: self.pool.clone(),
             command: self.words.clone(),
+            has_files_per_entry: matches!(tasks, SubmissionTasks::List { .. }),
             tasks,
             process: self.copied.as_ref().map(|copied| copied.process.clone()).unwrap_or_default(),
             environment: variables
                 .map(|(name, value)| EnvironmentSetting { name, value })
                 .collect(),
             sent: self.inputs.iter().find(|input| input.starts_with(FILES_PREFIX)).cloned(),
-            inputs: self.inputs.clone(),
+            inputs: files.inputs,
             packages: self.packages.clone(),
             store,
             slots: Some(self.slots.max(1)),

@@ -128,6 +128,7 @@ impl LaunchBatch {
                 assignment.needed_folder = stored.needed_folder;
                 assignment.azure_route = stored.azure_route;
                 assignment.store_refusal = stored.store_refusal;
+                assignment.store_rules = stored.store_rules;
             }
 
             let Some((_, data_ref)) =

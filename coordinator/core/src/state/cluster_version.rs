@@ -288,6 +288,12 @@ impl Action {
 
     fn own_since(&self) -> ClusterVersion {
         match self {
+            Action::JobAdd { spec } if spec.stored.is_some() => ClusterVersion::V15,
+            Action::JobsMake { jobs } | Action::JobsCheck { jobs }
+                if jobs.iter().any(|job| job.spec.stored.is_some()) =>
+            {
+                ClusterVersion::V15
+            }
             Action::PoolAdd { spec } if pool_needs_v14(spec) => ClusterVersion::V14,
             Action::ScheduleAdd { spec } if needs_v14(&spec.job) => ClusterVersion::V14,
             Action::JobAdd { spec } if needs_v14(spec) => ClusterVersion::V14,

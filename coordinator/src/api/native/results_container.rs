@@ -51,7 +51,7 @@ pub async fn grant(
             "`{container}` is not a valid container name: use 3 to 63 lowercase letters, digits \
              and single hyphens."
         );
-        return Err(Error::new(Code::InvalidRequestBody).because(reason));
+        return Err(Error::new(Code::InvalidPropertyValue).because(reason));
     }
 
     api.engine.linearize().await?;

@@ -9,9 +9,10 @@
 pub mod input_and_store;
 mod node_systems;
 pub(crate) mod remotes;
-mod resume;
+pub mod resume;
 pub mod schedule;
 pub mod specs;
+pub mod stored;
 mod template;
 mod unmatched_inputs;
 mod versions;
@@ -28,6 +29,7 @@ use crate::auth::store_grant;
 use actix_web::http::Method;
 use actix_web::{HttpResponse, web};
 use futures::{StreamExt, TryStreamExt, stream};
+use lote_api::stored_jobs::{FINGERPRINTS_PATH, STAMPS_PATH};
 use lote_api::submission::{PATH, Submission, SubmissionReceipt};
 use lote_core::state::command::{FirstTasks, JobWithTasks, TaskAdd, TaskArray};
 use lote_core::state::query::WaitReason;
@@ -70,6 +72,13 @@ pub fn service(config: &mut web::ServiceConfig) {
         "/lote/jobs/{job}/resume",
         resume::next_run,
     );
+    config.page(
+        RouteAccess::May(Right::Add),
+        Method::POST,
+        FINGERPRINTS_PATH,
+        stored::post_fingerprints,
+    );
+    config.page(RouteAccess::May(Right::Add), Method::POST, STAMPS_PATH, stored::post_stamps);
 }
 
 async fn post(
@@ -110,10 +119,16 @@ pub async fn submit(
         return Err(versions::upgrade_required("--max-failures", version));
     }
 
+    if submission.stored.is_some() {
+        stored::admit(api, submission, person).await?;
+    }
+
     let mut specs = SubmissionSpecs::new(submission, &principal, person)?;
     specs.job.is_interactive = submission.terminal.is_some() && version >= ClusterVersion::V12;
     specs.task.retention = template::retention(submission, api.is_personal_queue);
     specs.describes_sweep = version >= ClusterVersion::V13;
+    specs.task.spec.has_implied_home =
+        submission.process.has_implied_home && version >= ClusterVersion::V15;
     if version >= ClusterVersion::V14 {
         specs.job.store = granted_store(api, caller, submission).map(Box::new);
     }
@@ -149,8 +164,21 @@ pub async fn submit(
             .transpose()
     })?;
 
+    let storage = stored::reader(api, caller);
+    stored::check_storage(&storage, &specs)?;
+
     let key = key_text(caller.account, &principal, submission.dry_run, &submission.key);
     let writer = JobWriter::new(api, caller.account, specs.job.id.clone(), key);
+    if let Some(job) = &resumed
+        && api.engine.read(|cluster| resume::changes_nothing(cluster, job, &specs))
+    {
+        // A job has a limited number of runs, so only check that this one could start.
+        let tasks = FirstTasks::Few(Vec::new());
+        let jobs = vec![JobWithTasks { spec: specs.job, after: Vec::new(), tasks }];
+        writer.propose(Action::JobsCheck { jobs }).await?;
+        return Ok(SubmissionReceipt { number: job.key.0.into(), ..SubmissionReceipt::default() });
+    }
+
     if submission.continues {
         vouched_tasks::check_may_add(api, (&principal, caller.account), &submission.id, person)
             .await?;
@@ -175,7 +203,7 @@ pub async fn submit(
     }
 
     let job = writer.job_key()?;
-    let unmatched_inputs = unmatched_inputs::find(api, caller, submission);
+    let unmatched_inputs = unmatched_inputs::find(&storage, submission);
     let mut receipt = api.engine.read(|cluster| SubmissionReceipt {
         number: job.0.into(),
         tasks_to_come: cluster.array_left(job),
@@ -384,7 +412,10 @@ impl JobWriter<'_> {
             FirstTasks::Few(tasks) => (0, tasks.len()),
         };
 
-        let has_all_tasks = arrays.peek().is_none() && singles.peek().is_none();
+        // A job without tasks would wait for its first one, unless a later command says that it is
+        // complete.
+        let is_empty = specs.submission.tasks.count() == 0;
+        let has_all_tasks = !is_empty && arrays.peek().is_none() && singles.peek().is_none();
         let is_last = !specs.submission.has_more;
         let spec = if has_all_tasks && is_last {
             JobSpec { on_all_tasks_complete: AllTasksAction::TerminateJob, ..specs.job.clone() }

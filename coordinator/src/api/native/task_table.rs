@@ -8,6 +8,7 @@ use crate::api::batch::errors::{Code, Error};
 use crate::api::batch::{BatchApi, BatchCaller, GuardedRoutes, RouteAccess, lookup};
 use crate::auth::rights::{ResourceRef, Right};
 use crate::engine::Engine;
+use crate::stored_jobs::fingerprint::Fingerprinters;
 use actix_web::http::Method;
 use actix_web::{HttpResponse, web};
 use lote_api::task_table::{TaskPage, TaskRow, TaskStatus};
@@ -50,7 +51,7 @@ pub(super) fn task_status(cluster: &Cluster, task: &TaskRecord) -> TaskStatus {
 }
 
 /// Builds one page of the table. Reads from disk.
-fn build_page(
+pub fn build_page(
     engine: &Engine,
     caller: &BatchCaller,
     job: &str,
@@ -78,6 +79,7 @@ fn build_page(
 
     let mut page = TaskPage::default();
     let mut bytes = 0;
+    let mut fingerprinters = Fingerprinters::new(engine);
     for (task, mut row) in tasks {
         if page.tasks.len() == TASKS_MAX || bytes > BYTES_MAX {
             page.next = page.tasks.last().map(|last| last.id.clone());
@@ -89,6 +91,16 @@ fn build_page(
         if row.run_ms.is_some() && spec.container.is_none() {
             row.peak_mib = resource_usage::peak_mib(engine, caller.account, task.key, task.attempt);
             row.awaits_usage = row.peak_mib.is_none() && resource_usage::has_just_ended(&task);
+        }
+
+        if let Some(fingerprinter) = fingerprinters.of(task.job) {
+            row.value = Some(spec.stored_value());
+            if row.status.is_open()
+                && let Ok(today) = fingerprinter.fingerprint(&spec)
+                && (row.status == TaskStatus::Waiting || today.modified < task.state_changed)
+            {
+                row.fingerprint = Some(today.hash);
+            }
         }
 
         row.is_redirected = spec.output_to().is_some();

@@ -9,6 +9,7 @@ use crate::api::native::submission::{COMMAND_BYTES_MAX, TASKS_PER_COMMAND, estim
 use crate::api::native::{change_resources, vouched_tasks};
 use lote_core::state::command::{TaskAdd, TaskArray};
 use lote_core::state::{ClusterVersion, JobRecord};
+use lote_types::model::result_stamp::Digest;
 use lote_types::model::{
     AFTER_VARIABLE, AllTasksAction, DependsOn, FILES_METADATA, JobId, ResourceFile, ResourceSource,
     TaskId, TaskIdRange, TaskKey, Terminal, UserIdentity,
@@ -85,6 +86,11 @@ impl<'a> SpecCopier<'a> {
         if let Some(files) = &request.files {
             for item in spec.metadata.iter_mut().filter(|item| item.name == FILES_METADATA) {
                 item.value.clone_from(&files.container);
+            }
+            // The digest covers the sent files. Only a client can compute the true one, so the next
+            // resume runs these tasks again.
+            if let Some(stored) = &mut spec.stored {
+                stored.digest = Digest::of([&stored.digest.to_string(), &files.container]);
             }
         }
 

@@ -3,6 +3,7 @@
 use super::TaskKey;
 use super::azure_names::AzureRoute;
 use super::owner::Owner;
+use super::result_stamp::TaskStamp;
 use super::task::FailureInfo;
 use crate::spec::folder_snapshot::MountedSnapshot;
 use crate::spec::is_default;
@@ -213,6 +214,24 @@ pub struct Assignment {
     /// Why the task could not store its results. It then fails before it runs.
     #[serde(skip_serializing_if = "is_default")]
     pub store_refusal: Option<String>,
+    #[serde(skip_serializing_if = "is_default")]
+    pub store_rules: StoreRules,
+}
+
+/// How a task's output files are found and named.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub enum StoreRules {
+    /// By the rules of Azure Batch.
+    #[default]
+    Batch,
+    /// The same, but a pattern may also name a folder. This is `--store` in an ordinary job.
+    WithFolders,
+    /// By the rules of a stored job. The results get this stamp.
+    Stamped(Box<TaskStamp>),
+    /// The task of a stored job cannot have the inputs that it asks for, for this reason. It fails
+    /// before it runs.
+    WithoutInputs(String),
 }
 
 /// The attempts whose logs are to outlive their node. A temporary worker stores all logs anyway.

@@ -2,6 +2,7 @@
 //!
 //! Every placeholder is filled here: in commands, in lines of shell and in paths.
 
+use super::file_templates::EntryFiles;
 use crate::model::OutputTo;
 use crate::spec::table_row::TableRow;
 use serde::{Deserialize, Serialize};
@@ -27,6 +28,9 @@ pub struct SweepEntry {
     /// The entry's row, if it comes from the file of `--table`. An older coordinator ignores it.
     #[serde(default, rename = "tableRow", skip_serializing_if = "Option::is_none")]
     pub table_row: Option<Box<TableRow>>,
+    /// The task's own inputs and results, in place of the job's.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub files: Option<Box<EntryFiles>>,
 }
 
 impl SweepList {
@@ -53,7 +57,7 @@ impl SweepList {
                     .chain(appended.iter().cloned())
                     .collect()
             };
-            SweepEntry { command, name, output: None, table_row: None }
+            SweepEntry { command, name, output: None, table_row: None, files: None }
         })
     }
 }
@@ -169,26 +173,36 @@ pub fn fill_path(path: &str, values: &[String], number: usize) -> String {
 /// Expands the placeholders in a word. Returns several words only if the word is a lone placeholder
 /// for several values.
 pub fn fill(word: &str, values: &[String], number: usize) -> Vec<String> {
-    let modified_values = |modifier: &str| {
-        values.iter().map(|value| apply_modifier(value, modifier)).collect::<Vec<String>>()
-    };
-    let word_pieces: Vec<TemplatePiece<'_>> = pieces(word).collect();
-    if let [TemplatePiece::Value(None, modifier)] = word_pieces[..] {
-        return modified_values(modifier);
+    let mut word_pieces = pieces(word);
+    match (word_pieces.next(), word_pieces.next()) {
+        (Some(TemplatePiece::Value(None, modifier)), None) => modified_values(values, modifier),
+        _ => vec![fill_with(word, values, number, |value| value)],
     }
+}
 
-    let text = |piece: TemplatePiece<'_>| match piece {
+/// Expands the placeholders in a text. Each value passes through `quote`.
+pub(super) fn fill_with(
+    text: &str,
+    values: &[String],
+    number: usize,
+    quote: fn(String) -> String,
+) -> String {
+    let fill_piece = |piece: TemplatePiece<'_>| match piece {
         TemplatePiece::Text(text) => text.to_owned(),
         TemplatePiece::Number => number.to_string(),
-        TemplatePiece::Value(None, modifier) => modified_values(modifier).join(" "),
+        TemplatePiece::Value(None, modifier) => quote(modified_values(values, modifier).join(" ")),
         TemplatePiece::Value(Some(column), modifier) => {
             let from_end = values.len().checked_sub(column.unsigned_abs());
             let index = if column < 0 { from_end } else { usize::try_from(column - 1).ok() };
             index
                 .and_then(|index| values.get(index))
-                .map_or_else(String::new, |value| apply_modifier(value, modifier))
+                .map_or_else(String::new, |value| quote(apply_modifier(value, modifier)))
         }
     };
 
-    vec![word_pieces.into_iter().map(text).collect()]
+    pieces(text).map(fill_piece).collect()
+}
+
+fn modified_values(values: &[String], modifier: &str) -> Vec<String> {
+    values.iter().map(|value| apply_modifier(value, modifier)).collect()
 }

@@ -174,4 +174,7 @@ pub enum Error {
     Failed(String),
     #[error("the cluster has abandoned this attempt of the task, and no longer accepts its output")]
     Fenced,
+    /// Only a commit with a result's stamp gets this answer.
+    #[error("the blob exists, and is not a result of this task")]
+    NotOwnResult,
 }

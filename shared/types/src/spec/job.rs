@@ -3,6 +3,7 @@
 
 use super::folder_snapshot::Snapshot;
 use super::slurm::SlurmJobOptions;
+use super::stored_job::StoredJob;
 use super::{PoolSpec, StartConditions, TaskSpec, is_default};
 use crate::model::azure_names::AZURE_NAMES_PROTOCOL;
 use crate::model::{
@@ -101,6 +102,10 @@ pub struct JobSpec {
     /// The container that was granted for `--store`. Since cluster version 14.
     #[serde(default, skip_serializing_if = "is_default")]
     pub store: Option<Box<GrantedStore>>,
+    /// Set if the job's inputs and results are named files in the cluster's storage. Since cluster
+    /// version 15.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub stored: Option<Box<StoredJob>>,
     /// The remotes on which the job may run; `None` if it runs only on the cluster's own machines.
     /// Such a job has a snapshot, or needs no folder. Since cluster version 13.
     #[serde(default, skip_serializing_if = "is_default")]
@@ -192,6 +197,7 @@ impl JobSpec {
             may_idle: false,
             failure_limit: None,
             store: None,
+            stored: None,
             remotes: None,
             faults: FaultRules::default(),
             later_owner_id: None,

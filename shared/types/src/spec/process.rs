@@ -74,6 +74,10 @@ pub struct ProcessSettings {
     /// submitter's login session.
     #[serde(skip_serializing_if = "is_default")]
     pub checks_tmpdir: bool,
+    /// Only in a submission, where an older coordinator ignores it; see
+    /// [`TaskSpec::has_implied_home`](super::TaskSpec::has_implied_home).
+    #[serde(skip_serializing_if = "is_default")]
+    pub has_implied_home: bool,
     /// Whether to send the task's warning signal before a requeue too, so that a preemptible task
     /// can save its work.
     #[serde(skip_serializing_if = "is_default")]

@@ -3,6 +3,7 @@
 use super::is_default;
 use super::process::ProcessSettings;
 use super::table_row::TableRow;
+use crate::model::result_stamp::Digest;
 use crate::model::{
     Assignment, Container, EnvironmentSetting, ExtraProperties, OutputFile, OutputTo,
     PackageReference, ResourceFile, TaskId, UserIdentity,
@@ -60,6 +61,14 @@ pub struct TaskSpec {
     /// version 13.
     #[serde(default, skip_serializing_if = "is_default")]
     pub command_template: Option<String>,
+    /// Identifies the entry of a stored job's list from which the task was made; read it with
+    /// [`TaskSpec::stored_value`]. Since cluster version 15.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub value: Option<Digest>,
+    /// Whether `HOME` is the submitter's only because all variables were copied by default. A task
+    /// that cannot enter that folder gets its working directory instead. Since cluster version 15.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub has_implied_home: bool,
     /// Properties stored as raw JSON. Includes the container, multi-instance, package and token
     /// settings as GET responses show them.
     #[serde(default, skip_serializing_if = "is_default")]
@@ -88,6 +97,8 @@ impl TaskSpec {
             affinity_id: String::new(),
             table_row: None,
             command_template: None,
+            value: None,
+            has_implied_home: false,
             others: ExtraProperties::default(),
         }
     }
@@ -119,6 +130,18 @@ impl TaskSpec {
         if let Some(process) = self.process.as_mut().filter(|process| process.slurm.is_none()) {
             process.output = process.output.take().map(|output| output.map(fill));
         }
+    }
+
+    /// Replaces `{}` in the patterns of the output files by the number of a task in an array.
+    pub fn fill_patterns(&mut self) {
+        for file in &mut self.output_files {
+            file.pattern = fill_plain(&file.pattern, self.id.as_str());
+        }
+    }
+
+    /// What identifies the task in the stamps of a stored job: its entry, or else its number.
+    pub fn stored_value(&self) -> Digest {
+        self.value.unwrap_or_else(|| Digest::of([self.id.as_str()]))
     }
 
     /// Whether the attempt keeps running when its worker's lease expires.

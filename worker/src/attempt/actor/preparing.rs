@@ -1,17 +1,32 @@
 //! Gets an attempt's directory ready: creates it, fetches its files, hands it to its user, and
 //! checks the files' hashes.
 
-use super::AttemptActor;
+use super::{AttemptActor, AttemptSubject};
 use crate::attempt::state_machine::AttemptEvent;
+use crate::attempt::upload::input_record::InputRecord;
+use crate::attempt::upload::store_rules::needs_input_record;
 use crate::attempt::{directories, fetch, mounts, redirect_output, sent_files, unpack};
 use crate::users::output_files;
 use actix::{ActorFutureExt, AsyncContext, Context, WrapFuture};
-use lote_types::model::{FailureInfo, ResourceFile};
+use lote_types::model::{FailureInfo, ResourceFile, StoreRules};
 use lote_types::protocol::host::AttemptRole;
 use lote_types::spec::process::FileSums;
 use std::path::Path;
 use std::sync::Arc;
 use tokio_util::sync::CancellationToken;
+
+impl AttemptSubject {
+    pub(super) fn store_rules(&self) -> &StoreRules {
+        const BATCH: &StoreRules = &StoreRules::Batch;
+        self.assignment().map_or(BATCH, |assignment| &assignment.store_rules)
+    }
+
+    /// Whether the worker notes the task's inputs before it starts.
+    pub(super) fn records_inputs(&self) -> bool {
+        let AttemptSubject::Task(work) = self else { return false };
+        needs_input_record(self.store_rules(), &work.launch.spec.output_files)
+    }
+}
 
 impl AttemptActor {
     pub(super) fn prepare_directories(&mut self, ctx: &mut Context<Self>) {
@@ -24,10 +39,14 @@ impl AttemptActor {
         let is_application = self.role() == AttemptRole::Application;
         let save_earlier_logs = self.save_earlier_logs();
         let erase_cluster_files = self.erase_cluster_files();
+        let check_home = self.check_implied_home();
         let reclaim_files = self.has_subordinate_ids().then(|| self.reclaim_files());
 
         let work = tokio::task::spawn_blocking(move || {
             refusal.map_or(Ok(()), Err)?;
+            if let Some(check) = check_home {
+                check();
+            }
             if is_application {
                 // Nothing to prepare: the task's coordination attempt has already created and
                 // filled the directories.
@@ -68,7 +87,12 @@ impl AttemptActor {
         self.spawn_step(work, |input| input, ctx);
     }
 
+    /// Why the leader has found that the task must not run.
     fn store_refusal(&self) -> Option<FailureInfo> {
+        if let StoreRules::WithoutInputs(reason) = self.subject.store_rules() {
+            return Some(FailureInfo::user("BlobNotFound", reason.clone()));
+        }
+
         let reason = self.subject.assignment()?.store_refusal.clone()?;
         Some(FailureInfo::user("FileUploadAccessDenied", reason))
     }
@@ -79,6 +103,7 @@ impl AttemptActor {
         self.resource_files().is_empty()
             && !self.is_in_container()
             && self.subject.file_sums().is_none()
+            && !self.subject.records_inputs()
     }
 
     pub(super) fn fetch_files(&mut self, ctx: &mut Context<Self>) {
@@ -101,6 +126,7 @@ impl AttemptActor {
         let permitted =
             self.check_container().and_then(|()| mounts::check_accounts(&self.node.grant));
         let has_tree = self.process().is_some_and(|process| process.has_tree);
+        let records_inputs = self.subject.records_inputs();
         let work = async move {
             if permitted.is_err() {
                 return Ok(permitted);
@@ -124,6 +150,12 @@ impl AttemptActor {
             let released = tokio::task::spawn_blocking(move || {
                 if has_tree {
                     unpack::unpack_archive(&working_dir)?;
+                }
+                if records_inputs {
+                    InputRecord::write(&directories).map_err(|error| {
+                        let message = format!("the list of inputs could not be saved: {error}");
+                        fetch::local_failure(&error, "ResourceFileWriteFailed", message)
+                    })?;
                 }
                 directories::release(&directories, owner)
             });

@@ -99,6 +99,7 @@ impl AttemptActor {
             }
         }
 
+        self.replace_missing_home(&mut variables);
         self.add_resource_variables(&mut variables);
         self.add_proxy_variables(&mut variables);
         self.host.trust.add_variables(&mut variables, !self.sees_machine_files());

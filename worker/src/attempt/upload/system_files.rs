@@ -3,8 +3,8 @@
 //! Only the node's root is the same inside and outside. Any other path would name a file of the
 //! machine, so it fails the upload, and the worker does not look there.
 
-use super::{OutputMatches, PlannedUpload, UploadContext, blob_name};
-use crate::attempt::pattern::{FilePattern, SearchProblem};
+use super::{OutputMatches, PlannedUpload, SearchScope, UploadContext, blob_name};
+use crate::attempt::pattern::SearchProblem;
 use crate::disk::safe_open::open_beneath;
 use crate::system::{AZURE_ROOT, path_inside, path_outside};
 use lote_types::model::OutputFile;
@@ -19,11 +19,12 @@ pub(super) fn find_matches(
     file: &OutputFile,
     text: &str,
     context: &UploadContext,
+    scope: SearchScope,
 ) -> OutputMatches {
     let root = &context.node_root;
     let inside = |path: PathBuf| path_inside(root, &path).unwrap_or(path);
 
-    let mut pattern = FilePattern::parse(text, &inside(context.directories.working()));
+    let mut pattern = scope.parse(text, &inside(context.directories.working()));
     let Some(base) = path_outside(root, &pattern.base) else {
         return OutputMatches { items: Vec::new(), obstacles: vec![out_of_reach(pattern.base)] };
     };

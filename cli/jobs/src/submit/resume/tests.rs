@@ -14,6 +14,7 @@ fn entries(path: &str, table: &str) -> Vec<SweepEntry> {
         name: row.join(" "),
         output: None,
         table_row: None,
+        files: None,
     };
 
     let mut entries: Vec<SweepEntry> = rows.iter().map(entry).collect();

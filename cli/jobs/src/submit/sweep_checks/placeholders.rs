@@ -239,7 +239,12 @@ fn check_options(arguments: &SubmitArguments, names: &[String]) -> Vec<String> {
             continue;
         }
 
-        let is_replaced = |text: &str| option == "input" && text == "{}" && arguments.is_sweep();
+        let names_files = ["input", "store"].contains(&option.as_str());
+        let is_replaced = |text: &str| match arguments.array {
+            _ if !names_files || !arguments.is_sweep() => false,
+            Some(_) => text == "{}",
+            None => is_built_in(text) || column_names::count_known(text, names) > 0,
+        };
         let is_placeholder = |text: &str| {
             is_built_in(text)
                 || is_parallel_form(text)
@@ -257,8 +262,13 @@ fn check_options(arguments: &SubmitArguments, names: &[String]) -> Vec<String> {
                 format!("set the variable in the command, as in --shell '{name}={text} COMMAND'")
             }
             ("cwd", _) => format!("change the folder with --shell 'cd {text} && COMMAND'"),
-            ("input", _) => "this option supports only the placeholder `{}`".to_owned(),
-            _ => "placeholders work only in the command, --shell, --stdout and --stderr".to_owned(),
+            _ if names_files && arguments.array.is_some() => {
+                "with --array, the only placeholder is `{}`".to_owned()
+            }
+            _ if names_files => "it is neither a placeholder of Lote nor a column".to_owned(),
+            _ => "placeholders work only in the command, --shell, --input, --store, --stdout and \
+                  --stderr"
+                .to_owned(),
         };
         warnings.push(format!("`{text}` is not replaced in --{option}; {remedy}"));
     }

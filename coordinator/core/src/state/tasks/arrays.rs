@@ -107,6 +107,7 @@ impl TaskArray {
         });
         spec.id = id;
         spec.fill_outputs();
+        spec.fill_patterns();
         spec
     }
 }

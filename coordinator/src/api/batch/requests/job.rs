@@ -65,6 +65,7 @@ pub fn spec(job: &mut ValidatedObject, id: JobId) -> Result<JobSpec, Error> {
         may_idle: false,
         failure_limit: None,
         store: None,
+        stored: None,
         remotes: None,
         manager,
         preparation,

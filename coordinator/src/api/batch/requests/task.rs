@@ -127,6 +127,8 @@ fn parse_task(mut task: ValidatedObject) -> Result<TaskAdd, Error> {
             affinity_id: affinity.unwrap_or_default(),
             table_row: None,
             command_template: None,
+            value: None,
+            has_implied_home: false,
             others: ExtraProperties::new(echoed),
         },
     })

@@ -6,6 +6,9 @@ use lote_api::submission::ResultUpload;
 use lote_types::model::{
     ContainerDestination, OutputFile, ResourceFile, ResourceSource, UploadCondition,
 };
+use lote_types::parse::file_templates::EntryFiles;
+use lote_types::spec::TaskSpec;
+use lote_types::spec::stored_job::{StoredFolder, split_path};
 
 #[doc(hidden)]
 pub use crate::released_paths::api_native_submission_files::*;
@@ -18,17 +21,16 @@ const INPUT_MODE: u32 = 0o755;
 /// Builds a task's resource file from `CONTAINER` or `CONTAINER/PREFIX`. The files keep their
 /// names.
 pub fn input_file(location: &str) -> Result<ResourceFile, Error> {
-    let (container, prefix) = split_location(location);
+    let (container, _) = split_path(location);
     checks::required_text("resourceFiles", "autoStorageContainerName", container)?;
-
-    let source =
-        ResourceSource::AutoStorage { container: container.to_owned(), prefix: prefix.to_owned() };
-    Ok(ResourceFile { source, file_path: String::new(), file_mode: INPUT_MODE })
+    Ok(to_file(location))
 }
 
-/// Splits an input into its container and its prefix, which may be empty.
-pub(super) fn split_location(location: &str) -> (&str, &str) {
-    location.split_once('/').unwrap_or((location, ""))
+fn to_file(location: &str) -> ResourceFile {
+    let (container, prefix) = split_path(location);
+    let source =
+        ResourceSource::AutoStorage { container: container.to_owned(), prefix: prefix.to_owned() };
+    ResourceFile { source, file_path: String::new(), file_mode: INPUT_MODE }
 }
 
 /// The inverse of [`input_file`]; `None` if the file has another form.
@@ -46,6 +48,31 @@ pub(super) fn output_files(store: &ResultUpload, job: &str) -> Result<Vec<Output
         .iter()
         .map(|pattern| output_file(&store.url, pattern, job, PLACEHOLDER))
         .collect()
+}
+
+/// Builds the results of a stored job's tasks, which share one folder.
+pub(super) fn named_results(
+    store: &ResultUpload,
+    folder: &StoredFolder,
+) -> Result<Vec<OutputFile>, Error> {
+    let mut files = output_files(store, "")?;
+    for file in &mut files {
+        file.destination.path.clone_from(&folder.prefix);
+        file.condition = UploadCondition::TaskSuccess;
+    }
+    Ok(files)
+}
+
+/// Replaces the job's inputs and patterns by those of one entry. The task keeps the files that were
+/// `sent` with the job.
+pub(super) fn use_entry_files(spec: &mut TaskSpec, files: &EntryFiles, sent: Option<&String>) {
+    let sent = sent.filter(|sent| !files.inputs.contains(sent));
+    spec.resource_files =
+        sent.into_iter().chain(&files.inputs).map(|input| to_file(input)).collect();
+
+    for (file, pattern) in spec.output_files.iter_mut().zip(&files.patterns) {
+        file.pattern.clone_from(pattern);
+    }
 }
 
 fn output_file(url: &str, pattern: &str, job: &str, task: &str) -> Result<OutputFile, Error> {

@@ -3,6 +3,7 @@
 //!
 //! The client asks for the run's id, reads the job's tasks, and submits the missing tasks.
 
+use super::specs::SubmissionSpecs;
 use crate::api::batch::access::AccessProperties;
 use crate::api::batch::errors::{Code, Error};
 use crate::api::batch::{BatchApi, BatchCaller, lookup};
@@ -10,7 +11,7 @@ use crate::api::native::refuse;
 use crate::api::retries::{self, RerunKind};
 use actix_web::{HttpResponse, web};
 use lote_api::submission::NextRun;
-use lote_core::state::{Cluster, ClusterVersion, JobRecord};
+use lote_core::state::{Cluster, ClusterVersion, JobRecord, RETRIES_MAX};
 use lote_types::model::JobState;
 use lote_types::spec::JobSpec;
 
@@ -56,29 +57,52 @@ pub(super) async fn next_run(
     id: web::Path<String>,
     api: web::Data<BatchApi>,
 ) -> HttpResponse {
-    let next = async {
-        api.engine.linearize().await?;
-        api.engine.read(|cluster| {
-            let job = find_resumable(cluster, &caller, &id)?;
-            let is_growing =
-                |run: &JobRecord| run.spec.is_partial || cluster.array_left(run.key) > 0;
-            if cluster.runs(job.key).any(|run| run.takes_tasks().is_ok() && is_growing(run)) {
-                return Err(cannot_resume(
-                    &id,
-                    "its tasks are still being added; try again in a moment",
-                ));
-            }
-
-            let id = retries::next_run_id(cluster, job, RerunKind::Resume)?.to_string();
-            let latest_part = retries::parts(cluster, job.key).next_back().unwrap_or(job);
-            Ok(NextRun { id, remotes: latest_part.spec.remotes.as_deref().cloned() })
-        })
-    };
-
-    match next.await {
+    match find_next_run(&api, &caller, &id).await {
         Ok(next) => HttpResponse::Ok().json(next),
         Err(error) => refuse(&error),
     }
+}
+
+/// Names the run that would resume the job `id`.
+pub async fn find_next_run(
+    api: &BatchApi,
+    caller: &BatchCaller,
+    id: &str,
+) -> Result<NextRun, Error> {
+    api.engine.linearize().await?;
+    api.engine.read(|cluster| {
+        let job = find_resumable(cluster, caller, id)?;
+        let is_growing = |run: &JobRecord| run.spec.is_partial || cluster.array_left(run.key) > 0;
+        if cluster.runs(job.key).any(|run| run.takes_tasks().is_ok() && is_growing(run)) {
+            return Err(cannot_resume(
+                id,
+                "its tasks are still being added; try again in a moment",
+            ));
+        }
+        if job.spec.stored.is_some() && cluster.runs(job.key).count() > RETRIES_MAX {
+            let reason = format!(
+                "it has been resumed or retried {RETRIES_MAX} times; delete it with `lote job \
+                 delete {id}`, and repeat this command. Its results stay, and are not made again"
+            );
+            return Err(cannot_resume(id, &reason));
+        }
+
+        let id = retries::next_run_id(cluster, job, RerunKind::Resume)?.to_string();
+        Ok(NextRun { id, remotes: latest_part(cluster, job).spec.remotes.as_deref().cloned() })
+    })
+}
+
+fn latest_part<'a>(cluster: &'a Cluster, job: &'a JobRecord) -> &'a JobRecord {
+    retries::parts(cluster, job.key).next_back().unwrap_or(job)
+}
+
+/// Whether a run of a stored job would have no task, and would record nothing new.
+pub(super) fn changes_nothing(
+    cluster: &Cluster,
+    job: &JobRecord,
+    run: &SubmissionSpecs<'_>,
+) -> bool {
+    run.submission.tasks.count() == 0 && latest_part(cluster, job).spec.stored == run.job.stored
 }
 
 /// Makes `run` a part of the job `id`, and returns that job.
@@ -89,6 +113,12 @@ pub(super) fn attach(
     run: &mut JobSpec,
 ) -> Result<JobRecord, Error> {
     let job = find_resumable(cluster, caller, id)?;
+    if job.spec.stored.is_some() != run.stored.is_some() {
+        let reason = "only one of the two submissions has `lote:` paths, so their results have \
+                      different places; choose another --id";
+        return Err(cannot_resume(id, reason));
+    }
+
     for name in INHERITED_PROPERTIES {
         if job.spec.others.get(name) == Some(true) {
             run.others.set(name, true.into());

@@ -1,6 +1,6 @@
 //! Turns a [`Submission`] into the specs of its job and its tasks. Pure.
 
-use super::template;
+use super::{input_and_store, template};
 use crate::api::batch::access;
 use crate::api::batch::errors::Error;
 use crate::auth::rights::Principal;
@@ -9,7 +9,7 @@ use lote_core::state::Cluster;
 use lote_core::state::command::{FirstTasks, JobWithTasks, SteppedRange, TaskAdd, TaskArray};
 use lote_types::model::{
     AccountId, AllTasksAction, EnvironmentSetting, FaultRules, IfCutOff, JobEnd, JobId,
-    MetadataItem, NOTIFY_METADATA, OutputTo, Person, ResourceSource, TaskId,
+    MetadataItem, NOTIFY_METADATA, Person, ResourceSource, TaskId,
 };
 use lote_types::parse::array_ranges::NumberRange;
 use lote_types::parse::parallel_placeholders::{SweepEntry, fill_plain};
@@ -203,7 +203,7 @@ impl<'a> SubmissionSpecs<'a> {
                         &number.to_string(),
                         &entry.command,
                         Some((ENTRY_VARIABLE, &entry.name)),
-                        entry.output.as_deref(),
+                        Some(entry),
                     );
                     task.spec.display_name =
                         Some(entry.name.chars().take(NAME_CHARS_MAX).collect());
@@ -272,7 +272,7 @@ impl<'a> SubmissionSpecs<'a> {
         id: &str,
         command: &[String],
         variable: Option<(&str, &str)>,
-        output: Option<&OutputTo>,
+        entry: Option<&SweepEntry>,
     ) -> TaskAdd {
         let mut task = self.task.clone();
         let spec = &mut task.spec;
@@ -280,7 +280,7 @@ impl<'a> SubmissionSpecs<'a> {
         // `check_tasks` has made sure that the id is a number of at most 64 digits.
         spec.id = TaskId::new(id).unwrap_or_else(|_| spec.id.clone());
         spec.command_line = shell::join(command);
-        if let Some(output) = output {
+        if let Some(output) = entry.and_then(|entry| entry.output.as_deref()) {
             spec.process.get_or_insert_default().output = Some(output.clone());
         }
         spec.fill_outputs();
@@ -293,6 +293,13 @@ impl<'a> SubmissionSpecs<'a> {
                     *prefix = fill_plain(prefix, value);
                 }
             }
+        }
+
+        if let Some(files) = entry.and_then(|entry| entry.files.as_deref()) {
+            input_and_store::use_entry_files(spec, files, self.submission.sent.as_ref());
+            spec.value = self.submission.stored.is_some().then_some(files.value);
+        } else if matches!(self.submission.tasks, SubmissionTasks::Numbers { .. }) {
+            spec.fill_patterns();
         }
 
         (self.convert)(spec);
@@ -348,12 +355,13 @@ fn check_tasks(submission: &Submission) -> Result<(), Error> {
             }
 
             check_outputs(submission, entries)?;
+            check_files(submission, entries)?;
             entries.len() as u64
         }
     };
 
     match submission.tasks.count() {
-        0 => refuse("A job needs at least one task."),
+        0 if submission.stored.is_none() => refuse("A job needs at least one task."),
         _ if singles > SINGLE_TASKS_MAX => refuse(&format!(
             "A request can have at most {SINGLE_TASKS_MAX} tasks, not counting the tasks of arrays."
         )),
@@ -377,6 +385,27 @@ fn check_outputs(submission: &Submission, entries: &[SweepEntry]) -> Result<(), 
         let process =
             ProcessSettings { output: Some(output.clone()), ..ProcessSettings::default() };
         process.check().map_err(|reason| Error::property("tasks", "", reason))?;
+    }
+    Ok(())
+}
+
+/// Checks the entries' own inputs and results.
+fn check_files(submission: &Submission, entries: &[SweepEntry]) -> Result<(), Error> {
+    let pattern_count = submission.store.as_ref().map_or(0, |store| store.patterns.len());
+    for entry in entries {
+        let Some(files) = &entry.files else { continue };
+        if !submission.has_files_per_entry || files.patterns.len() != pattern_count {
+            let reason = "An entry of a task list can have its own `files` only if the submission \
+                          sets `hasFilesPerEntry`, and it needs as many patterns as `store` has.";
+            return Err(Error::property("tasks", "", reason));
+        }
+
+        let mut paths = files.inputs.iter().chain(&files.patterns);
+        if paths.any(|path| path.is_empty() || path.contains('\0')) {
+            let reason =
+                "The entry leaves a path of --input or --store empty, or puts a NUL into it.";
+            return Err(Error::property("tasks", &entry.name, reason));
+        }
     }
     Ok(())
 }

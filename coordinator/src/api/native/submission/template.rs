@@ -16,6 +16,7 @@ use lote_types::model::{
 use lote_types::parse::shell;
 use lote_types::spec::process::ProcessSettings;
 use lote_types::spec::slurm::GATHER_COMMAND;
+use lote_types::spec::stored_job::{STORED_JOB_PROTOCOL, StoredJob};
 use lote_types::spec::{FailureLimit, JobSpec, MultiInstance, TaskSpec};
 use serde_json::json;
 
@@ -135,6 +136,9 @@ fn job_spec(submission: &Submission) -> Result<JobSpec, Error> {
         worker_protocol: worker_protocol(submission),
         failure_limit: submission.max_failures.map(FailureLimit::new),
         remotes: submission.remotes.clone().map(Box::new),
+        stored: submission.stored.clone().map(|stored| {
+            Box::new(StoredJob { id: original_id(submission).to_ascii_lowercase(), ..stored })
+        }),
         ..JobSpec::new(id, pool)
     };
     job.constraints.max_wall_clock =
@@ -159,10 +163,19 @@ fn job_spec(submission: &Submission) -> Result<JobSpec, Error> {
     Ok(job)
 }
 
+/// The id of the job's first run.
+fn original_id(submission: &Submission) -> &str {
+    submission.resumes.as_ref().map_or(&submission.id, |resume| &resume.job)
+}
+
 /// The oldest version of the hosts' protocol whose workers can run the job.
 fn worker_protocol(submission: &Submission) -> u32 {
     let slurm = submission.process.slurm.as_ref();
-    if submission.nodes() > 1 || slurm.is_some_and(|options| options.rare().needs_version_11()) {
+    if submission.stored.is_some() {
+        STORED_JOB_PROTOCOL
+    } else if submission.nodes() > 1
+        || slurm.is_some_and(|options| options.rare().needs_version_11())
+    {
         STEPS_PROTOCOL
     } else if slurm.is_some() || submission.terminal.is_some() || submission.warning.is_some() {
         SLURM_PROTOCOL
@@ -218,8 +231,11 @@ fn task_spec(submission: &Submission) -> Result<TaskSpec, Error> {
     };
 
     if let Some(store) = &submission.store {
-        let original_job = submission.resumes.as_ref().map_or(&submission.id, |resume| &resume.job);
-        spec.output_files = input_and_store::output_files(store, original_job)?;
+        let folder = submission.stored.as_ref().and_then(|stored| stored.results.as_ref());
+        spec.output_files = match folder {
+            Some(folder) => input_and_store::named_results(store, folder)?,
+            None => input_and_store::output_files(store, original_id(submission))?,
+        };
     }
 
     if submission.nodes() > 1 {
@@ -280,7 +296,8 @@ fn container_spec(image: &str) -> Result<Container, Error> {
 fn process_settings(submission: &Submission) -> Option<Box<ProcessSettings>> {
     let is_preemptible = submission.request.as_ref().is_some_and(|request| request.is_preemptible);
     let warns_of_requeue = is_preemptible && submission.warning.is_some();
-    let process = ProcessSettings { warns_of_requeue, ..submission.process.clone() };
+    let process =
+        ProcessSettings { warns_of_requeue, has_implied_home: false, ..submission.process.clone() };
     (process != ProcessSettings::default()).then(|| Box::new(process))
 }
 

@@ -1,75 +1,68 @@
-//! Finds the values of `--input` that match no stored file. An input is a prefix, as in Azure, so
-//! its task would run without the file, and might even succeed.
+//! Finds the values of `--input` that match no stored file. In an ordinary job an input is a prefix,
+//! as in Azure, so its task would run without the file, and might even succeed.
 
-use super::input_and_store::{PLACEHOLDER, split_location};
-use crate::api::batch::{BatchApi, BatchCaller};
-use crate::auth::rights::Right;
-use crate::chunks::container_rights;
+use super::input_and_store::PLACEHOLDER;
+use super::stored;
+use crate::stored_jobs::StorageReader;
 use lote_api::submission::{Submission, SubmissionTasks, UnmatchedInput};
-use lote_core::state::Cluster;
-use lote_types::parse::parallel_placeholders::fill_plain;
+use lote_types::parse::parallel_placeholders::{SweepEntry, fill_plain};
+use lote_types::spec::stored_job::split_path;
 
-/// Maximum number of prefixes that one request looks up, so that large arrays stay fast.
+/// Maximum number of inputs that one request looks up, so that large arrays stay fast.
 const LOOKUPS_MAX: usize = 20_000;
 const REPORTED_MAX: usize = 10;
 
-pub(super) fn find(
-    api: &BatchApi,
-    caller: &BatchCaller,
-    submission: &Submission,
-) -> Vec<UnmatchedInput> {
+pub(super) fn find(storage: &StorageReader<'_>, submission: &Submission) -> Vec<UnmatchedInput> {
     // The jobs that this one waits for may still store its inputs.
     if !submission.start.after.is_empty() {
         return Vec::new();
     }
 
-    let lookups_per_input = LOOKUPS_MAX / submission.inputs.len().max(1);
     let mut unmatched = Vec::new();
-    for input in submission.inputs.iter().filter(|input| Some(*input) != submission.sent.as_ref()) {
-        let (container, template) = split_location(input);
-        if !api.engine.read(|cluster| is_readable(cluster, caller, container)) {
-            unmatched.push(UnmatchedInput { container: container.to_owned(), prefix: None });
-            continue;
+    for input in task_inputs(submission).take(LOOKUPS_MAX) {
+        let missing = check(storage, &input, submission.stored.is_some());
+        unmatched.extend(missing.filter(|missing| !unmatched.contains(missing)));
+        if unmatched.len() == REPORTED_MAX {
+            break;
         }
-
-        let without_files = prefixes(template, &submission.tasks)
-            .take(lookups_per_input)
-            .filter(|prefix| {
-                !api.engine.read(|cluster| has_file(cluster, caller, container, prefix))
-            })
-            .map(|prefix| UnmatchedInput { container: container.to_owned(), prefix: Some(prefix) });
-        unmatched.extend(without_files.take(REPORTED_MAX));
     }
-
-    unmatched.truncate(REPORTED_MAX);
     unmatched
 }
 
-fn is_readable(cluster: &Cluster, caller: &BatchCaller, container: &str) -> bool {
-    let Ok(container) = cluster.blobs().container(caller.account, container) else { return false };
-    let person = caller.person.as_ref();
-    person.is_none_or(|person| container_rights::allows(container, Right::Read, person))
+fn check(storage: &StorageReader<'_>, input: &str, is_exact: bool) -> Option<UnmatchedInput> {
+    let (container, name) = split_path(input);
+    let has_prefix = storage.engine.read(|cluster| {
+        let found = storage.container(cluster, container)?;
+        Some(found.blobs_from(name.to_owned(), "").next().is_some())
+    });
+
+    let prefix = match has_prefix {
+        Some(true) if !is_exact || stored::has_input(storage, container, name) => return None,
+        Some(_) => Some(name.to_owned()),
+        None => None,
+    };
+    Some(UnmatchedInput { container: container.to_owned(), prefix })
 }
 
-fn has_file(cluster: &Cluster, caller: &BatchCaller, container: &str, prefix: &str) -> bool {
-    let first = cluster.blobs().list_blobs(caller.account, container, prefix, None, "", 1);
-    first.is_ok_and(|page| !page.items.is_empty())
-}
+/// The inputs that the tasks download, without the files that were sent with the job.
+fn task_inputs(submission: &Submission) -> Box<dyn Iterator<Item = String> + '_> {
+    let templates =
+        || submission.inputs.iter().filter(|input| Some(*input) != submission.sent.as_ref());
+    let filled = move |value: String| templates().map(move |input| fill_plain(input, &value));
+    let is_per_task = templates().any(|input| input.contains(PLACEHOLDER));
 
-/// The prefixes that the tasks download.
-fn prefixes<'a>(
-    template: &'a str,
-    tasks: &'a SubmissionTasks,
-) -> Box<dyn Iterator<Item = String> + 'a> {
-    let is_per_task = template.contains(PLACEHOLDER);
-    match tasks {
+    match &submission.tasks {
         SubmissionTasks::Numbers { ranges, width } if is_per_task => {
             let numbers = ranges.iter().flat_map(|range| range.numbers());
-            Box::new(numbers.map(move |number| fill_plain(template, &format!("{number:0width$}"))))
+            Box::new(numbers.flat_map(move |number| filled(format!("{number:0width$}"))))
         }
-        SubmissionTasks::List { entries, .. } if is_per_task => {
-            Box::new(entries.iter().map(|entry| fill_plain(template, &entry.name)))
+        SubmissionTasks::List { entries, .. } if is_per_task || submission.has_files_per_entry => {
+            let inputs_of = move |entry: &SweepEntry| match &entry.files {
+                Some(files) => files.inputs.clone(),
+                None => filled(entry.name.clone()).collect(),
+            };
+            Box::new(entries.iter().flat_map(inputs_of))
         }
-        _ => Box::new(std::iter::once(template.to_owned())),
+        _ => Box::new(templates().cloned()),
     }
 }

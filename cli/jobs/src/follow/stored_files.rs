@@ -1,0 +1,101 @@
+//! Accounts for the results that a job has stored: where they are, how many tasks have stored any,
+//! and whether older files are among them.
+
+use anyhow::Context;
+use indicatif::BinaryBytes;
+use lote_api::job_files::{self, JobFiles, StoredResults, count_files};
+use lote_client::api_error::UNKNOWN_ROUTE_CODES;
+use lote_client::{Client, encode_segment, error_code};
+use lote_terminal::note;
+
+/// The answer is empty for an older coordinator, and for a job that does not exist.
+pub async fn fetch(client: &Client, job: &str) -> anyhow::Result<JobFiles> {
+    match client.get_patiently(&job_files::path(&encode_segment(job))).await {
+        Err(error) if UNKNOWN_ROUTE_CODES.contains(&error_code(&error)) => Ok(JobFiles::default()),
+        Err(error) if error_code(&error) == "JobNotFound" => Ok(JobFiles::default()),
+        answer => serde_json::from_value(answer?).context("could not read the job's files"),
+    }
+}
+
+/// Prints the account of a job that has ended. Returns whether outdated results remain.
+pub(crate) async fn report(client: &Client, job: &str, has_failures: bool) -> bool {
+    let results = match fetch(client, job).await {
+        Ok(JobFiles { results: Some(results), .. }) => results,
+        Ok(_) => return false,
+        Err(error) => {
+            note!("could not check which results the job has stored: {error:#}");
+            return false;
+        }
+    };
+
+    // In an ordinary job, a task succeeds even if its patterns match nothing.
+    if has_failures || results.tasks_with_results >= results.tasks {
+        note!("{}", summarize(&results));
+    } else if results.files + results.older_files == 0 {
+        let patterns = results.patterns.join("` or `");
+        note!("warning: no file matched --store `{patterns}`, so the job has stored no results");
+    } else {
+        note!("warning: only {}", summarize(&results));
+    }
+
+    if let Some(message) = results.orphaned_message(job) {
+        note!("warning: {message}");
+    }
+    results.outdated_message(job).inspect(|message| note!("{message}")).is_some()
+}
+
+/// Warns of results whose inputs the job no longer has.
+pub(crate) async fn warn_about_orphans(client: &Client, job: &str) {
+    match fetch(client, job).await.map(|files| files.results?.orphaned_message(job)) {
+        Ok(None) => {}
+        Ok(Some(message)) => note!("warning: {message}"),
+        Err(error) => note!("could not check which results the job has stored: {error:#}"),
+    }
+}
+
+/// The lines of `lote show`.
+pub fn describe(files: &JobFiles, job: &str) -> Vec<String> {
+    let mut lines = Vec::new();
+    if !files.applications.is_empty() {
+        let describe_package = |package: &String| {
+            let suffix = if package.contains(':') { "" } else { " (default version)" };
+            format!("{package}{suffix}")
+        };
+        let packages: Vec<String> = files.applications.iter().map(describe_package).collect();
+        lines.push(format!("applications: {}", packages.join(", ")));
+    }
+    if !files.inputs.is_empty() {
+        let task = files.inputs_of_task.as_ref().map(|task| format!(" of task {task}"));
+        lines.push(format!("inputs{}: {}", task.unwrap_or_default(), files.inputs.join(", ")));
+    }
+
+    if let Some(results) = &files.results {
+        lines.push(format!("results: {}", summarize(results)));
+        lines.extend(results.orphaned_message(job));
+        lines.extend(results.outdated_message(job));
+    }
+    lines
+}
+
+fn summarize(results: &StoredResults) -> String {
+    let noun = if results.tasks == 1 { "task" } else { "tasks" };
+    let verb = if results.tasks_with_results == 1 || results.tasks == 1 { "has" } else { "have" };
+    let mut line = format!(
+        "{} of {} {noun} {verb} stored {} ({}) in {}",
+        results.tasks_with_results,
+        results.tasks,
+        count_files(results.files),
+        BinaryBytes(results.bytes),
+        results.folder
+    );
+
+    for (count, kind) in [(results.older_files, "older"), (results.foreign_files, "from elsewhere")]
+    {
+        match count {
+            0 => {}
+            1 => line += &format!("; 1 other file there is {kind}"),
+            _ => line += &format!("; {count} other files there are {kind}"),
+        }
+    }
+    line
+}

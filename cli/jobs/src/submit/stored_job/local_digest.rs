@@ -1,0 +1,147 @@
+//! The part of a stored job's fingerprints that only the submitter's machine knows: variables, sent
+//! files, and the local programs and scripts that the command names.
+
+use crate::find_script::find_script;
+use crate::sent_files::fingerprint_file;
+use crate::snapshot::missing_program::is_executable;
+use crate::submit::SubmitArguments;
+use crate::submit::task_command::CommandWithFiles;
+use crate::submit::workdir_and_env::PlaceArguments;
+use lote_types::model::result_stamp::{Digest, DigestHasher};
+use lote_types::parse::shell;
+use std::collections::{BTreeMap, BTreeSet};
+use std::os::unix::fs::MetadataExt;
+use std::path::{Component, Path, PathBuf};
+
+const SHELL_OPERATORS: [char; 8] = [';', '|', '&', '(', ')', '<', '>', '`'];
+
+/// The programs and scripts that a command names, as far as they are files on this machine.
+#[derive(Debug, Default, PartialEq, Eq)]
+struct LocalPrograms {
+    /// These are below the current folder, so they have to be sent with the job.
+    relative: BTreeSet<PathBuf>,
+    /// Tasks find these at the same path.
+    absolute: BTreeSet<PathBuf>,
+}
+
+impl LocalPrograms {
+    /// `texts` are the words of a command, or lines of shell. `search_path` is the `PATH` that the
+    /// tasks get from this machine.
+    fn find<'a>(texts: impl Iterator<Item = &'a str>, search_path: Option<&str>) -> LocalPrograms {
+        let words: Vec<String> = texts.flat_map(split_words).collect();
+        let mut programs = LocalPrograms::default();
+
+        for (index, word) in words.iter().enumerate() {
+            // A file that is merely an argument may be one that the command writes.
+            let script = find_script(&words[index..]).filter(|script| *script != Path::new(word));
+            let program = if word.contains('/') {
+                Some(PathBuf::from(word)).filter(|file| is_executable(file))
+            } else {
+                search_path.and_then(|folders| find_in_search_path(word, folders))
+            };
+
+            for file in script.map(Path::to_owned).into_iter().chain(program) {
+                programs.add(file);
+            }
+        }
+        programs
+    }
+
+    fn add(&mut self, file: PathBuf) {
+        if !file.is_file() || file.components().any(|part| part == Component::ParentDir) {
+            return;
+        }
+        if file.is_absolute() { &mut self.absolute } else { &mut self.relative }.insert(file);
+    }
+}
+
+fn find_in_search_path(program: &str, search_path: &str) -> Option<PathBuf> {
+    let folders = search_path.split(':').map(Path::new).filter(|folder| folder.is_absolute());
+    folders.map(|folder| folder.join(program)).find(|file| is_executable(file))
+}
+
+/// Splits a text roughly as a shell would, also inside quoted substitutions. The name of an existing
+/// file stays whole.
+fn split_words(text: &str) -> Vec<String> {
+    if Path::new(text).is_file() {
+        return vec![text.to_owned()];
+    }
+
+    let quoted = shell::split(text).unwrap_or_else(|| vec![text.to_owned()]);
+    let mut words = Vec::new();
+    for part in quoted.iter().flat_map(|word| word.split(SHELL_OPERATORS)) {
+        if Path::new(part).is_file() {
+            words.push(part.to_owned());
+        } else {
+            words.extend(part.split_whitespace().map(str::to_owned));
+        }
+    }
+    words
+}
+
+/// Returns the job's digest. Adds the variables that the job inherits to those that the user has
+/// passed, and the programs that have to be sent to the other files. Blocks.
+pub(in crate::submit) fn prepare(
+    arguments: &SubmitArguments,
+    place: &PlaceArguments,
+    code: &[String],
+    environment: &mut BTreeMap<String, String>,
+    command: &mut CommandWithFiles,
+) -> anyhow::Result<Digest> {
+    let mut hasher = DigestHasher::default();
+    hasher.add_digest(Digest::of(environment.iter().flat_map(|(name, value)| [name, value])));
+    for (name, value) in place.implied_variables() {
+        environment.entry(name).or_insert(value);
+    }
+
+    let search_path = environment.get("PATH").map(String::as_str);
+    let programs = LocalPrograms::find(code.iter().map(String::as_str), search_path);
+    if let Some(container) = arguments.files.earlier() {
+        hasher.add(container);
+    } else {
+        programs.relative.iter().try_for_each(|file| command.files.add(file))?;
+    }
+    hasher.add_digest(command.files.digest()?);
+
+    // A container has the programs of its image.
+    for program in programs.absolute.iter().filter(|_| arguments.image.is_none()) {
+        match fingerprint_file(program) {
+            Ok(content) => hasher.add(content.md5),
+            // A program may be executable without being readable.
+            Err(_) => hasher.add(program.metadata()?.mtime().to_le_bytes()),
+        };
+    }
+    Ok(hasher.finish())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use std::os::unix::fs::PermissionsExt;
+
+    #[test]
+    fn programs_and_scripts_are_found_but_not_the_files_that_they_write() {
+        let folder = tempfile::tempdir().unwrap();
+        let at = |name: &str| folder.path().join(name);
+        for (name, mode) in [
+            ("tool", 0o755),
+            ("my tool", 0o755),
+            ("inner", 0o755),
+            ("fit.py", 0o644),
+            ("log", 0o644),
+        ] {
+            std::fs::write(at(name), name).unwrap();
+            std::fs::set_permissions(at(name), PermissionsExt::from_mode(mode)).unwrap();
+        }
+
+        let root = folder.path().to_str().unwrap();
+        let line = format!(
+            "tool {{}}|'{root}/my tool' \"$(inner -v)\"; python3 -u {root}/fit.py >>{root}/log"
+        );
+        let found = LocalPrograms::find(["bash", "-c", &line].into_iter(), Some(root));
+        assert_eq!(found.absolute, ["tool", "my tool", "inner", "fit.py"].map(at).into());
+
+        let without_path = LocalPrograms::find([line.as_str()].into_iter(), None);
+        assert_eq!(without_path.absolute, ["my tool", "fit.py"].map(at).into());
+    }
+}

@@ -1,0 +1,280 @@
+//! Submissions of stored jobs: the checks that need the storage, and the two routes from which a
+//! client learns which tasks have to run.
+
+use super::specs::SubmissionSpecs;
+use super::versions;
+use crate::api::batch::errors::{Code, Error};
+use crate::api::batch::{BatchApi, BatchCaller, SignedJson};
+use crate::api::native::refuse;
+use crate::stored_jobs::fingerprint::Fingerprinter;
+use crate::stored_jobs::{StorageReader, result_file, secret, stamp_of};
+use actix_web::{HttpResponse, web};
+use lote_api::job_files::{count_files, removal_command};
+use lote_api::stored_jobs::resume::ResumeRefusal;
+use lote_api::stored_jobs::{StampsPage, StampsRequest, checks};
+use lote_api::submission::{SINGLE_TASKS_MAX, Submission};
+use lote_core::state::ClusterVersion;
+use lote_shared::file_pattern::matches_path;
+use lote_types::model::Person;
+use lote_types::model::result_stamp::{Digest, Fingerprint, ResultStamp};
+use lote_types::parse::file_templates::literal_path;
+use lote_types::parse::parallel_placeholders::placeholders;
+use lote_types::spec::stored_job::{
+    STORAGE_PREFIX, StoredFolder, StoredJob, is_folder, split_path,
+};
+use serde::Deserialize;
+use serde_json::Value;
+use std::collections::BTreeMap;
+
+/// Maximum number of an array's tasks whose results are checked in advance. A later conflict fails
+/// its task.
+const CHECKED_TASKS_MAX: usize = 20_000;
+/// Maximum number of files that a refusal lists.
+const CONFLICTS_SHOWN_MAX: usize = 200;
+/// Number of batches of blobs on a page of stamps.
+const PAGE_BATCHES: usize = 5;
+
+impl From<ResumeRefusal> for Error {
+    fn from(refusal: ResumeRefusal) -> Error {
+        Error::new(Code::OperationInvalidForCurrentState).because(refusal.to_string())
+    }
+}
+
+pub(super) fn reader<'a>(api: &'a BatchApi, caller: &BatchCaller) -> StorageReader<'a> {
+    let person = api.engine.read(|cluster| caller.who(cluster).person().cloned());
+    StorageReader { engine: &api.engine, account: caller.account, person }
+}
+
+fn invalid(reason: impl AsRef<str>) -> Error {
+    Error::new(Code::InvalidPropertyValue).because(reason.as_ref())
+}
+
+/// Checks that the cluster can run the submission, and catches up with the storage.
+pub(super) async fn admit(
+    api: &BatchApi,
+    submission: &Submission,
+    person: Option<&Person>,
+) -> Result<(), Error> {
+    let version = api.engine.version();
+    if version < ClusterVersion::V15 {
+        return Err(versions::upgrade_required("A job with `lote:` paths", version));
+    }
+    if person.is_some() {
+        return Err(invalid(
+            "A stored job cannot run as the submitting user, because other users may be able to \
+             change its files; submit it without the `voucher` field.",
+        ));
+    }
+    checks::check(submission).map_err(invalid)?;
+
+    api.engine.linearize().await?;
+    Ok(secret::create(&api.engine).await?)
+}
+
+/// Refuses the job if every task would lack an input, or if a task could not store a result.
+pub(super) fn check_storage(
+    storage: &StorageReader<'_>,
+    specs: &SubmissionSpecs<'_>,
+) -> Result<(), Error> {
+    let Some(stored) = specs.job.stored.as_deref() else { return Ok(()) };
+
+    // The jobs that this one waits for may still store its inputs.
+    if specs.submission.start.after.is_empty() {
+        for input in stored.inputs.iter().filter(|input| placeholders(input).next().is_none()) {
+            check_common_input(storage, input)?;
+        }
+    }
+
+    match &stored.results {
+        Some(folder) => refuse_conflicts(stored, folder, &find_conflicts(storage, specs, stored)),
+        None => Ok(()),
+    }
+}
+
+/// Whether a task would find this file or folder.
+pub(super) fn has_input(storage: &StorageReader<'_>, container: &str, name: &str) -> bool {
+    if !is_folder(name) {
+        return storage.blob(container, name, |_| ()).is_some();
+    }
+
+    storage.engine.read(|cluster| {
+        let container = storage.container(cluster, container);
+        container.is_some_and(|found| found.blobs_from(name.to_owned(), "").next().is_some())
+    })
+}
+
+fn check_common_input(storage: &StorageReader<'_>, input: &str) -> Result<(), Error> {
+    let (container, name) = split_path(input);
+    if has_input(storage, container, name) {
+        return Ok(());
+    }
+
+    Err(invalid(if has_input(storage, container, &format!("{name}/")) {
+        format!("The input `{STORAGE_PREFIX}{input}` is a folder; end its name with `/`.")
+    } else {
+        format!(
+            "The input `{STORAGE_PREFIX}{input}` does not exist, has no files, or may not be read \
+             by you; `lote storage ls {container}` lists the files."
+        )
+    }))
+}
+
+/// Finds the blobs that a task would have to replace, but may not, each with its stamp.
+fn find_conflicts(
+    storage: &StorageReader<'_>,
+    specs: &SubmissionSpecs<'_>,
+    stored: &StoredJob,
+) -> BTreeMap<String, Option<ResultStamp>> {
+    let mut conflicts = BTreeMap::new();
+    let Some(folder) = &stored.results else { return conflicts };
+
+    let mut open_patterns: BTreeMap<Digest, Vec<String>> = BTreeMap::new();
+    for task in specs.single_tasks(true).take(CHECKED_TASKS_MAX) {
+        let value = task.spec.stored_value();
+        let is_own = |stamp: &ResultStamp| stamp.task.job == stored.id && stamp.task.value == value;
+
+        for file in task.spec.output_files {
+            let name = literal_path(&file.pattern).map(|path| format!("{}{path}", folder.prefix));
+            let existing = name
+                .and_then(|name| Some((storage.blob(&folder.container, &name, stamp_of)?, name)));
+            match existing {
+                Some((stamp, _)) if stamp.as_ref().is_some_and(is_own) => {}
+                Some((stamp, name)) => drop(conflicts.insert(name, stamp)),
+                None => open_patterns.entry(value).or_default().push(file.pattern),
+            }
+        }
+    }
+
+    // The names behind a wildcard or a folder are unknown, but a task of another job with the same
+    // value has most likely made the same ones. One scan is enough to see a repeated job.
+    if !specs.submission.continues && !open_patterns.is_empty() {
+        storage.visit_folder(folder, &mut |name, blob| {
+            let path = &name[folder.prefix.len()..];
+            if let Some(stamp) = stamp_of(blob).filter(|stamp| stamp.task.job != stored.id)
+                && let Some(patterns) = open_patterns.get(&stamp.task.value)
+                && patterns.iter().any(|pattern| would_store(pattern, path))
+            {
+                conflicts.insert(name.to_owned(), Some(stamp));
+            }
+        });
+    }
+    conflicts
+}
+
+/// Whether a pattern matches this file, or names a folder above it.
+fn would_store(pattern: &str, path: &str) -> bool {
+    let may_be_folder = pattern.ends_with('/') || literal_path(pattern).is_some();
+    matches_path(pattern, path) || (may_be_folder && matches_path(&format!("{pattern}/**"), path))
+}
+
+fn refuse_conflicts(
+    stored: &StoredJob,
+    folder: &StoredFolder,
+    conflicts: &BTreeMap<String, Option<ResultStamp>>,
+) -> Result<(), Error> {
+    let Some((name, stamp)) = conflicts.first_key_value() else { return Ok(()) };
+    let path = folder.path_of(name);
+
+    let shown = conflicts.keys().take(CONFLICTS_SHOWN_MAX);
+    let paths: Vec<String> = shown.map(|name| folder.path_of(name)).collect();
+    let files = count_files(paths.len() as u64);
+    let removal = format!("or delete {files} with: {}", removal_command(&paths));
+
+    let reason = match stamp.as_ref().map(|stamp| &stamp.task.job) {
+        Some(job) if *job != stored.id => format!(
+            "`{path}` is a result of job `{job}`, and a job replaces only its own results. To \
+             continue that job, use `--id {job} --resume`. To start afresh, choose another \
+             --store-in, or delete everything in the folder with: {}",
+            removal_command(&[folder.to_string()])
+        ),
+        Some(_) => format!(
+            "`{path}` was made from another input of this job, and a task replaces only its own \
+             results. Give the results other names, {removal}"
+        ),
+        None => format!(
+            "`{path}` exists, and is no result of this job, so no task may replace it. Choose \
+             another --store-in, {removal}"
+        ),
+    };
+    Err(Error::new(Code::OperationInvalidForCurrentState).because(reason))
+}
+
+pub(super) async fn post_fingerprints(
+    caller: BatchCaller,
+    SignedJson(body): SignedJson<Value>,
+    api: web::Data<BatchApi>,
+) -> HttpResponse {
+    let answer = async {
+        let page = Submission::deserialize(body)
+            .map_err(|error| Error::new(Code::InvalidRequestBody).because(error.to_string()))?;
+        fingerprints(&api, &caller, page).await
+    };
+
+    match answer.await {
+        Ok(fingerprints) => HttpResponse::Ok().json(fingerprints),
+        Err(error) => refuse(&error),
+    }
+}
+
+/// Today's fingerprint of each task of one of [`Submission::into_pages`]; `None` for a task that
+/// lacks an input.
+pub async fn fingerprints(
+    api: &BatchApi,
+    caller: &BatchCaller,
+    page: Submission,
+) -> Result<Vec<Option<Fingerprint>>, Error> {
+    admit(api, &page, None).await?;
+    if page.tasks.count() > SINGLE_TASKS_MAX {
+        return Err(invalid(format!("A request can have at most {SINGLE_TASKS_MAX} tasks.")));
+    }
+
+    let engine = api.engine.clone();
+    let account = caller.account;
+    let principal = engine.read(|cluster| caller.who(cluster));
+    let compute = move || {
+        let specs = SubmissionSpecs::new(&page, &principal, None)?;
+        let mut fingerprinter = engine
+            .read(|cluster| Fingerprinter::new(&engine, cluster, account, &specs.job))
+            .ok_or_else(|| Error::missing("stored"))?;
+
+        let tasks = specs.single_tasks(true);
+        Ok(tasks.map(|task| Some(fingerprinter.fingerprint(&task.spec).ok()?.hash)).collect())
+    };
+    web::block(compute).await.unwrap_or_else(|_| Err(Code::InternalError.into()))
+}
+
+pub(super) async fn post_stamps(
+    caller: BatchCaller,
+    SignedJson(request): SignedJson<StampsRequest>,
+    api: web::Data<BatchApi>,
+) -> HttpResponse {
+    match stamps(&api, &caller, &request).await {
+        Ok(page) => HttpResponse::Ok().json(page),
+        Err(error) => refuse(&error),
+    }
+}
+
+/// One page of the results that a job has in a folder.
+pub async fn stamps(
+    api: &BatchApi,
+    caller: &BatchCaller,
+    request: &StampsRequest,
+) -> Result<StampsPage, Error> {
+    api.engine.linearize().await?;
+    let storage = reader(api, caller);
+
+    let mut page = StampsPage { next: Some(request.from.clone()), ..StampsPage::default() };
+    for _ in 0..PAGE_BATCHES {
+        let Some(from) = page.next.take() else { break };
+        page.next =
+            storage.visit_batch(&request.folder, &from, &mut |name, blob| match result_file(
+                name, blob,
+            ) {
+                Some(file) if file.stamp.task.job.eq_ignore_ascii_case(&request.job) => {
+                    page.results.push(file)
+                }
+                _ => page.others += 1,
+            });
+    }
+    Ok(page)
+}

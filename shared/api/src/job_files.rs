@@ -1,0 +1,93 @@
+//! What a job reads, and what it has stored: the answer of `/lote/jobs/{job}/files`.
+
+use lote_types::parse::shell;
+use serde::{Deserialize, Serialize};
+
+/// Maximum number of paths in a suggested command.
+const COMMAND_PATHS_MAX: usize = 200;
+
+/// `job` is already encoded for a URL.
+pub fn path(job: &str) -> String {
+    format!("/lote/jobs/{job}/files")
+}
+
+/// It is empty for a caller who may not read the job.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
+pub struct JobFiles {
+    pub is_stored_job: bool,
+    /// The packages of the pool and of the tasks, as `NAME`, or `NAME:VERSION` if it is pinned.
+    pub applications: Vec<String>,
+    pub inputs: Vec<String>,
+    /// Set if `inputs` are those of one task, and other tasks may have others.
+    pub inputs_of_task: Option<String>,
+    /// `None` if the job has no `--store`, or the caller may not read its container.
+    pub results: Option<StoredResults>,
+}
+
+/// The contents of the folder in which a job stores its results.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
+pub struct StoredResults {
+    /// As users type it, such as `lote:thumbs/`.
+    pub folder: String,
+    pub patterns: Vec<String>,
+    pub tasks: u64,
+    /// The number of tasks whose latest run has stored its results.
+    pub tasks_with_results: u64,
+    /// The number and the size of those results.
+    pub files: u64,
+    pub bytes: u64,
+    /// The number of files that earlier runs or earlier jobs with this id have left.
+    pub older_files: u64,
+    /// The number of files that are no results of this job.
+    pub foreign_files: u64,
+    /// The older files of a stored job's successful tasks, which their latest runs did not replace.
+    pub outdated: Vec<String>,
+    /// The older files of a stored job whose inputs the job no longer has.
+    pub orphaned: Vec<String>,
+}
+
+impl StoredResults {
+    /// The message about [`StoredResults::outdated`]; `None` if there is no such file.
+    pub fn outdated_message(&self, job: &str) -> Option<String> {
+        let remedy = removal_advice(job, &self.outdated)?;
+        Some(format!(
+            "{} has outdated results of job `{job}`: the latest runs of its tasks no longer made \
+             {}, and Lote deletes no result. {remedy}",
+            self.folder,
+            count_files(self.outdated.len() as u64)
+        ))
+    }
+
+    /// The message about [`StoredResults::orphaned`]; `None` if there is no such file.
+    pub fn orphaned_message(&self, job: &str) -> Option<String> {
+        let remedy = removal_advice(job, &self.orphaned)?;
+        Some(format!(
+            "{} still has {} from inputs that job `{job}` no longer has. {remedy}",
+            self.folder,
+            count_files(self.orphaned.len() as u64)
+        ))
+    }
+}
+
+pub fn count_files(count: u64) -> String {
+    format!("{count} {}", if count == 1 { "file" } else { "files" })
+}
+
+/// The command that deletes these stored files.
+pub fn removal_command(paths: &[String]) -> String {
+    format!("lote storage rm {}", shell::quote_for_shell(paths))
+}
+
+fn removal_advice(job: &str, paths: &[String]) -> Option<String> {
+    match paths.len() {
+        0 => None,
+        1..=COMMAND_PATHS_MAX => Some(format!("To delete them, run: {}", removal_command(paths))),
+        _ => Some(format!(
+            "`lote show {job} --output json` lists them all. To delete the first \
+             {COMMAND_PATHS_MAX}, run: {}",
+            removal_command(&paths[..COMMAND_PATHS_MAX])
+        )),
+    }
+}

@@ -1,0 +1,58 @@
+//! The routes and the rules of stored jobs, which the commands and the console share. No I/O.
+//!
+//! ```text
+//!   submission ─► checks ─► fingerprints of today ─┐
+//!                           stamps of the results ─┼─► ResumePlan ─► the tasks that have to run
+//!                           the job's tasks ───────┘
+//! ```
+
+pub mod checks;
+pub mod results;
+pub mod resume;
+pub mod selection;
+
+use crate::submission::SubmissionTasks;
+use lote_types::model::result_stamp::Digest;
+use lote_types::spec::stored_job::StoredFolder;
+use results::ResultFile;
+use serde::{Deserialize, Serialize};
+
+/// Takes one of the pages of a submission, and answers with today's fingerprint of each of its
+/// tasks, or with `null` for a task that lacks an input.
+pub const FINGERPRINTS_PATH: &str = "/lote/submissions/fingerprints";
+/// Takes a [`StampsRequest`], and answers with a [`StampsPage`].
+pub const STAMPS_PATH: &str = "/lote/storage/stamps";
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct StampsRequest {
+    pub job: String,
+    pub folder: StoredFolder,
+    /// The name at which the page starts.
+    pub from: String,
+}
+
+/// A part of a folder. It is empty if the folder does not exist, or the caller may not read it.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
+pub struct StampsPage {
+    /// The files that carry the job's stamp.
+    pub results: Vec<ResultFile>,
+    /// The number of all other files.
+    pub others: u64,
+    pub next: Option<String>,
+}
+
+/// The value of each task, as the stamps of its results have it.
+pub fn task_values(tasks: &SubmissionTasks) -> Vec<Digest> {
+    match tasks {
+        SubmissionTasks::One => vec![Digest::of(["1"])],
+        SubmissionTasks::Numbers { ranges, width } => {
+            let numbers = ranges.iter().flat_map(|range| range.numbers());
+            numbers.map(|number| Digest::of([format!("{number:0width$}")])).collect()
+        }
+        SubmissionTasks::List { entries, .. } => {
+            entries.iter().filter_map(|entry| Some(entry.files.as_ref()?.value)).collect()
+        }
+    }
+}

@@ -1,0 +1,77 @@
+//! The results of one stored job, grouped by the tasks that made them.
+
+use lote_types::model::result_stamp::{Digest, ResultStamp};
+use serde::{Deserialize, Serialize};
+use std::collections::BTreeMap;
+
+/// A blob with a stamp.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ResultFile {
+    pub name: String,
+    pub bytes: u64,
+    /// A blob that was written later has a higher number.
+    pub serial: u64,
+    pub stamp: ResultStamp,
+}
+
+/// The results of each value.
+#[derive(Debug, Default)]
+pub struct ResultIndex(BTreeMap<Digest, TaskResults>);
+
+impl ResultIndex {
+    pub fn get(&self, value: Digest) -> Option<&TaskResults> {
+        self.0.get(&value)
+    }
+
+    pub fn iter(&self) -> impl Iterator<Item = (Digest, &TaskResults)> {
+        self.0.iter().map(|(value, results)| (*value, results))
+    }
+}
+
+impl Extend<ResultFile> for ResultIndex {
+    fn extend<I: IntoIterator<Item = ResultFile>>(&mut self, files: I) {
+        for file in files {
+            let empty = || TaskResults { files: Vec::with_capacity(1), newest: 0 };
+            let results = self.0.entry(file.stamp.task.value).or_insert_with(empty);
+
+            if results.files.get(results.newest).is_some_and(|newest| newest.serial < file.serial) {
+                results.newest = results.files.len();
+            }
+            results.files.push(file);
+        }
+    }
+}
+
+/// The files of one task, from any of its runs. There is at least one.
+#[derive(Debug)]
+pub struct TaskResults {
+    files: Vec<ResultFile>,
+    /// The index of the file that was written last.
+    newest: usize,
+}
+
+impl TaskResults {
+    /// The stamp of the last run that stored a file.
+    pub fn stamp(&self) -> &ResultStamp {
+        &self.files[self.newest].stamp
+    }
+
+    pub fn all(&self) -> &[ResultFile] {
+        &self.files
+    }
+
+    /// The files of the last run.
+    pub fn latest(&self) -> impl Iterator<Item = &ResultFile> {
+        self.files.iter().filter(|file| file.stamp.run == self.stamp().run)
+    }
+
+    /// The files of earlier runs that the last run has not replaced.
+    pub fn outdated(&self) -> impl Iterator<Item = &ResultFile> {
+        self.files.iter().filter(|file| file.stamp.run != self.stamp().run)
+    }
+
+    /// Whether every file of the last run was stored, and still exists.
+    pub fn is_complete(&self) -> bool {
+        self.latest().count() as u64 == self.stamp().files
+    }
+}

@@ -1,0 +1,220 @@
+//! The stamp that each result of a stored job carries in its metadata: which task made the file,
+//! and from what. Stamps outlive their jobs, so their text is a stored format.
+
+use serde::{Deserialize, Serialize};
+use std::fmt;
+use std::str::FromStr;
+
+/// The name of the metadata item that holds a blob's [`ResultStamp`].
+pub const STAMP_METADATA: &str = "lote_result";
+
+const DIGEST_DIGITS: usize = 16;
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
+#[error("the text is not a valid stamp of a result")]
+pub struct InvalidStamp;
+
+/// Stores a type as the text of its `Display`.
+macro_rules! stored_as_display {
+    ($type:ident) => {
+        impl From<$type> for String {
+            fn from(value: $type) -> String {
+                value.to_string()
+            }
+        }
+
+        impl TryFrom<String> for $type {
+            type Error = InvalidStamp;
+
+            fn try_from(text: String) -> Result<$type, InvalidStamp> {
+                text.parse()
+            }
+        }
+    };
+}
+
+/// A hash of 64 bits. It tells versions apart, and is too short to resist a forger.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(into = "String", try_from = "String")]
+pub struct Digest(pub u64);
+stored_as_display!(Digest);
+
+impl Digest {
+    pub fn of<T: AsRef<[u8]>>(parts: impl IntoIterator<Item = T>) -> Digest {
+        let mut hasher = DigestHasher::default();
+        for part in parts {
+            hasher.add(part);
+        }
+        hasher.finish()
+    }
+}
+
+impl fmt::Display for Digest {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{:016x}", self.0)
+    }
+}
+
+impl FromStr for Digest {
+    type Err = InvalidStamp;
+
+    fn from_str(text: &str) -> Result<Digest, InvalidStamp> {
+        u64::from_str_radix(text, 16).map(Digest).map_err(|_| InvalidStamp)
+    }
+}
+
+/// Computes the [`Digest`] of a sequence of parts.
+#[derive(Debug, Clone, Default)]
+pub struct DigestHasher(blake3::Hasher);
+
+impl DigestHasher {
+    /// A hasher whose digests reveal nothing to a reader who lacks the key.
+    pub fn with_key(key: &[u8; 32]) -> DigestHasher {
+        DigestHasher(blake3::Hasher::new_keyed(key))
+    }
+
+    pub fn add(&mut self, part: impl AsRef<[u8]>) -> &mut DigestHasher {
+        let part = part.as_ref();
+        // The length keeps `ab`, `c` apart from `a`, `bc`.
+        self.0.update(&(part.len() as u64).to_le_bytes()).update(part);
+        self
+    }
+
+    pub fn add_digest(&mut self, digest: Digest) -> &mut DigestHasher {
+        self.add(digest.0.to_le_bytes())
+    }
+
+    pub fn finish(&self) -> Digest {
+        let mut bytes = [0; 8];
+        self.0.finalize_xof().fill(&mut bytes);
+        Digest(u64::from_le_bytes(bytes))
+    }
+}
+
+/// Everything that decides a task's results. It has parts so that Lote can say what has changed.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(into = "String", try_from = "String")]
+pub struct Fingerprint {
+    /// The command with its variables, programs and image, and the patterns of its results.
+    pub command: Digest,
+    /// The names and contents of the inputs.
+    pub inputs: Digest,
+    /// The names and versions of the application packages.
+    pub versions: Digest,
+    /// The contents of those packages.
+    pub packages: Digest,
+}
+stored_as_display!(Fingerprint);
+
+impl fmt::Display for Fingerprint {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}{}{}{}", self.command, self.inputs, self.versions, self.packages)
+    }
+}
+
+impl FromStr for Fingerprint {
+    type Err = InvalidStamp;
+
+    fn from_str(text: &str) -> Result<Fingerprint, InvalidStamp> {
+        if text.len() != 4 * DIGEST_DIGITS {
+            return Err(InvalidStamp);
+        }
+
+        let part = |index: usize| -> Result<Digest, InvalidStamp> {
+            let digits = index * DIGEST_DIGITS..(index + 1) * DIGEST_DIGITS;
+            text.get(digits).ok_or(InvalidStamp)?.parse()
+        };
+        Ok(Fingerprint {
+            command: part(0)?,
+            inputs: part(1)?,
+            versions: part(2)?,
+            packages: part(3)?,
+        })
+    }
+}
+
+/// The part of a stamp that the leader computes when it launches a task.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct TaskStamp {
+    /// See [`StoredJob::id`](crate::spec::stored_job::StoredJob::id).
+    pub job: String,
+    /// The task's file, row or number, which stays the same when the job is resumed.
+    pub value: Digest,
+    pub fingerprint: Fingerprint,
+}
+
+impl TaskStamp {
+    /// Whether both stamps are of the same task, which may therefore replace the other's files.
+    pub fn is_same_task(&self, other: &TaskStamp) -> bool {
+        self.job == other.job && self.value == other.value
+    }
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(into = "String", try_from = "String")]
+pub struct ResultStamp {
+    pub task: TaskStamp,
+    /// A random number that the files of one run of the task share.
+    pub run: Digest,
+    /// The number of those files. They are stored one by one, and each can be deleted.
+    pub files: u64,
+}
+stored_as_display!(ResultStamp);
+
+impl ResultStamp {
+    /// Finds the stamp in a blob's metadata.
+    pub fn find(metadata: &[(String, String)]) -> Option<ResultStamp> {
+        let (_, text) = metadata.iter().find(|(name, _)| name == STAMP_METADATA)?;
+        text.parse().ok()
+    }
+}
+
+impl fmt::Display for ResultStamp {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let TaskStamp { job, value, fingerprint } = &self.task;
+        write!(f, "{job}/{value}/{fingerprint}/{}/{}", self.run, self.files)
+    }
+}
+
+impl FromStr for ResultStamp {
+    type Err = InvalidStamp;
+
+    fn from_str(text: &str) -> Result<ResultStamp, InvalidStamp> {
+        let mut fields = text.split('/');
+        let mut next = || fields.next().ok_or(InvalidStamp);
+
+        let job = next()?.to_owned();
+        let task = TaskStamp { job, value: next()?.parse()?, fingerprint: next()?.parse()? };
+        let run = next()?.parse()?;
+        let files = next()?.parse().map_err(|_| InvalidStamp)?;
+        Ok(ResultStamp { task, run, files })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// If this test fails, no stored result is recognised any more.
+    #[test]
+    fn the_text_of_a_stamp_never_changes() {
+        let text = "thumbs/0000000000000001/\
+                    000000000000000a000000000000000b000000000000000c000000000000000d/\
+                    00000000000000ff/3";
+        let stamp: ResultStamp = text.parse().unwrap();
+        assert_eq!(stamp.task.fingerprint.versions, Digest(12));
+        assert_eq!((stamp.task.value, stamp.run, stamp.files), (Digest(1), Digest(255), 3));
+        assert_eq!(stamp.to_string(), text);
+
+        let expected = blake3::hash(b"\x02\0\0\0\0\0\0\0ab\x01\0\0\0\0\0\0\0c");
+        assert_eq!(Digest::of(["ab", "c"]).0.to_le_bytes(), expected.as_bytes()[..8]);
+    }
+
+    #[test]
+    fn other_text_is_no_stamp() {
+        let wide = format!("job/1/{}/1/1", "a日".repeat(16));
+        for text in ["", "job", "job/1/2/3/4", &wide] {
+            assert_eq!(text.parse::<ResultStamp>(), Err(InvalidStamp), "{text}");
+        }
+    }
+}

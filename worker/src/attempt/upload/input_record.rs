@@ -1,0 +1,105 @@
+//! Remembers which files a task found in its working directory, so that a wildcard does not store
+//! them as results. The record is a file, because a task outlives its worker. All functions block.
+//!
+//! The task can change the record. That affects only which of its own files it stores.
+
+use crate::disk::layout::TaskLayout;
+use crate::node_files::open_below;
+use lote_types::model::result_stamp::{Digest, DigestHasher};
+use std::collections::BTreeSet;
+use std::fs::{File, Metadata};
+use std::io::{self, Read, Write};
+use std::os::unix::fs::MetadataExt;
+use std::path::Path;
+use std::time::{Duration, UNIX_EPOCH};
+
+const FILE_NAME: &str = ".lote-inputs";
+/// Room for eight million inputs.
+const RECORD_BYTES_MAX: u64 = 64 << 20;
+/// The coarsest clock of a file system has steps of two seconds.
+const CLOCK_POLLS_MAX: u32 = 2_000;
+const CLOCK_POLL_INTERVAL: Duration = Duration::from_millis(1);
+
+/// A hash of the path, the length and the time of each input.
+#[derive(Debug, Default)]
+pub(crate) struct InputRecord(BTreeSet<Digest>);
+
+impl InputRecord {
+    /// Records all files of the working directory, before the task can enter it.
+    pub fn write(task: &TaskLayout) -> io::Result<()> {
+        let working_dir = task.working();
+        let mut record = Vec::new();
+        let mut newest = UNIX_EPOCH;
+        for entry in walkdir::WalkDir::new(&working_dir).min_depth(1) {
+            let entry = entry?;
+            let metadata = entry.metadata()?;
+            if let Ok(relative) = entry.path().strip_prefix(&working_dir) {
+                record.extend(identify(relative, &metadata).0.to_le_bytes());
+                newest = newest.max(metadata.modified()?);
+            }
+        }
+
+        let mut file = File::create(task.directory.join(FILE_NAME))?;
+        file.write_all(&record)?;
+
+        // A change within the clock's current step would leave an input's time as it is. An input
+        // from the future keeps nothing waiting, because any change gives it another time.
+        for _ in 0..CLOCK_POLLS_MAX {
+            if file.metadata()?.modified()? != newest {
+                break;
+            }
+            std::thread::sleep(CLOCK_POLL_INTERVAL);
+            file.set_len(record.len() as u64)?;
+        }
+        Ok(())
+    }
+
+    pub fn read(task: &TaskLayout) -> io::Result<InputRecord> {
+        let mut record = Vec::new();
+        let file = open_below(&task.directory, &task.directory.join(FILE_NAME))?;
+        file.take(RECORD_BYTES_MAX).read_to_end(&mut record)?;
+
+        let (digests, _) = record.as_chunks::<8>();
+        Ok(InputRecord(digests.iter().map(|bytes| Digest(u64::from_le_bytes(*bytes))).collect()))
+    }
+
+    pub fn has_unchanged(&self, working_dir: &Path, relative: &Path) -> bool {
+        let metadata = working_dir.join(relative).symlink_metadata();
+        metadata.is_ok_and(|metadata| self.0.contains(&identify(relative, &metadata)))
+    }
+}
+
+fn identify(relative: &Path, metadata: &Metadata) -> Digest {
+    DigestHasher::default()
+        .add(relative.as_os_str().as_encoded_bytes())
+        .add(metadata.len().to_le_bytes())
+        .add(metadata.mtime().to_le_bytes())
+        .add(metadata.mtime_nsec().to_le_bytes())
+        .finish()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_input_that_is_rewritten_at_once_counts_as_changed() {
+        let folder = tempfile::tempdir().unwrap();
+        let task = TaskLayout { directory: folder.path().to_owned() };
+        let working_dir = task.working();
+        std::fs::create_dir_all(working_dir.join("in")).unwrap();
+        for name in ["in/kept", "rewritten"] {
+            std::fs::write(working_dir.join(name), "old").unwrap();
+        }
+
+        InputRecord::write(&task).unwrap();
+        for name in ["rewritten", "made"] {
+            std::fs::write(working_dir.join(name), "new").unwrap();
+        }
+
+        let record = InputRecord::read(&task).unwrap();
+        let are_unchanged = ["in/kept", "rewritten", "made"]
+            .map(|name| record.has_unchanged(&working_dir, Path::new(name)));
+        assert_eq!(are_unchanged, [true, false, false]);
+    }
+}

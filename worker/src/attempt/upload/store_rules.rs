@@ -1,0 +1,107 @@
+//! The rules of `--store`, where they go beyond those of Azure's output files: a pattern may name a
+//! folder, and the results of a stored job keep their paths and get a stamp.
+
+use super::input_record::InputRecord;
+use super::{OutputMatches, PlannedUpload, SearchScope, UploadContext, find_in, shortened};
+use crate::attempt::pattern::SearchProblem;
+use crate::transfer::Error;
+use lote_shared::file_names::as_text;
+use lote_types::model::result_stamp::{Digest, ResultStamp, STAMP_METADATA, TaskStamp};
+use lote_types::model::{FailureInfo, OutputFile, StoreRules};
+use lote_types::parse::file_templates::literal_path;
+use std::collections::BTreeSet;
+
+/// Whether the rules have to know which files the task got as inputs.
+pub(crate) fn needs_input_record(rules: &StoreRules, files: &[OutputFile]) -> bool {
+    matches!(rules, StoreRules::Stamped(_)) && files.iter().any(skips_inputs)
+}
+
+/// A file that a pattern names exactly is stored even if it is an unchanged input.
+fn skips_inputs(file: &OutputFile) -> bool {
+    literal_path(&file.pattern).is_none()
+}
+
+/// Finds the files of one pattern, and names their blobs. Blocks.
+pub(super) fn find(
+    file: &OutputFile,
+    context: &UploadContext,
+    rules: &StoreRules,
+    inputs: &InputRecord,
+) -> OutputMatches {
+    let mut matches = find_in(file, context, SearchScope::Files);
+    let may_be_folder = !file.pattern.contains(['*', '?'])
+        || file.pattern.ends_with('/')
+        || literal_path(&file.pattern).is_some();
+    // A file's name is no folder, and most patterns name a file.
+    let is_one_file = matches.items.len() == 1 && !file.pattern.ends_with('/');
+    if *rules != StoreRules::Batch && may_be_folder && !is_one_file {
+        let in_folders = find_in(file, context, SearchScope::Folders);
+        matches.items.extend(in_folders.items);
+        matches.obstacles.extend(in_folders.obstacles);
+    }
+    if !matches!(rules, StoreRules::Stamped(_)) {
+        return matches;
+    }
+
+    let working_dir = context.directories.working();
+    for PlannedUpload { file: path, .. } in std::mem::take(&mut matches.items) {
+        let Ok(relative) = path.strip_prefix(&working_dir) else {
+            let why = "it is outside the task's working directory".to_owned();
+            matches.obstacles.push(SearchProblem { path, why });
+            continue;
+        };
+
+        if !(skips_inputs(file) && inputs.has_unchanged(&working_dir, relative)) {
+            let blob = format!("{}{}", file.destination.path, as_text(relative.as_os_str()));
+            matches.items.push(PlannedUpload { file: path, blob });
+        }
+    }
+    matches
+}
+
+/// Returns the header that stamps the results of a stored job's task, and leaves each file in only
+/// one of the `matches`. Fails if a result may be missing: the stamps would then count too few
+/// files, and pass for complete.
+pub(super) fn stamp(
+    task: &TaskStamp,
+    files: &[&OutputFile],
+    matches: &mut [OutputMatches],
+) -> Result<(String, String), FailureInfo> {
+    let mut blobs = BTreeSet::new();
+    for (file, found) in files.iter().zip(matches) {
+        let reason = match found.obstacles.first() {
+            Some(SearchProblem { path, why }) => format!("`{}`: {why}", shortened(path)),
+            None if found.items.is_empty() => {
+                format!("the command made no file that matches --store `{}`", file.pattern)
+            }
+            None => {
+                found.items.retain(|item| blobs.insert(item.blob.clone()));
+                continue;
+            }
+        };
+
+        let failure =
+            FailureInfo::user("FileUploadMiscError", format!("nothing was stored: {reason}"));
+        return Err(failure.with("FilePattern", file.pattern.as_str()));
+    }
+
+    let run = Digest(rand::random());
+    let stamp = ResultStamp { task: task.clone(), run, files: blobs.len() as u64 };
+    Ok((format!("x-ms-meta-{STAMP_METADATA}"), stamp.to_string()))
+}
+
+/// Explains the error if the cluster has kept a task from replacing a blob that is not its own.
+pub(super) fn explain_conflict(
+    rules: &StoreRules,
+    error: &Error,
+    blob: &str,
+) -> Option<FailureInfo> {
+    let is_refused = matches!((rules, error), (StoreRules::Stamped(_), Error::Conflict(_)));
+    is_refused.then(|| {
+        let message = format!(
+            "`{blob}` was not stored, because another task or a user has stored a file of that \
+             name; give each result a name of its own, or delete that file"
+        );
+        FailureInfo::user("FileUploadConflict", message)
+    })
+}
