@@ -125,7 +125,7 @@ def test_the_first_screen(tmp_path):
         first(f"{with_alias}{any_ports} {up}")
         for line in workflow:
             first(with_alias + line)
-        assert first("cat out/*/*.out") == "GOOD MORNING\nGOOD EVENING\nGOOD NIGHT\n"
+        assert first("cat out/book.txt") == "GOOD EVENING\nGOOD MORNING\nGOOD NIGHT\n"
 
         first(install)
         first(f"{with_alias}{unalias}\n{any_ports} {up_again}")
