@@ -227,8 +227,12 @@ fn unsuccessful_values(
     const SUCCEEDED: TaskPlace = TaskPlace::Completed { result: TaskResult::Success };
 
     let mut values = BTreeSet::new();
+    if job.are_all_successful {
+        return Ok(values);
+    }
+
     let mut after = None;
-    while !job.are_all_successful {
+    loop {
         let (keys, last) = storage.engine.read(|cluster| {
             let tasks =
                 Vec::from_iter(cluster.latest_tasks(job.job, after.as_ref()).take(BATCH_TASKS));
