@@ -70,7 +70,8 @@ class Studio:
     def lote(self, *words: str, at: int = 0) -> None:
         variables = {**os.environ, "LOTE_DATA_DIR": str(self.coordinators[at].data_dir)}
         command = [binary(), *words]
-        subprocess.run(command, cwd=self.cluster.folder, env=variables, check=True, stdout=subprocess.PIPE)
+        done = subprocess.run(command, cwd=self.cluster.folder, env=variables, capture_output=True, check=False)
+        assert done.returncode == 0, done.stderr.decode()
 
     def submit(self, job: str, count: int, script: str, *options: str) -> None:
         self.lote("job", "submit", "--pool", "p", "--id", job, "--array", f"1-{count}", *options, "--shell", script)
@@ -142,8 +143,11 @@ class Studio:
 
         self.make_results("first", 3, self.arguments.data_mib * MIB // 3)
         self.finish("first", 3)
-        self.submit("second", 3, "cksum first/*/frame", "--input", "results/first/{}/")
-        self.finish("second", 3)
+        # In the first stage's order, each task would get its producer's node by chance.
+        for task in (2, 3, 1):
+            self.submit(f"second-{task}", 1, "cksum first/*/frame", "--input", f"results/first/{task}/")
+        for task in (2, 3, 1):
+            self.finish(f"second-{task}", 1)
 
         # Every byte arrives at a coordinator or at a worker. Those that workers sent each other do not count.
         total = link_bytes(self.coordinators, "rx") - received + link_bytes(self.workers, "rx") - received_by_workers
