@@ -173,11 +173,13 @@ def test_a_full_coordinator_is_skipped_and_a_task_waits_for_full_storage(members
 def test_the_next_stage_runs_where_its_input_was_made(members):
     members.found()
     add_workers(members, "w1", "w2", "w3")
-    script = "(echo $AZ_BATCH_NODE_ID; head -c 9M /dev/urandom) >frame"
+    # A worker may carry several nodes, which share its cache.
+    worker = '"${AZ_BATCH_NODE_ROOT_DIR%/nodes/*}"'
+    script = f"(echo {worker}; head -c 1M /dev/urandom) >frame"
     lote(members, "submit", "--id", "make", "--array", "1-3", "--store", "frame", "--wait", "--shell", script)
 
     for task in (3, 1, 2):
-        is_local = '[ "$(head -1 make/*/frame)" = $AZ_BATCH_NODE_ID ]'
+        is_local = f'[ "$(head -1 make/*/frame)" = {worker} ]'
         lote(members, "submit", "--input", f"results/make/{task}/", "--wait", "--shell", is_local)
 
 
