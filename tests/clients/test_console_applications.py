@@ -69,6 +69,7 @@ def test_two_versions_reach_a_pool_and_a_job(farm, visit, tmp_path):
     with promise(RIGHTS_ARE_KEPT):
         assert put(visit(link(farm, "--read-only")), "/package/tool/3").status == 403
 
+    page.on("dialog", lambda dialog: dialog.accept())
     settled(page, "/applications/tool").get_by_role("button", name="Delete …").click()
     expect(page.locator("#applications")).to_contain_text("None.")
     assert "tool" not in farm.lote("storage", "ls", "lote-applications")

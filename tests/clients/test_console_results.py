@@ -184,6 +184,7 @@ def test_a_retried_job_is_one_job(farm, visit, gate):
         runs = {name: zipped.read(name).decode().strip() for name in zipped.namelist()}
     assert runs == {"1/run.txt": "mended", "2/run.txt": "mended-retry-1", "3/run.txt": "mended"}
 
+    page.on("dialog", lambda dialog: dialog.accept())
     page.get_by_role("button", name="Delete …").click()
     wait_for("the end of both runs", lambda: "mended" not in farm.lote("status", "--output", "json"))
 
@@ -208,9 +209,9 @@ def test_a_stored_folder_is_one_zip(farm, visit):
 
 
 def test_a_pool_shows_its_jobs_and_why_it_is_short(farm, visit):
-    farm.lote("pool", "create", "vast", "--nodes", "3", "--cores", "20")
+    farm.lote("pool", "create", "vast", "--nodes", "5", "--size", "standard_d16_v3")
     page = settled(visit(link(farm)), "/pools/vast")
-    playwright.expect(page.locator("#head .warning")).to_contain_text("no worker has room for a 20-core node")
+    playwright.expect(page.locator("#head .warning")).to_contain_text("no worker has room for a 16-core node")
     playwright.expect(page.locator("#jobs")).to_contain_text("None.")
     farm.lote("pool", "delete", "vast")
 

@@ -94,11 +94,11 @@ def test_a_formula_wakes_for_a_job_whose_logs_outlive_the_nodes(ann):
     assert ann("lote logs early 1 --stderr") == "end of 1\n"
     assert ann("lote logs early 2") == whole
     assert ann("lote logs fixed 2") == "task 2\n"
-    assert "node has been removed" in ann("lote logs fixed 1", 1)
+    assert "TaskFilesUnavailable" in ann("lote logs fixed 1", 1)
 
     ann("lote pool delete auto")
     wait_for("the end of the pool", lambda: "auto" not in ann("lote pool list"))
-    assert "node has been removed" in ann("lote logs early 2", 1)
+    assert "TaskFilesUnavailable" in ann("lote logs early 2", 1)
 
 
 def test_a_formula_is_corrected_and_turned_off(ann):

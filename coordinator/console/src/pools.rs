@@ -238,7 +238,9 @@ fn render_size(request: &PageRequest, id: &str, details: &PoolDetails, pool: &Va
             ))
         } @else {
             pre { (formula) }
-            @if let Some(results) = &run.results { p.note { "Latest result: " (results) } }
+            @if let Some(results) = &run.results {
+                p.note.long-words { "Latest result: " (results) }
+            }
             @if let Some(error) = &run.error { p.warning { (error) } }
             (button(request, "Stop scaling", &FormAction {
                 kind: "pool-fixed",
