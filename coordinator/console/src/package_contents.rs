@@ -63,7 +63,7 @@ pub async fn render(request: &PageRequest, package: &PackageRecord) -> Markup {
         @match contents {
             Ok(Some(contents)) => (render_files(&contents)),
             Ok(None) => p { "The zip has too many files to list them, or it is damaged." },
-            Err(reason) => p.warning { "The zip cannot be read. " (format::sentence(&reason)) },
+            Err(reason) => p.warning { "The zip cannot be read: " (format::sentence(&reason)) },
         }
     }
 }

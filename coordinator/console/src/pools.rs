@@ -164,8 +164,8 @@ fn render_shortfall(shortfall: PoolShortfall) -> Markup {
                 @if let Some(advice) = advice { p.note { (format::sentence(advice)) } }
             }
             PoolShortfall::Growing { missing, reason: Some(reason) } => p.warning {
-                "The pool is waiting for " (counted(missing, "more node")) ". "
-                (format::sentence(reason))
+                "The pool is waiting for " (counted(missing, "more node")) ": "
+                (format::sentence(reason)) "."
             },
             PoolShortfall::Growing { reason: None, .. } => {}
         }
