@@ -3,8 +3,8 @@
 //!
 //! A release's client tests run wherever they differ from the current tests. They are unchanged,
 //! except for the messages that they quote ([`reworded_messages`]).
-//! `test_released_data.py` opens a small data folder of each release. If `LOTE_COMPAT` or else
-//! `../shared/compat` has larger folders and backups, the `check.py` there opens them.
+//! `test_released_data.py` opens a small data folder of each release. If [`compat_dir`] has larger
+//! folders and backups, `tests/released/larger_folders.py` opens them.
 
 pub mod last_release;
 mod reworded_messages;
@@ -24,9 +24,9 @@ use std::{fs, thread};
 
 const CLIENT_TESTS_DIR: &str = "tests/clients";
 
-/// The ports on which `check.py` listens.
-const CHECK_PORTS: [u16; 2] = [41_733, 41_734];
-const PORTS_WAIT_S: u32 = 120;
+/// The port at which the workers in the larger folders look for their coordinator.
+const COORDINATOR_PORT: u16 = 41_733;
+const PORT_WAIT_S: u32 = 120;
 
 /// A released build.
 struct ReleasedBuild {
@@ -311,16 +311,18 @@ fn has_commit(commit: &str) -> bool {
     git(&["cat-file", "-e", commit]).is_ok()
 }
 
-/// The folder with the releases' binaries and larger data folders. It need not exist.
+/// The folder with the releases' binaries and larger data folders. It need not exist. The path is
+/// absolute, because the tests run in other folders.
 pub fn compat_dir() -> PathBuf {
-    std::env::var_os("LOTE_COMPAT").map_or_else(|| root().join("../shared/compat"), PathBuf::from)
+    let setting = std::env::var_os("LOTE_COMPAT");
+    setting.map_or_else(|| target().join("compat"), |folder| root().join(folder))
 }
 
 /// Opens the folders that the releases with these commits have written.
 pub fn open_data_folders(steps: &mut Steps, commits: impl IntoIterator<Item = &'static str>) {
     let compat_dir = compat_dir();
     for commit in commits {
-        if !compat_dir.join(commit).exists() {
+        if !compat_dir.join(commit).join("cluster.tar.xz").exists() {
             let directory = compat_dir.display();
             steps.note(format!(
                 "the larger folders of {commit} were NOT OPENED: they are not in {directory} \
@@ -331,27 +333,31 @@ pub fn open_data_folders(steps: &mut Steps, commits: impl IntoIterator<Item = &'
         }
 
         let has_passed = steps.run(&format!("folders that {commit} has written"), || {
-            wait_for_ports()?;
-            let mut check = isolation::isolated(Command::new("python3"));
-            check.arg(compat_dir.join("check.py")).arg(commit);
-            // Run tasks as the worker's user, because the archives do not keep the owners of files.
-            workspace::run(check.env("LOTE", workspace::lote()).env("LOTE_TASK_USERS", "worker"))
+            wait_for_port()?;
+            let mut check =
+                isolation::isolated(Command::new(clients::environment(clients::OLDEST)?));
+            check
+                .arg(root().join("tests/released/larger_folders.py"))
+                .arg(compat_dir.join(commit))
+                .env("LOTE_BIN", workspace::lote())
+                .env("PYTHONPATH", root().join(CLIENT_TESTS_DIR))
+                .env("PYTHONDONTWRITEBYTECODE", "1");
+            workspace::run(&mut check)
         });
         steps.count_tests(has_passed.into(), 0);
     }
 }
 
-/// Waits until `CHECK_PORTS` are free: a leftover connection of an earlier test may briefly hold a
-/// port.
-fn wait_for_ports() -> Result<()> {
-    let is_free = |port: &u16| TcpListener::bind((Ipv4Addr::LOCALHOST, *port)).is_ok();
-    for _ in 0..PORTS_WAIT_S {
-        if CHECK_PORTS.iter().all(is_free) {
+/// Waits until [`COORDINATOR_PORT`] is free: a leftover connection of an earlier test may briefly
+/// hold it.
+fn wait_for_port() -> Result<()> {
+    for _ in 0..PORT_WAIT_S {
+        if TcpListener::bind((Ipv4Addr::LOCALHOST, COORDINATOR_PORT)).is_ok() {
             return Ok(());
         }
         thread::sleep(Duration::from_secs(1));
     }
-    bail!("one of the ports {CHECK_PORTS:?} of loopback, which `check.py` needs, is taken")
+    bail!("port {COORDINATOR_PORT} of loopback, which the recorded coordinator needs, is taken")
 }
 
 /// This file is skipped, because it needs newer sign-in packages than this environment has. The

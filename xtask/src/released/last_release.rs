@@ -28,8 +28,7 @@ pub fn find_or_build(steps: &mut Steps) -> Result<PathBuf> {
         ));
     }
 
-    // The tests run in another folder.
-    Ok(std::path::absolute(folder)?)
+    Ok(folder)
 }
 
 fn packed_binary(folder: &Path, commit: &str) -> PathBuf {
