@@ -15,7 +15,7 @@ pub use crate::released_paths::faults::*;
 pub enum FaultKind {
     /// Power loss of a host: its processes and unsynced state are gone, its boot id changes.
     HostCrash,
-    /// Like `HostCrash`, but the machine never comes back.
+    /// Like `host-crash`, but the machine never comes back.
     HostDeath,
     /// The worker process dies and restarts; the keeper and its tasks keep running.
     WorkerRestart,

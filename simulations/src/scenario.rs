@@ -2,6 +2,8 @@
 //! `scenarios/*.toml`.
 //!
 //! A scenario is plain data. Two runs of one scenario differ only through their seeds.
+//!
+//! The comments of the fields are also the manual's page `reference/scenarios.md`.
 
 use crate::faults::FaultKind;
 use crate::world::RandomStream;
@@ -34,15 +36,22 @@ pub enum Error {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Scenario {
+    /// The name in reports.
     pub name: String,
+    /// The coordinators and the network.
     pub cluster: ClusterScenario,
+    /// The machines.
     pub hosts: HostsScenario,
+    /// The pool in which the jobs run.
     pub pool: PoolScenario,
+    /// The first job.
     pub job: JobScenario,
-    /// Further jobs of the same pool.
+    /// Further jobs of the same pool, each with the fields of `job`. They are added in this order.
     #[serde(default)]
     pub more_jobs: Vec<JobScenario>,
+    /// The faults to inject. An empty table means none.
     pub faults: FaultsScenario,
+    /// How long the run may take, and what it has to achieve.
     pub checks: ChecksScenario,
 }
 
@@ -53,12 +62,14 @@ pub struct ClusterScenario {
     /// The number of coordinators: one, three or five.
     #[serde(default = "one")]
     pub coordinators: u32,
+    /// How long a machine may run tasks without hearing from the leader. After that, its tasks
+    /// start elsewhere. A real cluster's default is a minute.
     pub lease_ms: u64,
     /// How long the log takes to make an entry durable.
     pub commit_ms: InclusiveRange,
     /// The one-way network delay.
     pub delay_ms: InclusiveRange,
-    /// The bandwidth of each machine's link for large files, in both directions.
+    /// The bandwidth of each machine's link for large files, in Mbit/s in each direction.
     #[serde(default = "hundred")]
     pub link_mbit: u64,
     /// The time without incoming data after which a connection counts as broken.
@@ -78,7 +89,7 @@ pub struct ClusterScenario {
     /// The half-life of fair-share usage; 0 keeps the cluster's default.
     #[serde(default)]
     pub half_life_hours: u32,
-    /// An operator's changes of the lease, as (time, new length).
+    /// An operator's changes of the lease, each as `[time, new length]` in milliseconds.
     #[serde(default)]
     pub new_leases: Vec<(u64, u64)>,
 }
@@ -86,9 +97,13 @@ pub struct ClusterScenario {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct HostsScenario {
+    /// The number of machines.
     pub count: u32,
+    /// The cores of each machine.
     pub cores: u32,
+    /// The memory of each machine.
     pub memory_mib: u64,
+    /// The GPUs of each machine.
     #[serde(default)]
     pub gpus: u32,
     /// The number of hosts that have twice the cores, memory and GPUs.
@@ -107,8 +122,11 @@ impl HostsScenario {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct PoolScenario {
+    /// The number of dedicated nodes.
     pub nodes: u32,
+    /// The task slots of each node.
     pub slots_per_node: u16,
+    /// The size of each node, as an Azure VM size such as `standard_d4s_v3`.
     pub vm_size: String,
     /// An autoscale formula, evaluated every five minutes. With a formula, `nodes` is the initial
     /// size.
@@ -127,6 +145,7 @@ pub struct PoolScenario {
     /// The GPUs that each person may hold. Preemptible tasks borrow beyond them.
     #[serde(default)]
     pub gpus_each: Option<u32>,
+    /// How long a task may leave its GPUs idle while another job waits for them; absent: for ever.
     #[serde(default)]
     pub reclaim_idle_s: Option<u32>,
 }
@@ -137,11 +156,16 @@ pub struct JobScenario {
     /// The job's owner; if empty, the job belongs to the account itself.
     #[serde(default)]
     pub owner: String,
+    /// The number of tasks.
     pub tasks: u32,
-    /// The number of tasks added per request.
+    /// The number of tasks added per request, from 1 to 100.
     pub tasks_per_call: u32,
+    /// How often a failed task runs again; -1: without a limit.
     pub max_retry_count: i32,
+    /// The time limit of each attempt; 0: none.
     pub wall_clock_ms: u64,
+    /// How long an attempt runs: `{ fixed = 800 }`, `{ uniform = { min = 1, max = 9 } }` or `{
+    /// exponential = { mean = 800 } }`.
     pub run_time_ms: RunTime,
     /// Attempts that end with another exit code than 0, per million.
     pub failing: u32,
@@ -150,6 +174,7 @@ pub struct JobScenario {
     /// The earliest time at which the job is added.
     #[serde(default)]
     pub from_ms: u64,
+    /// The job's priority, from -1000 to 1000. Higher ones start first.
     #[serde(default)]
     pub priority: i16,
     /// Whether tasks of higher priority may preempt the job's tasks.
@@ -176,8 +201,10 @@ pub struct JobScenario {
     /// The GPUs that each task requests on each of its machines.
     #[serde(default)]
     pub gpus: u32,
+    /// Whether each task needs its machines for itself.
     #[serde(default)]
     pub exclusive: bool,
+    /// Whether the tasks may be stopped to free cores, memory or GPUs for other jobs.
     #[serde(default)]
     pub preemptible: bool,
     /// The number of ranks among which the requested resources are divided; 0: tasks stay whole.
@@ -186,7 +213,7 @@ pub struct JobScenario {
     /// Each process leaves its GPUs idle once, for up to this long.
     #[serde(default)]
     pub pause_ms: u64,
-    /// Whether the job's tasks keep running after their host's lease expires (see [`FaultRules`]).
+    /// Whether the job's tasks keep running after their host's lease expires.
     #[serde(default)]
     pub outlives_lease: bool,
     /// Whether a task that may have started fails instead of starting again.
@@ -229,15 +256,16 @@ impl JobScenario {
 #[serde(deny_unknown_fields, default)]
 #[derive(Default)]
 pub struct FaultsScenario {
-    /// The time after which faults begin.
+    /// The time after which random faults begin.
     pub from_ms: u64,
-    /// The time at which faults stop.
+    /// The time at which random faults stop.
     pub until_ms: u64,
-    /// How long a host stays down, frozen or cut off.
+    /// How long a host stays down, frozen or cut off after a random fault.
     pub outage_ms: InclusiveRange,
+    /// The same for a coordinator.
     pub coordinator_outage_ms: InclusiveRange,
-    /// The rate of each kind of fault in the whole cluster, per 1,000 minutes. The faults occur at
-    /// random times.
+    /// The rate of each kind of fault in the whole cluster, per 1,000 minutes, such as `{ host-
+    /// crash = 100 }`. The faults occur at random times.
     pub rates: BTreeMap<FaultKind, u64>,
     /// Faults at fixed times, such as operator actions or failures of many hosts at once.
     pub planned: Vec<PlannedFault>,
@@ -247,15 +275,20 @@ pub struct FaultsScenario {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct PlannedFault {
+    /// The kind of fault.
     pub fault: FaultKind,
+    /// The time of its first occurrence.
     pub at_ms: u64,
+    /// The interval at which it repeats.
     #[serde(default)]
     pub every_ms: u64,
+    /// How often it occurs.
     #[serde(default = "one")]
     pub times: u32,
     /// The share of hosts affected, in per mille, chosen at random each time. If absent, one host
     /// is affected, in rotation.
     pub share: Option<u32>,
+    /// How long each occurrence lasts.
     pub outage_ms: InclusiveRange,
 }
 
@@ -525,6 +558,9 @@ fn set_value(table: &mut toml::Table, path: &str, value: toml::Value) -> Result<
     current.insert(name.to_owned(), value);
     Ok(())
 }
+
+#[cfg(test)]
+mod reference_page;
 
 #[cfg(test)]
 mod tests {

@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import base64
 import os
+import re
 import shutil
 import subprocess
 import sys
@@ -14,8 +15,11 @@ import tempfile
 from pathlib import Path
 
 from browsing import link, settled, sign_in
+from lote_cluster import binary
+from manual import PROJECT
 from pictured_cluster import Lab, Studio
 from playwright.sync_api import sync_playwright
+from transcript import steps_of
 
 BYTES_MAX = 150_000
 
@@ -66,6 +70,23 @@ def shoot(studio: Studio, folder: Path) -> None:
     shutil.rmtree(settings.parent)
 
 
+def shoot_simulation(folder: Path) -> None:
+    """The report that the commands of `docs/guides/simulating.md` write."""
+    text = (PROJECT / "docs/guides/simulating.md").read_text()
+    (scenario,) = re.findall(r"```toml\n(.*?)```", text, re.DOTALL)
+    commands = [step.command for step in steps_of(text, in_terminal=False) if "formula" in step.command]
+    variables = os.environ | {"PATH": f"{binary().parent}:{os.environ['PATH']}"}
+
+    with tempfile.TemporaryDirectory() as work, sync_playwright() as player:
+        Path(work, "farm.toml").write_text(scenario)
+        subprocess.run(["sh", "-ec", "\n".join(commands)], cwd=work, env=variables, check=True)
+
+        browser = player.chromium.launch(executable_path=shutil.which("chromium"))
+        page = browser.new_page(viewport={"width": 1120, "height": 640})
+        page.goto(Path(work, "report.html").as_uri())
+        take(page, folder / "simulation.webp")
+
+
 def main(folder: Path) -> None:
     for font in ("Inter", "JetBrains Mono"):
         found = subprocess.run(["fc-list", font], capture_output=True, text=True, check=True).stdout
@@ -78,6 +99,7 @@ def main(folder: Path) -> None:
             shoot(studio, folder)
         finally:
             studio.end()
+    shoot_simulation(folder)
 
 
 if __name__ == "__main__":

@@ -54,6 +54,24 @@ def test_where_output_goes(reader):
     follow("docs/concepts/output.md", reader)
 
 
+def test_simulating_a_cluster(tmp_path):
+    """In a personal queue, with a stand-in for cargo, because xtask has built the simulator."""
+    (tmp_path / "cargo").write_text("#!/bin/sh\n")
+    (tmp_path / "cargo").chmod(0o755)
+    path = f"{tmp_path}:{binary().parent}:{os.environ['PATH']}"
+    variables = os.environ | {"PATH": path, "LOTE_BATCH_PORT": "0", "LOTE_BLOB_PORT": "0"}
+
+    def shell(line: str) -> str:
+        return subprocess.check_output(["sh", "-ec", line], cwd=tmp_path, env=variables, text=True)
+
+    try:
+        shell("lote up --detach; lote submit --array 1-48 --wait true")
+        follow("docs/guides/simulating.md", shell)
+    finally:
+        shell("lote down --force")
+    assert "<svg" in (tmp_path / "report.html").read_text()
+
+
 @pytest.mark.timeout(600)
 def test_python_sweep(reader):
     follow("docs/guides/each-file-or-row.md", reader, in_terminal=True)

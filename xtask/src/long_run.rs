@@ -3,6 +3,7 @@
 
 mod fuzzing;
 mod journal;
+mod new_seeds;
 mod parts;
 
 use crate::clients::{self, TestTools};
@@ -68,6 +69,7 @@ fn run_part(steps: &mut Steps, part: &Part, binaries: &Path) {
 
     match &part.tests {
         PartTests::Unit => unit::run(steps, UnitTests::All, &[]),
+        PartTests::NewSeeds => new_seeds::run(steps),
         PartTests::Clients(range) => {
             let tools = TestTools::all(steps, &[]);
             if let Some(pytest) = clients::pytest(steps, clients::OLDEST, &tools) {

@@ -81,7 +81,7 @@ enum XtaskCommand {
         programs: Option<PathBuf>,
     },
     /// Writes the pages of the manual that are made from the code: docs/reference/commands.md,
-    /// errors.md and sizes.md.
+    /// errors.md, scenarios.md and sizes.md.
     Docs,
     /// Makes a website of the manual in target/site/book; needs mdbook.
     Site,

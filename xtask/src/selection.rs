@@ -121,6 +121,8 @@ pub const LONG_CLIENT_TESTS: &[&str] = &[
     "test_slurm.py::test_parsl",
     "test_slurm.py::test_snakemake",
     "test_slurm.py::test_submitit",
+    // This test simulates two hours of a cluster.
+    "test_manual_examples.py::test_simulating_a_cluster",
     // These tests run a hundred command lines, each with two programs.
     "test_gnu_parallel.py",
     // These tests install Debian, and boot several machines with it.

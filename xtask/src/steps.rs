@@ -143,11 +143,8 @@ impl Steps {
     }
 }
 
-#[expect(
-    clippy::disallowed_methods,
-    reason = "it measures its own steps; nothing is decided by it"
-)]
-fn now() -> Instant {
+#[expect(clippy::disallowed_methods, reason = "this is xtask's only clock")]
+pub fn now() -> Instant {
     Instant::now()
 }
 

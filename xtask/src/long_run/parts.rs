@@ -21,6 +21,8 @@ pub struct Part {
 
 pub enum PartTests {
     Unit,
+    /// The simulator, with seeds that depend on the commit.
+    NewSeeds,
     /// Client tests with the oldest generation of azure-batch.
     Clients(FileRange),
     /// The client tests that depend on the generation, with the other generations.
@@ -46,7 +48,7 @@ pub struct FileRange {
 pub fn all() -> Vec<Part> {
     let part = |name: &str, tests| Part { name: name.to_owned(), tests };
 
-    let mut parts = vec![part("unit", PartTests::Unit)];
+    let mut parts = vec![part("unit", PartTests::Unit), part("new-seeds", PartTests::NewSeeds)];
     parts.extend(divide("clients", CLIENT_BOUNDARIES, PartTests::Clients));
     parts.push(part("newer-clients", PartTests::NewerClients));
     parts.extend(divide("cluster", CLUSTER_BOUNDARIES, PartTests::Cluster));

@@ -31,9 +31,10 @@ const BANNED_PHRASES: [(&str, &str); 18] = [
 const ERRORS_SECTION: (&str, &str) = ("docs/reference/troubleshooting.md", "## Errors of `lote`");
 
 /// The pages that are generated from the code.
-const GENERATED_PAGES: [&str; 6] = [
+const GENERATED_PAGES: [&str; 7] = [
     "docs/reference/commands.md",
     "docs/reference/errors.md",
+    "docs/reference/scenarios.md",
     "docs/reference/sizes.md",
     "docs/reference/slurm.md",
     "docs/development/conformance.md",
