@@ -72,7 +72,7 @@ def test_two_versions_reach_a_pool_and_a_job(farm, visit, tmp_path):
     page.on("dialog", lambda dialog: dialog.accept())
     settled(page, "/applications/tool").get_by_role("button", name="Delete …").click()
     expect(page.locator("#applications")).to_contain_text("None.")
-    assert "tool" not in farm.lote("storage", "ls", "lote-applications")
+    expect(settled(page, "/storage?container=lote-applications").locator("#blobs")).to_contain_text("Nothing here.")
 
 
 def test_only_its_owner_changes_an_application(people, visit, tmp_path):

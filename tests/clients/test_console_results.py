@@ -209,7 +209,7 @@ def test_a_stored_folder_is_one_zip(farm, visit):
 
 
 def test_a_pool_shows_its_jobs_and_why_it_is_short(farm, visit):
-    farm.lote("pool", "create", "vast", "--nodes", "5", "--size", "standard_d16_v3")
+    farm.lote("pool", "create", "vast", "--nodes", "5", "--size", "standard_d16s_v3")
     page = settled(visit(link(farm)), "/pools/vast")
     playwright.expect(page.locator("#head .warning")).to_contain_text("no worker has room for a 16-core node")
     playwright.expect(page.locator("#jobs")).to_contain_text("None.")
