@@ -178,6 +178,9 @@ def test_a_stored_job_is_resumed_from_its_page(farm, visit, tmp_path):
     farm.lote("storage", "cp", "lote:finals", str(tmp_path / "out"))
     assert [(tmp_path / "out" / name).read_text() for name in ("a 1.out", "deep/$b.out")] == ["NEW", "OLD"]
 
+    settled(page, f"/jobs/{job}?view=results")
+    playwright.expect(page.locator("ul.files a")).to_have_text(["a 1.out", "deep/$b.out"])
+
 
 def test_pools(farm, visit):
     page = visit(link(farm))

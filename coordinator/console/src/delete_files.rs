@@ -3,7 +3,7 @@
 use super::button_actions::{ActionOutcome, SubmittedForm};
 use super::layout::{FormAction, HtmlPage, button, not_found_page};
 use super::page_url::{PageUrl, link};
-use super::storage::{is_folder, list_batch};
+use super::storage::list_batch;
 use super::{PageRequest, format};
 use futures::{StreamExt, stream};
 use lote_coordinator::api::batch::errors::{Code, Error};
@@ -11,6 +11,7 @@ use lote_coordinator::auth::rights::{ResourceRef, Right, refusal_message};
 use lote_core::state::Action;
 use lote_core::state::blobs::BlobAction;
 use lote_types::format::size;
+use lote_types::spec::stored_job::is_folder;
 use maud::html;
 
 const CONCURRENT_DELETES_MAX: usize = 64;

@@ -24,11 +24,13 @@ use lote_coordinator::api::batch::errors::{Code, Error};
 use lote_coordinator::api::batch::http_response::BatchResponseBody;
 use lote_coordinator::api::batch::operations::Operation;
 use lote_coordinator::api::batch::request_context::Query;
+use lote_coordinator::api::retries;
 use lote_coordinator::auth::rights::Right;
 use lote_core::state::TaskRecord;
 use lote_core::state::blobs::BlobListEntry;
 use lote_shared::chunks::read;
 use lote_types::model::{JobKey, TaskId, Timestamp};
+use lote_types::spec::stored_job::StoredFolder;
 use parking_lot::Mutex;
 use serde_json::Value;
 use std::collections::{BTreeMap, BTreeSet};
@@ -148,6 +150,14 @@ pub async fn open(
             Ok((length, read::stream(chunks, content, 0..length).map_err(io::Error::other).boxed()))
         }
     }
+}
+
+/// Returns the folder that has a stored job's results, or `None` for any other job. A resumed job
+/// may have results that none of its remaining tasks made, so only the folder is complete.
+fn stored_job_folder(request: &PageRequest, job: JobKey) -> Option<StoredFolder> {
+    request.console.api.engine.read(|cluster| {
+        retries::parts(cluster, job).next_back()?.spec.stored.as_ref()?.results.clone()
+    })
 }
 
 /// Locations in which several tasks of a job may have stored files, each as a container and a name

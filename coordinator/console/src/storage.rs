@@ -14,6 +14,7 @@ use lote_core::state::Refusal;
 use lote_core::state::blobs::{BlobContainer, BlobListEntry, COPIES_MAX};
 use lote_types::format::size;
 use lote_types::model::Timestamp;
+use lote_types::spec::stored_job::is_folder;
 use maud::{Markup, html};
 
 const PAGE_SIZE: usize = 500;
@@ -41,12 +42,6 @@ pub fn list_batch(
         };
         Ok((page.items.into_iter().filter_map(name_and_length).collect(), page.next))
     })
-}
-
-/// A folder's name ends in a slash, and the empty name means the whole container. All other names
-/// are files.
-pub fn is_folder(name: &str) -> bool {
-    name.is_empty() || name.ends_with('/')
 }
 
 pub async fn page(request: &PageRequest, address: &PageUrl) -> HtmlPage {

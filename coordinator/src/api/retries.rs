@@ -86,7 +86,7 @@ pub(crate) fn next_run_id(
 }
 
 /// The runs that submitted the job's tasks, the oldest first.
-pub(crate) fn parts(cluster: &Cluster, job: JobKey) -> impl DoubleEndedIterator<Item = &JobRecord> {
+pub fn parts(cluster: &Cluster, job: JobKey) -> impl DoubleEndedIterator<Item = &JobRecord> {
     cluster.runs(job).filter(move |run| run.key == job || run.spec.is_resumed)
 }
 

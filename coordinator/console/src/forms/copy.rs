@@ -7,6 +7,7 @@ use lote_api::submission::Submission;
 use lote_coordinator::api::batch::errors::{Code, Error};
 use lote_coordinator::api::native::submission::input_and_store;
 use lote_coordinator::api::native::submission::specs::{ARRAY_INDEX_VARIABLE, ENTRY_VARIABLE};
+use lote_coordinator::api::retries;
 use lote_coordinator::auth::rights::Right;
 use lote_core::state::{Cluster, JobRecord};
 use lote_types::model::{
@@ -97,8 +98,8 @@ pub fn copy_job(
 impl OriginalJob {
     fn read(cluster: &Cluster, job: &JobRecord) -> Result<OriginalJob, NotCopyable> {
         // Only the latest submission of a resumed job has its current command.
-        let is_part = |run: &&JobRecord| run.spec.is_resumed && run.spec.stored.is_some();
-        let latest = cluster.runs(job.key).rev().find(is_part).unwrap_or(job);
+        let parts = || retries::parts(cluster, job.key).rev().filter(|_| job.spec.stored.is_some());
+        let latest = parts().next().unwrap_or(job);
         let has_selection = latest.spec.stored.as_ref().is_some_and(|stored| stored.each.is_some());
         let is_resumed = latest.key != job.key;
         if is_resumed && !has_selection {
@@ -111,7 +112,7 @@ impl OriginalJob {
         }
 
         let has_tasks = |run: &&JobRecord| cluster.task_count(run.key) > 0;
-        let sampled = cluster.runs(job.key).rev().filter(is_part).find(has_tasks).unwrap_or(job);
+        let sampled = parts().find(has_tasks).unwrap_or(job);
         let first = cluster.tasks_of(sampled.key, None).next().ok_or(NotCopyable::HasMore)?;
         if cluster.task_ties(first).is_some() {
             return Err(NotCopyable::HasMore);

@@ -4,17 +4,19 @@
 use super::preview::is_picture;
 use super::{
     BLOBS_MAX, ResultFile, ResultFinder, ResultLocation, RunSpan, SharedFolders, TaskResults,
-    folder, list_stored_blobs,
+    folder, list_stored_blobs, stored_folder_zip, stored_job_folder,
 };
 use crate::format::{DisplayState, count, error_text, state};
 use crate::jobs::{is_over, pagination_links};
 use crate::page_url::{PageUrl, encode, link};
-use crate::{PageRequest, retried_tasks, task_inputs};
+use crate::{PageRequest, retried_tasks, storage, task_inputs};
 use futures::{StreamExt, stream};
+use lote_coordinator::auth::rights::Right;
 use lote_coordinator::clock::monotonic;
 use lote_core::state::{Cluster, JobRecord, TaskRecord};
 use lote_types::format::size;
 use lote_types::model::{Attempt, JobKey, TaskKey};
+use lote_types::spec::stored_job::StoredFolder;
 use maud::{Markup, html};
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
@@ -342,6 +344,46 @@ async fn render_folder(request: &PageRequest, job: &JobRecord, path: &str) -> Ma
     }
 }
 
+/// Renders the first files in the folder that has a stored job's results.
+async fn render_stored_folder(request: &PageRequest, folder: &StoredFolder) -> Markup {
+    let StoredFolder { container, prefix } = folder;
+    let path = folder.to_string();
+    if !request.has_container_right(Right::Read, container) {
+        return html! { p.warning { "You may not read " code { (path) } ", which has the results." } };
+    }
+
+    // The container does not exist if it has been deleted, and then has no results.
+    let (blobs, next) = storage::list_batch(request, container, prefix, "").unwrap_or_default();
+    let to_result = |(name, length)| {
+        ResultFile::new(ResultLocation::Container(container.clone()), name, length)
+    };
+    let files = blobs.into_iter().map(to_result).collect();
+    let found = TaskResults { files, has_more: next.is_some(), ..TaskResults::default() };
+    let gallery = Gallery::from_results(request, found, SHARED_FILES_MAX).await;
+
+    let storage_page =
+        format!("{}?container={}&below={}", link(&["storage"]), encode(container), encode(prefix));
+    html! {
+        div.head {
+            h2 { "Result files" }
+            @if !gallery.files.is_empty() {
+                a.button href=(stored_folder_zip::url(container, prefix)) {
+                    "Download all as a zip"
+                }
+            }
+        }
+        @if gallery.files.is_empty() {
+            p { code { (path) } " has no files. A task's results appear here when it has ended." }
+        } @else {
+            p {
+                "The results are in " a href=(storage_page) { code { (path) } } "."
+                @if gallery.has_more { " Only the first " (SHARED_FILES_MAX) " are shown here." }
+            }
+            (render_files(&gallery, &path))
+        }
+    }
+}
+
 /// Renders the pictures and the other files that are in one place.
 fn render_files(gallery: &Gallery, place: &str) -> Markup {
     html! {
@@ -368,6 +410,10 @@ fn find_overflow(outcomes: &[Option<Arc<GalleryResult>>]) -> Option<usize> {
 }
 
 pub async fn render(request: &PageRequest, address: &PageUrl, job: JobKey) -> Markup {
+    if let Some(folder) = stored_job_folder(request, job) {
+        return render_stored_folder(request, &folder).await;
+    }
+
     let with_retries =
         |cluster: &Cluster| Some(cluster.with_retries(cluster.job(job)?).into_owned());
     let Some(job) = request.console.api.engine.read(with_retries) else { return html! {} };

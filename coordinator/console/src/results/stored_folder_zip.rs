@@ -8,6 +8,7 @@ use crate::{PageRequest, layout, storage};
 use actix_web::{HttpResponse, web};
 use lote_coordinator::auth::rights::Right;
 use lote_types::parse::shell;
+use lote_types::spec::stored_job::is_folder;
 use maud::html;
 use std::collections::BTreeMap;
 
@@ -21,7 +22,7 @@ pub async fn serve(request: PageRequest, container: web::Path<String>) -> HttpRe
         || layout::respond(&request, HttpResponse::NotFound(), &layout::not_found_page());
     let address = PageUrl::from_request(&request.http);
     let folder = address.get("below");
-    if !request.has_container_right(Right::Read, &container) || !storage::is_folder(folder) {
+    if !request.has_container_right(Right::Read, &container) || !is_folder(folder) {
         return not_found();
     }
 
@@ -33,7 +34,7 @@ pub async fn serve(request: PageRequest, container: web::Path<String>) -> HttpRe
         };
 
         // A blob with a folder's name only marks that folder.
-        for (path, length) in batch.into_iter().filter(|(path, _)| !storage::is_folder(path)) {
+        for (path, length) in batch.into_iter().filter(|(path, _)| !is_folder(path)) {
             let name = sanitise_path(path.strip_prefix(folder).unwrap_or(&path));
             let file = ResultFile::new(ResultLocation::Container(container.clone()), path, length);
             if name.is_empty() || files.contains_key(&name) {

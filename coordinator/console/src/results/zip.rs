@@ -3,6 +3,7 @@
 
 use super::{
     ResultFile, ResultFinder, ResultLocation, RunSpan, SharedFolders, list_stored_blobs, open,
+    stored_folder_zip, stored_job_folder,
 };
 use crate::format::{DisplayState, count, counted, error_text};
 use crate::page_url::{encode, link};
@@ -148,6 +149,11 @@ pub async fn serve(
     let Some(job) = JobId::new(&job).ok().and_then(find) else {
         return HttpResponse::NotFound().finish();
     };
+
+    if let Some(folder) = stored_job_folder(&request, job.key) {
+        let url = stored_folder_zip::url(&folder.container, &folder.prefix);
+        return HttpResponse::SeeOther().insert_header((header::LOCATION, url)).finish();
+    }
 
     let plan = plan_zip(&request, &job).await;
     let is_confirmed =
