@@ -326,7 +326,7 @@ class Pipeline:
         ran = {line.split(" ", 1)[1] for line in self.log.read_text().splitlines()}
 
         self.fresh_runs += 1
-        fresh = f"fresh{self.fresh_runs}-"
+        fresh = f"fresh{self.fresh_runs}x"
         self.user(self.split(fresh))
         self.user(self.bind(fresh))
         self.log.write_text("")
