@@ -57,6 +57,15 @@ impl<'a> FileSelection<'a> {
         Ok(rows)
     }
 
+    /// Returns a name that the pattern misses only because of its case, as `*.jpg` misses `A.JPG`.
+    pub fn missed_by_case<'n>(&self, mut names: impl Iterator<Item = &'n str>) -> Option<&'n str> {
+        let pattern = self.pattern.to_lowercase();
+        let lowercase = FileSelection { container: self.container, pattern: &pattern };
+        names.find(|name| {
+            !self.names(name) && !self.matches(name) && lowercase.matches(&name.to_lowercase())
+        })
+    }
+
     /// Whether the pattern, without its wildcards' meaning, names this file or a folder above it.
     fn names(&self, name: &str) -> bool {
         let folder = self.pattern.trim_end_matches('/');
@@ -102,6 +111,17 @@ mod tests {
         let listed = BLOBS.iter().filter(|(name, _)| name.starts_with(selection.prefix()));
         let listed = listed.map(|(name, length)| ((*name).to_owned(), *length)).collect();
         selection.rows(listed).map_or_else(|error| error, |rows| rows.concat().join(","))
+    }
+
+    #[test]
+    fn a_name_in_another_case_is_noticed() {
+        let missed = |path| {
+            let names = ["Thumbs.db", "a.jpg", "trip/B.JPG"];
+            FileSelection::parse(path).missed_by_case(names.into_iter())
+        };
+        assert_eq!(missed("photos/**/*.jpg"), Some("trip/B.JPG"));
+        assert_eq!(missed("photos/**/*.[jJ][pP][gG]"), None);
+        assert_eq!(missed("photos/"), None);
     }
 
     #[test]

@@ -127,6 +127,7 @@ def test_pairs_from_a_table_and_a_large_array(user):
     )
     (user.folder / "samples.csv").write_text("sample,r1,r2\nA,a1,a2\nB,b1,typo\n")
     assert "`lote:in@@/typo` does not exist" in user(align, 1)
+    assert "`lote:in@@/typo` does not exist" in user("logs pairs@@ --failed", 1)
     (user.folder / "samples.csv").write_text("sample,r1,r2\nB,b1,b2\nA,a1,a2\n")
     said = user(align)
     assert "1 to run" in said and "2 succeeded, 0 failed" in said, said

@@ -287,6 +287,13 @@ impl TaskOutputSource<'_> {
                 "the task's output has expired (use `lote submit --keep-output` to keep output for \
                  longer)",
             )),
+            Err(error) if error_code(&error) == "FileNotFound" && arguments.file.is_none() => {
+                let execution = client.fetch::<BatchTask>(&self.task_path()).await?.execution_info;
+                match execution.failure_message().filter(|_| execution.exit_code.is_none()) {
+                    Some(reason) => Err(error.context(format!("task {task} failed: {reason}"))),
+                    None => Err(error),
+                }
+            }
             written => written.map(drop),
         }
     }

@@ -119,7 +119,7 @@ impl StoredSubmission {
         let plan = selection::resume(&cluster, submission, &results, next_run).await?;
         if self.next_run.is_some() || plan.to_run() < plan.reasons.len() as u64 {
             labels::look_up(client, &job).await;
-            note!("resuming {}: {}", labels::label(&job), describe(&plan, &job));
+            note!("resuming {}: {}", labels::label(&job), describe(&plan));
         }
         Ok(Some(plan))
     }
@@ -272,7 +272,15 @@ async fn list_files(
         )
     })?;
 
-    let lengths = blobs.into_iter().map(|(name, (length, _))| (name, length)).collect();
+    let lengths = Vec::from_iter(blobs.into_iter().map(|(name, (length, _))| (name, length)));
+    if let Some(name) = selection.missed_by_case(lengths.iter().map(|(name, _)| name.as_str())) {
+        note!(
+            "warning: --each skips files such as `{}`, because patterns are case-sensitive; `[jJ]` \
+             matches both cases of a letter",
+            one_line(name)
+        );
+    }
+
     let rows = selection.rows(lengths).map_err(|reason| anyhow!("--each: {reason}"))?;
     ensure!(
         rows.len() <= LIST_TASKS_MAX,
@@ -283,7 +291,7 @@ async fn list_files(
     Ok(rows)
 }
 
-fn describe(plan: &ResumePlan, job: &str) -> String {
+fn describe(plan: &ResumePlan) -> String {
     let mut counts: BTreeMap<RunReason, u64> = BTreeMap::new();
     for reason in plan.reasons.iter().flatten() {
         *counts.entry(*reason).or_default() += 1;
@@ -296,9 +304,6 @@ fn describe(plan: &ResumePlan, job: &str) -> String {
         format!("{done} done, {} waiting or running, {} to run", plan.open, plan.to_run());
     if !reasons.is_empty() {
         text += &format!(" ({})", reasons.join("; "));
-    }
-    if done > 0 {
-        text += &format!("; to run all tasks, use `lote job delete {job}` and omit --resume");
     }
     text
 }
