@@ -1,5 +1,5 @@
-//! Notices that the folder of the chunks is no longer the one that was used before, as when its disk
-//! is not mounted. A coordinator would otherwise fill the disk underneath, and report lost files.
+//! Notices that the folder of the chunks is no longer the one that was used before, as when its
+//! disk is not mounted. A coordinator would otherwise fill the disk underneath.
 //!
 //! One empty file is in the folder, and a second one beside the folder says that the first exists.
 

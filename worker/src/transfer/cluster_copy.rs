@@ -10,8 +10,8 @@ use std::path::PathBuf;
 
 /// Follows the transfers of one attempt.
 pub(crate) trait TransferObserver: Send + Sync {
-    /// Tries to free so much space that `bytes` more leave the disk in a good state. Returns whether
-    /// it has removed anything.
+    /// Tries to free so much space that `bytes` more leave the disk in a good state. Returns
+    /// whether it has removed anything.
     fn make_room(&self, bytes: u64) -> BoxFuture<'_, bool>;
 
     /// The file at `path` has been downloaded from the cluster's storage, or uploaded to it.

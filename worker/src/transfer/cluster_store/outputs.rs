@@ -151,8 +151,8 @@ impl ClusterStore {
         }
     }
 
-    /// Removes a busy coordinator from `peers`, with the unreachable ones before it. Returns whether
-    /// any is left.
+    /// Removes a busy coordinator from `peers`, with the unreachable ones before it. Returns
+    /// whether any is left.
     fn pass_over(&self, peers: &mut Vec<PeerId>, busy: PeerId) -> bool {
         self.note_busy(busy);
         let tried = peers.iter().position(|peer| *peer == busy).map_or(peers.len(), |at| at + 1);
