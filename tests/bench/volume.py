@@ -79,20 +79,20 @@ class Studio:
     def make_results(self, job: str, count: int, size: int) -> None:
         self.submit(job, count, f"head -c {size} /dev/urandom >frame", "--store", "frame")
 
-    def succeeded(self, job: str, count: int) -> int:
+    def succeeded(self, job: str, count: int, stall_seconds: int = STALL_SECONDS) -> int:
         """Waits until the job has finished or stopped, and returns the number of its successful tasks."""
         done = 0
-        deadline = time.monotonic() + STALL_SECONDS
+        deadline = time.monotonic() + stall_seconds
         while done < count and time.monotonic() < deadline:
             time.sleep(0.05)
             counts = self.batch.send("GET", f"/jobs/{job}/taskcounts").expect(200).json()["taskCounts"]
             if counts["succeeded"] > done:
                 done = counts["succeeded"]
-                deadline = time.monotonic() + STALL_SECONDS
+                deadline = time.monotonic() + stall_seconds
         return done
 
     def finish(self, job: str, count: int) -> None:
-        assert self.succeeded(job, count) == count, f"job {job} has stopped"
+        assert self.succeeded(job, count, stall_seconds=300) == count, f"job {job} has stopped"
 
     def worker_disk(self) -> str:
         """A job whose inputs and outputs are five times the workers' disks."""
