@@ -14,7 +14,6 @@ use lote_core::state::Refusal;
 use lote_core::state::blobs::{BlobContainer, BlobListEntry, COPIES_MAX};
 use lote_types::format::size;
 use lote_types::model::Timestamp;
-use lote_types::spec::stored_job::is_folder;
 use maud::{Markup, html};
 
 const PAGE_SIZE: usize = 500;
