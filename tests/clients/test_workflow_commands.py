@@ -118,11 +118,14 @@ def test_a_formula_without_a_target_and_a_start_task_are_undone(ann):
     ann("lote up --detach; mkdir tool; touch tool/a; lote app package add tool 1 tool")
     assert "sets neither" in ann("lote pool create typo --autoscale '$TargetDedicatedNode = 2'")
 
+    def fetch_pool() -> dict:
+        return next(pool for pool in json.loads(ann("lote pool list --output json"))["pools"] if pool["id"] == "p")
+
     assert "exit code 1" in ann("lote pool create p --nodes 1 --here --app tool:1 --start false --wait", 1)
-    before = json.loads(ann("lote pool list --output json"))["pools"][0]
+    before = fetch_pool()
     assert "rebooting without a start task" in ann("lote pool set p --start none")
     ann("lote run --pool p true")
-    after = json.loads(ann("lote pool list --output json"))["pools"][0]
+    after = fetch_pool()
     assert "startTask" in before and "startTask" not in after
     assert all(after[kept] == before[kept] for kept in ("metadata", "applicationPackageReferences"))
 

@@ -244,9 +244,9 @@ impl ApiError {
                     .to_owned()
             }
             "TaskFilesUnavailable" if detail(code, &self.message).is_empty() => {
-                "the task's node is not responding (see `lote node list POOL`), or has been \
-                 removed, for example with its pool. Files on a node are deleted with it, so have \
-                 your tasks upload the ones that you need"
+                "the task's node has been removed, for example with its pool, or is not responding \
+                 (see `lote node list POOL`). Files on a node are deleted with it, so have your \
+                 tasks upload the ones that you need"
                     .to_owned()
             }
             "OperationNotValidOnNode" if self.path.contains("/files") => format!(

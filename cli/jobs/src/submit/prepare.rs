@@ -16,10 +16,11 @@ use crate::sent_files::origin_record::FileOrigins;
 use anyhow::{Context, anyhow, ensure};
 use lote_api::stored_jobs::checks;
 use lote_api::submission::{Submission, SubmissionTasks};
+use lote_client::batch_types::{self, BatchPool};
 use lote_client::run_as_submitter::VouchedSubmitter;
 use lote_client::{Client, encode_segment, personal_queue};
 use lote_terminal::note;
-use lote_terminal::output::{cell, one_line};
+use lote_terminal::output::one_line;
 use lote_types::model::{EnvironmentSetting, RemoteChoice};
 use lote_types::parse::duration::Seconds;
 use lote_types::spec::process::{FUNCTION_PREFIX, ProcessSettings};
@@ -55,7 +56,7 @@ impl SubmitDestination {
             None => {
                 let default =
                     default_pool::find_or_create(client, &arguments.common.data_dir).await?;
-                (cell(&default["id"]), Ok(default))
+                (batch_types::read::<BatchPool>(&default)?.id, Ok(default))
             }
         };
         let pool_lookup = match pool_lookup {
@@ -119,7 +120,7 @@ impl SubmitDestination {
     fn slots(&self, arguments: &SubmitArguments) -> Option<u16> {
         match (&arguments.batch, &self.pool_lookup) {
             (Some(slurm), Ok(pool)) if slurm.takes_node => {
-                pool["taskSlotsPerNode"].as_u64()?.try_into().ok()
+                batch_types::read::<BatchPool>(pool).ok()?.task_slots_per_node
             }
             _ => Some(arguments.slots),
         }

@@ -3,6 +3,7 @@
 use super::env_file;
 use crate::local_pool::HERE_METADATA_KEY;
 use anyhow::{Context, ensure};
+use lote_client::batch_types::{self, BatchPool};
 use lote_client::{text_encoding, withhold_credentials};
 use lote_terminal::note;
 use lote_types::spec::process::{FUNCTION_PREFIX as FUNCTION, ProcessSettings};
@@ -74,8 +75,8 @@ impl PlaceArguments {
     /// Applies the pool's `--here` default, unless the options name another folder.
     #[must_use]
     pub fn with_pool_defaults(&self, pool: &Value) -> PlaceArguments {
-        let is_here = |item: &Value| item["name"] == HERE_METADATA_KEY;
-        let runs_here = pool["metadata"].as_array().is_some_and(|items| items.iter().any(is_here));
+        let runs_here = batch_types::read::<BatchPool>(pool)
+            .is_ok_and(|pool| pool.metadata.iter().any(|item| item.name == HERE_METADATA_KEY));
         if runs_here { self.here_by_default() } else { self.clone() }
     }
 
