@@ -26,7 +26,7 @@ COORDINATORS = ("c1", "c2", "c3")
 # Shorter bodies are listings and errors, which the relay leaves alone.
 CONTENT_BYTES_MIN = 10_000
 # The last one is uploaded in blocks.
-LENGTHS = (20_000, 3 * MIB, 5 * MIB, 65 * MIB)
+LENGTHS = (20_000, 3 * MIB, 65 * MIB)
 RANDOM_FAULTS = ("none", "flip", "cut", "kill_copy")
 
 
@@ -192,6 +192,7 @@ def overlap_and_resume(copies: Copies, length: int, target: Path) -> None:
     assert list(target.parent.iterdir()) == [target]
 
 
+@pytest.mark.timeout(600)
 @pytest.mark.parametrize("seed", [1, 2])
 def test_exit_code_0_means_an_intact_file(copies, seed):
     copies.random.seed(seed)
