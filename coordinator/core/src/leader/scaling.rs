@@ -312,9 +312,10 @@ mod tests {
     fn a_run_without_nodes_leaves_no_trace_and_is_repeated_with_each_sample() {
         for formula in [
             "$TargetDedicatedNodes = min($PendingTasks.GetSample(3))",
-            "$TargetDedicatedNodes = max($PendingTasks.GetSample(90 * TimeInterval_Second, 100))",
+            "$TargetDedicatedNodes = max($PendingTasks.GetSample(150 * TimeInterval_Second, 100))",
         ] {
             let mut rig = Rig::new(World::new(), formula);
+            rig.run_for(30);
             let pool = rig.w.pool_key("p");
             let before = rig.w.cluster.pool_scaling(pool).cloned();
             rig.submit(native_job(), 2);
