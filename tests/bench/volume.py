@@ -186,7 +186,8 @@ def new_studio(program: Path, parent: Path, arguments: argparse.Namespace) -> It
         cluster.start()
         for member in cluster.members.values():
             hosts.slow(member.host, arguments.mbit)
-        wait_for("the workers", lambda: all(" is up" in one.log.read_text() for one in cluster.workers.values()), 60)
+        # A worker that connected after the pool was created would get no node.
+        wait_for("the workers", lambda: len((cluster.leader().status() or {}).get("hosts", [])) == 3, 60)
 
         with cluster.client.entered():
             studio = Studio(cluster, arguments)

@@ -46,6 +46,7 @@ def lote(members: Members, *words: str, at: str = "c1") -> str:
 def add_workers(members: Members, *names: str) -> None:
     for name in names:
         members.worker(name, "--join", members.token())
+    wait_for("the workers", lambda: len(members.operate("status")["hosts"]) == len(names))
     members.operate("pool", "create", "p", "--nodes", str(len(names)), "--wait")
 
 
