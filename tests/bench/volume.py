@@ -120,8 +120,9 @@ class Studio:
 
     def downloads(self) -> str:
         """The rate at which workers download distinct results of an earlier job."""
-        files_per_task = 8
-        size = self.arguments.data_mib * MIB // (3 * files_per_task)
+        # Only many files spread evenly.
+        size = MIB // 3
+        files_per_task = self.arguments.data_mib
         script = f"for n in $(seq {files_per_task}); do head -c {size} /dev/urandom >frame$n; done"
         self.submit("frames", 3, script, "--store", "frame*")
         self.finish("frames", 3)
