@@ -101,18 +101,18 @@ async fn what_is_acknowledged_lies_on_two_and_is_read_anywhere() {
             ids.push(id)
         })
         .unwrap();
-        for id in &ids {
-            let holders =
-                places.iter().filter(|place| place.rig.api.storage.chunks.contains(*id)).count();
-            assert_eq!(holders, 2, "of {size} bytes");
-        }
         for place in &places {
+            for id in &ids {
+                let holders =
+                    places.iter().filter(|place| place.rig.api.storage.chunks.contains(*id));
+                assert_eq!(holders.count(), 2, "of {size} bytes");
+            }
             assert!(place.read(manifest).await.unwrap() == content, "{size} bytes");
-            assert!(
-                ids.iter().all(|id| place.rig.api.storage.chunks.contains(*id)),
-                "what was fetched is kept"
-            );
         }
+
+        let is_everywhere =
+            |id| places.iter().all(|place| place.rig.api.storage.chunks.contains(id));
+        assert!(!ids.into_iter().any(is_everywhere), "reads keep nothing");
     }
 }
 
