@@ -141,6 +141,13 @@ const TASK_LOCKS_QUEUE: [(&str, &str); 2] = [
 ];
 const RUNAWAY_REASON: &str = "its result was wrong: a task is stopped before it locks the queue";
 
+/// The tests of c1bbbf64 that expect a log to be shortened.
+const CUT_LOGS: [(&str, &str); 2] = [
+    ("test_disk_faults.py::test_a_runaway_log_costs_only_its_task", CUT_LOG_REASON),
+    ("test_disk_faults.py::test_a_redirected_runaway_log_is_cut", CUT_LOG_REASON),
+];
+const CUT_LOG_REASON: &str = "its result was wrong: a log is an only copy, and is never shortened";
+
 /// A test that is skipped for every release.
 const EMULATED_LAB: (&str, &str) = (
     clients::REAL_LAB,
@@ -299,7 +306,7 @@ const RELEASES: [ReleasedBuild; 7] = [
         ],
     },
     ReleasedBuild { commit: "da4d1c04", is_before_task_users: false, skipped_tests: &[] },
-    ReleasedBuild { commit: "c1bbbf64", is_before_task_users: false, skipped_tests: &[] },
+    ReleasedBuild { commit: "c1bbbf64", is_before_task_users: false, skipped_tests: &CUT_LOGS },
 ];
 
 /// The commits of all releases, oldest first.
