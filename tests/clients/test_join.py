@@ -90,7 +90,7 @@ def test_two_workers_join_and_run_a_job(members, gate):
     members.running["w1"].wait()
     before = len(members.log("w1"))
     members.worker("w1")
-    wait_for("w1 to be sent away", lambda: "no session" in members.log("w1")[before:], 30)
+    wait_for("w1 to be sent away", lambda: "does not accept this worker" in members.log("w1")[before:], 30)
     with promise(RIGHTS_ARE_KEPT):
         assert "w1" not in members.members()
     status = members.operate("status")

@@ -106,7 +106,7 @@ def test_a_removed_host_gets_nothing(lote_cluster, folder, gate):
     wait_for("its task elsewhere", lambda: trial.log().repeated(), 60)
     before = mark(removed)
     removed.start()
-    wait_for("it to be sent away again", lambda: said_since(removed, before, "no session"), 60)
+    wait_for("it to be sent away again", lambda: said_since(removed, before, "does not accept this worker"), 60)
     trial.verdict()
     later = [a for attempts in trial.log().attempts.values() for a in attempts if a.start > at + 1]
     with promise(RIGHTS_ARE_KEPT):
