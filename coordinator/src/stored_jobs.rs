@@ -79,7 +79,7 @@ impl StorageReader<'_> {
     }
 }
 
-/// A blob's stamp. A copy has the metadata of its source, but is a file of whoever copied it.
+/// A blob's stamp. A copy has the metadata of its source, but belongs to the user who copied it.
 pub(crate) fn stamp_of(blob: &BlobRecord) -> Option<ResultStamp> {
     ResultStamp::find(&blob.metadata).filter(|_| blob.copied().is_none())
 }

@@ -158,35 +158,35 @@ def test_a_zip_that_breaks_off_is_no_zip(members, browser):
 
 def test_a_retried_job_is_one_job(farm, visit, gate):
     script = (
-        f'case "$AZ_BATCH_TASK_ID $AZ_BATCH_JOB_ID" in "2 mended") touch broken; exit 1;; "2 "*) {gate.wait};; esac'
+        f'case "$AZ_BATCH_TASK_ID $AZ_BATCH_JOB_ID" in "2 repaired") touch broken; exit 1;; "2 "*) {gate.wait};; esac'
     )
-    submit(farm, "mended", "1-3", f"{script}; echo $AZ_BATCH_JOB_ID >run.txt")
-    ended(farm, "mended")
+    submit(farm, "repaired", "1-3", f"{script}; echo $AZ_BATCH_JOB_ID >run.txt")
+    ended(farm, "repaired")
     submit(farm, "newer", "1-1", "true")
     ended(farm, "newer")
-    farm.lote("retry", "mended")
+    farm.lote("retry", "repaired")
     wait_for("the retry", gate.waiting)
 
     page = settled(visit(link(farm)), "")
     titles = page.locator("#jobs tbody a.title")
-    playwright.expect(titles.first).to_have_text("mended")
-    playwright.expect(titles.filter(has_text="mended")).to_have_count(1)
-    assert farm.lote("status").count("mended") == 1
-    assert "mended-retry-1" in farm.lote("status", "--output", "json")
+    playwright.expect(titles.first).to_have_text("repaired")
+    playwright.expect(titles.filter(has_text="repaired")).to_have_count(1)
+    assert farm.lote("status").count("repaired") == 1
+    assert "repaired-retry-1" in farm.lote("status", "--output", "json")
 
     gate.open()
-    ended(farm, "mended-retry-1")
-    settled(page, "/jobs/mended?view=results")
+    ended(farm, "repaired-retry-1")
+    settled(page, "/jobs/repaired?view=results")
     playwright.expect(page.locator("#results li a")).to_have_text(["run.txt"] * 3)
     with page.expect_download() as download:
         page.get_by_role("link", name="Download all as a zip").click()
     with zipfile.ZipFile(download.value.path()) as zipped:
         runs = {name: zipped.read(name).decode().strip() for name in zipped.namelist()}
-    assert runs == {"1/run.txt": "mended", "2/run.txt": "mended-retry-1", "3/run.txt": "mended"}
+    assert runs == {"1/run.txt": "repaired", "2/run.txt": "repaired-retry-1", "3/run.txt": "repaired"}
 
     page.on("dialog", lambda dialog: dialog.accept())
     page.get_by_role("button", name="Delete …").click()
-    wait_for("the end of both runs", lambda: "mended" not in farm.lote("status", "--output", "json"))
+    wait_for("the end of both runs", lambda: "repaired" not in farm.lote("status", "--output", "json"))
 
 
 def test_a_stored_folder_is_one_zip(farm, visit):

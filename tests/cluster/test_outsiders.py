@@ -97,7 +97,7 @@ def test_a_removed_host_gets_nothing(lote_cluster, folder, gate):
     cli.remove(leader.host, leader.data_dir, "w1")
     trial.losses.append(Loss("w1", at))
     gate.open()
-    wait_for("it to be sent away", lambda: said_since(removed, before, "no session"), 60)
+    wait_for("it to be sent away", lambda: said_since(removed, before, "does not accept this worker"), 60)
     members = {member["name"] for member in leader.status()["members"]}
     assert members == {"c1", "c2", "c3", "w2"}
     # What it ran is ended there before anything new is looked at.

@@ -38,7 +38,7 @@ pub enum PoolShortfall<'a> {
     NoImage(&'a str),
     /// The resize has ended with these errors.
     ResizeFailed { errors: &'a [String], advice: Option<&'static str> },
-    /// The resize goes on. There is a reason unless a worker has room at this moment.
+    /// The resize continues. There is a reason unless a worker has room at this moment.
     Growing { missing: u64, reason: Option<&'a str> },
 }
 

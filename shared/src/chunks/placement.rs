@@ -1,6 +1,6 @@
 //! Ranks coordinators as the places for content, by rendezvous hashing. Pure.
 //!
-//! Workers and coordinators rank alike, so a worker sends a blob to the coordinator that should
+//! Workers rank as coordinators do, so a worker sends a blob to the coordinator that should
 //! keep it, and finds it there again. The rank depends on the blob's name alone. The blocks of a
 //! blob and the commit of their list thus go to the same places, and make no further copy.
 

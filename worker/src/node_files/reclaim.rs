@@ -60,7 +60,7 @@ struct ReclaimPass<'a> {
     lacking_bytes: &'a (dyn Fn() -> u64 + Sync),
     /// The least recently used first.
     chunks: VecDeque<CachedChunk>,
-    /// Stops the hashing of a large file once nobody waits for the pass.
+    /// Stops the hashing of a large file once the pass has been abandoned.
     cancel: CancellationToken,
     is_cluster_silent: bool,
     has_removed: bool,

@@ -20,7 +20,7 @@ impl NodeFileView<'_> {
         let removed = self.removed_files(&place.records)?;
         let file = removed.get(&place.below_task).ok_or(Error::NotFound)?;
 
-        // Whoever has deleted its folder has deleted the file too.
+        // If its folder has been deleted, the file is gone too.
         let (folder, _) = path.rsplit_once('/').ok_or(Error::NotFound)?;
         self.present_properties(folder)?;
         Ok(file.clone())

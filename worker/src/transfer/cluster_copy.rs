@@ -1,4 +1,4 @@
-//! A task's file of which the cluster's storage has a copy, and who is told about such files.
+//! A task's file of which the cluster's storage has a copy, and the observer of such files.
 
 use futures::future::BoxFuture;
 use lote_shared::chunks::file_trailer::Seal;

@@ -56,7 +56,7 @@ impl UnchangedFile {
         let below_task = safe_relative_path(&recorded.path).ok_or(WhyKept::ForGood)?;
         let found = UnchangedFile::open(&task.node_root, &task.task_path.join(below_task))?;
 
-        // Another name would keep the bytes on the disk, and shows that somebody wants them.
+        // Another name would keep the bytes on the disk, and shows that they are still wanted.
         let has_length = u64::try_from(found.stat.st_size) == Ok(recorded.copy.content.length);
         if !has_length || found.stat.st_nlink != 1 {
             return Err(WhyKept::ForGood);
@@ -136,7 +136,7 @@ struct CancellableReader<'a> {
 impl Read for CancellableReader<'_> {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
         if self.cancel.is_cancelled() {
-            return Err(io::Error::other("nobody waits for the space any longer"));
+            return Err(io::Error::other("the space is no longer needed"));
         }
         self.file.read(buffer)
     }
