@@ -11,6 +11,7 @@ use lote_client::common_options::stdout_is_terminal;
 use lote_client::jobs::{latest_runs, reference};
 use lote_client::{Client, encode_segment, error_code};
 use lote_jobs::follow::task::{FollowedFile, ensure_can_run, stream_output};
+use lote_terminal::output::one_line;
 use lote_terminal::{Output, note};
 use std::cell::RefCell;
 use std::io::Write;
@@ -289,10 +290,10 @@ impl TaskOutputSource<'_> {
             )),
             Err(error) if error_code(&error) == "FileNotFound" && arguments.file.is_none() => {
                 let execution = client.fetch::<BatchTask>(&self.task_path()).await?.execution_info;
-                match execution.failure_message().filter(|_| execution.exit_code.is_none()) {
-                    Some(reason) => Err(error.context(format!("task {task} failed: {reason}"))),
-                    None => Err(error),
+                if let (Some(reason), None) = (execution.failure_message(), execution.exit_code) {
+                    note!("task {task} failed before its command ran: {}", one_line(reason));
                 }
+                Err(error)
             }
             written => written.map(drop),
         }
