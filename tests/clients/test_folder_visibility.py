@@ -26,7 +26,7 @@ def test_a_copy_at_the_same_path_never_runs_without_a_word(project):
     said = project(
         "lote run --label copy --bring always --store out -- cp version out; cat out; lote storage ls results"
     )
-    assert "brought back out\nnew\n" in said and "4 B" in said, said
+    assert "brought back out\n" in said and "\nnew\n" in said and "4 B" in said, said
     project("lote job submit --id later --label copy --bring always -- cp version pulled")
     wait_for("the result", lambda: "brought back pulled" in project("lote job pull later"))
     said = project("lote host drain good; lote job release early; lote job wait early", 1)

@@ -93,6 +93,9 @@ def test_a_lost_disk_and_a_damaged_chunk_are_repaired(members):
         there = [chunk_files(members, name) for name in names]
         return {id: sum(id in files for files in there) for id in needed}
 
+    # A blob's name chooses its second place, so the twin may have made a third copy of the 4 chunks of f3.
+    chunks_to_repair = 1 + 2 + 3 + (0 if max(copies("c1", "c2").values()) == 2 else 4)
+
     # A disk is lost, and another machine takes its place: two of each chunk again, without anybody asking.
     members.kill("c3")
     shutil.rmtree(members.data("c3"))
@@ -105,7 +108,7 @@ def test_a_lost_disk_and_a_damaged_chunk_are_repaired(members):
     assert (status["underReplicated"], status["lost"], status["copies"]) == (0, 0, 2), status
     assert status["deduplicationRatio"] > 1.2, status
     # Lists of chunks come where they are read anyway.
-    assert sum(one["storage"]["repaired"] for one in status["coordinators"]) >= 1 + 2 + 3 + 4
+    assert sum(one["storage"]["repaired"] for one in status["coordinators"]) >= chunks_to_repair
 
     # A chunk rots on a disk: it is found, set aside, and made anew.
     id, path = sorted(chunk_files(members, "c4").items())[0]
