@@ -242,7 +242,7 @@ class Bench:
 
         with self.cluster("this build") as user:
             user.lote("storage", "cp", inputs, "lote:inputs")
-            user.lote("pool", "create", "bench", "--nodes", "1", "--slots", "8", "--wait")
+            user.lote("pool", "create", "bench", "--nodes", "1", "--slots", "4", "--wait")
             user.lote(*submit)
 
             for _ in range(self.turns):
