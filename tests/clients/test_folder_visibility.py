@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import re
 
 import pytest
 from harness.separate_workers import Project
@@ -26,7 +27,8 @@ def test_a_copy_at_the_same_path_never_runs_without_a_word(project):
     said = project(
         "lote run --label copy --bring always --store out -- cp version out; cat out; lote storage ls results"
     )
-    assert "brought back out\n" in said and "\nnew\n" in said and "4 B" in said, said
+    assert re.search(r"brought back out\nlote: 1 of 1 task has stored 1 file .*\nnew\n", said), said
+    assert "4 B      1" in said, said
     project("lote job submit --id later --label copy --bring always -- cp version pulled")
     wait_for("the result", lambda: "brought back pulled" in project("lote job pull later"))
     said = project("lote host drain good; lote job release early; lote job wait early", 1)

@@ -377,7 +377,7 @@ fn remedy_for_full_worker(disk: &FullWorkerDisk) -> String {
         "rm".to_owned()
     };
     format!(
-        "the largest file of its tasks has {}; if nobody needs it, run `{command} {}` on that \
+        "the largest file of its tasks has {}; if it is not needed, run `{command} {}` on that \
          machine",
         size(disk.largest_bytes),
         quoted(file)
