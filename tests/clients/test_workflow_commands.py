@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import os
+import re
 
 import pytest
 from harness.promises import RIGHTS_ARE_KEPT, promise
@@ -52,6 +53,23 @@ def test_trying_a_pool_does_no_harm(ann):
     assert "no other machine can join" in ann("lote pool create large --nodes 2 --wait", 1)
     assert "pool large: no worker has room for a 1-core node" in ann("lote pool list")
     assert "still being resized" in ann("lote pool set large --autoscale '$TargetDedicatedNodes = 0'", 1)
+
+
+def test_a_large_pool_gets_one_node_and_its_program_learns_what_is_wrong(ann):
+    start = "--start 'mkdir $AZ_BATCH_NODE_SHARED_DIR/bin'"
+    ann(f"lote up --detach --cores 1; lote pool create large --size standard_d8s_v3 --low-priority 4 {start}")
+    ann("lote submit --id earlier --wait false", 1)
+    ann("lote down; lote up --detach --cores 1")
+
+    program = "lote submit --id later --wait false 2>/dev/null; exit 7"
+    ann(f"(lote azure -- sh -c '{program}' || echo code $?) >said 2>&1 &")
+    remedy = wait_for("the remedy", lambda: re.search("`(lote node reimage .*?)`", ann("cat said")), 60)
+    ann(remedy[1])
+
+    wait_for("the end of the program", lambda: "code 7" in ann("cat said"), 60)
+    said = ann("cat said")
+    assert said.count("--cores N") == 1 and said.count("lote node reimage") == 1, said
+    assert "job later: 1 of its tasks failed" in said and "job earlier" not in said, said
 
 
 def test_files_that_match_nothing_are_reported(ann):

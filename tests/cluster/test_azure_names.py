@@ -68,6 +68,10 @@ class Operator:
         task["commandLine"] = shlex.join(["/bin/sh", "-c", script])
         self.run("azure", "--", PYTHON, PROGRAMS / "one_task.py", job, "farm", json.dumps(task))
 
+    def send_without_tunnel(self, *request: str) -> tuple[int, str]:
+        status, body = self.run("azure", PYTHON, PROGRAMS / "without_tunnel.py", *request).stdout.split(" ", 1)
+        return int(status), body
+
     def output_of(self, job: str) -> str:
         self.run("wait", job)
         return self.run("logs", job).stdout
@@ -137,6 +141,50 @@ def test_the_command_keeps_its_exit_code_and_its_jobs_get_the_earlier_variables(
     variables = dict(line.split("=", 1) for line in printed.splitlines())
     assert (variables["HTTPS_PROXY"], variables["WGETRC"]) == ("http://127.0.0.1:9", "/changed")
     assert not {"https_proxy", "NO_PROXY", "SSL_CERT_FILE", "AZURE_CONFIG_DIR", "AZURE_CLIENT_SECRET"} & set(variables)
+
+
+@pytest.mark.skipif(not shutil.which("javac"), reason="there is no JDK")
+def test_java_reaches_the_cluster_unless_its_user_has_other_settings(operator, tmp_path):
+    temporary = tmp_path / "with space"
+    temporary.mkdir()
+    java = ["azure", "java", "-XX:TieredStopAtLevel=1"]
+    done = operator.run(*java, PROGRAMS / "ListPools.java", JDK_JAVA_OPTIONS="-Down=kept", TMPDIR=str(temporary))
+    assert done.stdout == "200 kept\n"
+
+    said = operator.run(*java, "-version", JAVA_TOOL_OPTIONS="-Djavax.net.ssl.trustStore=mine").stderr
+    assert "Lote has not added its own" in said and "proxyHost" not in said
+    variables = operator.run("azure", "env").stdout
+    assert "LOTE_JAVA_OPTIONS=" in variables and "JDK_JAVA_OPTIONS=" not in variables
+
+
+def test_a_client_without_tunnels_finds_the_linked_storage_and_only_its_own_key(operator):
+    send = operator.send_without_tunnel
+    management = "https://management.azure.com"
+    _, accounts = send("GET", f"{management}/subscriptions/0/providers/Microsoft.Batch/batchAccounts")
+    storage = management + json.loads(accounts)["value"][0]["properties"]["autoStorage"]["storageAccountId"]
+    assert '"https://lote.blob.core.windows.net/"' in send("GET", storage)[1]
+
+    key = json.loads(send("POST", f"{storage}/listKeys")[1])["keys"][0]["value"]
+    assert operator.run("azure", "printenv", "AZURE_STORAGE_KEY").stdout == f"{key}\n"
+
+    token = operator.run("account", "token", "issue", "program").stdout.strip()
+    with promise(RIGHTS_ARE_KEPT):
+        assert send("POST", f"{storage}/listKeys", token)[0] == 403
+        assert send("POST", f"{storage}other/listKeys")[0] == 404
+        assert "was not sent to the cluster" in send("GET", storage, "real")[1]
+    assert send("GET", storage.replace("https:", "http:"))[0] == 405
+
+
+def test_a_coordinator_is_reached_without_the_earlier_proxy(operator):
+    settings = shlex.split((operator.data_dir / "lote.env").read_text(), comments=True)
+    coordinator = urlsplit(dict(line.split("=", 1) for line in settings)["AZURE_BATCH_ENDPOINT"])
+    program = USE_TUNNEL.replace('"other.blob.core.windows.net", 443', repr(coordinator.netloc))
+
+    # The socket does not listen, so this proxy refuses every connection.
+    with operator.host.entered(), socket.socket() as earlier:
+        earlier.bind(("127.0.0.1", 0))
+        done = operator.run("azure", PYTHON, "-c", program, https_proxy=f"http://127.0.0.1:{earlier.getsockname()[1]}")
+    assert done.stdout.startswith("HTTP/1.1 400")
 
 
 def test_another_account_is_passed_on_unread_through_the_earlier_proxy(operator):

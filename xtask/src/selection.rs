@@ -166,6 +166,7 @@ pub const LONG_CLIENT_TESTS: &[&str] = &[
     "test_storage.py::test_the_space_of_deleted_files_is_freed_on_request",
     "test_unauthenticated_connections.py::test_who_has_no_key_is_refused_before_anything_is_read",
     "test_workflow_commands.py::test_a_formula",
+    "test_workflow_commands.py::test_a_large_pool",
     "test_workflow_commands.py::test_a_package_beyond_the_limit",
     // A browser keeps a core busy. CI runs the console's other tests.
     "test_console.py",

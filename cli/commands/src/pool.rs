@@ -483,8 +483,8 @@ async fn check_room(client: &Client, pool: &str) -> anyhow::Result<()> {
     ensure!(
         details.no_room.is_none(),
         "this machine has room for only {} of the {} nodes of the pool `{pool}`, and no other \
-         machine can join your queue; delete another pool, or {remedy} (`lote host list` shows the \
-         room for nodes)",
+         machine can join your queue; delete another pool, restart the queue with a larger \
+         --cores, or {remedy} (`lote host list` shows the room for nodes)",
         details.nodes.len(),
         details.target
     );

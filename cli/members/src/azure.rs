@@ -2,6 +2,8 @@
 //! that leads those names to the cluster.
 
 mod earlier_variables;
+mod java;
+mod problem_reporter;
 mod program_settings;
 
 pub use earlier_variables::restore_earlier_variables;
@@ -14,6 +16,7 @@ use lote_azure_proxy::{Admission, AzureProxy};
 use lote_client::{Client, data_dir};
 use lote_core::state::ClusterVersion;
 use lote_terminal::note;
+use problem_reporter::ProblemReporter;
 use std::ffi::OsString;
 use std::fs::Permissions;
 use std::os::unix::fs::PermissionsExt;
@@ -37,6 +40,7 @@ pub fn main(arguments: &AzureArguments) -> anyhow::Result<ExitCode> {
 async fn run(arguments: &AzureArguments) -> anyhow::Result<ExitCode> {
     let client = Client::from_data_dir(&arguments.data_dir)?;
     check_cluster_version(&client).await?;
+    let reporter = ProblemReporter::new(&client);
 
     let mut signals = StopSignals::listen()?;
     let proxy = AzureProxy::bind(&client.azure_route(), Admission::OwnUser, show_note).await;
@@ -48,7 +52,7 @@ async fn run(arguments: &AzureArguments) -> anyhow::Result<ExitCode> {
         .context("could not create a temporary folder; check TMPDIR")?;
 
     let mut command = child_command::from_words(&arguments.command);
-    let changes = program_settings::prepare(&client, &proxy, folder.path())?;
+    let changes = program_settings::prepare(&client, &proxy, &arguments.command, folder.path())?;
     earlier_variables::apply_and_record(changes, command.as_std_mut())?;
     if !data_dir::is_unavailable(&arguments.data_dir) {
         // The program's own calls of `lote` then use the same cluster, from any folder.
@@ -56,7 +60,13 @@ async fn run(arguments: &AzureArguments) -> anyhow::Result<ExitCode> {
     }
 
     proxy.start();
-    child_command::run(command, &mut signals, std::future::pending()).await
+    let exit_code = tokio::select! {
+        ended = child_command::run(command, &mut signals, std::future::pending()) => ended?,
+        never = reporter.watch_pools() => match never {},
+    };
+
+    reporter.report_failed_jobs().await;
+    Ok(exit_code)
 }
 
 /// Refuses an older cluster, whose tasks would send their files to Azure.

@@ -15,6 +15,7 @@ mod applications;
 mod endpoint_discovery;
 mod pool_json_mapping;
 mod pools;
+mod storage_accounts;
 
 use super::batch::errors::{Code, Error};
 use super::batch::http_response::{BatchResponse, BatchResponseBody};
@@ -25,7 +26,7 @@ use actix_web::http::header::HeaderMap;
 use actix_web::http::{Method, StatusCode};
 use actix_web::{HttpRequest, HttpResponse, web};
 use lote_core::state::access_tokens::Rights;
-use lote_types::model::azure_names::NormalHost;
+use lote_types::model::azure_names::{NormalHost, blob_host};
 use serde_json::{Value, json};
 
 /// Registers the routes; call this before registering any catch-all route.
@@ -100,6 +101,26 @@ impl ManagementCall<'_> {
                 .map_err(|error| Error::new(Code::InternalError).because(error.to_string())),
             _ => Ok(Value::Null),
         }
+    }
+
+    /// The id of a resource, such as `Microsoft.Batch/batchAccounts`, that has the account's name.
+    fn account_resource_id(&self, resource_type: &str) -> String {
+        let providers = self.scope.rsplit_once('/').map_or("", |(providers, _)| providers);
+        let id = format!("{providers}/{resource_type}/{}", self.caller.name);
+        if id.to_ascii_lowercase().contains("/resourcegroups/") {
+            id
+        } else {
+            id.replacen("/providers/", "/resourceGroups/lote/providers/", 1)
+        }
+    }
+
+    /// The URL of the account's blobs, without a final slash.
+    fn blob_account_url(&self) -> Option<String> {
+        let name = &self.caller.name;
+        if is_behind_azure_proxy(self.request) {
+            return Some(format!("https://{}", blob_host(name)));
+        }
+        Some(format!("{}/{name}", blob_endpoint(self.request, self.api)?))
     }
 
     fn is_read(&self) -> bool {
@@ -183,7 +204,10 @@ async fn dispatch(
 
     // Path keywords are compared ignoring case; resource names are passed on as written.
     let lower: Vec<String> = segments.iter().map(|part| part.to_ascii_lowercase()).collect();
-    let provider_index = lower.iter().position(|part| part == "microsoft.batch");
+    let batch_index = lower.iter().position(|part| part == "microsoft.batch");
+    let provider_index = batch_index.or_else(|| {
+        lower.windows(2).position(|parts| parts == ["microsoft.storage", "storageaccounts"])
+    });
     let rest = provider_index
         .map_or(&segments[segments.len()..], |provider_index| &segments[provider_index + 1..]);
     let lower =
@@ -205,7 +229,7 @@ async fn dispatch(
 
     let rest: Vec<&str> = rest.iter().map(String::as_str).collect();
     let lower: Vec<&str> = lower.iter().map(String::as_str).collect();
-    if let ["batchaccounts", _, ..] = lower[..]
+    if let ["batchaccounts" | "storageaccounts", _, ..] = lower[..]
         && !rest[1].eq_ignore_ascii_case(&call.caller.name)
     {
         let reason =
@@ -222,6 +246,7 @@ async fn dispatch(
         }
         ("GET", ["batchaccounts", _]) => Ok(ManagementResponse::ok(accounts::render(&call))),
         ("POST", ["batchaccounts", _, "listkeys"]) => accounts::keys(&call),
+        (method, ["storageaccounts", names @ ..]) => storage_accounts::route(&call, method, names),
         ("GET", ["locations", _, "quotas"]) => {
             Ok(ManagementResponse::ok(json!({ "accountQuota": 1 })))
         }

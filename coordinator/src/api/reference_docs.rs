@@ -9,6 +9,8 @@ use lote_api::size_limits;
 use lote_core::state;
 use lote_core::state::members;
 use lote_core::state::people::quotas::Quota;
+use lote_types::model::size_catalogue::{Catalogue, FALLBACK_NAME};
+use std::collections::BTreeMap;
 
 const COMMAND_CODES_INTRODUCTION: &str = r#"
 ## The `lote` command
@@ -149,5 +151,32 @@ fn the_manual_has_all_sizes() {
                     one of these limits.\n\n| | at most |\n| --- | ---: |\n"
         .to_owned();
     rows.iter().for_each(|(what, most)| page.push_str(&format!("| {what} | {most} |\n")));
+    page.push_str(&vm_sizes());
     expect_file!["../../../docs/reference/sizes.md"].assert_eq(&page);
+}
+
+fn vm_sizes() -> String {
+    let catalogue = Catalogue::common();
+    let mut names_by_size: BTreeMap<_, Vec<String>> = BTreeMap::new();
+    for name in catalogue.names() {
+        let size = catalogue.size(name);
+        names_by_size.entry((size.cores, size.memory_mib)).or_default().push(format!("`{name}`"));
+    }
+
+    let mut section = "\n## VM sizes\n\nA node reserves this much of its machine. Names are \
+                       case-insensitive.\n\n| size | cores | GiB |\n| --- | ---: | ---: |\n"
+        .to_owned();
+    let mut add_row = |names: &str, cores: u32, memory_mib: u64| {
+        section.push_str(&format!("| {names} | {cores} | {} |\n", memory_mib as f64 / 1024.0));
+    };
+    for ((cores, memory_mib), names) in names_by_size {
+        add_row(&names.join(", "), cores, memory_mib);
+    }
+    for (names, example) in
+        [("a name such as `3cores`", "3cores"), ("any other name", FALLBACK_NAME)]
+    {
+        let size = catalogue.size(example);
+        add_row(names, size.cores, size.memory_mib);
+    }
+    section
 }

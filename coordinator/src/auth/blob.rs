@@ -200,7 +200,11 @@ pub fn bearer_access(
         )),
         Rights::Read => grant("rlf", "sco"),
         Rights::Job(_) => {
-            let container = container.unwrap_or_default();
+            let Some(container) = container else {
+                let reason = "A task's token works only inside containers. It cannot list or \
+                              search all containers, or get a user delegation key.";
+                return Err(Denied::Others(reason.to_owned()));
+            };
             match bearer.containers.iter().find(|allowed| allowed.name == container) {
                 None => Err(Denied::Container(container.to_owned())),
                 Some(allowed) if allowed.read_only => grant("rlf", "co"),

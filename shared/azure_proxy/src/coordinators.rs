@@ -9,7 +9,7 @@ use crate::{BoxedError, secrets, with_causes};
 use http_body_util::{BodyExt, Either, Full, Limited};
 use hyper::body::{Bytes, Incoming};
 use hyper::client::conn::http1::{self as client, SendRequest};
-use hyper::header::{CONNECTION, HeaderValue};
+use hyper::header::{CONNECTION, HOST, HeaderValue, PROXY_AUTHORIZATION};
 use hyper::server::conn::http1 as server;
 use hyper::service::service_fn;
 use hyper::{Request, Response, StatusCode, Uri};
@@ -34,10 +34,10 @@ const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(5);
 const SILENCE_TIMEOUT: Duration = Duration::from_secs(30);
 const SIGN_IN_FORM_BYTES_MAX: usize = 64 * 1024;
 /// Each item of a blob's metadata is a header, so hyper's default of 100 is too low.
-const HEADERS_MAX: usize = 256;
+pub(crate) const HEADERS_MAX: usize = 256;
 
 /// A body that is streamed, or one that the proxy has read or written itself.
-type RelayedBody = Either<Incoming, Full<Bytes>>;
+pub(crate) type RelayedBody = Either<Incoming, Full<Bytes>>;
 type ConnectionTask = JoinHandle<hyper::Result<()>>;
 
 /// The Batch port or the Blob port of all coordinators.
@@ -56,6 +56,14 @@ impl ClusterPort {
             urls: urls.map_err(io::Error::other)?,
             tls: tls.map(|config| Arc::new(config).into()),
             preferred: Arc::default(),
+        })
+    }
+
+    /// Whether `target`, which is `HOST:PORT`, is the address of a coordinator.
+    pub fn has_address(&self, target: &str) -> bool {
+        self.urls.iter().any(|url| {
+            let host = url.host().unwrap_or_default();
+            target.eq_ignore_ascii_case(&format!("{host}:{}", url.port_u16().unwrap_or(443)))
         })
     }
 
@@ -133,6 +141,20 @@ impl CoordinatorConnection {
         }
         Ok(serving.await?)
     }
+
+    /// Relays one request that a client has sent to the proxy itself, with a whole URL.
+    pub async fn relay_request(
+        self,
+        mut request: Request<Incoming>,
+        host: NormalHost,
+    ) -> Result<Response<RelayedBody>, BoxedError> {
+        let path = request.uri().path_and_query().cloned();
+        *request.uri_mut() = path.map(Uri::from).unwrap_or_default();
+        request.headers_mut().insert(HOST, HeaderValue::from_str(host.as_str())?);
+        request.headers_mut().remove(PROXY_AUTHORIZATION);
+
+        Ok(self.forwarder.forward(request, host).await?)
+    }
 }
 
 struct Forwarder {
@@ -150,14 +172,14 @@ impl Forwarder {
     ) -> io::Result<Response<RelayedBody>> {
         let (mut head, body) = request.into_parts();
         if secrets::has_foreign_token(&head.headers) {
-            return Ok(secrets::refusal().map(Either::Right));
+            return Ok(secrets::refusal());
         }
 
         let body = if secrets::is_sign_in(&host, &head) {
             let form = Limited::new(body, SIGN_IN_FORM_BYTES_MAX).collect().await;
             let form = form.map_err(io::Error::other)?.to_bytes();
             if secrets::has_foreign_secret(head.uri.query().unwrap_or_default(), &form) {
-                return Ok(secrets::refusal().map(Either::Right));
+                return Ok(secrets::refusal());
             }
             Either::Right(Full::new(form))
         } else {

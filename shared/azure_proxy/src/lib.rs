@@ -19,8 +19,8 @@ mod secrets;
 pub use admission::Admission;
 
 use authority::ProxyAuthority;
-use coordinators::{ClusterPort, CoordinatorConnection};
-use http_body_util::Full;
+use coordinators::{ClusterPort, CoordinatorConnection, HEADERS_MAX, RelayedBody};
+use http_body_util::{Either, Full};
 use hyper::body::{Bytes, Incoming};
 use hyper::header::{HeaderValue, PROXY_AUTHENTICATE};
 use hyper::server::conn::http1;
@@ -95,6 +95,10 @@ impl AzureProxy {
         }
     }
 
+    pub fn address(&self) -> SocketAddr {
+        self.address
+    }
+
     /// The certificate that clients have to trust, in PEM format.
     pub fn authority_pem(&self) -> &str {
         self.authority.pem()
@@ -130,7 +134,7 @@ impl AzureProxy {
 
         // The timer disconnects a client that sends no request.
         let mut server = http1::Builder::new();
-        server.timer(TokioTimer::new());
+        server.timer(TokioTimer::new()).preserve_header_case(true).max_headers(HEADERS_MAX);
         Ok(server.serve_connection(TokioIo::new(stream), service).with_upgrades().await?)
     }
 
@@ -138,7 +142,7 @@ impl AzureProxy {
         self: Arc<Self>,
         request: Request<Incoming>,
         peer: SocketAddr,
-    ) -> Response<Full<Bytes>> {
+    ) -> Response<RelayedBody> {
         match self.admission.admits(request.headers(), peer, self.address) {
             Ok(true) => {}
             Ok(false) => return self.refusal(),
@@ -149,26 +153,50 @@ impl AzureProxy {
             }
         }
 
-        let (&Method::CONNECT, Some(target)) = (request.method(), request.uri().authority()) else {
-            let reason = "Lote's proxy serves only HTTPS; add this host to NO_PROXY.";
-            return text_response(StatusCode::METHOD_NOT_ALLOWED, reason);
+        let target = request.uri().authority().map(ToString::to_string).unwrap_or_default();
+        let answered = if request.method() == Method::CONNECT {
+            self.clone().open_tunnel(request, &target).await
+        } else {
+            self.relay_without_tunnel(request, &target).await
         };
 
-        match self.connect(target.as_str()).await {
-            Ok(destination) => {
-                spawn_connection(self.run_tunnel(hyper::upgrade::on(request), destination));
-                Response::default()
-            }
-            Err(error) => {
-                // Clients show only the status of a failed `CONNECT`.
-                let reason = format!("cannot reach {target}: {}", with_causes(&*error));
-                self.note(&reason);
-                text_response(StatusCode::BAD_GATEWAY, reason)
-            }
-        }
+        answered.unwrap_or_else(|error| {
+            // Clients show only the status of a failed `CONNECT`.
+            let reason = format!("cannot reach {target}: {}", with_causes(&*error));
+            self.note(&reason);
+            text_response(StatusCode::BAD_GATEWAY, reason)
+        })
     }
 
-    fn refusal(&self) -> Response<Full<Bytes>> {
+    async fn open_tunnel(
+        self: Arc<Self>,
+        request: Request<Incoming>,
+        target: &str,
+    ) -> Result<Response<RelayedBody>, BoxedError> {
+        let destination = self.connect(target).await?;
+        spawn_connection(self.run_tunnel(hyper::upgrade::on(request), destination));
+        Ok(text_response(StatusCode::OK, ""))
+    }
+
+    /// Older libraries for Node.js send `POST https://…` to a proxy, instead of opening a tunnel.
+    async fn relay_without_tunnel(
+        &self,
+        request: Request<Incoming>,
+        target: &str,
+    ) -> Result<Response<RelayedBody>, BoxedError> {
+        let host = NormalHost::of(target);
+        let reason = match self.port_for(&host) {
+            Some(port) if request.uri().scheme_str() == Some("https") => {
+                let coordinator = port.connect().await?;
+                return coordinator.relay_request(request, host).await;
+            }
+            Some(_) => "Lote's proxy serves only HTTPS; use a URL that begins with https://.",
+            None => "Lote's proxy reaches other hosts only by CONNECT; add this host to NO_PROXY.",
+        };
+        Ok(text_response(StatusCode::METHOD_NOT_ALLOWED, reason))
+    }
+
+    fn refusal(&self) -> Response<RelayedBody> {
         if matches!(self.admission, Admission::OwnUser) {
             return text_response(StatusCode::FORBIDDEN, "This proxy belongs to another user.");
         }
@@ -181,13 +209,23 @@ impl AzureProxy {
         response
     }
 
+    /// The port of the cluster that serves one of Azure's names.
+    fn port_for(&self, host: &NormalHost) -> Option<&ClusterPort> {
+        if host.leads_to_batch_port() {
+            return Some(&self.batch_port);
+        }
+        (host.storage_account() == Some(&self.account)).then_some(&self.blob_port)
+    }
+
     async fn connect(&self, target: &str) -> Result<Destination, BoxedError> {
         let host = NormalHost::of(target);
-        if host.leads_to_batch_port() {
-            return Ok(Destination::Cluster(host, self.batch_port.connect().await?));
+        if let Some(port) = self.port_for(&host) {
+            return Ok(Destination::Cluster(host, port.connect().await?));
         }
-        if host.storage_account() == Some(&self.account) {
-            return Ok(Destination::Cluster(host, self.blob_port.connect().await?));
+
+        // A task's variables name a coordinator's own address, which a company's proxy may refuse.
+        if self.batch_port.has_address(target) || self.blob_port.has_address(target) {
+            return Ok(Destination::OtherHost(other_hosts::connect(target, None).await?));
         }
 
         if host.belongs_to_azure() {
@@ -198,7 +236,7 @@ impl AzureProxy {
                 self.account
             ));
         }
-        Ok(Destination::OtherHost(other_hosts::connect(target, &self.earlier_proxy).await?))
+        Ok(Destination::OtherHost(other_hosts::connect(target, Some(&self.earlier_proxy)).await?))
     }
 
     async fn run_tunnel(
@@ -236,8 +274,8 @@ fn spawn_connection(connection: impl Future<Output = Result<(), BoxedError>> + S
     });
 }
 
-fn text_response(status: StatusCode, text: impl Into<Bytes>) -> Response<Full<Bytes>> {
-    let mut response = Response::new(Full::new(text.into()));
+fn text_response(status: StatusCode, text: impl Into<Bytes>) -> Response<RelayedBody> {
+    let mut response = Response::new(Either::Right(Full::new(text.into())));
     *response.status_mut() = status;
     response
 }

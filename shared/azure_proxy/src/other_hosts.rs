@@ -1,4 +1,4 @@
-//! Connects to a host outside the cluster, directly or through the user's earlier proxy.
+//! Connects to a host whose traffic passes unread, directly or through the user's earlier proxy.
 
 use crate::BoxedError;
 use hyper::Uri;
@@ -13,9 +13,12 @@ use tower_service::Service;
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// `target` is `HOST:PORT`.
-pub(crate) async fn connect(target: &str, earlier: &Matcher) -> Result<TcpStream, BoxedError> {
+pub(crate) async fn connect(
+    target: &str,
+    earlier: Option<&Matcher>,
+) -> Result<TcpStream, BoxedError> {
     let url: Uri = format!("https://{target}").parse()?;
-    let Some(proxy) = earlier.intercept(&url) else {
+    let Some(proxy) = earlier.and_then(|rules| rules.intercept(&url)) else {
         return Ok(timeout(CONNECT_TIMEOUT, tcp_connector().call(url)).await??.into_inner());
     };
 

@@ -1,8 +1,7 @@
 //! Keeps real Azure credentials away from the coordinators, which other people may operate. Pure.
 
+use crate::coordinators::RelayedBody;
 use crate::text_response;
-use http_body_util::Full;
-use hyper::body::Bytes;
 use hyper::header::{CONTENT_TYPE, HeaderValue};
 use hyper::http::request::Parts;
 use hyper::{HeaderMap, Response, StatusCode};
@@ -61,7 +60,7 @@ fn secrets_in(fields: &[u8]) -> Vec<String> {
 }
 
 /// The answer to such a request, with the members that the clients of OAuth and of Batch show.
-pub(crate) fn refusal() -> Response<Full<Bytes>> {
+pub(crate) fn refusal() -> Response<RelayedBody> {
     let reason = "Lote answered instead of Azure. The secret or token of this request is not a \
                   token of Lote, so it was not sent to the cluster. Sign in with \
                   DefaultAzureCredential, or use a token from `lote account token issue` as the \

@@ -5,6 +5,7 @@ use crate::attempt::mounts;
 use lote_types::model::{
     AttemptOutcome, FailureInfo, StartTaskInfo, StartTaskState, TaskResult, Timestamp, may_retry,
 };
+use lote_types::protocol::host::NodeGrant;
 use lote_types::spec::StartTask;
 
 const BACK_OFF_FIRST_MS: u64 = 1_000;
@@ -52,6 +53,8 @@ pub struct StartTaskProgress {
     pub active: bool,
     pub(crate) root_access: RootAccess,
     pub(crate) solo_run: SoloRun,
+    /// The hint for a failure, if the node has files from before a restart.
+    old_files_hint: Option<String>,
 }
 
 impl StartTaskProgress {
@@ -73,7 +76,24 @@ impl StartTaskProgress {
             active: false,
             root_access: RootAccess::Unremarkable,
             solo_run: SoloRun::Unused,
+            old_files_hint: None,
         }
+    }
+
+    /// The start task of a node that has restarted with its files, after `runs` earlier runs.
+    pub(crate) fn after_restart(
+        grant: &NodeGrant,
+        runs: u32,
+        now: Timestamp,
+    ) -> Option<StartTaskProgress> {
+        let mut progress = StartTaskProgress::new(grant.start_task.clone()?, now);
+        progress.run = runs;
+        progress.old_files_hint = Some(format!(
+            "The node has restarted with its old files. If they are the cause, run `lote node \
+             reimage {} {}`, which deletes all files on the node, including its tasks' logs",
+            grant.pool_id, grant.node_id
+        ));
+        Some(progress)
     }
 
     /// Records the start of a run and returns its number.
@@ -111,11 +131,7 @@ impl StartTaskProgress {
                     return Some(StartTaskVerdict::Again { delay_ms });
                 }
 
-                let mut failure = FailureInfo::exit_code(exit_code);
-                if self.root_access == RootAccess::Withheld {
-                    failure = failure.with(FailureInfo::HINT, ROOT_WITHHELD_HINT);
-                }
-                (Some(exit_code), Some(failure))
+                (Some(exit_code), Some(self.exit_failure(exit_code)))
             }
             // Failures that occur before the command starts are never retried.
             AttemptOutcome::NotStarted(failure) => (None, Some(*failure)),
@@ -142,6 +158,15 @@ impl StartTaskProgress {
         } else {
             StartTaskVerdict::Failed
         })
+    }
+
+    fn exit_failure(&self, exit_code: i32) -> FailureInfo {
+        let root_hint = (self.root_access == RootAccess::Withheld).then_some(ROOT_WITHHELD_HINT);
+        let hints: Vec<&str> =
+            self.old_files_hint.as_deref().into_iter().chain(root_hint).collect();
+
+        let failure = FailureInfo::exit_code(exit_code);
+        if hints.is_empty() { failure } else { failure.with(FailureInfo::HINT, hints.join(". ")) }
     }
 
     /// Whether the node must refuse tasks until the start task succeeds: if `wait_for_success` is

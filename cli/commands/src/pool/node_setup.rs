@@ -7,7 +7,7 @@ use lote_api::applications::parse_reference;
 use lote_api::{azure_pool, wording};
 use lote_client::applied_changes::AppliedChanges;
 use lote_client::batch_types::add_members;
-use lote_client::{Client, encode_segment, error_code};
+use lote_client::{Client, encode_segment, error_code, text_encoding};
 use lote_terminal::note;
 use lote_types::model::pool::WHOLE_MACHINE;
 use lote_types::model::{AllocationState, NodeState};
@@ -30,7 +30,7 @@ pub(super) struct NodeSetupOptions {
     #[arg(long = "app", value_name = "NAME[:VERSION]")]
     packages: Vec<String>,
     /// Start task: a shell command that each node runs before it accepts tasks; `none` removes it
-    #[arg(long, value_name = "COMMAND")]
+    #[arg(long, value_name = "COMMAND", value_parser = parse_start_command)]
     start: Option<String>,
     /// Set the number of nodes with this Azure autoscale formula, which runs after five seconds and
     /// then every five minutes; `none` turns this off
@@ -144,6 +144,17 @@ impl NodeSetupOptions {
     }
 }
 
+/// Converts the line ends of a script, as for a job's script.
+fn parse_start_command(text: &str) -> anyhow::Result<String> {
+    // `"$(cat FILE)"` removes the last line feed, but not the carriage return before it.
+    let script = text.strip_suffix('\r').unwrap_or(text);
+    let is_one_line = script == text && !text.contains('\n') && !text.starts_with('#');
+    if is_one_line {
+        return Ok(text.to_owned());
+    }
+    Ok(String::from_utf8(text_encoding::normalize_script(script.into()))?)
+}
+
 /// A misspelled target is a variable like any other, so the cluster accepts such a formula.
 fn sets_a_target(formula: &str) -> bool {
     let code = formula.lines().map(|line| line.split_once("//").map_or(line, |(code, _)| code));
@@ -205,6 +216,18 @@ async fn reboot_failed_nodes(
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_start_script_gets_unix_line_ends() {
+        for (given, expected) in [
+            ("\u{feff}cd a\r\nmkdir b\r", "cd a\nmkdir b"),
+            ("cd a\rmkdir b\r", "cd a\nmkdir b"),
+            ("mkdir b\r", "mkdir b"),
+            ("tr -d '\r' <a >b", "tr -d '\r' <a >b"),
+        ] {
+            assert_eq!(parse_start_command(given).unwrap(), expected, "{given:?}");
+        }
+    }
 
     #[test]
     fn only_an_assignment_to_a_target_sets_it() {

@@ -78,7 +78,8 @@ impl SubmitDestination {
         if is_scratch_unexpected && personal_queue::is_personal(data_dir) {
             note!(
                 "the job runs in a scratch folder of the pool `{pool}`; add --here to run it in \
-                 your folder"
+                 your folder. To give such jobs a pool of their own, run `lote pool create jobs \
+                 --machines --here` and `lote pool set jobs --default`"
             );
         }
 

@@ -1,7 +1,7 @@
 //! The variables and files that a program gets from `lote azure`.
 
 use super::earlier_variables::VariableChanges;
-use super::show_note;
+use super::{java, show_note};
 use anyhow::Context;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
@@ -15,10 +15,11 @@ use lote_shared::{ca_bundle, clock};
 use lote_terminal::Output;
 use lote_types::format;
 use lote_types::model::azure_names::{
-    LOGIN_HOST, MANAGEMENT_HOST, STORAGE_SUFFIX, batch_host, blob_host,
+    LOGIN_HOST, MANAGEMENT_HOST, NormalHost, STORAGE_SUFFIX, batch_host, blob_host,
 };
 use std::collections::BTreeSet;
 use std::env;
+use std::ffi::OsString;
 use std::path::{Path, PathBuf};
 
 const CLIENT_SECRET_VARIABLES: [&str; 2] = ["AZURE_CLIENT_SECRET", "ARM_CLIENT_SECRET"];
@@ -29,6 +30,7 @@ const CLIENT_SECRET_LIFETIME_MS: u64 = 24 * 3_600_000;
 pub(super) fn prepare(
     client: &Client,
     proxy: &AzureProxy,
+    command: &[OsString],
     folder: &Path,
 ) -> anyhow::Result<VariableChanges> {
     let trust = TrustFiles::in_folder(folder);
@@ -39,7 +41,11 @@ pub(super) fn prepare(
 
     let exempt_hosts = NO_PROXY_VARIABLES.iter().find_map(|name| env::var(name).ok());
     let exempt_hosts = exempt_hosts.unwrap_or_default();
-    warn_of_exempt_names(&client.account, &exempt_hosts);
+    for name in exempt_azure_names(&client.account, &exempt_hosts) {
+        show_note(&format!(
+            "warning: NO_PROXY covers {name}, so its requests go to Azure and not to this cluster"
+        ));
+    }
 
     let batch_url = format!("https://{}", batch_host(&client.account));
     let mut settings = vec![
@@ -55,8 +61,22 @@ pub(super) fn prepare(
     ];
     settings.extend(client_settings::proxy_variables(&proxy.url(), &exempt_hosts));
     settings.extend(trust.variables());
+    settings.extend(az_extensions_variable());
+    settings.extend(java::prepare(command, proxy.address(), &trust.bundle)?);
 
     Ok(VariableChanges { settings, secrets: secret_variables(client)? })
+}
+
+/// Lets `az` find the user's extensions, although it gets a new folder for its settings.
+fn az_extensions_variable() -> Option<(&'static str, String)> {
+    const NAME: &str = "AZURE_EXTENSION_DIR";
+    if env::var_os(NAME).is_some() {
+        return None;
+    }
+
+    let named = env::var_os("AZURE_CONFIG_DIR").map(PathBuf::from);
+    let settings = named.or_else(|| Some(env::home_dir()?.join(".azure")))?;
+    Some((NAME, settings.join("cliextensions").display().to_string()))
 }
 
 /// A signed-in user has no key. The variables for a key are then removed, because they may hold
@@ -142,13 +162,40 @@ fn users_wget_settings() -> anyhow::Result<String> {
     }
 }
 
-fn warn_of_exempt_names(account: &str, exempt_hosts: &str) {
-    for host in [&batch_host(account), &blob_host(account), MANAGEMENT_HOST, LOGIN_HOST] {
-        if client_settings::is_exempt(host, exempt_hosts) {
-            show_note(&format!(
-                "warning: NO_PROXY covers {host}, so its requests go to Azure and not to this \
-                 cluster"
-            ));
+/// The names of Azure that this value of `NO_PROXY` takes away from the proxy.
+fn exempt_azure_names(account: &str, exempt_hosts: &str) -> BTreeSet<String> {
+    let usual_hosts =
+        [batch_host(account), blob_host(account), MANAGEMENT_HOST.into(), LOGIN_HOST.into()];
+
+    let mut names = BTreeSet::new();
+    for entry in exempt_hosts.split([',', ' ']) {
+        let is_covered = |host: &&String| client_settings::is_exempt(host, entry);
+        let covered: Vec<String> = usual_hosts.iter().filter(is_covered).cloned().collect();
+
+        // Clients differ in the patterns that they understand, and programs in their regions.
+        if covered.is_empty() && NormalHost::of(entry.trim_start_matches('*')).belongs_to_azure() {
+            names.insert(entry.to_owned());
+        }
+        names.extend(covered);
+    }
+    names
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn every_exempt_entry_in_a_domain_of_azure_is_found() {
+        for (exempt_hosts, expected) in [
+            ("", ""),
+            ("localhost, .example.org,notazure.com", ""),
+            (".net", "lote.blob.core.windows.net"),
+            ("localhost, *.azure.com", "*.azure.com"),
+            (".westeurope.batch.azure.com:443", ".westeurope.batch.azure.com:443"),
+        ] {
+            let names = Vec::from_iter(exempt_azure_names("lote", exempt_hosts));
+            assert_eq!(names.join(" "), expected, "{exempt_hosts}");
         }
     }
 }

@@ -132,7 +132,13 @@ impl WorkerTemplate<'_> {
 
         let mut offered = offered_capacity(share(self.settings.cores));
         if self.machine.is_personal_queue {
-            offered.memory_mib = resources.has().memory_mib;
+            let real = resources.has();
+            offered.memory_mib = if offered.cores > real.cores {
+                offered.memory_mib.max(real.memory_mib)
+            } else {
+                real.memory_mib
+            };
+            offered.mark_as_personal_machine();
         }
 
         let real_cores = share(resources.has().cores).clamp(1, offered.cores);
@@ -143,10 +149,9 @@ impl WorkerTemplate<'_> {
 /// The capacity that an embedded worker offers to pools. It may exceed the machine's real capacity,
 /// because programs request cloud VM sizes.
 fn offered_capacity(cores: u32) -> HostCapacity {
-    const MEMORY_MIB_PER_CORE: u64 = 4 * 1024;
     HostCapacity {
         cores,
-        memory_mib: u64::from(cores) * MEMORY_MIB_PER_CORE,
+        memory_mib: u64::from(cores) * HostCapacity::MEMORY_MIB_PER_OFFERED_CORE,
         disk_mib: u64::from(cores) * 10 * 1024,
         labels: Vec::new(),
     }

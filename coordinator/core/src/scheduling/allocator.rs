@@ -7,6 +7,7 @@
 pub mod idle_capacity;
 pub mod machine_pools;
 mod node_preemption;
+mod personal_machine;
 
 use super::size_catalogue::{Catalogue, FALLBACK_NAME, NodeSize};
 use crate::state::{Action, Cluster, HostRecord, HostState, NodeRecord, PoolRecord};
@@ -15,6 +16,7 @@ use lote_types::model::{
     AllocationState, DeallocationOption, HostKey, Mib, NodeKey, NodeState, PoolKey, PoolState,
     ResizeError, Resources, Timestamp,
 };
+use personal_machine::reserved_size;
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -85,26 +87,38 @@ pub struct Allocator {
     settling: BTreeSet<PoolKey>,
 }
 
-/// A host's unallocated cores and memory.
-#[derive(Debug, Clone, Copy)]
+/// A host's unallocated cores and memory; negative if the host is overcommitted.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 struct FreeCapacity {
-    cores: u32,
-    memory_mib: u64,
+    cores: i64,
+    memory_mib: i64,
 }
 
 impl FreeCapacity {
+    fn of_empty_host(host: &HostRecord) -> FreeCapacity {
+        let memory_mib = i64::try_from(host.capacity.memory_mib).unwrap_or(i64::MAX);
+        FreeCapacity { cores: host.capacity.cores.into(), memory_mib }
+    }
+
+    fn unused(self) -> Resources {
+        let cores = u32::try_from(self.cores).unwrap_or(0);
+        let memory_mib = u64::try_from(self.memory_mib).unwrap_or(0);
+        Resources { cores, memory_mib, gpus: 0 }
+    }
+
     fn fits(self, size: NodeSize) -> bool {
-        self.cores >= size.cores && self.memory_mib >= size.memory_mib
+        let unused = self.unused();
+        unused.cores >= size.cores && unused.memory_mib >= size.memory_mib
     }
 
     fn release(&mut self, size: NodeSize) {
-        self.cores = self.cores.saturating_add(size.cores);
-        self.memory_mib = self.memory_mib.saturating_add(size.memory_mib);
+        self.cores = self.cores.saturating_add(size.cores.into());
+        self.memory_mib = self.memory_mib.saturating_add_unsigned(size.memory_mib);
     }
 
     fn take(&mut self, size: NodeSize) {
-        self.cores = self.cores.saturating_sub(size.cores);
-        self.memory_mib = self.memory_mib.saturating_sub(size.memory_mib);
+        self.cores = self.cores.saturating_sub(size.cores.into());
+        self.memory_mib = self.memory_mib.saturating_sub_unsigned(size.memory_mib);
     }
 }
 
@@ -154,11 +168,7 @@ pub fn free_capacity_by_host(cluster: &Cluster) -> BTreeMap<HostKey, Resources> 
     let allocator = Allocator::default();
     let smallest = allocator.catalogue.size(FALLBACK_NAME);
     let usable = |free: FreeCapacity| {
-        if free.fits(smallest) {
-            Resources { cores: free.cores, memory_mib: free.memory_mib, gpus: 0 }
-        } else {
-            Resources::default()
-        }
+        if free.fits(smallest) { free.unused() } else { Resources::default() }
     };
 
     allocator.free_capacity(cluster).into_iter().map(|(host, free)| (host, usable(free))).collect()
@@ -179,7 +189,7 @@ pub fn explain_no_capacity(cluster: &Cluster, pool: &PoolRecord) -> Option<Strin
     let is_growing = pool.state == PoolState::Active
         && pool.allocation == AllocationState::Resizing
         && node_count < pool.spec.target_dedicated.saturating_add(pool.spec.target_low_priority);
-    if !is_growing {
+    if !is_growing || personal_machine::takes_first_node(cluster, pool).is_some() {
         return None;
     }
     if let Some(reason) = explain_missing_image(cluster, pool) {
@@ -203,19 +213,18 @@ pub fn explain_no_capacity(cluster: &Cluster, pool: &PoolRecord) -> Option<Strin
 
     let node = format!("a {}-core node with {} of memory", size.cores, Mib(size.memory_mib));
     let is_large_enough = |host: &HostRecord| {
-        let whole =
-            FreeCapacity { cores: host.capacity.cores, memory_mib: host.capacity.memory_mib };
-        host.state == HostState::Joined && whole.fits(size)
+        host.state == HostState::Joined && FreeCapacity::of_empty_host(host).fits(size)
     };
 
     let mut hosts = cluster.hosts().filter(|host| cluster.is_ordinary_host(host.key));
+    let remedy = personal_machine::remedy(cluster, size);
     Some(if hosts.any(is_large_enough) {
         format!(
             "no worker has room for {node}, because existing nodes (including those of other \
-             accounts) use up the capacity"
+             accounts) use up the capacity{remedy}"
         )
     } else {
-        format!("no worker is large enough for {node}")
+        format!("no worker is large enough for {node}{remedy}")
     })
 }
 
@@ -236,6 +245,7 @@ pub fn can_resize_again(cluster: &Cluster, pool: &PoolRecord) -> bool {
     let size = allocator.size_of(cluster, pool);
     let mut hosts = allocator.free_capacity(cluster).into_iter();
     hosts.any(|(host, free)| free.fits(size) && supports_pool(cluster, host, pool))
+        || personal_machine::takes_first_node(cluster, pool).is_some()
 }
 
 /// Sort key that decides which nodes a shrinking pool removes first.
@@ -363,10 +373,14 @@ impl Allocator {
                     self.grow(now, cluster, pool, dedicated, &mut free, &mut allocations);
                 }
             }
+            for pool in &pools {
+                self.grant_first_node(now, cluster, pool, dedicated, &mut free, &mut allocations);
+            }
             if dedicated {
                 self.preempt_for_dedicated(now, cluster, &pools, &mut free, &mut allocations);
                 self.share(now, cluster, &pools, &mut allocations);
                 self.return_waiting_nodes(cluster, &mut free, &mut allocations);
+                self.return_first_nodes(cluster, &mut free, &mut allocations);
             }
         }
 
@@ -381,24 +395,20 @@ impl Allocator {
         let joined = cluster.hosts().filter(|host| host.state == HostState::Joined);
         let joined = joined
             .filter(|host| !cluster.is_draining(host.key) && cluster.is_ordinary_host(host.key));
-        let mut free: BTreeMap<_, _> = joined
-            .map(|host| {
-                let capacity = &host.capacity;
-                (host.key, FreeCapacity { cores: capacity.cores, memory_mib: capacity.memory_mib })
-            })
-            .collect();
+        let mut free: BTreeMap<_, _> =
+            joined.map(|host| (host.key, FreeCapacity::of_empty_host(host))).collect();
 
         let size_of = |pool: &PoolRecord| (pool.key, self.size_of(cluster, pool));
         let sizes: BTreeMap<PoolKey, NodeSize> = cluster.all_pools().map(size_of).collect();
         for node in cluster.all_nodes().filter(|node| !cluster.has_no_host(node.key)) {
             if let (Some(free), Some(size)) = (free.get_mut(&node.host), sizes.get(&node.pool)) {
-                free.take(*size);
+                free.take(reserved_size(cluster, node.host, *size));
             }
         }
 
         for ((pool, host, _), count) in &self.granting {
             if let (Some(free), Some(size)) = (free.get_mut(host), sizes.get(pool)) {
-                (0..*count).for_each(|_| free.take(*size));
+                (0..*count).for_each(|_| free.take(reserved_size(cluster, *host, *size)));
             }
         }
 
@@ -421,6 +431,20 @@ impl Allocator {
     fn granting_to(&self, pool: PoolKey) -> u32 {
         let pool_range = (pool, HostKey(0), false)..=(pool, HostKey(u32::MAX), true);
         self.granting.range(pool_range).map(|(_, count)| *count).sum()
+    }
+
+    /// Decides on a new node, and counts it as in flight.
+    fn grant_node(
+        &mut self,
+        now: Timestamp,
+        pool: &PoolRecord,
+        host: HostKey,
+        dedicated: bool,
+    ) -> AllocatorDecision {
+        let number = pool.next_node_number.saturating_add(self.granting_to(pool.key));
+        *self.granting.entry((pool.key, host, dedicated)).or_default() += 1;
+        let node_id = node_name(pool, number, now);
+        AllocatorDecision::Grant { pool: pool.key, host, node_id, dedicated }
     }
 
     fn grow(
@@ -607,18 +631,17 @@ impl Allocator {
         let mut hosts = cluster.present_hosts().filter(takes_nodes).peekable();
         // If no host has joined yet, that does not count as a lack of capacity.
         let has_hosts = hosts.peek().is_some();
-        let fits = |free: FreeCapacity| free.fits(size);
-        if has_hosts
-            && !hosts.any(|host| {
-                fits(FreeCapacity {
-                    cores: host.capacity.cores,
-                    memory_mib: host.capacity.memory_mib,
-                })
-            })
-        {
+        let could_take_node = |host: &HostRecord| {
+            FreeCapacity::of_empty_host(host).fits(size)
+                || personal_machine::owes_first_node(cluster, host, pool)
+        };
+        if has_hosts && !hosts.any(could_take_node) {
             let reason = format!(
-                "no host has the {} cores and {} MiB of memory that the VM size {} needs",
-                size.cores, size.memory_mib, pool.spec.vm_size
+                "no host has the {} cores and {} MiB of memory that the VM size {} needs{}",
+                size.cores,
+                size.memory_mib,
+                pool.spec.vm_size,
+                personal_machine::remedy(cluster, size)
             );
             return Some(("AllocationFailed", reason));
         }

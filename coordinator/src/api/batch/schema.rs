@@ -18,6 +18,10 @@ pub use crate::released_paths::api_batch_schema::*;
 
 const TABLES: &str = include_str!("schema.txt");
 
+/// Spellings from the management API and from the output of `az`, which users copy into their
+/// files, each with the name in the Batch API.
+const OTHER_SPELLINGS: [(&str, &str); 1] = [("nodeAgentSkuId", "nodeAgentSKUId")];
+
 /// The type of a JSON property.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum PropertyType {
@@ -149,6 +153,16 @@ impl Schema {
         };
 
         properties.retain(|name, value| !value.is_null() && !name.starts_with("odata."));
+        for (other_spelling, name) in OTHER_SPELLINGS {
+            if properties.contains_key(other_spelling)
+                && fields.contains_key(name)
+                && !properties.contains_key(name)
+            {
+                let value = properties.remove(other_spelling).unwrap_or_default();
+                properties.insert(name.to_owned(), value);
+            }
+        }
+
         for (name, value) in properties.iter_mut() {
             let property_path = JsonPath::Property(path, name);
             let Some(field) = fields.get(name.as_str()) else {
@@ -364,6 +378,15 @@ mod tests {
             "metadata": [{"name": "n", "value": "v"}],
         });
         assert_eq!(normalised(sent), expected);
+    }
+
+    #[test]
+    fn the_node_agent_has_two_spellings() {
+        let pool = |name: &str| {
+            let machine = json!({"imageReference": {}, name: "batch.node.el 9"});
+            json!({"id": "p", "vmSize": "x", "virtualMachineConfiguration": machine})
+        };
+        assert_eq!(normalised(pool("nodeAgentSkuId")), pool("nodeAgentSKUId"));
     }
 
     #[test]

@@ -18,7 +18,7 @@ use crate::auth::blob::{self as auth, Level};
 use crate::chunks::blob_address::{self, UrlParts};
 use actix_web::HttpResponse;
 use actix_web::http::StatusCode;
-use actix_web::http::header::{AUTHORIZATION, HeaderMap};
+use actix_web::http::header::{AUTHORIZATION, HeaderMap, HeaderValue};
 use futures::TryStreamExt;
 use lote_core::state::blobs::{BlobAction, BlobExtra, CompletedCopy, Headers, Metadata};
 use lote_shared::chunks::concatenate::{FilePart, compose};
@@ -260,6 +260,21 @@ async fn load_from_cluster(
     })
 }
 
+/// The token for a source in this cluster. A task's own token also serves for an unsigned source;
+/// [`BlobCall::may_read`] covers key holders and persons.
+fn source_token<'a>(call: &BlobCall<'a>, source_query: &str) -> Option<&'a HeaderValue> {
+    let headers = call.head.headers;
+    if let Some(token) = headers.get(SOURCE_TOKEN_HEADER) {
+        return Some(token);
+    }
+
+    let is_signed = auth::query_pairs_literal(source_query).iter().any(|(name, _)| name == "sig");
+    if is_signed || call.is_owner() || call.person().is_some() {
+        return None;
+    }
+    auth::bearer_token(headers).and(headers.get(AUTHORIZATION))
+}
+
 /// Looks up a source blob in this cluster, and checks that the caller may read it.
 async fn find_source(
     call: &BlobCall<'_>,
@@ -267,7 +282,7 @@ async fn find_source(
 ) -> Result<(BlobInfo, Manifest), Error> {
     let api = call.api;
     let mut headers = HeaderMap::new();
-    if let Some(token) = call.head.headers.get(SOURCE_TOKEN_HEADER) {
+    if let Some(token) = source_token(call, parts.query) {
         headers.insert(AUTHORIZATION, token.clone());
     }
     let UrlParts { host, path, query, .. } = parts;

@@ -1,6 +1,8 @@
 //! Management routes for accounts, their keys, and the capabilities of a location.
 
-use super::{ManagementCall, ManagementResponse, is_behind_azure_proxy, unsupported};
+use super::{
+    ManagementCall, ManagementResponse, is_behind_azure_proxy, storage_accounts, unsupported,
+};
 use crate::api::batch;
 use crate::api::batch::errors::{Code, Error};
 use base64::Engine as _;
@@ -88,14 +90,8 @@ pub fn render(context: &ManagementCall<'_>) -> Value {
     // Strip the scheme, because clients prepend `https://`.
     let endpoint = base.split_once("://").map_or(base.as_str(), |(_, host)| host);
 
-    let scope = if context.scope.to_ascii_lowercase().contains("/resourcegroups/") {
-        context.scope.clone()
-    } else {
-        context.scope.replacen("/providers/", "/resourceGroups/lote/providers/", 1)
-    };
-
     json!({
-        "id": format!("{scope}/batchAccounts/{name}"),
+        "id": context.account_resource_id("Microsoft.Batch/batchAccounts"),
         "name": name,
         "type": "Microsoft.Batch/batchAccounts",
         "location": LOCATION,
@@ -104,6 +100,7 @@ pub fn render(context: &ManagementCall<'_>) -> Value {
         "properties": {
             "accountEndpoint": endpoint,
             "nodeManagementEndpoint": endpoint,
+            "autoStorage": storage_accounts::link(context),
             "provisioningState": "Succeeded",
             "poolAllocationMode": "BatchService",
             "publicNetworkAccess": "Enabled",
@@ -115,8 +112,17 @@ pub fn render(context: &ManagementCall<'_>) -> Value {
     })
 }
 
-/// Returns the keys only to a key holder, so that a token cannot be exchanged for a key.
 pub fn keys(context: &ManagementCall<'_>) -> Result<ManagementResponse, Error> {
+    let [primary, secondary] = encoded_keys(context)?;
+    Ok(ManagementResponse::ok(json!({
+        "accountName": context.caller.name,
+        "primary": primary,
+        "secondary": secondary,
+    })))
+}
+
+/// Returns the keys only to a key holder, so that a token cannot be exchanged for a key.
+pub(super) fn encoded_keys(context: &ManagementCall<'_>) -> Result<[Option<String>; 2], Error> {
     if !context.caller.holds_key {
         return Err(Code::InsufficientAccountPermissions.into());
     }
@@ -128,13 +134,7 @@ pub fn keys(context: &ManagementCall<'_>) -> Result<ManagementResponse, Error> {
             .unwrap_or_default()
     });
 
-    let encoded_key =
-        |index: usize| keys.get(index).or(keys.first()).map(|key| STANDARD.encode(key));
-    Ok(ManagementResponse::ok(json!({
-        "accountName": context.caller.name,
-        "primary": encoded_key(0),
-        "secondary": encoded_key(1),
-    })))
+    Ok([0, 1].map(|index: usize| keys.get(index).or(keys.first()).map(|key| STANDARD.encode(key))))
 }
 
 /// Lists the VM sizes that have the same cores and memory as on Azure. Any other size name is

@@ -10,7 +10,6 @@ use crate::auth::blob::sas::{ContainerSas, sign_container};
 use lote_core::state::blobs::BlobAction;
 use lote_core::state::command::PackageChange;
 use lote_core::state::{Action, ApplicationRecord, RefusalCode};
-use lote_types::model::azure_names::blob_host;
 use lote_types::model::{ApplicationId, PackageVersion, Timestamp};
 use serde_json::{Value, json};
 
@@ -252,10 +251,6 @@ fn storage_url(context: &ManagementCall<'_>, blob: &str, expiry: Timestamp) -> O
         protocol: None,
     });
 
-    let account_url = if super::is_behind_azure_proxy(context.request) {
-        format!("https://{}", blob_host(name))
-    } else {
-        format!("{}/{name}", super::blob_endpoint(context.request, context.api)?)
-    };
+    let account_url = context.blob_account_url()?;
     Some(format!("{account_url}/{APPLICATIONS_CONTAINER}/{blob}?{query}"))
 }

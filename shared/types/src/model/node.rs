@@ -95,8 +95,22 @@ pub struct HostCapacity {
 /// Name of the host label that holds the real number of cores. Set only if the host offers a
 /// different number for nodes.
 const CORES_LABEL: &str = "lote.cores";
+/// Name of the host label that marks the worker of a personal queue's own machine.
+const PERSONAL_LABEL: &str = "lote.personal";
 
 impl HostCapacity {
+    /// The memory that `lote up` offers for each core, if it offers more cores than exist.
+    pub const MEMORY_MIB_PER_OFFERED_CORE: u64 = 4 * 1024;
+
+    pub fn mark_as_personal_machine(&mut self) {
+        self.labels.push((PERSONAL_LABEL.to_owned(), String::new()));
+    }
+
+    /// Whether this is a personal queue's own machine, which takes the first node of every pool.
+    pub fn is_personal_machine(&self) -> bool {
+        self.labels.iter().any(|(name, _)| name == PERSONAL_LABEL)
+    }
+
     /// Records the real number of cores. `lote up` offers more cores than it has, so that pools of
     /// any cloud VM size can start.
     #[must_use]

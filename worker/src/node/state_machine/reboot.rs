@@ -140,10 +140,8 @@ impl NodeMachine {
 
         self.reboots.start_task_runs =
             self.start.as_ref().map_or(self.reboots.start_task_runs, |start| start.run);
-        self.start = grant.start_task.clone().map(|task| {
-            let run = self.reboots.start_task_runs;
-            StartTaskProgress { run, ..StartTaskProgress::new(task, now.time) }
-        });
+        self.start =
+            StartTaskProgress::after_restart(&grant, self.reboots.start_task_runs, now.time);
         if let Some(start) = &self.start {
             // Overwrite the previous run's record, so that a worker that restarts now runs the
             // start task.

@@ -55,8 +55,7 @@ impl NodeMachine {
     /// tasks stay; a new start task takes effect at the node's next restart.
     pub fn on_grant(&mut self, now: HostTime, grant: NodeGrant) -> Vec<NodeEffect> {
         if std::mem::take(&mut self.missing.grant) {
-            self.start =
-                grant.start_task.clone().map(|task| StartTaskProgress::new(task, now.time));
+            self.start = StartTaskProgress::after_restart(&grant, 0, now.time);
             self.grant = grant;
             return self.continue_startup(now);
         }

@@ -4,9 +4,10 @@
 //! The idle nodes stay in place, with their tasks' files. If both accounts have tasks to run, they
 //! share the machine.
 
-use super::{Allocator, AllocatorDecision, DECISIONS_MAX, node_name, supports_pool, target};
-use crate::scheduling::size_catalogue::NodeSize;
-use crate::state::{Cluster, HostState, NodeRecord, PoolRecord};
+use super::{
+    Allocator, AllocatorDecision, DECISIONS_MAX, FreeCapacity, reserved_size, supports_pool, target,
+};
+use crate::state::{Cluster, NodeRecord, PoolRecord};
 use lote_types::model::{
     AccountId, AllocationState, HostKey, MetadataItem, NodeState, PoolState, Timestamp,
 };
@@ -33,21 +34,6 @@ fn gives_way(pool: &PoolRecord) -> bool {
     pool.spec.metadata.iter().any(allows)
 }
 
-/// Free cores and MiB of a host; negative if the host is overcommitted.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
-struct CapacityBalance(i64, i64);
-
-impl CapacityBalance {
-    fn add(&mut self, size: NodeSize, count: i64) {
-        self.0 += i64::from(size.cores) * count;
-        self.1 += i64::try_from(size.memory_mib).unwrap_or(i64::MAX / 2) * count;
-    }
-
-    fn fits(self, size: NodeSize) -> bool {
-        self.0 >= size.cores.into() && self.1 >= i64::try_from(size.memory_mib).unwrap_or(i64::MAX)
-    }
-}
-
 impl Allocator {
     /// Returns each host's capacity available to `account`. Other accounts' idle nodes count as
     /// free if their pool sets `lote-gives-way`.
@@ -55,31 +41,16 @@ impl Allocator {
         &self,
         cluster: &Cluster,
         account: AccountId,
-    ) -> BTreeMap<HostKey, CapacityBalance> {
-        let usable_hosts = cluster.hosts().filter(|host| host.state == HostState::Joined);
-        let usable_hosts = usable_hosts
-            .filter(|host| !cluster.is_draining(host.key) && cluster.is_ordinary_host(host.key));
-        let mut available: BTreeMap<HostKey, CapacityBalance> = usable_hosts
-            .map(|host| {
-                let memory_mib = i64::try_from(host.capacity.memory_mib).unwrap_or(i64::MAX / 2);
-                (host.key, CapacityBalance(host.capacity.cores.into(), memory_mib))
-            })
-            .collect();
-
+    ) -> BTreeMap<HostKey, FreeCapacity> {
+        let mut available = self.free_capacity(cluster);
         let is_idle = |node: &NodeRecord, pool: &PoolRecord| {
             node.state == NodeState::Idle && pool.account != account && gives_way(pool)
         };
         for node in cluster.all_nodes().filter(|node| !cluster.has_no_host(node.key)) {
             let Some(available) = available.get_mut(&node.host) else { continue };
             let Some(pool) = cluster.pool(node.pool) else { continue };
-            if !is_idle(node, pool) {
-                available.add(self.size_of(cluster, pool), -1);
-            }
-        }
-
-        for ((pool, host, _), count) in &self.granting {
-            if let (Some(available), Some(pool)) = (available.get_mut(host), cluster.pool(*pool)) {
-                available.add(self.size_of(cluster, pool), -i64::from(*count));
+            if is_idle(node, pool) {
+                available.release(reserved_size(cluster, node.host, self.size_of(cluster, pool)));
             }
         }
 
@@ -112,14 +83,7 @@ impl Allocator {
             });
             let Some((host, _)) = best else { continue };
 
-            *self.granting.entry((pool.key, host, true)).or_default() += 1;
-            let node_id = node_name(pool, pool.next_node_number, now);
-            allocations.push(AllocatorDecision::Grant {
-                pool: pool.key,
-                host,
-                node_id,
-                dedicated: true,
-            });
+            allocations.push(self.grant_node(now, pool, host, true));
         }
     }
 }

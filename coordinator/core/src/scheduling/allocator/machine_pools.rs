@@ -1,14 +1,14 @@
 //! Pools with one node per machine (`pools-and-nodes.md` §13). Their nodes use no host capacity,
 //! and are placed on the machines where the pool has no node yet.
 
-use super::{Allocator, AllocatorDecision, DECISIONS_MAX, node_name};
+use super::{Allocator, AllocatorDecision, DECISIONS_MAX};
 use crate::scheduling::size_catalogue::{Catalogue, NodeSize};
 use crate::state::{Cluster, NodeRecord, PoolRecord};
 use lote_types::model::{HostKey, Timestamp};
 use std::collections::BTreeSet;
 
 /// The host capacity that a node of a one-node-per-machine pool uses: none.
-const ZERO_SIZE: NodeSize = NodeSize { cores: 0, memory_mib: 0 };
+pub(super) const ZERO_SIZE: NodeSize = NodeSize { cores: 0, memory_mib: 0 };
 
 /// Returns a node's number of cores, as used for its tasks and for billing.
 pub fn cores_of(cluster: &Cluster, node: &NodeRecord, catalogue: &Catalogue) -> u32 {
@@ -62,15 +62,7 @@ impl Allocator {
                 return;
             }
 
-            let number = pool.next_node_number.saturating_add(self.granting_to(pool.key));
-            *self.granting.entry((pool.key, *host, true)).or_default() += 1;
-            let node_id = node_name(pool, number, now);
-            allocations.push(AllocatorDecision::Grant {
-                pool: pool.key,
-                host: *host,
-                node_id,
-                dedicated: true,
-            });
+            allocations.push(self.grant_node(now, pool, *host, true));
         }
     }
 }

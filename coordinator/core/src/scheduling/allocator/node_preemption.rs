@@ -6,7 +6,7 @@
 
 use super::{
     Allocator, AllocatorDecision, DECISIONS_MAX, FreeCapacity, RemovalKey, removal_key,
-    supports_pool, target,
+    reserved_size, supports_pool, target,
 };
 use crate::scheduling::size_catalogue::NodeSize;
 use crate::state::{Cluster, PoolRecord};
@@ -101,15 +101,16 @@ impl Allocator {
         for node in cluster.all_nodes() {
             let Some(capacity) = expected_free.get_mut(&node.host) else { continue };
             let Some(size) = sizes.get(&node.pool) else { continue };
+            let size = reserved_size(cluster, node.host, *size);
             if cluster.frees_its_host(node.key) || self.revoking.contains(&node.key) {
-                capacity.release(*size);
+                capacity.release(size);
             } else if !node.dedicated && node.leaving.is_none() && !cluster.has_transition(node.key)
             {
                 let order = removal_key(cluster, node);
                 candidates.entry(node.host).or_default().push(PreemptibleNode {
                     order,
                     node: node.key,
-                    size: *size,
+                    size,
                 });
             }
         }

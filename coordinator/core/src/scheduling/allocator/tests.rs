@@ -7,6 +7,7 @@ use lote_types::protocol::host::PROTOCOL_LABEL;
 use lote_types::spec::*;
 
 mod node_systems;
+mod personal_queue;
 
 struct Rig {
     w: World,

@@ -266,3 +266,21 @@ async fn a_source_elsewhere_is_fetched() {
     assert_eq!(gone.outcome(), unverified);
     assert!(!gone.text().contains("secret"));
 }
+
+#[actix_rt::test]
+async fn a_task_copies_only_the_blobs_that_its_token_may_read() {
+    let rig = Rig::new();
+    rig.create("output").await;
+
+    for (container, status) in [("input", 202), ("other", 403)] {
+        let path = format!("/acct/{container}/b");
+        rig.create(container).await;
+        rig.put(&path, &[], b"data").await;
+
+        let source = url(&path);
+        let headers =
+            [HOST, ("authorization", "Bearer task"), ("x-ms-copy-source", source.as_str())];
+        let answer = rig.send_raw("PUT", "/acct/output/copy", &headers, b"").await;
+        assert_eq!(answer.status, status, "{container}: {}", answer.text());
+    }
+}

@@ -1,0 +1,59 @@
+//! The storage account that is linked to a Batch account. In Lote, the two are one account, with
+//! the same name and keys.
+
+use super::{ManagementCall, ManagementResponse, accounts, unsupported};
+use crate::api::batch::errors::{Code, Error};
+use serde_json::{Value, json};
+
+const RESOURCE_TYPE: &str = "Microsoft.Storage/storageAccounts";
+
+/// `names` is the rest of the path after `storageAccounts`, in lower case.
+pub(super) fn route(
+    context: &ManagementCall<'_>,
+    method: &str,
+    names: &[&str],
+) -> Result<ManagementResponse, Error> {
+    let body = match (method, names) {
+        ("GET", []) => json!({ "value": [render(context)] }),
+        ("GET", [_]) => render(context),
+        ("POST", [_, "listkeys"]) => keys(context)?,
+        _ => return Err(unsupported(Code::NotImplemented, context.request)),
+    };
+    Ok(ManagementResponse::ok(body))
+}
+
+/// The `autoStorage` of the Batch account.
+pub(super) fn link(context: &ManagementCall<'_>) -> Value {
+    json!({
+        "storageAccountId": context.account_resource_id(RESOURCE_TYPE),
+        "authenticationMode": "StorageKeys",
+        // Clients require this time, but Lote has no second copy of the keys to synchronise.
+        "lastKeySync": "1970-01-01T00:00:00Z",
+    })
+}
+
+fn render(context: &ManagementCall<'_>) -> Value {
+    json!({
+        "id": context.account_resource_id(RESOURCE_TYPE),
+        "name": context.caller.name,
+        "type": RESOURCE_TYPE,
+        "location": accounts::LOCATION,
+        "kind": "StorageV2",
+        "sku": { "name": "Standard_LRS", "tier": "Standard" },
+        "tags": {},
+        "properties": {
+            "provisioningState": "Succeeded",
+            "primaryEndpoints": { "blob": context.blob_account_url().map(|url| url + "/") },
+        },
+    })
+}
+
+fn keys(context: &ManagementCall<'_>) -> Result<Value, Error> {
+    let [first, second] = accounts::encoded_keys(context)?;
+    Ok(json!({
+        "keys": [
+            { "keyName": "key1", "value": first, "permissions": "FULL" },
+            { "keyName": "key2", "value": second, "permissions": "FULL" },
+        ],
+    }))
+}
