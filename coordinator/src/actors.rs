@@ -32,7 +32,7 @@ pub mod message_builder;
 mod packages;
 pub mod panic_guard;
 mod pool_actor;
-mod pool_mounts;
+pub(crate) mod pool_mounts;
 pub(crate) mod saved_ends;
 mod session_codec;
 pub mod signed_urls;

@@ -8,8 +8,9 @@ use std::fs::{self, File};
 use std::io::{self, Read, Write};
 use std::os::unix::fs::{OpenOptionsExt, PermissionsExt, symlink};
 use std::path::{Component, Path, PathBuf};
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use zip::read::ZipFile;
-use zip::{CompressionMethod, HasZipMetadata, System, ZipArchive};
+use zip::{CompressionMethod, ExtraField, HasZipMetadata, System, ZipArchive};
 
 /// The maximum number of entries in a package.
 const ENTRIES_MAX: usize = 500_000;
@@ -205,7 +206,20 @@ fn write_file<R: Read>(
     }
 
     file.flush()?;
+    if let Some(time) = modification_time(entry) {
+        file.set_modified(time)?;
+    }
     Ok(file.set_permissions(fs::Permissions::from_mode(mode))?)
+}
+
+/// Python discards its compiled files if their sources have other times. An entry's DOS time is of
+/// no use for that, because it lacks a time zone.
+fn modification_time<R: Read>(entry: &ZipFile<'_, R>) -> Option<SystemTime> {
+    let seconds = entry.extra_data_fields().find_map(|field| match field {
+        ExtraField::ExtendedTimestamp(times) => times.mod_time(),
+        _ => None,
+    })?;
+    Some(UNIX_EPOCH + Duration::from_secs(seconds.into()))
 }
 
 fn link_target<R: Read>(entry: &mut ZipFile<'_, R>) -> Result<String, Error> {

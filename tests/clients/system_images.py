@@ -78,8 +78,9 @@ class Podman:
         assert done.returncode == 0, (arguments, done.stdout, done.stderr)
         return done.stdout.decode()
 
-    def add_image(self, name: str, files: bytes) -> None:
-        self.call("import", "--quiet", "-", f"localhost/{name}", stdin=files)
+    def add_image(self, name: str, files: bytes, *instructions: str) -> None:
+        changes = [f"--change={instruction}" for instruction in instructions]
+        self.call("import", "--quiet", *changes, "-", f"localhost/{name}", stdin=files)
 
     def mount_everywhere(self, folder: Path) -> None:
         """Later containers see this folder, such as a gate's."""

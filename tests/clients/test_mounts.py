@@ -10,9 +10,11 @@ import sdk as sdk_module
 from azure.batch import models
 from blobs import Blobs
 from harness.mounts import mounted_by_rclone, node_in_state
+from harness.promises import RIGHTS_ARE_KEPT, promise
 from jobs import Job, ready_nodes
-from lote_cluster import wait_for
+from lote_cluster import Endpoints, wait_for
 from system_images import busybox, podman_of
+from typed import typed
 
 pytestmark = [pytest.mark.once, pytest.mark.skipif(os.getuid() != 0, reason="only root mounts")]
 
@@ -84,6 +86,32 @@ def test_a_task_waits_for_a_share_that_has_vanished(own_cluster, share):
     assert (share / "result").read_text() == "done\n"
 
 
+def test_only_an_accounts_own_tasks_get_its_group(own_cluster, tmp_path):
+    variables = {"LOTE_TASK_USERS": "own", "LOTE_ACCOUNT_GROUP": "vfx=2001,bio=2002"}
+    cluster = own_cluster("groups", workers=1, variables=variables)
+    cluster.home.chmod(0o755)
+    cluster.start()
+    place = cluster.home / "nas"
+    place.mkdir()
+
+    def write_as(team: str):
+        typed(cluster.data_dir, tmp_path)("account", "add", team)
+        sdk = sdk_module.load(Endpoints.read(tmp_path / team / "lote.env"))
+        sdk.create_pool(sdk.pool("p", nodes=1, mount_configuration=mounts("nas:/vfx")))
+        sdk.create_job(sdk.job("j", "p"))
+        job = Job(sdk, "j")
+        script = f"touch $AZ_BATCH_NODE_SHARED_DIR/a && id -g; touch $AZ_BATCH_NODE_MOUNTS_DIR/farm/scene/{team}"
+        return job.stdout(job.run_shell(script).id)
+
+    subprocess.run(["mount", "-t", "tmpfs", "-o", "mode=2770,gid=2001", "nas:/vfx", place], check=True)
+    try:
+        assert [write_as("vfx"), write_as("bio")] == ["2001\n", "2002\n"]
+        with promise(RIGHTS_ARE_KEPT):
+            assert os.listdir(place) == ["vfx"]
+    finally:
+        subprocess.run(["umount", place], check=True)
+
+
 @pytest.mark.parametrize("users", ["machine", "own"])
 def test_a_container_gets_a_blob_mount_only_from_a_trusting_worker(own_cluster, users):
     with podman_of("root") as podman:
@@ -97,11 +125,16 @@ def test_a_container_gets_a_blob_mount_only_from_a_trusting_worker(own_cluster, 
             mounted_by_rclone(box, podman.folder / "box") as mount,
         ):
             box.put("in", "stored")
-            sdk.create_pool(sdk.pool("p", nodes=1, mount_configuration=mount))
+            pool = sdk.pool("p", nodes=1, mount_configuration=mount)
+            containers = models.ContainerConfiguration(type="dockerCompatible")
+            pool.virtual_machine_configuration.container_configuration = containers
+            sdk.create_pool(pool)
             sdk.create_job(sdk.job("j", "p"))
             job = Job(sdk, "j")
             script = "cat $AZ_BATCH_NODE_MOUNTS_DIR/data/in"
             assert job.succeeded(job.run_shell(script)) == "stored"
+            _, _, notes = typed(cluster.data_dir, cluster.home)("pool", "list")
+            assert ("its shares are missing in containers" in notes) == (users == "own")
 
             task = job.run_shell(script, container_settings=sdk.container("localhost/tiny"))
             if users == "own":

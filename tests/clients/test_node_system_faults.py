@@ -153,6 +153,7 @@ def test_a_missing_image_is_named_and_can_be_added(systems):
     systems.start()
     job = systems.add_pool("p")
     assert "podman has no image `one`; build or pull it" in node_error(systems)
+    assert f"keeps its images in {systems.podman.folder}/store" in node_error(systems)
 
     systems.podman.add_image("one", busybox("one"))
     systems.sdk.reboot_node("p", systems.node("p", "unusable").id)
@@ -220,7 +221,8 @@ def test_tasks_are_measured_limited_and_coordinated(systems):
 def test_debian_has_sudo_apt_and_azures_host_names(systems):
     systems.podman.add_image("two", debian())
     systems.start()
-    job = systems.add_pool("p", "two", "sudo apt-get install -y hello && sudo touch $AZ_BATCH_NODE_SHARED_DIR/done")
+    install = "sudo apt-get install -y hello && sudo pip install --no-index pip && gpg --version"
+    job = systems.add_pool("p", "two", f"{install} && sudo touch $AZ_BATCH_NODE_SHARED_DIR/done")
     # For the first node, podman may have to copy the whole image.
     ready_nodes(systems.sdk, "p", 1, timeout=600)
     assert output_of(job, "hello; whoami; ! sudo -n true") == "Hello, world!\n_azbatch\n"
@@ -230,7 +232,8 @@ def test_debian_has_sudo_apt_and_azures_host_names(systems):
         query = container.blob_url("one").partition("?")[2]
         url = f"https://{systems.endpoints.storage_account}.blob.core.windows.net/texts/one?{query}"
         # Without the proxy, the name would lead to Azure itself.
-        task = json.dumps({"commandLine": shell(f'test -n "$https_proxy" && curl -sS "{url}" && wget -qO- "{url}"')})
+        script = f'sudo printenv https_proxy >&2 && sudo curl -sS "{url}" && sudo wget -qO- "{url}"'
+        task = json.dumps({"commandLine": shell(script), "userIdentity": {"autoUser": {"elevationLevel": "admin"}}})
         program = [sys.executable, REPOSITORY / "tests/cluster/azure_programs/one_task.py", "azure", "p", task]
         subprocess.run([systems.program, "azure", "--data-dir", systems.data_dir, "--", *program], check=True)
 

@@ -84,6 +84,11 @@ def test_a_program_for_azure_installs_its_tool_and_converts_files(ann):
 
     assert not os.path.exists("/bin/shout")
     assert "ubuntu 22.04 (image localhost/tiny)" in ann("lote pool list")
+
+    run = "USER=ann LOGNAME=ann PATH=/mine $(command -v lote) run --pool p --env LOGNAME"
+    printed = ann(f"{run} -- sh -c 'touch ~/file && echo $USER $LOGNAME $PATH'")
+    assert "_azbatch ann /mine:/usr/local/sbin:" in printed
+
     ann("lote pool create plain --nodes 1; lote run --pool plain test ! -e /etc/system")
 
 

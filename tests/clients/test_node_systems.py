@@ -17,6 +17,7 @@ from jobs import Job, failure_of
 from lote_cluster import processes_naming, wait_for
 from sdk import Output
 from system_cluster import INSTALL, PATIENCE, output_of, system_cluster
+from typed import typed
 
 pytestmark = [pytest.mark.once, pytest.mark.timeout(300)]
 
@@ -82,6 +83,26 @@ def test_commands_bring_scripts_and_packages(systems, tmp_path):
     script = "sh tool; sh $AZ_BATCH_APP_PACKAGE_tool_1/tool"
     done = subprocess.run([*run, "--", "sh", "-c", script], cwd=tmp_path, capture_output=True, text=True, check=False)
     assert done.stdout == "hello from one\n" * 2, done.stderr
+
+
+def test_root_builds_in_its_package_and_shares_the_result(systems, tmp_path):
+    (tmp_path / "source").write_text("echo built")
+    os.utime(tmp_path / "source", (1_000_000_001, 1_000_000_001))
+    (tmp_path / "link").symlink_to("source")
+    lote = typed(systems.data_dir, tmp_path)
+    assert "zip -ry" in lote("app", "package", "add", "kit", "1.2", ".", "--default")[2]
+
+    build = "cd $AZ_BATCH_APP_PACKAGE_kit && chmod 750 link && mkdir new && cp link $AZ_BATCH_NODE_SHARED_DIR/tool"
+    code, _, complaint = lote("pool", "create", "kit", "--os=debian 12", "--app=kit", f"--start={build}", "--wait")
+    assert code == 0, complaint
+
+    script = "sh $AZ_BATCH_NODE_SHARED_DIR/tool; cd $AZ_BATCH_APP_PACKAGE_kit_1_2; stat -c %Y source; touch mine"
+    code, printed, complaint = lote("run", "--pool=kit", "--", "sh", "-c", script)
+    assert printed == "built\n1000000001\n", complaint
+    if systems.podman.user == 0:
+        with promise(RIGHTS_ARE_KEPT):
+            assert code == 1
+            assert (systems.node_root("kit") / "applications/kit").stat().st_uid == 0
 
 
 def test_a_daemon_of_root_ends_with_its_own_task(systems, job):

@@ -18,8 +18,8 @@ use crate::temporary::TemporaryHandle;
 use crate::terminals::Terminals;
 use crate::transfer::Retries;
 use crate::transfer::cluster_store::ClusterStore;
-use crate::users::TaskUsers;
 use crate::users::local_users::LocalPeople;
+use crate::users::{AccountGroups, TaskUsers};
 use actix::dev::ToEnvelope;
 use actix::{Addr, Handler, Message};
 use lote_keeper::client::KeeperLink;
@@ -55,6 +55,7 @@ pub struct HostContext {
     pub grace_ms: u64,
     pub slurm_grace_ms: u64,
     pub task_users: TaskUsers,
+    pub(crate) account_groups: AccountGroups,
     /// Whether tasks that this machine's root user submits may run as root.
     pub serves_root: bool,
     pub people: LocalPeople,

@@ -159,6 +159,7 @@ pub struct WorkerConfig {
     /// The users that tasks may run as; `None`: their own users if the worker is root, else the
     /// worker's user.
     pub task_users: Option<TaskUsers>,
+    pub account_groups: users::AccountGroups,
     /// Whether tasks that the local root user submits with `--here` run as root. Set it only for
     /// `lote up`: elsewhere the owner of the cluster's account may not be root on this machine.
     pub serves_root: bool,
@@ -218,6 +219,7 @@ impl Worker {
         // The data directory, and the users whose files it will hold.
         config.data_dir = startup::create_data_dir(&config.data_dir)?;
         let users = TaskUsers::choose(config.task_users, &config.data_dir).map_err(Error::Users)?;
+        config.account_groups.check(users).map_err(Error::Users)?;
         startup::set_permissions(&config, users)?;
         config.task_users = Some(users);
 

@@ -25,6 +25,7 @@ pub(crate) mod usage_recorder;
 
 pub use packs::Packs;
 
+use crate::attempt::container::podman;
 use crate::disk::layout::NODE_DIRECTORIES;
 use crate::disk::safe_open::open_beneath;
 use crate::users::permissions::{self, acting_as};
@@ -257,13 +258,24 @@ impl<'a> NodeFileView<'a> {
             return Err(Error::NotEmpty);
         }
 
-        let deleted = self.root.delete(path, recursive);
+        let mut deleted = self.root.delete(path, recursive);
+        if matches!(deleted, Err(Error::Io(_))) && podman::is_rootless() {
+            deleted = self.reclaim_files(path).and_then(|()| self.root.delete(path, recursive));
+        }
         if deleted.is_ok() {
             // Erase the packed copy too, or a packed task of the same name would reappear.
             self.packs.erase(path).map_err(|error| Error::Io(error.to_string()))?;
         }
         let deleted = or_elsewhere(deleted, || self.packs.delete(path, recursive));
         or_elsewhere(deleted, || self.delete_removed(path))
+    }
+
+    /// Takes over the files that a container's user has made at `path`.
+    fn reclaim_files(&self, path: &str) -> Result<(), Error> {
+        // Opening the path shows that it stays inside the node's root.
+        self.root.open(path, OFlags::PATH)?;
+        podman::reclaim_files(&self.packs.root.join(path))
+            .map_err(|error| Error::Io(error.to_string()))
     }
 }
 

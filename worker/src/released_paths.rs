@@ -98,6 +98,20 @@ pub mod attempt_container {
     pub use crate::attempt::container::{
         CaBundlePaths as Authorities, ContainerRole as Role, ContainerTrust as Trust,
     };
+    use crate::attempt::container::{ContainerPaths, ResourceLimits, runtime_command};
+    use lote_types::model::Container;
+    use std::collections::BTreeMap;
+
+    pub fn command(
+        container: &Container,
+        arguments: Vec<String>,
+        environment: BTreeMap<String, String>,
+        role: Role,
+        paths: ContainerPaths,
+        confinement: (Trust, &ResourceLimits),
+    ) -> Result<(Vec<String>, BTreeMap<String, String>), String> {
+        runtime_command(container, arguments, environment, role, paths, confinement, None)
+    }
 }
 
 pub mod attempt_directories {

@@ -11,6 +11,7 @@
 //!
 //! A worker that is not root cannot switch users, so all its tasks run as the worker's user.
 
+mod account_groups;
 pub(crate) mod ids;
 pub mod local_users;
 pub(crate) mod output_files;
@@ -18,6 +19,7 @@ pub mod permissions;
 pub mod user_namespace;
 pub mod user_process;
 
+pub use account_groups::AccountGroups;
 use ids::{id_for, is_pool_id};
 use lote_keeper::users::UnixCredentials;
 use lote_types::model::{
@@ -391,6 +393,34 @@ mod tests {
         for other in [None, Some(Owner::named("bob")), Some(Owner { later_id: Some(1_002), ..ann })]
         {
             assert_ne!(id(TaskUsers::People, &plain, other.as_ref(), "p"), own);
+        }
+    }
+
+    #[test]
+    fn only_an_accounts_generated_users_get_its_group() {
+        let groups = AccountGroups::parse(&["local=2000".to_owned()]).unwrap();
+        let own = node("p", "n");
+        let foreign = NodeGrant { account_name: "other".into(), ..own.clone() };
+        let ann = Owner::named("ann");
+        let admin = auto(AutoUserScope::Task, ElevationLevel::Admin);
+
+        for (users, identity, owner, node, gets_group) in [
+            (TaskUsers::Own, UserIdentity::default(), None, &own, true),
+            (TaskUsers::People, admin.clone(), None, &own, true),
+            (TaskUsers::Machine, account(None), None, &own, true),
+            (TaskUsers::Own, UserIdentity::default(), None, &foreign, false),
+            (TaskUsers::People, UserIdentity::default(), Some(&ann), &own, false),
+            (TaskUsers::Machine, admin, None, &own, false),
+            (TaskUsers::Machine, account(Some((1_001, 100))), None, &own, false),
+        ] {
+            let mut user = users.in_job(false, (&identity, owner), node, task(1)).unwrap().unwrap();
+            let mut expected = user.clone();
+            if gets_group {
+                expected.credentials.group = 2_000;
+            }
+
+            groups.apply(&mut user, node);
+            assert_eq!(user, expected, "{users:?} {identity:?} {owner:?}");
         }
     }
 

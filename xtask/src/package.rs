@@ -42,7 +42,7 @@ const SYSTEMD_UNITS: [&str; 6] = [
 
 /// The manual's files outside `docs`. They keep their relative paths, so that links between pages
 /// work.
-const MANUAL_FILES: [&str; 8] = [
+const MANUAL_FILES: [&str; 9] = [
     "README.md",
     "ARCHITECTURE.md",
     "CONTRIBUTING.md",
@@ -51,6 +51,7 @@ const MANUAL_FILES: [&str; 8] = [
     "deploy/alerts.yml",
     "deploy/grafana.json",
     "deploy/kubernetes.yml",
+    "deploy/node/Containerfile",
 ];
 
 /// Builds all packages. Uses the binaries in `programs` if given; otherwise builds binaries that

@@ -109,6 +109,14 @@ pub const LONG_CLIENT_TESTS: &[&str] = &[
     "test_node_system_pools.py::test_a_system_sees_the_pools_share",
     "test_node_system_pools.py::test_the_commands_of_the_guide",
     "test_node_system_pools.py::test_the_doctor_finds",
+    // CI has other tests of the same wiring, with fewer containers or clusters.
+    "test_containers.py::test_a_container_trusts_its_image_and_the_cluster[podman",
+    "test_containers.py::test_manager_preparation_and_release",
+    "test_mounts.py::test_only_an_accounts_own_tasks_get_its_group",
+    "test_node_systems.py::test_root_builds_in_its_package",
+    "test_rootless_images.py::test_an_image_is_pulled_first",
+    "test_rootless_images.py::test_an_images_user_starts_and_coordinates_nodes",
+    "test_rootless_images.py::test_only_a_user_other_than_root",
     // This test starts sixteen clusters.
     "test_lost_files.py::test_a_random_chunk_costs_one_file",
     // These tests start thirty clusters and more than a hundred containers.

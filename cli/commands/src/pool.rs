@@ -613,7 +613,11 @@ fn pool_cells(pool: &BatchPool) -> Vec<String> {
 fn print_failures(pool: &BatchPool, details: anyhow::Result<PoolDetails>) {
     let id = one_line(&pool.id);
     let node_failures = match details {
-        Ok(details) => render_node_failures(&details),
+        Ok(details) => {
+            let mut lines = render_node_failures(&details);
+            lines.extend(details.share_warning().map(str::to_owned));
+            lines
+        }
         // The pool has just been deleted.
         Err(error) if error_status(&error) == Some(404) => Vec::new(),
         Err(error) => vec![format!("could not check its nodes: {error:#}")],

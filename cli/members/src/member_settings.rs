@@ -12,7 +12,7 @@ use lote_types::model::PortRange;
 use lote_types::model::node_system::NodeImage;
 use lote_types::spec::slurm;
 use lote_worker::hooks::Hooks;
-use lote_worker::users::TaskUsers;
+use lote_worker::users::{AccountGroups, TaskUsers};
 use serde::Deserialize;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr, TcpListener};
 use std::num::NonZeroU32;
@@ -181,6 +181,10 @@ pub struct WorkerArguments {
     /// rights run as root [default: own if the worker runs as root, otherwise worker]
     #[arg(long, env = "LOTE_TASK_USERS")]
     pub task_users: Option<TaskUsers>,
+    /// Run the tasks of an account in this Unix group (a name or an id), so that they can use the
+    /// group's shared folders; may be repeated. Needs root (see `lote docs nfs`)
+    #[arg(long, env = "LOTE_ACCOUNT_GROUP", value_name = "ACCOUNT=GROUP", value_delimiter = ',')]
+    pub account_group: Vec<String>,
     /// Let Azure Batch clients create user accounts on nodes. These users log in through the
     /// machine's SSH server, which listens on this port [default: off; port 22 if the option has no
     /// value]
@@ -251,6 +255,7 @@ struct MemberSettingsFile {
     upload_mbit: Option<u64>,
     download_mbit: Option<u64>,
     task_users: Option<TaskUsers>,
+    account_group: Option<Vec<String>>,
     node_users: Option<u16>,
     node_image: Option<Vec<String>>,
     health_check: Option<String>,
@@ -315,6 +320,7 @@ pub struct WorkerSettings {
     pub upload_mbit: Option<u64>,
     pub download_mbit: Option<u64>,
     pub task_users: Option<TaskUsers>,
+    pub account_groups: AccountGroups,
     /// The port of the SSH server by which people may log in to nodes.
     pub node_users: Option<u16>,
     pub node_images: Vec<NodeImage>,
@@ -490,6 +496,10 @@ impl WorkerArguments {
             upload_mbit: self.upload_mbit.or(file.upload_mbit),
             download_mbit: self.download_mbit.or(file.download_mbit),
             task_users: self.task_users.or(file.task_users),
+            account_groups: up_settings::resolve_account_groups(
+                self.account_group,
+                file.account_group,
+            )?,
             node_users: self.node_users.or(file.node_users),
             node_images: up_settings::resolve_node_images(self.node_image, file.node_image)?,
             hooks: Hooks {

@@ -162,6 +162,7 @@ impl EmbeddedCluster {
         let machine = SharedMachine::detect(settings, &folder)?;
         let workers = embedded_worker_shares::prepare(settings, &folder)?;
         let task_users = embedded_worker_shares::choose_task_users(settings, &folder)?;
+        settings.account_groups.check(task_users).map_err(anyhow::Error::msg)?;
         ensure!(
             settings.tasks_per_gpu == 1 || task_users == TaskUsers::Worker,
             "--tasks-per-gpu needs --task-users worker, because tasks on the same GPU can disturb \

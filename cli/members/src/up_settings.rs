@@ -11,7 +11,7 @@ use lote_types::model::PortRange;
 use lote_types::model::node_system::NodeImage;
 use lote_types::spec::slurm;
 use lote_worker::machine::VisibleGpuLists;
-use lote_worker::users::TaskUsers;
+use lote_worker::users::{AccountGroups, TaskUsers};
 use serde::Deserialize;
 use std::ffi::OsString;
 use std::net::IpAddr;
@@ -142,6 +142,10 @@ pub struct UpArguments {
     /// rights run as root [default: own if the worker runs as root, otherwise worker]
     #[arg(long, env = "LOTE_TASK_USERS")]
     pub task_users: Option<TaskUsers>,
+    /// Run the tasks of an account in this Unix group (a name or an id), so that they can use the
+    /// group's shared folders; may be repeated. Needs root (see `lote docs nfs`)
+    #[arg(long, env = "LOTE_ACCOUNT_GROUP", value_name = "ACCOUNT=GROUP", value_delimiter = ',')]
+    pub account_group: Vec<String>,
     /// Let Azure Batch clients create user accounts on nodes. These users log in through the
     /// machine's SSH server, which listens on this port [default: off; port 22 if the option has no
     /// value]
@@ -201,6 +205,7 @@ struct UpSettingsFile {
     grace_seconds: Option<u64>,
     storage_grace_seconds: Option<u64>,
     task_users: Option<TaskUsers>,
+    account_group: Option<Vec<String>>,
     node_users: Option<u16>,
     node_image: Option<Vec<String>>,
     step_ports: Option<PortRange>,
@@ -246,6 +251,7 @@ pub struct UpSettings {
     /// The settings for the background maintenance of stored file chunks.
     pub storage: maintenance::MaintenanceSettings,
     pub task_users: Option<TaskUsers>,
+    pub account_groups: AccountGroups,
     pub step_ports: PortRange,
     /// The port of the SSH server by which people may log in to nodes.
     pub node_users: Option<u16>,
@@ -379,6 +385,7 @@ impl UpArguments {
                 self.storage_grace_seconds.or(file.storage_grace_seconds),
             )?,
             task_users: self.task_users.or(file.task_users),
+            account_groups: resolve_account_groups(self.account_group, file.account_group)?,
             node_users: self.node_users.or(file.node_users),
             node_images: resolve_node_images(
                 self.node_image,
@@ -423,6 +430,7 @@ impl UpSettings {
             storage: maintenance::MaintenanceSettings::default(),
             // The demo's folder is private and short-lived, so tasks run as the user.
             task_users: Some(TaskUsers::Worker),
+            account_groups: AccountGroups::default(),
             node_users: None,
             node_images: Vec::new(),
             step_ports: PortRange::default(),
@@ -500,6 +508,14 @@ pub(crate) fn resolve_node_images(
 ) -> anyhow::Result<Vec<NodeImage>> {
     let values = if given.is_empty() { stored.unwrap_or_default() } else { given };
     NodeImage::parse_list(&values).map_err(anyhow::Error::msg)
+}
+
+pub(crate) fn resolve_account_groups(
+    given: Vec<String>,
+    from_file: Option<Vec<String>>,
+) -> anyhow::Result<AccountGroups> {
+    let values = if given.is_empty() { from_file.unwrap_or_default() } else { given };
+    AccountGroups::parse(&values).map_err(anyhow::Error::msg)
 }
 
 /// Checks and returns the origins from the command line, or else from the file.

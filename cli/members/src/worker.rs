@@ -77,6 +77,7 @@ impl MachineSetup {
             ),
             Some(_) => anyhow!(reason),
         })?;
+        settings.account_groups.check(task_users).map_err(anyhow::Error::msg)?;
 
         let resources = MachineResources::with_gpus(settings.gpus).map_err(anyhow::Error::msg)?;
         let capacity = host_capacity(settings, folder.path())?;
@@ -174,6 +175,7 @@ pub(crate) async fn worker_config(
     config.coordinator_names = saved.coordinators.iter().filter_map(peer_and_name).collect();
     config.external_faults = crate::service::settings_watch::start(folder.path());
     config.task_users = Some(machine.task_users);
+    config.account_groups = settings.account_groups.clone();
     config.login_port = settings.node_users;
     config.node_images = settings.node_images.clone();
     config.hooks = settings.hooks.clone();

@@ -217,7 +217,13 @@ impl MessageBuilder {
                 // The packages go to the front of the file list, so they count as common files.
                 *common = common.saturating_add(u32::try_from(packages.len()).unwrap_or(u32::MAX));
             }
-            packages::add_to_task(packages, &mut spec.resource_files, &mut spec.environment, url);
+            packages::add_to_task(
+                packages,
+                &mut spec.resource_files,
+                &mut spec.environment,
+                |name| engine.read(|cluster| packages::job_sets_variable(cluster, task.job, name)),
+                url,
+            );
 
             if let Some(container) = &mut spec.container {
                 engine.read(|cluster| add_registries(cluster, node, container));
@@ -311,7 +317,13 @@ impl MessageBuilder {
             let url = |container: &str, blob: &str| {
                 self.blob_url(engine, record.account, container, blob)
             };
-            packages::add_to_task(packages, &mut start.resource_files, &mut start.environment, url);
+            packages::add_to_task(
+                packages,
+                &mut start.resource_files,
+                &mut start.environment,
+                |_| false,
+                url,
+            );
             start
         });
 

@@ -6,7 +6,7 @@ use crate::auth::rights::Right;
 use crate::chunks::container_rights;
 use lote_core::state::{ApplicationRecord, Cluster};
 use lote_types::model::{
-    EnvironmentSetting, FAULTS_PROTOCOL, NodeKey, Owner, PackageReference, PackageVersion,
+    EnvironmentSetting, FAULTS_PROTOCOL, JobKey, NodeKey, Owner, PackageReference, PackageVersion,
     ResourceFile, ResourceSource, package_directory,
 };
 
@@ -89,12 +89,18 @@ fn find_package(
     }
 }
 
+pub(super) fn job_sets_variable(cluster: &Cluster, job: JobKey, name: &str) -> bool {
+    let job = cluster.job(job);
+    job.is_some_and(|job| job.spec.environment.iter().any(|setting| setting.name == name))
+}
+
 /// Prepends packages to the files of a task or start task, and sets their variables. `url` returns
 /// the URL of a blob.
 pub(super) fn add_to_task(
     packages: Vec<ResolvedPackage>,
     files: &mut Vec<ResourceFile>,
     environment: &mut Vec<EnvironmentSetting>,
+    is_set_by_job: impl Fn(&str) -> bool,
     url: impl Fn(&str, &str) -> String,
 ) {
     let mut package_files = Vec::new();
@@ -113,6 +119,15 @@ pub(super) fn add_to_task(
                     environment.retain(|setting| setting.name != name);
                     environment.push(EnvironmentSetting { name, value: directory.clone() });
                 }
+
+                // As on Azure, a default version also gets the names with its number.
+                let exact = PackageReference { version: Some(version.clone()), ..reference };
+                for name in exact.variables() {
+                    let is_set = environment.iter().any(|setting| setting.name == name);
+                    if !is_set && !is_set_by_job(&name) {
+                        environment.push(EnvironmentSetting { name, value: directory.clone() });
+                    }
+                }
                 ResourceSource::Package { application, version, url: url(&container, &blob) }
             }
         };
@@ -125,4 +140,35 @@ pub(super) fn add_to_task(
     }
 
     files.splice(0..0, package_files);
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use lote_types::model::ApplicationId;
+
+    #[test]
+    fn a_default_version_gets_its_numbered_name_unless_that_is_set() {
+        const NAME: &str = "AZ_BATCH_APP_PACKAGE_tool_1_2";
+        let application = ApplicationId::new("tool").unwrap();
+        let package = ResolvedPackage {
+            reference: PackageReference { application, version: None },
+            package: Ok((PackageVersion::new("1.2").unwrap(), String::new(), String::new())),
+            private_folder: None,
+        };
+        let own = EnvironmentSetting { name: NAME.to_owned(), value: "own".to_owned() };
+
+        for (mut environment, is_set_by_job, expected) in [
+            (vec![], false, Some("$AZ_BATCH_NODE_ROOT_DIR/applications/tool/1.2")),
+            (vec![own], false, Some("own")),
+            (vec![], true, None),
+        ] {
+            let packages = vec![package.clone()];
+            let url = |_: &str, _: &str| String::new();
+            add_to_task(packages, &mut Vec::new(), &mut environment, |_| is_set_by_job, url);
+
+            let found = environment.iter().rfind(|setting| setting.name == NAME);
+            assert_eq!(found.map(|setting| setting.value.as_str()), expected);
+        }
+    }
 }

@@ -1,6 +1,7 @@
 //! A pool's `mountConfiguration`: the file shares that must appear below a node's mounts directory
 //! before the node accepts tasks.
 
+use lote_core::state::{Cluster, PoolRecord};
 use lote_types::model::{ExtraProperties, ResourceFile, ResourceSource};
 use lote_types::spec::StartTask;
 use serde_json::Value;
@@ -24,6 +25,19 @@ pub fn add_to_start_task(
 /// The start task that carries a node's mounts or system if the pool has no start task.
 pub(super) fn empty_start_task() -> StartTask {
     StartTask { command_line: "true".to_owned(), wait_for_success: true, ..StartTask::default() }
+}
+
+/// Whether a worker keeps the pool's shares from its containers or from a node's own system.
+pub(crate) fn are_withheld(cluster: &Cluster, pool: &PoolRecord) -> bool {
+    if configured_mounts(&pool.spec.others).is_empty() {
+        return false;
+    }
+
+    let has_containers = pool.spec.has_container_configuration();
+    cluster.nodes_of(pool.key, None).any(|node| {
+        (has_containers || cluster.node_system(node.key).is_some())
+            && cluster.host(node.host).is_some_and(|host| host.capacity.isolates_pools())
+    })
 }
 
 fn configured_mounts(pool_properties: &ExtraProperties) -> Vec<ResourceFile> {

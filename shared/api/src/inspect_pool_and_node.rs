@@ -24,6 +24,9 @@ pub struct PoolDetails {
     /// Whether no worker offers an image for that system.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub lacks_image: bool,
+    /// Whether a worker keeps the pool's shares from its containers or from a node's own system.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub lacks_shares: bool,
     pub scaled_by_formula: Option<FormulaRun>,
     pub tasks_ready: Option<usize>,
     /// Only the leader has the pool's actors.
@@ -43,6 +46,15 @@ pub enum PoolShortfall<'a> {
 }
 
 impl PoolDetails {
+    /// Why some tasks of the pool will not find its shares.
+    pub fn share_warning(&self) -> Option<&'static str> {
+        self.lacks_shares.then_some(
+            "its shares are missing in containers and in nodes' own systems, because their worker \
+             runs with --task-users own or people; if tasks need a share, run them on a plain \
+             node, with their software in application packages (see `lote docs nfs`)",
+        )
+    }
+
     pub fn shortfall(&self) -> Option<PoolShortfall<'_>> {
         let reason = self.no_room.as_deref();
         if self.lacks_image

@@ -252,8 +252,21 @@ impl AzureProxy {
             }
             Destination::Cluster(host, coordinator) => {
                 let acceptor = self.authority.acceptor_for(host.as_str())?;
-                coordinator.relay(acceptor.accept(client).await?, host).await
+                let accepted = acceptor.accept(client).await;
+                let client = accepted.inspect_err(|error| self.note_handshake(&host, error))?;
+                coordinator.relay(client, host).await
             }
+        }
+    }
+
+    /// Notes a failure of TLS itself. A client that only hangs up may have needed no connection.
+    fn note_handshake(&self, host: &NormalHost, error: &std::io::Error) {
+        if error.kind() == std::io::ErrorKind::InvalidData {
+            self.note(&format!(
+                "a client of {} probably does not trust Lote's certificate ({error}); make it use \
+                 the authorities in $SSL_CERT_FILE",
+                host.as_str()
+            ));
         }
     }
 

@@ -12,7 +12,7 @@ mod cluster_files;
 mod ending;
 mod full_disk;
 mod history;
-mod implied_home;
+mod implied_variables;
 mod launching;
 mod log_ends;
 mod preparing;
@@ -20,6 +20,7 @@ mod reserve_resources;
 mod shares;
 mod slurm;
 mod snapshot;
+mod subordinate_ids;
 mod system;
 mod variables;
 mod watch_idle_gpus;
@@ -215,7 +216,7 @@ pub struct AttemptActor {
     watched: Option<Arc<WatchedTask>>,
     /// Set once the attempt has begun to transfer files.
     transfers: Option<Arc<cluster_files::AttemptTransfers>>,
-    /// Whether the worker has taken over the files that the process made in a system.
+    /// Whether the worker has taken over the files that the process made under subordinate ids.
     has_reclaimed_files: bool,
     /// Whether the task cannot enter its implied `HOME`. It is set while the directories are made.
     lacks_home: Arc<OnceLock<bool>>,
@@ -303,12 +304,15 @@ impl AttemptActor {
             AttemptSubject::Task(work) => Some(work.owner()),
             AttemptSubject::Start { .. } => None,
         };
-        let user = host.task_users.in_job(
+        let mut user = host.task_users.in_job(
             host.serves_root,
             (subject.identity(), subject.job_owner()),
             &node.grant,
             task_owner,
         );
+        if let Ok(Some(user)) = &mut user {
+            host.account_groups.apply(user, &node.grant);
+        }
 
         let transfer = None;
         let tick = None;
@@ -385,9 +389,8 @@ impl AttemptActor {
             }
         }
 
-        // A start task's files keep their owners until it runs again, as its services use them.
-        if matches!((&input, self.name), (AttemptEvent::Process(_), AttemptName::Task(_)))
-            && self.has_subordinate_ids()
+        if matches!(input, AttemptEvent::Process(_))
+            && self.reclaims_files_at_end()
             && !std::mem::replace(&mut self.has_reclaimed_files, true)
         {
             return self.reclaim_files_before(input, ctx);

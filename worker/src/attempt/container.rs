@@ -9,6 +9,8 @@
 mod azure_paths;
 mod ca_bundle;
 mod gpus;
+mod image_script;
+mod image_user;
 mod options;
 pub mod orphans;
 pub(crate) mod podman;
@@ -20,8 +22,9 @@ use super::registry_auth::{
 use crate::disk::layout::{NodeLayout, TaskLayout};
 use crate::users::TaskUsers;
 pub use ca_bundle::CaBundlePaths;
-use ca_bundle::RegistryAccess;
 pub use gpus::GpuAccess;
+use image_script::{ImageScript, ImageStep};
+use lote_azure_proxy::client_settings::TrustFiles;
 use lote_keeper::MARKER;
 use lote_types::model::{Container, FailureInfo, Mount, MountSource, NO_RUNTIME};
 pub(super) use options::has_host_network;
@@ -76,6 +79,8 @@ const DEFAULT_MOUNTS: [Mount; 6] = [
 /// keep the container alive. It sleeps because a container's first process cannot suspend itself,
 /// as the shell in `coordination` does.
 const KEEP_ALIVE_SCRIPT: &str = r#"trap 'exit 143' TERM; "$@" || exit; : > "$0" || exit; while :; do sleep 86400 & wait $!; done"#;
+/// The folder next to a node's root with the ids of containers. The first container creates it.
+pub(crate) const IDS_FOLDER: &str = "containers";
 /// The maximum number of bytes to read from a container's id file.
 const ID_BYTES_MAX: u64 = 1_000;
 
@@ -254,13 +259,15 @@ fn runtime_environment() -> BTreeMap<String, String> {
 }
 
 /// The command that runs `arguments` in the container, and the environment for the runtime itself.
-pub fn command(
+/// `proxy` is set if the task has a proxy for Azure's host names.
+pub(crate) fn runtime_command(
     container: &Container,
     arguments: Vec<String>,
     mut environment: BTreeMap<String, String>,
     role: ContainerRole,
     paths: ContainerPaths,
     (trust, limits): (ContainerTrust, &ResourceLimits),
+    proxy: Option<&TrustFiles>,
 ) -> Result<(Vec<String>, BTreeMap<String, String>), String> {
     let runtime = runtime().ok_or(NO_RUNTIME_MESSAGE)?;
 
@@ -291,8 +298,17 @@ pub fn command(
     let command = match role {
         ContainerRole::Follows => exec_command(runtime, paths.id, variables, arguments)?,
         ContainerRole::Alone | ContainerRole::Coordinates(_) => {
-            let new_container =
-                NewContainer { runtime, container, role, paths, trust, limits, volumes, variables };
+            let new_container = NewContainer {
+                runtime,
+                container,
+                role,
+                paths,
+                trust,
+                limits,
+                proxy,
+                volumes,
+                variables,
+            };
             new_container.run_command(options, arguments)?
         }
     };
@@ -339,6 +355,7 @@ struct NewContainer<'a> {
     paths: ContainerPaths<'a>,
     trust: ContainerTrust,
     limits: &'a ResourceLimits,
+    proxy: Option<&'a TrustFiles>,
     /// The options that mount the node's directories.
     volumes: Vec<String>,
     /// The options that pass the task's variables.
@@ -358,46 +375,71 @@ impl NewContainer<'_> {
         let host = HostTraits::detect(self.runtime);
         let access = registry_access(self.container, paths.private, host)?;
 
-        let mut command = vec![path_to_string(self.runtime)];
-        if !access.config.is_empty() {
-            command.push(access.config.clone());
-        }
-        command.extend(["run", "--rm", "--label"].map(str::to_owned));
-        let label = format!("{ATTEMPT_LABEL}={}", paths.label);
-        command.push(label.clone());
-        command.push(format!("--label={}={}", orphans::BOOT_LABEL, paths.boot));
+        let limit_options = self.limits.options(host, &mut options)?;
+        let confined_options = confine(options, self.trust, host)?;
+
+        let mut common_options = vec![
+            format!("--label={ATTEMPT_LABEL}={}", paths.label),
+            format!("--label={}={}", orphans::BOOT_LABEL, paths.boot),
+        ];
+        common_options.extend(access.login);
+        let pull_options = image_script::pull_options(&confined_options);
+        let script = ImageScript {
+            runtime: [path_to_string(self.runtime)].into_iter().chain(access.config).collect(),
+            image: &settings.image,
+            create_options: [common_options.clone(), pull_options].concat(),
+            steps: self.image_steps(&confined_options, host),
+        };
 
         // Remove any old id file, because runtimes refuse to overwrite it.
         prepare_private_path(paths.id).map_err(|error| {
             format!("could not prepare the file for the container's id: {error}")
         })?;
-        command.extend(["--cidfile".to_owned(), path_to_string(paths.id)]);
-        if !access.login.is_empty() {
-            command.push(access.login.clone());
-        }
+        let mut words = common_options;
+        words.extend(["--rm".to_owned(), "--cidfile".to_owned(), path_to_string(paths.id)]);
 
         if paths.authorities.is_some() {
-            command.extend(ca_bundle::options(paths.private));
+            words.extend(ca_bundle::prepare(paths.private).map_err(|error| {
+                format!("could not prepare the container's CA certificates: {error}")
+            })?);
         }
-        command.extend(self.volumes);
+        words.extend(self.volumes);
         if !settings.in_image_directory {
-            command.extend(["--workdir".to_owned(), path_to_string(&paths.directories.working())]);
+            words.extend(["--workdir".to_owned(), path_to_string(&paths.directories.working())]);
         }
-        command.extend(self.variables);
+        words.extend(self.variables);
+        words.extend(limit_options);
+        words.extend(confined_options);
 
-        command.extend(self.limits.options(host, &mut options)?);
-        command.extend(confine(options.clone(), self.trust, host)?);
-
-        command.extend(image_and_entry_point(&settings.image, self.role));
-        command.extend(arguments);
-
-        let Some(authorities) = paths.authorities else { return Ok(command) };
-        prepare_private_path(&paths.private.join(ca_bundle::BUNDLE_FILE)).map_err(|error| {
-            format!("could not prepare the container's CA certificates: {error}")
-        })?;
-        let attempt = (paths.private, label.as_str(), settings.image.as_str());
-        Ok(ca_bundle::wrap_command(command, authorities, attempt, access, &options))
+        words.extend(image_and_entry_point(&settings.image, self.role));
+        words.extend(arguments);
+        Ok(script.command(words))
     }
+
+    fn image_steps(&self, confined_options: &[String], host: HostTraits) -> Vec<ImageStep> {
+        let private_dir = self.paths.private;
+
+        let mut steps = Vec::new();
+        if let Some(authorities) = self.paths.authorities {
+            steps.push(ca_bundle::bundle_step(authorities, private_dir, host.is_podman));
+            if let Some(proxy) = self.proxy {
+                steps.push(ca_bundle::proxy_step(proxy, private_dir, confined_options));
+            }
+        }
+        if podman::is_rootless() {
+            steps.push(image_user::step(self.paths, confined_options));
+        }
+        steps
+    }
+}
+
+/// The runtime's options for access to the image.
+#[derive(Debug, Default)]
+struct RegistryAccess {
+    /// Docker's `--config`.
+    config: Option<String>,
+    /// Podman's `--authfile`.
+    login: Option<String>,
 }
 
 /// Writes the logins for the container's registries, and returns the options that point the runtime
@@ -413,9 +455,9 @@ fn registry_access(
     let mut access = RegistryAccess::default();
     match login {
         Some(directory) if host.is_podman => {
-            access.login = format!("--authfile={}", path_to_string(&directory.join(AUTH_FILE)));
+            access.login = Some(format!("--authfile={}", directory.join(AUTH_FILE).display()));
         }
-        Some(directory) => access.config = format!("--config={}", path_to_string(directory)),
+        Some(directory) => access.config = Some(format!("--config={}", directory.display())),
         None => {}
     }
     Ok(access)
@@ -437,7 +479,7 @@ fn image_and_entry_point(image: &str, role: ContainerRole) -> Vec<String> {
 
 /// Returns the options that pass these variables to a container, and the runtime's environment. The
 /// values go through that environment, so that no process list shows them. Variables that could
-/// affect the runtime itself go through a file instead.
+/// affect the runtime itself, or that a shell would lose, go through a file instead.
 fn pass_variables(
     variables: BTreeMap<String, String>,
     private_dir: &Path,
@@ -450,7 +492,10 @@ fn pass_variables(
     for (name, value) in variables {
         let is_trusted =
             !matches!(trust, ContainerTrust::OnlyMember(_)) || name.starts_with("AZ_BATCH_");
-        if is_trusted && name != "PATH" && !RUNTIME_VARIABLES.contains(&name.as_str()) {
+        let affects_runtime = name == "PATH" || RUNTIME_VARIABLES.contains(&name.as_str());
+        let fits_file = !value.contains('\n') && !name.contains(char::is_whitespace);
+        let prefers_file = fits_file && !image_script::keeps_variable(&name);
+        if is_trusted && !affects_runtime && !prefers_file {
             options.extend(["--env".to_owned(), name.clone()]);
             environment.insert(name, value);
         } else if value.contains('\n') {

@@ -1,6 +1,7 @@
 //! Creates an attempt's directories, and removes them after the retention time. All functions
 //! block.
 
+use super::container::podman;
 use super::fetch::local_failure;
 use crate::disk::layout::TaskLayout;
 use crate::users::permissions::{self, TreeOwnership};
@@ -91,7 +92,9 @@ fn empty(directory: &Path) -> io::Result<()> {
         lchown(directory, Some(worker_uid), None)?;
     }
     fs::set_permissions(directory, PermissionsExt::from_mode(0o700))?;
-    Ok(remove_tree::ensure_empty(File::open(directory)?.as_fd(), true)?)
+    podman::delete_reclaiming(directory, || {
+        Ok(remove_tree::ensure_empty(File::open(directory)?.as_fd(), true)?)
+    })
 }
 
 #[cfg(test)]

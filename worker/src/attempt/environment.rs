@@ -116,7 +116,7 @@ pub fn environment(sources: &EnvironmentSources<'_>) -> BTreeMap<String, String>
 }
 
 /// As on Azure, the shared and the working directory come last, where they can shadow no program.
-fn default_path(sources: &EnvironmentSources<'_>) -> String {
+pub(super) fn default_path(sources: &EnvironmentSources<'_>) -> String {
     let shared = sources.has_shared_on_path.then(|| sources.node.root.join("shared"));
 
     let mut path = DEFAULT_PATH.to_owned();

@@ -4,10 +4,10 @@
 //! page of a container's listing, are fetched concurrently. If two name the same file the later one
 //! wins, as it would if they were fetched one by one.
 
+use super::packages::PackageAccess;
 use super::{mounts, packages};
 use crate::disk::layout::safe_relative_path;
 use crate::transfer::{DownloadSource, Error, FileToFetch, Retries, redact_url, retrying};
-use crate::users::TaskUsers;
 use futures::{StreamExt, stream};
 use lote_types::model::{FailureInfo, ResourceFile, ResourceSource};
 use std::collections::{BTreeMap, BTreeSet};
@@ -31,12 +31,12 @@ pub async fn fetch_all(
     directories: (&Path, &Path),
     retries: Retries,
 ) -> Result<(), FailureInfo> {
-    fetch_all_for(TaskUsers::Worker, source, files, directories, retries).await
+    fetch_all_for(PackageAccess::AsInZip, source, files, directories, retries).await
 }
 
-/// Like [`fetch_all`], on a host whose tasks run as `users`.
+/// Like [`fetch_all`], for any users.
 pub(crate) async fn fetch_all_for(
-    users: TaskUsers,
+    access: PackageAccess,
     source: &dyn DownloadSource,
     files: &[ResourceFile],
     (working_dir, root): (&Path, &Path),
@@ -60,8 +60,15 @@ pub(crate) async fn fetch_all_for(
             ResourceSource::ContainerUrl { url, prefix } => (url, prefix),
             ResourceSource::Package { application, version, url } => {
                 let folder = root.join(&path);
-                packages::install_for(users, source, &folder, (application, version), url, retries)
-                    .await?;
+                packages::install_for(
+                    access,
+                    source,
+                    &folder,
+                    (application, version),
+                    url,
+                    retries,
+                )
+                .await?;
                 continue;
             }
             ResourceSource::Mount { share } => {

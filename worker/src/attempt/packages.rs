@@ -7,6 +7,7 @@ pub(crate) mod eviction;
 pub(crate) mod write_protection;
 
 use crate::disk::space;
+use crate::system::SystemContainer;
 use crate::transfer::{DownloadSource, FileToFetch, Retries, retrying};
 use crate::users::TaskUsers;
 use lote_keeper::remove_tree::remove_tree;
@@ -18,8 +19,9 @@ use lote_types::model::{
 use rustix::fs::syncfs;
 use std::fs::{self, File, Permissions};
 use std::io;
-use std::os::unix::fs::PermissionsExt;
+use std::os::unix::fs::{PermissionsExt, lchown};
 use std::path::{Path, PathBuf};
+use walkdir::WalkDir;
 
 pub use package_zip::{Error, check};
 
@@ -31,6 +33,27 @@ const APPLICATIONS_FOLDER: &str = "applications";
 
 /// Process-wide locks, one per package directory.
 static INSTALL_LOCKS: KeyedLock<PathBuf> = KeyedLock::new();
+
+/// Who may change an installed package.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum PackageAccess {
+    /// The zip's modes stay, because all tasks run as the worker's user.
+    AsInZip,
+    WorkerOnly,
+    /// Root in the node's own system, which has this id on the machine. The folders above the
+    /// package stay the worker's, so that no link can redirect a later installation.
+    SystemRoot(u32),
+}
+
+impl PackageAccess {
+    pub fn new(users: TaskUsers, system: Option<&SystemContainer>) -> PackageAccess {
+        match system.and_then(|system| system.first_id) {
+            Some(root_id) => PackageAccess::SystemRoot(root_id),
+            None if users == TaskUsers::Worker => PackageAccess::AsInZip,
+            None => PackageAccess::WorkerOnly,
+        }
+    }
+}
 
 /// The failure for a package that could not be installed.
 pub fn failure(reference: &PackageReference, message: impl Into<String>) -> FailureInfo {
@@ -47,12 +70,12 @@ pub async fn install(
     url: &str,
     retries: Retries,
 ) -> Result<(), FailureInfo> {
-    install_for(TaskUsers::Worker, source, root, package, url, retries).await
+    install_for(PackageAccess::AsInZip, source, root, package, url, retries).await
 }
 
-/// Like [`install`]. If tasks run as other users, they cannot change the package.
+/// Like [`install`], for any users.
 pub(crate) async fn install_for(
-    users: TaskUsers,
+    access: PackageAccess,
     source: &dyn DownloadSource,
     root: &Path,
     (application, version): (&ApplicationId, &PackageVersion),
@@ -81,13 +104,13 @@ pub(crate) async fn install_for(
     let result = match fetched {
         Err(error) => Err(failed(error.to_string())),
         Ok(_) => {
-            let mut installed = unpack_and_rename(&zip, &unpacked, &target, users).await;
+            let mut installed = unpack_and_rename(&zip, &unpacked, &target, access).await;
             let is_full = matches!(
                 &installed,
                 Err(Error::Io(error)) if error.kind() == io::ErrorKind::StorageFull
             );
             if is_full && source.free_disk().await {
-                installed = unpack_and_rename(&zip, &unpacked, &target, users).await;
+                installed = unpack_and_rename(&zip, &unpacked, &target, access).await;
             }
             installed.map_err(|error| failed(error.to_string()))
         }
@@ -105,11 +128,11 @@ async fn unpack_and_rename(
     zip: &Path,
     unpacked: &Path,
     target: &Path,
-    users: TaskUsers,
+    access: PackageAccess,
 ) -> Result<(), Error> {
     let [zip, unpacked, target] = [zip, unpacked, target].map(Path::to_owned);
     let work = move || {
-        unpack(&zip, &unpacked, users)?;
+        unpack(&zip, &unpacked, access)?;
         // Sync before the rename, or a power loss could leave empty files. One `syncfs` is faster
         // than a sync per file.
         syncfs(File::open(&unpacked)?).map_err(io::Error::from)?;
@@ -152,7 +175,7 @@ fn is_hidden(path: &Path) -> bool {
 }
 
 /// Creates the directory `destination` and unpacks the zip there.
-fn unpack(zip: &Path, destination: &Path, users: TaskUsers) -> Result<(), Error> {
+fn unpack(zip: &Path, destination: &Path, access: PackageAccess) -> Result<(), Error> {
     remove_tree(destination)?;
     fs::create_dir_all(destination)?;
 
@@ -161,8 +184,14 @@ fn unpack(zip: &Path, destination: &Path, users: TaskUsers) -> Result<(), Error>
     fs::set_permissions(destination, Permissions::from_mode(0o700))?;
 
     package_zip::unpack(zip, destination, |file, bytes| space::ensure_free(file, bytes))?;
-    if users != TaskUsers::Worker {
+    if access != PackageAccess::AsInZip {
         write_protection::protect_tree(destination)?;
+    }
+    if let PackageAccess::SystemRoot(id) = access {
+        // The top folder comes last, because it keeps the new owner out until then.
+        for entry in WalkDir::new(destination).contents_first(true) {
+            lchown(entry.map_err(io::Error::from)?.path(), Some(id), Some(id))?;
+        }
     }
     Ok(fs::set_permissions(destination, usual_permissions)?)
 }

@@ -43,6 +43,7 @@ impl WorkerConfig {
             retries: Retries::default(),
             user: user_name(),
             task_users: None,
+            account_groups: Default::default(),
             serves_root: false,
             login_port: None,
             node_images: Vec::new(),

@@ -26,6 +26,13 @@ pub(super) async fn run(host: Arc<HostContext>, offers: Vec<NodeImage>) {
 }
 
 async fn find(image: String) -> std::io::Result<String> {
-    let inspect = move || podman::call(&["image", "inspect", "--format={{.Id}}", &image]);
+    let inspect = move || {
+        podman::call(&["image", "inspect", "--format={{.Id}}", &image]).map_err(|error| {
+            match podman::describe_store() {
+                Ok(store) => std::io::Error::other(format!("{error} ({store})")),
+                Err(_) => error,
+            }
+        })
+    };
     tokio::task::spawn_blocking(inspect).await?
 }

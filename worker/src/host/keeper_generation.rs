@@ -170,6 +170,7 @@ impl Supervisor {
             grace_ms: u64::try_from(config.grace.as_millis()).unwrap_or(u64::MAX),
             slurm_grace_ms: config.slurm_grace_ms,
             task_users: self.task_users(),
+            account_groups: config.account_groups.clone(),
             serves_root: config.serves_root,
             people: LocalPeople::default(),
             user: config.user.clone(),

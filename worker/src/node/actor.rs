@@ -18,6 +18,7 @@ use crate::attempt::actor::{
     AttemptSubject, ConfirmIdle, invalid_id_outcome, key,
 };
 use crate::attempt::assigned_attempt::AssignedAttempt;
+use crate::attempt::container::podman;
 use crate::attempt::mounts;
 use crate::attempt::packages::eviction::PackagesInUse;
 use crate::attempt::state_machine::{AttemptEvent, ProcessEnd};
@@ -424,7 +425,7 @@ impl NodeActor {
                 if let Some(folder) = &kept_logs_dir {
                     kept_logs::keep(&directory, Path::new(&task), &node, folder);
                 }
-                if let Err(error) = remove_tree(&directory) {
+                if let Err(error) = podman::remove_task_files(&directory) {
                     tracing::warn!(
                         directory = %directory.display(),
                         %error,

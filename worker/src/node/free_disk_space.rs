@@ -1,14 +1,15 @@
 //! Lets an operator free space on a worker's disk, even if the disk is too full for anything to
 //! run.
 
+use crate::attempt::container::podman;
 use crate::attempt::packages;
 use crate::disk::safe_open::open_beneath;
 use lote_keeper::remove_tree::remove_in;
 use rustix::fs::{AtFlags, FileType, OFlags, ftruncate, statat};
-use std::ffi::CString;
+use std::ffi::{CString, OsStr};
 use std::fs::{self, File};
 use std::io;
-use std::os::fd::AsFd;
+use std::os::fd::{AsFd, OwnedFd};
 use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
 
@@ -57,7 +58,11 @@ pub fn remove(data_dir: &Path, path: &Path) -> io::Result<()> {
 
     let parent =
         open_beneath(File::open(root)?.as_fd(), parent, OFlags::RDONLY | OFlags::DIRECTORY)?;
-    let stat = statat(&parent, name, AtFlags::SYMLINK_NOFOLLOW)?;
+    podman::delete_reclaiming(&path, || truncate_and_remove(&parent, name))
+}
+
+fn truncate_and_remove(parent: &OwnedFd, name: &OsStr) -> io::Result<()> {
+    let stat = statat(parent, name, AtFlags::SYMLINK_NOFOLLOW)?;
     if FileType::from_raw_mode(stat.st_mode) == FileType::RegularFile {
         let file =
             open_beneath(parent.as_fd(), Path::new(name), OFlags::WRONLY | OFlags::NOFOLLOW)?;

@@ -5,7 +5,7 @@
 //! keeps its files until the node is removed.
 
 use super::free_disk_space::node_directories;
-use crate::attempt::container::podman;
+use crate::attempt::container::{IDS_FOLDER, podman};
 use crate::attempt::mounts;
 use crate::context::HostContext;
 use crate::system::id_blocks::{BLOCK_SIZE, IdBlocks};
@@ -107,6 +107,8 @@ fn prepare_folders(container: &mut SystemContainer) -> io::Result<()> {
             container.save()?;
         }
         permissions::set_system_permissions(&container.root(), first, first + TASK_USER_ID)?;
+    } else {
+        permissions::inherit_group(&container.root().join("shared"))?;
     }
 
     remove_tree(&container.trust_folder())?;
@@ -208,11 +210,11 @@ fn find_missing(host: &HostContext, container: &SystemContainer) -> Option<Strin
     }
 
     let image = &container.system.image;
-    let is_podman_working = podman::call(&["images", "--quiet"]).is_ok();
-    (is_podman_working && podman::call(&["image", "exists", image]).is_err()).then(|| {
+    let store = podman::describe_store().ok()?;
+    podman::call(&["image", "exists", image]).is_err().then(|| {
         format!(
             "podman has no image `{image}`; build or pull it as {user}, and reboot the node, or \
-             correct --node-image and reimage the node"
+             correct --node-image and reimage the node ({store})"
         )
     })
 }
@@ -300,6 +302,14 @@ pub(crate) fn remove(directory: &Path) {
              label=lote.node={}`",
             directory.display()
         );
+    }
+
+    if podman::is_rootless()
+        && directory.join(IDS_FOLDER).exists()
+        && let Err(error) = podman::reclaim_files(directory)
+    {
+        let directory = directory.display();
+        tracing::warn!(%directory, %error, "could not take over the files of a node's containers");
     }
 }
 

@@ -5,8 +5,8 @@
 use super::pack_format::{self, PackedItem};
 use super::packs::{JOBS_FOLDER, PACKS_FOLDER, Packs};
 use super::{NodeRoot, properties};
+use crate::attempt::container::podman;
 use crate::disk::layout::{job_path, removed_directory, set_aside};
-use lote_keeper::remove_tree::remove_tree;
 use rustix::fs::{FileType, OFlags, fstat};
 use smol_str::SmolStr;
 use std::fs;
@@ -94,7 +94,9 @@ impl Packs {
 
     fn pack_all(&self, directory: &str, tasks: &[UnpackedTask]) -> io::Result<()> {
         for batch in tasks.chunks(TASKS_PER_PACK_MAX) {
-            self.write_pack(directory, batch)?.iter().try_for_each(|packed| remove_tree(packed))?;
+            for packed in self.write_pack(directory, batch)? {
+                podman::remove_task_files(&packed)?;
+            }
         }
         Ok(())
     }

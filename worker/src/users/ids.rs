@@ -47,6 +47,11 @@ pub(super) fn are_scarce() -> bool {
     CLAIMS.get().is_some()
 }
 
+/// The ids that pools and people get on this machine.
+pub(super) fn range() -> Range<u32> {
+    if are_scarce() { SMALL_IDS } else { USUAL_IDS }
+}
+
 /// Whether a pool or a person has claimed this small id.
 pub(super) fn is_claimed(id: u32) -> bool {
     CLAIMS.get().is_some_and(|claims| claims.lock().is_claimed(id))

@@ -18,7 +18,7 @@ use rustix::fs::Stat;
 use rustix::process::Uid;
 use std::fs::{self, File, Permissions};
 use std::io;
-use std::os::unix::fs::{PermissionsExt, chown, lchown};
+use std::os::unix::fs::{MetadataExt, PermissionsExt, chown, lchown};
 use std::path::Path;
 
 pub use lote_keeper::users::{acting_as, acting_with_groups};
@@ -32,6 +32,7 @@ const SHARED_MODE: u32 = 0o2770;
 /// The mode of a directory in which all users may create files, but not list them.
 const VOLATILE_MODE: u32 = 0o1733;
 const STICKY_BIT: u32 = 0o1000;
+const SET_GROUP_ID_BIT: u32 = 0o2000;
 const SUBDIRECTORY_MODE: u32 = 0o755;
 
 /// The owner and permissions to give a directory tree.
@@ -142,6 +143,16 @@ pub(crate) fn set_system_permissions(root: &Path, system_root: u32, group: u32) 
     Ok(())
 }
 
+/// Makes new files in a folder get its group, so that tasks can use what root in their system has
+/// copied there. A folder that a task has replaced by a link or given away is left alone.
+pub(crate) fn inherit_group(folder: &Path) -> io::Result<()> {
+    let metadata = fs::symlink_metadata(folder)?;
+    if !metadata.is_dir() || metadata.uid() != rustix::process::geteuid().as_raw() {
+        return Ok(());
+    }
+    set_mode(folder, metadata.mode() | SET_GROUP_ID_BIT)
+}
+
 /// Creates a folder that only the members of `group` can enter.
 pub fn create_group_dir(folder: &Path, group: u32) -> io::Result<()> {
     fs::create_dir_all(folder)?;
@@ -182,7 +193,7 @@ pub fn reader_credentials(directory: &Stat) -> Option<UnixCredentials> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use std::os::unix::fs::{MetadataExt, symlink};
+    use std::os::unix::fs::symlink;
 
     const ALICE: UnixCredentials =
         UnixCredentials { user: 0x7000_0001, group: 0x7000_0009, also: 0x7000_0009 };

@@ -2,9 +2,10 @@
 
 use crate::storage::copy::list_local;
 use anyhow::{Context, ensure};
+use lote_terminal::note;
 use std::fs::File;
 use std::io::{self, BufWriter, Seek, Write};
-use std::os::unix::fs::PermissionsExt;
+use std::os::unix::fs::{MetadataExt, PermissionsExt};
 use std::path::Path;
 use tempfile::NamedTempFile;
 use zip::write::{SimpleFileOptions, ZipWriter};
@@ -19,6 +20,14 @@ pub(super) fn pack(folder: &Path) -> anyhow::Result<NamedTempFile> {
     let files = list_local(folder)?;
     ensure!(!files.is_empty(), "the folder {} has no files for a package", folder.display());
 
+    if let Some(link) = files.values().find_map(|path| link_on_path(folder, path)) {
+        note!(
+            "symbolic links such as {} become copies in the package; to keep them, upload a zip \
+             file from `zip -ry`",
+            link.display()
+        );
+    }
+
     let archive = NamedTempFile::new().context("could not create a temporary zip file")?;
     let mut zip = ZipWriter::new(BufWriter::new(archive.reopen()?));
     for (name, path) in &files {
@@ -31,12 +40,19 @@ pub(super) fn pack(folder: &Path) -> anyhow::Result<NamedTempFile> {
     Ok(archive)
 }
 
+/// A symbolic link below `folder` through which `path` leads.
+fn link_on_path<'a>(folder: &Path, path: &'a Path) -> Option<&'a Path> {
+    path.ancestors().take_while(|part| *part != folder).find(|part| part.is_symlink())
+}
+
 fn add_file(zip: &mut ZipWriter<impl Write + Seek>, name: &str, path: &Path) -> anyhow::Result<()> {
     let mut file = File::open(path)?;
     let metadata = file.metadata()?;
+    let modified = u32::try_from(metadata.mtime().max(0)).unwrap_or(u32::MAX);
     let options = SimpleFileOptions::default()
         .unix_permissions(metadata.permissions().mode() & 0o755)
-        .large_file(metadata.len() > SMALL_FILE_BYTES_MAX);
+        .large_file(metadata.len() > SMALL_FILE_BYTES_MAX)
+        .with_extended_timestamp(Some(modified), None, None)?;
 
     zip.start_file(name, options)?;
     io::copy(&mut file, zip)?;

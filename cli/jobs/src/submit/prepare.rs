@@ -191,8 +191,7 @@ impl PreparedJob {
         let has_output_per_entry = output::resolve_entries(&mut tasks, place)?;
 
         let mut environment = place.environment(&client.secret())?;
-        process.has_implied_home =
-            environment.get("HOME").is_some_and(|home| place.implies_home(home));
+        process.implied_variables = place.find_implied(&environment);
         let code = command_texts(arguments, &command, &tasks);
         let mut stored = None;
         if arguments.is_stored_job() {

@@ -6,7 +6,7 @@ use anyhow::{Context, ensure};
 use lote_client::batch_types::{self, BatchPool};
 use lote_client::{text_encoding, withhold_credentials};
 use lote_terminal::note;
-use lote_types::spec::process::{FUNCTION_PREFIX as FUNCTION, ProcessSettings};
+use lote_types::spec::process::{FUNCTION_PREFIX as FUNCTION, ImpliedVariables, ProcessSettings};
 use lote_types::spec::slurm::variables::is_job_variable;
 use rustix::fs::Mode;
 use serde_json::Value;
@@ -148,9 +148,23 @@ impl PlaceArguments {
             && std::env::var(name).is_ok_and(|own_value| own_value == value)
     }
 
-    /// Whether a task in a scratch folder has this `HOME` only by default.
-    pub(super) fn implies_home(&self, home: &str) -> bool {
-        self.is_export_implied && !self.is_shared() && self.is_inherited("HOME", home)
+    /// Finds the variables that a task in a scratch folder has only by default. `environment` is
+    /// the result of [`PlaceArguments::environment`].
+    pub(super) fn find_implied(&self, environment: &BTreeMap<String, String>) -> ImpliedVariables {
+        if self.is_shared() {
+            return ImpliedVariables::default();
+        }
+
+        let is_implied = |name: &str| match environment.get(name) {
+            Some(value) => self.is_export_implied && self.is_inherited(name, value),
+            None => self.implied_variables().any(|(implied, _)| implied == name),
+        };
+        ImpliedVariables {
+            home: is_implied("HOME"),
+            user: is_implied("USER"),
+            logname: is_implied("LOGNAME"),
+            path: is_implied("PATH"),
+        }
     }
 
     /// Applies the items of `sbatch --export`: `ALL`, `NONE`, `NAME` and `NAME=VALUE`. The command

@@ -34,7 +34,9 @@ pub fn worker(arguments: WorkerArguments) -> anyhow::Result<()> {
     let Some(token) = token else { return Ok(()) };
 
     let data_dir = LockedDataDir::open(&settings.data_dir)?;
-    TaskUsers::choose(settings.task_users, data_dir.path()).map_err(anyhow::Error::msg)?;
+    let task_users =
+        TaskUsers::choose(settings.task_users, data_dir.path()).map_err(anyhow::Error::msg)?;
+    settings.account_groups.check(task_users).map_err(anyhow::Error::msg)?;
 
     let identity = PeerIdentity::load_or_create(&data_dir.path().join("identity"))?;
     let previous = saved_membership::read_membership::<SavedWorker>(data_dir.path())?;

@@ -6,6 +6,7 @@
 use anyhow::anyhow;
 use lote_keeper::remove_tree::remove_tree;
 use lote_terminal::note;
+use lote_worker::node::system;
 use lote_worker::snapshots::mount_obstacle;
 use std::fs::{self, Permissions};
 use std::io;
@@ -79,6 +80,7 @@ impl DataFolder {
     }
 
     pub fn remove(self) {
+        system::remove_all(&self.path);
         if let Err(error) = remove_tree(&self.path) {
             note!("warning: could not remove {}: {error}", self.path.display());
         }

@@ -111,6 +111,7 @@ impl WorkerTemplate<'_> {
         config.slurm_grace_ms = self.settings.slurm_grace_ms;
         config.shares = self.machine.resources.clone();
         config.task_users = Some(self.task_users);
+        config.account_groups = self.settings.account_groups.clone();
         config.serves_root = true;
         config.step_ports = self.settings.step_ports;
         config.login_port = self.settings.node_users;

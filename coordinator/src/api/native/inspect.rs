@@ -6,6 +6,7 @@
 
 use super::node_failures;
 use super::status::StatusSources;
+use crate::actors::pool_mounts;
 use crate::api::batch::{BatchCaller, GuardedRoutes, RouteAccess};
 use crate::auth::rights::Right;
 use crate::engine::Engine;
@@ -597,6 +598,7 @@ fn describe_pool(cluster: &Cluster, pool: &PoolRecord) -> PoolDetails {
         can_resize_again: can_resize_again(cluster, pool),
         required_system: pool.spec.required_system(),
         lacks_image: cluster.unoffered_system(pool).is_some(),
+        lacks_shares: pool_mounts::are_withheld(cluster, pool),
         scaled_by_formula: formula_run(cluster, pool.key),
         tasks_ready: ready,
         group: None,

@@ -127,8 +127,9 @@ pub async fn submit(
     specs.job.is_interactive = submission.terminal.is_some() && version >= ClusterVersion::V12;
     specs.task.retention = template::retention(submission, api.is_personal_queue);
     specs.describes_sweep = version >= ClusterVersion::V13;
-    specs.task.spec.has_implied_home =
-        submission.process.has_implied_home && version >= ClusterVersion::V15;
+    if version >= ClusterVersion::V15 {
+        specs.task.spec.implied_variables = submission.process.implied_variables;
+    }
     if version >= ClusterVersion::V14 {
         specs.job.store = granted_store(api, caller, submission).map(Box::new);
     }

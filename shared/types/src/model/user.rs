@@ -16,6 +16,12 @@ impl HostCapacity {
     pub fn runs_people(&self) -> bool {
         self.labels.iter().any(|(name, users)| name == USERS_LABEL && users == "people")
     }
+
+    /// Whether the worker keeps pools from the machine's users (`--task-users own` or `people`).
+    pub fn isolates_pools(&self) -> bool {
+        self.runs_people()
+            || self.labels.iter().any(|(name, users)| name == USERS_LABEL && users == "own")
+    }
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]

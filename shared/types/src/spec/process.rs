@@ -75,9 +75,9 @@ pub struct ProcessSettings {
     #[serde(skip_serializing_if = "is_default")]
     pub checks_tmpdir: bool,
     /// Only in a submission, where an older coordinator ignores it; see
-    /// [`TaskSpec::has_implied_home`](super::TaskSpec::has_implied_home).
+    /// [`TaskSpec::implied_variables`](super::TaskSpec::implied_variables).
     #[serde(skip_serializing_if = "is_default")]
-    pub has_implied_home: bool,
+    pub implied_variables: ImpliedVariables,
     /// Whether to send the task's warning signal before a requeue too, so that a preemptible task
     /// can save its work.
     #[serde(skip_serializing_if = "is_default")]
@@ -160,6 +160,17 @@ impl ProcessLimit {
         (ProcessLimit::Rss, "RSS"),
         (ProcessLimit::Stack, "STACK"),
     ];
+}
+
+/// The variables of a task in a scratch folder that have the submitter's values only because they
+/// were copied by default. The worker corrects those that do not fit the task's node.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct ImpliedVariables {
+    pub home: bool,
+    pub user: bool,
+    pub logname: bool,
+    pub path: bool,
 }
 
 impl ProcessSettings {

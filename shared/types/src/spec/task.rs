@@ -1,7 +1,7 @@
 //! The specification of a task, as the user submits it (`jobs-and-tasks.md` §5).
 
 use super::is_default;
-use super::process::ProcessSettings;
+use super::process::{ImpliedVariables, ProcessSettings};
 use super::table_row::TableRow;
 use crate::model::result_stamp::Digest;
 use crate::model::{
@@ -65,10 +65,9 @@ pub struct TaskSpec {
     /// [`TaskSpec::stored_value`]. Since cluster version 15.
     #[serde(default, skip_serializing_if = "is_default")]
     pub value: Option<Digest>,
-    /// Whether `HOME` is the submitter's only because all variables were copied by default. A task
-    /// that cannot enter that folder gets its working directory instead. Since cluster version 15.
+    /// Since cluster version 15.
     #[serde(default, skip_serializing_if = "is_default")]
-    pub has_implied_home: bool,
+    pub implied_variables: ImpliedVariables,
     /// Properties stored as raw JSON. Includes the container, multi-instance, package and token
     /// settings as GET responses show them.
     #[serde(default, skip_serializing_if = "is_default")]
@@ -98,7 +97,7 @@ impl TaskSpec {
             table_row: None,
             command_template: None,
             value: None,
-            has_implied_home: false,
+            implied_variables: ImpliedVariables::default(),
             others: ExtraProperties::default(),
         }
     }

@@ -236,13 +236,14 @@ impl AttemptActor {
         };
 
         let trust = ContainerTrust::new(self.host.task_users, pool_group_id(&self.node.grant));
-        let (arguments, environment) = container::command(
+        let (arguments, environment) = container::runtime_command(
             container,
             take(&mut spec.arguments),
             spec.environment.drain(..).collect(),
             role,
             paths,
             (trust, &self.container_limits()),
+            self.azure_proxy.as_ref().map(|proxy| &proxy.trust),
         )?;
         spec.arguments = arguments;
         spec.environment = environment.into_iter().collect();

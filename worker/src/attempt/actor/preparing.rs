@@ -2,6 +2,7 @@
 //! checks the files' hashes.
 
 use super::{AttemptActor, AttemptSubject};
+use crate::attempt::packages::PackageAccess;
 use crate::attempt::state_machine::AttemptEvent;
 use crate::attempt::upload::input_record::InputRecord;
 use crate::attempt::upload::store_rules::needs_input_record;
@@ -125,6 +126,7 @@ impl AttemptActor {
 
         let permitted =
             self.check_container().and_then(|()| mounts::check_accounts(&self.node.grant));
+        let access = PackageAccess::new(host.task_users, self.node.system.as_ref());
         let has_tree = self.process().is_some_and(|process| process.has_tree);
         let records_inputs = self.subject.records_inputs();
         let work = async move {
@@ -134,7 +136,7 @@ impl AttemptActor {
 
             let fetch = async |files: &[ResourceFile], destination: &Path| {
                 let folders = (destination, root.as_path());
-                fetch::fetch_all_for(host.task_users, &store, files, folders, host.retries).await
+                fetch::fetch_all_for(access, &store, files, folders, host.retries).await
             };
 
             if let Err(failure) = fetch(&common_files, &directories.directory).await {

@@ -2,12 +2,10 @@
 
 use super::launching::path_text;
 use super::{AttemptActor, AttemptSubject};
-use crate::attempt::container::podman;
 use crate::attempt::diagnose::SETUP_MARKER_FILE;
 use crate::attempt::state_machine::{AttemptEvent, ProcessEnd};
 use crate::system::{ROOT_ID, SystemContainer, TASK_USER_ID, path_inside};
 use crate::users::TaskUser;
-use actix::{ActorFutureExt, AsyncContext, Context, WrapFuture};
 use lote_keeper::process::ProcessSpec;
 use lote_keeper::system::{SYSTEM_LOST, SystemEntry};
 use lote_keeper::user_setup::NOT_FOUND;
@@ -119,28 +117,5 @@ impl AttemptActor {
             }
             input => input,
         }
-    }
-
-    /// Whether the attempt can make files that its worker may neither read nor delete.
-    pub(super) fn has_subordinate_ids(&self) -> bool {
-        self.system().is_some_and(|system| system.first_id.is_none())
-    }
-
-    /// Returns the blocking work that gives such files to the worker's user.
-    pub(super) fn reclaim_files(&self) -> impl FnOnce() + Send + use<> {
-        let directory = self.directories.directory.clone();
-        move || {
-            // The upload or the deletion that needs the files then fails, and tells the user.
-            if let Err(error) = podman::reclaim_files(&directory) {
-                let directory = directory.display();
-                tracing::warn!(%directory, %error, "could not take over the files of a task");
-            }
-        }
-    }
-
-    /// Reclaims the files of an ended process, and then handles its `end`.
-    pub(super) fn reclaim_files_before(&self, end: AttemptEvent, ctx: &mut Context<Self>) {
-        let work = tokio::task::spawn_blocking(self.reclaim_files());
-        ctx.spawn(work.into_actor(self).map(|_, actor, ctx| actor.on_input(end, ctx)));
     }
 }

@@ -66,7 +66,7 @@ impl AttemptActor {
 
         let root = self.visible_path(self.node.layout.root.clone());
         let directory = self.visible_path(self.directories.directory.clone());
-        let mut variables = environment(&EnvironmentSources {
+        let sources = EnvironmentSources {
             grant: &self.node.grant,
             node: &NodeLayout { root },
             directories: &TaskLayout { directory },
@@ -77,7 +77,8 @@ impl AttemptActor {
             identity_user: self.user_name(),
             has_shared_on_path: self.has_shared_on_path(),
             reserved_disk_bytes: self.host.reserved_disk_bytes,
-        });
+        };
+        let mut variables = environment(&sources);
 
         if let Some(process) = spec.and_then(|spec| spec.process.as_deref()) {
             variables.extend(
@@ -100,6 +101,7 @@ impl AttemptActor {
         }
 
         self.replace_missing_home(&mut variables);
+        self.adapt_variables_to_system(&mut variables, &sources);
         self.add_resource_variables(&mut variables);
         self.add_proxy_variables(&mut variables);
         self.host.trust.add_variables(&mut variables, !self.sees_machine_files());

@@ -32,7 +32,7 @@ impl AttemptActor {
             AttemptSubject::Task(work) => work.owner().to_string(),
             AttemptSubject::Start { .. } => "start".to_owned(),
         };
-        self.host.node_directory(&self.node.grant.node_id).join("containers").join(task)
+        self.host.node_directory(&self.node.grant.node_id).join(container::IDS_FOLDER).join(task)
     }
 
     /// Polls until the coordination command's marker file exists, then informs the state machine.

@@ -1,68 +1,85 @@
 //! Makes programs in a container trust the cluster's certificate as well as the CAs of their image.
 //!
 //! Most programs trust only the CA bundle that they are pointed to. So the container gets a bundle
-//! with the CAs of its image, the machine and the cluster. An image's CAs are read once per node,
-//! from a container that never starts.
+//! with the CAs of its image, the machine and the cluster. An image that names a bundle of its own
+//! has chosen whom to trust, and gains only the authority of the task's proxy. An image's files are
+//! read once per node.
 
-use super::options::take_options;
+use super::image_script::ImageStep;
+use super::options::option_values;
 use super::path_to_string;
+use crate::attempt::registry_auth::write_private;
+use lote_azure_proxy::client_settings::TrustFiles;
 use lote_shared::ca_bundle;
+use std::fs::{self, Permissions};
+use std::io;
+use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 
-/// The path of the CA bundle inside containers.
+/// The CA bundle, in the attempt's private directory and inside containers.
+const BUNDLE_FILE: &str = "trust.pem";
 const BUNDLE_MOUNT_POINT: &str = "/mnt/batch/trust.pem";
-/// The name of the CA bundle file in the attempt's private directory.
-pub const BUNDLE_FILE: &str = "trust.pem";
-/// The name of the file, in the attempt's private directory, with the environment variables that
-/// point to the CA bundle.
+/// The extended copies of the bundles that the image names, in the same two places.
+const COPIES_FOLDER: &str = "image-trust";
+const COPIES_MOUNT_POINT: &str = "/mnt/batch/image-trust";
+/// The file in the private directory with the variables that point to the bundles.
 const VARIABLES_FILE: &str = "authorities";
 
-/// The script that builds the CA bundle. `$0` is the container runtime, `$1` to `${11}` are the
-/// script's parameters, and the rest are the runtime's arguments. The work runs in a subshell, so
-/// that it overwrites no variable of the task. Variables that the image sets are left out. If the
-/// image cannot be inspected, no variables are set, and the runtime reports the error itself.
-const BUILD_BUNDLE_SCRIPT: &str = r#"(
-folder=$1 known=$2 images=$3 label=$4 image=$5 config=$6 login=$7 tls=$8 platform=$9 names=${10} inside=${11}
-look() {
-    "$0" ${config:+"$config"} image inspect --format '{{.Id}}{{range .Config.Env}}{{"\n"}}{{.}}{{end}}' "$image"
-}
-make() {
-    "$0" ${config:+"$config"} create --network=none --label "$label" ${login:+"$login"} ${tls:+"$tls"} ${platform:+"$platform"} \
-        "$image" true
-}
-made=
-facts=$(look) || { made=$(make) && facts=$(look); }
-: > "$folder/authorities"
-: > "$folder/trust.pem"
-if [ -n "$facts" ]; then
-    id=${facts%%
-*}
-    list=$images/${id#sha256:}.pem
-    if [ ! -e "$list" ] && made=${made:-$(make)}; then
-        for path in /etc/ssl/certs/ca-certificates.crt /etc/pki/ca-trust/extracted/pem/tls-ca-bundle.pem \
-            /var/lib/ca-certificates/ca-bundle.pem /etc/ssl/cert.pem; do
-            "$0" cp "$made:$path" - | tar -xOf - | head -c 8388608 > "$folder/image.pem"
-            [ ! -s "$folder/image.pem" ] || break
-        done
-        mkdir -p "$images" && mv "$folder/image.pem" "$list"
-    fi
-    [ -e "$list" ] || list=/dev/null
-    awk '/^-----BEGIN /{one=""; inside=1} inside{one=one $0 "\n"} /^-----END /{if (inside && !seen[one]++) printf "%s", one; inside=0}' \
-        "$list" "$known" > "$folder/trust.pem"
-    for name in $names; do
-        case "
-$facts" in
-        *"
-$name="*) ;;
-        *) echo "$name=$inside" >> "$folder/authorities" ;;
-        esac
+/// Writes the bundle, and points those of `$names` to it that the image does not set.
+const BUNDLE_SCRIPT: &str = r#"
+cache_first_file() {
+    cached=$1
+    shift
+    [ ! -e "$cached" ] && need_container || return
+    for path; do
+        runtime cp $follow_links "$container:$path" - | tar -xOf - | head -c 8388608 > "$bundle.new"
+        [ ! -s "$bundle.new" ] || break
     done
-fi
-chmod 644 "$folder/trust.pem"
-[ -z "$made" ] || "$0" rm "$made" >&2
-) 2>/dev/null
-shift 11
-exec "$0" "$@""#;
+    mkdir -p "$images" && mv "$bundle.new" "$cached"
+}
+certificates() {
+    for file; do head -c 8388608 "$file"; echo; done | awk '
+        /^-----BEGIN / { one = ""; inside = 1 }
+        inside { one = one $0 "\n" }
+        /^-----END / { if (inside && !seen[one]++) printf "%s", one; inside = 0 }'
+}
+image_setting() { printf '%s\n' "$image_variables" | grep -m 1 "^$1="; }
+
+cache_first_file "$images/$image_id.pem" /etc/ssl/certs/ca-certificates.crt \
+    /etc/pki/ca-trust/extracted/pem/tls-ca-bundle.pem /var/lib/ca-certificates/ca-bundle.pem \
+    /etc/ssl/cert.pem
+certificates "$images/$image_id.pem" "$known" > "$bundle"
+for name in $names; do
+    image_setting "$name" >&2 || echo "$name=$inside" >> "$variables"
+done
+"#;
+
+/// Follows [`BUNDLE_SCRIPT`], and extends the bundles that the image names. `"$@"` are the task's
+/// volumes, which may hide the image's file. The proxy's authority is the last one in `$known`.
+const PROXY_SCRIPT: &str = r#"
+for name in $names; do
+    named=$(image_setting "$name")
+    named=${named#*=}
+    case $named in '' | [!/]* | */../*) continue ;; esac
+
+    own=$images/$image_id-$name.pem
+    cache_first_file "$own" "$named"
+    for volume; do
+        target=${volume#*:}
+        target=${target%%:*}
+        target=${target%/}
+        case $named in "$target" | "$target"/*) own=${volume%%:*}${named#"$target"} ;; esac
+    done
+    [ -f "$own" ] && [ -s "$own" ] || continue
+
+    {
+        certificates "$own"
+        awk '/^-----BEGIN / { last = "" } { last = last $0 "\n" }
+            END { printf "%s", last }' "$known"
+    } > "$copies/$name.pem" && chmod 644 "$copies/$name.pem" &&
+        echo "$name=$inside/$name.pem" >> "$variables"
+done
+"#;
 
 /// The locations of the CA bundles.
 #[derive(Debug, Clone, Copy)]
@@ -73,62 +90,63 @@ pub struct CaBundlePaths<'a> {
     pub images: &'a Path,
 }
 
-/// The runtime's options for access to the image. Each is a single argument, or empty if not
-/// needed.
-#[derive(Debug, Default)]
-pub struct RegistryAccess {
-    /// Docker's `--config`.
-    pub config: String,
-    /// Podman's `--authfile`.
-    pub login: String,
+/// Creates the empty files that the steps fill, and returns the options that give them to a
+/// container. These must come first, so that the task's variables and options override them.
+pub(super) fn prepare(private_dir: &Path) -> io::Result<Vec<String>> {
+    let variables = private_dir.join(VARIABLES_FILE);
+    write_private(&variables, "")?;
+
+    let bundle = private_dir.join(BUNDLE_FILE);
+    write_private(&bundle, "")?;
+    fs::set_permissions(&bundle, Permissions::from_mode(0o644))?;
+
+    let copies = private_dir.join(COPIES_FOLDER);
+    fs::create_dir_all(&copies)?;
+    fs::set_permissions(&copies, Permissions::from_mode(0o755))?;
+
+    Ok(vec![
+        format!("--env-file={}", variables.display()),
+        format!("--volume={}:{BUNDLE_MOUNT_POINT}:ro", bundle.display()),
+        format!("--volume={}:{COPIES_MOUNT_POINT}:ro", copies.display()),
+    ])
 }
 
-/// The options that give a container its CA bundle. They come first, so that the user's options
-/// override them.
-pub fn options(private_dir: &Path) -> [String; 4] {
-    let volume =
-        format!("{}:{BUNDLE_MOUNT_POINT}:ro", path_to_string(&private_dir.join(BUNDLE_FILE)));
-    [
-        "--env-file".to_owned(),
-        path_to_string(&private_dir.join(VARIABLES_FILE)),
-        "--volume".to_owned(),
-        volume,
-    ]
+pub(super) fn bundle_step(paths: CaBundlePaths, private_dir: &Path, is_podman: bool) -> ImageStep {
+    // podman follows links without being asked, and lacks the option.
+    let follow_links = if is_podman { "" } else { "--follow-link" };
+
+    ImageStep {
+        variables: vec![
+            ("names", ca_bundle::variables(paths.known).map(|(name, _)| name).join(" ")),
+            ("known", path_to_string(paths.known)),
+            ("images", path_to_string(paths.images)),
+            ("variables", path_to_string(&private_dir.join(VARIABLES_FILE))),
+            ("bundle", path_to_string(&private_dir.join(BUNDLE_FILE))),
+            ("inside", BUNDLE_MOUNT_POINT.to_owned()),
+            ("follow_links", follow_links.to_owned()),
+        ],
+        arguments: Vec::new(),
+        script: BUNDLE_SCRIPT,
+    }
 }
 
-/// Wraps a call of the runtime in a script that builds the CA bundle first.
-pub fn wrap_command(
-    runtime_command: Vec<String>,
-    bundles: CaBundlePaths<'_>,
-    (private_dir, label, image): (&Path, &str, &str),
-    access: RegistryAccess,
-    run_options: &[String],
-) -> Vec<String> {
-    let option = |name: &str| {
-        let values = take_options(&mut run_options.to_vec(), &[name], |_| true);
-        values.last().map(|value| format!("{name}={value}")).unwrap_or_default()
-    };
-    let tls = option("--tls-verify");
-    let platform = option("--platform");
-    let names = ca_bundle::variables(bundles.known).map(|(name, _)| name).join(" ");
+/// The step reads the volumes of `confined_options` with the worker's rights.
+pub(super) fn proxy_step(
+    proxy: &TrustFiles,
+    private_dir: &Path,
+    confined_options: &[String],
+) -> ImageStep {
+    let names: Vec<&str> = proxy.bundle_variables().into_iter().map(|(name, _)| name).collect();
+    let mut volumes = option_values(confined_options, &["--volume", "-v"]);
+    volumes.retain(|volume| volume.starts_with('/') && volume.contains(':'));
 
-    let mut runtime_command = runtime_command.into_iter();
-    let mut command = vec!["/bin/sh".to_owned(), "-c".to_owned(), BUILD_BUNDLE_SCRIPT.to_owned()];
-    command.extend(runtime_command.next());
-    command.extend([
-        path_to_string(private_dir),
-        path_to_string(bundles.known),
-        path_to_string(bundles.images),
-    ]);
-    command.extend([
-        label.to_owned(),
-        image.to_owned(),
-        access.config,
-        access.login,
-        tls,
-        platform,
-    ]);
-    command.extend([names, BUNDLE_MOUNT_POINT.to_owned()]);
-    command.extend(runtime_command);
-    command
+    ImageStep {
+        variables: vec![
+            ("names", names.join(" ")),
+            ("copies", path_to_string(&private_dir.join(COPIES_FOLDER))),
+            ("inside", COPIES_MOUNT_POINT.to_owned()),
+        ],
+        arguments: volumes,
+        script: PROXY_SCRIPT,
+    }
 }

@@ -1,6 +1,6 @@
 //! Checks a job's `containerRunOptions`, and adds the options that this machine needs.
 
-use super::ContainerTrust;
+use super::{ContainerTrust, podman};
 use crate::attempt::environment::expand;
 use lote_types::model::Container;
 use lote_types::parse::shell;
@@ -16,24 +16,26 @@ pub struct HostTraits {
     has_selinux: bool,
     /// Whether a container can be pinned to cores.
     pub has_cores: bool,
+    /// Whether a container can be given a weight for CPU time.
+    has_cpu_shares: bool,
 }
 
 impl HostTraits {
     pub fn detect(runtime: &Path) -> HostTraits {
-        let is_podman = runtime.ends_with("podman");
+        // Docker has all controllers, because its daemon runs as root.
+        let controllers = if podman::is_rootless() { controllers() } else { None };
         HostTraits {
-            is_podman,
+            is_podman: runtime.ends_with("podman"),
             has_selinux: Path::new("/sys/fs/selinux").exists(),
-            // Docker can always pin cores, because its daemon runs as root.
-            has_cores: !is_podman
-                || geteuid().is_root()
-                || controllers().is_none_or(|names| has_cpuset(&names)),
+            has_cores: has_controller(controllers.as_deref(), "cpuset"),
+            has_cpu_shares: has_controller(controllers.as_deref(), "cpu"),
         }
     }
 }
 
-fn has_cpuset(controllers: &str) -> bool {
-    controllers.split_ascii_whitespace().any(|name| name == "cpuset")
+/// Without a list, no restriction is known.
+fn has_controller(controllers: Option<&str>, wanted: &str) -> bool {
+    controllers.is_none_or(|names| names.split_ascii_whitespace().any(|name| name == wanted))
 }
 
 /// The cgroup controllers available to rootless containers, if known: usually memory and pids.
@@ -154,6 +156,11 @@ pub fn take_options(
     taken
 }
 
+/// The values of the options in `names`.
+pub fn option_values(options: &[String], names: &[&str]) -> Vec<String> {
+    take_options(&mut options.to_vec(), names, |_| true)
+}
+
 /// Returns the source and target of `mount` if it is a read-only mount of CA certificates.
 fn parse_certificate_mount(mount: &str) -> Option<(&str, &str)> {
     let (source, target) = mount.strip_suffix(":ro")?.split_once(':')?;
@@ -256,6 +263,11 @@ pub fn confine(
         }
     }
 
+    // Nextflow gives every task this option. It is only a weight, so a task can do without it.
+    if !host.has_cpu_shares {
+        take_options(&mut options, &["--cpu-shares", "-c"], |weight| weight.parse::<u64>().is_ok());
+    }
+
     // Allow SELinux label options: disabling labels gives a container no more rights than any other
     // process has.
     let labels =
@@ -311,7 +323,8 @@ pub fn confine(
 mod tests {
     use super::*;
 
-    const PODMAN: HostTraits = HostTraits { is_podman: true, has_selinux: false, has_cores: true };
+    const PODMAN: HostTraits =
+        HostTraits { is_podman: true, has_selinux: false, has_cores: true, has_cpu_shares: true };
 
     #[test]
     fn a_container_that_is_not_trusted_gets_nothing_of_the_machine() {
@@ -450,8 +463,19 @@ mod tests {
 
     #[test]
     fn an_ordinary_user_mostly_has_no_say_in_cores() {
-        assert!(has_cpuset("cpuset cpu io memory pids\n"));
-        assert!(!has_cpuset("memory pids\n"));
+        assert!(has_controller(Some("cpuset cpu io memory pids\n"), "cpuset"));
+        assert!(!has_controller(Some("memory pids\n"), "cpuset"));
+        assert!(!has_controller(Some("cpuset memory\n"), "cpu"));
+    }
+
+    #[test]
+    fn cpu_shares_are_dropped_without_their_controller() {
+        let given = "--cpu-shares 1024 --cpus 1 --cpu-shares=2 -c 3";
+        for (has_cpu_shares, expected) in [(true, given), (false, "--cpus 1")] {
+            let host = HostTraits { has_cpu_shares, ..PODMAN };
+            let options = confine(shell::split(given).unwrap(), ContainerTrust::Full, host);
+            assert_eq!(options.unwrap().join(" "), format!("--network=host {expected}"));
+        }
     }
 
     #[test]

@@ -1,6 +1,8 @@
-//! Calls podman on the worker's own behalf, for nodes that have an operating system. Blocking.
+//! Calls podman on the worker's own behalf: for nodes that have an operating system, and for the
+//! files that containers leave. Blocking.
 
 use super::{runtime, runtime_environment};
+use lote_keeper::remove_tree::remove_tree;
 use std::io;
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
@@ -14,6 +16,18 @@ pub(crate) fn program() -> io::Result<&'static Path> {
     runtime().filter(|path| path.ends_with("podman")).ok_or_else(|| {
         io::Error::other("podman is not installed; install it, and restart the worker")
     })
+}
+
+/// Whether the users of containers, other than root, have subordinate ids of the worker's user.
+pub(crate) fn is_rootless() -> bool {
+    !rustix::process::geteuid().is_root() && program().is_ok()
+}
+
+/// Says where the worker's podman looks for images. The user's shell may have other variables, and
+/// so another store.
+pub(crate) fn describe_store() -> io::Result<String> {
+    let store = call(&["info", "--format={{.Store.GraphRoot}}"])?;
+    Ok(format!("the worker's podman keeps its images in {store}"))
 }
 
 /// Returns podman's output, or an error with its last message.
@@ -52,4 +66,23 @@ pub(crate) fn reclaim_files(tree: &Path) -> io::Result<()> {
         return Ok(());
     }
     call(&["unshare", "chown", "-hR", "0:0", &tree.to_string_lossy()]).map(drop)
+}
+
+/// Runs `delete`, and once more after [`reclaim_files`] if it lacked the permission.
+pub(crate) fn delete_reclaiming(
+    tree: &Path,
+    delete: impl Fn() -> io::Result<()>,
+) -> io::Result<()> {
+    match delete() {
+        Err(error) if error.kind() == io::ErrorKind::PermissionDenied && is_rootless() => {
+            reclaim_files(tree)?;
+            delete()
+        }
+        outcome => outcome,
+    }
+}
+
+/// Removes a tree in which containers may have written.
+pub(crate) fn remove_task_files(tree: &Path) -> io::Result<()> {
+    delete_reclaiming(tree, || remove_tree(tree))
 }

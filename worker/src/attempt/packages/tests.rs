@@ -178,7 +178,8 @@ fn what_no_node_could_unpack_is_known_before() {
         let folder = tempfile::tempdir().unwrap();
         let path = folder.path().join("a.zip");
         fs::write(&path, zip).unwrap();
-        let said = [check(&path), unpack(&path, &folder.path().join("a"), TaskUsers::Own)];
+        let said =
+            [check(&path), unpack(&path, &folder.path().join("a"), PackageAccess::WorkerOnly)];
         for said in said.map(|outcome| outcome.map_err(|error| error.to_string())) {
             assert_eq!(
                 said.as_ref().err().map(|said| said.contains(why.unwrap_or("?"))),
@@ -202,7 +203,8 @@ async fn other_users_cannot_write_a_new_or_an_old_package() {
         let node = tempfile::tempdir().unwrap();
         let root = node.path().join("root");
         let program = root.join("applications/a/1/run");
-        install_for(users, &source, &root, (&names.0, &names.1), "u", RETRIES).await.unwrap();
+        let access = PackageAccess::new(users, None);
+        install_for(access, &source, &root, (&names.0, &names.1), "u", RETRIES).await.unwrap();
         write_protection::repair_node(&root, TaskUsers::Worker).unwrap();
         assert_eq!(mode_of(&program), installed_mode);
 
@@ -213,6 +215,23 @@ async fn other_users_cannot_write_a_new_or_an_old_package() {
         write_protection::repair_node(&root, TaskUsers::People).unwrap();
         assert_eq!((mode_of(&program), mode_of(&outside)), (0o755, 0o666));
     }
+}
+
+#[test]
+fn only_a_time_with_a_zone_is_restored() {
+    let folder = tempfile::tempdir().unwrap();
+    let zip = folder.path().join("a.zip");
+    let content = zipped(|writer| {
+        let options = SimpleFileOptions::default().with_extended_timestamp(Some(1_001), None, None);
+        writer.start_file("exact", options.unwrap()).unwrap();
+        file(writer, "dos", None, b"");
+    });
+    fs::write(&zip, content).unwrap();
+    unpack(&zip, &folder.path().join("a"), PackageAccess::WorkerOnly).unwrap();
+
+    let time_of = |name| fs::metadata(folder.path().join(name)).unwrap().modified().unwrap();
+    assert_eq!(time_of("a/exact"), std::time::UNIX_EPOCH + Duration::from_secs(1_001));
+    assert!(time_of("a/dos") >= time_of("a.zip"));
 }
 
 #[test]

@@ -2,6 +2,7 @@
 //! Restarts the node if that system's container dies.
 
 use super::NodeActor;
+use crate::attempt::container::podman;
 use crate::attempt::packages::write_protection;
 use crate::context::{HostContext, NodeContext};
 use crate::disk::layout::{NODE_DIRECTORIES, removed_directory};
@@ -10,7 +11,6 @@ use crate::node_files::ServedNode;
 use crate::system::SystemContainer;
 use crate::users::{TaskUsers, permissions, pool_group_id};
 use actix::{ActorFutureExt, AsyncContext, Context, WrapFuture};
-use lote_keeper::remove_tree::remove_tree;
 use lote_types::model::NodeError;
 use std::io;
 use std::sync::Arc;
@@ -111,7 +111,7 @@ fn ensure_record(host: &HostContext, node: &NodeContext) -> io::Result<bool> {
 fn create_directories(node: &NodeContext, users: TaskUsers, has_system: bool) -> io::Result<()> {
     let root = &node.layout.root;
     // Delete the directories that an earlier worker set aside for removal.
-    let _ = remove_tree(&removed_directory(root));
+    let _ = podman::remove_task_files(&removed_directory(root));
     for name in NODE_DIRECTORIES {
         std::fs::create_dir_all(root.join(name))?;
     }

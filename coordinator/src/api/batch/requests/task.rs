@@ -128,7 +128,7 @@ fn parse_task(mut task: ValidatedObject) -> Result<TaskAdd, Error> {
             table_row: None,
             command_template: None,
             value: None,
-            has_implied_home: false,
+            implied_variables: Default::default(),
             others: ExtraProperties::new(echoed),
         },
     })

@@ -296,8 +296,11 @@ fn container_spec(image: &str) -> Result<Container, Error> {
 fn process_settings(submission: &Submission) -> Option<Box<ProcessSettings>> {
     let is_preemptible = submission.request.as_ref().is_some_and(|request| request.is_preemptible);
     let warns_of_requeue = is_preemptible && submission.warning.is_some();
-    let process =
-        ProcessSettings { warns_of_requeue, has_implied_home: false, ..submission.process.clone() };
+    let process = ProcessSettings {
+        warns_of_requeue,
+        implied_variables: Default::default(),
+        ..submission.process.clone()
+    };
     (process != ProcessSettings::default()).then(|| Box::new(process))
 }
 

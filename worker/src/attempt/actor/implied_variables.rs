@@ -1,7 +1,8 @@
-//! Replaces the `HOME` that a personal queue has copied from the submitter, if the task cannot enter
-//! that folder: on another machine, as another user, or in a node's own system.
+//! Corrects the variables that a personal queue has copied from the submitter, where they do not
+//! fit the task: on another machine, as another user, or in a node's own system.
 
 use super::{AttemptActor, AttemptSubject};
+use crate::attempt::environment::{EnvironmentSources, default_path};
 use crate::users::output_files::as_user;
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -11,7 +12,7 @@ impl AttemptActor {
     /// Returns the blocking check of the folder, if the task needs one.
     pub(super) fn check_implied_home(&self) -> Option<impl FnOnce() + Send + use<>> {
         let AttemptSubject::Task(work) = &self.subject else { return None };
-        if !work.launch.spec.has_implied_home {
+        if !work.launch.spec.implied_variables.home {
             return None;
         }
 
@@ -25,6 +26,27 @@ impl AttemptActor {
                 !sees_machine_files || as_user(user.as_ref(), || inside.metadata()).is_err()
             });
         })
+    }
+
+    /// A system has other users than the submitter's machine, and its programs may be elsewhere.
+    pub(super) fn adapt_variables_to_system(
+        &self,
+        variables: &mut BTreeMap<String, String>,
+        sources: &EnvironmentSources<'_>,
+    ) {
+        let (AttemptSubject::Task(work), Some(_)) = (&self.subject, self.system()) else { return };
+        let implied = work.launch.spec.implied_variables;
+
+        for (name, is_implied) in [("USER", implied.user), ("LOGNAME", implied.logname)] {
+            if is_implied {
+                variables.insert(name.to_owned(), self.user_name().to_owned());
+            }
+        }
+        if implied.path
+            && let Some(path) = variables.get_mut("PATH")
+        {
+            *path = format!("{path}:{}", default_path(sources));
+        }
     }
 
     pub(super) fn replace_missing_home(&self, variables: &mut BTreeMap<String, String>) {
