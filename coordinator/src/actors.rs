@@ -19,7 +19,6 @@
 
 mod age_time;
 pub mod autoscaler;
-mod azure_urls;
 mod cluster_supervisor;
 mod deadlines;
 pub mod faults;
@@ -29,6 +28,7 @@ pub mod input_locator;
 pub mod job_retention;
 mod leader_actors;
 pub mod message_builder;
+mod own_urls;
 mod packages;
 pub mod panic_guard;
 mod pool_actor;

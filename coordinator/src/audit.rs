@@ -92,6 +92,8 @@ fn describe_action(action: &Action) -> Option<(&'static str, String)> {
         Action::LimitSet { name, .. } | Action::LimitEach { name, .. } => {
             ("set limit", name.clone())
         }
+        Action::CoreQuotaSet { cores: Some(cores) } => ("set core quota", cores.to_string()),
+        Action::CoreQuotaSet { cores: None } => ("remove core quota", String::new()),
         Action::TurnsSet { .. } => ("change turns", String::new()),
         Action::RetentionSet { .. } => ("set retention", String::new()),
         Action::CertificateChange { .. } => ("change certificates", String::new()),

@@ -33,6 +33,7 @@ mod released_paths;
 pub mod retry_policy;
 pub mod run_as_submitter;
 pub mod secret_arguments;
+pub mod selected_account;
 pub mod sign_in;
 #[doc(hidden)]
 pub mod testing;
@@ -59,6 +60,7 @@ use anyhow::{Context, bail, ensure};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
+use lote_api::accounts::ACCOUNT_HEADER;
 use lote_api::command_codes::CommandCode;
 use lote_shared::sign_in::CoordinatorUrls;
 use lote_types::model::azure_names::AzureRoute;
@@ -156,6 +158,8 @@ impl Client {
     fn with_key(env: &BTreeMap<String, String>, env_path: Option<&Path>) -> anyhow::Result<Client> {
         let coordinators = env_file::parse_coordinators(env)?;
         let account = env_file::required_variable(env, "AZURE_BATCH_ACCOUNT")?;
+        selected_account::warn_of_ignored_variable(&account);
+
         let key = STANDARD.decode(env_file::required_variable(env, "AZURE_BATCH_ACCESS_KEY")?);
         let credentials =
             ClientCredentials::Key(key.context("the access key is not valid base64")?);
@@ -601,21 +605,23 @@ impl Client {
             pairs.map(|(name, value)| (name, value.replace("%26", "&"))).collect();
         parameters.insert("api-version", API_VERSION.to_owned());
 
-        let date = http_date_now();
         let length = match (&body, method) {
             (Some(body), _) => body.len().to_string(),
             (None, &Method::GET) => String::new(),
             (None, _) => "0".to_owned(),
         };
         let content_type = if body.is_some() { JSON_CONTENT_TYPE } else { "" };
-        let range_line =
-            range.as_ref().map_or_else(String::new, |range| format!("ocp-range:{range}\n"));
-        let mut string_to_sign = format!(
-            "{method}\n\n\n{length}\n\n{content_type}\n\n\n\n\n\n\n\
-             ocp-date:{date}\n\
-             {range_line}/{}{resource}",
-            self.account
-        );
+
+        let mut ocp_headers = BTreeMap::from([("ocp-date", http_date_now())]);
+        ocp_headers.extend(range.map(|range| ("ocp-range", range)));
+        ocp_headers
+            .extend(selected_account::name().map(|name| (ACCOUNT_HEADER, encode_segment(name))));
+
+        let mut string_to_sign = format!("{method}\n\n\n{length}\n\n{content_type}\n\n\n\n\n\n\n");
+        for (name, value) in &ocp_headers {
+            string_to_sign.push_str(&format!("{name}:{value}\n"));
+        }
+        string_to_sign.push_str(&format!("/{}{resource}", self.account));
         for (name, value) in &parameters {
             string_to_sign.push_str(&format!("\n{name}:{value}"));
         }
@@ -627,11 +633,10 @@ impl Client {
         let mut request = self
             .http
             .request(method.clone(), url)
-            .header("ocp-date", date)
             .header("authorization", self.authorization(&string_to_sign));
 
-        if let Some(range) = range {
-            request = request.header("ocp-range", range);
+        for (name, value) in ocp_headers {
+            request = request.header(name, value);
         }
         if body.is_some() {
             request = request.header("content-type", JSON_CONTENT_TYPE);

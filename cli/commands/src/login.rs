@@ -5,6 +5,7 @@ use anyhow::{Context, bail, ensure};
 use lote_api::accounts::CallerIdentity;
 use lote_api::people::EndedLogins;
 use lote_client::common_options::{ClientOptions, client};
+use lote_client::selected_account;
 use lote_client::sign_in::{self, PassSource};
 use lote_client::{Client, data_dir, personal_queue};
 use lote_shared::sign_in::{Pass, PassRequest, RESPONSE_BYTES_MAX};
@@ -182,7 +183,7 @@ async fn issue_login_as_operator(
     let request = json!({
         "person": person,
         "user": user.uid,
-        "account": sign_in::chosen_account(),
+        "account": selected_account::take_variable(),
         "seconds": seconds,
     });
     Ok(serde_json::from_slice(&client(common)?.post("/lote/logins", &request).await?)?)

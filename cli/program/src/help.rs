@@ -9,6 +9,7 @@ pub mod name_completion;
 mod released_commands;
 mod short_help;
 
+use crate::account_option;
 use clap::builder::{StyledStr, Styles};
 use clap::{Arg, ArgAction, Command, CommandFactory};
 use lote_terminal::output::terminal_width;
@@ -211,7 +212,8 @@ lote run --app tools --shell '$AZ_BATCH_APP_PACKAGE_tools/render'",
     (
         "limit set",
         "lote limit set arnold 10
-lote submit --needs arnold -- ./render",
+lote submit --needs arnold -- ./render
+lote limit set cores 64 --account vfx",
     ),
     ("inspect", "lote inspect task frames 7"),
     (
@@ -238,7 +240,7 @@ pub fn parser() -> Command {
         .help("Print version");
 
     let root = crate::LoteArguments::command().disable_help_flag(true).disable_version_flag(true);
-    root.args([help, version].map(|arg| arg.global(true)))
+    account_option::add(root).args([help, version].map(|arg| arg.global(true)))
 }
 
 /// The arguments of the program, with their help, whose lines are not wrapped.
@@ -286,6 +288,7 @@ fn with_help(command: Command, path: &str) -> Command {
             None if is_client && ["data_dir", "output"].contains(&id) => {
                 arg.help_heading(GENERAL_HEADING)
             }
+            None if id == account_option::ID => arg.help_heading(GENERAL_HEADING),
             None => arg,
         }
     });

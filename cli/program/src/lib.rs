@@ -3,10 +3,12 @@
 
 #![deny(clippy::print_stdout, clippy::print_stderr, reason = "use `lote_terminal::streams`")]
 
+mod account_option;
 mod failure;
 mod help;
 mod released_paths;
 
+use account_option::AccountOption;
 use anyhow::Context;
 use clap::error::ErrorKind;
 use clap::parser::ValueSource;
@@ -52,6 +54,8 @@ struct LoteArguments {
     log: log::LogArguments,
     #[command(subcommand)]
     command: LoteCommand,
+    #[arg(skip)]
+    account: Option<AccountOption>,
 }
 
 #[derive(Debug, Subcommand)]
@@ -278,7 +282,8 @@ fn parse(argv: &[OsString]) -> Result<(LoteArguments, OutputFormat), clap::Error
 
     let output = failure::output_format(&matches);
     let has_default_folder = is_default(&matches, "data_dir");
-    let arguments = LoteArguments::from_arg_matches_mut(&mut matches)?;
+    let account = AccountOption::find(&matches);
+    let arguments = LoteArguments { account, ..LoteArguments::from_arg_matches_mut(&mut matches)? };
     arguments.command.point_out_hidden_queue(has_default_folder);
     Ok((arguments, output))
 }
@@ -348,7 +353,8 @@ pub fn main(build: &'static str, manual: ManualFiles, slurm: ExternalSubcommands
         matches!(&arguments.command, LoteCommand::Up(up) if up.detach && !up.background);
     let needs_output = !is_server || is_detaching;
     let dies_of_ctrl_c = arguments.command.dies_of_ctrl_c();
-    let code = match run_command(arguments.command, slurm) {
+    let selected = arguments.account.map_or(Ok(()), AccountOption::select);
+    let code = match selected.and_then(|()| run_command(arguments.command, slurm)) {
         Ok(code) => code,
         // A log was being copied, and its reader has seen enough, as `head` does.
         Err(error) if Output::is_closed_pipe(&error) => ExitCode::SUCCESS,

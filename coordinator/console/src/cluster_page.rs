@@ -69,6 +69,7 @@ pub async fn page(request: &PageRequest) -> HtmlPage {
         }
     };
 
+    let names_accounts = status.names_accounts();
     let hosts = html! {
         h2 { "Workers" }
         table {
@@ -82,6 +83,7 @@ pub async fn page(request: &PageRequest) -> HtmlPage {
                     th { "Memory" }
                     th { "Disk" }
                     th.number { "Nodes" }
+                    @if names_accounts { th { "Reserved cores" } }
                     th { "Build" }
                     (unseen_heading("Actions"))
                 }
@@ -113,6 +115,7 @@ pub async fn page(request: &PageRequest) -> HtmlPage {
                             td { (cell) }
                         }
                         td.number { (host.nodes) }
+                        @if names_accounts { td { (host.reserved_cores_text()) } }
                         td { (host.software) }
                         td {
                             @if is_operator {

@@ -50,6 +50,7 @@ mod stored_message;
 mod tasks;
 #[doc(hidden)]
 pub mod testing;
+mod url_history;
 mod versions;
 mod write_batch;
 

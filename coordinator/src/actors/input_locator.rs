@@ -43,7 +43,7 @@ impl InputLocator {
                 if let ResourceSource::HttpUrl(url) | ResourceSource::ContainerUrl { url, .. } =
                     &mut file.source
                 {
-                    self.builder.redirect_azure_url(&self.engine, url);
+                    self.builder.redirect_own_url(&self.engine, url);
                 }
             }
 
@@ -61,7 +61,7 @@ impl InputLocator {
     pub fn resolve_url(&self, url: &str) -> Option<(AccountId, String, String)> {
         let endpoints = self.builder.storage_endpoints(&self.engine);
         let mut url = url.to_owned();
-        self.builder.redirect_azure_url(&self.engine, &mut url);
+        self.builder.redirect_own_url(&self.engine, &mut url);
         self.engine.read(|cluster| resolve_storage_url(cluster, &endpoints, &url))
     }
 

@@ -6,7 +6,7 @@
 //! storage gets a URL with a SAS here, so nodes never hold an account key.
 
 use super::signed_urls::TaskIdentity;
-use super::{azure_urls, packages, pool_mounts, store_urls, stored_launch, task_users};
+use super::{own_urls, packages, pool_mounts, store_urls, stored_launch, task_users};
 use crate::auth::blob::sas::{self, ContainerSas};
 use crate::auth::rights::Right;
 use crate::auth::task_token::{self, JobToken};
@@ -200,15 +200,16 @@ impl MessageBuilder {
             if let Some(fingerprinter) = fingerprinters.of(task.job) {
                 stored_launch::prepare(fingerprinter, &mut spec, url);
             }
-            self.sign_auto_storage(engine, identity, &mut spec.resource_files);
-            identity.sign(self, engine, &mut spec.resource_files, &mut spec.output_files);
 
+            // Renew first: the store is known by its original address, which signing may replace.
             if !spec.output_files.is_empty() {
                 let now = crate::clock::wall();
                 engine.read(|cluster| {
                     store_urls::renew(cluster, task.job, &self.0.blob, now, &mut spec)
                 });
             }
+            self.sign_auto_storage(engine, identity, &mut spec.resource_files);
+            identity.sign(self, engine, &mut spec.resource_files, &mut spec.output_files);
 
             let task_packages = std::mem::take(&mut spec.packages);
             let packages = engine
@@ -390,9 +391,9 @@ impl MessageBuilder {
         })
     }
 
-    /// Replaces Azure's host name by this coordinator's endpoint, if the file is the cluster's own.
-    pub(super) fn redirect_azure_url(&self, engine: &Engine, url: &mut String) {
-        let own = engine.read(|cluster| azure_urls::to_cluster_url(cluster, &self.0.blob, url));
+    /// Points the URL at this coordinator's endpoint, if the file is the cluster's own.
+    pub(super) fn redirect_own_url(&self, engine: &Engine, url: &mut String) {
+        let own = engine.read(|cluster| own_urls::to_cluster_url(cluster, &self.0.blob, url));
         if let Some(own) = own {
             *url = own;
         }

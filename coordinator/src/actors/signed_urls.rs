@@ -56,7 +56,7 @@ impl TaskIdentity<'_> {
         url: &mut String,
         permissions: &str,
     ) {
-        builder.redirect_azure_url(engine, url);
+        builder.redirect_own_url(engine, url);
         if let (plain, Some(_)) = identity_url::split(url) {
             *url = self
                 .signed_url(builder, engine, plain, permissions)

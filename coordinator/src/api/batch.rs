@@ -12,6 +12,7 @@
 //! was not may have been applied all the same, and every write can be repeated safely.
 
 pub mod access;
+mod account_selection;
 pub mod errors;
 pub mod http_response;
 pub mod identity_reference;
@@ -250,7 +251,9 @@ pub(crate) async fn authenticate_caller(
         }
         result => result,
     };
-    result.map_err(|error| api.allow_for_own_clock(error))
+
+    let caller = result.map_err(|error| api.allow_for_own_clock(error))?;
+    account_selection::apply(request, api, caller).await
 }
 
 /// Runs a Batch operation on behalf of another API, such as the management API, which has already

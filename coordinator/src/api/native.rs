@@ -8,6 +8,7 @@ pub mod azure_sign_in;
 pub mod backup;
 pub mod change_resources;
 pub mod chunk_status;
+mod core_quota;
 pub mod download_links;
 pub mod events;
 pub mod failures;

@@ -3,6 +3,10 @@
 use crate::states::{Reported, RightsKind};
 use serde::{Deserialize, Serialize};
 
+/// The header with which an operator makes a request in another account. Its prefix makes it a part
+/// of the request's signature.
+pub const ACCOUNT_HEADER: &str = "ocp-lote-account";
+
 /// The answer of `/lote/accounts`.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
@@ -19,6 +23,13 @@ pub struct AccountSummary {
     pub jobs: usize,
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub users: Vec<String>,
+    /// The nodes that have a host. An older coordinator reports none of the following.
+    pub nodes: Option<usize>,
+    /// The cores of those nodes.
+    pub cores: Option<u32>,
+    pub core_quota: Option<u32>,
+    /// The total size of the account's blobs.
+    pub bytes: Option<u64>,
 }
 
 /// The answer of `GET /lote/account/keys`.
@@ -76,6 +87,9 @@ pub struct CallerIdentity {
     pub person: Option<String>,
     pub rights: Reported<RightsKind>,
     pub is_operator: bool,
+    /// Whether the coordinator has honoured [`ACCOUNT_HEADER`].
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub has_selected_account: bool,
 }
 
 // The following answers hold secrets, so they do not implement `Debug`.
@@ -118,4 +132,7 @@ pub struct RemovedKey {
     /// removed key cannot store its results.
     #[serde(default)]
     pub storing_jobs: Vec<String>,
+    /// The account's unfinished jobs, newest first. They may have URLs that the key has signed.
+    #[serde(default)]
+    pub unfinished_jobs: Vec<String>,
 }

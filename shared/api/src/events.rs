@@ -113,6 +113,9 @@ pub struct AuditEntry {
     pub by: Option<String>,
     pub action: String,
     pub object: String,
+    /// The account that an operator had selected, unless it has been removed since.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub account: Option<String>,
     /// The name of the machine whose peer id is `object`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub machine: Option<String>,

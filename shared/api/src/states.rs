@@ -149,6 +149,8 @@ pub enum AgentKind {
     Person,
     Token,
     Task,
+    /// An operator's key, used in a selected account.
+    Operator,
 }
 
 impl AgentKind {
@@ -158,6 +160,7 @@ impl AgentKind {
             AgentKind::Person => "person",
             AgentKind::Token => "token",
             AgentKind::Task => "task",
+            AgentKind::Operator => "operator",
         }
     }
 }
@@ -179,7 +182,7 @@ macro_rules! named_states {
 }
 
 named_states! {
-    AgentKind: Key Person Token Task;
+    AgentKind: Key Person Token Task Operator;
     AllocationState: Steady Resizing Stopping;
     JobState: Active Disabling Disabled Enabling Terminating Completed Deleting;
     JobStatus: Running Waiting Idle Disabled Ending Deleting Done Failed Cancelled Skipped TimedOut;

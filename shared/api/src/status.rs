@@ -42,6 +42,11 @@ pub struct ClusterStatus {
 }
 
 impl ClusterStatus {
+    /// Whether any worker lists the accounts that have reserved its room.
+    pub fn names_accounts(&self) -> bool {
+        self.hosts.iter().any(|host| !host.accounts.is_empty())
+    }
+
     pub fn coordinators(&self) -> impl Iterator<Item = (&MemberReport, &CoordinatorReport)> {
         self.members.iter().filter_map(|member| Some((member, member.coordinator.as_ref()?)))
     }
@@ -168,6 +173,10 @@ pub struct HostStatusReport {
     /// The id and name of the user who runs all tasks, as in `1001 ann`.
     pub task_user: Option<String>,
     pub nodes: usize,
+    /// The accounts that have reserved room here. Only the operators of a cluster with several
+    /// accounts get this list.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub accounts: Vec<ReservedRoom>,
     pub session: Option<u64>,
     pub silent_ms: Option<u64>,
     pub lost_in_ms: Option<u64>,
@@ -188,6 +197,21 @@ impl HostStatusReport {
     pub fn cores_text(&self) -> String {
         format!("{}{}", self.machine_cores.unwrap_or(self.cores), shared_mark(self.shares_machine))
     }
+
+    /// The cores that each account has reserved, as tables show them: `vfx 4, bio 2`.
+    pub fn reserved_cores_text(&self) -> String {
+        let parts = self.accounts.iter().map(|room| format!("{} {}", room.account, room.cores));
+        parts.collect::<Vec<_>>().join(", ")
+    }
+}
+
+/// One account's nodes on one worker.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
+pub struct ReservedRoom {
+    pub account: String,
+    pub nodes: usize,
+    pub cores: u32,
 }
 
 /// Marks resources that appear in the rows of several workers, so that a reader does not add them

@@ -105,5 +105,6 @@ pub enum UsageGroup {
     Job { number: u32, job: String, person: Option<String>, pool: String },
     Pool { pool: String },
     Day { day: String },
+    Account { account: String },
     Person { person: Option<String> },
 }

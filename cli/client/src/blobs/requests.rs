@@ -8,7 +8,7 @@ use crate::coordinator_failover::ResendPolicy;
 use crate::retry_policy::{Retries, RetryPolicy};
 use crate::{
     BLOB_VERSION, Client, StreamingResponse, check_status, error_code, error_status, http_date_now,
-    unanswered_kind,
+    selected_account, unanswered_kind,
 };
 use anyhow::Context;
 use lote_shared::sign_in::CoordinatorUrls;
@@ -134,6 +134,11 @@ impl Client {
         request: &BlobRequest<'_>,
         resend: ResendPolicy,
     ) -> anyhow::Result<StreamingResponse> {
+        // Blob Storage knows no selection, so the request would reach the operator's own files.
+        anyhow::ensure!(
+            selected_account::name().is_none(),
+            "--account gives no access to the account's storage; use the account's own key"
+        );
         self.coordinators.call(resend, |endpoints| self.send_blob_to(endpoints, request)).await
     }
 

@@ -7,16 +7,20 @@ use lote_api::accounts::{
     AccountKeys, AccountList, AccountSummary, NewAccount, NewKey, RemovedKey,
 };
 use lote_client::Client;
-use lote_client::common_options::{ClientOptions, client};
+use lote_client::common_options::{ClientOptions, client, stdout_is_terminal};
 use lote_client::data_dir::{self, CA_FILE, write_gitignore};
 use lote_client::env_file::{self, ClientEndpoints, ENV_FILE, format_env};
 use lote_client::private_file::write_private;
 use lote_terminal::note;
-use lote_terminal::output::{self, OutputFormat, one_line, print_result, table};
+use lote_terminal::output::{self, OutputFormat, one_line, or_dash, print_result, table};
+use lote_types::format;
 use serde::Deserialize;
 use serde_json::{Value, json};
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
+
+/// Maximum number of unfinished jobs that a warning names.
+const NAMED_JOBS_MAX: usize = 10;
 
 #[derive(Debug, clap::Subcommand)]
 pub enum AccountCommand {
@@ -31,7 +35,7 @@ pub enum AccountCommand {
         #[command(flatten)]
         common: ClientOptions,
     },
-    /// List the accounts.
+    /// List the accounts, with their nodes, core quotas and stored bytes.
     List {
         #[command(flatten)]
         common: ClientOptions,
@@ -111,24 +115,7 @@ pub fn main(command: AccountCommand) -> anyhow::Result<ExitCode> {
                 return Ok(ExitCode::SUCCESS);
             }
             AccountCommand::List { common } => {
-                let AccountList { accounts } = client(&common)?.fetch("/lote/accounts").await?;
-                let row = |account: &AccountSummary| {
-                    let operator =
-                        if account.is_operator { piped::administers_cluster() } else { "" };
-                    vec![
-                        one_line(&account.name),
-                        account.pools.to_string(),
-                        account.jobs.to_string(),
-                        operator.to_owned(),
-                    ]
-                };
-                output::print_list(
-                    common.output,
-                    "accounts",
-                    &accounts,
-                    &["ACCOUNT", "POOLS", "JOBS", ""],
-                    row,
-                )?;
+                list(&common).await?;
                 return Ok(ExitCode::SUCCESS);
             }
             AccountCommand::Allow { name, user, common } => {
@@ -179,6 +166,7 @@ pub fn main(command: AccountCommand) -> anyhow::Result<ExitCode> {
                 let path = format!("/lote/account/keys/{}", lote_client::encode_segment(&id));
                 let response = client(&common)?.delete(&path).await?;
                 let response: RemovedKey = serde_json::from_slice(&response)?;
+                warn_of_unfinished_jobs(&response.unfinished_jobs);
                 warn_of_storing_jobs(&response.storing_jobs);
                 print_result(common.output, &json!(response), &piped::key_removed(id))?;
             }
@@ -186,6 +174,51 @@ pub fn main(command: AccountCommand) -> anyhow::Result<ExitCode> {
 
         Ok(ExitCode::SUCCESS)
     })?
+}
+
+async fn list(common: &ClientOptions) -> anyhow::Result<()> {
+    let AccountList { accounts } = client(common)?.fetch("/lote/accounts").await?;
+
+    // Piped text keeps its released columns.
+    let shows_use = stdout_is_terminal();
+    let mut headings = vec!["ACCOUNT", "POOLS", "JOBS"];
+    if shows_use {
+        headings.extend(["NODES", "CORES", "QUOTA", "STORED"]);
+    }
+    headings.push("");
+
+    let row = |account: &AccountSummary| {
+        let mut cells =
+            vec![one_line(&account.name), account.pools.to_string(), account.jobs.to_string()];
+        if shows_use {
+            cells.extend([
+                or_dash(account.nodes),
+                or_dash(account.cores),
+                or_dash(account.core_quota),
+                or_dash(account.bytes.map(format::size)),
+            ]);
+        }
+
+        let role = if account.is_operator { piped::administers_cluster() } else { "" };
+        cells.push(role.to_owned());
+        cells
+    };
+    output::print_list(common.output, "accounts", &accounts, &headings, row)
+}
+
+fn warn_of_unfinished_jobs(jobs: &[String]) {
+    if jobs.is_empty() {
+        return;
+    }
+
+    let (named, others) = jobs.split_at(jobs.len().min(NAMED_JOBS_MAX));
+    let more =
+        if others.is_empty() { String::new() } else { format!(" and {} more", others.len()) };
+    note!(
+        "warning: these jobs are unfinished: {}{more}; their tasks will fail if they use URLs that \
+         a program has signed with the removed key",
+        named.join(", ")
+    );
 }
 
 fn warn_of_storing_jobs(jobs: &[String]) {

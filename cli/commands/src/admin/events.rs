@@ -119,6 +119,10 @@ fn format_audit_entry(entry: &AuditEntry) -> String {
     let agent = match entry.kind.known() {
         Some(AgentKind::Person) => name,
         Some(AgentKind::Key) => "the account's key".to_owned(),
+        Some(AgentKind::Operator) => match &entry.account {
+            Some(account) => format!("the operator, in account {account}"),
+            None => "the operator, in a removed account".to_owned(),
+        },
         _ => format!("{} {name}", entry.kind),
     };
 

@@ -3,7 +3,7 @@
 use crate::piped;
 use lote_api::usage::{LimitChange, LimitList, LimitUse, PersonalLimit};
 use lote_client::common_options::{ClientOptions, client};
-use lote_client::encode_segment;
+use lote_client::{encode_segment, selected_account};
 use lote_terminal::output::{self, TableColumn, one_line, or_dash};
 use lote_types::model::Mib;
 use lote_types::model::task_resources::{MEMORY_LIMIT, STORAGE_QUOTA};
@@ -19,10 +19,12 @@ pub enum LimitCommand {
     /// `cores`, `memory` and `gpus` limit the resources of one user's running tasks:
     /// `lote limit set gpus --each 4`. `open-jobs`, `waiting-tasks`, `storage`, `shells` and
     /// `connections` limit what one user may submit, store and keep open.
+    ///
+    /// `lote limit set cores 64 --account NAME` limits the cores of all nodes of an account.
     Set {
         /// Name of the limit, made of letters, digits, `-`, `_` and `.`
         name: String,
-        /// Maximum number of tasks that run at once under this limit
+        /// Maximum number of tasks that run at once under this limit; with --account, of cores
         #[arg(required_unless_present = "each")]
         most: Option<u32>,
         /// Limit for each user, e.g. 4, or 256G for `memory` and `storage`; `all` means no limit
@@ -91,7 +93,10 @@ fn parse_quota(text: &str) -> Result<PerUserQuota, String> {
 
 /// Describes the new value of a limit.
 fn describe_limit(name: &str, total: Option<u32>, per_user: Option<PerUserQuota>) -> String {
-    let total = total.map(|total| piped::total_limit_set(total, name));
+    let total = total.map(|total| match selected_account::name() {
+        Some(account) => format!("the core quota of account {account} is now {total}"),
+        None => piped::total_limit_set(total, name),
+    });
     let per_user = per_user.map(|per_user| match per_user {
         PerUserQuota::Number(per_user) => piped::user_limit_set(name, per_user),
         PerUserQuota::Memory(mib) => piped::user_limit_set(name, Mib(mib.into())),
@@ -148,7 +153,10 @@ pub fn main(command: LimitCommand) -> anyhow::Result<ExitCode> {
             }
             LimitCommand::Remove { name, common } => {
                 client(&common)?.delete(&format!("/lote/limits/{}", encode_segment(&name))).await?;
-                let text = piped::limit_removed(&name);
+                let text = match selected_account::name() {
+                    Some(account) => format!("account {account} now has no core quota"),
+                    None => piped::limit_removed(&name),
+                };
                 output::print_result(common.output, &json!({ "removed": name }), &text)?;
             }
         }

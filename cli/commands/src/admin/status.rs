@@ -9,6 +9,7 @@ use lote_api::status::{
     ClusterStatus, CoordinatorReport, HostStatusReport, MemberReport, PATH, PoolReport,
 };
 use lote_client::Client;
+use lote_client::common_options::stdout_is_terminal;
 use lote_client::jobs::labels;
 use lote_terminal::output::{OutputFormat, TableColumn, one_line, or_dash, table};
 use lote_terminal::{note, outln, say};
@@ -263,6 +264,9 @@ fn render_coordinators(status: &ClusterStatus) -> String {
 }
 
 fn render_workers(status: &ClusterStatus) -> String {
+    // Piped text keeps its released columns.
+    let names_accounts = status.names_accounts() && stdout_is_terminal();
+
     let row = |host: &HostStatusReport| {
         let state = match [host.silent_ms, host.lost_in_ms] {
             [Some(silent), Some(0)] if host.state == MemberState::Unknown => {
@@ -274,23 +278,22 @@ fn render_workers(status: &ClusterStatus) -> String {
             _ => one_line(host.state.as_str()),
         };
 
-        vec![
-            one_line(&host.name),
-            state,
-            host.cores_text(),
-            host.nodes.to_string(),
-            one_line(&host.software),
-        ]
+        let mut cells =
+            vec![one_line(&host.name), state, host.cores_text(), host.nodes.to_string()];
+        cells.extend(names_accounts.then(|| one_line(&host.reserved_cores_text())));
+        cells.push(one_line(&host.software));
+        cells
     };
 
     let rows: Vec<Vec<String>> = status.hosts.iter().map(row).collect();
-    let columns = [
+    let mut columns = vec![
         TableColumn::Name("WORKER"),
         TableColumn::Whole("STATE"),
         TableColumn::Number("CORES"),
         TableColumn::Number("NODES"),
-        TableColumn::Words("SOFTWARE"),
     ];
+    columns.extend(names_accounts.then_some(TableColumn::Words("RESERVED CORES")));
+    columns.push(TableColumn::Words("SOFTWARE"));
     if rows.is_empty() { "no workers".to_owned() } else { table(&columns, &rows) }
 }
 

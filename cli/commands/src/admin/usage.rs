@@ -16,6 +16,7 @@ enum UsageGrouping {
     Pool,
     Job,
     Day,
+    Account,
 }
 
 #[derive(Debug, clap::Args)]
@@ -45,6 +46,7 @@ impl UsageGrouping {
             UsageGrouping::Pool => &["pool"],
             UsageGrouping::Job => &["job", "person", "pool"],
             UsageGrouping::Day => &["day"],
+            UsageGrouping::Account => &["account"],
         }
     }
 }
@@ -71,6 +73,7 @@ pub fn main(arguments: &UsageArguments) -> anyhow::Result<ExitCode> {
                 "person" => TableColumn::Name(piped::user_heading()),
                 "pool" => TableColumn::Name("POOL"),
                 "job" => TableColumn::Name("JOB"),
+                "account" => TableColumn::Name("ACCOUNT"),
                 _ => TableColumn::Whole("DAY"),
             })
             .collect();
@@ -103,6 +106,7 @@ fn group_cells(group: &UsageGroup, no_person: &str) -> Vec<String> {
             vec![one_line(job), name(person), one_line(pool)]
         }
         UsageGroup::Day { day } => vec![one_line(day)],
+        UsageGroup::Account { account } => vec![one_line(account)],
     }
 }
 

@@ -11,7 +11,7 @@ use lote_client::common_options::{ClientOptions, client};
 use lote_client::error_report::CodedMessage;
 use lote_client::jobs::latest_runs::{self, LatestRuns};
 use lote_client::jobs::{labels, reference, start_conditions};
-use lote_client::{Client, api_error, encode_segment, error_code};
+use lote_client::{Client, api_error, encode_segment, error_code, selected_account};
 use lote_jobs::follow::stored_files;
 use lote_jobs::sent_files;
 use lote_jobs::snapshot::cancelled_files;
@@ -109,8 +109,7 @@ impl JobAction {
                 report_remaining_retries(client, job, &retries).await;
 
                 if let Some(container) = sent_files::job_container(&batch_job) {
-                    let cleaned = sent_files::delete_container_if_unused(client, container).await;
-                    cleaned.context("could not remove the files that were sent with the job")?;
+                    remove_sent_files(client, container).await?;
                 }
 
                 if let Some(JobSummary { results_wait: true, number, .. }) =
@@ -158,6 +157,19 @@ impl JobAction {
             JobAction::Release => "released",
         }
     }
+}
+
+async fn remove_sent_files(client: &Client, container: &str) -> anyhow::Result<()> {
+    if let Some(account) = selected_account::name() {
+        note!(
+            "the files that were sent with the job stay in the container `{container}`, because \
+             removing them needs a key of account `{account}`"
+        );
+        return Ok(());
+    }
+
+    let removed = sent_files::delete_container_if_unused(client, container).await;
+    removed.context("could not remove the files that were sent with the job")
 }
 
 /// Says that the retries of a deleted job stay, because the queue shows them from now on.

@@ -4,6 +4,7 @@
 //! Each run examines all pools, nodes and hosts. The allocator runs when any of these changed or a
 //! resize timed out, never per task. Its only state is its unanswered proposals.
 
+pub mod core_quota;
 pub mod idle_capacity;
 pub mod machine_pools;
 mod node_preemption;
@@ -11,6 +12,7 @@ mod personal_machine;
 
 use super::size_catalogue::{Catalogue, FALLBACK_NAME, NodeSize};
 use crate::state::{Action, Cluster, HostRecord, HostState, NodeRecord, PoolRecord};
+use core_quota::{QUOTA_REACHED, QuotaRoom};
 use lote_types::model::azure_names::AZURE_NAMES_PROTOCOL;
 use lote_types::model::{
     AllocationState, DeallocationOption, HostKey, Mib, NodeKey, NodeState, PoolKey, PoolState,
@@ -85,6 +87,8 @@ pub struct Allocator {
     granting: BTreeMap<(PoolKey, HostKey, bool), u32>,
     revoking: BTreeSet<NodeKey>,
     settling: BTreeSet<PoolKey>,
+    /// Measured again at the start of each run.
+    quota_room: QuotaRoom,
 }
 
 /// A host's unallocated cores and memory; negative if the host is overcommitted.
@@ -195,6 +199,9 @@ pub fn explain_no_capacity(cluster: &Cluster, pool: &PoolRecord) -> Option<Strin
     if let Some(reason) = explain_missing_image(cluster, pool) {
         return Some(reason);
     }
+    if let Some(reason) = allocator.explain_quota(cluster, pool) {
+        return Some(reason);
+    }
 
     let mut with_room = allocator.free_capacity(cluster);
     with_room.retain(|_, free| free.fits(size));
@@ -242,6 +249,10 @@ pub fn can_resize_again(cluster: &Cluster, pool: &PoolRecord) -> bool {
     }
 
     let allocator = Allocator::default();
+    if allocator.explain_quota(cluster, pool).is_some() {
+        return false;
+    }
+
     let size = allocator.size_of(cluster, pool);
     let mut hosts = allocator.free_capacity(cluster).into_iter();
     hosts.any(|(host, free)| free.fits(size) && supports_pool(cluster, host, pool))
@@ -305,6 +316,8 @@ impl Allocator {
     /// Returns the allocations to propose now: replacements for nodes of lost hosts if there are
     /// any, else resizes.
     pub fn plan(&mut self, now: Timestamp, cluster: &Cluster) -> Vec<AllocatorDecision> {
+        self.quota_room = self.measure_quota_room(cluster);
+
         let replaced = self.replace(now, cluster);
         // Resize in a later run if nodes are being replaced: each replacement removes a node and
         // makes its pool grow again.
@@ -332,6 +345,9 @@ impl Allocator {
             let Some(pool) = pool.filter(is_steady).filter(|_| node.leaving.is_none()) else {
                 continue;
             };
+            if !self.quota_room.allows_replacement(pool.account) {
+                continue;
+            }
 
             let size = self.size_of(cluster, pool);
             let fitting = free
@@ -504,6 +520,9 @@ impl Allocator {
                 return;
             }
             let Some((.., host)) = fitting.pop_first() else { return };
+            if !self.quota_room.try_take(pool.account, size.cores) {
+                return;
+            }
 
             let count = nodes_per_host.entry(host).or_default();
             *count += 1;
@@ -644,6 +663,10 @@ impl Allocator {
                 personal_machine::remedy(cluster, size)
             );
             return Some(("AllocationFailed", reason));
+        }
+
+        if let Some(reason) = self.quota_obstacle(now, cluster, pool) {
+            return Some((QUOTA_REACHED, reason));
         }
 
         let is_timed_out = resize_deadline(pool).is_some_and(|at| at <= now);

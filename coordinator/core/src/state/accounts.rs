@@ -7,6 +7,7 @@ pub mod access_tokens;
 pub(super) mod applications;
 pub mod audit;
 pub mod certificates;
+mod core_quota;
 
 use super::apply_context::ApplyContext;
 use super::cluster::Cluster;
@@ -101,6 +102,13 @@ impl Cluster {
             for position in account.samples.all().keys() {
                 context.delete(keys::sample(id, *position));
             }
+
+            if account.core_quota.is_some() {
+                context.delete(keys::core_quota(id));
+            }
+            if !account.removed_keys.is_empty() {
+                context.delete(keys::removed_keys(id));
+            }
         }
 
         context.delete(keys::account(id));
@@ -136,6 +144,9 @@ impl Cluster {
         }
 
         context.put(keys::account(id), &*record);
+        if let KeyChange::Remove(key) = change {
+            self.remember_removed_key(context, key);
+        }
         Ok(CommandOutcome::Done)
     }
 }
@@ -159,6 +170,21 @@ mod tests {
             Err(RefusalCode::AccountNotFound)
         );
         assert_eq!(w.cluster.accounts().count(), 1);
+    }
+
+    #[test]
+    fn a_removed_account_leaves_neither_its_quota_nor_its_old_keys() {
+        let mut w = World::new();
+        let team = w.account("team");
+        w.act_as(team, Action::CoreQuotaSet { cores: Some(4) }).unwrap();
+        for change in [KeyChange::Add(b"new".to_vec()), KeyChange::Remove(b"new".to_vec())] {
+            w.act_as(team, Action::AccountKeys { change }).unwrap();
+        }
+
+        let rows = [keys::core_quota(team), keys::removed_keys(team)];
+        assert!(rows.iter().all(|row| w.rows.contains_key(&row[..])));
+        w.ok(Action::AccountRemove { name: "team".to_owned() });
+        assert!(!rows.iter().any(|row| w.rows.contains_key(&row[..])));
     }
 
     #[test]

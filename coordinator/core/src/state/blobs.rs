@@ -431,14 +431,14 @@ impl BlobCatalog {
 
     /// The total size of all visible blobs, in bytes. Shared content counts once per blob.
     pub fn bytes(&self) -> u64 {
-        let live = |account_blobs: &AccountBlobs| -> u64 {
-            let containers = account_blobs
-                .container_keys
-                .values()
-                .filter_map(|key| account_blobs.containers.get(key));
-            containers.map(|container| container.blobs.bytes()).fold(0, u64::saturating_add)
-        };
-        self.accounts.values().map(live).fold(0, u64::saturating_add)
+        self.accounts.keys().map(|id| self.account_bytes(*id)).fold(0, u64::saturating_add)
+    }
+
+    /// One account's part of [`BlobCatalog::bytes`].
+    pub fn account_bytes(&self, account: AccountId) -> u64 {
+        let Some(blobs) = self.accounts.get(&account) else { return 0 };
+        let containers = blobs.container_keys.values().filter_map(|key| blobs.containers.get(key));
+        containers.map(|container| container.blobs.bytes()).fold(0, u64::saturating_add)
     }
 
     /// Calls `visit` for every manifest that is referred to. Only for callers that may block the

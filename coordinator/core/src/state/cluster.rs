@@ -251,6 +251,7 @@ pub struct Cluster {
     pub(super) clock_correction: super::clock_correction::ClockCorrection,
     pub(super) unconfirmed_steps_ms: u64,
     pub(super) membership: Membership,
+    pub(super) former_blob_endpoints: Vec<String>,
     pub(super) upgrade: UpgradeState,
     pub(super) audit: AuditIndex,
     /// Whether users may reimage nodes.
@@ -303,6 +304,7 @@ impl Cluster {
             Action::AccountAdd { name, keys } => self.add_account(context, name, keys),
             Action::AccountKeys { change } => self.change_keys(context, change),
             Action::AccountRemove { name } => self.remove_account(context, name),
+            Action::CoreQuotaSet { cores } => self.set_core_quota(context, *cores),
             Action::AccessChange { change } => self.change_access(context, change),
             Action::By { deed, action } => {
                 let outcome = self.apply_action(context, action)?;

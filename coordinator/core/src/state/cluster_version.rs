@@ -14,6 +14,7 @@
 
 use super::access_tokens::{AccessChange, Rights};
 use super::apply_context::{ApplyContext, ROW_VERSION};
+use super::audit::AuditActor;
 use super::cluster::Cluster;
 use super::command::{Action, NodeChange, PackageChange, ScheduleOperation, TaskAdd};
 use super::reply::{CommandOutcome, MembershipCode as Code, Refusal, RefusalCode, Reply};
@@ -72,6 +73,8 @@ impl ClusterVersion {
     pub const V14: ClusterVersion = ClusterVersion(14);
     /// Adds: stored jobs, whose inputs and results are named files in the cluster's storage.
     /// A job wakes an empty autoscaled pool, and the ends of its logs outlive their nodes.
+    /// Accounts have core quotas, and an operator can act in any account.
+    /// Removed keys and former Blob endpoints are remembered.
     pub const V15: ClusterVersion = ClusterVersion(15);
     /// The version of the simulated [next build](play_next_build). Tests recognise it by its
     /// behaviour: ETags go up by two, and it has one extra command.
@@ -279,8 +282,10 @@ impl Action {
         // from `V10.max(action.since())` that the function never returns V8.
         let mut action = self;
         let mut minimum = OLDEST;
-        while let Action::By { action: inner, .. } = action {
-            (action, minimum) = (inner, ClusterVersion::V10);
+        while let Action::By { deed, action: inner } = action {
+            let names_operator = deed.agent == AuditActor::Operator;
+            minimum = if names_operator { ClusterVersion::V15 } else { ClusterVersion::V10 };
+            action = inner;
         }
 
         minimum.max(action.own_since())
@@ -317,7 +322,7 @@ impl Action {
             {
                 ClusterVersion::V13
             }
-            Action::PoolWoken { .. } => ClusterVersion::V15,
+            Action::PoolWoken { .. } | Action::CoreQuotaSet { .. } => ClusterVersion::V15,
             Action::ClockStep { .. } => ClusterVersion::V14,
             Action::BackupSchedule { .. }
             | Action::RemoteChange { .. }

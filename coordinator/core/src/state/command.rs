@@ -731,6 +731,10 @@ pub enum Action {
         targets: Targets,
         option: DeallocationOption,
     },
+    /// Sets the account's core quota; `None` makes it unlimited.
+    CoreQuotaSet {
+        cores: Option<u32>,
+    },
     /// A dummy command of the future release that upgrade tests simulate
     /// (`cluster_version::play_next_build`). Must stay the last variant.
     #[cfg(debug_assertions)]

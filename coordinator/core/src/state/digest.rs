@@ -103,7 +103,7 @@ impl Cluster {
             writer.add("reimage");
         }
 
-        writer.add((&self.membership, &self.upgrade));
+        writer.add((&self.membership, &self.former_blob_endpoints, &self.upgrade));
         let (in_order, by_key, totals) = self.reply_cache.parts();
         in_order.for_each(|answer| writer.add_row(&answer));
         by_key.for_each(|answer| writer.add_row(&answer));
@@ -177,6 +177,7 @@ impl DigestWriter {
     fn add_account(&mut self, id: AccountId, account: &IndexedAccount) {
         self.add((id, &account.record, &account.pools, &account.pools_in_order, &account.jobs));
         self.add((account.jobs_active, &account.schedules));
+        self.add((account.core_quota, &account.removed_keys));
         if !account.applications.is_empty() {
             self.add(&account.applications);
         }

@@ -73,6 +73,8 @@ pub enum Deadline {
 #[derive(Debug, Clone)]
 pub(super) struct IndexedAccount {
     pub record: AccountRecord,
+    pub removed_keys: Vec<Vec<u8>>,
+    pub core_quota: Option<u32>,
     pub pools: BTreeMap<PoolId, PoolKey>,
     pub pools_in_order: BTreeSet<PoolKey>,
     pub jobs: BTreeMap<JobId, JobKey>,
@@ -110,6 +112,8 @@ impl IndexedAccount {
     pub fn new(record: AccountRecord) -> IndexedAccount {
         IndexedAccount {
             record,
+            removed_keys: Vec::new(),
+            core_quota: None,
             pools: BTreeMap::new(),
             pools_in_order: BTreeSet::new(),
             jobs: BTreeMap::new(),

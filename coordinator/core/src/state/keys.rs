@@ -290,6 +290,18 @@ pub fn account(account: AccountId) -> RowKey {
     key(CLUSTER, StoreTable::Account, &account.0.to_be_bytes())
 }
 
+pub(super) fn core_quota(account: AccountId) -> RowKey {
+    key(account, StoreTable::CoreQuota, &[])
+}
+
+pub(super) fn removed_keys(account: AccountId) -> RowKey {
+    key(account, StoreTable::RemovedKeys, &[])
+}
+
+pub(super) fn former_blob_endpoints() -> RowKey {
+    key(CLUSTER, StoreTable::FormerBlobEndpoints, &[])
+}
+
 /// The key of the row with the state machine's counters and clock.
 pub const META: [u8; 6] = [0, 0, 0, 0, StoreTable::Meta as u8, 0];
 

@@ -202,6 +202,7 @@ impl Cluster {
                     self.membership.load(rest, value).map_err(|reason| row.error(reason))?;
                 }
             }
+            StoreTable::FormerBlobEndpoints => self.former_blob_endpoints = row.decode()?,
             StoreTable::Cursor => {
                 let record: CursorRecord = row.decode()?;
                 self.cursors.insert(record.key, record);
@@ -212,6 +213,8 @@ impl Cluster {
                     .accounts
                     .insert(AccountId(row.number()?), IndexedAccount::new(row.decode()?))
             }
+            StoreTable::CoreQuota => row.account(self)?.core_quota = Some(row.decode()?),
+            StoreTable::RemovedKeys => row.account(self)?.removed_keys = row.decode()?,
             StoreTable::AccountUser => _ = row.account(self)?.users.insert(row.name()?.to_owned()),
             StoreTable::AccessToken => {
                 let token: AccessToken = row.decode()?;

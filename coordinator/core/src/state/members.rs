@@ -393,12 +393,7 @@ impl Cluster {
                 .map(|claim| claim.token)
                 .or(existing.as_ref().and_then(|existing| existing.token)),
         };
-
-        if existing.as_ref() != Some(&record) {
-            context.put(keys::member(&record.peer), &record);
-            self.membership.members.insert(record.peer.clone(), record);
-            context.event(StateEvent::MembersChanged);
-        }
+        self.store_member(context, record);
 
         if consumes_token
             && let Some(token) =
@@ -511,14 +506,21 @@ impl Cluster {
             admitted: existing.as_ref().map_or(context.now, |existing| existing.admitted),
             token: existing.as_ref().and_then(|existing| existing.token),
         };
-
-        if existing.as_ref() != Some(&record) {
-            context.put(keys::member(peer), &record);
-            self.membership.members.insert(peer.clone(), record);
-            context.event(StateEvent::MembersChanged);
-        }
+        self.store_member(context, record);
 
         Ok(CommandOutcome::MemberAdmitted { member: Some(number) })
+    }
+
+    fn store_member(&mut self, context: &mut ApplyContext, record: MemberRecord) {
+        if self.member(&record.peer) == Some(&record) {
+            return;
+        }
+
+        context.put(keys::member(&record.peer), &record);
+        if let Some(earlier) = self.membership.members.insert(record.peer.clone(), record) {
+            self.remember_endpoint(context, &earlier);
+        }
+        context.event(StateEvent::MembersChanged);
     }
 
     /// Refuses if the member or coordinator limit is reached. Coordinators that are leaving or
@@ -570,6 +572,7 @@ impl Cluster {
         peer: &str,
     ) -> Option<MemberRole> {
         let member = self.membership.members.remove(peer)?;
+        self.remember_endpoint(context, &member);
         self.distrust(context, peer);
         self.forget_remote_member(context, peer);
         if let Some(host) = self.peers.get(peer).copied() {

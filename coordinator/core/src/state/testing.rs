@@ -9,8 +9,8 @@ pub mod random;
 
 use super::cluster_version::NEWEST;
 use super::command::{
-    Action, AdmissionRequest, Command, FirstTasks, IdempotencyKey, JobWithTasks, NodeChange,
-    Precondition, TaskAdd,
+    Action, AdmissionRequest, Command, FirstTasks, IdempotencyKey, JobWithTasks, KeyChange,
+    NodeChange, Precondition, TaskAdd,
 };
 use super::{
     Cluster, CommandOutcome, LogStamp, NodeOrder, NodeRecord, RefusalCode, Reply, StateEvent,
@@ -181,8 +181,13 @@ impl World {
 
     /// Applies an action as its own log entry, with a fresh idempotency key.
     pub fn act(&mut self, action: Action) -> Reply {
+        self.act_as(ACCOUNT, action)
+    }
+
+    /// Like [`World::act`], in another account.
+    pub fn act_as(&mut self, account: AccountId, action: Action) -> Reply {
         let key = IdempotencyKey(self.log.len() as u128 + 1);
-        self.apply(Command { account: ACCOUNT, key, action })
+        self.apply(Command { account, key, action })
     }
 
     pub fn apply(&mut self, command: Command) -> Reply {
@@ -218,6 +223,27 @@ impl World {
 
     pub fn pass_ms(&mut self, ms: u64) {
         self.now = self.now.plus_ms(ms);
+    }
+
+    pub fn account(&mut self, name: &str) -> AccountId {
+        self.ok(Action::AccountAdd { name: name.to_owned(), keys: vec![name.into()] });
+        self.cluster.meta.last_account
+    }
+
+    /// Replaces the only key of the first account.
+    pub fn rotate_key(&mut self, new: &[u8]) {
+        let old = self.cluster.accounts[&ACCOUNT].record.keys[0].clone();
+        self.ok(Action::AccountKeys { change: KeyChange::Add(new.to_vec()) });
+        self.ok(Action::AccountKeys { change: KeyChange::Remove(old) });
+    }
+
+    /// Makes `peer` the only coordinator, as a restore does.
+    pub fn found_cluster(&mut self, peer: &str, blob_endpoint: &str) {
+        let blob = blob_endpoint.to_owned();
+        let endpoints = super::CoordinatorEndpoints { batch: String::new(), blob, join: None };
+        let admission = AdmissionRequest { endpoints: Some(endpoints), ..coordinator(peer) };
+        let member = self.cluster.last_member() + 1;
+        self.ok(Action::CoordinatorFounded { admission: Box::new(admission), member });
     }
 
     pub fn take_events(&mut self) -> Vec<StateEvent> {

@@ -148,6 +148,7 @@ impl BatchCaller {
             None if self.holds_key && cluster.operator() == Some(self.account) => {
                 Principal::Operator
             }
+            None if self.has_selected_account() => Principal::Operator,
             None => Principal::Account,
         }
     }

@@ -90,6 +90,7 @@ pub fn render(context: &ManagementCall<'_>) -> Value {
     // Strip the scheme, because clients prepend `https://`.
     let endpoint = base.split_once("://").map_or(base.as_str(), |(_, host)| host);
 
+    let core_quota = context.api.engine.read(|cluster| cluster.core_quota(context.caller.account));
     json!({
         "id": context.account_resource_id("Microsoft.Batch/batchAccounts"),
         "name": name,
@@ -105,6 +106,7 @@ pub fn render(context: &ManagementCall<'_>) -> Value {
             "poolAllocationMode": "BatchService",
             "publicNetworkAccess": "Enabled",
             "allowedAuthenticationModes": ["SharedKey", "AAD", "TaskAuthenticationToken"],
+            "dedicatedCoreQuota": core_quota,
             "poolQuota": POOLS_MAX,
             "activeJobAndJobScheduleQuota": context.api.engine.read(Cluster::jobs_active_max),
             "dedicatedCoreQuotaPerVMFamilyEnforced": false,

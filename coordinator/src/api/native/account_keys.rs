@@ -11,6 +11,7 @@ use base64::engine::general_purpose::STANDARD;
 use lote_api::accounts::{
     AccountKeys, AccountList, AccountSummary, KeySummary, NewAccount, NewKey, RemovedKey,
 };
+use lote_core::scheduling::NodeTotals;
 use lote_core::state::access_tokens::AccessChange;
 use lote_core::state::command::KeyChange;
 use lote_core::state::{AccountRecord, Action, Cluster, keys};
@@ -97,7 +98,10 @@ async fn remove_key(
     match account_keys(&api, account).into_iter().find(|key| key_id(key) == *id) {
         Some(key) => {
             let storing_jobs = api.engine.read(|cluster| storing_jobs(cluster, account));
-            let answer = RemovedKey { removed: id.into_inner(), storing_jobs };
+            let unfinished_jobs = api.engine.read(|cluster| {
+                cluster.newest_jobs(account, false, None).map(|job| job.id.to_string()).collect()
+            });
+            let answer = RemovedKey { removed: id.into_inner(), storing_jobs, unfinished_jobs };
             change_keys(&api, account, KeyChange::Remove(key), json!(answer)).await
         }
         None => refuse(&Error::property(
@@ -126,12 +130,19 @@ fn new_key() -> Vec<u8> {
 
 async fn list_accounts(api: web::Data<BatchApi>) -> HttpResponse {
     let accounts = api.engine.read(|cluster| {
-        let summarize = |(id, account): (AccountId, &AccountRecord)| AccountSummary {
-            name: account.name.clone(),
-            is_operator: cluster.operator() == Some(id),
-            pools: cluster.pools(id, None).count(),
-            jobs: cluster.job_count(id),
-            users: cluster.account_users(id).map(str::to_owned).collect(),
+        let summarize = |(id, account): (AccountId, &AccountRecord)| {
+            let held = NodeTotals::of_account(cluster, id);
+            AccountSummary {
+                name: account.name.clone(),
+                is_operator: cluster.operator() == Some(id),
+                pools: cluster.pools(id, None).count(),
+                jobs: cluster.job_count(id),
+                users: cluster.account_users(id).map(str::to_owned).collect(),
+                nodes: Some(held.nodes),
+                cores: Some(held.cores),
+                core_quota: cluster.core_quota(id),
+                bytes: Some(cluster.blobs().account_bytes(id)),
+            }
         };
         cluster.accounts().map(summarize).collect()
     });

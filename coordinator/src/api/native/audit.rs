@@ -130,6 +130,7 @@ fn render_entry(engine: &Engine, entry: &AuditRow) -> AuditEntry {
         AuditActor::Person(name) => (AgentKind::Person, Some(name)),
         AuditActor::Token(name) => (AgentKind::Token, Some(name)),
         AuditActor::Task(job) => (AgentKind::Task, Some(job)),
+        AuditActor::Operator => (AgentKind::Operator, None),
     };
 
     AuditEntry {
@@ -140,8 +141,14 @@ fn render_entry(engine: &Engine, entry: &AuditRow) -> AuditEntry {
         by: agent_name.map(ToString::to_string),
         action: entry.deed.action.clone(),
         object: entry.deed.object.clone(),
+        account: engine.read(|cluster| selected_account(cluster, entry)),
         machine: engine.read(|cluster| machine_name(cluster, entry)),
     }
+}
+
+fn selected_account(cluster: &Cluster, entry: &AuditRow) -> Option<String> {
+    let account = cluster.account(entry.account)?;
+    (entry.deed.agent == AuditActor::Operator).then(|| account.name.clone())
 }
 
 fn machine_name(cluster: &Cluster, entry: &AuditRow) -> Option<String> {

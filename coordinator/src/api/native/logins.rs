@@ -27,6 +27,7 @@ async fn whoami(caller: BatchCaller, api: web::Data<BatchApi>) -> HttpResponse {
         person: caller.person_name().map(str::to_owned),
         rights: super::azure_sign_in::rights_kind(&caller.rights).into(),
         is_operator,
+        has_selected_account: caller.has_selected_account(),
     })
 }
 

@@ -20,7 +20,7 @@ use lote_api::members::{Drain, LoadSummary};
 use lote_api::states::MemberState;
 use lote_api::status::{self as view, ClusterStatus, PATH};
 use lote_core::leader::HostSessionStatus;
-use lote_core::scheduling::Forecast;
+use lote_core::scheduling::{Forecast, NodeTotals};
 use lote_core::state::{Cluster, HostRecord, HostState, JobRecord, MemberRecord, cluster_version};
 use lote_types::model::{AccountId, CONTAINERS_LABEL, HostKey, USER_LABEL, USERS_LABEL};
 use std::collections::{BTreeMap, BTreeSet};
@@ -98,7 +98,7 @@ pub async fn build_status(
     let (pools, jobs) = sources
         .engine
         .read(|cluster| (pool_views(cluster, account, &groups), newest_jobs(cluster, account)));
-    let hosts = host_views(&sources.engine, &sessions).await;
+    let hosts = host_views(&sources.engine, &sessions, is_operator).await;
     let remotes = sources.engine.read(|cluster| {
         let is_own_account = cluster.operator() == Some(account);
         if is_own_account { sources.remotes.statuses(cluster) } else { Vec::new() }
@@ -226,17 +226,20 @@ pub fn host_state(cluster: &Cluster, host: &HostRecord) -> MemberState {
 async fn host_views(
     engine: &Engine,
     sessions: &[HostSessionStatus],
+    is_operator: bool,
 ) -> Vec<view::HostStatusReport> {
     let sessions: BTreeMap<u32, &HostSessionStatus> =
         sessions.iter().map(|sessions| (sessions.host, sessions)).collect();
     let mut hosts = Vec::new();
     let mut cursor = HostKey::default();
     let sharing = engine.read(sharing_hosts);
+    let names_accounts = is_operator && engine.read(|cluster| cluster.accounts().count() > 1);
 
     let scan = engine.read_in_batches(|cluster, budget| {
         for host in cluster.hosts_after(cursor) {
             if cluster.is_present(host) {
-                hosts.push(host_view(cluster, host, sessions.get(&host.key.0).copied(), &sharing));
+                let session = sessions.get(&host.key.0).copied();
+                hosts.push(host_view(cluster, host, session, &sharing, names_accounts));
             }
             if budget.is_over() {
                 cursor = host.key;
@@ -255,6 +258,7 @@ fn host_view(
     host: &HostRecord,
     session: Option<&HostSessionStatus>,
     sharing: &BTreeSet<HostKey>,
+    names_accounts: bool,
 ) -> view::HostStatusReport {
     let label = |key| {
         host.capacity.labels.iter().find(|(name, _)| name == key).map(|(_, value)| value.clone())
@@ -275,12 +279,20 @@ fn host_view(
         task_users: label(USERS_LABEL),
         task_user: label(USER_LABEL),
         nodes: cluster.nodes_on_host(host.key).count(),
+        accounts: if names_accounts { reserved_room(cluster, host.key) } else { Vec::new() },
         session: session.and_then(|session| session.session),
         silent_ms: session.map(|session| session.silent_ms),
         lost_in_ms: session.map(|session| session.lost_in_ms),
         load: cluster.machine_load(host.key).map(LoadSummary::from),
         drain: drain_view(cluster, host),
     }
+}
+
+fn reserved_room(cluster: &Cluster, host: HostKey) -> Vec<view::ReservedRoom> {
+    let room = |(account, NodeTotals { nodes, cores })| {
+        Some(view::ReservedRoom { account: cluster.account(account)?.name.clone(), nodes, cores })
+    };
+    NodeTotals::on_host(cluster, host).into_iter().filter_map(room).collect()
 }
 
 pub(super) fn drain_view(cluster: &Cluster, host: &HostRecord) -> Option<Drain> {

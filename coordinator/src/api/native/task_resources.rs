@@ -1,7 +1,7 @@
 //! `/lote/jobs/{job}/resources`: the resources that each task requests besides slots.
 //! `/lote/limits`: the limits that all jobs share. Signed like a Batch request.
 
-use super::refuse;
+use super::{core_quota, refuse};
 use crate::api::batch::errors::{Code, Error};
 use crate::api::batch::{self, BatchApi, BatchCaller, GuardedRoutes, RouteAccess};
 use crate::auth::rights::Right;
@@ -113,8 +113,13 @@ async fn set_resources(
     propose(&api, account, action, json!({ "job": *job })).await
 }
 
-async fn list_limits(api: web::Data<BatchApi>) -> HttpResponse {
+async fn list_limits(caller: BatchCaller, api: web::Data<BatchApi>) -> HttpResponse {
     let limits = api.engine.read(|cluster| {
+        let quota = core_quota::as_limit(cluster, caller.account);
+        if caller.has_selected_account() {
+            return Vec::from_iter(quota);
+        }
+
         let per_user: BTreeMap<&str, u32> = cluster.shares().collect();
         let limit_use = |name: &str, total, in_use| LimitUse {
             name: name.to_owned(),
@@ -131,18 +136,24 @@ async fn list_limits(api: web::Data<BatchApi>) -> HttpResponse {
         };
         let resource_limits =
             per_user.iter().filter(has_no_total).map(|(name, _)| limit_use(name, None, None));
-        shared_limits.chain(resource_limits).collect()
+        shared_limits.chain(resource_limits).chain(quota).collect()
     });
 
     HttpResponse::Ok().json(LimitList { limits })
 }
 
 async fn set_limit(
-    BatchCaller { account, .. }: BatchCaller,
+    caller: BatchCaller,
     name: web::Path<String>,
-    batch::SignedJson(LimitChange { most: total, each: per_user }): batch::SignedJson<LimitChange>,
+    batch::SignedJson(change): batch::SignedJson<LimitChange>,
     api: web::Data<BatchApi>,
 ) -> HttpResponse {
+    let account = caller.account;
+    if caller.has_selected_account() {
+        return core_quota::set(&api, account, &name, &change).await;
+    }
+
+    let LimitChange { most: total, each: per_user } = change;
     let success_body = json!({ "name": *name, "most": total });
     let set_total = total.map(|total| Action::LimitSet { name: name.clone(), most: Some(total) });
     let Some(per_user) = per_user else {
@@ -171,10 +182,15 @@ async fn set_limit(
 }
 
 async fn remove_limit(
-    BatchCaller { account, .. }: BatchCaller,
+    caller: BatchCaller,
     name: web::Path<String>,
     api: web::Data<BatchApi>,
 ) -> HttpResponse {
+    let account = caller.account;
+    if caller.has_selected_account() {
+        return core_quota::remove(&api, account, &name).await;
+    }
+
     let is_resource_limit = api.engine.read(|cluster| {
         cluster.limits().all(|(limit_name, ..)| limit_name != *name)
             && cluster.shares().any(|(limit_name, _)| limit_name == *name)

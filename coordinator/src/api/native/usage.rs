@@ -4,7 +4,7 @@
 use super::refuse;
 use crate::api::batch::errors::{Code, Error};
 use crate::api::batch::{self, BatchApi, BatchCaller, GuardedRoutes, RouteAccess};
-use crate::auth::rights::Right;
+use crate::auth::rights::{Principal, Right};
 use crate::clock;
 use crate::engine::Engine;
 use actix_web::http::Method;
@@ -15,7 +15,7 @@ use lote_api::usage::{
 use lote_core::state::people::fair_share::PersonUsage;
 use lote_core::state::people::recent_usage::FairShareRules;
 use lote_core::state::people::usage_ledger::{Day, UsageLedgerEntry, UsageLedgerPage, UsageTotals};
-use lote_core::state::{Action, keys};
+use lote_core::state::{Action, Cluster, keys};
 use lote_types::model::{AccountId, JobKey, Timestamp};
 use serde::Deserialize;
 use serde_json::json;
@@ -45,14 +45,16 @@ enum GroupBy {
     Pool,
     Job,
     Day,
+    Account,
 }
 
 impl GroupBy {
-    const ALL: [(&'static str, GroupBy); 4] = [
+    const ALL: [(&'static str, GroupBy); 5] = [
         ("person", GroupBy::Person),
         ("pool", GroupBy::Pool),
         ("job", GroupBy::Job),
         ("day", GroupBy::Day),
+        ("account", GroupBy::Account),
     ];
 
     fn as_str(self) -> &'static str {
@@ -67,6 +69,7 @@ enum UsageGroupKey {
     Job(JobKey),
     /// Reversed, so that the newest day sorts first.
     Day(Reverse<Day>),
+    Account(String),
 }
 
 /// One line of a report. When grouping by job, `job` holds the job's id, owner and pool.
@@ -84,7 +87,7 @@ struct UsageAggregator {
 }
 
 impl UsageAggregator {
-    fn add(&mut self, entry: UsageLedgerEntry) {
+    fn add(&mut self, account: &str, entry: UsageLedgerEntry) {
         if entry.day < self.since {
             return;
         }
@@ -94,6 +97,9 @@ impl UsageAggregator {
             GroupBy::Person => self.lines.entry(UsageGroupKey::Person(owner)).or_default(),
             GroupBy::Pool => self.lines.entry(UsageGroupKey::Pool(pool)).or_default(),
             GroupBy::Day => self.lines.entry(UsageGroupKey::Day(Reverse(day))).or_default(),
+            GroupBy::Account => {
+                self.lines.entry(UsageGroupKey::Account(account.to_owned())).or_default()
+            }
             GroupBy::Job => {
                 let line = self.lines.entry(UsageGroupKey::Job(key)).or_default();
                 line.job = Some((job, owner, pool));
@@ -124,6 +130,7 @@ fn usage_line(
         UsageGroupKey::Person(person) => UsageGroup::Person { person },
         UsageGroupKey::Pool(pool) => UsageGroup::Pool { pool },
         UsageGroupKey::Day(Reverse(day)) => UsageGroup::Day { day: format_day(day) },
+        UsageGroupKey::Account(account) => UsageGroup::Account { account },
         UsageGroupKey::Job(number) => {
             let (job, person, pool) = job.unwrap_or_default();
             UsageGroup::Job { number: number.0, job, person, pool }
@@ -160,7 +167,11 @@ impl UsageQuery {
         let by = match self.by.as_str() {
             "" => GroupBy::Person,
             by => GroupBy::ALL.iter().find(|(name, _)| *name == by).map(|(_, by)| *by).ok_or_else(
-                || invalid(format!("`by={by}` is not valid; use person, pool, job or day.")),
+                || {
+                    invalid(format!(
+                        "`by={by}` is not valid; use person, pool, job, day or account."
+                    ))
+                },
             )?,
         };
 
@@ -179,7 +190,7 @@ impl UsageQuery {
 }
 
 async fn get_usage(
-    BatchCaller { account, .. }: BatchCaller,
+    caller: BatchCaller,
     query: web::Query<UsageQuery>,
     api: web::Data<BatchApi>,
 ) -> HttpResponse {
@@ -188,8 +199,9 @@ async fn get_usage(
         Err(error) => return refuse(&error),
     };
 
+    let accounts = api.engine.read(|cluster| reported_accounts(cluster, &caller, by));
     let engine = api.engine.clone();
-    let found = web::block(move || aggregate(&engine, account, by, since)).await;
+    let found = web::block(move || aggregate(&engine, &accounts, by, since)).await;
     let (lines, omitted) = match found {
         Ok(Ok(aggregator)) => aggregator.into_lines(),
         Ok(Err(reason)) => return refuse(&Error::new(Code::InternalError).because(reason)),
@@ -204,15 +216,30 @@ async fn get_usage(
     })
 }
 
+/// The ids and names of the accounts that a report covers. Only an operator sees other accounts.
+fn reported_accounts(
+    cluster: &Cluster,
+    caller: &BatchCaller,
+    by: GroupBy,
+) -> Vec<(AccountId, String)> {
+    let covers_all = by == GroupBy::Account
+        && caller.who(cluster) == Principal::Operator
+        && !caller.has_selected_account();
+    let covered = cluster.accounts().filter(|(id, _)| covers_all || *id == caller.account);
+    covered.map(|(id, account)| (id, account.name.clone())).collect()
+}
+
 /// Sums all entries from day `since` on. May block, so call it on a blocking thread.
 fn aggregate(
     engine: &Engine,
-    account: AccountId,
+    accounts: &[(AccountId, String)],
     by: GroupBy,
     since: Day,
 ) -> Result<UsageAggregator, String> {
     let mut aggregator = UsageAggregator { by, since, lines: BTreeMap::new() };
-    for_each_entry(engine, account, since, |entry| aggregator.add(entry))?;
+    for (account, name) in accounts {
+        for_each_entry(engine, *account, since, |entry| aggregator.add(name, entry))?;
+    }
     Ok(aggregator)
 }
 
@@ -310,8 +337,8 @@ async fn set_fair_share(
 mod tests {
     use super::*;
     use crate::sled_store::{MemoryStore, RowStore};
+    use lote_core::state::ROW_VERSION;
     use lote_core::state::testing::{ACCOUNT, World};
-    use lote_core::state::{Cluster, ROW_VERSION};
     use lote_types::protocol::codec;
     use serde_json::Value;
     use std::sync::Arc;
@@ -339,7 +366,7 @@ mod tests {
 
     fn sum(by: GroupBy, since: Day) -> Vec<Value> {
         let mut sums = UsageAggregator { by, since, lines: BTreeMap::new() };
-        (0..12).for_each(|n| sums.add(entry(n)));
+        (0..12).for_each(|n| sums.add("lote", entry(n)));
         sums.into_lines().0.iter().map(|line| json!(line)).collect()
     }
 
@@ -390,14 +417,16 @@ mod tests {
         }
         let (engine, _queue) =
             Engine::new(Cluster::load(rows.into_iter()).unwrap(), Arc::new(store));
+        let accounts = [(ACCOUNT, "lote".to_owned())];
         for by in GroupBy::ALL.map(|(_, by)| by) {
             let began = clock::monotonic();
-            let all = aggregate(&engine, ACCOUNT, by, Day(0)).unwrap();
+            let all = aggregate(&engine, &accounts, by, Day(0)).unwrap();
             println!("{by:?}: {:?}", clock::monotonic() - began);
             let tasks: u64 = all.lines.values().map(|line| line.spent.tasks).sum();
             assert_eq!(tasks, u64::from(2 * pages * OF_PAGE));
         }
-        let late = aggregate(&engine, ACCOUNT, GroupBy::Day, Day(20_000 + pages / 5 - 1)).unwrap();
+        let late =
+            aggregate(&engine, &accounts, GroupBy::Day, Day(20_000 + pages / 5 - 1)).unwrap();
         assert_eq!(late.lines.len(), 1);
     }
 

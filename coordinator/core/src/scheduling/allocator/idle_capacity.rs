@@ -82,6 +82,9 @@ impl Allocator {
                 (cluster.lacks_preferred_system(*host, pool), Reverse(*available), *host)
             });
             let Some((host, _)) = best else { continue };
+            if !self.quota_room.try_take(pool.account, size.cores) {
+                continue;
+            }
 
             allocations.push(self.grant_node(now, pool, host, true));
         }

@@ -29,6 +29,29 @@ impl Allocator {
         }
     }
 
+    /// Returns the cores that a new node of the pool would have on this host.
+    pub(super) fn cores_on(&self, cluster: &Cluster, pool: &PoolRecord, host: HostKey) -> u32 {
+        if pool.spec.follows_machines {
+            cluster.slots_on(host).into()
+        } else {
+            self.size_of(cluster, pool).cores
+        }
+    }
+
+    /// Returns the hosts that should have a node of the pool, and were not granted one yet.
+    pub(super) fn machines_without_node(
+        &self,
+        cluster: &Cluster,
+        pool: &PoolRecord,
+    ) -> BTreeSet<HostKey> {
+        let mut taken: BTreeSet<HostKey> =
+            cluster.nodes_of(pool.key, None).map(|node| node.host).collect();
+        let pool_range = (pool.key, HostKey(0), false)..=(pool.key, HostKey(u32::MAX), true);
+        taken.extend(self.granting.range(pool_range).map(|((_, host, _), _)| *host));
+
+        &cluster.hosts_for(pool.key) - &taken
+    }
+
     /// Resizes one-node-per-machine pools after machines joined or left.
     pub(super) fn follow_machines(
         &mut self,
@@ -36,7 +59,10 @@ impl Allocator {
         allocations: &mut Vec<AllocatorDecision>,
     ) {
         for pool in cluster.all_pools().filter(|pool| cluster.needs_per_machine_resize(pool.key)) {
-            if self.settling.insert(pool.key) {
+            // A resize that has ended at the quota would otherwise start and end for ever.
+            let rests_at_quota = pool.spec.target_dedicated == cluster.target_node_count(pool.key)
+                && self.explain_quota(cluster, pool).is_some();
+            if !rests_at_quota && self.settling.insert(pool.key) {
                 allocations.push(AllocatorDecision::Follow { pool: pool.key });
             }
         }
@@ -48,21 +74,19 @@ impl Allocator {
         now: Timestamp,
         cluster: &Cluster,
         pool: &PoolRecord,
-        missing: u32,
+        mut missing: u32,
         allocations: &mut Vec<AllocatorDecision>,
     ) {
-        let mut taken: BTreeSet<HostKey> =
-            cluster.nodes_of(pool.key, None).map(|node| node.host).collect();
-        let pool_range = (pool.key, HostKey(0), false)..=(pool.key, HostKey(u32::MAX), true);
-        taken.extend(self.granting.range(pool_range).map(|((_, host, _), _)| *host));
-
-        let hosts = cluster.hosts_for(pool.key);
-        for host in hosts.difference(&taken).take(missing as usize) {
-            if allocations.len() >= DECISIONS_MAX {
+        for host in self.machines_without_node(cluster, pool) {
+            if missing == 0 || allocations.len() >= DECISIONS_MAX {
                 return;
             }
 
-            allocations.push(self.grant_node(now, pool, *host, true));
+            let cores = self.cores_on(cluster, pool, host);
+            if self.quota_room.try_take(pool.account, cores) {
+                allocations.push(self.grant_node(now, pool, host, true));
+                missing -= 1;
+            }
         }
     }
 }

@@ -4,6 +4,7 @@
 //! Capacity that dedicated nodes wait for is reserved for them. Returning nodes and new
 //! low-priority nodes get the rest.
 
+use super::machine_pools::cores_of;
 use super::{
     Allocator, AllocatorDecision, DECISIONS_MAX, FreeCapacity, RemovalKey, removal_key,
     reserved_size, supports_pool, target,
@@ -122,11 +123,16 @@ impl Allocator {
             let size = self.size_of(cluster, pool);
             let is_supported = |host: &HostKey| supports_pool(cluster, *host, pool);
             for _ in 0..missing {
+                if !self.quota_room.allows(pool.account, size.cores) {
+                    break;
+                }
+
                 if let Some((_, capacity)) = expected_free
                     .iter_mut()
                     .find(|(host, capacity)| capacity.fits(size) && is_supported(host))
                 {
                     capacity.take(size);
+                    self.quota_room.take(pool.account, size.cores);
                     continue;
                 }
 
@@ -156,6 +162,7 @@ impl Allocator {
                     allocations.push(AllocatorDecision::Preempt { node: candidate.node });
                 }
                 capacity.take(size);
+                self.quota_room.take(pool.account, size.cores);
                 if let Some(nodes) = candidates.get_mut(&host) {
                     nodes.retain(|candidate| !victims.contains(candidate));
                 }
@@ -200,6 +207,10 @@ impl Allocator {
             if allocations.len() >= DECISIONS_MAX {
                 return;
             }
+            if !self.quota_room.try_take(pool.account, cores_of(cluster, node, &self.catalogue)) {
+                continue;
+            }
+
             capacity.take(size);
             self.revoking.insert(node.key);
             allocations.push(AllocatorDecision::Return { node: node.key, host: *host });

@@ -6,6 +6,7 @@ use lote_types::model::*;
 use lote_types::protocol::host::PROTOCOL_LABEL;
 use lote_types::spec::*;
 
+mod core_quota;
 mod node_systems;
 mod personal_queue;
 

@@ -33,6 +33,8 @@ pub enum AuditActor {
     Token(String),
     /// A task of the job with this id.
     Task(String),
+    /// An operator who has selected the account in which the change was made.
+    Operator,
 }
 
 /// The description of a change for the audit log. The code that proposes the command supplies the

@@ -127,6 +127,12 @@ pub enum StoreTable {
     TemporaryHost = 99,
     /// The last record of a temporary host that has ended.
     ForgottenHost = 100,
+    /// The most cores that an account's nodes may have.
+    CoreQuota = 101,
+    /// The keys that were last removed from an account.
+    RemovedKeys = 102,
+    /// The Blob endpoints that coordinators have last given up.
+    FormerBlobEndpoints = 103,
     // This table and the next six hold rows in the format of older releases. They are written only
     // below cluster version 10 (`versions`).
     PoolCold = 4,
@@ -142,7 +148,7 @@ pub enum StoreTable {
 }
 
 impl StoreTable {
-    pub const ALL: [StoreTable; 78] = [
+    pub const ALL: [StoreTable; 81] = [
         StoreTable::Meta,
         StoreTable::Account,
         StoreTable::Host,
@@ -220,6 +226,9 @@ impl StoreTable {
         StoreTable::RemoteMember,
         StoreTable::TemporaryHost,
         StoreTable::ForgottenHost,
+        StoreTable::CoreQuota,
+        StoreTable::RemovedKeys,
+        StoreTable::FormerBlobEndpoints,
         StoreTable::Applied,
     ];
 

@@ -61,7 +61,7 @@ impl Cluster {
     }
 
     /// The number of nodes that a per-machine pool should have.
-    pub(in crate::state) fn target_node_count(&self, pool: PoolKey) -> u32 {
+    pub(crate) fn target_node_count(&self, pool: PoolKey) -> u32 {
         u32::try_from(self.hosts_for(pool).len()).unwrap_or(u32::MAX)
     }
 
@@ -173,7 +173,7 @@ impl Cluster {
 
     /// Number of slots (one per core) that a node gets on this host, in a pool with one node per
     /// machine.
-    pub(in crate::state) fn slots_on(&self, host: HostKey) -> u16 {
+    pub(crate) fn slots_on(&self, host: HostKey) -> u16 {
         let offered = || self.host(host).map_or(1, |host| host.capacity.cores);
         let cores = self.machine_of(host).map_or_else(offered, |(total, _)| total.cores);
         u16::try_from(cores).unwrap_or(SLOTS_MAX).clamp(1, SLOTS_MAX)
