@@ -166,6 +166,9 @@ class OneMachine:
 class LoteCluster(OneMachine):
     """Coordinators `c1`, `c2`, … and workers `w1`, `w2`, …, each on its host, and clients on `client`."""
 
+    coordinator_type = Coordinator
+    worker_type = Worker
+
     def __init__(
         self, network: Network, folder: Path, coordinators=3, workers=4, lease: float = 2.0, cores: int = 2
     ):
@@ -238,13 +241,13 @@ class LoteCluster(OneMachine):
         """A further host with nothing on it yet."""
         taken = sum(name.startswith("w") and name[1:].isdigit() for name in self.network.hosts)
         host = self.network.add(f"w{taken + 1}")
-        member = self.workers[host.name] = Worker(host, self.folder, self.cores)
+        member = self.workers[host.name] = self.worker_type(host, self.folder, self.cores)
         return member
 
     def _new_coordinator(self) -> Coordinator:
         self._made += 1
         host = self.network.add(f"c{self._made}")
-        member = self.coordinators[host.name] = Coordinator(host, self.folder)
+        member = self.coordinators[host.name] = self.coordinator_type(host, self.folder)
         return member
 
     def token(self, role: str, uses: int = 1, expires: str = "1h") -> str:
