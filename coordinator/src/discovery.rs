@@ -58,6 +58,11 @@ impl DirectoryPublisher {
             differs
         });
     }
+
+    /// Wakes the readers although the list is unchanged.
+    pub(crate) fn repeat(&self) {
+        self.0.send_modify(|_| {});
+    }
 }
 
 /// Keeps the network's allow-list and addresses in sync with the directory, until the publisher is

@@ -21,7 +21,7 @@ use lote_core::state::{
 };
 use lote_shared::network::{Network, PeerId, PeerRole};
 use lote_shared::protocol_io::members::Member;
-use lote_types::model::MemberRole;
+use lote_types::model::{AccountId, MemberRole};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
@@ -395,6 +395,8 @@ pub struct MemberPublisher {
     replica: Weak<Replica>,
     /// Whether the state has listed this coordinator with its current addresses.
     is_listed: bool,
+    /// The newest account when the list was last published.
+    newest_account: Option<AccountId>,
 }
 
 impl std::fmt::Debug for MemberPublisher {
@@ -413,8 +415,15 @@ impl MemberPublisher {
         replica: Weak<Replica>,
     ) -> JoinHandle<()> {
         let mut events = engine.events();
-        let mut this =
-            MemberPublisher { engine, own_member, publisher, network, replica, is_listed: false };
+        let mut this = MemberPublisher {
+            engine,
+            own_member,
+            publisher,
+            network,
+            replica,
+            is_listed: false,
+            newest_account: None,
+        };
         this.refresh();
 
         tokio::spawn(async move {
@@ -458,6 +467,14 @@ impl MemberPublisher {
             self.network.set_host_name(peer, name);
         }
         self.publisher.publish(members);
+
+        // Workers get the accounts' storage endpoints with the list. Without a new account's, they
+        // would take its storage for a foreign server.
+        let newest_account = self.engine.read(|cluster| cluster.accounts().map(|(id, _)| id).max());
+        if self.newest_account != newest_account {
+            self.newest_account = newest_account;
+            self.publisher.repeat();
+        }
     }
 }
 

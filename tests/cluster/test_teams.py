@@ -116,6 +116,7 @@ def test_only_the_operator_reaches_into_another_account(lab):
 def test_a_program_continues_when_its_coordinator_loses_power(lab, gate):
     lab.render("vfx", "submit", "night", "fixed", gate.wait)
     program = lab.start_waiting("vfx", "night")
+    wait_for("running tasks", lambda: len(gate.waiting()) == QUOTAS["vfx"], 60)
 
     # The cable goes first, so that the kernel cannot close the connections.
     first = lab.coordinators["c1"]

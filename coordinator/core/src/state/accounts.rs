@@ -10,7 +10,7 @@ pub mod certificates;
 mod core_quota;
 
 use super::apply_context::ApplyContext;
-use super::cluster::Cluster;
+use super::cluster::{Cluster, StateEvent};
 use super::command::KeyChange;
 use super::index::IndexedAccount;
 use super::keys;
@@ -37,6 +37,7 @@ impl Cluster {
         let record = AccountRecord { name: name.to_owned(), keys: keys.to_vec() };
         context.put(keys::account(id), &record);
         self.accounts.insert(id, IndexedAccount::new(record));
+        context.event(StateEvent::MembersChanged);
         Ok(CommandOutcome::Done)
     }
 

@@ -130,7 +130,7 @@ pub enum StateEvent {
         pool: PoolKey,
         node: NodeKey,
     },
-    /// The cluster's membership changed and must be read again.
+    /// The cluster's members, or the accounts whose storage they serve, must be read again.
     MembersChanged,
     /// The leader must send these attempts to the node's host.
     Launch {
