@@ -32,6 +32,10 @@ def test_accounts_know_nothing_of_each_other(own_cluster, tmp_path):
         (job,) = json.loads(lote("job", "list", "--output", "json")[1])["jobs"]
         assert job["id"] == "same"
 
+    assert operator("job", "cat", "same", "--account", "team1")[1] == "theirs\n"
+    with promise(RIGHTS_ARE_KEPT):
+        assert "Only an operator" in team("job", "cat", "same", "--account", "lote")[2]
+
     theirs = Endpoints.read(tmp_path / "team1" / "lote.env")
     ours = cluster.endpoints
     for endpoints, content in ((ours, b"ours"), (theirs, b"theirs")):

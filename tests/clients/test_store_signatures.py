@@ -24,6 +24,10 @@ def own(own_cluster):
 
 def test_a_new_key_costs_only_the_running_tasks_and_they_are_named(own, gate):
     own.lote("submit", "--id", "waiting", "--hold", "--store", "out", "--shell", "touch out")
+    # The restart changes the ports, so the waiting job's URL also names a former endpoint.
+    own.stop()
+    own.start()
+
     own.lote("submit", "--id", "begun", "--store", "out", "--shell", f"touch out; {gate.wait}")
     wait_for("the task", lambda: gate.waiting() and "begun" in own.lote("queue", "--state", "running"))
 

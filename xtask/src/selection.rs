@@ -117,6 +117,8 @@ pub const LONG_CLIENT_TESTS: &[&str] = &[
     "test_rootless_images.py::test_an_image_is_pulled_first",
     "test_rootless_images.py::test_an_images_user_starts_and_coordinates_nodes",
     "test_rootless_images.py::test_only_a_user_other_than_root",
+    // These tests send thousands of requests, or start the last release. CI has `test_accounts.py`.
+    "test_account_selection.py",
     // This test starts sixteen clusters.
     "test_lost_files.py::test_a_random_chunk_costs_one_file",
     // These tests start thirty clusters and more than a hundred containers.

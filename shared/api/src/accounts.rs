@@ -132,7 +132,7 @@ pub struct RemovedKey {
     /// removed key cannot store its results.
     #[serde(default)]
     pub storing_jobs: Vec<String>,
-    /// The account's unfinished jobs, newest first. They may have URLs that the key has signed.
+    /// The unfinished jobs of Azure programs, newest first. The key may have signed their URLs.
     #[serde(default)]
     pub unfinished_jobs: Vec<String>,
 }

@@ -98,9 +98,7 @@ async fn remove_key(
     match account_keys(&api, account).into_iter().find(|key| key_id(key) == *id) {
         Some(key) => {
             let storing_jobs = api.engine.read(|cluster| storing_jobs(cluster, account));
-            let unfinished_jobs = api.engine.read(|cluster| {
-                cluster.newest_jobs(account, false, None).map(|job| job.id.to_string()).collect()
-            });
+            let unfinished_jobs = api.engine.read(|cluster| unfinished_jobs(cluster, account));
             let answer = RemovedKey { removed: id.into_inner(), storing_jobs, unfinished_jobs };
             change_keys(&api, account, KeyChange::Remove(key), json!(answer)).await
         }
@@ -120,6 +118,12 @@ fn storing_jobs(cluster: &Cluster, account: AccountId) -> Vec<String> {
         .filter(|job| cluster.task_counts(job).running > 0)
         .map(|job| cluster.job(job.first_run()).unwrap_or(job).id.to_string())
         .collect()
+}
+
+/// See [`RemovedKey::unfinished_jobs`]. The URLs of Lote's own jobs are signed at each launch.
+fn unfinished_jobs(cluster: &Cluster, account: AccountId) -> Vec<String> {
+    let jobs = cluster.newest_jobs(account, false, None);
+    jobs.filter(|job| !job.spec.faults.is_native()).map(|job| job.id.to_string()).collect()
 }
 
 fn new_key() -> Vec<u8> {

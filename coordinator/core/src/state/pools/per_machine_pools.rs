@@ -159,6 +159,10 @@ impl Cluster {
         let Some(node) = self.node(key).filter(|node| self.is_per_machine_pool(node.pool)) else {
             return;
         };
+        // Only the allocator gives out cores under a quota.
+        if self.core_quota(node.account).is_some() {
+            return;
+        }
 
         let slots = self.slots_on(node.host);
         if slots > node.slots
@@ -216,7 +220,7 @@ mod tests {
     }
 
     #[test]
-    fn a_node_grows_with_its_machine() {
+    fn a_node_grows_with_its_machine_unless_it_has_a_quota() {
         let mut w = World::new();
         let host = w.host("a", 2);
         let pool = machines(&mut w, "main");
@@ -225,6 +229,10 @@ mod tests {
         w.machine("a", Resources { cores: 12, memory_mib: 8_192, gpus: 0 });
         assert_eq!(w.node(node).slots, 12);
         assert_eq!(w.reload().digest(), w.cluster.digest());
+
+        w.ok(Action::CoreQuotaSet { cores: Some(12) });
+        w.machine("a", Resources { cores: 16, memory_mib: 8_192, gpus: 0 });
+        assert_eq!(w.node(node).slots, 12);
     }
 
     #[test]
