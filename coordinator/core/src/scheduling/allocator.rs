@@ -193,13 +193,13 @@ pub fn explain_no_capacity(cluster: &Cluster, pool: &PoolRecord) -> Option<Strin
     let is_growing = pool.state == PoolState::Active
         && pool.allocation == AllocationState::Resizing
         && node_count < pool.spec.target_dedicated.saturating_add(pool.spec.target_low_priority);
+    if is_growing && let Some(reason) = allocator.explain_quota(cluster, pool) {
+        return Some(reason);
+    }
     if !is_growing || personal_machine::takes_first_node(cluster, pool).is_some() {
         return None;
     }
     if let Some(reason) = explain_missing_image(cluster, pool) {
-        return Some(reason);
-    }
-    if let Some(reason) = allocator.explain_quota(cluster, pool) {
         return Some(reason);
     }
 

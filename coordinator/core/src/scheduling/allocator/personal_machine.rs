@@ -107,9 +107,10 @@ impl Allocator {
         }
     }
 
-    /// Takes the room for the pool's first node, unless such a node is already proposed.
+    /// Takes the room for the pool's first node, unless such a node is already proposed or would
+    /// exceed the quota.
     fn place_first_node(
-        &self,
+        &mut self,
         cluster: &Cluster,
         pool: &PoolRecord,
         free: &mut BTreeMap<HostKey, FreeCapacity>,
@@ -117,11 +118,12 @@ impl Allocator {
         let host = takes_first_node(cluster, pool)?;
         let is_proposed = self.granting_to(pool.key) > 0
             || cluster.nodes_of(pool.key, None).any(|node| self.revoking.contains(&node.key));
-        if is_proposed {
+        let size = self.size_of(cluster, pool);
+        if is_proposed || !self.quota_room.try_take(pool.account, size.cores) {
             return None;
         }
 
-        free.get_mut(&host)?.take(reserved_size(cluster, host, self.size_of(cluster, pool)));
+        free.get_mut(&host)?.take(reserved_size(cluster, host, size));
         Some(host)
     }
 }

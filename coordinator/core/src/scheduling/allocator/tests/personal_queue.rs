@@ -35,6 +35,17 @@ fn a_pool_that_is_too_large_gets_one_node_and_a_remedy() {
 }
 
 #[test]
+fn first_nodes_keep_to_the_quota() {
+    let mut rig = queue(TOO_LARGE, 1, 0);
+    let second = PoolSpec { vm_size: TOO_LARGE.to_owned(), ..pool_spec("q", 1, 1) };
+    rig.w.ok(Action::PoolAdd { spec: Box::new(second) });
+    rig.w.ok(Action::CoreQuotaSet { cores: Some(8) });
+
+    rig.settle();
+    assert_eq!((placed(&rig, "p").len(), placed(&rig, "q").len()), (1, 0));
+}
+
+#[test]
 fn the_first_node_is_proposed_once() {
     let mut rig = queue(TOO_LARGE, 2, 2);
     assert_eq!(rig.plan().len(), 1);
