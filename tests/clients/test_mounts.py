@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import shutil
 import subprocess
 
 import pytest
@@ -13,6 +14,7 @@ from harness.mounts import mounted_by_rclone, node_in_state
 from harness.promises import RIGHTS_ARE_KEPT, promise
 from jobs import Job, ready_nodes
 from lote_cluster import Endpoints, wait_for
+from manual import lines_of
 from system_images import busybox, podman_of
 from typed import typed
 
@@ -86,6 +88,7 @@ def test_a_task_waits_for_a_share_that_has_vanished(own_cluster, share):
     assert (share / "result").read_text() == "done\n"
 
 
+@pytest.mark.skipif(not shutil.which("setfacl"), reason="needs acl")
 def test_only_an_accounts_own_tasks_get_its_group(own_cluster, tmp_path):
     variables = {"LOTE_TASK_USERS": "own", "LOTE_ACCOUNT_GROUP": "vfx=2001,bio=2002"}
     cluster = own_cluster("groups", workers=1, variables=variables)
@@ -103,11 +106,15 @@ def test_only_an_accounts_own_tasks_get_its_group(own_cluster, tmp_path):
         script = f"touch $AZ_BATCH_NODE_SHARED_DIR/a && id -g; touch $AZ_BATCH_NODE_MOUNTS_DIR/farm/scene/{team}"
         return job.stdout(job.run_shell(script).id)
 
-    subprocess.run(["mount", "-t", "tmpfs", "-o", "mode=2770,gid=2001", "nas:/vfx", place], check=True)
+    subprocess.run(["mount", "-t", "tmpfs", "nas:/vfx", place], check=True)
     try:
+        for line in lines_of("docs/guides/nfs.md", "setfacl"):
+            subprocess.run(line.replace("artists", "2001").replace("/srv/vfx", str(place)).split(), check=True)
+
         assert [write_as("vfx"), write_as("bio")] == ["2001\n", "2002\n"]
         with promise(RIGHTS_ARE_KEPT):
             assert os.listdir(place) == ["vfx"]
+        assert (place / "vfx").stat().st_mode & 0o777 == 0o660
     finally:
         subprocess.run(["umount", place], check=True)
 

@@ -5,6 +5,7 @@ from __future__ import annotations
 import os
 import shutil
 import subprocess
+import sys
 from contextlib import contextmanager
 
 import pytest
@@ -19,15 +20,21 @@ def node_in_state(sdk, pool: str, state: str):
 
 @contextmanager
 def mounted_by_rclone(container, place):
-    """Mounts the container with the command of the manual, and yields the pool's setting for it."""
+    """Mounts the container with the commands of the manual, and yields the pool's setting for it."""
     if not (shutil.which("rclone") and shutil.which("fusermount3") and os.path.exists("/dev/fuse")):
         pytest.skip("needs rclone and FUSE")
 
     place.mkdir()
-    (line,) = lines_of("docs/guides/node-systems.md", "rclone mount")
-    line = line.replace("ACCOUNT", "lote").replace("CONTAINER", container.name).replace("/srv/data", str(place))
-    environment = {"PATH": os.environ["PATH"], "RCLONE_CONFIG": "", "RCLONE_AZUREBLOB_SAS_URL": container.url("rwdlc")}
-    with subprocess.Popen(line.split(), env=environment) as rclone:
+    *signing, mount = lines_of("docs/guides/node-systems.md", "rclone mount")
+    script = "\n".join([*signing, f"exec {mount}"]).replace("python3", sys.executable)
+    script = script.replace("ACCOUNT", "lote").replace("CONTAINER", container.name).replace("/srv/data", str(place))
+    environment = {
+        "PATH": os.environ["PATH"],
+        "RCLONE_CONFIG": "",
+        "AZURE_STORAGE_KEY": container.blobs.endpoints.storage_key,
+        "AZURE_STORAGE_BLOB_ENDPOINT": container.blobs.endpoints.blob_url,
+    }
+    with subprocess.Popen(["sh", "-ec", script], env=environment) as rclone:
         try:
             wait_for("the mount", place.is_mount)
             settings = models.AzureBlobFileSystemConfiguration(
