@@ -22,8 +22,9 @@ pub struct LogArguments {
 
 /// Libraries that are silenced by default. openraft logs an error for every attempt to reach a lost
 /// member, more than once a second; Lote logs that itself, and reports openraft's fatal errors on
-/// exit. actix logs an error for any input that is not HTTP.
-const SILENCED_LIBRARIES: [&str; 2] = ["openraft", "actix_http"];
+/// exit. actix logs an error for any input that is not HTTP, and rustls warns whenever a Java
+/// client closes a connection.
+const SILENCED_LIBRARIES: [&str; 3] = ["openraft", "actix_http", "rustls"];
 
 /// The crates whose filters also cover other crates, so that users need not know how the code is
 /// divided.
@@ -161,7 +162,7 @@ mod tests {
             // The order of equally specific directives is unspecified.
             assert_eq!(
                 sorted(&mut filter.split(',')),
-                sorted(&mut expected.iter().copied()),
+                sorted(&mut expected.iter().copied().chain(["rustls=off"])),
                 "{asked}"
             );
         }
