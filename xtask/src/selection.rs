@@ -56,7 +56,13 @@ pub const CI_CLUSTER_TESTS_ALONE: &[&str] = &[
 
 /// The other tests of `tests/cluster` that CI adds. They mostly wait, so they run side by side.
 pub const CI_CLUSTER_TESTS: &[&str] = &[
-    "test_azure_names.py",
+    "test_azure_names.py::test_a_program_with_built_in_names_gets_its_results",
+    "test_azure_names.py::test_secrets_and_tokens_stay_where_they_belong",
+    "test_azure_names.py::test_the_command_keeps_its_exit_code_and_its_jobs_get_the_earlier_variables",
+    "test_azure_names.py::test_java_reaches_the_cluster_unless_its_user_has_other_settings",
+    "test_azure_names.py::test_a_client_without_tunnels_finds_the_linked_storage_and_only_its_own_key",
+    "test_azure_names.py::test_a_container_gets_the_names_only_in_the_machines_network",
+    "test_azure_names.py::test_in_a_lab_each_proxy_serves_only_its_own",
     "test_doctor.py::test_a_sound_lab_passes_for_a_person_and_for_the_operator",
     "test_manual_examples_in_a_lab.py::test_gpus_pipeline_and_output",
     "test_invariants.py",

@@ -115,6 +115,7 @@ fn find_problems(pool: &PoolDetails) -> Vec<PoolProblem> {
     if let Some(error) = pool.scaled_by_formula.as_ref().and_then(|run| run.error.as_ref()) {
         reasons.push(format!("its autoscale formula failed: {error}"));
     }
+    reasons.extend(pool.share_warning().map(str::to_owned));
 
     let of_pool = reasons.into_iter().map(|text| PoolProblem { cause: text.clone(), text });
     let of_nodes = pool.nodes.iter().filter_map(|node| {
