@@ -8,10 +8,12 @@ import time
 import pytest
 
 from harness.promises import NOTHING_RUNS_TWICE, promise
+from jobs import ready_nodes
 from lote_cluster import wait_for
 from rig import cli, clock, faults, names
 from invariants.no_rerun_because_of_a_coordinator import Loss
 from invariants.one_live_attempt_per_task import Freeze
+from rig.client import connect
 from rig.disk import Disk
 from rig.figures import tell
 from rig.process import freeze
@@ -82,6 +84,22 @@ def test_spec_e_f3_a_host_that_is_cut_off(trial, gate):
     started_again(trial, gate, at, "cut off")
     trial.cluster.network.heal()
     trial.verdict()
+
+
+def test_a_start_task_that_the_lease_ended_runs_again(lote_cluster, gate):
+    cluster = lote_cluster(coordinators=1, workers=1, lease=LEASE)
+    with cluster.client.entered():
+        sdk = connect(cluster.endpoints()[0])
+        sdk.create_pool(sdk.pool("p", nodes=1, start_task=sdk.start_task(gate.wait)))
+        wait_for("the start task", gate.waiting)
+
+        cluster.network.cut(cluster.workers["w1"].host)
+        wait_for("the end of the start task", lambda: not gate.waiting())
+        cluster.network.heal()
+        gate.open()
+
+        (node,) = ready_nodes(sdk, "p", 1)
+        assert node.start_task_info.retry_count == 0
 
 
 @pytest.mark.slow

@@ -135,14 +135,14 @@ impl StartTaskProgress {
             }
             // Failures that occur before the command starts are never retried.
             AttemptOutcome::NotStarted(failure) => (None, Some(*failure)),
-            // Not the task's fault: run it again without counting a retry.
-            AttemptOutcome::Lost { .. } => {
+            // Not the task's fault: run it again without counting a retry. While the host has no
+            // lease, the keeper refuses each new run, which is an interruption too.
+            AttemptOutcome::Lost { .. } | AttemptOutcome::Interrupted { .. } => {
                 return Some(StartTaskVerdict::Again { delay_ms: BACK_OFF_FIRST_MS });
             }
             // `SetupFailed` cannot occur here, because a start task has no setup steps.
             AttemptOutcome::SetupFailed(_)
             | AttemptOutcome::Killed { .. }
-            | AttemptOutcome::Interrupted { .. }
             | AttemptOutcome::WallClock { .. }
             | AttemptOutcome::OverMemory { .. } => return None,
         };
@@ -192,7 +192,7 @@ fn back_off_ms(retries: u32) -> u64 {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use lote_types::model::UserIdentity;
+    use lote_types::model::{RestartCause, UserIdentity};
 
     #[test]
     fn a_node_without_its_mount_takes_no_tasks_even_if_these_need_not_wait() {
@@ -231,6 +231,18 @@ mod tests {
             assert_eq!(start.end(Timestamp(1), outcome), Some(expected));
             assert_eq!(start.info.retry_count, 0);
         }
+    }
+
+    #[test]
+    fn a_run_that_the_lease_ended_is_repeated_and_counts_no_retry() {
+        let mut start = StartTaskProgress::new(StartTask::default(), Timestamp(0));
+        start.begin(Timestamp(0));
+
+        let cause = RestartCause::LeaseExpired;
+        let verdict =
+            start.end(Timestamp(1), AttemptOutcome::Interrupted { exit_code: None, cause });
+        assert_eq!(verdict, Some(StartTaskVerdict::Again { delay_ms: 1_000 }));
+        assert_eq!(start.info.retry_count, 0);
     }
 
     #[test]
