@@ -72,6 +72,7 @@ impl ClusterVersion {
     /// A remote's worker is not forgotten at its end time, so that its results can be delivered.
     pub const V14: ClusterVersion = ClusterVersion(14);
     /// Adds: stored jobs, whose inputs and results are named files in the cluster's storage.
+    /// Deleting a task also deletes the row of an attempt that completed it after being given up.
     /// A job wakes an empty autoscaled pool, and the ends of its logs outlive their nodes.
     /// Accounts have core quotas, and an operator can act in any account.
     /// Removed keys and former Blob endpoints are remembered.

@@ -134,10 +134,13 @@ impl Cluster {
             return delete_rows(context, task, task.attempt.0.saturating_sub(1));
         }
 
-        // The latest attempt has a row too, if the task was to run again but never did.
-        let has_completed_task = matches!(task.previous_state, Some((TaskState::Running, _)))
+        // The latest attempt has a row too, if the task was to run again but never did. That
+        // includes an attempt that was given up with its host and completed the task after all,
+        // whose row stayed for ever before version 15.
+        let skips_latest = self.version() < ClusterVersion::V15
+            && matches!(task.previous_state, Some((TaskState::Running, _)))
             && task.state() == TaskState::Completed;
-        let past_attempts = task.attempt.0.saturating_sub(has_completed_task.into());
+        let past_attempts = task.attempt.0.saturating_sub(skips_latest.into());
         delete_rows(context, task, past_attempts);
         if past_attempts > 0 {
             context.delete(keys::first_attempt(task.account, task.key));

@@ -4,8 +4,8 @@
 use crate::state::command::{Action, TaskAdd};
 use crate::state::testing::*;
 use crate::state::{
-    AwaitedEnd, INTERNAL_FAULTS_MAX, PastAttempt, PastOutcome, ROW_VERSION, RefusalCode,
-    StateEvent, TaskPlace, TaskRecord, held_slots_max, keys,
+    AwaitedEnd, ClusterVersion, INTERNAL_FAULTS_MAX, PastAttempt, PastOutcome, ROW_VERSION,
+    RefusalCode, StateEvent, TaskPlace, TaskRecord, held_slots_max, keys,
 };
 use lote_types::model::*;
 use lote_types::protocol::codec;
@@ -444,4 +444,26 @@ fn what_became_of_earlier_attempts_is_kept_for_a_while() {
     w.delete("j").unwrap();
     w.obey();
     assert_eq!(rows(&w), [], "they go with their task");
+}
+
+#[test]
+fn the_rows_of_an_attempt_with_a_late_result_go_with_their_task() {
+    for (version, rows_left) in [(ClusterVersion::V14, 2), (ClusterVersion::V15, 0)] {
+        let mut w = World::unsaid();
+        w.ok(Action::VersionRaise { to: version, witnesses: Vec::new() });
+        w.pool("p", 1, 1);
+        w.job("j", "p");
+        let task = w.task("j", "a");
+        let node = w.nodes("p")[0];
+
+        let attempt = w.run(node, task);
+        w.ok(Action::HostLost { host: w.node(node).host });
+        w.exit(node, attempt, 0);
+        assert_eq!(w.record(task).state(), TaskState::Completed);
+
+        w.delete("j").unwrap();
+        w.obey();
+        let rows = w.rows.keys().filter(|key| key[4] == keys::StoreTable::PastAttempt as u8);
+        assert_eq!(rows.count(), rows_left, "version {version}");
+    }
 }
