@@ -52,6 +52,9 @@ pub enum Bench {
     /// `squeue --me` and `scancel --me` behind 15 000 jobs and a million tasks of others; needs GNU
     /// time.
     LongQueue,
+    /// What `lote sim replay` predicts for twice the machines, beside a real run on them; needs
+    /// root.
+    Predictions,
     /// A personal queue on a real Slurm behind ssh, beside `tar` and `sbatch` by hand; needs root,
     /// sshd and apt.
     Remote,
@@ -102,6 +105,7 @@ impl Bench {
             Bench::Latency => Some("latency.py"),
             Bench::Leader => Some("leader.py"),
             Bench::LongQueue => Some("long_queue.py"),
+            Bench::Predictions => Some("predictions.py"),
             Bench::Remote => Some("remote.py"),
             Bench::Transfer => Some("transfer.py"),
             Bench::Volume => Some("volume.py"),

@@ -174,7 +174,9 @@ pub fn replay(
         replay.end_due_attempts()?;
         replay.send_due_idle_reports()?;
 
-        while let Some(elements) = arrivals.next_if(|elements| arrival_time(elements) <= now) {
+        // Each submission gets its own plan, even if the log gives several the same second: a real
+        // cluster has started the first one before it sees the next.
+        if let Some(elements) = arrivals.next_if(|elements| arrival_time(elements) <= now) {
             let job = &jobs[elements[0]];
             let is_too_long = rules.exceeded_by(rules.time_limit(job.time_limit())).is_some();
             let share = if is_too_long {

@@ -43,6 +43,14 @@ fn a_job_keeps_its_number_of_machines_where_it_can() {
 }
 
 #[test]
+fn submissions_of_the_same_second_arrive_one_after_the_other() {
+    let element = LoggedJob { array: Some(1), ..job("ann", 1, 1) };
+    let results = run(2, &ReplayPolicy::default(), &[element.clone(), element, job("bob", 1, 1)]);
+    let starts: Vec<_> = results.iter().map(|result| result.unwrap().start_ms / HOUR_MS).collect();
+    assert_eq!(starts, [0, 0, 1]);
+}
+
+#[test]
 fn rules_and_limits_hold() {
     let rules = PoolRulesPatch { max_time_s: Some(Some(7_200)), ..PoolRulesPatch::default() };
     let policy = ReplayPolicy { rules, limits: vec![("gpus".to_owned(), 1)] };
