@@ -120,8 +120,7 @@ impl SimulatedClients {
                 self.requests += 1;
                 let request = self.requests;
                 let known = world.oracle.known();
-                let random_coordinator =
-                    world.chance.below(world.scenario.cluster.coordinators.into()) as u32;
+                let random_coordinator = world.any_coordinator();
 
                 let client = self.client_mut(is_reader);
                 if is_reader {

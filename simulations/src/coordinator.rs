@@ -24,6 +24,7 @@ mod shared_state;
 mod swarm;
 
 pub use client_requests::ClientQuery;
+pub(crate) use leader::Waiter;
 pub use shared_state::SharedClusterState;
 
 use crate::planted_bugs::Sabotage;
@@ -32,7 +33,7 @@ use crate::simulation::{SimulationEvent, World};
 use crate::world::{MachineId, Random, Side, TraceSource};
 use client_requests::ClientRequests;
 use disk::CoordinatorDisk;
-use leader::{LeaderState, Waiter};
+use leader::LeaderState;
 use lote_coordinator::replication::{ClockCore, TimeReading};
 use lote_core::state::{Cluster, Command, IdempotencyKey, Reply, WriteBatch};
 use lote_types::model::Timestamp;
@@ -204,6 +205,11 @@ impl SimulatedCoordinator {
     pub fn replica(&self) -> Option<(u64, &Cluster)> {
         let process = self.process.as_ref()?;
         Some((process.applied.index, process.cluster.as_deref()?))
+    }
+
+    /// A handle to the state after entry `index`, if that is the last one applied here.
+    pub(crate) fn state(&self, index: u64) -> Option<Arc<Cluster>> {
+        self.process.as_ref().filter(|process| process.applied.index == index)?.cluster.clone()
     }
 
     /// Returns the term in which this coordinator leads, once it has started the leader's actors.

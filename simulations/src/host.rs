@@ -26,7 +26,9 @@ use lote_types::model::{AttemptRef, NodeKey};
 use lote_types::protocol::host::{AttemptRole, NodeGrant};
 use lote_worker::node::state_machine::JournalRecord;
 use std::collections::BTreeMap;
-use worker::SimulatedWorker;
+use worker::{ProcessContext, SimulatedWorker, StartRun};
+
+pub(crate) use worker::Upload;
 
 #[doc(hidden)]
 pub use crate::released_paths::host::*;
@@ -68,6 +70,8 @@ impl HostTimer {
 struct SavedNodeState {
     grant: NodeGrant,
     journal: Vec<JournalRecord>,
+    /// The boot during which the grant arrived.
+    boot: u64,
 }
 
 #[derive(Debug, Default)]
@@ -92,7 +96,7 @@ pub struct SimulatedHost {
     /// The clock's drift in parts per million; positive if it runs fast.
     clock_error_ppm: i64,
     disk: HostDisk,
-    keeper: Option<SimulatedKeeper<worker::SimulatedAttemptContext>>,
+    keeper: Option<SimulatedKeeper<ProcessContext>>,
     worker: Option<Box<SimulatedWorker>>,
     /// The number of the latest worker process; events for earlier processes are ignored.
     worker_number: u64,
@@ -127,6 +131,11 @@ impl SimulatedHost {
 
     pub fn number(&self) -> u32 {
         self.number
+    }
+
+    /// Whether the machine is on, and has a node.
+    pub(crate) fn runs_nodes(&self) -> bool {
+        self.keeper.is_some() && !self.disk.nodes.is_empty()
     }
 
     fn serves(&self, world: &mut World, set_serving: bool) {
@@ -217,6 +226,10 @@ impl SimulatedHost {
         self.boot = world.chance.number();
         self.booted_at_ms = world.now_ms();
         self.trace(world, "power-on");
+        for node in self.disk.nodes.keys() {
+            world.oracle.start_tasks.record_restart(self.number, *node);
+        }
+
         self.keeper = Some(SimulatedKeeper::new(std::mem::take(&mut self.disk.exits)));
         self.start_worker(world);
     }
@@ -435,6 +448,16 @@ impl SimulatedHost {
                 keeper::KeeperEffect::Refused(attempt) => {
                     self.notify_worker(world, worker::WorkerTimer::Refused(attempt));
                 }
+                keeper::KeeperEffect::Born(key, _) if StartRun::from_key(key).is_some() => {
+                    self.trace(world, "start-task");
+                }
+                keeper::KeeperEffect::Died(key, exit_code)
+                    if let Some(run) = StartRun::from_key(key) =>
+                {
+                    if exit_code == 0 {
+                        world.oracle.start_tasks.record_success(self.number, run.node);
+                    }
+                }
                 keeper::KeeperEffect::Born(attempt, slots) => {
                     world.counts.attempts += 1;
                     let host_slots = u32::from(world.scenario.pool.slots_per_node)
@@ -487,10 +510,7 @@ impl WorkerEnvironment<'_> {
 
     fn with_keeper(
         &mut self,
-        action: impl FnOnce(
-            &mut SimulatedKeeper<worker::SimulatedAttemptContext>,
-            u64,
-        ) -> keeper::KeeperEffects,
+        action: impl FnOnce(&mut SimulatedKeeper<ProcessContext>, u64) -> keeper::KeeperEffects,
     ) {
         let clock_ms = self.clock_ms();
         let effects = self.host.keeper.as_mut().map(|keeper| action(keeper, clock_ms));
@@ -527,10 +547,13 @@ impl WorkerEnvironment<'_> {
             }
         }
 
+        let node = context.node;
+        self.world.oracle.outputs.record_launch(&work.launch);
+
         let rules = job.fault_rules();
         let outlives_lease = work.launch.spec.outlives_lease();
         let Some(keeper) = self.host.keeper.as_mut() else { return };
-        let effects = keeper.spawn(clock_ms, attempt, context, lifetime);
+        let effects = keeper.spawn(clock_ms, attempt, ProcessContext::Task(context), lifetime);
         if outlives_lease {
             keeper.spare(attempt);
         }
@@ -543,6 +566,11 @@ impl WorkerEnvironment<'_> {
                 oracle.restarts.check_start(now_ms, (self.host.number, attempt), rules, silence_ms)
             {
                 oracle.violated(now_ms, invariant, message);
+            }
+
+            if self.world.scenario.workflow.is_some() {
+                let result = oracle.start_tasks.check_start(self.host.number, node, attempt);
+                oracle.record_result(now_ms, "start_tasks_come_first", result);
             }
         }
 

@@ -32,6 +32,7 @@ pub mod report;
 pub mod scenario;
 mod simulation;
 pub mod time_series;
+mod workflow;
 mod workload;
 pub mod world;
 

@@ -6,39 +6,48 @@
 
 mod borrowers_give_way;
 mod busy_tasks_stay;
+mod deletions_leave_no_rows;
 mod dependencies_run_in_order;
 mod gangs_start_together;
 mod gangs_succeed_whole;
+mod jobs_wake_their_pool;
 mod no_acknowledged_write_lost;
 mod one_live_process;
+mod outputs_are_the_last_attempts;
 mod overdue_jobs_start;
 mod people_get_the_same;
 mod reads_are_linearizable;
 mod replicas_identical_at_same_index;
 mod restarts_are_allowed;
 mod results_are_true;
+mod start_tasks_come_first;
 mod targets_are_reached_or_explained;
 
+use crate::scenario::Scenario;
 use lote_core::state::invariants::InvariantChecker;
 use lote_core::state::{Cluster, TaskPlace, WriteBatch, keys};
-use lote_types::model::{AttemptRef, DependsOn, TaskId, TaskKey};
+use lote_types::model::{AttemptRef, DependsOn, JobKey, TaskId, TaskKey};
 use std::fmt;
 
 pub use reads_are_linearizable::TaskTally;
 
 use borrowers_give_way::BorrowerChecker;
 use busy_tasks_stay::IdleChecker;
+use deletions_leave_no_rows::RowChecker;
 use dependencies_run_in_order::DependencyChecker;
 use gangs_start_together::GangStartChecker;
 use gangs_succeed_whole::GangChecker;
+use jobs_wake_their_pool::WakeChecker;
 use no_acknowledged_write_lost::AcknowledgedWrites;
 use one_live_process::LiveProcesses;
+use outputs_are_the_last_attempts::OutputChecker;
 use overdue_jobs_start::OverdueJobChecker;
 use people_get_the_same::FairShareChecker;
 use reads_are_linearizable::ReadChecker;
 use replicas_identical_at_same_index::ReplicaChecker;
 use restarts_are_allowed::RestartChecker;
 use results_are_true::ResultChecker;
+use start_tasks_come_first::StartTaskChecker;
 
 #[doc(hidden)]
 pub use crate::released_paths::oracle::*;
@@ -76,11 +85,20 @@ pub struct Oracle {
     overdue_jobs: OverdueJobChecker,
     borrowers: BorrowerChecker,
     pub pauses: IdleChecker,
+    pub(crate) outputs: OutputChecker,
+    pub(crate) start_tasks: StartTaskChecker,
+    wakes: WakeChecker,
+    /// `None` unless the run ends by deleting everything.
+    rows: Option<RowChecker>,
     /// The log index at which the state was last checked.
     checked_index: u64,
 }
 
 impl Oracle {
+    pub(crate) fn new(scenario: &Scenario) -> Oracle {
+        Oracle { rows: scenario.workflow.is_some().then(RowChecker::default), ..Oracle::default() }
+    }
+
     pub fn is_clean(&self) -> bool {
         self.violations.is_empty()
     }
@@ -95,7 +113,12 @@ impl Oracle {
         }
     }
 
-    fn record_result(&mut self, at_ms: u64, invariant: &'static str, result: Result<(), String>) {
+    pub(crate) fn record_result(
+        &mut self,
+        at_ms: u64,
+        invariant: &'static str,
+        result: Result<(), String>,
+    ) {
         if let Err(message) = result {
             self.violated(at_ms, invariant, message);
         }
@@ -167,6 +190,25 @@ impl Oracle {
         self.reads.record_added(tasks);
     }
 
+    /// Records that a client asks to run a failed task again.
+    pub(crate) fn allow_reactivation(&mut self, task: TaskKey) {
+        self.results.reactivated.insert(task);
+        self.restarts.allow_restart(task);
+    }
+
+    /// Records that a client asks to delete a job.
+    pub(crate) fn allow_deletion(&mut self, cluster: &Cluster, job: JobKey) {
+        for task in cluster.tasks_of(job, None) {
+            self.results.deleted.insert(task.key);
+            self.outputs.forget(task.key);
+        }
+    }
+
+    /// The index of the newest entry that any coordinator has ever applied.
+    pub(crate) fn newest_index(&self) -> u64 {
+        self.replicas.newest()
+    }
+
     /// Returns the minimum task counts that a read starting now must see.
     pub fn known(&self) -> TaskTally {
         self.reads.known()
@@ -216,6 +258,10 @@ impl Oracle {
 
     /// Checks the records that an entry has changed.
     fn check_changes(&mut self, at_ms: u64, cluster: &Cluster, batch: &WriteBatch) {
+        if let Some(rows) = &mut self.rows {
+            rows.record(batch);
+        }
+
         for (key, _) in batch.changed() {
             let Some((_, keys::StoreTable::Task, rest)) = keys::split(key) else { continue };
             let Ok(number) = <[u8; 8]>::try_from(rest) else { continue };
@@ -226,6 +272,9 @@ impl Oracle {
                     .record_change(task, matches!(task.place, TaskPlace::Completed { .. }));
                 self.record_result(at_ms, "gangs_succeed_whole", self.whole_gangs.check_task(task));
                 self.record_result(at_ms, "busy_tasks_stay", self.pauses.check_task(task));
+
+                let result = self.outputs.check_task(cluster, task);
+                self.record_result(at_ms, "outputs_are_the_last_attempts", result);
             }
 
             let result = self.results.check_task(key, cluster.task(key));
@@ -251,6 +300,7 @@ impl Oracle {
         }
         self.checked_index = index;
 
+        self.check_outputs(at_ms, cluster);
         let result = self.overdue_jobs.check(cluster);
         self.record_result(at_ms, "overdue_jobs_start", result);
         let result = self.borrowers.check(cluster);
@@ -262,6 +312,22 @@ impl Oracle {
         );
         if let Err(violation) = self.invariants.check(cluster) {
             self.violated(at_ms, violation.invariant, violation.what);
+        }
+    }
+
+    pub(crate) fn check_outputs(&mut self, at_ms: u64, cluster: &Cluster) {
+        self.record_result(at_ms, "outputs_are_the_last_attempts", self.outputs.check_all(cluster));
+    }
+
+    pub(crate) fn check_wakes(&mut self, at_ms: u64, cluster: &Cluster) {
+        let result = self.wakes.check(at_ms, cluster);
+        self.record_result(at_ms, "jobs_wake_their_pool", result);
+    }
+
+    /// Checks the store after the user has deleted everything.
+    pub(crate) fn check_rows(&mut self, at_ms: u64) {
+        if let Some(rows) = &self.rows {
+            self.record_result(at_ms, "deletions_leave_no_rows", rows.check());
         }
     }
 

@@ -7,7 +7,8 @@
 //! log, the connections and the keeper are single lines in the simulator's own versions of those
 //! components.
 
-use lote_core::state::{Action, Cluster, Command};
+use lote_core::state::keys::{self, StoreTable};
+use lote_core::state::{Action, Cluster, Command, WriteBatch};
 use lote_types::model::{AccountId, AttemptOutcome, PoolKey};
 use lote_types::protocol::host::AttemptEnd;
 
@@ -104,6 +105,14 @@ bugs! { Sabotage:
     MakeNoRoom in "lending",
     /// A worker does not notice that an idle task has become busy again.
     StayIdle in "lending",
+    /// An output file is stored even if its attempt is outdated.
+    StoreAnyOutput in "workflow",
+    /// A start task's success still counts after its machine has rebooted.
+    RememberStartTask in "workflow",
+    /// Deleting a task leaves the rows of its earlier attempts.
+    KeepPastAttempts in "workflow",
+    /// A job in an empty pool waits for the next regular run of the autoscale formula.
+    WakeNoPool in "workflow",
 }
 
 /// An assignment of the first waiting task that fits on a node of the pool.
@@ -145,7 +154,19 @@ pub fn alter_command(bug: Option<Sabotage>, command: &Command) -> Command {
         (Some(Sabotage::SkipConfirmation), Action::JobAdd { spec }) => {
             spec.faults.tries_other_hosts = false
         }
+        (Some(Sabotage::StoreAnyOutput), Action::Output { put, .. }) => {
+            command.action = Action::Blob(put.clone());
+        }
         _ => {}
     }
     command
+}
+
+/// Drops the writes that a state machine with this bug would not make.
+pub(crate) fn alter_writes(bug: Option<Sabotage>, batch: &mut WriteBatch) {
+    if bug == Some(Sabotage::KeepPastAttempts) {
+        batch.writes.retain(|(key, value)| {
+            value.is_some() || !matches!(keys::split(key), Some((_, StoreTable::PastAttempt, _)))
+        });
+    }
 }

@@ -53,6 +53,21 @@ pub struct Scenario {
     pub faults: FaultsScenario,
     /// How long the run may take, and what it has to achieve.
     pub checks: ChecksScenario,
+    /// Runs the whole workflow, from uploads to deletions. Its jobs have the settings of `job`, and
+    /// a second pool has `pool.formula`. Each seed picks about half of `faults.rates`, and draws
+    /// the sizes of the cluster and the jobs, for which the scenario gives the upper limits.
+    pub workflow: Option<WorkflowScenario>,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct WorkflowScenario {
+    /// How long a start task runs.
+    pub start_task_ms: InclusiveRange,
+    /// Runs of start tasks that fail, per million.
+    pub failing_start_tasks: u32,
+    /// How long the transfer of an output file takes.
+    pub upload_ms: InclusiveRange,
 }
 
 /// Settings of the coordinators and the network.
@@ -529,20 +544,57 @@ impl Scenario {
             }
         }
 
-        for (name, range) in [
+        check_ranges(&[
             ("cluster.commit_ms", self.cluster.commit_ms),
             ("cluster.delay_ms", self.cluster.delay_ms),
             ("faults.outage_ms", self.faults.outage_ms),
             ("faults.coordinator_outage_ms", self.faults.coordinator_outage_ms),
-        ] {
-            if range.min > range.max {
-                return Err(Error::Value {
-                    name,
-                    why: "has a minimum that is greater than its maximum",
-                });
-            }
+        ])?;
+        self.validate_workflow()
+    }
+
+    fn validate_workflow(&self) -> Result<(), Error> {
+        let Scenario { cluster, pool, job, workflow: Some(workflow), .. } = self else {
+            return Ok(());
+        };
+
+        if pool.formula.is_none() {
+            return Err(Error::Value { name: "workflow", why: "requires `pool.formula`" });
         }
-        Ok(())
+        if job.tasks == 0 {
+            return Err(Error::Value { name: "job.tasks", why: "must be greater than 0" });
+        }
+
+        let unsupported = [
+            ("cluster.half_life_hours", cluster.half_life_hours > 0),
+            ("cluster.new_leases", !cluster.new_leases.is_empty()),
+            ("pool.gpus_each", pool.gpus_each.is_some()),
+            ("job.depends_on", job.depends_on > 0),
+            ("job.from_ms", job.from_ms > 0),
+            ("job.gives_way", job.gives_way),
+            ("job.instances", job.instances > 0),
+            ("job.priority", job.priority != 0),
+            ("job.ranks", job.ranks > 0),
+            ("job.runs_once", job.runs_once),
+            ("more_jobs", !self.more_jobs.is_empty()),
+        ];
+        if let Some((name, _)) = unsupported.into_iter().find(|(_, is_set)| *is_set) {
+            return Err(Error::Value { name, why: "cannot be used with `workflow`" });
+        }
+
+        check_ranges(&[
+            ("workflow.start_task_ms", workflow.start_task_ms),
+            ("workflow.upload_ms", workflow.upload_ms),
+        ])
+    }
+}
+
+fn check_ranges(ranges: &[(&'static str, InclusiveRange)]) -> Result<(), Error> {
+    match ranges.iter().find(|(_, range)| range.min > range.max) {
+        Some((name, _)) => {
+            Err(Error::Value { name, why: "has a minimum that is greater than its maximum" })
+        }
+        None => Ok(()),
     }
 }
 

@@ -3,7 +3,7 @@
 
 use crate::SimulationOptions;
 use crate::client::{self, SimulatedClients};
-use crate::coordinator::{self, PeerMessage, SharedClusterState, SimulatedCoordinator};
+use crate::coordinator::{self, PeerMessage, SharedClusterState, SimulatedCoordinator, Waiter};
 use crate::faults::{self, InjectedFault};
 use crate::host::{self, SimulatedHost};
 use crate::link_bandwidth::{PieceArrival, SimulatedLinks};
@@ -12,11 +12,12 @@ use crate::planted_bugs::Sabotage;
 use crate::report::{Counts, SimulationReport};
 use crate::scenario::Scenario;
 use crate::time_series::Series;
+use crate::workflow::{UserEvent, WorkflowUser, variation};
 use crate::world::{
     DisconnectNotice, EventQueue, MachineId, NetworkPath, NetworkSessionId, NetworkSettings,
     PacketArrival, Random, RandomStream, Scheduled, Side, SimulatedNetwork, Trace, TraceSource,
 };
-use lote_core::state::Cluster;
+use lote_core::state::{Cluster, Command};
 use lote_types::model::Timestamp;
 use lote_types::protocol::host::{Hello, HostMessage, LeaderMessage, SessionFrame, Welcome};
 use lote_types::protocol::session::SessionResume;
@@ -70,6 +71,13 @@ pub enum SimulationEvent {
         timer: host::HostTimer,
     },
     Client(client::ClientTimer),
+    User(UserEvent),
+    /// A command of the workflow's user or of a worker reaches a coordinator.
+    Request {
+        coordinator: u32,
+        command: Box<Command>,
+        waiter: Box<Waiter>,
+    },
     Fault(InjectedFault),
     Healed(Vec<NetworkPath>),
     Checkpoint,
@@ -170,6 +178,11 @@ impl World {
         self.schedule_pieces(arrivals);
     }
 
+    /// Picks a coordinator, as a load balancer would.
+    pub(crate) fn any_coordinator(&mut self) -> u32 {
+        self.chance.below(self.scenario.cluster.coordinators.into()) as u32
+    }
+
     pub fn has_bug(&self, bug: Sabotage) -> bool {
         self.sabotage == Some(bug)
     }
@@ -180,6 +193,10 @@ pub struct Simulation {
     pub(crate) coordinators: Vec<SimulatedCoordinator>,
     pub(crate) hosts: Vec<SimulatedHost>,
     clients: SimulatedClients,
+    /// In a workflow, this user sends the requests instead of `clients`.
+    user: Option<WorkflowUser>,
+    /// The number of tasks for the report, once they have been counted.
+    tasks: Option<u64>,
     finished_at_ms: Option<u64>,
     /// The length of the log when the simulation last checked whether all tasks had finished.
     seen_entries: u64,
@@ -190,6 +207,7 @@ impl Simulation {
     pub fn new(scenario: &Scenario, seed: u64, options: SimulationOptions) -> Simulation {
         let SimulationOptions { sabotage, lines, until_ms, listener } = options;
         let random = Random::new(seed);
+        let scenario = &variation::draw(scenario, random);
         let settings = NetworkSettings {
             delay_min_ms: scenario.cluster.delay_ms.min,
             delay_max_ms: scenario.cluster.delay_ms.max,
@@ -208,7 +226,7 @@ impl Simulation {
             network: SimulatedNetwork::new(settings, random.stream("network", &[])),
             trace: Trace::new(lines, listener),
             book: SharedClusterState::is_for(seed, scenario).then(SharedClusterState::default),
-            oracle: Oracle::default(),
+            oracle: Oracle::new(scenario),
             counts: Counts::default(),
             series: Series::default(),
         };
@@ -221,15 +239,20 @@ impl Simulation {
             (0..count).map(|number| SimulatedCoordinator::new(number, scenario, random)).collect();
 
         (0..count).for_each(|number| world.queue.at(0, SimulationEvent::CoordinatorStarts(number)));
-        for reads in [false, true] {
-            world.queue.at(1, SimulationEvent::Client(client::ClientTimer::Next { reads }));
+        let user = scenario.workflow.is_some().then(|| WorkflowUser::new(&mut world));
+        if user.is_none() {
+            for reads in [false, true] {
+                world.queue.at(1, SimulationEvent::Client(client::ClientTimer::Next { reads }));
+            }
         }
         world.queue.at(scenario.checks.checkpoint_ms, SimulationEvent::Checkpoint);
         world.queue.at(0, SimulationEvent::Sample);
         for (at_ms, fault) in
             faults::plan(&scenario.faults, scenario.hosts.count, random.stream("faults", &[]))
         {
-            world.queue.at(at_ms, SimulationEvent::Fault(fault));
+            if !variation::omits(scenario, fault) {
+                world.queue.at(at_ms, SimulationEvent::Fault(fault));
+            }
         }
 
         let clients = SimulatedClients::new(scenario);
@@ -238,6 +261,8 @@ impl Simulation {
             coordinators,
             hosts,
             clients,
+            user,
+            tasks: None,
             finished_at_ms: None,
             seen_entries: 0,
             until_ms,
@@ -264,18 +289,8 @@ impl Simulation {
             self.check_end();
         }
 
-        let newest = newest_state(&self.world.book, &self.coordinators).map(|(_, cluster)| cluster);
-        if let Some(cluster) = newest {
-            self.world.series.conclude(cluster);
-        }
-
+        let tasks = self.tasks.unwrap_or_else(|| self.summarize_tasks());
         let hash = self.world.trace.hash();
-        let retries =
-            |cluster: &Cluster| cluster.all_tasks().map(|task| u64::from(task.retry_count)).sum();
-        self.world.counts.retries = newest.map_or(0, retries);
-        self.world.counts.tasks_packed =
-            newest.map_or(0, |cluster| cluster.packed_tasks_count() as u64);
-        let tasks = newest.map_or(0, |cluster| cluster.all_tasks_count() as u64);
 
         let World { scenario, queue, trace, oracle, counts, series, .. } = self.world;
         SimulationReport {
@@ -294,14 +309,30 @@ impl Simulation {
         }
     }
 
+    /// Records the figures of the report that come from task records. Returns the number of tasks.
+    fn summarize_tasks(&mut self) -> u64 {
+        let World { book, series, counts, .. } = &mut self.world;
+        let Some((_, cluster)) = newest_state(book, &self.coordinators) else { return 0 };
+
+        series.conclude(cluster);
+        counts.retries = cluster.all_tasks().map(|task| u64::from(task.retry_count)).sum();
+        counts.tasks_packed = cluster.packed_tasks_count() as u64;
+        cluster.all_tasks_count() as u64
+    }
+
     /// Whether the run is over. Either `settle_ms` has passed since the last fault and the last
     /// add, or all tasks are done, the cluster has had time to become quiet, and it has a leader.
     /// (Faults may continue after the tasks are done, and may just have hit the leader.)
     fn is_over(&self) -> bool {
         let now_ms = self.world.now_ms();
         let quiet_ms = 4 * self.world.scenario.cluster.lease_ms;
-        let calm_from_ms =
-            self.world.scenario.faults.until_ms.max(self.clients.done_at_ms().unwrap_or(now_ms));
+        let last_add_ms = match self.user {
+            // This user waits for results, so a stuck job must not extend the time limit.
+            Some(_) => 0,
+            None => self.clients.done_at_ms().unwrap_or(now_ms),
+        };
+        let calm_from_ms = self.world.scenario.faults.until_ms.max(last_add_ms);
+
         let is_quiet = self.finished_at_ms.is_some_and(|at_ms| now_ms > at_ms + quiet_ms);
         let has_leader =
             || self.coordinators.iter().any(|coordinator| coordinator.leader_term().is_some());
@@ -357,6 +388,10 @@ impl Simulation {
                 }
             }
             SimulationEvent::Client(timer) => clients.on_timer(world, coordinators, timer),
+            SimulationEvent::User(event) => self.on_user_event(event),
+            SimulationEvent::Request { coordinator, command, waiter } => {
+                self.on_request(coordinator, command, waiter)
+            }
             SimulationEvent::Fault(fault) => self.inject_fault(fault),
             SimulationEvent::Healed(paths) => {
                 for path in paths {
@@ -389,6 +424,35 @@ impl Simulation {
         {
             self.seen_entries = self.world.counts.entries;
             self.finished_at_ms = self.is_finished().then(|| self.world.now_ms());
+        }
+    }
+
+    fn on_user_event(&mut self, event: UserEvent) {
+        let Simulation { world, coordinators, user: Some(user), .. } = self else { return };
+        if let UserEvent::Answer(key, reply) = event {
+            return user.on_answer(world, key, &reply);
+        }
+
+        let index = world.oracle.newest_index();
+        let cluster = match &world.book {
+            Some(shared_state) => shared_state.state(index),
+            None => coordinators.iter().find_map(|coordinator| coordinator.state(index)),
+        };
+        user.poll(world, cluster.as_deref());
+
+        if user.is_done() && !self.hosts.iter().any(SimulatedHost::runs_nodes) {
+            self.finished_at_ms.get_or_insert(world.now_ms());
+        } else if user.has_results() && self.tasks.is_none() {
+            self.tasks = Some(self.summarize_tasks());
+        }
+    }
+
+    fn on_request(&mut self, number: u32, command: Box<Command>, waiter: Box<Waiter>) {
+        let Some(coordinator) = self.coordinators.get_mut(number as usize) else { return };
+        if coordinator.is_paused() {
+            coordinator.hold(SimulationEvent::Request { coordinator: number, command, waiter });
+        } else {
+            coordinator.on_change(&mut self.world, *command, *waiter);
         }
     }
 
@@ -474,6 +538,10 @@ impl Simulation {
         let now_ms = self.world.now_ms();
         if let Some((index, cluster)) = newest_state(&self.world.book, &self.coordinators) {
             self.world.oracle.check_state(now_ms, index, cluster);
+            if self.user.is_some() && now_ms > self.world.scenario.faults.until_ms {
+                self.world.oracle.check_wakes(now_ms, cluster);
+            }
+
             let until_ms = self.world.scenario.checks.same_shares_until_ms;
             if now_ms <= until_ms {
                 self.world.oracle.check_shares(now_ms, cluster, now_ms == until_ms);
@@ -502,7 +570,13 @@ impl Simulation {
             .filter_map(SimulatedCoordinator::replica)
             .chain([(index, cluster)]);
         self.world.oracle.check_replicas(now_ms, replicas);
-        self.clients.check(&mut self.world.oracle, now_ms);
+        match &self.user {
+            None => self.clients.check(&mut self.world.oracle, now_ms),
+            Some(_) if self.finished_at_ms.is_some() => self.world.oracle.check_rows(now_ms),
+            Some(user) => {
+                self.world.oracle.violated(now_ms, "everything_finishes", user.obstacle())
+            }
+        }
         self.world.oracle.check_end(now_ms, cluster);
 
         let sent_mib = self.world.counts.mib_from_coordinators;

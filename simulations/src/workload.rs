@@ -10,17 +10,17 @@ use lote_core::state::autoscale::INTERVAL_MIN_MS;
 use lote_core::state::command::TaskAdd;
 use lote_core::state::people::OWNER_PROPERTY;
 use lote_core::state::people::recent_usage::FairShareRules;
-use lote_core::state::{Action, cluster_version, keys};
+use lote_core::state::{Action, AdmissionRequest, cluster_version, keys};
 use lote_types::model::{
     AccountId, DependencyAction, DependsOn, ExitConditions, ExitOptions, ExtraProperties,
-    JobConstraints, JobId, PoolId, PoolRules, ResourceFile, ResourceSource, Span, TaskConstraints,
-    TaskDependencyRules, TaskId, TaskIdRange,
+    JobConstraints, JobId, MemberRole, PoolId, PoolRules, ResourceFile, ResourceSource, Span,
+    TaskConstraints, TaskDependencyRules, TaskId, TaskIdRange,
 };
 use lote_types::spec::{AutoScale, JobSpec, MultiInstance, PoolSpec, TaskSpec};
 use std::ops::Range;
 
 /// The first account.
-const ACCOUNT: AccountId = AccountId(1);
+pub const ACCOUNT: AccountId = AccountId(1);
 const TASKS_MAX: u32 = 10_000_000;
 
 /// One request of the workload.
@@ -41,37 +41,7 @@ pub fn find_job<'a>(scenario: &'a Scenario, name: &str) -> &'a JobScenario {
 /// Returns the scenario's requests. They are built lazily, because there may be a million tasks.
 pub fn requests(scenario: &Scenario) -> impl Iterator<Item = WorkloadRequest> + use<> {
     let pool = PoolId::new("pool").expect("a valid name");
-    let formula = scenario.pool.formula.clone();
-    let spec = PoolSpec {
-        target_dedicated: scenario.pool.nodes,
-        auto_scale: formula.map(|formula| AutoScale { formula, interval_ms: INTERVAL_MIN_MS }),
-        resize_timeout: Span::from_secs(3_600),
-        task_slots_per_node: scenario.pool.slots_per_node,
-        inter_node_communication: scenario.jobs().any(|job| job.instances > 0),
-        follows_machines: scenario.pool.machines,
-        rules: PoolRules {
-            overdue_s: scenario.pool.overdue_s,
-            wait_s: scenario.pool.wait_s,
-            lends: scenario.pool.gpus_each.is_some(),
-            reclaim_idle_s: scenario.pool.reclaim_idle_s,
-            ..PoolRules::default()
-        },
-        ..PoolSpec::new(pool.clone(), scenario.pool.vm_size.clone())
-    };
-
-    let immediate = |account, action| WorkloadRequest { from_ms: 0, account, action };
-    let setup = [
-        // Start at the newest cluster version, like a cluster created by this build.
-        immediate(
-            keys::CLUSTER,
-            Action::VersionRaise { to: cluster_version::NEWEST, witnesses: Vec::new() },
-        ),
-        immediate(
-            keys::CLUSTER,
-            Action::AccountAdd { name: "simulated".to_owned(), keys: vec![vec![7; 32]] },
-        ),
-        immediate(ACCOUNT, Action::PoolAdd { spec: Box::new(spec) }),
-    ];
+    let pool_add = Action::PoolAdd { spec: Box::new(pool_spec(scenario, pool.clone())) };
 
     let jobs: Vec<JobScenario> = scenario.jobs().cloned().collect();
     let half_life_hours = scenario.cluster.half_life_hours;
@@ -88,12 +58,58 @@ pub fn requests(scenario: &Scenario) -> impl Iterator<Item = WorkloadRequest> + 
     };
     let new_leases = scenario.cluster.new_leases.clone().into_iter().map(set_lease);
 
-    setup
+    cluster_set_up()
         .into_iter()
+        .chain([immediate(ACCOUNT, pool_add)])
         .chain(rules)
         .chain(limit)
         .chain((0..).zip(jobs).flat_map(move |(number, job)| job_requests(job, number, &pool)))
         .chain(new_leases)
+}
+
+fn immediate(account: AccountId, action: Action) -> WorkloadRequest {
+    WorkloadRequest { from_ms: 0, account, action }
+}
+
+/// Starts at the newest cluster version, like a cluster created by this build, with one account.
+pub fn cluster_set_up() -> [WorkloadRequest; 2] {
+    let actions = [
+        Action::VersionRaise { to: cluster_version::NEWEST, witnesses: Vec::new() },
+        Action::AccountAdd { name: "simulated".to_owned(), keys: vec![vec![7; 32]] },
+    ];
+    actions.map(|action| immediate(keys::CLUSTER, action))
+}
+
+pub fn admission(peer: String, role: MemberRole) -> AdmissionRequest {
+    AdmissionRequest {
+        peer,
+        role,
+        name: "simulated".to_owned(),
+        addresses: Vec::new(),
+        endpoints: None,
+        machine: String::new(),
+        replaces: None,
+    }
+}
+
+pub fn pool_spec(scenario: &Scenario, id: PoolId) -> PoolSpec {
+    let formula = scenario.pool.formula.clone();
+    PoolSpec {
+        target_dedicated: scenario.pool.nodes,
+        auto_scale: formula.map(|formula| AutoScale { formula, interval_ms: INTERVAL_MIN_MS }),
+        resize_timeout: Span::from_secs(3_600),
+        task_slots_per_node: scenario.pool.slots_per_node,
+        inter_node_communication: scenario.jobs().any(|job| job.instances > 0),
+        follows_machines: scenario.pool.machines,
+        rules: PoolRules {
+            overdue_s: scenario.pool.overdue_s,
+            wait_s: scenario.pool.wait_s,
+            lends: scenario.pool.gpus_each.is_some(),
+            reclaim_idle_s: scenario.pool.reclaim_idle_s,
+            ..PoolRules::default()
+        },
+        ..PoolSpec::new(id, scenario.pool.vm_size.clone())
+    }
 }
 
 fn owner_properties(owner: &str) -> ExtraProperties {

@@ -10,7 +10,7 @@ macro_rules! scenarios {
 }
 
 /// The name and the TOML text of each scenario.
-pub const BUILT_IN: [(&str, &str); 26] = scenarios![
+pub const BUILT_IN: [(&str, &str); 27] = scenarios![
     "quiet",
     "first-light",
     "machines",
@@ -37,6 +37,7 @@ pub const BUILT_IN: [(&str, &str); 26] = scenarios![
     "preemption-waves",
     "one-million-tasks",
     "ten-thousand-nodes",
+    "workflow",
 ];
 
 /// Returns the text of the built-in scenario with this name, or `None` if it names a file. The file

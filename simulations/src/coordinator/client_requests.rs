@@ -31,7 +31,7 @@ pub enum ClientQuery {
 #[derive(Debug)]
 struct PendingChange {
     command: Command,
-    request: u64,
+    waiter: Waiter,
     deadline_ms: u64,
     /// Term, leader and time of the last send.
     sent: Option<(u64, u32, u64)>,
@@ -68,7 +68,7 @@ pub struct ClientRequests {
 impl ClientRequests {
     /// Removes and returns the client request that waits for this command.
     pub(super) fn take_waiter(&mut self, key: IdempotencyKey) -> Option<Waiter> {
-        self.changes.remove(&key).map(|change| Waiter::Client(change.request))
+        self.changes.remove(&key).map(|change| change.waiter)
     }
 
     /// Whether any client waits for the answer to a change.
@@ -85,26 +85,30 @@ impl ClientRequests {
 impl SimulatedCoordinator {
     /// Handles a client's request.
     pub fn on_client_request(&mut self, world: &mut World, request: u64, query: ClientQuery) {
-        let deadline_ms = self.clock_ms(world) + REQUEST_TIMEOUT_MS;
         let key = self.next_key();
-        let Some(process) = &mut self.process else { return };
-        let requests = &mut process.client_requests;
-
-        match query {
-            ClientQuery::Change(account, action) => {
-                let command = Command { account, key, action };
-                requests
-                    .changes
-                    .insert(key, PendingChange { command, request, deadline_ms, sent: None });
-            }
-            ClientQuery::Count => {
-                requests.next_read += 1;
-                requests
-                    .reads
-                    .insert(requests.next_read, ClientRead { request, deadline_ms, index: None });
-            }
+        if let ClientQuery::Change(account, action) = query {
+            return self.on_change(
+                world,
+                Command { account, key, action },
+                Waiter::Client(request),
+            );
         }
 
+        let deadline_ms = self.clock_ms(world) + REQUEST_TIMEOUT_MS;
+        let Some(process) = &mut self.process else { return };
+        let requests = &mut process.client_requests;
+        requests.next_read += 1;
+        requests.reads.insert(requests.next_read, ClientRead { request, deadline_ms, index: None });
+        self.process_requests(world);
+    }
+
+    /// Handles a request that changes the state.
+    pub(crate) fn on_change(&mut self, world: &mut World, command: Command, waiter: Waiter) {
+        let deadline_ms = self.clock_ms(world) + REQUEST_TIMEOUT_MS;
+        let Some(process) = &mut self.process else { return };
+
+        let change = PendingChange { command, waiter, deadline_ms, sent: None };
+        process.client_requests.changes.insert(change.command.key, change);
         self.process_requests(world);
     }
 
@@ -131,7 +135,13 @@ impl SimulatedCoordinator {
         let requests = &mut process.client_requests;
 
         let expired = requests.changes.extract_if(.., |_, change| change.deadline_ms <= now_ms);
-        let mut timed_out: Vec<u64> = expired.map(|(_, change)| change.request).collect();
+        let mut timed_out: Vec<u64> = expired
+            .filter_map(|(_, change)| match change.waiter {
+                Waiter::Client(request) => Some(request),
+                // The others have repeated their requests by now.
+                _ => None,
+            })
+            .collect();
         timed_out.extend(
             requests
                 .reads

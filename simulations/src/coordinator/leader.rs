@@ -10,9 +10,11 @@
 use super::sessions::HostConnection;
 use super::shared_state::AppliedEntry;
 use super::{CoordinatorTimer, SimulatedCoordinator, client_requests, launch_batch};
+use crate::host::Upload;
 use crate::link_bandwidth::FILE;
 use crate::planted_bugs::Sabotage;
-use crate::simulation::World;
+use crate::simulation::{SimulationEvent, World};
+use crate::workflow::UserEvent;
 use crate::workload::find_job;
 use crate::world::{NetworkSessionId, peer};
 use lote_coordinator::chunks::swarm_plan::DistributionPlan;
@@ -25,6 +27,7 @@ use lote_core::leader::{
 use lote_core::scheduling::DispatchDecision;
 use lote_core::scheduling::locality_rank::InputFile;
 use lote_core::state::autoscale::TaskSums;
+use lote_core::state::blobs::BlobAction;
 use lote_core::state::command::NodeChange;
 use lote_core::state::{
     Action, Cluster, Command, CommandOutcome, IdempotencyKey, Reply, StateEvent, keys,
@@ -90,6 +93,10 @@ pub enum Waiter {
     Nobody,
     /// A client's request.
     Client(u64),
+    /// A command of the workflow's user.
+    User(IdempotencyKey),
+    /// A worker's upload of an output file.
+    Upload(Upload),
     /// A command of this session's handshake.
     Handshake(NetworkSessionId),
     /// A numbered message of a host.
@@ -346,6 +353,12 @@ impl SimulatedCoordinator {
         match waiter {
             Waiter::Nobody => {}
             Waiter::Client(request) => client_requests::answer_change(world, request, reply),
+            Waiter::User(key) => {
+                let delay_ms = world.scenario.cluster.delay_ms.draw(&mut world.chance);
+                let answer = UserEvent::Answer(key, Box::new(reply));
+                world.schedule_in(delay_ms, SimulationEvent::User(answer));
+            }
+            Waiter::Upload(upload) => upload.answer(world, self.machine(), reply.is_ok()),
             Waiter::Handshake(session) => self.on_handshake_reply(world, session, reply),
             // The leader acknowledges a report even if the state machine refused the report: a
             // resend would change nothing.
@@ -675,7 +688,11 @@ impl SimulatedCoordinator {
             due.formulas.iter().filter_map(|formula| formula.run()).collect();
 
         let needs_samples = due.count_all || !due.uncounted.is_empty();
-        let pools_to_wake = leader.scaling.pools_to_wake(cluster);
+        let pools_to_wake = if world.has_bug(Sabotage::WakeNoPool) {
+            Vec::new()
+        } else {
+            leader.scaling.pools_to_wake(cluster)
+        };
         if needs_samples || !pools_to_wake.is_empty() {
             let mut sums = TaskSums::default();
             let mut after = None;
@@ -708,7 +725,10 @@ impl SimulatedCoordinator {
             return; // Applying their entry calls this function again.
         }
 
-        let commands = due_commands::commands(now, cluster);
+        let mut commands = due_commands::commands(now, cluster);
+        let sweep = |account| (account, Action::Blob(Box::new(BlobAction::Sweep)));
+        commands.extend(cluster.blobs().to_sweep(now).into_iter().map(sweep));
+
         leader.due_proposed = commands.len();
         if let (true, Some(next)) = (commands.is_empty(), due_commands::next_deadline(cluster)) {
             let delay_ms = next.since_ms(now).max(1);

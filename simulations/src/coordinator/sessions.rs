@@ -6,12 +6,13 @@ use super::leader::{LeaderTimer, Waiter};
 use super::{SimulatedCoordinator, launch_batch};
 use crate::planted_bugs::Sabotage;
 use crate::simulation::{Packet, World};
+use crate::workload::admission;
 use crate::world::{NetworkSessionId, Side, peer};
 use lote_core::leader::handshake::{Handshake, HandshakeRequest, HandshakeResponse};
 use lote_core::leader::host_messages::{MessageHandling, translate};
 use lote_core::leader::reconcile::Reconciliation;
 use lote_core::leader::{HostsEffect, WelcomedHost};
-use lote_core::state::{Action, AdmissionRequest, Cluster, ReplacementMode, Reply, keys};
+use lote_core::state::{Action, Cluster, ReplacementMode, Reply, keys};
 use lote_types::model::{BootId, HostKey, MemberRole, NodeKey};
 use lote_types::protocol::host::{
     AttemptReport, Hello, HostMessage, LeaderMessage, LeaseRenewal, PROTOCOL, SessionFrame, Welcome,
@@ -478,18 +479,9 @@ impl SimulatedCoordinator {
 
 /// Returns the action that admits a peer as a worker, as joining with a token does.
 fn admit_action(peer: String) -> Action {
-    let admission = AdmissionRequest {
-        peer,
-        role: MemberRole::Worker,
-        name: "simulated".to_owned(),
-        addresses: Vec::new(),
-        endpoints: None,
-        machine: String::new(),
-        replaces: None,
-    };
     Action::MemberAdmit {
         token: None,
-        admission: Box::new(admission),
+        admission: Box::new(admission(peer, MemberRole::Worker)),
         replacing: ReplacementMode::AtOnce,
     }
 }

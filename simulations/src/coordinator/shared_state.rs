@@ -13,7 +13,7 @@
 use super::RETAINED_ENTRIES;
 use super::raft::{LogPosition, SimulatedLogEntry};
 use crate::dense_map::get_or_grow;
-use crate::planted_bugs::{Sabotage, alter_command};
+use crate::planted_bugs::{Sabotage, alter_command, alter_writes};
 use crate::scenario::Scenario;
 use lote_core::state::keys::RowKey;
 use lote_core::state::{Cluster, LogStamp, Reply, StateEvent, WriteBatch, keys};
@@ -72,6 +72,7 @@ impl AppliedEntry {
         };
 
         let replies = entry.commands.iter().map(apply).collect();
+        alter_writes(bug, batch);
         let events = std::mem::take(&mut batch.events);
         AppliedEntry {
             position: entry.place,

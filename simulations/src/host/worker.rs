@@ -5,32 +5,36 @@
 //! message with its inventory, and follows the leader's orders. After a crash the next worker
 //! recovers from the keeper (processes, exits, contexts) and the node journals.
 
+mod attempts;
+mod details;
 mod download;
 mod idle_gpus;
+mod start_task;
+mod upload;
+
+pub use start_task::StartRun;
+pub use upload::Upload;
 
 use self::download::SimulatedDownload;
 use super::keeper::KeeperExit;
-use super::process::coordination_ms;
 use super::{SavedNodeState, WorkerEnvironment};
 use crate::planted_bugs::Sabotage;
 use crate::simulation::{Packet, SimulationEvent};
 use crate::world::{NetworkSessionId, Side};
 use litemap::LiteMap;
 use lote_keeper::wire::{LEASE_OVER, SpawnError};
-use lote_types::model::{AttemptOutcome, AttemptRef, BootId, NodeKey, Timestamp};
+use lote_types::model::{AttemptRef, BootId, NodeKey, Timestamp};
 use lote_types::protocol::host::{
-    AttemptRole, Hello, HostMessage, LeaderMessage, LeaseRenewal, SessionFrame, TaskLaunch, Welcome,
+    Hello, HostMessage, KillReason, LeaderMessage, LeaseRenewal, SessionFrame, Welcome,
 };
 use lote_types::protocol::session::{
     AcceptOutcome, DelayedAcks, LeaseClock, Session, SessionLimits, SessionResume,
 };
 use lote_worker::attempt::assigned_attempt::AssignedAttempt;
 use lote_worker::attempt::idle_gpus::IdleWatch;
-use lote_worker::attempt::state_machine::{
-    self, AttemptEvent, AttemptMachine, AttemptSettings, ProcessEnd,
-};
+use lote_worker::attempt::state_machine::{AttemptEvent, AttemptMachine, ProcessEnd};
 use lote_worker::machine::clock::HostTime;
-use lote_worker::node::state_machine::{NodeEffect, NodeMachine};
+use lote_worker::node::state_machine::{JournalRecord, NodeEffect, NodeMachine};
 use lote_worker::session::leader_search::LeaderSearch;
 use smallvec::SmallVec;
 use std::collections::{BTreeMap, BTreeSet};
@@ -66,6 +70,12 @@ pub enum WorkerTimer {
     /// A piece of a large file arrives.
     Piece(u64),
     LookAtSource(u64),
+    /// An output file is transferred, or no coordinator has confirmed it yet.
+    Commit(Box<Upload>),
+    Uploaded {
+        upload: Box<Upload>,
+        is_stored: bool,
+    },
 }
 
 /// Why a session, or an attempt to open one, ended.
@@ -91,11 +101,18 @@ impl From<NodeMachine> for WorkerNode {
     }
 }
 
+/// What a process of the keeper belongs to.
+#[derive(Debug, Clone)]
+pub enum ProcessContext {
+    Task(SimulatedAttemptContext),
+    StartTask(StartRun),
+}
+
 /// Attempt data that a worker stores with the keeper, so that a restarted worker can adopt the
 /// attempt.
 #[derive(Debug, Clone)]
 pub struct SimulatedAttemptContext {
-    node: NodeKey,
+    pub node: NodeKey,
     pub work: Arc<AssignedAttempt>,
     started: HostTime,
 }
@@ -105,6 +122,8 @@ struct WorkerAttempt {
     context: SimulatedAttemptContext,
     state_machine: AttemptMachine,
     idle: Option<IdleWatch>,
+    /// The indices of the output files that are not stored yet.
+    uploads: Vec<usize>,
 }
 
 /// The node and the finished attempts that one message reports; stored until the leader
@@ -138,6 +157,7 @@ pub struct SimulatedWorker {
     leader_time: Option<(Timestamp, u64)>,
     nodes: BTreeMap<NodeKey, WorkerNode>,
     attempts: LiteMap<AttemptRef, Box<WorkerAttempt>>,
+    start_tasks: BTreeMap<StartRun, AttemptMachine>,
     download: SimulatedDownload,
 }
 
@@ -158,23 +178,9 @@ impl Default for SimulatedWorker {
             leader_time: None,
             nodes: BTreeMap::new(),
             attempts: LiteMap::new(),
+            start_tasks: BTreeMap::new(),
             download: SimulatedDownload::default(),
         }
-    }
-}
-
-fn attempt_settings(launch: &TaskLaunch) -> AttemptSettings {
-    AttemptSettings {
-        has_resource_files: !launch.spec.resource_files.is_empty(),
-        uploads: Vec::new(),
-        wall_clock_ms: launch.wall_clock_ms,
-        last_try: launch.last_try,
-        has_more_memory_to_come: false,
-        grace_ms: GRACE_MS,
-        warn_before_ms: None,
-        warns_of_requeue: false,
-        outlives_lease: launch.spec.outlives_lease(),
-        is_subtask: matches!(launch.part, AttemptRole::Coordination { .. }),
     }
 }
 
@@ -195,17 +201,13 @@ impl SimulatedWorker {
 
     /// Restores nodes and attempts from the disk and the keeper, then searches for the leader.
     pub fn start(&mut self, environment: &mut WorkerEnvironment) {
-        let now = self.now(environment);
         for (node, saved) in environment.host.disk.nodes.clone() {
-            let (machine, effects) = NodeMachine::resume(saved.grant, saved.journal, None, now);
-            self.nodes.insert(node, machine.into());
-            self.apply_node_effects(environment, node, effects);
+            self.restore_node(environment, node, saved);
         }
 
         let Some(keeper) = &environment.host.keeper else { return };
-        let running: Vec<SimulatedAttemptContext> = keeper.running().cloned().collect();
-        let exited: Vec<(KeeperExit, Option<SimulatedAttemptContext>)> =
-            keeper.exits().cloned().collect();
+        let running: Vec<ProcessContext> = keeper.running().cloned().collect();
+        let exited: Vec<(KeeperExit, Option<ProcessContext>)> = keeper.exits().cloned().collect();
         for context in running {
             self.adopt(environment, context);
         }
@@ -223,36 +225,36 @@ impl SimulatedWorker {
         self.schedule_dial(environment);
     }
 
+    fn restore_node(
+        &mut self,
+        environment: &mut WorkerEnvironment,
+        node: NodeKey,
+        mut saved: SavedNodeState,
+    ) {
+        let repeats_start_task = saved.grant.start_task.is_some()
+            && saved.boot != environment.host.boot
+            && !environment.world.has_bug(Sabotage::RememberStartTask);
+        if repeats_start_task {
+            saved.journal.retain(|record| !matches!(record, JournalRecord::StartTask { .. }));
+            environment.host.disk.nodes.insert(node, saved.clone());
+        }
+
+        let start_run = self.adopt_start_task(environment, node);
+        let now = self.now(environment);
+        let (mut machine, effects) =
+            NodeMachine::resume(saved.grant, saved.journal, start_run, now);
+        if repeats_start_task {
+            machine.await_grant();
+        }
+
+        self.nodes.insert(node, machine.into());
+        self.apply_node_effects(environment, node, effects);
+    }
+
     pub fn shut_down(&mut self, environment: &mut WorkerEnvironment) {
         for node in self.nodes.keys().copied().collect::<Vec<_>>() {
             self.with_node(environment, node, NodeMachine::on_shutdown);
         }
-    }
-
-    fn adopt(
-        &mut self,
-        environment: &mut WorkerEnvironment,
-        context: SimulatedAttemptContext,
-    ) -> Option<AttemptRef> {
-        let SimulatedAttemptContext { node, work, started } = &context;
-        let attempt = work.launch.attempt;
-        self.nodes.get_mut(node)?.state_machine.on_adopted(work, *started);
-        let machine = AttemptMachine::adopt(
-            attempt_settings(&work.launch),
-            started.ms,
-            self.now(environment).ms,
-        );
-
-        self.attempts.insert(
-            attempt,
-            Box::new(WorkerAttempt { context, state_machine: machine, idle: None }),
-        );
-        environment.world.counts.adopted += 1;
-
-        self.set_attempt_timer(environment, attempt);
-        self.wait_for_coordination(environment, attempt);
-        self.watch_idleness(environment, attempt);
-        Some(attempt)
     }
 
     /// Chooses the next coordinator to dial and sets the timer for it.
@@ -456,6 +458,7 @@ impl SimulatedWorker {
         self.ping(environment, session);
         self.wait_for_lease(environment, session);
         self.request_sources(environment);
+        self.describe_machine(environment);
     }
 
     /// Waits for the leader to renew the lease; after half a lease without renewal, closes the
@@ -477,10 +480,10 @@ impl SimulatedWorker {
     ) {
         let node = grant.node;
         let now = self.now(environment);
-        let saved = environment.host.disk.nodes.entry(node);
-        saved
-            .or_insert_with(|| SavedNodeState { grant: grant.clone(), journal: Vec::new() })
-            .grant = grant.clone();
+        let host = &mut *environment.host;
+        let journal = host.disk.nodes.remove(&node).map(|saved| saved.journal).unwrap_or_default();
+        let saved = SavedNodeState { grant: grant.clone(), journal, boot: host.boot };
+        host.disk.nodes.insert(node, saved);
 
         let effects = match self.nodes.get_mut(&node) {
             Some(worker_node) => worker_node.state_machine.on_grant(now, grant),
@@ -580,7 +583,7 @@ impl SimulatedWorker {
     }
 }
 
-/// Handling of timers, nodes and attempts.
+/// Handling of timers and nodes.
 impl SimulatedWorker {
     pub fn on_timer(&mut self, environment: &mut WorkerEnvironment, timer: WorkerTimer) {
         match timer {
@@ -636,6 +639,10 @@ impl SimulatedWorker {
             WorkerTimer::LookIfIdle(attempt) => self.check_idleness(environment, attempt, None),
             WorkerTimer::Piece(token) => self.on_piece(environment, token),
             WorkerTimer::LookAtSource(pull) => self.check_source(environment, pull),
+            WorkerTimer::Commit(upload) => self.commit(environment, *upload),
+            WorkerTimer::Uploaded { upload, is_stored } => {
+                self.on_uploaded(environment, *upload, is_stored)
+            }
             WorkerTimer::AttemptTick(attempt) => {
                 self.on_attempt_input(environment, attempt, AttemptEvent::Tick)
             }
@@ -675,6 +682,9 @@ impl SimulatedWorker {
                 }
                 NodeEffect::Start(work) => self.start_attempt(environment, node, work),
                 NodeEffect::Kill { attempt, reason } => {
+                    if reason == KillReason::Requeued {
+                        environment.world.oracle.restarts.record_exit(attempt);
+                    }
                     self.on_attempt_input(environment, attempt, AttemptEvent::Kill(reason))
                 }
                 NodeEffect::ConfirmIdle { attempt, question } => {
@@ -708,12 +718,18 @@ impl SimulatedWorker {
                     self.nodes.remove(&node);
                     environment.host.disk.nodes.remove(&node);
                 }
-                // Simulated tasks have no files, and simulated pools have no start tasks.
-                NodeEffect::RemoveDirectories(_)
-                | NodeEffect::Pack { .. }
-                | NodeEffect::RunStartTask { .. }
-                | NodeEffect::EndStartTask { .. } => {}
+                // Simulated tasks have no directories.
+                NodeEffect::RemoveDirectories(_) | NodeEffect::Pack { .. } => {}
+                NodeEffect::RunStartTask { run } => {
+                    self.run_start_task(environment, StartRun { node, number: run })
+                }
+                NodeEffect::EndStartTask { .. } => self.end_start_task(environment, node),
                 NodeEffect::Regrant(grant) => {
+                    environment
+                        .world
+                        .oracle
+                        .start_tasks
+                        .record_restart(environment.host.number, node);
                     if let Some(saved) = environment.host.disk.nodes.get_mut(&node) {
                         saved.grant = *grant;
                     }
@@ -737,132 +753,5 @@ impl SimulatedWorker {
             worker_node.timer_ms = Some(due_ms);
             environment.set_timer_at(due_ms, WorkerTimer::NodeTime(node));
         }
-    }
-
-    fn start_attempt(
-        &mut self,
-        environment: &mut WorkerEnvironment,
-        node: NodeKey,
-        work: Arc<AssignedAttempt>,
-    ) {
-        let attempt = work.launch.attempt;
-        let started = self.now(environment);
-        let (machine, effects) = AttemptMachine::start(attempt_settings(&work.launch), started.ms);
-        let context = SimulatedAttemptContext { node, work, started };
-        self.attempts.insert(
-            attempt,
-            Box::new(WorkerAttempt { context, state_machine: machine, idle: None }),
-        );
-        self.apply_attempt_effects(environment, attempt, effects);
-    }
-
-    fn on_attempt_input(
-        &mut self,
-        environment: &mut WorkerEnvironment,
-        attempt: AttemptRef,
-        input: AttemptEvent,
-    ) {
-        let clock_ms = environment.clock_ms();
-        let effects = self
-            .attempts
-            .get_mut(&attempt)
-            .map(|running| running.state_machine.on(clock_ms, input));
-        self.apply_attempt_effects(environment, attempt, effects.unwrap_or_default());
-    }
-
-    fn set_attempt_timer(&mut self, environment: &mut WorkerEnvironment, attempt: AttemptRef) {
-        let due_ms =
-            self.attempts.get(&attempt).and_then(|running| running.state_machine.next_tick_ms());
-        if let Some(due_ms) = due_ms {
-            environment.set_timer_at(due_ms, WorkerTimer::AttemptTick(attempt));
-        }
-    }
-
-    fn apply_attempt_effects(
-        &mut self,
-        environment: &mut WorkerEnvironment,
-        attempt: AttemptRef,
-        effects: state_machine::AttemptEffects,
-    ) {
-        for effect in effects {
-            match effect {
-                state_machine::AttemptEffect::Prepare => {
-                    let delay_ms = environment.world.chance.between(0, 3);
-                    environment.set_timer_in(delay_ms, WorkerTimer::Prepared(attempt));
-                }
-                state_machine::AttemptEffect::Launch => {
-                    let Some(running) = self.attempts.get(&attempt) else { continue };
-                    environment.spawn(running.context.clone());
-                    self.set_attempt_timer(environment, attempt);
-                    self.wait_for_coordination(environment, attempt);
-                    self.watch_idleness(environment, attempt);
-                }
-                state_machine::AttemptEffect::EndProcess { grace_ms } => {
-                    environment
-                        .with_keeper(|keeper, clock_ms| keeper.end(clock_ms, attempt, grace_ms));
-                }
-                state_machine::AttemptEffect::Finish { outcome, survivors } => {
-                    self.on_attempt_finished(environment, attempt, outcome, survivors)
-                }
-                state_machine::AttemptEffect::Fetch => self.fetch(environment, attempt),
-                state_machine::AttemptEffect::CancelTransfer => {
-                    self.cancel_fetch(environment, attempt)
-                }
-                // Simulated tasks have no output files and receive no signals.
-                state_machine::AttemptEffect::Upload(_) | state_machine::AttemptEffect::Warn => {}
-                state_machine::AttemptEffect::Coordinated => {
-                    let Some(node) =
-                        self.attempts.get(&attempt).map(|running| running.context.node)
-                    else {
-                        continue;
-                    };
-                    self.with_node(environment, node, |machine, now| {
-                        machine.on_coordinated(now, attempt)
-                    });
-                }
-            }
-        }
-    }
-
-    /// Sets a timer for the return of the attempt's coordination command; it fires at once if the
-    /// command has already returned.
-    fn wait_for_coordination(&mut self, environment: &mut WorkerEnvironment, attempt: AttemptRef) {
-        let Some(WorkerAttempt { context, .. }) = self.attempts.get(&attempt).map(Box::as_ref)
-        else {
-            return;
-        };
-
-        if !matches!(context.work.launch.part, AttemptRole::Coordination { .. }) {
-            return;
-        }
-
-        if environment.world.has_bug(Sabotage::CoordinatedTooEarly) {
-            return self.on_attempt_input(environment, attempt, AttemptEvent::Coordinated);
-        }
-
-        let returns_ms = context.started.ms + coordination_ms(environment.world.random, attempt);
-        environment
-            .set_timer_at(returns_ms.max(environment.clock_ms()), WorkerTimer::Returned(attempt));
-    }
-
-    fn on_exit(&mut self, environment: &mut WorkerEnvironment, exit: KeeperExit) {
-        let KeeperExit { attempt, exit_code, cause } = exit;
-        let is_shutting_down =
-            environment.host.keeper.as_ref().is_some_and(|keeper| keeper.is_shutting_down);
-        let end = ProcessEnd::from_exit(exit_code, cause, 0, is_shutting_down);
-        self.on_attempt_input(environment, attempt, AttemptEvent::Process(end));
-    }
-
-    fn on_attempt_finished(
-        &mut self,
-        environment: &mut WorkerEnvironment,
-        attempt: AttemptRef,
-        outcome: AttemptOutcome,
-        survivors: u32,
-    ) {
-        let Some(running) = self.attempts.remove(&attempt) else { return };
-        self.with_node(environment, running.context.node, |machine, now| {
-            machine.on_attempt_ended(now, attempt, outcome, survivors)
-        });
     }
 }

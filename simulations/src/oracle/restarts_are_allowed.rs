@@ -14,7 +14,7 @@ struct LatestProcess {
     host: u32,
     started_ms: u64,
     outlives_lease: bool,
-    /// Whether the process has ended by itself or died with its machine.
+    /// Whether the process has ended by itself, died with its machine, or was to be requeued.
     has_ended: bool,
 }
 
@@ -51,6 +51,13 @@ impl RestartChecker {
         if let Some(latest) =
             self.latest.get_mut(&attempt.task).filter(|latest| latest.attempt == attempt)
         {
+            latest.has_ended = true;
+        }
+    }
+
+    /// Allows a task to start again, because a user has asked for that.
+    pub(super) fn allow_restart(&mut self, task: TaskKey) {
+        if let Some(latest) = self.latest.get_mut(&task) {
             latest.has_ended = true;
         }
     }

@@ -1,10 +1,11 @@
 //! Checks that a completed task stays completed, and that its result is the real outcome of its
-//! latest attempt.
+//! latest attempt. Only a client may reactivate or delete a task.
 
 use crate::dense_map::get_or_grow;
 use lote_core::state::{TaskPlace, TaskRecord};
 use lote_types::model::{Attempt, AttemptRef, TaskKey, TaskResult};
 use smallvec::SmallVec;
+use std::collections::BTreeSet;
 
 #[derive(Debug, Default)]
 pub struct ResultChecker {
@@ -13,6 +14,10 @@ pub struct ResultChecker {
     exits: Vec<SmallVec<[(Attempt, i32); 1]>>,
     /// The attempt that completed each task, indexed by task key.
     completed: Vec<Option<Attempt>>,
+    /// The failed tasks that a client has asked to run again.
+    pub reactivated: BTreeSet<TaskKey>,
+    /// The tasks that a client has asked to delete.
+    pub deleted: BTreeSet<TaskKey>,
 }
 
 impl ResultChecker {
@@ -23,6 +28,9 @@ impl ResultChecker {
     /// Checks a task's changed record. `task` is `None` if the record was removed.
     pub fn check_task(&mut self, key: TaskKey, task: Option<&TaskRecord>) -> Result<(), String> {
         let Some(task) = task else {
+            if self.deleted.contains(&key) {
+                return Ok(());
+            }
             return Err(format!("task {key} was removed although no client requested that"));
         };
 
@@ -41,6 +49,10 @@ impl ResultChecker {
                 ));
             }
             (_, None) => return Ok(()),
+            (_, Some(_)) if self.reactivated.remove(&key) => {
+                *completed = None;
+                return Ok(());
+            }
             (state, Some(earlier_attempt)) => {
                 return Err(format!(
                     "task {key} was completed by attempt {earlier_attempt}, but its state is \

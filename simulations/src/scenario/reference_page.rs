@@ -19,7 +19,7 @@ a random value from it. A *host* is a machine with a worker.
 ";
 
 /// Each heading of the page, the path of its table in a scenario, and its type.
-const TABLES: [(&str, &[&str], &str); 8] = [
+const TABLES: [(&str, &[&str], &str); 9] = [
     ("The top level", &[], "Scenario"),
     ("`[cluster]`", &["cluster"], "ClusterScenario"),
     ("`[hosts]`", &["hosts"], "HostsScenario"),
@@ -28,6 +28,7 @@ const TABLES: [(&str, &[&str], &str); 8] = [
     ("`[faults]`", &["faults"], "FaultsScenario"),
     ("`[[faults.planned]]`", &["faults", "planned"], "PlannedFault"),
     ("`[checks]`", &["checks"], "ChecksScenario"),
+    ("`[workflow]`", &["workflow"], "WorkflowScenario"),
 ];
 
 /// A field or variant, as the source declares it.

@@ -42,4 +42,5 @@ clean! {
     slow_log: "slow-log" in 1..=6, 7..=30;
     storm: "storm" in 1..=8, 9..=40;
     successors: "successors" in 1..=1, 2..=2;
+    workflow: "workflow" in 1..=20, 21..=500;
 }

@@ -8,3 +8,4 @@ mod planted_bugs;
 mod raft;
 mod reboots;
 mod single_coordinator;
+mod workflow;

@@ -98,6 +98,10 @@ found! {
     a_host_that_is_not_waited_for: WaitForNoHost in 1..=10 by "outlives_lease";
     a_job_that_runs_twice: RunTwice in 1..=10 by "runs_once";
     an_exit_that_no_other_node_confirms: SkipConfirmation in 1..=10 by "gangs_succeed_whole";
+    an_output_of_an_outdated_attempt: StoreAnyOutput in 1..=300 by "outputs_are_the_last_attempts";
+    a_start_task_from_before_a_reboot: RememberStartTask in 1..=50 by "start_tasks_come_first";
+    attempts_that_outlive_their_task: KeepPastAttempts in 1..=10 by "deletions_leave_no_rows";
+    a_pool_that_no_job_wakes: WakeNoPool in 1..=10 by "jobs_wake_their_pool";
     a_task_put_back_and_forgotten: ForgetPreempted in 1..=20
         by "everything_finishes" | "no_acknowledged_write_lost";
 }

@@ -1,0 +1,208 @@
+//! Drives the [`AttemptMachine`] of each task that runs on this worker.
+
+use super::{
+    GRACE_MS, ProcessContext, SimulatedAttemptContext, SimulatedWorker, StartRun, WorkerAttempt,
+    WorkerEnvironment, WorkerTimer,
+};
+use crate::host::keeper::KeeperExit;
+use crate::host::process::coordination_ms;
+use crate::planted_bugs::Sabotage;
+use lote_types::model::{AttemptOutcome, AttemptRef, NodeKey};
+use lote_types::protocol::host::{AttemptRole, TaskLaunch};
+use lote_worker::attempt::assigned_attempt::AssignedAttempt;
+use lote_worker::attempt::state_machine::{
+    AttemptEffect, AttemptEffects, AttemptEvent, AttemptMachine, AttemptSettings, ProcessEnd,
+};
+use std::sync::Arc;
+
+fn attempt_settings(launch: &TaskLaunch) -> AttemptSettings {
+    AttemptSettings {
+        has_resource_files: !launch.spec.resource_files.is_empty(),
+        uploads: launch.spec.output_files.iter().map(|file| file.condition).collect(),
+        wall_clock_ms: launch.wall_clock_ms,
+        last_try: launch.last_try,
+        has_more_memory_to_come: false,
+        grace_ms: GRACE_MS,
+        warn_before_ms: None,
+        warns_of_requeue: false,
+        outlives_lease: launch.spec.outlives_lease(),
+        is_subtask: matches!(launch.part, AttemptRole::Coordination { .. }),
+    }
+}
+
+impl SimulatedWorker {
+    pub(super) fn adopt(
+        &mut self,
+        environment: &mut WorkerEnvironment,
+        context: ProcessContext,
+    ) -> Option<AttemptRef> {
+        let context = match context {
+            ProcessContext::Task(context) => context,
+            // A start task is adopted together with its node.
+            ProcessContext::StartTask(run) => {
+                return self.start_tasks.contains_key(&run).then(|| run.key());
+            }
+        };
+
+        let SimulatedAttemptContext { node, work, started } = &context;
+        let attempt = work.launch.attempt;
+        self.nodes.get_mut(node)?.state_machine.on_adopted(work, *started);
+        let machine = AttemptMachine::adopt(
+            attempt_settings(&work.launch),
+            started.ms,
+            self.now(environment).ms,
+        );
+
+        self.attempts.insert(
+            attempt,
+            Box::new(WorkerAttempt {
+                context,
+                state_machine: machine,
+                idle: None,
+                uploads: Vec::new(),
+            }),
+        );
+        environment.world.counts.adopted += 1;
+
+        self.set_attempt_timer(environment, attempt);
+        self.wait_for_coordination(environment, attempt);
+        self.watch_idleness(environment, attempt);
+        Some(attempt)
+    }
+
+    pub(super) fn start_attempt(
+        &mut self,
+        environment: &mut WorkerEnvironment,
+        node: NodeKey,
+        work: Arc<AssignedAttempt>,
+    ) {
+        let attempt = work.launch.attempt;
+        let started = self.now(environment);
+        let (machine, effects) = AttemptMachine::start(attempt_settings(&work.launch), started.ms);
+        let context = SimulatedAttemptContext { node, work, started };
+        self.attempts.insert(
+            attempt,
+            Box::new(WorkerAttempt {
+                context,
+                state_machine: machine,
+                idle: None,
+                uploads: Vec::new(),
+            }),
+        );
+        self.apply_attempt_effects(environment, attempt, effects);
+    }
+
+    pub(super) fn on_attempt_input(
+        &mut self,
+        environment: &mut WorkerEnvironment,
+        attempt: AttemptRef,
+        input: AttemptEvent,
+    ) {
+        if let Some(run) = StartRun::from_key(attempt) {
+            return self.on_start_input(environment, run, input);
+        }
+
+        let clock_ms = environment.clock_ms();
+        let effects = self
+            .attempts
+            .get_mut(&attempt)
+            .map(|running| running.state_machine.on(clock_ms, input));
+        self.apply_attempt_effects(environment, attempt, effects.unwrap_or_default());
+    }
+
+    fn set_attempt_timer(&mut self, environment: &mut WorkerEnvironment, attempt: AttemptRef) {
+        let due_ms =
+            self.attempts.get(&attempt).and_then(|running| running.state_machine.next_tick_ms());
+        if let Some(due_ms) = due_ms {
+            environment.set_timer_at(due_ms, WorkerTimer::AttemptTick(attempt));
+        }
+    }
+
+    fn apply_attempt_effects(
+        &mut self,
+        environment: &mut WorkerEnvironment,
+        attempt: AttemptRef,
+        effects: AttemptEffects,
+    ) {
+        for effect in effects {
+            match effect {
+                AttemptEffect::Prepare => {
+                    let delay_ms = environment.world.chance.between(0, 3);
+                    environment.set_timer_in(delay_ms, WorkerTimer::Prepared(attempt));
+                }
+                AttemptEffect::Launch => {
+                    let Some(running) = self.attempts.get(&attempt) else { continue };
+                    environment.spawn(running.context.clone());
+                    self.set_attempt_timer(environment, attempt);
+                    self.wait_for_coordination(environment, attempt);
+                    self.watch_idleness(environment, attempt);
+                }
+                AttemptEffect::EndProcess { grace_ms } => {
+                    environment
+                        .with_keeper(|keeper, clock_ms| keeper.end(clock_ms, attempt, grace_ms));
+                }
+                AttemptEffect::Finish { outcome, survivors } => {
+                    self.on_attempt_finished(environment, attempt, outcome, survivors)
+                }
+                AttemptEffect::Fetch => self.fetch(environment, attempt),
+                AttemptEffect::CancelTransfer => self.cancel_fetch(environment, attempt),
+                AttemptEffect::Upload(files) => self.upload(environment, attempt, files),
+                // Simulated tasks receive no signals.
+                AttemptEffect::Warn => {}
+                AttemptEffect::Coordinated => {
+                    let Some(node) =
+                        self.attempts.get(&attempt).map(|running| running.context.node)
+                    else {
+                        continue;
+                    };
+                    self.with_node(environment, node, |machine, now| {
+                        machine.on_coordinated(now, attempt)
+                    });
+                }
+            }
+        }
+    }
+
+    /// Sets a timer for the return of the attempt's coordination command; it fires at once if the
+    /// command has already returned.
+    fn wait_for_coordination(&mut self, environment: &mut WorkerEnvironment, attempt: AttemptRef) {
+        let Some(WorkerAttempt { context, .. }) = self.attempts.get(&attempt).map(Box::as_ref)
+        else {
+            return;
+        };
+
+        if !matches!(context.work.launch.part, AttemptRole::Coordination { .. }) {
+            return;
+        }
+
+        if environment.world.has_bug(Sabotage::CoordinatedTooEarly) {
+            return self.on_attempt_input(environment, attempt, AttemptEvent::Coordinated);
+        }
+
+        let returns_ms = context.started.ms + coordination_ms(environment.world.random, attempt);
+        environment
+            .set_timer_at(returns_ms.max(environment.clock_ms()), WorkerTimer::Returned(attempt));
+    }
+
+    pub(super) fn on_exit(&mut self, environment: &mut WorkerEnvironment, exit: KeeperExit) {
+        let KeeperExit { attempt, exit_code, cause } = exit;
+        let is_shutting_down =
+            environment.host.keeper.as_ref().is_some_and(|keeper| keeper.is_shutting_down);
+        let end = ProcessEnd::from_exit(exit_code, cause, 0, is_shutting_down);
+        self.on_attempt_input(environment, attempt, AttemptEvent::Process(end));
+    }
+
+    fn on_attempt_finished(
+        &mut self,
+        environment: &mut WorkerEnvironment,
+        attempt: AttemptRef,
+        outcome: AttemptOutcome,
+        survivors: u32,
+    ) {
+        let Some(running) = self.attempts.remove(&attempt) else { return };
+        self.describe_attempt(environment, running.context.node, attempt, &outcome);
+        self.with_node(environment, running.context.node, |machine, now| {
+            machine.on_attempt_ended(now, attempt, outcome, survivors)
+        });
+    }
+}
