@@ -12,6 +12,7 @@ mod gangs_start_together;
 mod gangs_succeed_whole;
 mod jobs_wake_their_pool;
 mod no_acknowledged_write_lost;
+mod nodes_fit_the_quota;
 mod one_live_process;
 mod outputs_are_the_last_attempts;
 mod overdue_jobs_start;
@@ -88,6 +89,8 @@ pub struct Oracle {
     pub(crate) outputs: OutputChecker,
     pub(crate) start_tasks: StartTaskChecker,
     wakes: WakeChecker,
+    /// The core quota that the user has set, until the user asks to lift it.
+    pub(crate) core_quota: Option<u32>,
     /// `None` unless the run ends by deleting everything.
     rows: Option<RowChecker>,
     /// The log index at which the state was last checked.
@@ -260,6 +263,10 @@ impl Oracle {
     fn check_changes(&mut self, at_ms: u64, cluster: &Cluster, batch: &WriteBatch) {
         if let Some(rows) = &mut self.rows {
             rows.record(batch);
+        }
+        if let Some(quota) = self.core_quota {
+            let result = nodes_fit_the_quota::check(cluster, quota);
+            self.record_result(at_ms, "nodes_fit_the_quota", result);
         }
 
         for (key, _) in batch.changed() {

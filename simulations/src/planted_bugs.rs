@@ -113,6 +113,8 @@ bugs! { Sabotage:
     KeepPastAttempts in "workflow",
     /// A job in an empty pool waits for the next regular run of the autoscale formula.
     WakeNoPool in "workflow",
+    /// An account gets one more core than its quota.
+    ExceedQuota in "workflow",
 }
 
 /// An assignment of the first waiting task that fits on a node of the pool.
@@ -156,6 +158,11 @@ pub fn alter_command(bug: Option<Sabotage>, command: &Command) -> Command {
         }
         (Some(Sabotage::StoreAnyOutput), Action::Output { put, .. }) => {
             command.action = Action::Blob(put.clone());
+        }
+        (Some(Sabotage::ExceedQuota), Action::By { action, .. }) => {
+            if let Action::CoreQuotaSet { cores: Some(cores) } = &mut **action {
+                *cores = cores.saturating_add(1);
+            }
         }
         _ => {}
     }

@@ -68,6 +68,8 @@ pub struct WorkflowScenario {
     pub failing_start_tasks: u32,
     /// How long the transfer of an output file takes.
     pub upload_ms: InclusiveRange,
+    /// Half of the seeds set a core quota of at most this. It is lifted if a pool gets no node.
+    pub core_quota: Option<u32>,
 }
 
 /// Settings of the coordinators and the network.

@@ -158,10 +158,7 @@ impl WorkflowUser {
 
     /// Fails if a coordinator would refuse a submission.
     fn advance(&mut self, world: &mut World, cluster: &Cluster) -> Result<(), Error> {
-        self.queue(pools::reboots_after_failed_start_tasks(cluster));
-        for action in removals_of_dead_hosts(world, cluster) {
-            self.queue_for(keys::CLUSTER, action);
-        }
+        self.repair_pools(world, cluster);
 
         let next = match self.stage {
             Stage::SetUp => self.set_up(world),
@@ -185,13 +182,30 @@ impl WorkflowUser {
         Ok(())
     }
 
-    fn set_up(&mut self, world: &World) -> Stage {
+    /// Does what an operator does about pools that cannot run tasks.
+    fn repair_pools(&mut self, world: &mut World, cluster: &Cluster) {
+        self.queue(pools::reboots_after_failed_start_tasks(cluster));
+        for action in removals_of_dead_hosts(world, cluster) {
+            self.queue_for(keys::CLUSTER, action);
+        }
+
+        if pools::is_any_starved(cluster) && world.oracle.core_quota.take().is_some() {
+            self.queue([Action::CoreQuotaSet { cores: None }]);
+        }
+        self.queue(pools::repeated_resizes(cluster));
+    }
+
+    fn set_up(&mut self, world: &mut World) -> Stage {
         for request in workload::cluster_set_up() {
             self.queue_for(request.account, request.action);
         }
         // `lote up` records its coordinator. The simulated Raft does not read that record.
         let admission = workload::admission("founder".to_owned(), MemberRole::Coordinator).into();
         self.queue_for(keys::CLUSTER, Action::CoordinatorFounded { admission, member: 1 });
+
+        let cores = world.scenario.workflow.as_ref().and_then(|workflow| workflow.core_quota);
+        world.oracle.core_quota = cores;
+        self.queue([Action::CoreQuotaSet { cores }]);
 
         self.queue(storage::uploads(world.scenario.job.tasks));
 
@@ -329,7 +343,7 @@ fn may_be_refused(action: &Action, code: RefusalCode) -> bool {
         Action::JobTerminate { .. } | Action::TaskReactivate { .. } => {
             matches!(code, RefusalCode::JobCompleted | RefusalCode::JobBeingTerminated)
         }
-        Action::NodeChange { .. } => true,
+        Action::NodeChange { .. } | Action::PoolResize { .. } => true,
         _ => false,
     }
 }

@@ -566,7 +566,11 @@ impl SimulatedWorker {
         if let LeaderMessage::Grant(grant) = message {
             return self.on_grant(environment, *grant);
         }
+
         let Some(node) = message.node() else { return };
+        if matches!(message, LeaderMessage::Revoke(_)) && !self.nodes.contains_key(&node) {
+            return self.send_to_leader(environment, HostMessage::NodeGone { node });
+        }
         self.with_node(environment, node, |machine, now| machine.on_leader(now, message));
     }
 

@@ -47,6 +47,7 @@ fn describes_cluster(table: StoreTable) -> bool {
         table,
         StoreTable::Account
             | StoreTable::Clock
+            | StoreTable::CoreQuota
             | StoreTable::Host
             | StoreTable::HostBoot
             | StoreTable::HostCondition

@@ -4,6 +4,7 @@ use super::storage;
 use crate::scenario::Scenario;
 use crate::workload;
 use crate::world::RandomStream;
+use lote_core::scheduling::can_resize_again;
 use lote_core::state::command::NodeChange;
 use lote_core::state::{Action, Cluster, Precondition};
 use lote_types::model::{DeallocationOption, NodeState, PackageReference, PoolId};
@@ -49,6 +50,25 @@ pub fn reboots_after_failed_start_tasks(cluster: &Cluster) -> impl Iterator<Item
             node: node.id.clone(),
             change: NodeChange::Reboot(DeallocationOption::Requeue),
         })
+    })
+}
+
+/// Whether a pool's resize has failed without giving it a node.
+pub fn is_any_starved(cluster: &Cluster) -> bool {
+    let mut failed = cluster.all_pools().filter(|pool| !pool.resize_errors.is_empty());
+    failed.any(|pool| cluster.nodes_of(pool.key, None).next().is_none())
+}
+
+/// A pool without a formula does not ask again by itself for the nodes that it did not get.
+pub fn repeated_resizes(cluster: &Cluster) -> impl Iterator<Item = Action> {
+    let short = cluster.all_pools().filter(|pool| can_resize_again(cluster, pool));
+    short.map(|pool| Action::PoolResize {
+        pool: pool.id.clone(),
+        condition: Precondition::default(),
+        dedicated: Some(pool.spec.target_dedicated),
+        low_priority: None,
+        timeout: pool.spec.resize_timeout,
+        option: DeallocationOption::Requeue,
     })
 }
 

@@ -10,11 +10,12 @@ use crate::world::Random;
 /// Returns the scenario of this run. Only a workflow varies; its settings are the upper limits.
 pub fn draw(limits: &Scenario, random: Random) -> Scenario {
     let mut scenario = limits.clone();
-    if scenario.workflow.is_none() {
+    let Scenario { cluster, hosts, pool, job, faults, workflow: Some(workflow), .. } =
+        &mut scenario
+    else {
         return scenario;
-    }
+    };
 
-    let Scenario { cluster, hosts, pool, job, faults, .. } = &mut scenario;
     let mut stream = random.stream("variation", &[]);
     let mut between = |low: u32, high: u32| stream.between(low.into(), high.into()) as u32;
 
@@ -22,6 +23,7 @@ pub fn draw(limits: &Scenario, random: Random) -> Scenario {
     hosts.count = between(1, hosts.count);
     pool.nodes = between(1, pool.nodes);
     pool.slots_per_node = between(job.slots.into(), pool.slots_per_node.into()) as u16;
+    workflow.core_quota = workflow.core_quota.map(|cores| between(0, cores));
 
     job.tasks = between(1, job.tasks);
     job.failing = between(0, job.failing);
@@ -30,9 +32,13 @@ pub fn draw(limits: &Scenario, random: Random) -> Scenario {
     if let Ok(retries) = u32::try_from(job.max_retry_count) {
         job.max_retry_count = between(0, retries) as i32;
     }
+
     job.outlives_lease &= stream.coin();
     if stream.coin() {
         job.owner.clear();
+    }
+    if stream.coin() {
+        workflow.core_quota = None;
     }
 
     faults.rates.retain(|_, _| stream.coin());

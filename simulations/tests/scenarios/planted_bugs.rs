@@ -102,6 +102,7 @@ found! {
     a_start_task_from_before_a_reboot: RememberStartTask in 1..=50 by "start_tasks_come_first";
     attempts_that_outlive_their_task: KeepPastAttempts in 1..=10 by "deletions_leave_no_rows";
     a_pool_that_no_job_wakes: WakeNoPool in 1..=10 by "jobs_wake_their_pool";
+    a_core_beyond_the_quota: ExceedQuota in 1..=100 by "nodes_fit_the_quota";
     a_task_put_back_and_forgotten: ForgetPreempted in 1..=20
         by "everything_finishes" | "no_acknowledged_write_lost";
 }
