@@ -523,6 +523,8 @@ impl AttemptMachine {
         let end_reason = match (cause, self.end_reason) {
             // The request came from the previous worker process.
             (ExitCause::Asked, None) if self.settings.is_subtask => Some(EndReason::Killed),
+            // The previous worker process was enforcing the time limit when it stopped.
+            (ExitCause::Asked, None) if self.is_over_time(now_ms) => Some(EndReason::WallClock),
             // The subtask had died before the request to end it arrived.
             (_, Some(EndReason::Killed))
                 if self.settings.is_subtask && cause != ExitCause::Asked =>

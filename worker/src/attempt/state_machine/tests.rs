@@ -484,3 +484,17 @@ fn what_a_coordination_left_is_ended_by_nothing_but_its_task() {
         ],
     );
 }
+
+#[test]
+fn a_task_that_the_previous_worker_ended_at_its_time_limit_has_timed_out() {
+    for (now_ms, has_timed_out) in [(999, false), (1_000, true)] {
+        let limited = AttemptSettings { wall_clock_ms: Some(1_000), ..simple() };
+        let mut machine = AttemptMachine::adopt(limited, 0, now_ms);
+        let end = ProcessEnd::Exited { exit_code: 143, cause: ExitCause::Asked, survivors: 0 };
+        let effects = machine.on(now_ms, AttemptEvent::Process(end));
+
+        let outcome = AttemptOutcome::WallClock { exit_code: Some(143) };
+        let timeout = AttemptEffect::Finish { outcome, survivors: 0 };
+        assert_eq!(effects.contains(&timeout), has_timed_out, "{effects:?}");
+    }
+}
