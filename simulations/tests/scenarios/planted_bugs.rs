@@ -61,14 +61,16 @@ macro_rules! found {
 
 found! {
     a_host_loss_that_is_forgotten: ForgetHostLoss in 1..=20 by "everything_finishes";
-    reports_that_are_not_fenced: SkipFence in 1..=20 by "one_live_attempt_per_task";
+    reports_that_are_not_fenced: SkipFence in 1..=20
+        by "one_live_attempt_per_task" | "results_are_true";
     reports_acknowledged_before_they_are_durable: AcknowledgeBeforeDurable in 1..=10
         by "no_acknowledged_write_lost";
     an_inventory_compared_too_early: ReconcileTooEarly in 1..=100 by "everything_finishes";
     a_host_that_is_lost_while_it_joins: LoseWhoJoins in 1..=100 by "one_live_attempt_per_task";
     a_keeper_that_ignores_its_deadline: IgnoreDeadline in 1..=20 by "one_live_attempt_per_task";
     a_log_that_is_not_replayed: ForgetLog in 1..=20
-        by "no_acknowledged_write_lost" | "replicas_identical_at_same_index" | "results_are_true";
+        by "no_acknowledged_write_lost" | "replicas_identical_at_same_index" | "results_are_true"
+            | "fenced_attempts_change_nothing";
     reports_that_are_not_said_again: ForgetReports in 1..=20 by "everything_finishes";
     reads_from_a_leader_that_was_replaced: ReadWithoutQuorum in 1..=100 by "reads_are_linearizable";
     reads_ahead_of_what_is_applied: ReadTooEarly in 1..=40 by "reads_are_linearizable";
