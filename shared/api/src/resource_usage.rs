@@ -101,11 +101,12 @@ impl fmt::Display for JobUse {
         if !self.asked.is_nothing() {
             write!(f, "asked for {}; ", self.asked)?;
         }
-        write!(
-            f,
-            "used {} cores on average",
-            format_cores(self.cpu_ms.saturating_mul(100) / self.run_ms.max(1))
-        )?;
+
+        match self.cpu_ms.saturating_mul(100) / self.run_ms.max(1) {
+            // This would be rounded to no use at all.
+            0..5 => write!(f, "used less than 0.1 cores on average")?,
+            percent => write!(f, "used {} cores on average", format_cores(percent))?,
+        }
         if let Some(mib) = self.peak_mib {
             write!(f, ", {} in the largest process", Mib(mib))?;
         }

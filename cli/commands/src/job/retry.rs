@@ -14,7 +14,7 @@ use lote_jobs::sent_files::origin_record::{CollectRecord, FileChanges};
 use lote_jobs::submit::table_rows;
 use lote_jobs::{follow, sent_files};
 use lote_terminal::output::OutputFormat;
-use lote_terminal::{note, output, say};
+use lote_terminal::{Output, note, output, say};
 use lote_types::parse::array_ranges::TaskNumbers;
 use lote_types::parse::duration::Seconds;
 use serde_json::json;
@@ -82,6 +82,9 @@ pub async fn main(arguments: &RetryArguments) -> anyhow::Result<ExitCode> {
             &json!({ "job": name, "tasks": 0 }),
             &format!("no task of {label} failed"),
         )?;
+        if arguments.tasks.is_none() && Output::Stdout.is_terminal() {
+            note!("to run successful tasks again, name them with --tasks");
+        }
         return Ok(ExitCode::SUCCESS);
     }
 
