@@ -90,6 +90,8 @@ class HyperQueue:
     """A server and a worker of two cores, as its Python package starts them: without a journal."""
 
     name = "HyperQueue"
+    #: Its client checks for the end only once a second, so a short turn would understate its rate.
+    tasks_min = 15_000
 
     def __init__(self, python):
         self.group = ControlGroup("hyperqueue")
@@ -325,10 +327,11 @@ def measure(arguments):
     def take_turns(sides):
         for turn in range(arguments.repeat):
             for side in sides:
+                count = max(arguments.tasks, getattr(side, "tasks_min", 0))
                 before, begun = side.group.seconds(), time.monotonic()
-                side.run(arguments.tasks, turn)
-                rates[side.name].append(arguments.tasks / (time.monotonic() - begun))
-                costs[side.name].append((side.group.seconds() - before) / arguments.tasks * 1e6)
+                side.run(count, turn)
+                rates[side.name].append(count / (time.monotonic() - begun))
+                costs[side.name].append((side.group.seconds() - before) / count * 1e6)
 
     try:
         take_turns(sides)
