@@ -22,7 +22,7 @@ use lote_shared::chunks::fetch::{self, receive_chunk};
 use lote_shared::chunks::file_trailer::Seal;
 use lote_shared::chunks::store::{ChunkHold, ChunkWriteGroup};
 use lote_shared::chunks::verify_manifest::check;
-use lote_shared::chunks::{self, ChunkId, Manifest};
+use lote_shared::chunks::{self, ChunkId, ChunkLayout, ChunkPosition, Manifest};
 use lote_shared::network::PeerId;
 use lote_shared::protocol_io::data::{
     self, BlobHeaders, DataRequest, DataResponse, Error, HAVE_MAX, LIST_MAX, ResolvedBlob,
@@ -61,7 +61,8 @@ where
 {
     let mut server = ChunkServer::new(api, caller);
     while let Some(request) = data::receive::<DataRequest>(stream).await? {
-        server.answer(stream, request).await?;
+        let answer = server.handle_request(stream, request).await?;
+        write_answer(stream, &answer).await?;
         stream.flush().await?;
     }
     Ok(())
@@ -77,31 +78,35 @@ struct ChunkServer<'a> {
     hold: Option<ChunkHold>,
     /// Whether the local state is known to have every write from before the current request.
     is_state_current: bool,
+    /// Set while the only chunk in the group is this small file, which is already durable.
+    durable_file: Option<Manifest>,
 }
 
 /// A response, and the raw bytes that follow it.
 type ResponseAndBytes = (DataResponse, Option<Vec<u8>>);
 
+/// Writes an answer without flushing.
+async fn write_answer(
+    stream: &mut (impl AsyncWrite + Unpin),
+    (response, bytes): &ResponseAndBytes,
+) -> Result<(), fetch::Error> {
+    data::send(stream, response).await?;
+    if let Some(bytes) = bytes {
+        stream.write_all(bytes).await?;
+    }
+    Ok(())
+}
+
 impl<'a> ChunkServer<'a> {
     fn new(api: &'a BlobApi, caller: StreamPeer) -> ChunkServer<'a> {
-        ChunkServer { api, caller, group: None, hold: None, is_state_current: false }
-    }
-
-    /// Writes the answer to a request without flushing, and returns it.
-    async fn answer<S>(
-        &mut self,
-        stream: &mut S,
-        request: DataRequest,
-    ) -> Result<DataResponse, fetch::Error>
-    where
-        S: AsyncRead + AsyncWrite + Unpin,
-    {
-        let (response, bytes) = self.handle_request(stream, request).await?;
-        data::send(stream, &response).await?;
-        if let Some(bytes) = bytes {
-            stream.write_all(&bytes).await?;
+        ChunkServer {
+            api,
+            caller,
+            group: None,
+            hold: None,
+            is_state_current: false,
+            durable_file: None,
         }
-        Ok(response)
     }
 
     /// Handles one request. Only a `Put` whose bytes cannot be trusted ends the conversation; other
@@ -125,9 +130,7 @@ impl<'a> ChunkServer<'a> {
             },
             DataRequest::Put { id, length, trailer } => {
                 let (bytes, seal) = receive_chunk(stream, id, length, &trailer).await?;
-                self.with_group(move |group| group.add_sealed(id, &seal, &bytes))
-                    .await
-                    .map(|()| DataResponse::Stored)
+                self.put(id, seal, bytes).await.map(|()| DataResponse::Stored)
             }
             DataRequest::Have { ids } => self.have(ids).await,
             DataRequest::Resolve { url } => self.resolve(&url).await.map(DataResponse::Resolved),
@@ -190,12 +193,30 @@ impl<'a> ChunkServer<'a> {
         &mut self,
         work: impl FnOnce(&mut ChunkWriteGroup) -> Result<T, chunks::Error> + Send + 'static,
     ) -> Result<T, Error> {
+        self.durable_file = None;
         self.hold.get_or_insert_with(|| self.api.storage.chunks.hold());
         let mut group =
             self.group.take().unwrap_or_else(|| self.api.storage.chunks.local().group());
         let (result, group) = run_blocking(move || Ok((work(&mut group), group))).await?;
         self.group = Some(group);
         result.map_err(store_error)
+    }
+
+    /// Stores a verified chunk. If an upload begins with a small file, its commit comes next. Such
+    /// a file is synced at once, so that the commit needs no second blocking call.
+    async fn put(&mut self, id: ChunkId, seal: Seal, bytes: Vec<u8>) -> Result<(), Error> {
+        let file = Manifest { length: bytes.len() as u64, root: id, tree: ChunkLayout::Chunk };
+        let is_small_file = seal.position == ChunkPosition::Whole && data::is_small_file(&file);
+        let syncs_now = self.hold.is_none() && is_small_file;
+
+        let store = move |group: &mut ChunkWriteGroup| {
+            group.add_sealed(id, &seal, &bytes)?;
+            if syncs_now { group.commit() } else { Ok(()) }
+        };
+        self.with_group(store).await?;
+
+        self.durable_file = syncs_now.then_some(file);
+        Ok(())
     }
 
     async fn have(&mut self, ids: Vec<ChunkId>) -> Result<DataResponse, Error> {
@@ -220,7 +241,9 @@ impl<'a> ChunkServer<'a> {
             ));
         }
 
-        self.with_group(ChunkWriteGroup::commit).await?;
+        if self.durable_file.take().is_none() {
+            self.with_group(ChunkWriteGroup::commit).await?;
+        }
         self.hold = None;
         Ok(DataResponse::Kept)
     }
@@ -318,6 +341,10 @@ impl<'a> ChunkServer<'a> {
 
     /// Makes the manifest's content durable on this coordinator.
     async fn make_durable(&mut self, manifest: Manifest) -> Result<(), Error> {
+        if self.durable_file.take() == Some(manifest) {
+            return Ok(());
+        }
+
         let store = self.api.storage.chunks.clone();
         // First give this conversation's chunks their final names, then check all chunks of the
         // manifest.

@@ -31,10 +31,12 @@ pub async fn fetch_all(
     directories: (&Path, &Path),
     retries: Retries,
 ) -> Result<(), FailureInfo> {
+    let (working_dir, _) = directories;
+    make_directory(working_dir).await?;
     fetch_all_for(PackageAccess::AsInZip, source, files, directories, retries).await
 }
 
-/// Like [`fetch_all`], for any users.
+/// Like [`fetch_all`], for any users. The working directory must exist.
 pub(crate) async fn fetch_all_for(
     access: PackageAccess,
     source: &dyn DownloadSource,
@@ -186,7 +188,7 @@ async fn fetch_concurrently(
     let files = source.gather(files).await;
 
     let parents: BTreeSet<&Path> = targets.iter().filter_map(|(path, _)| path.parent()).collect();
-    for parent in parents {
+    for parent in parents.into_iter().filter(|parent| !parent.as_os_str().is_empty()) {
         make_directory(&working_dir.join(parent)).await?;
     }
 

@@ -89,7 +89,8 @@ pub(crate) async fn install_for(
     let _lock = INSTALL_LOCKS.of(target.clone()).lock_owned().await;
     let failed =
         |error: String| failure(&reference, format!("the package could not be installed: {error}"));
-    if tokio::fs::try_exists(&target).await.map_err(|error| failed(error.to_string()))? {
+    // Every task makes this check, which takes far less time than a switch to another thread.
+    if target.try_exists().map_err(|error| failed(error.to_string()))? {
         return Ok(());
     }
 

@@ -111,11 +111,8 @@ pub(crate) async fn upload_by_rules(
     rules: &StoreRules,
     retries: Retries,
 ) -> Option<FailureInfo> {
-    let log_context = context.clone();
-    let logs = tokio::task::spawn_blocking(move || UploadLogFiles::open(&log_context)).await;
-    let mut logs = logs.unwrap_or_default();
-
-    let mut matches = find_all(files, context, rules).await;
+    let PreparedUploads { mut logs, mut matches, mut open_files } =
+        PreparedUploads::new(files, context, rules).await;
     let stamp = match rules {
         StoreRules::Stamped(task) => match store_rules::stamp(task, files, &mut matches) {
             Ok(header) => Some(header),
@@ -146,8 +143,14 @@ pub(crate) async fn upload_by_rules(
             });
         }
 
-        let uploads = uploaded.keep_last_per_blob(items).into_iter().map(|item| async move {
-            let result = match open(&item.file, context).await {
+        let items = uploaded.keep_last_per_blob(items).into_iter();
+        let items: Vec<_> = items.map(|item| (open_files.remove(&item.file), item)).collect();
+        let uploads = items.into_iter().map(|(open_file, item)| async move {
+            let opened = match open_file {
+                Some(opened) => opened,
+                None => open_on_thread(&item.file, context).await,
+            };
+            let result = match opened {
                 Err(error) => Err(Error::Read(error)),
                 Ok(opened) => {
                     let opened = Arc::new(opened);
@@ -199,35 +202,62 @@ pub(crate) async fn upload_by_rules(
     first_failure
 }
 
-/// Finds the matches of each output file. A search that fails is an obstacle of every pattern.
-async fn find_all(
-    files: &[&OutputFile],
+/// The results of the blocking work before the first upload. It is done in one call, because a
+/// switch of threads takes longer than any of its steps.
+#[derive(Default)]
+struct PreparedUploads {
+    logs: UploadLogFiles,
+    /// The matches of each output file.
+    matches: Vec<OutputMatches>,
+    /// The first few matches. The others are opened when their turn comes.
+    open_files: BTreeMap<PathBuf, io::Result<File>>,
+}
+
+impl PreparedUploads {
+    async fn new(files: &[&OutputFile], context: &UploadContext, rules: &StoreRules) -> Self {
+        let owned_files: Vec<OutputFile> = files.iter().copied().cloned().collect();
+        let context = context.clone();
+        let rules = rules.clone();
+        let prepare = move || {
+            let logs = UploadLogFiles::open(&context);
+            let matches = find_all(&owned_files, &context, &rules).unwrap_or_else(|error| {
+                owned_files.iter().map(|file| failed_search(file, &error)).collect()
+            });
+
+            let first = matches.iter().flat_map(|found| &found.items).take(CONCURRENT_UPLOADS_MAX);
+            let open_files =
+                first.map(|item| (item.file.clone(), open(&item.file, &context))).collect();
+            PreparedUploads { logs, matches, open_files }
+        };
+
+        tokio::task::spawn_blocking(prepare).await.unwrap_or_else(|error| PreparedUploads {
+            matches: files.iter().map(|file| failed_search(file, &error)).collect(),
+            ..PreparedUploads::default()
+        })
+    }
+}
+
+/// Finds the matches of each output file. Blocks.
+fn find_all(
+    files: &[OutputFile],
     context: &UploadContext,
     rules: &StoreRules,
-) -> Vec<OutputMatches> {
-    let owned_files: Vec<OutputFile> = files.iter().copied().cloned().collect();
-    let context = context.clone();
-    let rules = rules.clone();
-    let search = move || {
-        let inputs = if store_rules::needs_input_record(&rules, &owned_files) {
-            InputRecord::read(&context.directories)?
-        } else {
-            InputRecord::default()
-        };
-
-        let find = |file| store_rules::find(file, &context, &rules, &inputs);
-        context.as_task(|| Ok(owned_files.iter().map(find).collect()))
+) -> io::Result<Vec<OutputMatches>> {
+    let inputs = if store_rules::needs_input_record(rules, files) {
+        InputRecord::read(&context.directories)?
+    } else {
+        InputRecord::default()
     };
 
-    let found = tokio::task::spawn_blocking(search).await.map_err(io::Error::other).flatten();
-    found.unwrap_or_else(|error| {
-        let failed = |file: &&OutputFile| {
-            let why = format!("the search for matching files failed: {error}");
-            let obstacle = SearchProblem { path: PathBuf::from(&file.pattern), why };
-            OutputMatches { items: Vec::new(), obstacles: vec![obstacle] }
-        };
-        files.iter().map(failed).collect()
-    })
+    let find = |file| store_rules::find(file, context, rules, &inputs);
+    context.as_task(|| Ok(files.iter().map(find).collect()))
+}
+
+/// A search that fails is an obstacle of the pattern.
+fn failed_search(file: &OutputFile, error: &dyn std::error::Error) -> OutputMatches {
+    let why = format!("the search for matching files failed: {error}");
+    let obstacle = SearchProblem { path: PathBuf::from(&file.pattern), why };
+    OutputMatches { items: Vec::new(), obstacles: vec![obstacle] }
 }
 
 fn missing_file_failure(file: &Path, message: &str) -> FailureInfo {
@@ -241,26 +271,28 @@ fn shortened(path: &Path) -> String {
 }
 
 /// Opens a file with the task's permissions. Later changes to the path do not affect the open file.
-async fn open(path: &Path, context: &UploadContext) -> io::Result<File> {
-    let path = path.to_owned();
-    let context = context.clone();
+fn open(path: &Path, context: &UploadContext) -> io::Result<File> {
     let flags = OFlags::RDONLY | OFlags::NONBLOCK | OFlags::NOCTTY;
-    let open = move || match context.reader {
-        ReadPermissions::Container => match context.writable_root(&path) {
-            Some(root) => open_below(&root, &path),
+    match context.reader {
+        ReadPermissions::Container => match context.writable_root(path) {
+            Some(root) => open_below(&root, path),
             None => Err(io::ErrorKind::PermissionDenied.into()),
         },
         ReadPermissions::System => {
-            regular_file(system_files::open(&context.node_root, &path, flags)?)
+            regular_file(system_files::open(&context.node_root, path, flags)?)
         }
         // Refuse the magic links in /proc, which would expose the worker's open files whatever the
         // thread's user is.
         ReadPermissions::Worker | ReadPermissions::Task(_) => {
-            regular_file(context.as_task(|| Ok(open_without_magic(&path, flags)?))?)
+            regular_file(context.as_task(|| Ok(open_without_magic(path, flags)?))?)
         }
-    };
+    }
+}
 
-    let opened = tokio::task::spawn_blocking(open).await;
+async fn open_on_thread(path: &Path, context: &UploadContext) -> io::Result<File> {
+    let path = path.to_owned();
+    let context = context.clone();
+    let opened = tokio::task::spawn_blocking(move || open(&path, &context)).await;
     opened.unwrap_or_else(|join_error| Err(io::Error::other(join_error)))
 }
 

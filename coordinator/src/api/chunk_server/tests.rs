@@ -163,6 +163,40 @@ async fn a_manifest_that_is_not_true_is_refused() {
 }
 
 #[actix_rt::test]
+async fn a_small_file_that_is_synced_at_once_proves_only_its_own_manifest() {
+    let rig = Rig::new();
+    let (root, seal) = Seal::of(b"small", ChunkPosition::Whole);
+    let own = Manifest { length: 5, root, tree: ChunkLayout::Chunk };
+    let longer = Manifest { length: 6, ..own };
+    let absent = Manifest { root: ChunkId([7; 32]), ..own };
+
+    for manifest in [own, longer, absent] {
+        let mut server = ChunkServer::new(&rig.api, StreamPeer::default());
+        server.put(root, seal.clone(), b"small".to_vec()).await.unwrap();
+
+        assert!(rig.api.storage.chunks.contains(root));
+        assert_eq!(server.make_durable(manifest).await.is_ok(), manifest == own, "{manifest:?}");
+    }
+}
+
+#[actix_rt::test]
+async fn the_chunks_that_follow_a_small_file_are_kept_too() {
+    let rig = Rig::new();
+    let coordinator = StreamPeer { is_coordinator: true, ..StreamPeer::default() };
+    let mut server = ChunkServer::new(&rig.api, coordinator);
+
+    let mut ids = Vec::new();
+    for content in [bytes(10, 1), bytes(10, 2)] {
+        let (id, seal) = Seal::of(&content, ChunkPosition::Whole);
+        server.put(id, seal, content).await.unwrap();
+        ids.push(id);
+    }
+    server.keep().await.unwrap();
+
+    assert!(ids.into_iter().all(|id| rig.api.storage.chunks.contains(id)));
+}
+
+#[actix_rt::test]
 async fn wrong_bytes_are_never_kept() {
     let rig = Rig::new();
     let (_folder, store) = cache();

@@ -33,7 +33,7 @@ impl AttemptActor {
     pub(super) fn prepare_directories(&mut self, ctx: &mut Context<Self>) {
         self.on_admitted();
         let directories = self.directories.clone();
-        let is_filled = self.is_filled_when_created();
+        let is_released = self.is_released_when_created();
         let owner = self.owner();
         let packages = self.private_packages();
         let refusal = self.user.as_ref().err().cloned().or_else(|| self.store_refusal());
@@ -64,7 +64,7 @@ impl AttemptActor {
             directories::prepare(&directories)?;
             packages
                 .map_or(Ok(()), |(folder, group)| directories::prepare_packages(&folder, group))?;
-            if is_filled { directories::release(&directories, owner) } else { Ok(()) }
+            if is_released { directories::release(&directories, owner) } else { Ok(()) }
         });
 
         // Skip the check of the output files if the task runs in a snapshot, where every user has a
@@ -98,10 +98,13 @@ impl AttemptActor {
         Some(FailureInfo::user("FileUploadAccessDenied", reason))
     }
 
-    /// Whether the worker has no files to put into the new directories, so that it can hand them to
-    /// the task's user at once.
-    fn is_filled_when_created(&self) -> bool {
-        self.resource_files().is_empty()
+    /// Whether the worker can hand the new directories to the task's user at once: it has no files
+    /// to put there, or it only downloads files for a task that runs as the worker.
+    fn is_released_when_created(&self) -> bool {
+        let has_tree = self.process().is_some_and(|process| process.has_tree);
+        let needs_only_downloads = self.owner().is_none() && !has_tree;
+
+        (self.resource_files().is_empty() || needs_only_downloads)
             && !self.is_in_container()
             && self.subject.file_sums().is_none()
             && !self.subject.records_inputs()
@@ -117,7 +120,8 @@ impl AttemptActor {
         let owner = self.owner();
         // For an application, the coordination attempt has already handed the directories to the
         // task's user, and that attempt's processes are using them.
-        let is_released = self.role() == AttemptRole::Application || self.is_filled_when_created();
+        let is_released =
+            self.role() == AttemptRole::Application || self.is_released_when_created();
         let files = match self.role() {
             AttemptRole::Coordination { common: count, .. } => common_files
                 .split_off(common_files.len().min(usize::try_from(count).unwrap_or(usize::MAX))),

@@ -57,9 +57,17 @@ impl ClusterStore {
         producer: Option<Producer>,
     ) -> Result<Manifest, Error> {
         let (mut headers, metadata) = blob_headers(headers)?;
+        let caller = Arc::new(());
+        let caller_alive = Arc::downgrade(&caller);
+        let reader = CancellableFile { file: Arc::clone(file), offset: 0, caller_alive };
+
         // The file may be on a server that hangs.
-        let measured = Arc::clone(file);
-        let length = blocking(move || Ok(measured.metadata().map_err(Error::Read)?.len())).await?;
+        let first_reader = reader.clone();
+        let examine = move || {
+            let length = first_reader.file.metadata().map_err(Error::Read)?.len();
+            Ok((length, OutputContent::read_if_small(first_reader)?))
+        };
+        let (length, small_content) = blocking(examine).await?;
 
         let mut peers = self.places(route, length);
         let was_refused = self.order.lock().was_refused_lately(monotonic_ms());
@@ -70,10 +78,10 @@ impl ClusterStore {
         self.make_room(length).await;
         let _hold = self.cache.hold();
         let cache = self.cache.clone();
-        let caller = Arc::new(());
-        let caller_alive = Arc::downgrade(&caller);
-        let file = CancellableFile { file: Arc::clone(file), offset: 0, caller_alive };
-        let (content, md5) = blocking(move || OutputContent::read(file, &cache)).await?;
+        let (content, md5) = match small_content {
+            Some(content) => content,
+            None => blocking(move || OutputContent::read_into_cache(reader, &cache)).await?,
+        };
         headers.content_md5.get_or_insert(md5);
 
         let output = PreparedOutput { url: &route.url, content, headers, metadata, producer };
@@ -166,21 +174,24 @@ enum OutputContent {
     Cached(Manifest),
 }
 
+type ContentAndMd5 = (OutputContent, [u8; 16]);
+
 impl OutputContent {
-    /// Reads a whole file, and also returns its MD5. Blocks.
-    fn read(mut file: impl Read, cache: &ChunkStore) -> Result<(OutputContent, [u8; 16]), Error> {
-        let mut start = Vec::with_capacity(SMALL_FILE_BYTES_MAX as usize + 1);
-        file.by_ref()
-            .take(SMALL_FILE_BYTES_MAX + 1)
-            .read_to_end(&mut start)
-            .map_err(Error::Read)?;
-        if start.len() as u64 <= SMALL_FILE_BYTES_MAX {
-            let md5 = Md5Hasher::digest(&start);
-            return Ok((OutputContent::InMemory(start), md5));
+    /// Reads a whole file into memory, unless it is too long for that. Blocks.
+    fn read_if_small(file: impl Read) -> Result<Option<ContentAndMd5>, Error> {
+        let mut bytes = Vec::with_capacity(SMALL_FILE_BYTES_MAX as usize + 1);
+        file.take(SMALL_FILE_BYTES_MAX + 1).read_to_end(&mut bytes).map_err(Error::Read)?;
+        if bytes.len() as u64 > SMALL_FILE_BYTES_MAX {
+            return Ok(None);
         }
 
-        let writer = FileWriter::cached(cache, Md5Hasher::default());
-        match writer.copy_from(start.as_slice().chain(file)) {
+        let md5 = Md5Hasher::digest(&bytes);
+        Ok(Some((OutputContent::InMemory(bytes), md5)))
+    }
+
+    /// Splits a whole file into chunks. Blocks.
+    fn read_into_cache(file: impl Read, cache: &ChunkStore) -> Result<ContentAndMd5, Error> {
+        match FileWriter::cached(cache, Md5Hasher::default()).copy_from(file) {
             Ok((manifest, hasher)) => Ok((OutputContent::Cached(manifest), hasher.finish())),
             Err(chunks::Error::Io { source, .. }) => Err(Error::Read(source)),
             Err(error) => Err(Error::Broken(error.to_string())),
@@ -212,6 +223,7 @@ impl OutputContent {
 
 /// A file whose reads fail once the caller stops waiting. A blocking thread cannot be cancelled,
 /// and would delay the worker's exit.
+#[derive(Clone)]
 struct CancellableFile {
     file: Arc<File>,
     /// Each try of an upload has its own offset, because they share the descriptor.
