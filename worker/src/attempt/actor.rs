@@ -509,10 +509,11 @@ impl AttemptActor {
     fn upload_files(&mut self, indices: &[usize], ctx: &mut Context<Self>) {
         let store = self.store();
         let files = self.output_files(indices);
+        let names_variables = files.iter().any(|file| file.pattern.contains('$'));
         let context = UploadContext {
             node_root: self.node.layout.root.clone(),
             directories: self.directories.clone(),
-            environment: self.environment(),
+            environment: if names_variables { self.environment() } else { Default::default() },
             producer: self.producer(),
             reader: self.reader(),
             folder: self
