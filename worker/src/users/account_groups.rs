@@ -57,11 +57,9 @@ impl AccountGroups {
     /// [`TaskUsers::choose`].
     pub fn check(&self, users: TaskUsers) -> Result<(), String> {
         if users == TaskUsers::Worker && !self.0.is_empty() {
-            return Err(
-                "--account-group cannot be used while tasks run as the worker's user; start \
-                        the worker as root, with `--task-users own` or `--task-users people`"
-                    .to_owned(),
-            );
+            let reason = "--account-group cannot be used while tasks run as the worker's user; \
+                          start the worker as root, with `--task-users own` or `people`";
+            return Err(reason.to_owned());
         }
 
         match self.0.iter().find(|(_, id)| ids::range().contains(id)) {
