@@ -167,7 +167,7 @@ def test_urls_stay_in_the_cluster_after_a_restore_on_another_machine(lab, gate):
         with promise(RIGHTS_ARE_KEPT):
             assert not was_contacted(azure, new_owner_of_the_address)
 
-    quotas = {account["name"]: account["coreQuota"] for account in lab.ask("account list")["accounts"]}
+    quotas = {name: held["coreQuota"] for name, held in lab.ask("account list")["resources"].items()}
     assert quotas == {"lote": None, **QUOTAS}
 
 

@@ -2,6 +2,7 @@
 
 use crate::states::{Reported, RightsKind};
 use serde::{Deserialize, Serialize};
+use std::collections::BTreeMap;
 
 /// The header with which an operator makes a request in another account. Its prefix makes it a part
 /// of the request's signature.
@@ -12,6 +13,8 @@ pub const ACCOUNT_HEADER: &str = "ocp-lote-account";
 #[serde(rename_all = "camelCase", default)]
 pub struct AccountList {
     pub accounts: Vec<AccountSummary>,
+    /// What each account holds, by its name. An older coordinator does not report this.
+    pub resources: BTreeMap<String, AccountResources>,
 }
 
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
@@ -23,13 +26,18 @@ pub struct AccountSummary {
     pub jobs: usize,
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub users: Vec<String>,
-    /// The nodes that have a host. An older coordinator reports none of the following.
-    pub nodes: Option<usize>,
+}
+
+#[derive(Debug, Clone, Default, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
+pub struct AccountResources {
+    /// The nodes that have a host.
+    pub nodes: usize,
     /// The cores of those nodes.
-    pub cores: Option<u32>,
+    pub cores: u32,
     pub core_quota: Option<u32>,
     /// The total size of the account's blobs.
-    pub bytes: Option<u64>,
+    pub bytes: u64,
 }
 
 /// The answer of `GET /lote/account/keys`.

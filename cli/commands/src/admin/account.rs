@@ -12,7 +12,7 @@ use lote_client::data_dir::{self, CA_FILE, write_gitignore};
 use lote_client::env_file::{self, ClientEndpoints, ENV_FILE, format_env};
 use lote_client::private_file::write_private;
 use lote_terminal::note;
-use lote_terminal::output::{self, OutputFormat, one_line, or_dash, print_result, table};
+use lote_terminal::output::{OutputFormat, one_line, or_dash, print_result, table};
 use lote_types::format;
 use serde::Deserialize;
 use serde_json::{Value, json};
@@ -177,7 +177,7 @@ pub fn main(command: AccountCommand) -> anyhow::Result<ExitCode> {
 }
 
 async fn list(common: &ClientOptions) -> anyhow::Result<()> {
-    let AccountList { accounts } = client(common)?.fetch("/lote/accounts").await?;
+    let list: AccountList = client(common)?.fetch("/lote/accounts").await?;
 
     // Piped text keeps its released columns.
     let shows_use = stdout_is_terminal();
@@ -191,11 +191,12 @@ async fn list(common: &ClientOptions) -> anyhow::Result<()> {
         let mut cells =
             vec![one_line(&account.name), account.pools.to_string(), account.jobs.to_string()];
         if shows_use {
+            let resources = list.resources.get(&account.name);
             cells.extend([
-                or_dash(account.nodes),
-                or_dash(account.cores),
-                or_dash(account.core_quota),
-                or_dash(account.bytes.map(format::size)),
+                or_dash(resources.map(|held| held.nodes)),
+                or_dash(resources.map(|held| held.cores)),
+                or_dash(resources.and_then(|held| held.core_quota)),
+                or_dash(resources.map(|held| format::size(held.bytes))),
             ]);
         }
 
@@ -203,7 +204,8 @@ async fn list(common: &ClientOptions) -> anyhow::Result<()> {
         cells.push(role.to_owned());
         cells
     };
-    output::print_list(common.output, "accounts", &accounts, &headings, row)
+    let rows: Vec<Vec<String>> = list.accounts.iter().map(row).collect();
+    print_result(common.output, &json!(list), &table(&headings, &rows))
 }
 
 fn warn_of_unfinished_jobs(jobs: &[String]) {

@@ -9,7 +9,8 @@ use actix_web::{HttpResponse, web};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use lote_api::accounts::{
-    AccountKeys, AccountList, AccountSummary, KeySummary, NewAccount, NewKey, RemovedKey,
+    AccountKeys, AccountList, AccountResources, AccountSummary, KeySummary, NewAccount, NewKey,
+    RemovedKey,
 };
 use lote_core::scheduling::NodeTotals;
 use lote_core::state::access_tokens::AccessChange;
@@ -133,24 +134,27 @@ fn new_key() -> Vec<u8> {
 }
 
 async fn list_accounts(api: web::Data<BatchApi>) -> HttpResponse {
-    let accounts = api.engine.read(|cluster| {
-        let summarize = |(id, account): (AccountId, &AccountRecord)| {
-            let held = NodeTotals::of_account(cluster, id);
-            AccountSummary {
-                name: account.name.clone(),
-                is_operator: cluster.operator() == Some(id),
-                pools: cluster.pools(id, None).count(),
-                jobs: cluster.job_count(id),
-                users: cluster.account_users(id).map(str::to_owned).collect(),
-                nodes: Some(held.nodes),
-                cores: Some(held.cores),
-                core_quota: cluster.core_quota(id),
-                bytes: Some(cluster.blobs().account_bytes(id)),
-            }
+    let list = api.engine.read(|cluster| {
+        let summarize = |(id, account): (AccountId, &AccountRecord)| AccountSummary {
+            name: account.name.clone(),
+            is_operator: cluster.operator() == Some(id),
+            pools: cluster.pools(id, None).count(),
+            jobs: cluster.job_count(id),
+            users: cluster.account_users(id).map(str::to_owned).collect(),
         };
-        cluster.accounts().map(summarize).collect()
+        let measure = |(id, account): (AccountId, &AccountRecord)| {
+            let NodeTotals { nodes, cores } = NodeTotals::of_account(cluster, id);
+            let core_quota = cluster.core_quota(id);
+            let bytes = cluster.blobs().account_bytes(id);
+            (account.name.clone(), AccountResources { nodes, cores, core_quota, bytes })
+        };
+
+        AccountList {
+            accounts: cluster.accounts().map(summarize).collect(),
+            resources: cluster.accounts().map(measure).collect(),
+        }
     });
-    HttpResponse::Ok().json(AccountList { accounts })
+    HttpResponse::Ok().json(list)
 }
 
 /// Applies Azure's rules for account names, which become parts of host names.
