@@ -16,7 +16,7 @@ pub use lock_time::ReadBudget;
 use crate::audit;
 use crate::clock::{self, monotonic};
 use crate::leadership::Leadership;
-use crate::replication::{ClockStep, ClusterClock};
+use crate::replication::{ClockStep, ClusterClock, SoleLeaderCheck};
 use crate::sled_store::{self, RowStore};
 use lote_core::leader::LeaderTime;
 use lote_core::state::{
@@ -113,6 +113,8 @@ struct EngineShared {
     events: broadcast::Sender<Arc<Vec<StateEvent>>>,
     /// Empty in an engine without replication.
     cluster_clock: OnceLock<ClusterClock>,
+    /// Empty in an engine without replication.
+    sole_leader_check: OnceLock<SoleLeaderCheck>,
 }
 
 /// Handle to the state; clone freely.
@@ -155,6 +157,7 @@ impl Engine {
             store,
             events,
             cluster_clock: OnceLock::new(),
+            sole_leader_check: OnceLock::new(),
         };
         let queue_permits = Arc::new(Semaphore::new(QUEUE_BYTES_MAX));
         (Engine { shared: Arc::new(shared), requests, queue_permits, fence: None }, queue)
@@ -186,6 +189,16 @@ impl Engine {
         in_log: bool,
     ) -> Engine {
         Engine { fence: Some(TermFence { term, leadership, in_log }), ..self.clone() }
+    }
+
+    pub(crate) fn set_sole_leader_check(&self, check: SoleLeaderCheck) {
+        self.shared.sole_leader_check.get_or_init(|| check);
+    }
+
+    /// Whether reads see every acknowledged write even without [`Engine::linearize`]. Unlike that
+    /// call, this does not show that Raft is making progress.
+    pub(crate) fn is_sole_leader(&self) -> bool {
+        self.shared.sole_leader_check.get().is_some_and(SoleLeaderCheck::is_sole_leader)
     }
 
     pub(crate) fn set_cluster_clock(&self, cluster_clock: ClusterClock) {

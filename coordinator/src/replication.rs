@@ -35,6 +35,7 @@ mod peers;
 mod pending_replies;
 mod proposal_queue;
 mod replica;
+mod sole_leader;
 mod stale_disk;
 
 #[doc(hidden)]
@@ -64,6 +65,7 @@ pub use openraft_types::{MemberId, RaftMember, RaftTypes, Replies, TypeConfig};
 pub use peers::forward::{EngineRequest, EngineResponse, ForwardedRequest};
 pub use peers::transport::{PeerLinks, RaftTransport};
 pub use replica::{MemberStatus, RaftRole, Replica, ReplicaStatus};
+pub(crate) use sole_leader::SoleLeaderCheck;
 
 use self::apply::{applier, snapshot};
 use crate::engine::Engine;
@@ -264,6 +266,11 @@ pub async fn open_member_with_clock(
     let machine = Arc::new(EngineMachine::new(&engine, store));
     let time = Arc::new(clock::OffsetTime { time, offset_ms: machine.clock_offset_ms.clone() });
     let replica = Replica::start(config, start, network, machine, queue, time).await?;
+
     engine.set_cluster_clock(replica.cluster_clock.clone());
+    engine.set_sole_leader_check(SoleLeaderCheck {
+        leadership: replica.leadership.clone(),
+        metrics: replica.raft.server_metrics(),
+    });
     Ok((engine, replica))
 }

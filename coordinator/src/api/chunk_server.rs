@@ -16,6 +16,7 @@ pub(crate) use reusable_stream::serve_reusable_stream;
 use self::access::AuthorizedTarget;
 use crate::api::blob::BlobApi;
 use crate::api::blob::operation::BlobOperation;
+use crate::engine::Engine;
 use lote_core::state::blobs::{BlobAction, BlobListEntry, Headers};
 use lote_core::state::{CommandOutcome, Precondition, RefusalCode, blobs};
 use lote_shared::chunks::fetch::{self, receive_chunk};
@@ -249,10 +250,11 @@ impl<'a> ChunkServer<'a> {
     }
 
     async fn linearize(&self) -> Result<(), Error> {
-        if self.is_state_current {
+        let backend = &self.api.storage.backend;
+        if self.is_state_current || backend.engine().is_some_and(Engine::is_sole_leader) {
             return Ok(());
         }
-        self.api.storage.backend.linearize().await.map_err(|error| Error::Busy(error.to_string()))
+        backend.linearize().await.map_err(|error| Error::Busy(error.to_string()))
     }
 
     async fn resolve(&self, url: &str) -> Result<ResolvedBlob, Error> {

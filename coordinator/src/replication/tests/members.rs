@@ -280,6 +280,18 @@ pub(super) async fn same_state(nodes: &[&Node]) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_leader_reads_without_raft_only_while_it_runs_alone() {
+    let (nodes, _desired) = voting(1).await;
+    assert!(nodes[0].engine.is_sole_leader());
+    nodes[0].replica.shutdown().await;
+    assert!(!nodes[0].engine.is_sole_leader());
+
+    let (nodes, _desired) = three().await;
+    leader(nodes.iter()).await;
+    assert!(nodes.iter().all(|node| !node.engine.is_sole_leader()));
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn every_member_takes_writes_and_shows_those_of_the_others() {
     let (nodes, _desired) = three().await;
     let first = leader(nodes.iter()).await;

@@ -14,8 +14,9 @@ use lote_shared::protocol_io::data::{BlobHeaders, DataRequest, SMALL_FILE_BYTES_
 use lote_types::content::Md5Hasher;
 use lote_types::model::Producer;
 use lote_types::protocol::swarm::SWARM_BYTES_MIN;
+use rustix::io::{ReadWriteFlags, preadv2};
 use std::fs::File;
-use std::io::{self, Read};
+use std::io::{self, IoSliceMut, Read};
 use std::os::unix::fs::FileExt;
 use std::sync::{Arc, Weak};
 
@@ -61,13 +62,7 @@ impl ClusterStore {
         let caller_alive = Arc::downgrade(&caller);
         let reader = CancellableFile { file: Arc::clone(file), offset: 0, caller_alive };
 
-        // The file may be on a server that hangs.
-        let first_reader = reader.clone();
-        let examine = move || {
-            let length = first_reader.file.metadata().map_err(Error::Read)?.len();
-            Ok((length, OutputContent::read_if_small(first_reader)?))
-        };
-        let (length, small_content) = blocking(examine).await?;
+        let (length, small_content) = examine(reader.clone()).await?;
 
         let mut peers = self.places(route, length);
         let was_refused = self.order.lock().was_refused_lately(monotonic_ms());
@@ -79,7 +74,7 @@ impl ClusterStore {
         let _hold = self.cache.hold();
         let cache = self.cache.clone();
         let (content, md5) = match small_content {
-            Some(content) => content,
+            Some(bytes) => OutputContent::from_bytes(bytes),
             None => blocking(move || OutputContent::read_into_cache(reader, &cache)).await?,
         };
         headers.content_md5.get_or_insert(md5);
@@ -169,6 +164,41 @@ impl ClusterStore {
     }
 }
 
+/// Returns the length of a file, and its bytes if it is small.
+async fn examine(reader: CancellableFile) -> Result<(u64, Option<Vec<u8>>), Error> {
+    if let Some(bytes) = read_from_page_cache(&reader.file) {
+        return Ok((bytes.len() as u64, Some(bytes)));
+    }
+
+    // The file may be on a server that hangs.
+    let read = move || {
+        let length = reader.file.metadata().map_err(Error::Read)?.len();
+        if length > SMALL_FILE_BYTES_MAX {
+            return Ok((length, None));
+        }
+
+        // The file may have grown since.
+        let mut bytes = Vec::with_capacity(length as usize);
+        reader.take(SMALL_FILE_BYTES_MAX + 1).read_to_end(&mut bytes).map_err(Error::Read)?;
+        let is_small = bytes.len() as u64 <= SMALL_FILE_BYTES_MAX;
+        Ok((length, is_small.then_some(bytes)))
+    };
+    blocking(read).await
+}
+
+/// Reads a small file if that takes no wait, which is usual for one that a task has just written.
+/// This is faster than a switch of threads. File systems that cannot promise it refuse the flag.
+fn read_from_page_cache(file: &File) -> Option<Vec<u8>> {
+    let mut bytes = vec![0; SMALL_FILE_BYTES_MAX as usize];
+    let count =
+        preadv2(file, &mut [IoSliceMut::new(&mut bytes)], 0, ReadWriteFlags::NOWAIT).ok()?;
+    bytes.truncate(count);
+
+    // The read stops at the first page that is not in memory.
+    let is_whole = file.metadata().ok()?.len() == count as u64;
+    is_whole.then_some(bytes)
+}
+
 enum OutputContent {
     InMemory(Vec<u8>),
     Cached(Manifest),
@@ -177,16 +207,9 @@ enum OutputContent {
 type ContentAndMd5 = (OutputContent, [u8; 16]);
 
 impl OutputContent {
-    /// Reads a whole file into memory, unless it is too long for that. Blocks.
-    fn read_if_small(file: impl Read) -> Result<Option<ContentAndMd5>, Error> {
-        let mut bytes = Vec::with_capacity(SMALL_FILE_BYTES_MAX as usize + 1);
-        file.take(SMALL_FILE_BYTES_MAX + 1).read_to_end(&mut bytes).map_err(Error::Read)?;
-        if bytes.len() as u64 > SMALL_FILE_BYTES_MAX {
-            return Ok(None);
-        }
-
+    fn from_bytes(bytes: Vec<u8>) -> ContentAndMd5 {
         let md5 = Md5Hasher::digest(&bytes);
-        Ok(Some((OutputContent::InMemory(bytes), md5)))
+        (OutputContent::InMemory(bytes), md5)
     }
 
     /// Splits a whole file into chunks. Blocks.
@@ -280,6 +303,25 @@ fn blob_headers(headers: &[(String, String)]) -> Result<(BlobHeaders, Metadata),
 #[cfg(test)]
 mod tests {
     use super::*;
+    use rustix::fs::{Advice, fadvise};
+
+    #[tokio::test]
+    async fn a_small_file_is_read_whole_even_if_its_end_has_left_the_page_cache() {
+        let caller = Arc::new(());
+        for length in [0, 20_000, SMALL_FILE_BYTES_MAX, SMALL_FILE_BYTES_MAX + 1] {
+            let bytes: Vec<u8> = (0..length).map(|index| (index % 251) as u8).collect();
+            let file = Arc::new(tempfile::tempfile().unwrap());
+            file.write_all_at(&bytes, 0).unwrap();
+            file.sync_all().unwrap();
+
+            let expected = (length, (length <= SMALL_FILE_BYTES_MAX).then_some(bytes));
+            let reader = CancellableFile { file, offset: 0, caller_alive: Arc::downgrade(&caller) };
+            for cached_bytes in [length, 16_384, 0] {
+                fadvise(&reader.file, cached_bytes, None, Advice::DontNeed).unwrap();
+                assert_eq!(examine(reader.clone()).await.unwrap(), expected);
+            }
+        }
+    }
 
     #[test]
     fn what_nobody_waits_for_is_not_read_on() {
