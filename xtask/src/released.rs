@@ -148,6 +148,12 @@ const CUT_LOGS: [(&str, &str); 2] = [
 ];
 const CUT_LOG_REASON: &str = "its result was wrong: a log is an only copy, and is never shortened";
 
+/// A test of the releases from 7732dae on.
+const LINKS_TO_RUNS: (&str, &str) = (
+    "test_console_inputs.py::test_a_resumed_job_shows_the_latest_run_of_old_and_new_tasks",
+    "the console's page of results covers all runs of a job, and no longer links to each",
+);
+
 /// A test that is skipped for every release.
 const EMULATED_LAB: (&str, &str) = (
     clients::REAL_LAB,
@@ -412,7 +418,7 @@ pub fn client_tests(
         let mut skipped_tests = release.skipped_tests.to_vec();
         skipped_tests.extend(FAILURES_UNLIKE_AZURE);
         skipped_tests.extend(TASK_LOCKS_QUEUE);
-        skipped_tests.push(EMULATED_LAB);
+        skipped_tests.extend([LINKS_TO_RUNS, EMULATED_LAB]);
         if release.is_before_task_users {
             pytest = pytest.plugin("before_task_users");
             skipped_tests.extend(SKIPPED_BEFORE_TASK_USERS);
