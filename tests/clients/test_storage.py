@@ -93,8 +93,10 @@ def test_a_lost_disk_and_a_damaged_chunk_are_repaired(members):
         there = [chunk_files(members, name) for name in names]
         return {id: sum(id in files for files in there) for id in needed}
 
-    # A blob's name chooses its second place, so the twin may have made a third copy of the 4 chunks of f3.
-    chunks_to_repair = 1 + 2 + 3 + (0 if max(copies("c1", "c2").values()) == 2 else 4)
+    full_chunks = {id for id, path in chunk_files(members, "c3").items() if path.stat().st_size > MIB}
+    for number in range(8):
+        container.upload_blob(f"twin-{number}", files["f3"])
+    assert {count for id, count in copies("c1", "c2").items() if id in full_chunks} == {1}, "a twin is no further copy"
 
     # A disk is lost, and another machine takes its place: two of each chunk again, without anybody asking.
     members.kill("c3")
@@ -108,7 +110,7 @@ def test_a_lost_disk_and_a_damaged_chunk_are_repaired(members):
     assert (status["underReplicated"], status["lost"], status["copies"]) == (0, 0, 2), status
     assert status["deduplicationRatio"] > 1.2, status
     # Lists of chunks come where they are read anyway.
-    assert sum(one["storage"]["repaired"] for one in status["coordinators"]) >= chunks_to_repair
+    assert sum(one["storage"]["repaired"] for one in status["coordinators"]) >= 1 + 2 + 3 + 4
 
     # A chunk rots on a disk: it is found, set aside, and made anew.
     id, path = sorted(chunk_files(members, "c4").items())[0]

@@ -8,7 +8,9 @@
 //! disk would lose it. No record says which coordinators hold a chunk, so a reader asks them in
 //! turn. A commit that reuses old content sends the others the chunks that they lack. Leaving
 //! coordinators are read from, but get no chunks. The blob's name decides which of the others are
-//! tried first ([`placement`]).
+//! tried first ([`placement`]), unless some of them already hold the content.
+
+mod existing_copies;
 
 use super::maintenance::rpc;
 use super::peer_coordinators::{PeerCoordinators, PeerCoordinatorsFn};
@@ -81,6 +83,9 @@ pub struct ReplicaClient {
     peers: PeerCoordinatorsFn,
     send_permits: Arc<Semaphore>,
     fetch_permits: Arc<Semaphore>,
+    /// Lets one write at a time ask for existing copies, because a coordinator accepts only a few
+    /// streams for such questions, and repairs need them too.
+    asking_turn: Arc<tokio::sync::Mutex<()>>,
     /// When the last request to a coordinator failed, in ms of the monotonic clock.
     failing: Arc<Mutex<BTreeMap<PeerId, u64>>>,
     runtime: Handle,
@@ -102,6 +107,7 @@ impl ReplicaClient {
             peers,
             send_permits: new_permits(),
             fetch_permits: new_permits(),
+            asking_turn: Arc::default(),
             failing: Arc::default(),
             runtime: Handle::current(),
         }
@@ -166,10 +172,16 @@ impl ReplicaClient {
         if !blob.is_empty() {
             placement::sort_for_blob(&mut coordinators.staying, blob);
         }
-        let peers = self.sort_by_reachability(coordinators.staying);
 
         let permit = tokio::time::timeout(PERMIT_TIMEOUT, self.send_permits.acquire()).await;
         let Ok(Ok(_permit)) = permit else { return Err(Error::Busy) };
+
+        let mut peers = coordinators.staying;
+        if peers.len() > missing {
+            let holders = self.find_holders(&peers, store, *content).await;
+            peers.sort_by_key(|peer| !holders.contains(peer));
+        }
+        let peers = self.sort_by_reachability(peers);
 
         for peer in &peers {
             let result = self.send_content(*peer, store, content).await;
