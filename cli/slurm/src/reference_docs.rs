@@ -3,7 +3,7 @@
 use crate::invocation::{SlurmCommand, option_syntax};
 use crate::reports::{sacctmgr, seff, sprio, sshare, sstat};
 use crate::{VERSION, interactive, sacct, sbatch, scancel, scontrol, sinfo, squeue, srun};
-use lote_jobs::submit::getopt::OptionSupport;
+use lote_jobs::submit::getopt::{OptionSpec, OptionSupport};
 use std::fmt::Write;
 
 pub const COMMANDS: [&SlurmCommand; 13] = [
@@ -85,22 +85,42 @@ fn write_command(page: &mut String, command: &SlurmCommand) {
         (OptionSupport::Refused, "refused", "reason or alternative"),
     ];
     for (support, title, note) in kinds {
-        let known: Vec<_> = options.iter().filter(|known| known.does == support).collect();
-        if known.is_empty() {
+        let rows = table_rows(command, options, support);
+        if rows.is_empty() {
             continue;
         }
 
         write!(page, "\n| {title} | {note} |\n| --- | --- |\n").expect("text grows");
-        for known in known {
-            writeln!(
-                page,
-                "| `{}` | {} |",
-                escape_cell(&option_syntax(known)),
-                escape_cell(known.note)
-            )
-            .expect("text grows");
+        for (names, text) in rows {
+            let names = escape_cell(&names.join("`, `"));
+            writeln!(page, "| `{names}` | {} |", escape_cell(text)).expect("text grows");
         }
     }
+}
+
+/// The options and the note of each row. Options with the same note share a row. `--version` is
+/// left out, because the page explains it once for all commands.
+fn table_rows(
+    command: &SlurmCommand,
+    options: &[OptionSpec],
+    support: OptionSupport,
+) -> Vec<(Vec<String>, &'static str)> {
+    let mut rows: Vec<(Vec<String>, &'static str)> = Vec::new();
+    for option in options.iter().filter(|spec| spec.does == support && spec.name != "version") {
+        let is_repeated = command.name == srun::COMMAND.name && is_as_in_sbatch(option);
+        let note = if is_repeated { "the same as for `sbatch`" } else { option.note };
+        match rows.iter().position(|(_, text)| *text == note) {
+            Some(index) => rows[index].0.push(option_syntax(option)),
+            None => rows.push((vec![option_syntax(option)], note)),
+        }
+    }
+    rows
+}
+
+fn is_as_in_sbatch(option: &OptionSpec) -> bool {
+    let syntax = option_syntax(option);
+    let is_same = |other: &OptionSpec| other.note == option.note && option_syntax(other) == syntax;
+    sbatch::COMMAND.options.iter().any(is_same)
 }
 
 #[test]
@@ -108,8 +128,8 @@ fn the_manual_has_all_options_of_slurm() {
     let mut page = INTRODUCTION.to_owned();
     writeln!(
         page,
-        "\n`--version` prints `slurm {VERSION}`, because some programs choose their options based \
-         on the Slurm version."
+        "\nIn every command, `-V` or `--version` prints `slurm {VERSION}`, because some programs \
+         choose their options based on the Slurm version."
     )
     .expect("text grows");
     page.push_str("\n| program | tested with |\n| --- | --- |\n");
