@@ -25,6 +25,7 @@ use lote_types::model::node_system::SystemChoice;
 use lote_types::model::{FaultRules, Timestamp};
 use lote_types::protocol::build_report::BuildReport;
 use lote_types::protocol::codec;
+use lote_types::spec::process::ImpliedVariables;
 use lote_types::spec::{JobSpec, PoolSpec};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
@@ -300,6 +301,15 @@ impl Action {
             {
                 ClusterVersion::V15
             }
+            Action::ArrayAdd { array, .. } if task_needs_v15(&array.task) => ClusterVersion::V15,
+            Action::TasksAdd { tasks, .. } if tasks.iter().any(task_needs_v15) => {
+                ClusterVersion::V15
+            }
+            Action::JobsMake { jobs } | Action::JobsCheck { jobs }
+                if jobs.iter().flat_map(|job| job.tasks.specs()).any(task_needs_v15) =>
+            {
+                ClusterVersion::V15
+            }
             Action::PoolAdd { spec } if pool_needs_v14(spec) => ClusterVersion::V14,
             Action::ScheduleAdd { spec } if needs_v14(&spec.job) => ClusterVersion::V14,
             Action::JobAdd { spec } if needs_v14(spec) => ClusterVersion::V14,
@@ -519,6 +529,10 @@ fn needs_v14(job: &JobSpec) -> bool {
 
 fn pool_needs_v14(pool: &PoolSpec) -> bool {
     pool.uses_azure_names || pool.system != SystemChoice::Machine
+}
+
+fn task_needs_v15(task: &TaskAdd) -> bool {
+    task.spec.value.is_some() || task.spec.implied_variables != ImpliedVariables::default()
 }
 
 fn has_process(tasks: &[TaskAdd]) -> bool {

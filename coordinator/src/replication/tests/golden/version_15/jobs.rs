@@ -32,6 +32,12 @@ pub fn stored_jobs(w: &mut World) {
     }
     w.obey();
     assert_eq!(w.cluster.all_tasks().count(), if is_raised(w) { 5 } else { 0 });
+
+    // A task with a new member is refused in an ordinary job too.
+    w.job(&pool, &pool);
+    let addition =
+        Action::TasksAdd { job: job_id(&pool), tasks: vec![task_with_implied_variables()] };
+    assert_eq!(w.act(addition).is_ok(), is_raised(w));
 }
 
 /// An attempt completes its task after its host was lost. Before the raise, its two rows outlive
