@@ -41,6 +41,9 @@ def test_a_folder_is_a_package_for_jobs_and_pools(ann):
     assert "the pool `machine` uses tool:1" in ann("lote app package delete tool 1")
     ann("lote pool set machine --app none; lote run --shell 'test -z $AZ_BATCH_APP_PACKAGE_tool'")
 
+    ann("sed -i 's/$/\\r/' tool/bin/say")
+    assert "tool/bin/say has Windows line endings" in ann("lote app package add tool 3 tool")
+
 
 def test_trying_a_pool_does_no_harm(ann):
     ann("lote up --detach --cores 1; lote pool create first --nodes 1 --wait")

@@ -2,6 +2,7 @@
 
 use crate::storage::copy::list_local;
 use anyhow::{Context, ensure};
+use lote_client::text_encoding::has_crlf_shebang;
 use lote_terminal::note;
 use std::fs::File;
 use std::io::{self, BufWriter, Seek, Write};
@@ -25,6 +26,13 @@ pub(super) fn pack(folder: &Path) -> anyhow::Result<NamedTempFile> {
             "symbolic links such as {} become copies in the package; to keep them, upload a zip \
              file from `zip -ry`",
             link.display()
+        );
+    }
+    if let Some(script) = files.values().find(|path| has_crlf_shebang(path)) {
+        note!(
+            "{} has Windows line endings, so tasks cannot start it as a program; convert the \
+             package's scripts with `dos2unix`, and upload it again",
+            script.display()
         );
     }
 
