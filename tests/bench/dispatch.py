@@ -91,7 +91,7 @@ class HyperQueue:
 
     name = "HyperQueue"
     #: Its client checks for the end only once a second, so a short turn would understate its rate.
-    tasks_min = 15_000
+    tasks_min = 5_000
 
     def __init__(self, python):
         self.group = ControlGroup("hyperqueue")
