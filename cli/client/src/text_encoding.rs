@@ -38,6 +38,12 @@ pub fn decode(bytes: &[u8]) -> anyhow::Result<String> {
     Ok(decode_unicode(bytes)?.replace("\r\n", "\n").replace('\r', "\n"))
 }
 
+/// Converts a text whose lines end in lone carriage returns. Any other text stays as it is.
+pub fn convert_cr_line_ends(text: &str) -> String {
+    let has_cr_line_ends = !text.contains('\n') && text.trim_end().contains('\r');
+    if has_cr_line_ends { text.replace('\r', "\n") } else { text.to_owned() }
+}
+
 /// Decodes UTF-8, or UTF-16 with a byte order mark.
 fn decode_unicode(bytes: &[u8]) -> anyhow::Result<String> {
     let decode_utf16 = |rest: &[u8], unit: fn([u8; 2]) -> u16| {
@@ -103,6 +109,13 @@ pub fn has_crlf_shebang(script: &Path) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn only_lone_carriage_returns_between_lines_are_converted() {
+        for (given, expected) in [("a\rb\r", "a\nb\n"), ("a\r\nb\r", "a\r\nb\r"), ("a\r", "a\r")] {
+            assert_eq!(convert_cr_line_ends(given), expected, "{given:?}");
+        }
+    }
 
     #[test]
     fn an_endless_file_is_refused() {

@@ -12,6 +12,7 @@ use lote_terminal::note;
 use lote_types::model::pool::WHOLE_MACHINE;
 use lote_types::model::{AllocationState, NodeState};
 use serde_json::{Value, json};
+use std::convert::Infallible;
 
 /// The value that turns a setting off.
 const NONE: &str = "none";
@@ -34,7 +35,7 @@ pub(super) struct NodeSetupOptions {
     start: Option<String>,
     /// Set the number of nodes with this Azure autoscale formula, which runs after five seconds and
     /// then every five minutes; `none` turns this off
-    #[arg(long, value_name = "FORMULA")]
+    #[arg(long, value_name = "FORMULA", value_parser = parse_formula)]
     autoscale: Option<String>,
 }
 
@@ -153,6 +154,11 @@ fn parse_start_command(text: &str) -> anyhow::Result<String> {
         return Ok(text.to_owned());
     }
     Ok(String::from_utf8(text_encoding::normalize_script(script.into()))?)
+}
+
+/// Converts the line ends, because only a line feed ends a comment in a formula.
+fn parse_formula(text: &str) -> Result<String, Infallible> {
+    Ok(text_encoding::convert_cr_line_ends(text))
 }
 
 /// A misspelled target is a variable like any other, so the cluster accepts such a formula.

@@ -4,6 +4,7 @@ use super::html_report;
 use super::job_log::{JobLog, JobSelectors};
 use super::replay_figures::{ReplayOutcome, ReplaySummary, SkippedJobs};
 use anyhow::{Context, ensure};
+use lote_client::text_encoding;
 use lote_core::scheduling::job_log_replay::{ReplayPolicy, replay};
 use lote_terminal::sim_arguments::{LogReplayArguments, WhatIf};
 use lote_terminal::{note, output};
@@ -76,9 +77,9 @@ fn read_log(path: &Path, selectors: JobSelectors) -> anyhow::Result<JobLog> {
     // Tolerate invalid UTF-8, because the headers of old logs have names in Latin-1.
     let is_utf16 = bytes.starts_with(&[0xff, 0xfe]) || bytes.starts_with(&[0xfe, 0xff]);
     let text = if is_utf16 {
-        lote_client::text_encoding::decode(&bytes)?
+        text_encoding::decode(&bytes)?
     } else {
-        String::from_utf8_lossy(&bytes).into_owned()
+        text_encoding::convert_cr_line_ends(&String::from_utf8_lossy(&bytes))
     };
     JobLog::parse(&text, selectors)
 }
