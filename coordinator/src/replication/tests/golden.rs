@@ -51,7 +51,7 @@ use std::sync::Arc;
 const TOGETHER: usize = 5;
 const ENTRY_BYTES: usize = 1024 * 1024;
 /// The newest version that has a recorded log.
-const RECORDED: ClusterVersion = ClusterVersion::V14;
+const RECORDED: ClusterVersion = ClusterVersion::V15;
 /// Commits of the builds that users have.
 const RELEASES: [&str; 7] =
     ["07d097f", "430dd06", "8974e15", "7732dae", "5a9d32bd", "da4d1c04", "c1bbbf64"];
