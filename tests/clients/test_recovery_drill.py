@@ -182,9 +182,9 @@ def test_the_last_of_three_coordinators_carries_on(systemd_lab, home_gate):  # n
 
     node1.cut_power()
     node2.cut_power()
-    stop, recover, start, verify = lines_of("docs/guides/cluster.md", "lote recover")
+    stop, recover, start, await_start, verify = lines_of("docs/guides/cluster.md", "lote recover")
     recovered = node3.root(f"{stop}; {recover}")
-    verified = node3.root(f"{start}; {verify}", code=None)
+    verified = node3.root(f"{start}; {await_start}; {verify}", code=None)
     print(recovered, verified, sep="\n")
 
     # Which files had both of their copies on the lost machines is chance.
