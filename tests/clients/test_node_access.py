@@ -113,7 +113,9 @@ def open_cluster(own_cluster, tmp_path):
     # Without PAM, whose sessions want more of a machine than a container is.
     server = f"sshd -f /dev/null -h {key} -p {port} -o ListenAddress=127.0.0.1 -o UsePAM=no -o PidFile=none"
     own = f"mount --bind {etc} /etc && mount -t tmpfs tmpfs /home && $(command -v {server.replace(' ', ') ', 1)}"
-    plain = cluster.command()
+    # The mount hides a checkout in `/home`, so run a copy of the program.
+    program, *arguments = cluster.command()
+    copy = shutil.copy(program, cluster.home / "lote")
     cluster.command = lambda: [
         "unshare",
         "--mount",
@@ -121,7 +123,8 @@ def open_cluster(own_cluster, tmp_path):
         "-c",
         f'{own} && exec "$@"',
         "sh",
-        *plain,
+        str(copy),
+        *arguments,
         f"--node-users={port}",
     ]
     cluster.start()
