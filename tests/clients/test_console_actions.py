@@ -130,7 +130,7 @@ def test_pools(farm, page):
     settled(page, "/pools/small")
     # A slip is mended by the right number, at once.
     for nodes in ("500", "2"):
-        page.get_by_label("Nodes").fill(nodes)
+        page.get_by_role("spinbutton", name="Nodes").fill(nodes)
         assert press(page, "Resize") == "The pool is being resized."
     ready_nodes(sdk, "small", 2)
     page.get_by_text("Scale by a formula").click()

@@ -83,7 +83,8 @@ def test_a_large_job_reserves_its_machine_and_only_short_tasks_pass_it(lote, slu
     gate.open()
     assert lote("job", "wait", "long")[0] == 0
     assert slurm.ended(large) == {str(large): "COMPLETED"}
-    assert started(lote, reserved["id"]) <= started(lote, "long")
+    # Fractions of a second have no trailing zeros, so the times sort correctly only without their `Z`.
+    assert started(lote, reserved["id"]).removesuffix("Z") <= started(lote, "long").removesuffix("Z")
 
 
 def test_an_exclusive_job_has_all_cores_and_gpus_of_its_machine(lote, slurm, gate):
