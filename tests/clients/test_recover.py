@@ -155,7 +155,7 @@ def test_an_embedded_cluster_is_recovered_and_restored_with_its_workers(folders,
 
 @pytest.mark.skipif(os.geteuid() != 0, reason="only root recovers another user's folder")
 def test_the_manuals_procedure_keeps_the_owner_and_names_what_runs_and_what_is_lost(members):
-    _, recover, _, verify = lines_of("docs/guides/cluster.md", "lote recover")
+    _, recover, *_, verify = lines_of("docs/guides/cluster.md", "lote recover")
     members.found()
     for name in ("c2", "c3"):
         members.coordinator(name, "--join", members.token("--role", "coordinator"))
