@@ -146,8 +146,7 @@ class Cluster:
             counts = self.batch.send("GET", f"/jobs/{job}/taskcounts").expect(200).json()["taskCounts"]
             return counts["succeeded"] == count
 
-        # One host runs at most four of the waiting jobs' tasks at a time, so their queue can take over ten minutes.
-        wait_for(f"the end of {count} tasks", is_done, 1_800, interval=0.05)
+        wait_for(f"the end of {count} tasks", is_done, 300, interval=0.05)
 
     def measure(self, run, job: str, count: int) -> tuple[float, str]:
         """Tasks a second, and what they cost, in words."""
