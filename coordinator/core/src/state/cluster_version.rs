@@ -78,6 +78,8 @@ impl ClusterVersion {
     /// Accounts have core quotas, and an operator can act in any account.
     /// Removed keys and former Blob endpoints are remembered.
     pub const V15: ClusterVersion = ClusterVersion(15);
+    /// Adds: the recipes of stored jobs, and sealed stamps.
+    pub const V16: ClusterVersion = ClusterVersion(16);
     /// The version of the simulated [next build](play_next_build). Tests recognise it by its
     /// behaviour: ETags go up by two, and it has one extra command.
     #[cfg(debug_assertions)]
@@ -93,7 +95,7 @@ impl fmt::Display for ClusterVersion {
 /// The oldest version that this build supports.
 pub const OLDEST: ClusterVersion = ClusterVersion::V8;
 /// The newest version that this build supports.
-pub const NEWEST: ClusterVersion = ClusterVersion::V15;
+pub const NEWEST: ClusterVersion = ClusterVersion::V16;
 
 static IS_NEXT_BUILD: AtomicBool = AtomicBool::new(false);
 
