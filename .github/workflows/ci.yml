@@ -25,8 +25,11 @@ jobs:
       - uses: actions/checkout@v4
       - name: Trust the checkout, which belongs to the runner's user
         run: git config --system --add safe.directory "$GITHUB_WORKSPACE"
-      - name: Install the linters and the test runner
-        run: |
-          rustup component add clippy rustfmt
-          cargo install cargo-nextest --locked
+      - run: rustup component add clippy rustfmt
+      # Caches the compiled dependencies and the test runner, for each toolchain and Cargo.lock.
+      - uses: Swatinem/rust-cache@v2
+        with:
+          cache-on-failure: true
+          save-if: ${{ github.ref == 'refs/heads/main' }}
+      - run: cargo install cargo-nextest --locked
       - run: .ci/run
