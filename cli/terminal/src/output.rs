@@ -2,6 +2,7 @@
 
 use crate::outln;
 use console::{Alignment, measure_text_width, pad_str};
+use lote_types::format::is_terminal_control;
 use serde_json::{Value, json};
 use std::borrow::Cow;
 
@@ -46,16 +47,12 @@ pub fn one_line(text: &str) -> String {
 /// Neutralises the control characters in untrusted text, so that a terminal does not interpret
 /// them.
 pub fn plain(text: &str) -> String {
-    let escape = |character: char| match character {
-        '\n' | '\t' => character.to_string(),
-        // The two ranges are Unicode's bidirectional controls.
-        other
-            if other.is_control()
-                || matches!(other, '\u{202a}'..='\u{202e}' | '\u{2066}'..='\u{2069}') =>
-        {
-            other.escape_default().to_string()
+    let escape = |character: char| {
+        if is_terminal_control(character) {
+            character.escape_default().to_string()
+        } else {
+            character.to_string()
         }
-        other => other.to_string(),
     };
     text.chars().map(escape).collect()
 }

@@ -43,6 +43,13 @@ pub fn printable(text: &str, characters_max: usize) -> String {
     text.chars().filter(|character| !character.is_control()).take(characters_max).collect()
 }
 
+/// Whether a terminal would obey this character instead of showing it. Line breaks and tabs are
+/// harmless.
+pub fn is_terminal_control(character: char) -> bool {
+    let is_bidirectional = matches!(character, '\u{202a}'..='\u{202e}' | '\u{2066}'..='\u{2069}');
+    is_bidirectional || (character.is_control() && !matches!(character, '\n' | '\t'))
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

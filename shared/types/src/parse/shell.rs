@@ -1,5 +1,7 @@
 //! Commands as people type them, and as nodes run them.
 
+use crate::format::is_terminal_control;
+
 /// Builds a task's command line. Nodes understand only quotes, so a command with other shell syntax
 /// is wrapped in a shell.
 pub fn command_line(command: &str) -> String {
@@ -39,11 +41,35 @@ pub fn display_command(words: &[String]) -> String {
 }
 
 /// Quotes a command for pasting into a shell, which also interprets `{a,b}` and `!`, unlike nodes.
+///
+/// A word that a terminal cannot show is written as `$'…'`, which not every `/bin/sh` understands.
+/// Code that Lote runs itself therefore needs [`quote_for_script`].
 pub fn quote_for_shell(words: &[String]) -> String {
     let quoted = |word: &String| {
-        if is_plain(word) { word.clone() } else { format!("'{}'", word.replace('\'', "'\\''")) }
+        if word.contains(is_terminal_control) { quote_with_escapes(word) } else { quote(word) }
     };
     words.iter().map(quoted).collect::<Vec<_>>().join(" ")
+}
+
+/// Quotes words for a script that any shell can run. Control characters stay as they are.
+pub fn quote_for_script(words: &[String]) -> String {
+    words.iter().map(|word| quote(word)).collect::<Vec<_>>().join(" ")
+}
+
+fn quote(word: &str) -> String {
+    if is_plain(word) { word.to_owned() } else { format!("'{}'", word.replace('\'', "'\\''")) }
+}
+
+fn quote_with_escapes(word: &str) -> String {
+    let escape = |character: char| match character {
+        '\\' | '\'' | '\n' | '\r' | '\t' => character.escape_default().to_string(),
+        // Octal bytes mean the same in every locale, and never take in a digit that follows.
+        _ if is_terminal_control(character) => {
+            character.to_string().bytes().map(|byte| format!("\\{byte:03o}")).collect()
+        }
+        _ => character.to_string(),
+    };
+    format!("$'{}'", word.chars().map(escape).collect::<String>())
 }
 
 /// Whether a shell reads the word as it is, without quotes.
@@ -140,6 +166,13 @@ mod tests {
             assert_eq!(needs_shell(typed), needs, "{typed}");
         }
         assert_eq!(command_line("a; b"), "/bin/sh -c 'a; b'");
+    }
+
+    #[test]
+    fn control_characters_are_escaped_for_pasting_but_not_in_scripts() {
+        let words = ["Icon\r", "\u{1b}1 it's\\\n", "ä\u{202e}"].map(str::to_owned);
+        assert_eq!(quote_for_shell(&words), r"$'Icon\r' $'\0331 it\'s\\\n' $'ä\342\200\256'");
+        assert_eq!(split(&quote_for_script(&words)).unwrap(), words);
     }
 
     #[test]
