@@ -3,9 +3,10 @@
 use crate::sent_files::{self, keep_attributes};
 use anyhow::{Context, ensure};
 use futures::{StreamExt, TryStreamExt, stream};
+use lote_client::api_error::format_error;
 use lote_client::batch_types::{BatchFile, BatchJob, WithJson};
 use lote_client::jobs::latest_runs::LatestRuns;
-use lote_client::{Client, encode_path, encode_segment};
+use lote_client::{Client, encode_path, encode_segment, error_status};
 use lote_shared::clock;
 use lote_shared::file_pattern::{FilePattern, matches_path};
 use lote_terminal::note;
@@ -44,6 +45,8 @@ struct TaskDownloads {
     kept: Vec<PathBuf>,
     /// The patterns that matched at least one file.
     matched: BTreeSet<String>,
+    /// The errors about files that the cluster no longer has.
+    missing: Vec<anyhow::Error>,
 }
 
 /// Downloads all files that match a pattern. If the job has several tasks, each gets a subfolder.
@@ -95,10 +98,16 @@ pub async fn collect_files(
     let downloads = stream::iter(&tasks).map(|task| async move {
         let destination =
             if is_single_task { destination.to_owned() } else { destination.join(task) };
-        runs[latest.run(task)]
-            .collect_task(task, &destination)
-            .await
-            .with_context(|| format!("could not download the files of task {task}"))
+        let downloads = runs[latest.run(task)].collect_task(task, &destination).await;
+        match downloads.with_context(|| format!("could not download the files of task {task}")) {
+            Err(error) if is_missing(&error) => Ok(TaskDownloads {
+                missing: vec![error],
+                // Nobody can tell whether the patterns would have matched.
+                matched: patterns.iter().cloned().collect(),
+                ..TaskDownloads::default()
+            }),
+            downloads => downloads,
+        }
     });
     let downloads: Vec<TaskDownloads> =
         downloads.buffer_unordered(CONCURRENT_DOWNLOADS_MAX).try_collect().await?;
@@ -131,7 +140,23 @@ pub async fn collect_files(
             kept[..kept.len().min(NAMES_SHOWN_MAX)].join(", ")
         );
     }
-    Ok(())
+    report_missing(downloads.into_iter().flat_map(|task| task.missing).collect())
+}
+
+/// Whether a file is gone, or its task has no files because it never ran or has lost its node.
+fn is_missing(error: &anyhow::Error) -> bool {
+    matches!(error_status(error), Some(404 | 409 | 410))
+}
+
+fn report_missing(mut errors: Vec<anyhow::Error>) -> anyhow::Result<()> {
+    if errors.len() > NAMES_SHOWN_MAX {
+        note!("{} downloads failed; the first {NAMES_SHOWN_MAX} follow", errors.len());
+        errors.truncate(NAMES_SHOWN_MAX);
+    }
+
+    let last = errors.pop();
+    errors.iter().for_each(|error| note!("{}", format_error(error)));
+    last.map_or(Ok(()), Err)
 }
 
 impl FileCollector<'_> {
@@ -157,17 +182,16 @@ impl FileCollector<'_> {
                 Path::new(name).components().all(|part| matches!(part, Component::Normal(_)));
             ensure!(is_inside, "`{name}` would be written outside {}", destination.display());
             let target = destination.join(name);
-            match self
-                .download_file(
-                    &format!("{files}/{WORKING_DIR_PREFIX}{}", encode_path(name)),
-                    name,
-                    &target,
-                )
-                .await?
-            {
-                DownloadOutcome::Downloaded => downloads.downloaded += 1,
-                DownloadOutcome::Unchanged => {}
-                DownloadOutcome::KeptLocal => downloads.kept.push(target),
+            let url = format!("{files}/{WORKING_DIR_PREFIX}{}", encode_path(name));
+            match self.download_file(&url, name, &target).await {
+                Ok(DownloadOutcome::Downloaded) => downloads.downloaded += 1,
+                Ok(DownloadOutcome::Unchanged) => {}
+                Ok(DownloadOutcome::KeptLocal) => downloads.kept.push(target),
+                Err(error) if is_missing(&error) => {
+                    let context = format!("could not download `{name}` of task {task}");
+                    downloads.missing.push(error.context(context));
+                }
+                Err(error) => return Err(error),
             }
         }
         Ok(downloads)
@@ -301,6 +325,38 @@ mod tests {
         assert!(is_untouched(Timestamp(now.0 - 60_000)), "we have brought it");
         std::fs::write(file.path(), "changed").unwrap();
         assert!(!is_untouched(Timestamp(now.0 - 60_000)));
+    }
+
+    #[tokio::test]
+    async fn the_files_after_a_missing_one_are_downloaded() {
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let client = lote_client::testing::client_of(&listener).unwrap();
+        let folder = tempfile::tempdir().unwrap();
+        let collector = FileCollector {
+            client: &client,
+            job: "j",
+            patterns: &["*".to_owned()],
+            sent: BTreeMap::new(),
+            since: clock::wall(),
+        };
+
+        let server = tokio::spawn(async move {
+            while let Ok((mut connection, _)) = listener.accept().await {
+                let mut request = [0; 4_096];
+                let _ = connection.read(&mut request).await.unwrap();
+                let is_gone = String::from_utf8_lossy(&request).contains("/wd/gone");
+                let status = if is_gone { "404 Not Found" } else { "200 OK" };
+                let listing = r#"{"value": [{"name": "wd/gone"}, {"name": "wd/there"}]}"#;
+                let answer = format!("HTTP/1.1 {status}\r\nconnection: close\r\n\r\n{listing}");
+                connection.write_all(answer.as_bytes()).await.unwrap();
+            }
+        });
+        let downloads = collector.collect_task("1", folder.path()).await.unwrap();
+        server.abort();
+
+        assert!(folder.path().join("there").exists());
+        let error = report_missing(downloads.missing).unwrap_err();
+        assert_eq!(error.to_string(), "could not download `gone` of task 1");
     }
 
     #[tokio::test]
