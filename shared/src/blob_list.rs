@@ -1,9 +1,11 @@
 //! Parses Blob Storage listings for clients: a page of containers, or of a container's blobs.
 
+use lote_types::model::result_stamp::STAMP_METADATA;
 use percent_encoding::percent_decode_str;
 use quick_xml::Reader;
 use quick_xml::escape::resolve_predefined_entity;
 use quick_xml::events::Event;
+use std::mem::take;
 
 #[doc(hidden)]
 pub use crate::released_paths::blob_list::*;
@@ -27,6 +29,23 @@ pub struct ListingPage {
     pub next: Option<String>,
 }
 
+/// What a listing says about a blob besides its content.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct BlobDetails {
+    pub etag: String,
+    /// The time of the last change, as an HTTP date.
+    pub modified: String,
+    /// Whether the blob has the stamp of a job's result. Only a listing with metadata shows this.
+    pub is_stamped: bool,
+}
+
+#[derive(Debug, Default)]
+pub struct DetailedPage {
+    pub entries: Vec<(ListingEntry, BlobDetails)>,
+    /// Where the next page begins.
+    pub next: Option<String>,
+}
+
 /// Why a response is not a valid listing.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
@@ -42,12 +61,19 @@ fn invalid_listing(reason: impl Into<String>) -> Error {
 
 /// Reads the answer of List Blobs or List Containers.
 pub fn read(xml: &str) -> Result<ListingPage, Error> {
+    let DetailedPage { entries, next } = read_with_details(xml)?;
+    Ok(ListingPage { entries: entries.into_iter().map(|(entry, _)| entry).collect(), next })
+}
+
+/// Like [`read`], with the details of each blob.
+pub fn read_with_details(xml: &str) -> Result<DetailedPage, Error> {
     let mut reader = Reader::from_str(xml.trim_start_matches('\u{feff}'));
-    let mut page = ListingPage::default();
+    let mut page = DetailedPage::default();
     let mut path: Vec<String> = Vec::new();
     let mut text = String::new();
     let mut is_encoded = false;
     let mut entry = ListingEntry::default();
+    let mut details = BlobDetails::default();
 
     loop {
         match reader.read_event()? {
@@ -90,13 +116,18 @@ pub fn read(xml: &str) -> Result<ListingPage, Error> {
                     ["Blobs", "Blob", "Properties", "Content-MD5"] => {
                         text.trim().clone_into(&mut entry.md5)
                     }
+                    ["Blobs", "Blob", "Properties", "Etag"] => details.etag.clone_from(&text),
+                    ["Blobs", "Blob", "Properties", "Last-Modified"] => {
+                        details.modified.clone_from(&text)
+                    }
+                    ["Blobs", "Blob", "Metadata", STAMP_METADATA] => details.is_stamped = true,
                     ["Blobs", "Blob"] | ["Containers", "Container"] => {
                         if entry.name.is_empty() {
                             return Err(invalid_listing(
                                 "an entry of the blob listing has no name",
                             ));
                         }
-                        page.entries.push(std::mem::take(&mut entry));
+                        page.entries.push((take(&mut entry), take(&mut details)));
                     }
                     // Skip a common name prefix, which appears in listings that were requested with
                     // a delimiter.

@@ -11,6 +11,7 @@ import threading
 import urllib.error
 import urllib.request
 from pathlib import Path
+from unittest.mock import ANY
 from urllib.parse import urlsplit
 
 import pytest
@@ -53,8 +54,8 @@ def test_a_folder_goes_up_and_down(storage, unique):
     (up / "a").write_text("changed")
     assert storage("cp", "./up", f"{box}/in") == {"files": 1, "bytes": 7, "same": 1}
     assert storage("ls", f"{box}/in") == [
-        {"name": "a", "bytes": 7, "files": 1},
-        {"name": "sub/", "bytes": 1, "files": 1},
+        {"name": "a", "bytes": 7, "files": 1, "modified": ANY},
+        {"name": "sub/", "bytes": 1, "files": 1, "modified": ANY},
     ]
     assert storage("cp", f"{box}/in", "./down")["files"] == 2
     assert files(storage.folder / "down") == files(up)

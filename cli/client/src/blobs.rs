@@ -8,16 +8,16 @@ mod requests;
 mod upload_body;
 
 use self::reader::BlobReader;
-use self::requests::{BlobRequest, COPY_SOURCE_HEADER};
+use self::requests::{BlobRequest, COPY_SOURCE_HEADER, IF_MATCH_HEADER};
 use self::upload_body::UploadBody;
 use super::coordinator_failover::ResendPolicy;
-use super::{Client, encode_path, error_status};
+use super::{Client, encode_path, error_code, error_status};
 use anyhow::Context;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use indicatif::ProgressBar;
 use lote_api::storage::INCLUDE_ONLY_INTACT;
-use lote_shared::blob_list;
+use lote_shared::blob_list::{self, BlobDetails, ListingEntry};
 use reqwest::Method;
 use std::collections::BTreeMap;
 use std::io::Write;
@@ -37,6 +37,28 @@ type BlobsByName = BTreeMap<String, (u64, Option<BlobFingerprint>)>;
 pub struct BlobFingerprint {
     pub length: u64,
     pub md5: [u8; 16],
+}
+
+/// A blob as a listing shows it.
+#[derive(Debug, Clone, Default)]
+pub struct ListedBlob {
+    pub length: u64,
+    /// `None` if the blob was stored without a checksum.
+    pub fingerprint: Option<BlobFingerprint>,
+    pub details: BlobDetails,
+}
+
+impl ListedBlob {
+    fn with_name((entry, details): (ListingEntry, BlobDetails)) -> (String, ListedBlob) {
+        let ListingEntry { name, length, md5 } = entry;
+        let md5 = STANDARD.decode(md5).ok().and_then(|md5| md5.try_into().ok());
+        let fingerprint = md5.map(|md5| BlobFingerprint { length, md5 });
+        (name, ListedBlob { length, fingerprint, details })
+    }
+}
+
+fn without_details(blobs: Vec<(String, ListedBlob)>) -> BlobsByName {
+    blobs.into_iter().map(|(name, blob)| (name, (blob.length, blob.fingerprint))).collect()
 }
 
 fn blob_path(container: &str, name: &str) -> String {
@@ -59,6 +81,23 @@ impl Client {
 
     pub async fn delete_blob(&self, container: &str, name: &str) -> anyhow::Result<()> {
         self.send_once(Method::DELETE, &format!("/{container}/{name}"), &[]).await
+    }
+
+    /// Deletes a blob if it still has this ETag. Returns whether the blob is gone.
+    pub async fn delete_blob_if_unchanged(
+        &self,
+        container: &str,
+        name: &str,
+        etag: &str,
+    ) -> anyhow::Result<bool> {
+        let path = blob_path(container, name);
+        let headers = &[(IF_MATCH_HEADER, etag)];
+        let request = BlobRequest { headers, ..BlobRequest::new(Method::DELETE, &path, &[]) };
+        match self.send_repeatable(&request).await {
+            Err(error) if error_status(&error) == Some(404) => Ok(true),
+            Err(error) if error_code(&error) == "ConditionNotMet" => Ok(false),
+            response => response.map(|_| true),
+        }
     }
 
     /// Downloads a blob, starting at the offset `offset`.
@@ -103,11 +142,7 @@ impl Client {
     ) -> anyhow::Result<BTreeMap<String, BlobFingerprint>> {
         let query = [CONTAINER, ONLY_INTACT];
         let blobs = self.list_entries(&format!("/{container}"), &query).await?;
-        let to_entry = |blob: blob_list::ListingEntry| {
-            let md5 = STANDARD.decode(blob.md5).ok()?.try_into().ok()?;
-            Some((blob.name, BlobFingerprint { length: blob.length, md5 }))
-        };
-        Ok(blobs.into_iter().filter_map(to_entry).collect())
+        Ok(blobs.into_iter().filter_map(|(name, blob)| Some((name, blob.fingerprint?))).collect())
     }
 
     /// Lists the blobs with this prefix, with their lengths and any known checksums; `None` if the
@@ -117,7 +152,7 @@ impl Client {
         container: &str,
         prefix: &str,
     ) -> anyhow::Result<Option<BlobsByName>> {
-        self.list_with_prefix(container, prefix, &[]).await
+        Ok(self.list_with_prefix(container, prefix, &[]).await?.map(without_details))
     }
 
     /// Like [`Client::blobs_from`], without the blobs whose content is lost.
@@ -126,7 +161,17 @@ impl Client {
         container: &str,
         prefix: &str,
     ) -> anyhow::Result<Option<BlobsByName>> {
-        self.list_with_prefix(container, prefix, &[ONLY_INTACT]).await
+        Ok(self.list_with_prefix(container, prefix, &[ONLY_INTACT]).await?.map(without_details))
+    }
+
+    /// Like [`Client::blobs_from`], with all details. A container that does not exist has no blobs.
+    pub async fn detailed_blobs_from(
+        &self,
+        container: &str,
+        prefix: &str,
+    ) -> anyhow::Result<BTreeMap<String, ListedBlob>> {
+        let blobs = self.list_with_prefix(container, prefix, &[("include", "metadata")]).await?;
+        Ok(blobs.into_iter().flatten().collect())
     }
 
     async fn list_with_prefix(
@@ -134,20 +179,13 @@ impl Client {
         container: &str,
         prefix: &str,
         options: &[(&str, &str)],
-    ) -> anyhow::Result<Option<BlobsByName>> {
+    ) -> anyhow::Result<Option<Vec<(String, ListedBlob)>>> {
         let query: &[_] = if prefix.is_empty() { &[] } else { &[("prefix", prefix)] };
         let query = [query, options, &[CONTAINER]].concat();
-        let blobs = match self.list_entries(&format!("/{container}"), &query).await {
-            Ok(blobs) => blobs,
-            Err(error) if error_status(&error) == Some(404) => return Ok(None),
-            Err(error) => return Err(error),
-        };
-
-        let to_entry = |blob: blob_list::ListingEntry| {
-            let md5 = STANDARD.decode(&blob.md5).ok().and_then(|md5| md5.try_into().ok());
-            (blob.name, (blob.length, md5.map(|md5| BlobFingerprint { length: blob.length, md5 })))
-        };
-        Ok(Some(blobs.into_iter().map(to_entry).collect()))
+        match self.list_entries(&format!("/{container}"), &query).await {
+            Err(error) if error_status(&error) == Some(404) => Ok(None),
+            blobs => blobs.map(Some),
+        }
     }
 
     pub async fn blob_exists(&self, container: &str, name: &str) -> anyhow::Result<bool> {
@@ -164,15 +202,15 @@ impl Client {
         &self,
         path: &str,
         query: &[(&str, &str)],
-    ) -> anyhow::Result<blob_list::ListingPage> {
+    ) -> anyhow::Result<blob_list::DetailedPage> {
         let response = String::from_utf8(self.read_whole(path, query).await?)?;
-        blob_list::read(&response).context("could not parse the list of stored files")
+        blob_list::read_with_details(&response).context("could not parse the list of stored files")
     }
 
     /// Lists the names of the containers with this prefix.
     pub async fn list_containers(&self, prefix: &str) -> anyhow::Result<Vec<String>> {
         let containers = self.list_entries("/", &[("prefix", prefix)]).await?;
-        Ok(containers.into_iter().map(|container| container.name).collect())
+        Ok(containers.into_iter().map(|(name, _)| name).collect())
     }
 
     /// All entries of a list, page by page.
@@ -180,7 +218,7 @@ impl Client {
         &self,
         path: &str,
         query: &[(&str, &str)],
-    ) -> anyhow::Result<Vec<blob_list::ListingEntry>> {
+    ) -> anyhow::Result<Vec<(String, ListedBlob)>> {
         let mut entries = Vec::new();
         let mut marker = String::new();
         loop {
@@ -192,7 +230,7 @@ impl Client {
             let query: Vec<_> = query.into_iter().collect();
 
             let page = self.fetch_listing(path, &query).await?;
-            entries.extend(page.entries);
+            entries.extend(page.entries.into_iter().map(ListedBlob::with_name));
 
             match page.next {
                 Some(next) => marker = next,

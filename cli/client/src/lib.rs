@@ -43,8 +43,8 @@ pub mod websocket;
 pub mod withhold_credentials;
 
 use api_error::{ApiError, ErrorBody};
-pub use blobs::BlobFingerprint;
 pub use blobs::files::{FileChanged, FileTransfers};
+pub use blobs::{BlobFingerprint, ListedBlob};
 use coordinator_failover::{
     COORDINATOR_TIMEOUT, CoordinatorSelector, CoordinatorTimeout, ResendPolicy,
 };

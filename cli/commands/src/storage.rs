@@ -1,13 +1,20 @@
 //! `lote storage`: manages files and folders on the cluster, and verifies and repairs the chunks of
 //! all coordinators.
 
-pub(crate) mod copy;
+mod arguments;
+mod copy;
+mod copy_report;
 mod files;
+pub(crate) mod local_folder;
 mod location;
 mod maintenance;
+mod mirror;
 mod names;
 mod partial_file;
 
+pub use arguments::StorageArguments;
+
+use arguments::CopyOptions;
 use lote_client::common_options::{ClientOptions, client};
 use lote_types::model::file::COPIES_MAX;
 use lote_types::parse::duration::Seconds;
@@ -43,7 +50,7 @@ pub enum StorageCommand {
         /// copied into the destination
         to: String,
     },
-    /// Delete files, folders or containers.
+    /// Delete files, folders or containers. If a path is missing, the others are still deleted.
     Rm {
         #[command(flatten)]
         common: ClientOptions,
@@ -107,7 +114,7 @@ pub enum StorageCommand {
     },
 }
 
-async fn run(command: &StorageCommand) -> anyhow::Result<ExitCode> {
+async fn run(command: &StorageCommand, copy_options: CopyOptions) -> anyhow::Result<ExitCode> {
     let report = |common: &ClientOptions, json: Value, text: String| {
         lote_terminal::output::print_result(common.output, &json, &text)
     };
@@ -117,17 +124,12 @@ async fn run(command: &StorageCommand) -> anyhow::Result<ExitCode> {
             files::list(&client(common)?, location.as_deref(), common.output).await?
         }
         StorageCommand::Cp { common, from, to } => {
-            let copied = copy::copy(&client(common)?, from, to).await?;
-            let json =
-                json!({ "files": copied.files, "bytes": copied.bytes, "same": copied.unchanged });
-            report(common, json, copied.to_string())?;
+            let copied = copy::copy(&client(common)?, from, to, copy_options).await?;
+            copied.finish(common.output, copy_options)?;
         }
         StorageCommand::Rm { common, place, more, yes } => {
-            let client = client(common)?;
-            for location in [place].into_iter().chain(more) {
-                let text = files::remove(&client, location, *yes).await?;
-                report(common, json!({ "deleted": location }), text)?;
-            }
+            let locations = [place].into_iter().chain(more);
+            files::remove_all(&client(common)?, locations, *yes, common.output).await?;
         }
         StorageCommand::Link { common, place: location, revoke: true, .. } => {
             let text = files::revoke(&client(common)?, location).await?;
@@ -157,5 +159,5 @@ async fn run(command: &StorageCommand) -> anyhow::Result<ExitCode> {
 }
 
 pub fn main(command: StorageCommand) -> anyhow::Result<ExitCode> {
-    lote_client::async_runtime::block_on(run(&command))?
+    StorageArguments { command, copy_options: CopyOptions::default() }.run()
 }

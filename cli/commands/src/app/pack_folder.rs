@@ -1,6 +1,6 @@
 //! Packs a folder as the zip file of an application package.
 
-use crate::storage::copy::list_local;
+use crate::storage::local_folder::LocalFolder;
 use anyhow::{Context, ensure};
 use lote_client::text_encoding::has_crlf_shebang;
 use lote_terminal::note;
@@ -18,7 +18,7 @@ const SMALL_FILE_BYTES_MAX: u64 = 2 * 1024 * 1024 * 1024;
 /// Packs the files that `lote storage cp` would upload. That leaves out the keys of clusters, which
 /// matters because every user may read an operator's package.
 pub(super) fn pack(folder: &Path) -> anyhow::Result<NamedTempFile> {
-    let files = list_local(folder)?;
+    let files = LocalFolder::read(folder)?.files;
     ensure!(!files.is_empty(), "the folder {} has no files for a package", folder.display());
 
     if let Some(link) = files.values().find_map(|path| link_on_path(folder, path)) {

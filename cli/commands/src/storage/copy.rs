@@ -1,15 +1,17 @@
 //! `lote storage cp`: uploads and downloads files and folders. It skips unchanged files and resumes
 //! interrupted transfers.
 
-use super::location::{CopyDirection, RemotePath, decide_direction};
+use super::arguments::CopyOptions;
+use super::copy_report::CopyReport;
+use super::local_folder::LocalFolder;
+use super::location::{CopyDirection, RemotePath, check_mirror, decide_direction, wildcard_hint};
+use super::mirror::ExtraFiles;
 use super::names::{self, find_clash, is_folder_marker, local_name};
 use super::partial_file::PartialFile;
-use crate::piped;
 use anyhow::{Context, bail, ensure};
 use futures::{StreamExt, TryStreamExt, stream};
-use indicatif::{BinaryBytes, ProgressBar, ProgressStyle};
-use lote_client::common_options::choose_wording;
-use lote_client::{BlobFingerprint, Client, FileChanged, FileTransfers, withhold_credentials};
+use indicatif::{ProgressBar, ProgressStyle};
+use lote_client::{BlobFingerprint, Client, FileChanged, FileTransfers};
 use lote_jobs::sent_files::{fingerprint_file, keep_attributes};
 use lote_terminal::note;
 use std::collections::{BTreeMap, BTreeSet};
@@ -19,7 +21,6 @@ use std::os::fd::AsRawFd;
 use std::os::unix::fs::{MetadataExt, PermissionsExt};
 use std::path::{Component, Path, PathBuf};
 use tokio::task::spawn_blocking;
-use walkdir::WalkDir;
 
 /// Small files that arrive together share the syncs of the cluster's log. [`FileTransfers`] lets
 /// fewer large ones run at once.
@@ -29,36 +30,22 @@ const CONCURRENT_REMOTE_COPIES_MAX: usize = 4;
 /// The length and any known checksum of stored files, by relative name.
 type RemoteFiles = BTreeMap<String, (u64, Option<BlobFingerprint>)>;
 
-/// The totals of a copy.
-#[derive(Debug, Default, Clone, Copy, PartialEq, Eq)]
-pub struct CopyTotals {
-    pub files: usize,
-    pub bytes: u64,
-    /// The number of files that were skipped as unchanged.
-    pub unchanged: usize,
-}
-
-impl std::fmt::Display for CopyTotals {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        let noun = choose_wording(if self.files == 1 { "file" } else { "files" }, "file(s)");
-        write!(f, "{} {noun} copied, {}", self.files, BinaryBytes(self.bytes))?;
-
-        if self.unchanged > 0 {
-            let remark = piped::skipped_as_unchanged();
-            write!(f, "; {} {remark}", self.unchanged)
-        } else {
-            Ok(())
-        }
+pub(super) async fn copy(
+    client: &Client,
+    from: &str,
+    to: &str,
+    options: CopyOptions,
+) -> anyhow::Result<CopyReport> {
+    if options.delete {
+        check_mirror(from, to)?;
     }
-}
 
-pub async fn copy(client: &Client, from: &str, to: &str) -> anyhow::Result<CopyTotals> {
     let exists_remotely =
         |remote: RemotePath| async move { Ok(!list_remote(client, &remote).await?.is_empty()) };
     match decide_direction(from, to, exists_remotely).await? {
-        CopyDirection::Upload(from, to) => upload(client, &from, &to).await,
-        CopyDirection::Download(from, to) => download(client, &from, &to).await,
-        CopyDirection::WithinCluster(from, to) => copy_remote(client, &from, &to).await,
+        CopyDirection::Upload(from, to) => upload(client, &from, &to, options).await,
+        CopyDirection::Download(from, to) => download(client, &from, &to, options).await,
+        CopyDirection::WithinCluster(from, to) => copy_remote(client, &from, &to, options).await,
     }
 }
 
@@ -66,22 +53,28 @@ pub async fn copy(client: &Client, from: &str, to: &str) -> anyhow::Result<CopyT
 pub async fn list_remote(client: &Client, location: &RemotePath) -> anyhow::Result<RemoteFiles> {
     let name = location.name.trim_end_matches('/');
     let blobs = client.blobs_from(&location.container, name).await?;
-    let Some(blobs) = blobs else { return Ok(BTreeMap::new()) };
+    Ok(select_at(location, blobs.unwrap_or_default()))
+}
 
-    let relative_entry = |(blob, fingerprint): (String, _)| {
+/// Takes from a listing the file at `location`, under the empty name, or else the folder's files.
+pub fn select_at<T>(location: &RemotePath, mut blobs: BTreeMap<String, T>) -> BTreeMap<String, T> {
+    let name = location.name.trim_end_matches('/');
+    let relative_entry = |(blob, properties): (String, _)| {
         let rest = if name.is_empty() {
             Some(blob.as_str())
         } else {
             blob.strip_prefix(name)?.strip_prefix('/')
         };
         // Leave out the marker of the folder itself.
-        Some((rest.filter(|rest| !rest.is_empty())?.to_owned(), fingerprint))
+        Some((rest.filter(|rest| !rest.is_empty())?.to_owned(), properties))
     };
 
-    if let Some(fingerprint) = blobs.get(name).filter(|_| !location.name.ends_with('/')) {
-        return Ok([(String::new(), *fingerprint)].into());
+    if !location.name.ends_with('/')
+        && let Some(file) = blobs.remove(name)
+    {
+        return [(String::new(), file)].into();
     }
-    Ok(blobs.into_iter().filter_map(relative_entry).collect())
+    blobs.into_iter().filter_map(relative_entry).collect()
 }
 
 /// Like [`list_remote`], with a warning if a file hides the folder of the same name.
@@ -120,30 +113,16 @@ fn progress_bar(bytes: u64) -> anyhow::Result<ProgressBar> {
     Ok(bar)
 }
 
-/// Lists a local folder's files by relative name, except cluster keys.
-pub(crate) fn list_local(folder: &Path) -> anyhow::Result<BTreeMap<String, PathBuf>> {
-    withhold_credentials::refuse_key_folder(folder, "copy the files that you need one by one")?;
-
-    let mut files = BTreeMap::new();
-    let entries = WalkDir::new(folder).follow_links(true).min_depth(1).into_iter();
-    for entry in entries.filter_entry(|entry| !withhold_credentials::should_withhold(entry)) {
-        let entry = entry.with_context(|| format!("could not read {}", folder.display()))?;
-        if entry.file_type().is_file() {
-            let name = entry.path().strip_prefix(folder)?.to_str();
-            let name = name
-                .with_context(|| format!("the name of {} is not UTF-8", entry.path().display()))?;
-            files.insert(name.to_owned(), entry.path().to_owned());
-        }
-    }
-    Ok(files)
-}
-
 /// Lists the files to upload by the names of their blobs, and returns the prefix of these names.
-fn list_sources(from: &Path, to: &RemotePath) -> anyhow::Result<(String, Vec<(String, PathBuf)>)> {
-    if read_metadata(from)?.is_dir() {
+fn list_sources(
+    from: &Path,
+    folder: Option<&LocalFolder>,
+    to: &RemotePath,
+) -> anyhow::Result<(String, Vec<(String, PathBuf)>)> {
+    if let Some(folder) = folder {
         let prefix = folder_prefix(&to.name);
-        let files = list_local(from)?.into_iter();
-        let files = files.map(|(name, path)| (format!("{prefix}{name}"), path)).collect();
+        let files = folder.files.iter();
+        let files = files.map(|(name, path)| (format!("{prefix}{name}"), path.clone())).collect();
         return Ok((prefix, files));
     }
 
@@ -187,17 +166,30 @@ struct PendingUpload {
     length: u64,
 }
 
-async fn upload(client: &Client, from: &Path, to: &RemotePath) -> anyhow::Result<CopyTotals> {
-    let (prefix, mut files) = list_sources(from, to)?;
+async fn upload(
+    client: &Client,
+    from: &Path,
+    to: &RemotePath,
+    options: CopyOptions,
+) -> anyhow::Result<CopyReport> {
+    let folder = read_metadata(from)?.is_dir().then(|| LocalFolder::read(from)).transpose()?;
+    let (prefix, mut files) = list_sources(from, folder.as_ref(), to)?;
     let spooled = spool(from)?;
     if let (Some(copy), [(_, path)]) = (&spooled, &mut files[..]) {
         *path = format!("/proc/self/fd/{}", copy.as_raw_fd()).into();
     }
 
-    client.ensure_container(&to.container).await?;
-    let existing = client.intact_blobs_from(&to.container, &prefix).await?.unwrap_or_default();
-    let new = files.iter().map(|(name, _)| name);
-    names::warn_about_new(client, (&to.container, &prefix), new, existing.keys()).await?;
+    let destination = RemotePath { container: to.container.clone(), name: prefix };
+    let targets: BTreeSet<&str> = files.iter().map(|(name, _)| name.as_str()).collect();
+    let existing = prepare_destination(client, &destination, &targets, options).await?;
+    let has_other_files = existing.keys().any(|name| !targets.contains(name.as_str()));
+    let extra_files = match &folder {
+        // Most copies have no extra files, and need no second listing.
+        Some(folder) if options.delete || has_other_files => {
+            Some(ExtraFiles::list(client, folder, &destination).await?)
+        }
+        _ => None,
+    };
 
     let total = files.len();
     let missing = spawn_blocking(move || {
@@ -212,23 +204,66 @@ async fn upload(client: &Client, from: &Path, to: &RemotePath) -> anyhow::Result
     })
     .await??;
 
-    let mut totals =
-        CopyTotals { files: missing.len(), bytes: 0, unchanged: total - missing.len() };
+    let container = RemotePath { container: to.container.clone(), name: String::new() };
+    let copies = missing.iter().map(|file| (container.join(&file.name).with_prefix(), file.length));
+    let mut report = CopyReport::new(total, copies);
+    if !options.dry_run {
+        let pipe = spooled.is_some().then_some(from);
+        report.bytes = upload_files(client, &to.container, missing, pipe).await?;
+    }
+    if let Some(extra_files) = extra_files {
+        report.deletions = extra_files.settle(options).await?;
+    }
+    Ok(report)
+}
+
+/// Creates the container, warns about the names of the `targets`, and lists the intact files whose
+/// names begin with that of `destination`.
+async fn prepare_destination(
+    client: &Client,
+    destination: &RemotePath,
+    targets: &BTreeSet<&str>,
+    options: CopyOptions,
+) -> anyhow::Result<RemoteFiles> {
+    let RemotePath { container, name: prefix } = destination;
+    if !options.dry_run {
+        client.ensure_container(container).await?;
+    }
+
+    let existing = client.intact_blobs_from(container, prefix).await?.unwrap_or_default();
+    let mut names = targets.clone();
+    if !options.delete {
+        names.extend(existing.keys().map(String::as_str));
+    }
+    if !options.dry_run {
+        names::warn_about_new(client, (container, prefix), names).await?;
+    }
+    Ok(existing)
+}
+
+/// Returns the number of bytes. `pipe` is the source's path if its content was spooled.
+async fn upload_files(
+    client: &Client,
+    container: &str,
+    missing: Vec<PendingUpload>,
+    pipe: Option<&Path>,
+) -> anyhow::Result<u64> {
     let bar = progress_bar(missing.iter().map(|file| file.length).sum())?;
-    let transfers = &FileTransfers::new(client, &to.container, &bar);
+    let transfers = &FileTransfers::new(client, container, &bar);
     let mut uploads = stream::iter(missing)
         .map(|PendingUpload { name, path, length }| async move {
             (transfers.upload(&name, &path, length).await, path)
         })
         .buffer_unordered(CONCURRENT_TRANSFERS_MAX);
 
+    let mut bytes = 0;
     let mut changed = Vec::new();
     while let Some((uploaded, path)) = uploads.next().await {
         match uploaded {
-            Ok(length) => totals.bytes += length,
+            Ok(length) => bytes += length,
             Err(error) if error.is::<FileChanged>() => changed.push(path.display().to_string()),
             Err(error) => {
-                let source = if spooled.is_some() { from } else { &path };
+                let source = pipe.unwrap_or(&path);
                 return Err(error.context(format!("could not copy {}", source.display())));
             }
         }
@@ -241,7 +276,7 @@ async fn upload(client: &Client, from: &Path, to: &RemotePath) -> anyhow::Result
          run the command again once the writing has finished",
         changed.join(", ")
     );
-    Ok(totals)
+    Ok(bytes)
 }
 
 /// Refuses files that cannot all be written into one local folder.
@@ -268,9 +303,14 @@ fn check_local_names(blobs: &RemoteFiles, from: &RemotePath) -> anyhow::Result<(
     Ok(())
 }
 
-async fn download(client: &Client, from: &RemotePath, to: &Path) -> anyhow::Result<CopyTotals> {
+async fn download(
+    client: &Client,
+    from: &RemotePath,
+    to: &Path,
+    options: CopyOptions,
+) -> anyhow::Result<CopyReport> {
     let mut blobs = list_remote_sources(client, from).await?;
-    ensure!(!blobs.is_empty(), "there is no `{from}` on the cluster");
+    ensure!(!blobs.is_empty(), "there is no `{from}` on the cluster{}", wildcard_hint(&from.name));
     blobs.retain(|name, (length, _)| !is_folder_marker(name, *length));
     check_local_names(&blobs, from)?;
     if to.as_os_str() == "-" {
@@ -311,10 +351,13 @@ async fn download(client: &Client, from: &RemotePath, to: &Path) -> anyhow::Resu
     })
     .await??;
 
-    let bytes = missing.iter().map(|(_, _, length, _)| length).sum();
-    let totals = CopyTotals { files: missing.len(), bytes, unchanged: total - missing.len() };
+    let copies = missing.iter().map(|(_, path, length, _)| (path.display().to_string(), *length));
+    let report = CopyReport::new(total, copies);
+    if options.dry_run {
+        return Ok(report);
+    }
 
-    let bar = progress_bar(bytes)?;
+    let bar = progress_bar(report.bytes)?;
     let container = &from.container;
     let transfers = &FileTransfers::new(client, container, &bar);
     let downloads = stream::iter(missing).map(|(name, target, length, fingerprint)| async move {
@@ -325,7 +368,7 @@ async fn download(client: &Client, from: &RemotePath, to: &Path) -> anyhow::Resu
 
     downloads.buffer_unordered(CONCURRENT_TRANSFERS_MAX).try_collect::<Vec<()>>().await?;
     bar.finish_and_clear();
-    Ok(totals)
+    Ok(report)
 }
 
 /// Downloads a file and moves it into place when complete. Resumes a partial download if the
@@ -380,19 +423,13 @@ async fn copy_remote(
     client: &Client,
     from: &RemotePath,
     to: &RemotePath,
-) -> anyhow::Result<CopyTotals> {
+    options: CopyOptions,
+) -> anyhow::Result<CopyReport> {
     let blobs = list_remote_sources(client, from).await?;
     // An empty container exists, but an empty folder does not.
     let exists = !blobs.is_empty()
         || (from.name.is_empty() && client.blobs_from(&from.container, "").await?.is_some());
-    ensure!(exists, "there is no `{from}` on the cluster");
-
-    client.ensure_container(&to.container).await?;
-    let totals = CopyTotals {
-        files: blobs.len(),
-        bytes: blobs.values().map(|(length, _)| length).sum(),
-        unchanged: 0,
-    };
+    ensure!(exists, "there is no `{from}` on the cluster{}", wildcard_hint(&from.name));
 
     let (source_prefix, prefix) = if blobs.contains_key("") {
         (from.name.clone(), target_name(&to.name, from.name.rsplit('/').next().unwrap_or_default()))
@@ -400,16 +437,55 @@ async fn copy_remote(
         (folder_prefix(&from.name), folder_prefix(&to.name))
     };
     let targets: Vec<String> = blobs.keys().map(|name| format!("{prefix}{name}")).collect();
-    let existing = client.blobs_from(&to.container, &prefix).await?.unwrap_or_default();
-    names::warn_about_new(client, (&to.container, &prefix), targets.iter(), existing.keys())
-        .await?;
+    let source = &RemotePath { container: from.container.clone(), name: source_prefix };
+    let destination = &RemotePath { container: to.container.clone(), name: prefix };
+    let names = targets.iter().map(String::as_str).collect();
+    let existing = prepare_destination(client, destination, &names, options).await?;
 
-    let sources = blobs.keys().map(|name| format!("{source_prefix}{name}"));
-    let copies = stream::iter(sources.zip(&targets)).map(|(source, target)| async move {
-        client.copy_blob((&from.container, &source), (&to.container, target)).await
-    });
-    copies.buffer_unordered(CONCURRENT_REMOTE_COPIES_MAX).try_collect::<Vec<()>>().await?;
-    Ok(totals)
+    let mut missing = Vec::new();
+    let mut copies = Vec::new();
+    for ((name, &(length, fingerprint)), target) in blobs.iter().zip(&targets) {
+        let is_equal =
+            fingerprint.is_some() && existing.get(target) == Some(&(length, fingerprint));
+        if !is_equal && source != destination {
+            missing.push(name.as_str());
+            copies.push((destination.join(name).with_prefix(), length));
+        }
+    }
+    let report = CopyReport::new(blobs.len(), copies.into_iter());
+    if options.dry_run {
+        return Ok(report);
+    }
+
+    for round in copy_rounds(source, destination, missing) {
+        let copies = stream::iter(round).map(|name| async move {
+            let [from, to] = [source, destination].map(|folder| folder.join(name));
+            client.copy_blob((&from.container, &from.name), (&to.container, &to.name)).await
+        });
+        copies.buffer_unordered(CONCURRENT_REMOTE_COPIES_MAX).try_collect::<Vec<()>>().await?;
+    }
+    Ok(report)
+}
+
+/// Divides the names into rounds, so that each file is copied before it is overwritten.
+///
+/// A copy into a subfolder of its source overwrites only sources with longer names, and a copy into
+/// a parent folder only those with shorter names.
+fn copy_rounds<'a>(
+    from: &RemotePath,
+    to: &RemotePath,
+    mut names: Vec<&'a str>,
+) -> Vec<Vec<&'a str>> {
+    let is_into_subfolder = to.name.starts_with(&from.name);
+    if from.container != to.container || !(is_into_subfolder || from.name.starts_with(&to.name)) {
+        return vec![names];
+    }
+
+    names.sort_by_key(|name| name.len());
+    if is_into_subfolder {
+        names.reverse();
+    }
+    names.chunk_by(|one, next| one.len() == next.len()).map(<[_]>::to_vec).collect()
 }
 
 #[cfg(test)]
@@ -424,16 +500,11 @@ mod tests {
     }
 
     #[test]
-    fn keys_of_clusters_stay_here() {
-        let folder = tempfile::tempdir().unwrap();
-        fs::create_dir_all(folder.path().join(".lote")).unwrap();
-        fs::write(folder.path().join(".lote/account.json"), r#"{"name": "lote", "key": "a2V5"}"#)
-            .unwrap();
-        fs::create_dir(folder.path().join("team1")).unwrap();
-        for name in ["a", "lote.env", "team1/lote.env"] {
-            fs::write(folder.path().join(name), "a").unwrap();
-        }
-        assert_eq!(list_local(folder.path()).unwrap().into_keys().collect::<Vec<_>>(), ["a"]);
-        assert!(list_local(&folder.path().join(".lote")).is_err());
+    fn a_source_is_copied_before_it_is_overwritten() {
+        let path = |name: &str| RemotePath { container: "box".to_owned(), name: name.to_owned() };
+        let rounds = |from, to| copy_rounds(&path(from), &path(to), vec!["v/a", "v/v/a", "a"]);
+        assert_eq!(rounds("v/", "v/v/"), [["v/v/a"], ["v/a"], ["a"]]);
+        assert_eq!(rounds("v/", ""), [["a"], ["v/a"], ["v/v/a"]]);
+        assert_eq!(rounds("v/", "w/").len(), 1);
     }
 }

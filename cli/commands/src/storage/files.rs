@@ -1,31 +1,45 @@
 //! `lote storage ls`, `rm` and `link`.
 
-use super::copy::list_remote;
-use super::location::{RemotePath, parse_remote};
+use super::copy::{list_remote, select_at};
+use super::location::{RemotePath, parse_remote, wildcard_hint};
 use crate::piped;
 use anyhow::{bail, ensure};
 use futures::{StreamExt, TryStreamExt, stream};
 use indicatif::BinaryBytes;
 use lote_api::storage::SignedLink;
-use lote_client::common_options::print_json_value;
-use lote_client::{Client, encode_path};
+use lote_client::common_options::{print_json_value, stdout_is_terminal};
+use lote_client::error_report::CodedMessage;
+use lote_client::{Client, encode_path, error_status};
+use lote_jobs::local_time;
 use lote_terminal::confirmation;
-use lote_terminal::outln;
 use lote_terminal::output::{self, OutputFormat, TableColumn, one_line};
+use lote_terminal::{note, outln};
+use lote_types::model::Timestamp;
 use lote_types::parse::duration::Seconds;
-use serde::Serialize;
 use serde_json::json;
 use std::collections::BTreeMap;
+use std::fmt;
 use std::io::IsTerminal;
 
-const CONCURRENT_DELETES_MAX: usize = 8;
+pub(super) const CONCURRENT_DELETES_MAX: usize = 8;
 
-/// A file, or a folder with the sums of its files.
-#[derive(Serialize)]
+/// A file, or a folder with the sums of its files and the time of its newest file.
+#[derive(Default)]
 struct ListedEntry {
     bytes: u64,
     files: usize,
-    name: String,
+    modified: Option<Timestamp>,
+}
+
+#[derive(Debug)]
+struct MissingPath(RemotePath);
+
+impl std::error::Error for MissingPath {}
+
+impl fmt::Display for MissingPath {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "there is nothing at `{}`{}", self.0, wildcard_hint(&self.0.name))
+    }
 }
 
 /// Lists the files and folders at `location`, or else all containers.
@@ -44,11 +58,13 @@ pub async fn list(
     };
 
     let location = parse_remote(text)?;
-    let blobs = list_remote(client, &location).await?;
-    ensure!(!blobs.is_empty(), "there is nothing at `{location}`");
+    let prefix = location.name.trim_end_matches('/');
+    let blobs =
+        select_at(&location, client.detailed_blobs_from(&location.container, prefix).await?);
+    ensure!(!blobs.is_empty(), MissingPath(location));
 
-    let mut children: BTreeMap<String, (u64, usize)> = BTreeMap::new();
-    for (name, (length, _)) in blobs {
+    let mut children: BTreeMap<String, ListedEntry> = BTreeMap::new();
+    for (name, blob) in blobs {
         let child = match name.split_once('/') {
             Some((folder, _)) => format!("{folder}/"),
             None if name.is_empty() => {
@@ -56,21 +72,39 @@ pub async fn list(
             }
             None => name,
         };
-        let (bytes, files) = children.entry(child).or_default();
-        (*bytes, *files) = (*bytes + length, *files + 1);
+        let entry = children.entry(child).or_default();
+        entry.bytes += blob.length;
+        entry.files += 1;
+        entry.modified = entry.modified.max(Timestamp::parse(&blob.details.modified));
+    }
+    print_entries(&children, output)
+}
+
+fn print_entries(
+    entries: &BTreeMap<String, ListedEntry>,
+    output: OutputFormat,
+) -> anyhow::Result<()> {
+    if output == OutputFormat::Json {
+        let objects = entries.iter().map(|(name, ListedEntry { bytes, files, modified })| {
+            let modified = modified.map(|time| time.to_string());
+            json!({ "bytes": bytes, "files": files, "modified": modified, "name": name })
+        });
+        return print_json_value(&objects.collect());
     }
 
-    let entries: Vec<ListedEntry> = children
-        .into_iter()
-        .map(|(name, (bytes, files))| ListedEntry { bytes, files, name })
-        .collect();
-    let row = |ListedEntry { bytes, files, name }: &ListedEntry| {
-        vec![one_line(name), BinaryBytes(*bytes).to_string(), files.to_string()]
-    };
-    let columns =
-        [TableColumn::Name("NAME"), TableColumn::Number("SIZE"), TableColumn::Number("FILES")];
-    let table = output::table(&columns, &entries.iter().map(row).collect::<Vec<_>>());
-    output::print_result(output, &json!(entries), &table)
+    let mut columns =
+        vec![TableColumn::Name("NAME"), TableColumn::Number("SIZE"), TableColumn::Number("FILES")];
+    // A pipe keeps its released columns, which scripts count from the end.
+    let has_times = stdout_is_terminal();
+    columns.extend(has_times.then_some(TableColumn::Words("MODIFIED")));
+
+    let rows = entries.iter().map(|(name, ListedEntry { bytes, files, modified })| {
+        let mut row = vec![one_line(name), BinaryBytes(*bytes).to_string(), files.to_string()];
+        row.extend(has_times.then(|| output::or_dash(modified.map(local_time::format_local))));
+        row
+    });
+    outln!("{}", output::table(&columns, &Vec::from_iter(rows)));
+    Ok(())
 }
 
 /// Whether the user agrees. Without a terminal there is no one to ask, which counts as yes.
@@ -82,16 +116,46 @@ fn confirm(question: &str) -> anyhow::Result<bool> {
     confirmation::ask(question)
 }
 
-pub async fn remove(client: &Client, location: &str, is_confirmed: bool) -> anyhow::Result<String> {
+/// Deletes all paths that exist, and then fails if any did not.
+pub async fn remove_all(
+    client: &Client,
+    locations: impl Iterator<Item = &String>,
+    is_confirmed: bool,
+    output: OutputFormat,
+) -> anyhow::Result<()> {
+    let mut errors = Vec::new();
+    for location in locations {
+        match remove(client, location, is_confirmed).await {
+            Ok(text) => output::print_result(output, &json!({ "deleted": location }), &text)?,
+            Err(error) => {
+                let is_missing = error.is::<MissingPath>() || error_status(&error) == Some(404);
+                errors.push(error);
+                if !is_missing {
+                    break;
+                }
+            }
+        }
+    }
+
+    let Some(last) = errors.pop() else { return Ok(()) };
+    for report in errors.iter().map(CodedMessage::from_error) {
+        note!("{}", report.message);
+        report.report_as_error(output);
+    }
+    Err(last)
+}
+
+async fn remove(client: &Client, location: &str, is_confirmed: bool) -> anyhow::Result<String> {
     let location = parse_remote(location)?;
     let blobs = list_remote(client, &location).await?;
-    ensure!(!blobs.is_empty() || location.name.is_empty(), "there is nothing at `{location}`");
+    ensure!(!blobs.is_empty() || location.name.is_empty(), MissingPath(location));
 
     let is_file = blobs.contains_key("");
     let count = blobs.len();
+    let path = one_line(&location.to_string());
     if !is_file
         && !is_confirmed
-        && !confirm(&format!("lote: delete all files in `{location}` ({count} in total)?"))?
+        && !confirm(&format!("lote: delete all files in `{path}` ({count} in total)?"))?
     {
         bail!("nothing was deleted");
     }
@@ -105,7 +169,13 @@ pub async fn remove(client: &Client, location: &str, is_confirmed: bool) -> anyh
     let deletions = stream::iter(blobs.into_keys()).map(|name| {
         let blob = if name.is_empty() { folder.to_owned() } else { format!("{folder}/{name}") };
         let container = &location.container;
-        async move { client.delete_blob(container, &encode_path(&blob)).await }
+        async move {
+            match client.delete_blob(container, &encode_path(&blob)).await {
+                // Another client has deleted the file since it was listed.
+                Err(error) if error_status(&error) == Some(404) => Ok(()),
+                result => result,
+            }
+        }
     });
     deletions.buffer_unordered(CONCURRENT_DELETES_MAX).try_collect::<Vec<()>>().await?;
     Ok(piped::files_deleted(count))

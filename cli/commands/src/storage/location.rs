@@ -1,6 +1,7 @@
 //! Decides whether a path of `lote storage` is local or in a container of the cluster.
 
 use anyhow::{bail, ensure};
+use lote_client::hints;
 use std::path::{Path, PathBuf};
 
 /// This prefix marks a path as being on the cluster.
@@ -13,6 +14,17 @@ pub struct RemotePath {
     pub name: String,
 }
 
+impl RemotePath {
+    /// Appends to the name, without adding a slash.
+    pub fn join(&self, rest: &str) -> RemotePath {
+        RemotePath { container: self.container.clone(), name: format!("{}{rest}", self.name) }
+    }
+
+    pub fn with_prefix(&self) -> String {
+        format!("{REMOTE_PREFIX}{self}")
+    }
+}
+
 impl std::fmt::Display for RemotePath {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         let slash = if self.name.is_empty() { "" } else { "/" };
@@ -20,9 +32,38 @@ impl std::fmt::Display for RemotePath {
     }
 }
 
+/// The end of an error about a missing path, if the user may have meant a pattern.
+pub fn wildcard_hint(path: &str) -> &'static str {
+    if path.contains(['*', '?', '[', '{']) {
+        "; `lote storage` does not support wildcards, so name a file or a folder"
+    } else {
+        ""
+    }
+}
+
+fn refuse_url(text: &str) -> anyhow::Result<()> {
+    hints::explain_url(text).map_or(Ok(()), |explanation| bail!(explanation))
+}
+
+/// Checks the paths of `--delete`, for which the direction is never guessed.
+pub fn check_mirror(from: &str, to: &str) -> anyhow::Result<()> {
+    refuse_url(from)?;
+    ensure!(
+        !from.starts_with(REMOTE_PREFIX) && Path::new(from).is_dir(),
+        "--delete needs a local folder as the source, but `{from}` is not one"
+    );
+    ensure!(
+        to.starts_with(REMOTE_PREFIX),
+        "--delete needs a destination that begins with `{REMOTE_PREFIX}`, but `{to}` does not"
+    );
+    Ok(())
+}
+
 /// Parses a path for commands that take only paths on the cluster.
 pub fn parse_remote(text: &str) -> anyhow::Result<RemotePath> {
     let text = text.strip_prefix(REMOTE_PREFIX).unwrap_or(text);
+    refuse_url(text)?;
+
     let (container, name) = text.split_once('/').unwrap_or((text, ""));
     let is_name_byte =
         |byte: u8| byte.is_ascii_lowercase() || byte.is_ascii_digit() || b"-$".contains(&byte);
@@ -67,6 +108,9 @@ pub async fn decide_direction<F: Future<Output = anyhow::Result<bool>>>(
         )
     };
 
+    refuse_url(from)?;
+    refuse_url(to)?;
+
     let is_local = [from, to].map(is_explicitly_local);
     let is_remote = [from, to].map(|text| text.starts_with(REMOTE_PREFIX));
     Ok(match (is_local, is_remote) {
@@ -97,7 +141,10 @@ pub async fn decide_direction<F: Future<Output = anyhow::Result<bool>>>(
                     CopyDirection::WithinCluster(parse_for_copy(from)?, parse_for_copy(to)?)
                 }
                 (false, true) => return Err(ambiguous(to)),
-                (false, false) => bail!("there is no `{from}` on this machine or on the cluster"),
+                (false, false) => bail!(
+                    "there is no `{from}` on this machine or on the cluster{}",
+                    wildcard_hint(from)
+                ),
             }
         }
     })
@@ -111,6 +158,14 @@ mod tests {
     fn a_dot_is_the_folder_before_it() {
         let name = |text: &str| parse_for_copy(text).unwrap().name;
         assert_eq!(["box/.", "box/in/.", "box/./a", "box/.a."].map(name), ["", "in/", "a", ".a."]);
+    }
+
+    #[test]
+    fn a_mirror_needs_a_local_folder_and_an_explicit_destination() {
+        assert!(check_mirror(".", "lote:box").is_ok());
+        for (from, to) in [(".", "box"), ("Cargo.toml", "lote:box"), ("lote:box", "lote:other")] {
+            assert!(check_mirror(from, to).is_err(), "{from} {to}");
+        }
     }
 
     #[tokio::test]
@@ -135,6 +190,8 @@ mod tests {
             ("./a", "./b", "both ./a and ./b"),
             ("box/in", "down", "`down` could be here or on the cluster"),
             ("none", "box", "there is no `none`"),
+            ("box/*.txt", "down", "does not support wildcards"),
+            ("s3://bucket/a?signature", "lote:box", "`s3://bucket/a` is a URL"),
             ("./a", "No", "begins with a container's name"),
         ] {
             let error = decide_direction(from, to, there).await.unwrap_err().to_string();

@@ -24,13 +24,11 @@ pub(super) fn find_clash<'a>(names: &BTreeSet<&'a str>) -> Option<&'a str> {
     names.iter().copied().flat_map(folders_of).find(|folder| names.contains(folder))
 }
 
-/// Warns about the names that a copy is going to create. They begin with `prefix`, as do the
-/// `existing` ones.
+/// Warns about the names that a destination has after a copy. They begin with `prefix`.
 pub(super) async fn warn_about_new<'a>(
     client: &Client,
     (container, prefix): (&str, &'a str),
-    new: impl Iterator<Item = &'a String>,
-    existing: impl Iterator<Item = &'a String>,
+    mut names: BTreeSet<&'a str>,
 ) -> anyhow::Result<()> {
     if prefix.starts_with('/') || prefix.contains("//") {
         note!(
@@ -40,7 +38,6 @@ pub(super) async fn warn_about_new<'a>(
         );
     }
 
-    let mut names: BTreeSet<&str> = new.chain(existing).map(String::as_str).collect();
     for folder in folders_of(prefix) {
         if client.blob_exists(container, folder).await? {
             names.insert(folder);
