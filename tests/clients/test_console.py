@@ -71,8 +71,8 @@ def test_why_tasks_failed_and_again_in_four_clicks(farm, visit):
     page.locator("a.pick").first.click()
     playwright.expect(page.locator(".log pre")).to_contain_text("texture not found: skin_")
     page.locator("#failures").get_by_role("button", name="Retry").click()
-    # The job was over, so they are another one.
-    page.wait_for_url(re.compile("/jobs/frames-retry-1"))
+    # The job was over, so the retry is another job, which the first one's page includes.
+    page.wait_for_url(re.compile(r"/jobs/frames\?state=all"))
     playwright.expect(page.locator("#progress")).to_contain_text("121 failed", timeout=30_000)
 
 

@@ -77,7 +77,7 @@ def test_in_the_console(own, lote, visit):
     wait_for("the end of the job", lambda: read(own, "/jobs/clicked")["state"] == "completed")
     page = settled(visit(link(own)), "/jobs/clicked")
     page.get_by_role("button", name="Retry").click()
-    page.wait_for_url(re.compile("/jobs/clicked-retry-1"))
+    page.wait_for_url(re.compile(r"/jobs/clicked\?state=all"))
     check_retry(own, lote, "clicked-retry-1")
     page = settled(page, "/jobs/clicked")
     assert "/jobs/clicked-retry-1/1" in page.get_by_role("link", name="Attempts, files").get_attribute("href")

@@ -467,8 +467,14 @@ async fn retry(
 
     let text = sentences.join(" ");
     if retry_job == job {
-        ActionOutcome::message(&text)
-    } else {
-        ActionOutcome::redirect(&text, link(&["jobs", &retry_job]))
+        return ActionOutcome::message(&text);
     }
+
+    // Only the page of the first run has all tasks and all results.
+    let first_run = request.console.api.engine.read(|cluster| {
+        let run = cluster.job_by_id(request.visitor.caller.account, &JobId::new(job).ok()?)?;
+        Some(cluster.job(run.first_run())?.id.to_string())
+    });
+    let page = link(&["jobs", &first_run.unwrap_or(retry_job)]);
+    ActionOutcome::redirect(&text, format!("{page}?state=all"))
 }

@@ -22,6 +22,8 @@ const PAGE_SIZE: usize = 100;
 const SORTABLE_TASKS_MAX: usize = 10_000;
 /// The name of the column with each task's last line of output.
 const LAST_LINE_COLUMN: &str = "line";
+/// Beside the log, a longer last line takes the room of the table's minor columns.
+const SHORT_LINE_MAX: usize = 20;
 /// Time limit for a filtered search; the page then shows the tasks found so far.
 const SEARCH_TIMEOUT: Duration = Duration::from_millis(300);
 
@@ -317,6 +319,7 @@ pub async fn render(
 
     let lines = last_lines::for_tasks(request, job.key, &tasks).await;
     let has_lines = lines.iter().any(Option::is_some);
+    let has_long_lines = lines.iter().flatten().any(|line| line.chars().count() > SHORT_LINE_MAX);
 
     let picked = engine.read(|cluster| {
         let requested =
@@ -361,15 +364,15 @@ pub async fn render(
             }
         }
         @if !rows.is_empty() {
-            table.tasks {
+            table.tasks.long-lines[has_long_lines] {
                 thead { tr {
                     (heading("task", "Task"))
                     @for (column, text) in &columns { (heading(&column.to_string(), text)) }
                     (heading("result", "Result"))
-                    th.number { "Retries" }
+                    th.number.minor { "Retries" }
                     (heading("took", "Duration"))
                     th { "Machine" }
-                    th { "Time" }
+                    th.minor { "Time" }
                     @if has_lines { (line_heading) }
                 } }
                 tbody { @for row in &rows { (row) } }
@@ -462,10 +465,10 @@ impl TaskTable<'_> {
                     td.input { @if let Some(input) = input { span { (input.cell(*column)) } } }
                 }
                 td { (self.result(task)) }
-                td.number { (task.retry_count) }
+                td.number.minor { (task.retry_count) }
                 td.number { @if let Some(took) = self.took(task) { (took) } }
                 td { @if let Some(host) = self.host(task) { (host) } }
-                td { (optional_timestamp(task.ended.or(start_time(task)))) }
+                td.minor { (optional_timestamp(task.ended.or(start_time(task)))) }
                 @if self.has_lines {
                     td.line.last-line { @if let Some(line) = line { (line) } }
                 }

@@ -146,6 +146,7 @@ const place = ({ id, html }, isWanted) => {
   section.querySelectorAll(".log").forEach((log) => isRead(log) || readLog(log));
   if (id === "tasks" || id === "picked") tally();
   if (id === "picked" && !isWanted && pin()) listen();
+  if ((id === "tasks" || id === "picked") && !isWanted) pickFailure();
 };
 document.addEventListener("pointerdown", (event) => (pressed = event.button === 0 ? event.target : undefined), true);
 for (const over of ["pointerup", "pointercancel"]) document.addEventListener(over, () => (pressed = undefined), true);
@@ -219,8 +220,16 @@ const pin = () => {
   const url = new URL(location.href);
   if (!task || url.searchParams.get("task")) return false;
   url.searchParams.set("task", task);
-  history.replaceState(null, "", url);
+  history.replaceState({ isDefaultTask: true }, "", url);
   return true;
+};
+
+/** A task that the user has not picked gives way to a failed one, once it has succeeded and left the list. */
+const pickFailure = () => {
+  const isUnlisted = !document.querySelector("#tasks tr[aria-current]");
+  const hasSucceeded = document.querySelector("[data-picked] .state.done");
+  const failed = document.querySelector("#tasks tr:has(.state.failed) a.pick");
+  if (history.state?.isDefaultTask && isUnlisted && hasSucceeded && failed) pick(failed.href);
 };
 
 let views = 0;

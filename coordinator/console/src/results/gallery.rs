@@ -229,7 +229,14 @@ fn file_page_url(file: &ResultFile) -> String {
     }
 }
 
-fn render_picture(file: &ResultFile, source_name: &str, is_input: bool) -> Markup {
+/// The folder that has all these files, with its last slash.
+fn common_folder<'a>(names: &[&'a str]) -> &'a str {
+    let first = names.first().copied().unwrap_or_default();
+    let mut folders = first.rmatch_indices('/').map(|(slash, _)| &first[..=slash]);
+    folders.find(|folder| names.iter().all(|name| name.starts_with(folder))).unwrap_or_default()
+}
+
+fn render_picture(file: &ResultFile, caption: &str, source_name: &str, is_input: bool) -> Markup {
     html! {
         figure {
             a href=(file_page_url(file)) {
@@ -237,7 +244,7 @@ fn render_picture(file: &ResultFile, source_name: &str, is_input: bool) -> Marku
                     alt=(format!("{} of {source_name}", file.name()))
                     loading="lazy";
             }
-            figcaption { @if is_input { (source_name) br; } (file.name()) }
+            figcaption { @if is_input { (source_name) br; } (caption) }
         }
     }
 }
@@ -386,9 +393,13 @@ async fn render_stored_folder(request: &PageRequest, folder: &StoredFolder) -> M
 
 /// Renders the pictures and the other files that are in one place.
 fn render_files(gallery: &Gallery, place: &str) -> Markup {
+    let names: Vec<&str> = gallery.filter_files(true).map(ResultFile::name).collect();
+    let folder = common_folder(&names);
     html! {
         div.sheet {
-            @for listed in gallery.filter_files(true) { (render_picture(listed, place, false)) }
+            @for listed in gallery.filter_files(true) {
+                (render_picture(listed, &listed.name()[folder.len()..], place, false))
+            }
         }
         ul.files {
             @for listed in gallery.filter_files(false) { (render_other_file(listed, None)) }
@@ -494,6 +505,7 @@ pub async fn render(request: &PageRequest, address: &PageUrl, job: JobKey) -> Ma
                     @for listed in &pictures {
                         (render_picture(
                             listed,
+                            listed.name(),
                             &task.name(request),
                             task_inputs::for_task(request, task.key.0).is_some()
                         ))
