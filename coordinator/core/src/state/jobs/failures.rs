@@ -12,7 +12,9 @@ use crate::state::keys;
 use crate::state::records::{HostRecord, TaskPlace, TaskRecord};
 use crate::state::tasks::task_set::TaskBitSet;
 use lote_types::format::printable;
-use lote_types::model::{AccountId, AttemptOutcome, AttemptRef, JobKey, TaskKey, TaskResult};
+use lote_types::model::{
+    AccountId, AttemptOutcome, AttemptRef, FailureInfo, JobKey, TaskKey, TaskResult,
+};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::fmt;
@@ -97,6 +99,25 @@ fn has_failed(task: &TaskRecord) -> bool {
     task.place == TaskPlace::Completed { result: TaskResult::Failure }
 }
 
+/// The failure's message, with the `--store` pattern as it was typed instead of the task's own. All
+/// tasks that one wrong pattern has failed then share a group.
+fn with_typed_pattern(failure: &FailureInfo, patterns: &[String]) -> String {
+    let filled = match failure.details.iter().find(|(name, _)| name == "FilePattern") {
+        Some((_, filled)) if !patterns.contains(filled) => filled,
+        _ => return failure.message.clone(),
+    };
+
+    let fits = |pattern: &&str| match (pattern.split_once('{'), pattern.rsplit_once('}')) {
+        (Some((start, _)), Some((_, end))) => filled.starts_with(start) && filled.ends_with(end),
+        _ => false,
+    };
+    let typed: Vec<&str> = patterns.iter().map(String::as_str).filter(fits).collect();
+    if typed.is_empty() {
+        return failure.message.clone();
+    }
+    failure.message.replace(&format!("`{filled}`"), &format!("`{}`", typed.join("` or `")))
+}
+
 impl Cluster {
     /// Adds a failed task to its failure group. Ignores an attempt that is not the last one of a
     /// failed task.
@@ -116,7 +137,14 @@ impl Cluster {
         }
 
         let Some(failure) = &task.failure else { return };
-        let line = if line.is_empty() { &failure.message } else { line };
+        let stored_job = self.job(task.job).and_then(|job| job.spec.stored.as_ref());
+        let message = match stored_job {
+            Some(job) if self.version() >= ClusterVersion::V16 => {
+                with_typed_pattern(failure, &job.patterns)
+            }
+            _ => failure.message.clone(),
+        };
+        let line = if line.is_empty() { &message } else { line };
         let group = FailureGroup {
             exit_code: task.exit_code,
             code: failure.code.clone(),
