@@ -19,7 +19,7 @@ use lote_client::{
 };
 use lote_jobs::local_pool::{HERE_METADATA_KEY, local_cores, pool_definition};
 use lote_terminal::output::{self, OutputFormat, one_line, or_dash, print_result};
-use lote_terminal::{note, outln};
+use lote_terminal::{Output, note, outln};
 use lote_types::model::pool::{CONTAINERS_METADATA, GIVES_WAY_METADATA, WHOLE_MACHINE};
 use lote_types::model::size_catalogue::{Catalogue, parse_cores};
 use lote_types::model::{AllocationState, NodeState, PoolState};
@@ -236,6 +236,10 @@ pub fn main(command: PoolCommand) -> anyhow::Result<ExitCode> {
                     &json!({ "deleting": pool }),
                     &format!("pool {pool} is {state}"),
                 )?;
+                // A pipe keeps the released words, which tell a user who is watching too little.
+                if !Output::Stdout.is_terminal() && Output::Stderr.is_terminal() {
+                    note!("pool {pool} is being deleted");
+                }
             }
         }
 

@@ -213,6 +213,8 @@ async fn create(arguments: ScheduleCreateArguments) -> anyhow::Result<()> {
         if is_in_days && local_time::has_clock_change(at) {
             note!("the interval is fixed, so the local time shifts with daylight saving time");
         }
+    } else if !replace && submit.common.output == OutputFormat::Text {
+        note!("the first job starts now, because there is no --start-after");
     }
     for warning in &receipt.warnings {
         note!("{warning}");

@@ -44,11 +44,11 @@ const CONCURRENT_UPLOADS_MAX: usize = 8;
 pub struct FileOptions {
     /// Copy these files or folders into each task's working directory, under the same names
     #[arg(long = "file", value_name = "PATH", num_args = 1..)]
-    files: Vec<PathBuf>,
+    pub(crate) files: Vec<PathBuf>,
     /// Copy the contents of this folder into each task's working directory, except `.git` and
     /// `.lote`
     #[arg(long, value_name = "FOLDER")]
-    folder: Option<PathBuf>,
+    pub(crate) folder: Option<PathBuf>,
     /// Give each task a stored file or folder, under its name in the container, e.g.
     /// `lote:reads/{sample}.fq` or `lote:genome/`; can be repeated. In a job without any `lote:`
     /// path, the name is a prefix: `frames/{}` also gives task 1 the files of tasks 10 and 11

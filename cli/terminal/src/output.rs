@@ -185,7 +185,7 @@ fn render_fitted(
 pub fn print_result(output: OutputFormat, json: &Value, text: &str) -> anyhow::Result<()> {
     match output {
         OutputFormat::Json => outln!("{}", serde_json::to_string_pretty(json)?),
-        OutputFormat::Text => outln!("{text}"),
+        OutputFormat::Text => outln!("{}", plain(text)),
     }
     Ok(())
 }

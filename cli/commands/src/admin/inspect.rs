@@ -170,7 +170,7 @@ async fn print_job(client: &Client, id: &str, output: OutputFormat) -> anyhow::R
     if overview.has_reached_max_failures {
         lines.push(plain_sentence(&wording::failure_limit_reached(&job.job)));
     }
-    outln!("{}", lines.join("\n"));
+    outln!("{}", plain(&lines.join("\n")));
     for line in render_job_notes(&job, JobUse::deserialize(&usage).ok()) {
         say!("{line}");
     }
@@ -185,7 +185,7 @@ async fn print_job(client: &Client, id: &str, output: OutputFormat) -> anyhow::R
         if stdout_is_terminal() {
             say!("{line}");
         } else {
-            errln!("{line}");
+            errln!("{}", plain(&line));
         }
     }
     Ok(())

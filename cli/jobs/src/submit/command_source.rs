@@ -1,10 +1,11 @@
 //! Decides where a job's command comes from, and what becomes of standard input.
 
-use super::{SubmitArguments, lists, notify, stdin};
+use super::{SubmitArguments, file_warnings, lists, notify, stdin};
 use anyhow::{bail, ensure};
 use lote_client::secret_arguments;
 use lote_terminal::note;
 use std::io::IsTerminal;
+use std::path::Path;
 
 /// What the tasks of a job run.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -83,6 +84,9 @@ impl SubmitArguments {
             secret_arguments::hide_argument("--notify", notify::VARIABLE, self.command.len())?;
         }
         self.add_shell()?;
+        for warning in file_warnings::check_options(self, Path::exists)? {
+            note!("warning: {warning}");
+        }
 
         if self.command_source() == CommandSource::Script {
             ensure!(

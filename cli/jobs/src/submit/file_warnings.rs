@@ -1,11 +1,16 @@
 //! Finds the mistakes with which a job succeeds, but reads or stores other files than the user
-//! means. Pure.
+//! means, and paths that were given to the wrong option. Pure.
 
+use super::SubmitArguments;
+use anyhow::{bail, ensure};
 use lote_api::submission::Submission;
+use lote_client::hints::explain_url;
 use lote_types::model::PackageReference;
 use lote_types::parse::file_templates::literal_path;
 use lote_types::parse::parallel_placeholders::placeholders;
+use lote_types::spec::stored_job::{STORAGE_PREFIX, split_path, without_prefix};
 use std::collections::BTreeSet;
+use std::path::Path;
 
 /// Variables that a task gets from its node, with a value that serves as well as the submitter's.
 const NODE_VARIABLES: [&str; 6] = ["PATH", "LANG", "PWD", "OLDPWD", "SHLVL", "_"];
@@ -28,6 +33,80 @@ pub(super) fn check(
         warnings.extend(check_wildcards(&submission.inputs));
     }
     warnings
+}
+
+/// Refuses file options that cannot work, and returns warnings about doubtful ones. `exists` says
+/// whether the submitter has a file.
+pub(super) fn check_options(
+    arguments: &SubmitArguments,
+    exists: impl Fn(&Path) -> bool,
+) -> anyhow::Result<Vec<String>> {
+    let SubmitArguments { files, each, table, place, snapshot, .. } = arguments;
+    ensure!(
+        !(arguments.is_stored_job() && snapshot.is_any_given()),
+        "--bring, --with and --sync do not apply to a job with `{STORAGE_PREFIX}` paths; send \
+         files with --file, or install software as an application and name it with --app"
+    );
+
+    let local_paths = [
+        ("--file", files.files.as_slice()),
+        ("--folder", files.folder.as_slice()),
+        ("--each", each.as_slice()),
+        ("--table", table.as_slice()),
+    ];
+    for (option, paths) in local_paths {
+        for path in paths.iter().filter(|path| !exists(path)) {
+            if let Some(reason) = explain_missing(option, &path.to_string_lossy()) {
+                bail!("{option}: {reason}");
+            }
+        }
+    }
+
+    let mut warnings = Vec::new();
+    for input in &files.inputs {
+        if let Some(reason) = explain_url(without_prefix(input)) {
+            bail!("--input: {reason}");
+        }
+        // An uploaded folder often has the name of its container.
+        if exists(Path::new(input)) && !may_be_stored(input) {
+            warnings.push(format!(
+                "--input takes stored files, but `{input}` is on this machine; send it with --file"
+            ));
+        }
+    }
+    if place.is_shared() && !files.inputs.is_empty() && !arguments.is_stored_job() {
+        warnings.push(
+            "--input puts its files into $AZ_BATCH_TASK_WORKING_DIR, not into the folder in which \
+             the task runs"
+                .to_owned(),
+        );
+    }
+    Ok(warnings)
+}
+
+/// What the user may have meant by a local path that does not exist.
+fn explain_missing(option: &str, path: &str) -> Option<String> {
+    let is_stored = path.starts_with(STORAGE_PREFIX);
+    explain_url(without_prefix(path)).or_else(|| match option {
+        "--file" | "--folder" if is_stored => {
+            Some(format!("`{path}` is not on this machine; give tasks stored files with --input"))
+        }
+        "--table" if is_stored => {
+            Some(format!("`{path}` is not on this machine; download it with `lote storage cp`"))
+        }
+        "--each" if may_be_stored(path) => Some(format!(
+            "could not read {path}, because there is no such local file; for a task for each \
+             stored file, write `{STORAGE_PREFIX}{path}`"
+        )),
+        _ => None,
+    })
+}
+
+/// Whether the path begins with what could be a container's name.
+fn may_be_stored(path: &str) -> bool {
+    let (container, _) = split_path(path);
+    container.len() >= 3
+        && container.bytes().all(|byte| matches!(byte, b'a'..=b'z' | b'0'..=b'9' | b'-'))
 }
 
 /// The names after each `$` or `${`.

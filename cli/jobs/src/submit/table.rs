@@ -19,6 +19,8 @@ const SEPARATORS: [(&str, &str); 5] =
 const SAMPLE_LINES: usize = 100;
 /// Maximum number of characters of a line that a message quotes.
 const QUOTED_MAX: usize = 60;
+const SECTION_REMARK: &str = "looks like the heading of another section, but it and the rows below \
+                              it run as tasks; remove the other sections from the file";
 const COMMON_COLUMN_NAMES: [&str; 8] =
     ["id", "name", "sample", "file", "filename", "path", "input", "url"];
 
@@ -59,6 +61,14 @@ impl InputRow {
             self.line,
             text.trim().chars().take(QUOTED_MAX).collect::<String>()
         )
+    }
+
+    /// Whether the row is like `[Cloud_Data]` in Illumina's sample sheets.
+    fn is_section_heading(&self) -> bool {
+        let name = self.cells[0].strip_prefix('[').and_then(|rest| rest.strip_suffix(']'));
+        let is_word =
+            |name: &str| name.chars().all(|letter| letter.is_alphabetic() || letter == '_');
+        self.filled_width() == 1 && name.is_some_and(is_word)
     }
 
     fn filled_width(&self) -> usize {
@@ -297,6 +307,7 @@ fn check_values(rows: &[InputRow]) -> impl Iterator<Item = String> {
         |row: &&InputRow| ["total", "sum"].contains(&row.cells[0].trim().to_lowercase().as_str());
 
     let findings = [
+        (rows.iter().find(|row| row.is_section_heading()), SECTION_REMARK),
         (find_row(|cell| cell.contains('\n')), "has a quoted cell that continues on the next line"),
         (
             find_row(|cell| cell.trim() != cell),
