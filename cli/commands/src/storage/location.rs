@@ -190,7 +190,7 @@ mod tests {
             ("./a", "./b", "both ./a and ./b"),
             ("box/in", "down", "`down` could be here or on the cluster"),
             ("none", "box", "there is no `none`"),
-            ("box/*.txt", "down", "does not support wildcards"),
+            ("none/*.txt", "down", "does not support wildcards"),
             ("s3://bucket/a?signature", "lote:box", "`s3://bucket/a` is a URL"),
             ("./a", "No", "begins with a container's name"),
         ] {
