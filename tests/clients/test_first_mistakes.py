@@ -65,6 +65,8 @@ def test_a_watched_pipe_is_told_that_a_pool_is_deleted(ann):
 
 
 def test_a_nightly_script_resumes_a_stored_job(ann):
+    assert "lote docs outside-data" in ann("lote schedule create nightly --every 1d --each lote:scans/ wc {}", 1)
+
     ann("mkdir scans; echo one two >scans/a.txt")
     assert "first job starts now" in ann("\n".join(lines_of("docs/guides/outside-data.md", "schedule create")))
     ann("lote wait nightly:job-1; lote wait count; lote storage cp lote:counts counts")
