@@ -131,15 +131,15 @@ def test_files_from_their_upload_to_their_end(farm, visit, tmp_path):
     assert page.request.get(f"{page.base}/blob/scenes/large.bin?whole=yes").body() == large
     # A task for each file, which it finds under its name.
     settled(page, "/new/job")
-    page.get_by_label("Command").fill('cat "{}" | tee out.txt')
+    page.get_by_label("Command").fill('cat "{}" | tee "{.}.out"')
     page.get_by_label("One for each file of a container").check()
     page.get_by_label("Container", exact=True).fill("scenes/shots/")
-    playwright.expect(page.locator("#as-command pre")).to_contain_text("--input scenes/{} -- /bin/sh -c")
-    page.get_by_label("Results to keep").fill("out.txt")
+    playwright.expect(page.locator("#as-command pre")).to_contain_text("--each lote:scenes/shots/")
+    page.get_by_label("Results to keep").fill("{.}.out")
     create(page)
     job = job_of(page)
     assert [written(farm, job, task) for task in "12"] == ["in a 1.txt", "in deep/50% ü.txt"]
-    stored = f"{page.base}/blob/results/{job}/1/out.txt?whole=yes"
+    stored = f"{page.base}/blob/results/{job}/shots/a%201.out?whole=yes"
     wait_for("the stored result", lambda: page.request.get(stored).text() == "in a 1.txt")
     # Deleted after a question that counts them.
     settled(page, "/storage?container=scenes")

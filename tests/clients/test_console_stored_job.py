@@ -31,7 +31,7 @@ def test_a_bad_input_is_found_and_repaired(farm, visit, gate, tmp_path):
     script = f"{gate.wait}; if test -s {{}}; then cp {{}} {{.}}.gif; else echo {ERROR} >&2; exit 1; fi"
     page.get_by_label("Command").fill(script)
     page.get_by_label("One for each file of a container").check()
-    page.get_by_label("Container", exact=True).fill("lote:shop")
+    page.get_by_label("Container", exact=True).fill("shop")
     page.get_by_label("Results to keep").fill("{.}.gif")
     create(page)
     job = job_of(page)

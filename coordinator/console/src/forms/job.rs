@@ -18,7 +18,7 @@ use lote_types::model::{JobId, Resources, TaskResources};
 use lote_types::parse::array_ranges::TaskNumbers;
 use lote_types::parse::duration::Seconds;
 use lote_types::parse::{MemorySize, script, shell};
-use lote_types::spec::stored_job::{STORAGE_PREFIX, StoredFolder, split_path};
+use lote_types::spec::stored_job::{STORAGE_PREFIX, StoredFolder, without_prefix};
 use maud::{Markup, html};
 
 const CONTAINER_CHOICES_MAX: usize = 200;
@@ -131,7 +131,7 @@ pub fn parse(values: &mut FormValues) -> JobFormData {
         // Only require the container's name here: `list_files` lists its files later.
         "files" => {
             let from = values.require("from", "Enter a storage container");
-            job.each = from.strip_prefix(STORAGE_PREFIX).map(str::to_owned);
+            job.each = (!from.is_empty()).then(|| without_prefix(&from).to_owned());
             TaskValues::One
         }
         "lines" => {
@@ -267,31 +267,22 @@ pub fn expand(request: &PageRequest, values: &mut FormValues, job: &mut JobFormD
 
 /// Adds one task per file of a container, if the user chose that option.
 fn list_files(request: &PageRequest, values: &mut FormValues, job: &mut JobFormData) {
-    if values.get("many") != "files" || values.get("from").is_empty() {
-        return;
-    }
+    let Some(selection) = job.each.as_deref().map(FileSelection::parse) else { return };
+    let from = values.get("from");
 
-    let from = values.get("from").to_owned();
-    let selection = job.each.as_deref().map(FileSelection::parse);
-    let (container, prefix) =
-        selection.map_or(split_path(&from), |selection| (selection.container, selection.prefix()));
-
-    let BlobListing { blobs, is_cut } = list_stored_blobs(request, container, prefix, None);
-    let names = match selection {
-        _ if is_cut => Err(format!(
+    let BlobListing { blobs, is_cut } =
+        list_stored_blobs(request, selection.container, selection.prefix(), None);
+    let names = if is_cut {
+        Err(format!(
             "`{from}` has more than {BLOBS_MAX} files; choose a smaller folder, or use `lote submit \
              --each`"
-        )),
-        _ if blobs.is_empty() => {
-            Err(format!("there are no files in `{from}`, or they belong to another user"))
-        }
-        Some(selection) => selection.rows(blobs).map(|rows| rows.concat()),
-        None => Ok(blobs.into_iter().map(|(name, _)| name).collect()),
+        ))
+    } else if blobs.is_empty() {
+        Err(format!("there are no files in `{from}`, or they belong to another user"))
+    } else {
+        selection.rows(blobs).map(|rows| rows.concat())
     };
 
-    if selection.is_none() {
-        job.inputs.push(format!("{container}/{{}}"));
-    }
     let names = names.map_err(|reason| values.add_error("from", reason));
     job.task_values = TaskValues::Lines(names.unwrap_or_default());
 }
