@@ -10,7 +10,7 @@ pub fn client_of(listener: &TcpListener) -> anyhow::Result<Client> {
 
 /// A client of the coordinators with these endpoints.
 pub fn client_of_all(endpoints: &[&str]) -> anyhow::Result<Client> {
-    let _ = rustls::crypto::ring::default_provider().install_default();
+    let _ = lote_api::credentials::crypto_provider().install_default();
     let others: Vec<String> =
         endpoints[1..].iter().map(|other| format!("{other},{other}")).collect();
     let env = [

@@ -96,7 +96,8 @@ enum LoteCommand {
     Logs(job::cat::CatArguments),
     /// Show the state of a job, and why its tasks are waiting.
     Show {
-        /// The job: @NUMBER, @last, its id or its name. In a terminal, you can omit this argument
+        /// The job: @NUMBER, @last, its id or its name. In a terminal, you can omit this argument.
+        /// With `lote:PATH`, show how that stored file was made, and whether it is current
         #[arg(default_value = "@last")]
         job: String,
         #[command(flatten)]
@@ -311,7 +312,7 @@ pub type ManualFiles = fn() -> Vec<(String, &'static [u8])>;
 pub fn main(build: &'static str, manual: ManualFiles, slurm: ExternalSubcommands) -> ExitCode {
     build_name::set_name(build);
     // Choose the crypto provider before its first use, in case a second provider is ever linked.
-    let _ = rustls::crypto::ring::default_provider().install_default();
+    let _ = lote_api::credentials::crypto_provider().install_default();
 
     let argv: Vec<OsString> = std::env::args_os().collect();
     if let Some(code) = run_worker_helper(&argv) {

@@ -192,7 +192,7 @@ impl Authority {
             CertificateDer::from_pem_slice(server.certificate.as_bytes()).map_err(damaged)?;
         let key = PrivateKeyDer::from_pem_slice(server.key.as_bytes()).map_err(damaged)?;
 
-        let provider = Arc::new(rustls::crypto::ring::default_provider());
+        let provider = Arc::new(lote_api::credentials::crypto_provider());
         let config = rustls::ServerConfig::builder_with_provider(provider)
             .with_safe_default_protocol_versions()?
             .with_no_client_auth()

@@ -43,3 +43,9 @@ fn mac(key: &[u8]) -> Hmac<Sha256> {
     // HMAC hashes longer keys and pads shorter ones, so this never fails.
     Hmac::<Sha256>::new_from_slice(key).unwrap_or_else(|_| Hmac::<Sha256>::new(&Default::default()))
 }
+
+/// The cryptography of all TLS connections.
+#[expect(deprecated, reason = "ring lacks post-quantum algorithms, but libp2p builds it anyway")]
+pub fn crypto_provider() -> rustls::crypto::CryptoProvider {
+    rustls::crypto::ring::default_provider()
+}

@@ -2,13 +2,13 @@
 //! it to the names that lead to the cluster.
 
 use crate::BoxedError;
+use lote_api::credentials::crypto_provider;
 use lote_types::model::azure_names::{BATCH_DOMAIN, LOGIN_HOST, MANAGEMENT_HOST, blob_host};
 use rcgen::{
     BasicConstraints, CertificateParams, DistinguishedName, DnType, ExtendedKeyUsagePurpose,
     GeneralSubtree, IsCa, Issuer, KeyPair, KeyUsagePurpose, NameConstraints,
 };
 use rustls::ServerConfig;
-use rustls::crypto::ring::default_provider;
 use rustls::pki_types::PrivatePkcs8KeyDer;
 use std::sync::Arc;
 use tokio_rustls::TlsAcceptor;
@@ -50,7 +50,7 @@ impl ProxyAuthority {
 
         let key = KeyPair::generate()?;
         let chain = vec![parameters.signed_by(&key, &self.issuer)?.into()];
-        let config = ServerConfig::builder_with_provider(Arc::new(default_provider()))
+        let config = ServerConfig::builder_with_provider(Arc::new(crypto_provider()))
             .with_safe_default_protocol_versions()?
             .with_no_client_auth()
             .with_single_cert(chain, PrivatePkcs8KeyDer::from(key.serialize_der()).into())?;
@@ -78,7 +78,11 @@ mod tests {
         let authority = ProxyAuthority::generate("mine").unwrap();
         let mut roots = RootCertStore::empty();
         roots.add(CertificateDer::from_pem_slice(authority.pem().as_bytes()).unwrap()).unwrap();
-        let config = ClientConfig::builder().with_root_certificates(roots).with_no_client_auth();
+        let config = ClientConfig::builder_with_provider(Arc::new(crypto_provider()))
+            .with_safe_default_protocol_versions()
+            .unwrap()
+            .with_root_certificates(roots)
+            .with_no_client_auth();
         let connector = TlsConnector::from(Arc::new(config));
 
         for (host, is_trusted) in [

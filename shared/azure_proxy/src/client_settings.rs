@@ -28,7 +28,7 @@ pub fn proxy_variables(url: &str, exempt_hosts: &str) -> Vec<(&'static str, Stri
 
 /// Whether this value of `NO_PROXY` makes programs bypass the proxy for `host`.
 pub fn is_exempt(host: &str, exempt_hosts: &str) -> bool {
-    let rules = Matcher::builder().https("http://proxy").no(exempt_hosts).build();
+    let rules = Matcher::builder().https("http://proxy").no(exempt_hosts).build_lossy();
     format!("https://{host}").parse().is_ok_and(|url| rules.intercept(&url).is_none())
 }
 

@@ -27,7 +27,7 @@ struct PinnedAuthorityVerifier {
 /// Builds a TLS client configuration that trusts only servers certified by the authority with this
 /// fingerprint.
 pub fn client_config(fingerprint: [u8; 32]) -> Result<rustls::ClientConfig, Error> {
-    let provider = Arc::new(rustls::crypto::ring::default_provider());
+    let provider = Arc::new(super::crypto_provider());
     let verifier = Arc::new(PinnedAuthorityVerifier { fingerprint, provider: provider.clone() });
     Ok(rustls::ClientConfig::builder_with_provider(provider)
         .with_safe_default_protocol_versions()?
