@@ -2,7 +2,7 @@
 //! `--each 'lote:photos/**/*.jpg'`. Pure.
 
 use crate::file_pattern::matches_path;
-use lote_types::spec::stored_job::{STORAGE_PREFIX, split_path};
+use lote_types::spec::stored_job::{STORAGE_PREFIX, StoredJob, split_path};
 use std::collections::BTreeSet;
 
 /// A container, and a file, a folder or a pattern in it.
@@ -10,13 +10,25 @@ use std::collections::BTreeSet;
 pub struct FileSelection<'a> {
     pub container: &'a str,
     pattern: &'a str,
+    /// Whether the subfolders of the folder `pattern` are selected, instead of files.
+    selects_folders: bool,
 }
 
 impl<'a> FileSelection<'a> {
     /// Reads `CONTAINER` or `CONTAINER/PATTERN`.
     pub fn parse(path: &'a str) -> FileSelection<'a> {
         let (container, pattern) = split_path(path);
-        FileSelection { container, pattern }
+        FileSelection { container, pattern, selects_folders: false }
+    }
+
+    /// Selects the subfolders of `CONTAINER` or `CONTAINER/FOLDER`.
+    pub fn subfolders(path: &'a str) -> FileSelection<'a> {
+        FileSelection { selects_folders: true, ..FileSelection::parse(path) }
+    }
+
+    pub fn of_job(job: &'a StoredJob) -> Option<FileSelection<'a>> {
+        let files = FileSelection::parse(job.each.as_deref()?);
+        Some(FileSelection { selects_folders: job.is_each_folder, ..files })
     }
 
     /// The text with which all selected names begin.
@@ -26,7 +38,26 @@ impl<'a> FileSelection<'a> {
 
     /// The input that gives each task its file.
     pub fn input(&self) -> String {
-        format!("{}/{{}}", self.container)
+        self.input_for("{}")
+    }
+
+    /// The input for the file or folder that has this name.
+    pub fn input_for(&self, name: &str) -> String {
+        let suffix = if self.selects_folders { "/" } else { "" };
+        format!("{}/{name}{suffix}", self.container)
+    }
+
+    /// Whether there would be a task for this input, if it existed.
+    pub fn would_select(&self, input: &str) -> bool {
+        let (container, name) = split_path(input);
+        if container != self.container {
+            return false;
+        }
+
+        match name.strip_suffix('/') {
+            Some(folder) => self.selects_folders && self.subfolder_of(name) == Some(folder),
+            None => !self.selects_folders && (self.names(name) || self.matches(name)),
+        }
     }
 
     /// Returns a row for each selected file. `blobs` has the name and the length of each blob with
@@ -39,6 +70,10 @@ impl<'a> FileSelection<'a> {
         };
         let files = || blobs.iter().filter(|(name, length)| is_file(name, *length));
 
+        if self.selects_folders {
+            return self.folder_rows(files().map(|(name, _)| name.as_str()));
+        }
+
         // A name such as `[2025] trip` is first taken as it is.
         let has_named_files = files().any(|(name, _)| self.names(name));
         let is_selected =
@@ -47,20 +82,51 @@ impl<'a> FileSelection<'a> {
         let rows: Vec<Vec<String>> = selected.map(|(name, _)| vec![name.clone()]).collect();
 
         if rows.is_empty() {
-            let FileSelection { container, pattern } = self;
+            let FileSelection { container, pattern, .. } = self;
             return Err(format!(
                 "no stored file matches `{STORAGE_PREFIX}{container}/{pattern}`; `lote storage ls \
                  {container}` lists the files. `*` matches within one folder, and `**/` any number \
-                 of folders"
+                 of folders; `{{a,b}}` is not supported, but `[ab]` is"
             ));
         }
         Ok(rows)
     }
 
+    fn folder_rows<'n>(
+        &self,
+        files: impl Iterator<Item = &'n str>,
+    ) -> Result<Vec<Vec<String>>, String> {
+        let folders: BTreeSet<&str> = files.filter_map(|name| self.subfolder_of(name)).collect();
+        if folders.is_empty() {
+            let FileSelection { container, pattern, .. } = self;
+            return Err(format!(
+                "`{STORAGE_PREFIX}{container}/{pattern}` has no subfolder with files; name the \
+                 folder above them, without wildcards. `lote storage ls {container}` lists the files"
+            ));
+        }
+        Ok(folders.into_iter().map(|folder| vec![folder.to_owned()]).collect())
+    }
+
+    /// The path of the subfolder that has this file, unless the subfolder is hidden.
+    fn subfolder_of<'n>(&self, name: &'n str) -> Option<&'n str> {
+        let (subfolder, rest) = self.path_below(name)?.split_once('/')?;
+        let is_visible = !subfolder.is_empty() && !subfolder.starts_with('.');
+        is_visible.then(|| &name[..name.len() - rest.len() - 1])
+    }
+
+    /// Returns a folder that a shell would match with the pattern, although it gets no task.
+    pub fn matching_folder<'n>(&self, names: impl Iterator<Item = &'n str>) -> Option<&'n str> {
+        let pattern = self.pattern.trim_end_matches('/');
+        if self.selects_folders || !pattern.ends_with('*') || pattern.contains("**") {
+            return None;
+        }
+        names.flat_map(folders_of).find(|folder| matches_path(pattern, folder))
+    }
+
     /// Returns a name that the pattern misses only because of its case, as `*.jpg` misses `A.JPG`.
     pub fn missed_by_case<'n>(&self, mut names: impl Iterator<Item = &'n str>) -> Option<&'n str> {
         let pattern = self.pattern.to_lowercase();
-        let lowercase = FileSelection { container: self.container, pattern: &pattern };
+        let lowercase = FileSelection { pattern: &pattern, ..*self };
         names.find(|name| {
             !self.names(name) && !self.matches(name) && lowercase.matches(&name.to_lowercase())
         })
@@ -68,13 +134,14 @@ impl<'a> FileSelection<'a> {
 
     /// Whether the pattern, without its wildcards' meaning, names this file or a folder above it.
     fn names(&self, name: &str) -> bool {
+        name == self.pattern || self.path_below(name).is_some_and(|rest| matches_path("**", rest))
+    }
+
+    /// The rest of a name that is in the folder `pattern`.
+    fn path_below<'n>(&self, name: &'n str) -> Option<&'n str> {
         let folder = self.pattern.trim_end_matches('/');
-        let below = match name.strip_prefix(folder) {
-            Some(rest) if folder.is_empty() => Some(rest),
-            Some(rest) => rest.strip_prefix('/'),
-            None => None,
-        };
-        name == self.pattern || below.is_some_and(|rest| matches_path("**", rest))
+        let rest = name.strip_prefix(folder)?;
+        if folder.is_empty() { Some(rest) } else { rest.strip_prefix('/') }
     }
 
     fn matches(&self, name: &str) -> bool {
@@ -111,6 +178,20 @@ mod tests {
         let listed = BLOBS.iter().filter(|(name, _)| name.starts_with(selection.prefix()));
         let listed = listed.map(|(name, length)| ((*name).to_owned(), *length)).collect();
         selection.rows(listed).map_or_else(|error| error, |rows| rows.concat().join(","))
+    }
+
+    #[test]
+    fn each_visible_subfolder_with_files_is_selected() {
+        let names = ["in/.git/a", "in/a", "in/empty/", "in/x/1", "in/x/deep/2", "inner/z/1"];
+        for path in ["scans/in", "scans/in/"] {
+            let selection = FileSelection::subfolders(path);
+            let rows = selection.rows(names.map(|name| (name.to_owned(), 0)).to_vec());
+            assert_eq!(rows.unwrap(), [["in/x"]]);
+
+            let inputs = ["scans/in/y/", "scans/in/y", "scans/in/x/deep/", "other/in/y/"];
+            let are_selected = inputs.map(|input| selection.would_select(input));
+            assert_eq!(are_selected, [true, false, false, false]);
+        }
     }
 
     #[test]

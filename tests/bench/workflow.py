@@ -251,9 +251,27 @@ class Bench:
                 with timing(step, "this build"):
                     user.lote(*submit)
             print(f"  the client's peak memory in a resume: {user.peak_mib(*submit)} MiB")
+            self.resume_last_stage(user, count)
 
         if snakemake:
             self.resume_snakemake(snakemake, count // 10)
+
+    def resume_last_stage(self, user: User, count: int) -> None:
+        """Adds a second stage and a merge to the job `copy`. A resume of the merge judges all three."""
+        resume = "submit --pool bench --resume --wait"
+        second = "--id again --after copy --each lote:outputs --store {}.2 --store-in lote:second -- cp {} {}.2"
+        merge = f"{resume} --id merge --after again --input lote:second/ --store all -- touch all".split()
+        user.lote(*f"{resume} {second}".split())
+        user.lote(*merge)
+
+        step = f"find that three stages of {count} files are up to date"
+        for _ in range(self.turns):
+            with self.figures.timing(step, "lote storage ls"):
+                for container in ("inputs", "outputs", "second"):
+                    user.lote("storage", "ls", container)
+            with self.figures.timing(step, "this build"):
+                user.lote(*merge)
+        print(f"  the client's peak memory in the last stage: {user.peak_mib(*merge)} MiB")
 
     def resume_snakemake(self, snakemake: Path, count: int) -> None:
         folder = self.new_folder()

@@ -3,77 +3,17 @@
 from __future__ import annotations
 
 import json
-import os
-import random
-import re
-import shlex
-import shutil
-import tempfile
-from pathlib import Path
 
 import pytest
+import stored_job_user
 from harness.promises import NOTHING_IS_LOST, RIGHTS_ARE_KEPT, promise
-from harness.signed_in import Person
-from harness.unix_users import new_user_id
-from lote_cluster import Cluster, wait_for
+from lote_cluster import wait_for
+from stored_job_user import NAMES, User
 
 pytestmark = pytest.mark.once
 
-NAMES = ["a b.txt", "2025/$HOME [1]*.txt", "写真/50% #1?.txt", "it's {}.txt"]
-
-
-class User:
-    """A signed-in user. The names of containers and jobs end in the user's id, so tests share no name."""
-
-    def __init__(self, cluster: Cluster, folder: Path):
-        self.id = new_user_id()
-        self.person = Person(cluster, folder, f"user{self.id}", self.id)
-        self.folder = self.person.folder
-
-    def __call__(self, line: str, code: int = 0) -> str:
-        """Runs `lote LINE`, in which `@@` stands for the user's id, and returns all that it prints."""
-        status, output, notes = self.person(*shlex.split(line.replace("@@", str(self.id))))
-        assert status == code, f"{line}: {output}{notes}"
-        return (output + notes).replace(str(self.id), "@@")
-
-    def upload(self, container: str, files: dict[str, str]) -> None:
-        source = Path(tempfile.mkdtemp(dir=self.folder))
-        for name, text in files.items():
-            (source / name).parent.mkdir(parents=True, exist_ok=True)
-            (source / name).write_text(text)
-        self(f"storage cp {source} lote:{container}")
-
-    def files(self, container: str) -> dict[str, str]:
-        copy = Path(tempfile.mkdtemp(dir=self.folder))
-        self(f"storage cp lote:{container} {copy}")
-        return {str(path.relative_to(copy)): path.read_text() for path in copy.rglob("*") if path.is_file()}
-
-    def follow_advice(self, said: str) -> None:
-        commands = re.findall(r"lote (storage rm .*)", said)
-        assert commands, said
-        for command in commands:
-            self(f"{command} --yes")
-
-    def delete_job(self, job: str) -> None:
-        self(f"job delete {job}")
-        name = job.replace("@@", str(self.id))
-        wait_for("the deletion", lambda: name not in self.person("job", "list", "--output", "json")[1])
-
-
-@pytest.fixture(scope="module")
-def lab():
-    cluster = Cluster("stored", workers=1)
-    try:
-        cluster.start()
-        cluster.lote("pool", "create", "p", "--nodes", "1", "--slots", "4", "--wait")
-        yield cluster
-    finally:
-        cluster.remove()
-
-
-@pytest.fixture
-def user(lab, tmp_path):
-    return User(lab, tmp_path)
+lab = stored_job_user.lab
+user = stored_job_user.user
 
 
 def test_real_names_and_a_second_run(user):
@@ -184,191 +124,76 @@ def test_an_ordinary_job_accounts_for_its_results(user):
     assert "only 1 of 2 tasks has stored 1 file (0 B) in lote:out@@/plain@@/; 5 other files there are older" in said
 
 
-class Pipeline:
-    """Splits each text into pages, and binds all pages into a book. Every task of the resumed jobs logs its input."""
+def test_inputs_of_one_name_warn_unless_they_are_placed_in_folders(user):
+    user.upload("jan@@", {"north": "1", "same": "2"})
+    user.upload("feb@@", {"north": "3", "same": "2"})
+    merge = "--wait --store all --shell 'cat */north >all'"
+    for inputs in ("--input lote:jan@@/ --input lote:feb@@/", "--each lote:jan@@ --input 'lote:feb@@/{}'"):
+        assert "`lote:feb@@/north` and `lote:jan@@/north` differ" in user(f"submit --dry-run {inputs} true")
+    assert "warning" not in user("submit --dry-run --input lote:jan@@/ --input lote:feb@@/same true")
+    (user.folder / "north").write_text("mine")
+    assert "your local `north`" in user("submit --dry-run --file north --input lote:jan@@/ true")
 
-    def __init__(self, user: User, shared: Path, chance: random.Random):
-        self.user = user
-        self.chance = chance
-        self.log = shared / "log"
-        self.script = shared / "split.sh"
-        self.texts = {name: self.new_text(3) for name in NAMES}
-        self.word = "first"
-        self.version = 0
-        self.fresh_runs = 0
-        self.book = None
-
-        self.log.touch()
-        self.log.chmod(0o666)
-        self.change_script()
-        self.change_common_input()
-        self.change_package()
-        user.upload("texts@@", self.texts)
-
-    def new_text(self, lines: int) -> str:
-        return "".join(f"{self.chance.random()}\n" for _ in range(lines))
-
-    def any_name(self) -> str:
-        return self.chance.choice(sorted(self.texts))
-
-    def put(self, name: str, text: str) -> set[str]:
-        self.texts[name] = text
-        self.user.upload("texts@@", {name: text})
-        return {name}
-
-    def split(self, job: str) -> str:
-        return (
-            f"submit --id {job}@@ --resume --app mark@@ --each lote:texts@@ --input lote:common@@/suffix "
-            f"--store '{{.}}/' --store-in lote:{job}@@ --shell 'sh {self.script} {{}} {{.}} {self.word}'"
-        )
-
-    def bind(self, job: str) -> str:
-        merge = f'echo $AZ_BATCH_JOB_ID bind >>{self.log}; find . -name "*.page" -print0 | sort -z | xargs -0 cat >book'
-        return (
-            f"submit --id {job}-book@@ --after {job}@@ --resume --input lote:{job}@@/ --store book "
-            f"--store-in lote:{job}-book@@ --wait --shell '{merge}'"
-        )
-
-    # Each change returns the texts whose tasks have to run.
-
-    def add_input(self) -> set[str]:
-        return self.put(f"new/{self.chance.random()}.txt", self.new_text(3))
-
-    def change_input(self) -> set[str]:
-        name = self.any_name()
-        return self.put(name, self.new_text(self.texts[name].count("\n")))
-
-    def shorten_input(self) -> set[str]:
-        name = self.any_name()
-        self.put(name, self.new_text(4))
-        self.user(f"{self.split('pages')} --wait")
-        self.put(name, self.new_text(2))
-
-        said = self.user(f"{self.split('pages')} --wait", 1)
-        assert "outdated results" in self.user(self.bind("pages"), 1)
-        self.user.follow_advice(said)
-        return {name}
-
-    def delete_input(self) -> set[str]:
-        name = self.any_name()
-        del self.texts[name]
-        self.user(f"storage rm {shlex.quote(f'lote:texts@@/{name}')}")
-
-        said = self.user(f"{self.split('pages')} --wait")
-        assert "no longer has" in self.user(self.bind("pages"))
-        self.user.follow_advice(said)
-        return self.add_input()
-
-    def delete_result(self) -> set[str]:
-        name = self.any_name()
-        self.user(f"storage rm {shlex.quote(f'lote:pages@@/{name[:-4]}/1.page')}")
-        return {name}
-
-    def change_command(self) -> set[str]:
-        self.word = str(self.chance.random())
-        return set(self.texts)
-
-    def change_script(self) -> set[str]:
-        self.script.write_text(
-            f'echo "$AZ_BATCH_JOB_ID $1" >>{self.log}; grep -q bad "./$1" && exit 1; mkdir "./$2"; page=0\n'
-            f'while read -r line; do page=$((page + 1)); echo "$line $3 {self.chance.random()}" |\n'
-            f'cat - suffix $AZ_BATCH_APP_PACKAGE_mark{self.user.id}/mark >"./$2/$page.page"; done <"./$1"\n'
-        )
-        return set(self.texts)
-
-    def change_common_input(self) -> set[str]:
-        self.user.upload("common@@", {"suffix": self.new_text(1)})
-        return set(self.texts)
-
-    def change_package(self) -> set[str]:
-        self.version += 1
-        (self.user.folder / "mark").mkdir(exist_ok=True)
-        (self.user.folder / "mark/mark").write_text(self.new_text(1))
-        self.user(f"app package add mark@@ {self.version} mark --default")
-        return set(self.texts)
-
-    def overwrite_package(self) -> set[str]:
-        self.version -= 1
-        self.change_package()
-        assert "new version" in self.user(self.split("pages"), 1)
-        return self.change_package()
-
-    def fail_and_repair(self) -> set[str]:
-        name = self.any_name()
-        text = self.texts[name]
-        self.put(name, "bad\n")
-        self.user(f"{self.split('pages')} --wait", 1)
-        self.user(self.bind("pages"), 1)
-        return self.put(name, text)
-
-    def fail_and_delete(self) -> set[str]:
-        self.user.upload("texts@@", {"bad.txt": "bad\n"})
-        self.user(f"{self.split('pages')} --wait", 1)
-        self.user("storage rm lote:texts@@/bad.txt")
-        return {"bad.txt"}
-
-    def cancel(self) -> set[str]:
-        changed = self.change_input()
-        self.user(f"{self.split('pages')} --hold")
-        self.user("cancel pages@@")
-        return changed
-
-    def delete_jobs(self) -> set[str]:
-        self.user.delete_job("pages-book@@")
-        self.user.delete_job("pages@@")
-        return set()
-
-    def change_nothing(self) -> set[str]:
-        return set()
-
-    def resume_and_check(self, expected: set[str]) -> None:
-        said = self.user(f"{self.split('pages')} --wait") + self.user(self.bind("pages"))
-        assert "warning" not in said, said
-        ran = {line.split(" ", 1)[1] for line in self.log.read_text().splitlines()}
-
-        self.fresh_runs += 1
-        fresh = f"fresh{self.fresh_runs}x"
-        self.user(self.split(fresh))
-        self.user(self.bind(fresh))
-        self.log.write_text("")
-
-        book = self.user.files("pages-book@@")
-        assert self.user.files("pages@@") == self.user.files(f"{fresh}@@")
-        assert book == self.user.files(f"{fresh}-book@@")
-        assert ran == expected | ({"bind"} if book != self.book else set())
-        self.book = book
+    placed = "--input a=lote:jan@@/ --input b=lote:feb@@/north"
+    assert "warning" not in user(f"submit {placed} --store-in lote:out@@ {merge}")
+    assert user.files("out@@") == {"all": "13"}
+    assert "must be one name" in user("submit --input a/b=lote:jan@@/ true", 1)
 
 
-CHANGES = [
-    Pipeline.add_input,
-    Pipeline.change_input,
-    Pipeline.shorten_input,
-    Pipeline.delete_input,
-    Pipeline.delete_result,
-    Pipeline.change_command,
-    Pipeline.change_script,
-    Pipeline.change_common_input,
-    Pipeline.change_package,
-    Pipeline.overwrite_package,
-    Pipeline.fail_and_repair,
-    Pipeline.fail_and_delete,
-    Pipeline.cancel,
-    Pipeline.delete_jobs,
-    Pipeline.change_nothing,
-]
+def test_a_sample_sheet_with_empty_cells_and_further_lanes(user):
+    user.upload("in@@", {"a1.fq": "1", "a2.fq": "2", "b1.fq": "3"})
+    sheet = user.folder / "samples.csv"
+    align = (
+        "submit --id lanes@@ --resume --wait --table samples.csv --input 'lote:in@@/{r1}' --input '.=lote:in@@/{r2}' "
+        "--store '{sample}{lane}' --store-in lote:out@@ --shell 'cat *.fq >{sample}{lane}'"
+    )
+    sheet.write_text("sample,lane,r1,r2\nA,1,a1.fq,a2.fq\nB,1,b1.fq,\n")
+    assert "gets all files in `lote:in@@/` (3 files)" in user(align.replace(".=", "") + " --dry-run")
+    user(align)
+
+    sheet.write_text("sample,lane,r1,r2\nA,2,a2.fq,\nA,1,a1.fq,a2.fq\nB,1,b1.fq,\n")
+    assert "2 done, 0 waiting or running, 1 to run" in user(align)
+    assert "would pair different rows" in user(
+        "submit --after lanes@@:each --table samples.csv --input 'lote:out@@/{sample}{lane}' true", 1
+    )
+
+    sheet.write_text("lane,sample,r1,r2\n2,A,a1.fq,\n1,A,a1.fq,a2.fq\n1,B,b1.fq,\n")
+    assert "3 succeeded, 0 failed" in user(align)
+    assert user.files("out@@") == {"A1": "12", "A2": "1", "B1": "3"}
 
 
-@pytest.mark.timeout(600)
-@pytest.mark.parametrize("seed", range(10 if os.environ.get("LOTE_SLOW") == "1" else 1))
-def test_a_resumed_pipeline_equals_a_fresh_one(user, seed):
-    chance = random.Random(seed)
-    shared = Path(tempfile.mkdtemp(prefix="lote-pipeline-"))
-    try:
-        shared.chmod(0o755)
-        pipeline = Pipeline(user, shared, chance)
-        pipeline.resume_and_check(set(NAMES))
-        for change in chance.sample(CHANGES, len(CHANGES)):
-            print(change.__name__)
-            pipeline.resume_and_check(change(pipeline))
-    finally:
-        shutil.rmtree(shared)
+def test_a_task_for_each_folder_and_for_each_file_and_parameter(user):
+    user.upload("in@@", {"scans/x/1": "a", "scans/x/2": "b", "scans/y z/1": "c", "scans/README": "!"})
+    assert "--each-folder" in user("submit --dry-run --each 'lote:in@@/scans/*/' echo")
+
+    books = (
+        "submit --id books@@ --resume --wait --prune --each-folder lote:in@@/scans --store '{/}.txt' "
+        "--store-in lote:in@@/books --shell 'cat {}/* >{/}.txt'"
+    )
+    assert "warning" not in user(books)
+    assert user.files("in@@/books") == {"x.txt": "ab", "y z.txt": "c"}
+    user("storage rm --yes 'lote:in@@/scans/y z/'")
+    assert "deleted the obsolete result lote:in@@/books/y z.txt" in user(books)
+
+    sweep = (
+        "submit --id sweep@@ --resume --wait --each lote:in@@/scans/x/ --store '{1/}-{2}' --store-in lote:out@@ "
+        "cp {1} {1/}-{2} :::"
+    )
+    assert "warning" not in user(f"{sweep} low high")
+    said = user(f"{sweep} low mid")
+    assert "2 done, 0 waiting or running, 2 to run" in said and "the last submission has 4" in said, said
+    user.follow_advice(said)
+    assert user.files("out@@") == {"1-low": "a", "1-mid": "a", "2-low": "b", "2-mid": "b"}
+
+
+def test_store_reports_what_it_skips_and_sees_an_edit_that_keeps_its_time(user):
+    user.upload("in@@", {"trip/a": "old", "trip/b": "old"})
+    edit = "touch -r trip/a time; printf new >trip/a; touch -r time trip/a; chmod 700 trip/b"
+    assert "warning" not in user(
+        f"submit --wait --input lote:in@@ --store trip/ --store-in lote:out@@ --shell '{edit}'"
+    )
+    assert user.files("out@@") == {"trip/a": "new"}
+
+    make = "--shell 'mkdir -p out/deep work; touch out/a out/deep/b work/c; ln -s ../work out/link'"
+    assert "for example 1 in" in user(f"submit --wait --store out/ --store-in lote:out@@/1 {make}")
+    assert "for example 2 in" in user(f"submit --wait --store 'out/*' --store-in lote:out@@/2 {make}")

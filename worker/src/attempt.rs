@@ -12,6 +12,7 @@
 //!
 //! * [`directories`], `mounts`, [`packages`]: the directories, shares and application packages.
 //! * [`fetch`], `unpack`, `sent_files`: download the input files, unpack them and check hashes.
+//! * `stamped_inputs`: checks that the inputs of a stored job have not changed since its launch.
 //! * `output`: redirects the output to files of the task's user.
 //! * [`upload`], [`pattern`]: upload the output files that match a pattern.
 //!
@@ -45,6 +46,7 @@ mod sent_files;
 mod site_variables;
 mod slurm_commands;
 mod slurm_notices;
+mod stamped_inputs;
 pub mod state_machine;
 mod unpack;
 pub mod upload;

@@ -4,6 +4,7 @@
 use super::Method;
 use crate::batch_types::NameValue;
 use lote_api::errors::Code;
+use lote_api::job_files::COMMAND_LINE_START;
 use lote_types::model::pool::POOLS_MAX;
 use percent_encoding::percent_decode_str;
 use serde::Deserialize;
@@ -31,6 +32,11 @@ impl Display for ApiError {
     fn fmt(&self, f: &mut Formatter<'_>) -> fmt::Result {
         let ApiError { method, path, status, code, message, .. } = self;
         match self.cause() {
+            // A command stays last and unchanged, so that its line can be pasted.
+            Some(cause) if let Some((_, command)) = message.rsplit_once(COMMAND_LINE_START) => {
+                let text = cause.rsplit_once(COMMAND_LINE_START).map_or("", |(text, _)| text);
+                write!(f, "{text} ({code}):{COMMAND_LINE_START}{command}")
+            }
             Some(cause) => write!(f, "{cause} ({code})"),
             None => write!(f, "{message} ({method} {path}: {status} {code})"),
         }
@@ -51,6 +57,11 @@ impl ErrorBody {
     pub fn describe(&self) -> String {
         let lines = self.message.iter().flat_map(|message| message.value.lines());
         let lines: Vec<&str> = lines.take_while(|line| !line.starts_with("RequestId:")).collect();
+        if let [text @ .., command] = &lines[..]
+            && command.starts_with("  lote ")
+        {
+            return format!("{}\n{command}", text.join(" "));
+        }
         if lines.len() > 1 || self.values.is_empty() {
             return lines.join(" ");
         }

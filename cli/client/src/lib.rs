@@ -446,7 +446,7 @@ impl Client {
 
     /// Like [`Client::post`], for a request that creates the resource `id`. Errors name that id.
     pub async fn create(&self, path: &str, body: &Value, id: &str) -> anyhow::Result<Vec<u8>> {
-        self.create_with(path, body, id, ResendPolicy::Never).await
+        self.create_with(path, serde_json::to_vec(body)?, id, ResendPolicy::Never).await
     }
 
     /// Like [`Client::create`], for a request with an idempotency key.
@@ -456,18 +456,27 @@ impl Client {
         body: &Value,
         id: &str,
     ) -> anyhow::Result<Vec<u8>> {
+        self.post_encoded(path, serde_json::to_vec(body)?, id).await
+    }
+
+    /// Like [`Client::create_repeatable`], for JSON that is too large to be held as a [`Value`].
+    pub async fn post_encoded(
+        &self,
+        path: &str,
+        body: Vec<u8>,
+        id: &str,
+    ) -> anyhow::Result<Vec<u8>> {
         self.create_with(path, body, id, ResendPolicy::Safe).await
     }
 
     async fn create_with(
         &self,
         path: &str,
-        body: &Value,
+        body: Vec<u8>,
         id: &str,
         resend: ResendPolicy,
     ) -> anyhow::Result<Vec<u8>> {
-        let response =
-            self.batch_request(Method::POST, path, Some(serde_json::to_vec(body)?), resend).await;
+        let response = self.batch_request(Method::POST, path, Some(body), resend).await;
         response.map_err(|mut error| {
             if let Some(refused) = error.downcast_mut::<ApiError>() {
                 id.clone_into(&mut refused.new_resource_id);

@@ -10,6 +10,7 @@ pub mod limit;
 pub mod members;
 pub mod node;
 pub mod person;
+mod provenance;
 pub mod status;
 pub mod upgrade;
 pub mod usage;

@@ -49,7 +49,8 @@ pub enum JobCommand {
     /// Show the state of a job, and why its tasks are waiting.
     #[command(hide = true, aliases = ["status", "info"])]
     Show {
-        /// The job: @NUMBER, @last, its id or its name. In a terminal, you can omit this argument
+        /// The job: @NUMBER, @last, its id or its name. In a terminal, you can omit this argument.
+        /// With `lote:PATH`, show how that stored file was made, and whether it is current
         #[arg(default_value = "@last")]
         job: String,
         #[command(flatten)]

@@ -5,6 +5,7 @@ pub mod failures;
 pub(crate) mod full_disk;
 pub(crate) mod gpu_note;
 pub mod progress;
+pub(crate) mod pruning;
 mod silence;
 pub mod stored_files;
 pub mod task;

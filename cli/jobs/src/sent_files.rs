@@ -22,7 +22,6 @@ use lote_terminal::note;
 use lote_types::content::Md5Hasher;
 use lote_types::model::JobState;
 use lote_types::model::file::FILES_PREFIX as PREFIX;
-use lote_types::model::result_stamp::Digest as ShortDigest;
 use lote_types::spec::process::{FileSums, SUMS_FILE, TREE_FILE};
 use serde_json::{Value, json};
 use sha2::{Digest, Sha256};
@@ -50,8 +49,9 @@ pub struct FileOptions {
     #[arg(long, value_name = "FOLDER")]
     pub(crate) folder: Option<PathBuf>,
     /// Give each task a stored file or folder, under its name in the container, e.g.
-    /// `lote:reads/{sample}.fq` or `lote:genome/`; can be repeated. In a job without any `lote:`
-    /// path, the name is a prefix: `frames/{}` also gives task 1 the files of tasks 10 and 11
+    /// `lote:reads/{sample}.fq` or `lote:genome/`; can be repeated. `ref=lote:genome/` places the
+    /// files in the folder `ref`. In a job without any `lote:` path, the name is a prefix:
+    /// `frames/{}` also gives task 1 the files of tasks 10 and 11
     #[arg(long = "input", value_name = "lote:CONTAINER[/PATH]")]
     pub inputs: Vec<String>,
 }
@@ -210,11 +210,10 @@ impl FileSet {
         Ok(FileSums { hash, count: count.try_into()? })
     }
 
-    /// Hashes the names and the contents of the files. Blocking.
-    pub(crate) fn digest(&self) -> anyhow::Result<ShortDigest> {
+    /// The MD5 of each file, by its name. Blocking.
+    pub(crate) fn checksums(&self) -> anyhow::Result<BTreeMap<String, [u8; 16]>> {
         let files = fingerprint_files(self.by_name.clone())?;
-        let parts = files.iter().flat_map(|(name, (_, content))| [name.as_bytes(), &content.md5]);
-        Ok(ShortDigest::of(parts))
+        Ok(files.into_iter().map(|(name, (_, content))| (name, content.md5)).collect())
     }
 
     pub fn can_be_summed(&self) -> bool {

@@ -36,11 +36,14 @@ mod task_set;
 mod typed_options;
 pub mod workdir_and_env;
 
+use crate::follow::pruning::Pruning;
 use crate::sent_files::{FileOptions, collect, origin_record};
 use crate::{follow, local_time, piped, snapshot};
 use anyhow::{bail, ensure};
 use clap::builder::TypedValueParser;
 use lote_api::applications::parse_reference;
+use lote_api::stored_jobs::pruning::PruneRequest;
+use lote_api::stored_jobs::recipe::StageId;
 use lote_client::common_options::{ClientOptions, choose_wording, client, print_json_value};
 use lote_client::jobs::{labels, reference};
 use lote_client::outage_retry::with_retries;
@@ -105,6 +108,10 @@ pub struct SubmitArguments {
     /// compares only the commands
     #[arg(long, requires = "id")]
     resume: bool,
+    /// When the job has succeeded, delete its obsolete results: those whose inputs are gone, and
+    /// those that a task no longer makes. Needs `lote:` paths, --store, --resume and --wait
+    #[arg(long, requires_all = ["resume", "wait", "patterns"])]
+    prune: bool,
     /// Run one task for each number: `1-100`, `0-1000:10`, `20-25,3,7`, `0001-0100`. The number
     /// replaces `{}` in the command, and is also in LOTE_ARRAY_INDEX
     #[arg(long)]
@@ -114,6 +121,11 @@ pub struct SubmitArguments {
     /// command, and is also in LOTE_ENTRY
     #[arg(long, value_name = "FILE", group = "rows", conflicts_with = "array")]
     each: Option<PathBuf>,
+    /// Run one task for each subfolder of this stored folder. The task gets all files of its
+    /// subfolder, whose name replaces `{}` in the command
+    #[arg(long, value_name = "lote:CONTAINER[/FOLDER]", group = "rows", conflicts_with = "array")]
+    #[arg(value_parser = stored_job::parse_stored_folder)]
+    each_folder: Option<PathBuf>,
     /// Run one task for each row of this CSV or TSV file. In the command, `{sample}` stands for the
     /// column named sample, and `{2}` for the second column
     #[arg(long, value_name = "FILE", group = "rows", conflicts_with = "array")]
@@ -246,6 +258,11 @@ pub async fn submit(mut arguments: SubmitArguments) -> anyhow::Result<ExitCode> 
         arguments.wait || arguments.collect.is_empty(),
         "--collect needs --wait; to download the files later, use `lote job collect JOB PATTERN`"
     );
+    ensure!(
+        !arguments.prune || arguments.is_stored_job(),
+        "--prune works only in a stored job; write `lote:` before the path of --each, --input or \
+         --store-in"
+    );
 
     arguments.check_unread_input()?;
     arguments.take_input()?;
@@ -260,10 +277,12 @@ pub async fn submit(mut arguments: SubmitArguments) -> anyhow::Result<ExitCode> 
     let started_at = clock::wall();
     let client = client(&arguments.common)?;
     arguments.resolve_jobs(&client).await?;
-    let (id, count) = create_job(&client, &arguments).await?;
+    let CreatedJob { id, count, pruning } = create(&client, &arguments).await?;
     if arguments.wait {
         origin_record::CollectRecord::remember(&client, &id, &arguments.collect);
-        let exit_code = follow::progress::wait(&client, &id, arguments.common.output).await;
+        let output = arguments.common.output;
+        let exit_code =
+            follow::progress::wait_and_prune(&client, &id, output, pruning.as_ref()).await;
         collect::collect_files(&client, &id, &arguments.collect, Path::new("."), Some(started_at))
             .await?;
         return exit_code;
@@ -338,6 +357,7 @@ impl SubmitArguments {
         let implies_stdin = self.null && !lists::has_lists(&self.command);
         self.each
             .as_deref()
+            .or(self.each_folder.as_deref())
             .or(self.table.as_deref())
             .or(implies_stdin.then(|| Path::new(lists::STDIN)))
     }
@@ -373,6 +393,17 @@ pub async fn create_job(
     client: &Client,
     arguments: &SubmitArguments,
 ) -> anyhow::Result<(String, u64)> {
+    create(client, arguments).await.map(|job| (job.id, job.count))
+}
+
+struct CreatedJob {
+    id: String,
+    /// The number of submitted tasks.
+    count: u64,
+    pruning: Option<Pruning>,
+}
+
+async fn create(client: &Client, arguments: &SubmitArguments) -> anyhow::Result<CreatedJob> {
     let mut stored = None;
     if arguments.is_stored_job() {
         stored = Some(StoredSubmission::begin(client, arguments).await?);
@@ -387,8 +418,14 @@ pub async fn create_job(
         && stored.is_none()
     {
         resumed = ResumedJob::find(client, job, &arguments.after, &mut task_set).await?;
+        if let Some(input) = resumed.as_ref().and(arguments.files.inputs.first()) {
+            note!(
+                "warning: --resume has not compared the files of --input, so a changed file keeps \
+                 its old result; a job with `--input lote:{input}` compares them"
+            );
+        }
         if task_set.tasks.count() == 0 {
-            return Ok((job.clone(), 0));
+            return Ok(CreatedJob { id: job.clone(), count: 0, pruning: None });
         }
     }
 
@@ -411,7 +448,7 @@ pub async fn create_job(
             snapshot::find_tree_container(client, &destination.pool).await?;
     }
 
-    let PreparedJob { mut submission, origin, person, results } =
+    let PreparedJob { mut submission, origin, person, results, sent_files } =
         PreparedJob::build(client, arguments, task_set, &destination).await?;
     if let Some(resumed) = &resumed {
         submission.start.after.extend_from_slice(resumed.dependencies());
@@ -431,8 +468,8 @@ pub async fn create_job(
     let id = submission.id.clone();
     let folder_warning = match (&mut stored, resumed, &results) {
         (Some(stored), ..) => {
-            stored.select_tasks(client, arguments, &mut submission).await?;
-            results.and_then(|folder| stored.foreign_files_warning(&folder))
+            submission = stored.select_tasks(client, arguments, submission, sent_files).await?;
+            results.as_ref().and_then(|folder| stored.foreign_files_warning(folder))
         }
         (None, Some(resumed), _) => {
             resumed.apply(&mut submission);
@@ -462,6 +499,17 @@ pub async fn create_job(
         }
         receipt => receipt?,
     };
+
+    let mut pruning = None;
+    if let Some(stored) = &stored {
+        // Without a serial, the coordinator refuses to prune, and says why.
+        let recipe_serial = stored.save_recipe(client, &id).await.unwrap_or_default();
+        let stage = StageId { job: id.to_ascii_lowercase(), folder: results };
+        pruning = arguments.prune.then_some(Pruning {
+            request: PruneRequest { stage, recipe_serial },
+            results_before: stored.plan.result_files,
+        });
+    }
 
     if let Some(container) = sent_container.as_ref().filter(|_| count > 0) {
         origin.remember(client, &run_id, container);
@@ -494,5 +542,5 @@ pub async fn create_job(
         );
     }
 
-    Ok((id, count))
+    Ok(CreatedJob { id, count, pruning })
 }

@@ -64,7 +64,18 @@ const OPTION_GROUPS: [(&str, &[&str]); 10] = [
     ("Submit and follow the job", &["name", "id", "shell", "dry_run", "wait", "notify", "share"]),
     (
         "Run many tasks",
-        &["array", "each", "table", "null", "colsep", "header", "max_parallel", "resume"],
+        &[
+            "array",
+            "each",
+            "each_folder",
+            "table",
+            "null",
+            "colsep",
+            "header",
+            "max_parallel",
+            "resume",
+            "prune",
+        ],
     ),
     (
         "Request resources for each task",
@@ -89,7 +100,7 @@ const OPTION_GROUPS: [(&str, &[&str]); 10] = [
 ];
 
 /// Options that `lote schedule create` does not support.
-const HIDDEN_IN_SCHEDULE: [&str; 24] = [
+const HIDDEN_IN_SCHEDULE: [&str; 26] = [
     "after_any",
     "hold",
     "begin",
@@ -98,10 +109,12 @@ const HIDDEN_IN_SCHEDULE: [&str; 24] = [
     "with",
     "sync",
     "resume",
+    "prune",
     "header",
     "id",
     "array",
     "each",
+    "each_folder",
     "colsep",
     "after",
     "table",
@@ -117,10 +130,12 @@ const HIDDEN_IN_SCHEDULE: [&str; 24] = [
 ];
 
 /// Options that `lote run` refuses or implies.
-const HIDDEN_IN_RUN: [&str; 10] = [
+const HIDDEN_IN_RUN: [&str; 12] = [
     "resume",
+    "prune",
     "array",
     "each",
+    "each_folder",
     "table",
     "null",
     "colsep",

@@ -1,13 +1,15 @@
 //! The storage page: containers, their blobs, and whether all copies exist.
 
-use super::format::{counted, state, timestamp};
+use super::format::{counted, error_text, sentence, state, timestamp};
 use super::layout::{FormAction, HtmlPage, button, form, unseen_heading};
 use super::page_url::{PageUrl, encode, encode_path, link};
 use super::results::{ResultFile, ResultLocation, preview, stored_folder_zip};
 use super::{PageRequest, ROOT, delete_files};
+use lote_api::job_files::COMMAND_LINE_START;
 use lote_api::storage::{CoordinatorStorage, StorageStatus};
 use lote_coordinator::api::blob::reserved_containers;
 use lote_coordinator::api::native::chunk_status::{CoordinatorStores, storage_status};
+use lote_coordinator::api::native::provenance;
 use lote_coordinator::auth::rights::Right;
 use lote_coordinator::chunks::container_rights;
 use lote_core::state::Refusal;
@@ -226,6 +228,7 @@ async fn render_blob(request: &PageRequest, address: &PageUrl, container: &str) 
         }
         @match length {
             Some(length) => {
+                (render_provenance(request, format!("{container}/{name}")).await)
                 (preview::render(
                     request,
                     &ResultFile::new(location, name.to_owned(), length)
@@ -233,6 +236,35 @@ async fn render_blob(request: &PageRequest, address: &PageUrl, container: &str) 
             }
             None => { p { "There is no such blob." } }
         }
+    }
+}
+
+/// Renders how a result was made, and whether it is current.
+async fn render_provenance(request: &PageRequest, path: String) -> Markup {
+    let files = &request.console.blobs.storage;
+    let file =
+        match provenance::find(&request.console.api, files, &request.visitor.caller, path).await {
+            Ok(file) => file,
+            Err(error) => return html! { p.warning { (error_text(&error)) } },
+        };
+
+    html! {
+        dl.facts {
+            @if file.job.is_some() {
+                @for (label, text) in file.facts() {
+                    div data-fact=(label) { dt { (label) } dd { (text) } }
+                }
+            }
+            @if let Some(at) = Timestamp::parse(&file.modified) {
+                div { dt { "written" } dd { (timestamp(at)) } }
+            }
+        }
+        @for warning in &file.warnings {
+            @let (text, command) = warning.split_once(COMMAND_LINE_START).unwrap_or((warning, ""));
+            p.warning { (sentence(text.trim_end_matches(':'))) }
+            @if !command.is_empty() { pre { (command) } }
+        }
+        @for note in &file.notes { p.note { (sentence(note)) } }
     }
 }
 

@@ -1,7 +1,8 @@
 //! Deletes ended jobs that are past their account's retention period, together with the files that
-//! were uploaded for them.
+//! were uploaded for them, and the recipes that nothing needs any more.
 
 use crate::engine::{Engine, Unavailable};
+use crate::stored_jobs::recipes;
 use crate::{clock, clock_steps};
 use lote_core::state::blobs::BlobAction;
 use lote_core::state::{Action, Cluster, JobRecord};
@@ -22,10 +23,18 @@ const JOBS_PER_SWEEP_MAX: usize = 1_000;
 pub async fn run(engine: Engine, mut stop: watch::Receiver<bool>) {
     let mut previous_settings = BTreeMap::new();
     let mut next_sweep = Duration::ZERO;
+    let mut next_recipe_sweep = Duration::ZERO;
     loop {
         tokio::select! {
             _ = stop.changed() => return,
             () = tokio::time::sleep(SETTINGS_POLL_INTERVAL) => {}
+        }
+
+        if clock::monotonic() >= next_recipe_sweep {
+            if let Err(error) = recipes::sweep(&engine).await {
+                tracing::debug!(%error, "could not delete unused recipes; will retry later");
+            }
+            next_recipe_sweep = clock::monotonic() + SWEEP_INTERVAL;
         }
 
         let settings: BTreeMap<AccountId, u64> =

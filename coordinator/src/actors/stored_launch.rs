@@ -1,8 +1,7 @@
 //! Prepares a task of a stored job for its worker. This happens at each launch, so that a retry or
 //! a job that has waited is stamped with what it really reads.
 
-use crate::stored_jobs::fingerprint::Fingerprinter;
-use lote_types::model::file::FILES_PREFIX;
+use crate::stored_jobs::fingerprint::{Fingerprinter, input_path};
 use lote_types::model::result_stamp::TaskStamp;
 use lote_types::model::{ResourceSource, StoreRules};
 use lote_types::spec::TaskSpec;
@@ -18,7 +17,7 @@ pub(super) fn prepare(
 ) {
     // Only a fingerprint shows that the job's owner may read all inputs.
     let fingerprint = match fingerprinter.fingerprint(spec) {
-        Ok(fingerprint) => fingerprint.hash,
+        Ok(fingerprint) => fingerprint,
         Err(reason) => {
             spec.assignment.get_or_insert_default().store_rules = StoreRules::WithoutInputs(reason);
             spec.resource_files.clear();
@@ -27,22 +26,20 @@ pub(super) fn prepare(
     };
 
     let job = fingerprinter.job().to_owned();
-    let stamp = TaskStamp { job, value: spec.stored_value(), fingerprint };
-    spec.assignment.get_or_insert_default().store_rules = StoreRules::Stamped(Box::new(stamp));
+    let stamp = TaskStamp { job, value: spec.stored_value(), fingerprint: fingerprint.hash };
+    let assignment = spec.assignment.get_or_insert_default();
+    assignment.store_rules = StoreRules::Stamped(Box::new(stamp));
+    assignment.stamped_inputs = Some(Box::new(fingerprint.inputs));
 
+    // Fingerprints skip the containers of sent files, so those keep the usual check of rights.
     for file in &mut spec.resource_files {
-        if let ResourceSource::AutoStorage { container, prefix: name } = &file.source
-            && is_checked_file(container, name)
-        {
+        if let Some(input) = input_path(file).filter(|input| !is_folder(input.name)) {
             let encode = |part| utf8_percent_encode(part, NON_ALPHANUMERIC).to_string();
-            let encoded: Vec<String> = name.split('/').map(encode).collect();
-            file.file_path = name.trim_start_matches('/').to_owned();
-            file.source = ResourceSource::HttpUrl(url(container, &encoded.join("/")));
+            let encoded: Vec<String> = input.name.split('/').map(encode).collect();
+            let source = ResourceSource::HttpUrl(url(input.container, &encoded.join("/")));
+
+            file.file_path = input.destination();
+            file.source = source;
         }
     }
-}
-
-/// Fingerprints skip the containers of sent files, so those keep the usual check of rights.
-fn is_checked_file(container: &str, name: &str) -> bool {
-    !is_folder(name) && !container.starts_with(FILES_PREFIX)
 }

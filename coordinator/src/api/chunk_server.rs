@@ -379,6 +379,7 @@ impl<'a> ChunkServer<'a> {
                 ..Precondition::default()
             },
         };
+        let metadata = own_results::seal(metadata, &blob, &manifest);
         let action = BlobAction::Put {
             container,
             blob,

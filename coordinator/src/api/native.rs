@@ -33,6 +33,7 @@ pub mod nodes;
 pub mod partitions;
 pub mod people_admin;
 pub mod pool_rules;
+pub mod provenance;
 pub mod queue;
 pub mod queue_position;
 pub mod remotes;

@@ -73,7 +73,17 @@ pub(crate) fn next_run_id(
     kind: RerunKind,
 ) -> Result<JobId, Error> {
     let verb = kind.as_str();
-    let mut ids = (1..=RETRIES_MAX)
+    // A stored job loses its oldest runs, whose numbers are not used again.
+    let mut first = 1;
+    if job.spec.stored.is_some() {
+        let number_of = |run: &JobRecord| {
+            let (start, number) = run.id.as_str().rsplit_once('-')?;
+            start.ends_with(verb).then(|| number.parse::<u32>().ok())?
+        };
+        first += cluster.runs(job.key).skip(1).filter_map(number_of).max().unwrap_or(0) as usize;
+    }
+
+    let mut ids = (first..first + RETRIES_MAX)
         .filter_map(|number| JobId::new(&run_id(job.id.as_str(), kind, number)).ok());
     ids.find(|id| cluster.job_by_id(job.account, id).is_none()).ok_or_else(|| {
         let reason = format!(

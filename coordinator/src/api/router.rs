@@ -64,6 +64,7 @@ impl RouteState {
         native::job_names::service(config);
         native::job_cleanup::service(config);
         native::job_files::service(config);
+        native::provenance::service(config);
         task_resources::service(config);
         usage::service(config);
         retention::service(config);

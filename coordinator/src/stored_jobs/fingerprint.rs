@@ -4,17 +4,19 @@
 //! The order and the form of the hashed parts are a stored format: after a change, every task of
 //! every stored job would run again.
 
-use super::{StorageReader, result_file, secret};
+use super::{StorageReader, is_edited, result_file, secret, stamp_of};
 use crate::api::native::submission::specs::ENTRY_VARIABLE;
 use crate::engine::Engine;
 use lote_api::stored_jobs::results::ResultIndex;
 use lote_core::state::blobs::BlobRecord;
 use lote_core::state::{Cluster, JobRecord};
 use lote_types::model::file::FILES_PREFIX;
-use lote_types::model::result_stamp::{Digest, DigestHasher, Fingerprint};
-use lote_types::model::{AccountId, JobKey, PackageReference, ResourceSource, Timestamp};
+use lote_types::model::result_stamp::{Digest, DigestHasher, Fingerprint, StampedInputs};
+use lote_types::model::{
+    AccountId, JobKey, Owner, PackageReference, ResourceFile, ResourceSource, Timestamp,
+};
 use lote_types::parse::shell;
-use lote_types::spec::stored_job::{STORAGE_PREFIX, StoredFolder, StoredJob, is_folder};
+use lote_types::spec::stored_job::{InputPath, StoredFolder, StoredJob, is_folder};
 use lote_types::spec::{JobSpec, TaskSpec};
 use std::collections::BTreeMap;
 
@@ -27,14 +29,18 @@ pub(crate) struct Dated<T> {
 
 /// Computes fingerprints for one job. It reads each folder once, so do not keep it for long.
 pub(crate) struct Fingerprinter<'a> {
-    storage: StorageReader<'a>,
     stored: StoredJob,
-    pool_packages: Vec<PackageReference>,
+    pub pool_packages: Vec<PackageReference>,
     /// `None` if the cluster has lost its secret.
-    key: Option<[u8; 32]>,
-    /// The jobs whose outdated results this job must not read, in lower case.
-    earlier_stages: Vec<String>,
-    folders: BTreeMap<(String, String), Result<Dated<Digest>, String>>,
+    inputs: Option<InputHasher<'a>>,
+}
+
+/// A task's fingerprint, and the inputs that went into it.
+pub(crate) struct TaskFingerprint {
+    pub hash: Fingerprint,
+    /// When the newest input or package was written.
+    pub modified: Timestamp,
+    pub inputs: StampedInputs,
 }
 
 impl<'a> Fingerprinter<'a> {
@@ -46,16 +52,14 @@ impl<'a> Fingerprinter<'a> {
         job: &JobSpec,
     ) -> Option<Fingerprinter<'a>> {
         let stored = job.stored.as_deref()?.clone();
-        let person = job.owner();
+        let owner = job.owner();
+        let storage = StorageReader { engine, account, person: owner.clone() };
         let pool = cluster.pool_by_id(account, &job.pool);
 
         Some(Fingerprinter {
             stored,
             pool_packages: pool.map(|pool| pool.spec.packages.clone()).unwrap_or_default(),
-            key: secret::key(cluster, account, person.as_ref()),
-            storage: StorageReader { engine, account, person },
-            earlier_stages: Vec::new(),
-            folders: BTreeMap::new(),
+            inputs: InputHasher::new(storage, cluster, owner.as_ref()),
         })
     }
 
@@ -65,9 +69,11 @@ impl<'a> Fingerprinter<'a> {
         cluster: &Cluster,
         job: &JobRecord,
     ) -> Option<Fingerprinter<'a>> {
-        let fingerprinter = Fingerprinter::new(engine, cluster, job.account, &job.spec)?;
-        let earlier_stages = job.past_dependencies().map(str::to_ascii_lowercase).collect();
-        Some(Fingerprinter { earlier_stages, ..fingerprinter })
+        let mut fingerprinter = Fingerprinter::new(engine, cluster, job.account, &job.spec)?;
+        if let Some(inputs) = &mut fingerprinter.inputs {
+            inputs.earlier_stages = job.past_dependencies().map(str::to_ascii_lowercase).collect();
+        }
+        Some(fingerprinter)
     }
 
     /// The job's id in its stamps.
@@ -76,105 +82,228 @@ impl<'a> Fingerprinter<'a> {
     }
 
     /// The error says why the task cannot run.
-    pub fn fingerprint(&mut self, task: &TaskSpec) -> Result<Dated<Fingerprint>, String> {
-        let key =
-            self.key.ok_or("the cluster has no key for fingerprints; submit the job again")?;
-        let hasher = DigestHasher::with_key(&key);
-
-        let inputs = self.hash_inputs(hasher.clone(), task)?;
-        let mut versions = hasher.clone();
-        let mut packages = hasher.clone();
-        let mut modified = inputs.modified;
-        for (name, content) in self.resolve_packages(task) {
-            versions.add(name);
-            packages.add_digest(content.hash);
-            modified = modified.max(content.modified);
-        }
-
-        let hash = Fingerprint {
-            command: self.hash_command(hasher, task),
-            inputs: inputs.hash,
-            versions: versions.finish(),
-            packages: packages.finish(),
+    pub fn fingerprint(&mut self, task: &TaskSpec) -> Result<TaskFingerprint, String> {
+        let (Some(command), Some(hasher)) = (self.hash_command(task), &mut self.inputs) else {
+            return Err("the cluster has no key for fingerprints; submit the job again".to_owned());
         };
-        Ok(Dated { hash, modified })
+
+        let paths: Vec<InputPath<'_>> = task.resource_files.iter().filter_map(input_path).collect();
+        let inputs = hasher.hash_inputs(&paths)?;
+        let packages = hasher.resolve_packages(self.pool_packages.iter().chain(&task.packages));
+
+        let mut digests = inputs.contents.into_iter();
+        let digest_of = |file| input_path(file).and_then(|_| digests.next());
+        let contents = task.resource_files.iter().map(digest_of).collect();
+        Ok(TaskFingerprint {
+            hash: packages.fingerprint(command, inputs.all.hash),
+            modified: inputs.all.modified.max(packages.modified),
+            inputs: StampedInputs { paths: hasher.hash_paths(&paths), contents },
+        })
     }
 
-    fn hash_command(&self, mut hasher: DigestHasher, task: &TaskSpec) -> Digest {
-        // The tasks of a large array quote the same words differently.
-        let words = shell::split(&task.command_line).unwrap_or_default();
-        let patterns = task.output_files.iter().map(|file| &file.pattern);
-        let entry = task.environment.iter().rfind(|setting| setting.name == ENTRY_VARIABLE);
-        let image = task.container.as_ref().map(|container| &container.settings.image);
+    /// Returns `None` if the cluster has lost its secret.
+    pub fn hash_command(&self, task: &TaskSpec) -> Option<Digest> {
+        let StoredJob {
+            digest,
+            results,
+            // Each task has its own part of these.
+            command: _,
+            each: _,
+            is_each_folder: _,
+            has_parameters: _,
+            inputs: _,
+            patterns: _,
+            // These do not affect a task.
+            id: _,
+            values: _,
+            dropped: _,
+            is_narrowed: _,
+        } = &self.stored;
+        let TaskSpec {
+            command_line,
+            output_files,
+            environment,
+            container,
+            // These are the other parts of the fingerprint.
+            resource_files: _,
+            packages: _,
+            // These say how the task is run and shown, or the job's digest covers them.
+            id: _,
+            display_name: _,
+            process: _,
+            assignment: _,
+            multi_instance: _,
+            user_identity: _,
+            is_person_optional: _,
+            has_token: _,
+            affinity_id: _,
+            table_row: _,
+            command_template: _,
+            value: _,
+            implied_variables: _,
+            others: _,
+        } = task;
 
-        hasher.add_digest(self.stored.digest);
+        // The tasks of a large array quote the same words differently.
+        let words = shell::split(command_line).unwrap_or_default();
+        let patterns = output_files.iter().map(|file| &file.pattern);
+        let entry = environment.iter().rfind(|setting| setting.name == ENTRY_VARIABLE);
+        let image = container.as_ref().map(|container| &container.settings.image);
+
+        let mut hasher = self.inputs.as_ref()?.keyed_hasher();
+        hasher.add_digest(*digest);
         hasher.add_digest(Digest::of(words)).add_digest(Digest::of(patterns));
-        hasher.add(self.stored.results.as_ref().map(StoredFolder::to_string).unwrap_or_default());
+        hasher.add(results.as_ref().map(StoredFolder::to_string).unwrap_or_default());
         hasher.add(entry.map_or("", |entry| entry.value.as_str()));
         hasher.add(image.map_or("", String::as_str));
+        Some(hasher.finish())
+    }
+}
+
+/// Returns `None` for the files that were sent with the job, which the job's digest covers.
+pub(crate) fn input_path(file: &ResourceFile) -> Option<InputPath<'_>> {
+    let ResourceFile { source, file_path: folder, file_mode: _ } = file;
+    let ResourceSource::AutoStorage { container, prefix: name } = source else { return None };
+    (!container.starts_with(FILES_PREFIX)).then_some(InputPath { folder, container, name })
+}
+
+/// Hashes today's inputs and packages, with the key of a job's owner and the rights of any reader.
+pub(crate) struct InputHasher<'a> {
+    storage: StorageReader<'a>,
+    key: [u8; 32],
+    /// The jobs whose outdated results this job must not read, in lower case.
+    earlier_stages: Vec<String>,
+    folders: BTreeMap<(String, String), Result<Dated<Digest>, String>>,
+    /// If this is set, it collects where the inputs come from.
+    pub sources: Option<InputSources>,
+}
+
+/// The name of one input from each source.
+pub(crate) type InputSources = BTreeMap<InputSource, String>;
+
+/// The files in one folder that one job has made.
+#[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct InputSource {
+    pub container: String,
+    folder: String,
+    /// `None` for the files without a stamp.
+    pub job: Option<String>,
+}
+
+pub(crate) struct HashedInputs {
+    pub all: Dated<Digest>,
+    /// The digest of each input, without a key.
+    contents: Vec<Digest>,
+}
+
+/// The packages that a task would get now.
+pub(crate) struct ResolvedPackages {
+    /// Each is `NAME:VERSION`.
+    pub names: Vec<String>,
+    pub versions: Digest,
+    contents: Digest,
+    modified: Timestamp,
+}
+
+impl ResolvedPackages {
+    pub fn fingerprint(&self, command: Digest, inputs: Digest) -> Fingerprint {
+        Fingerprint { command, inputs, versions: self.versions, packages: self.contents }
+    }
+}
+
+impl<'a> InputHasher<'a> {
+    /// Returns `None` if the cluster has lost its secret.
+    pub fn new(
+        storage: StorageReader<'a>,
+        cluster: &Cluster,
+        owner: Option<&Owner>,
+    ) -> Option<InputHasher<'a>> {
+        Some(InputHasher {
+            key: secret::key(cluster, storage.account, owner)?,
+            storage,
+            earlier_stages: Vec::new(),
+            folders: BTreeMap::new(),
+            sources: None,
+        })
+    }
+
+    fn keyed_hasher(&self) -> DigestHasher {
+        DigestHasher::with_key(&self.key)
+    }
+
+    pub fn hash_paths(&self, inputs: &[InputPath<'_>]) -> Digest {
+        let mut hasher = self.keyed_hasher();
+        for InputPath { folder, container, name } in inputs {
+            hasher.add(folder).add(container).add(name);
+        }
         hasher.finish()
     }
 
-    fn hash_inputs(
-        &mut self,
-        mut hasher: DigestHasher,
-        task: &TaskSpec,
-    ) -> Result<Dated<Digest>, String> {
+    /// The error says why a task with these inputs cannot run.
+    pub fn hash_inputs(&mut self, inputs: &[InputPath<'_>]) -> Result<HashedInputs, String> {
+        let mut hasher = self.keyed_hasher();
         let mut modified = Timestamp(0);
-        for file in &task.resource_files {
-            let ResourceSource::AutoStorage { container, prefix: name } = &file.source else {
-                continue;
-            };
-            // The job's digest covers the files that were sent with it.
-            if container.starts_with(FILES_PREFIX) {
-                continue;
-            }
+        let mut contents = Vec::with_capacity(inputs.len());
 
-            let content = if is_folder(name) {
-                self.cached_folder(container, name)?
+        for input in inputs {
+            let content = if is_folder(input.name) {
+                self.cached_folder(input)?
             } else {
-                self.storage.blob(container, name, hash_blob).ok_or_else(|| {
-                    format!(
-                        "the input `{STORAGE_PREFIX}{container}/{name}` does not exist, or the \
-                         job's owner may not read it"
-                    )
-                })?
+                self.hash_file(input)?
             };
-            hasher.add(name).add_digest(content.hash);
+
+            hasher.add(input.name).add_digest(content.hash);
+            if !["", "."].contains(&input.folder) {
+                hasher.add(input.folder);
+            }
             modified = modified.max(content.modified);
+            contents.push(content.hash);
         }
-        Ok(Dated { hash: hasher.finish(), modified })
+        Ok(HashedInputs { all: Dated { hash: hasher.finish(), modified }, contents })
     }
 
-    fn cached_folder(&mut self, container: &str, prefix: &str) -> Result<Dated<Digest>, String> {
-        let key = (container.to_owned(), prefix.to_owned());
+    fn hash_file(&mut self, input: &InputPath<'_>) -> Result<Dated<Digest>, String> {
+        let hashed = self.storage.blob(input.container, input.name, |blob| {
+            note_source(&mut self.sources, input.container, input.name, blob);
+            hash_blob(blob)
+        });
+        hashed.ok_or_else(|| {
+            let path = input.source();
+            format!("the input `{path}` does not exist, or the job's owner may not read it")
+        })
+    }
+
+    fn cached_folder(&mut self, input: &InputPath<'_>) -> Result<Dated<Digest>, String> {
+        let key = (input.container.to_owned(), input.name.to_owned());
         if let Some(known) = self.folders.get(&key) {
             return known.clone();
         }
 
-        let folder = StoredFolder { container: container.to_owned(), prefix: prefix.to_owned() };
-        let hashed = self.hash_folder(&folder);
+        let hashed = self.hash_folder(&input.to_folder());
         self.folders.insert(key, hashed.clone());
         hashed
     }
 
-    fn hash_folder(&self, folder: &StoredFolder) -> Result<Dated<Digest>, String> {
+    fn hash_folder(&mut self, folder: &StoredFolder) -> Result<Dated<Digest>, String> {
         let mut hasher = DigestHasher::default();
         let mut modified = None;
         let mut stages: BTreeMap<&String, ResultIndex> = BTreeMap::new();
 
         self.storage.visit_folder(folder, &mut |name, blob| {
-            hasher.add(name).add(blob.content.root.0);
+            hasher.add_file(name, &blob.content);
             modified = modified.max(Some(blob.version.modified));
+            note_source(&mut self.sources, &folder.container, name, blob);
 
             if !self.earlier_stages.is_empty()
                 && let Some(file) = result_file(name, blob)
                 && let Some(job) = self.earlier_stages.iter().find(|id| **id == file.stamp.task.job)
+                && !is_edited(name, blob)
             {
                 stages.entry(job).or_default().extend([file]);
             }
         });
 
+        // A launch has no time to judge a stage, but files from two runs of a task are never right.
         for (job, results) in stages {
             if results.iter().any(|(_, task)| task.outdated().next().is_some()) {
                 return Err(format!(
@@ -190,9 +319,11 @@ impl<'a> Fingerprinter<'a> {
         Ok(Dated { hash: hasher.finish(), modified })
     }
 
-    /// The content of each package that the task would get now, by `NAME:VERSION`. A missing package
-    /// is left out: the task fails because of it.
-    fn resolve_packages(&self, task: &TaskSpec) -> BTreeMap<String, Dated<Digest>> {
+    /// A missing package is left out: the task fails because of it.
+    pub fn resolve_packages<'r>(
+        &self,
+        references: impl Iterator<Item = &'r PackageReference>,
+    ) -> ResolvedPackages {
         let account = self.storage.account;
         let resolve = |cluster: &Cluster, reference: &PackageReference| {
             let application = cluster.application(account, &reference.application)?;
@@ -205,16 +336,44 @@ impl<'a> Fingerprinter<'a> {
                 if is_default { application.version.modified } else { package.activated };
             Some((name, Dated { modified, ..hash_blob(zip) }))
         };
-
-        let references = self.pool_packages.iter().chain(&task.packages);
-        self.storage.engine.read(|cluster| {
+        let packages: BTreeMap<String, Dated<Digest>> = self.storage.engine.read(|cluster| {
             references.filter_map(|reference| resolve(cluster, reference)).collect()
-        })
+        });
+
+        let mut versions = self.keyed_hasher();
+        let mut contents = self.keyed_hasher();
+        let mut modified = Timestamp(0);
+        for (name, content) in &packages {
+            versions.add(name);
+            contents.add_digest(content.hash);
+            modified = modified.max(content.modified);
+        }
+
+        ResolvedPackages {
+            names: packages.into_keys().collect(),
+            versions: versions.finish(),
+            contents: contents.finish(),
+            modified,
+        }
+    }
+}
+
+fn note_source(sources: &mut Option<InputSources>, container: &str, name: &str, blob: &BlobRecord) {
+    // A name that ends in `/` only marks a folder.
+    if let Some(sources) = sources
+        && !is_folder(name)
+    {
+        let source = InputSource {
+            container: container.to_owned(),
+            folder: name.rsplit_once('/').map_or("", |(folder, _)| folder).to_owned(),
+            job: stamp_of(blob).map(|stamp| stamp.task.job),
+        };
+        sources.entry(source).or_insert_with(|| name.to_owned());
     }
 }
 
 fn hash_blob(blob: &BlobRecord) -> Dated<Digest> {
-    Dated { hash: Digest::of([blob.content.root.0]), modified: blob.version.modified }
+    Dated { hash: Digest::of_file(&blob.content), modified: blob.version.modified }
 }
 
 /// The fingerprinters of the jobs that one request or one launch meets.

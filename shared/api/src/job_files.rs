@@ -5,10 +5,17 @@ use serde::{Deserialize, Serialize};
 
 /// Maximum number of paths in a suggested command.
 const COMMAND_PATHS_MAX: usize = 200;
+/// Begins the last line of a message, if that line is a command to be pasted.
+pub const COMMAND_LINE_START: &str = "\n  ";
 
 /// `job` is already encoded for a URL.
 pub fn path(job: &str) -> String {
     format!("/lote/jobs/{job}/files")
+}
+
+/// Like [`path`], but the answer's warnings also cover the earlier stages.
+pub fn path_with_stages(job: &str) -> String {
+    format!("{}?stages=true", path(job))
 }
 
 /// It is empty for a caller who may not read the job.
@@ -23,6 +30,14 @@ pub struct JobFiles {
     pub inputs_of_task: Option<String>,
     /// `None` if the job has no `--store`, or the caller may not read its container.
     pub results: Option<StoredResults>,
+    /// The packages, as `NAME:VERSION`, with which a stored job's results were made.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub versions: Vec<String>,
+    /// Why a stored job's results may differ from those of a fresh run, beyond what `results` lists.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub warnings: Vec<String>,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub notes: Vec<String>,
 }
 
 /// The contents of the folder in which a job stores its results.
@@ -54,7 +69,7 @@ impl StoredResults {
         let remedy = removal_advice(job, &self.outdated)?;
         Some(format!(
             "{} has outdated results of job `{job}`: the latest runs of its tasks no longer made \
-             {}, and Lote deletes no result. {remedy}",
+             {}. {remedy}",
             self.folder,
             count_files(self.outdated.len() as u64)
         ))
@@ -77,17 +92,22 @@ pub fn count_files(count: u64) -> String {
 
 /// The command that deletes these stored files.
 pub fn removal_command(paths: &[String]) -> String {
-    format!("lote storage rm {}", shell::quote_for_shell(paths))
+    format!("lote storage rm {}", shell::quote_on_one_line(paths))
+}
+
+/// The same command on a line of its own, to end a message with.
+pub fn removal_line(paths: &[String]) -> String {
+    format!("{COMMAND_LINE_START}{}", removal_command(paths))
 }
 
 fn removal_advice(job: &str, paths: &[String]) -> Option<String> {
     match paths.len() {
         0 => None,
-        1..=COMMAND_PATHS_MAX => Some(format!("To delete them, run: {}", removal_command(paths))),
+        1..=COMMAND_PATHS_MAX => Some(format!("To delete them, run:{}", removal_line(paths))),
         _ => Some(format!(
             "`lote show {job} --output json` lists them all. To delete the first \
-             {COMMAND_PATHS_MAX}, run: {}",
-            removal_command(&paths[..COMMAND_PATHS_MAX])
+             {COMMAND_PATHS_MAX}, run:{}",
+            removal_line(&paths[..COMMAND_PATHS_MAX])
         )),
     }
 }

@@ -1,15 +1,20 @@
 //! The routes and the rules of stored jobs, which the commands and the console share. No I/O.
 //!
 //! ```text
-//!   submission ─► checks ─► fingerprints of today ─┐
-//!                           stamps of the results ─┼─► ResumePlan ─► the tasks that have to run
-//!                           the job's tasks ───────┘
+//!   submission ─► checks ─► Recipe ─┐              ┌─► the tasks that have to run
+//!            today's stored inputs ─┼─► state.rs ──┼─► summaries, warnings and hints
+//!            stamps of the results ─┘              └─► the results that may be pruned
 //! ```
 
 pub mod checks;
+pub mod plan;
+pub mod provenance;
+pub mod pruning;
+pub mod recipe;
 pub mod results;
 pub mod resume;
 pub mod selection;
+pub mod state;
 
 use crate::submission::SubmissionTasks;
 use lote_types::model::result_stamp::Digest;

@@ -525,9 +525,10 @@ impl AttemptActor {
 
         let retries = self.upload_retries();
         let rules = self.subject.store_rules().clone();
+        let paths = self.subject.stamped_inputs().map(|inputs| inputs.paths);
         let work = async move {
             let files: Vec<&OutputFile> = files.iter().collect();
-            Ok(upload::upload_by_rules(&store, &files, &context, &rules, retries).await)
+            Ok(upload::upload_by_rules(&store, &files, &context, &rules, paths, retries).await)
         };
         self.transfer = Some(self.spawn_step(work, AttemptEvent::Uploaded, ctx));
     }

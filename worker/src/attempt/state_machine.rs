@@ -107,6 +107,7 @@ pub enum AttemptEvent {
     /// The directories exist and are empty.
     Prepared(Result<(), FailureInfo>),
     /// The prolog and the checks of the machine have passed, or the attempt ends with this outcome.
+    /// The check of its fetched inputs can still end it in that way.
     Admitted(Result<(), AttemptOutcome>),
     /// All resource files are downloaded.
     Fetched(Result<(), FailureInfo>),
@@ -347,9 +348,10 @@ impl AttemptMachine {
             (AttemptPhase::Preparing, AttemptEvent::Prepared(Err(failure))) => {
                 self.finish_early(failure)
             }
-            (AttemptPhase::Admitting, AttemptEvent::Admitted(Err(outcome))) => {
-                self.finish(outcome, 0)
-            }
+            (
+                AttemptPhase::Admitting | AttemptPhase::Fetching,
+                AttemptEvent::Admitted(Err(outcome)),
+            ) => self.finish(outcome, 0),
             (AttemptPhase::Admitting, AttemptEvent::Admitted(Ok(()))) => {
                 self.started_ms = now_ms;
                 self.phase = AttemptPhase::Preparing;

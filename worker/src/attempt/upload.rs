@@ -16,6 +16,7 @@ use crate::users::permissions::acting_with_groups;
 use futures::stream::{self, StreamExt};
 use input_record::InputRecord;
 use lote_keeper::wire::UnixCredentials;
+use lote_types::model::result_stamp::Digest;
 use lote_types::model::{FailureInfo, OutputFile, Producer, StoreRules};
 use rustix::fs::OFlags;
 use std::collections::{BTreeMap, BTreeSet};
@@ -100,39 +101,46 @@ pub async fn upload_all(
     context: &UploadContext,
     retries: Retries,
 ) -> Option<FailureInfo> {
-    upload_by_rules(sink, files, context, &StoreRules::Batch, retries).await
+    upload_by_rules(sink, files, context, &StoreRules::Batch, None, retries).await
 }
 
-/// Like [`upload_all`], for a task whose files may come from `--store`.
+/// Like [`upload_all`], for a task whose files may come from `--store`. `input_paths` goes into
+/// the stamps of a stored job.
 pub(crate) async fn upload_by_rules(
     sink: &dyn UploadSink,
     files: &[&OutputFile],
     context: &UploadContext,
     rules: &StoreRules,
+    input_paths: Option<Digest>,
     retries: Retries,
 ) -> Option<FailureInfo> {
     let PreparedUploads { mut logs, mut matches, mut open_files } =
         PreparedUploads::new(files, context, rules).await;
     let stamp = match rules {
-        StoreRules::Stamped(task) => match store_rules::stamp(task, files, &mut matches) {
-            Ok(header) => Some(header),
-            Err(failure) => {
-                logs.log_error(&failure.message);
-                return Some(failure);
+        StoreRules::Stamped(task) => {
+            match store_rules::stamp(task, input_paths, files, &mut matches) {
+                Ok(header) => Some(header),
+                Err(failure) => {
+                    logs.log_error(&failure.message);
+                    return Some(failure);
+                }
             }
-        },
+        }
         _ => None,
     };
 
     let mut first_failure = None;
     let mut uploaded = UploadedBlobs::default();
-    for (file, OutputMatches { items, obstacles }) in files.iter().zip(matches) {
+    for (file, OutputMatches { items, obstacles, skipped }) in files.iter().zip(matches) {
         let pattern = &file.pattern;
         let container = &file.destination.url;
         let headers = &[&file.destination.headers, stamp.as_slice()].concat();
 
         if items.is_empty() && obstacles.is_empty() {
             logs.log_output(&format!("no file matches `{pattern}`"));
+        }
+        for path in skipped {
+            logs.log_output(&format!("skipped `{}`, which is no regular file", shortened(&path)));
         }
         for obstacle in obstacles {
             let message =
@@ -257,7 +265,7 @@ fn find_all(
 fn failed_search(file: &OutputFile, error: &dyn std::error::Error) -> OutputMatches {
     let why = format!("the search for matching files failed: {error}");
     let obstacle = SearchProblem { path: PathBuf::from(&file.pattern), why };
-    OutputMatches { items: Vec::new(), obstacles: vec![obstacle] }
+    OutputMatches { obstacles: vec![obstacle], ..OutputMatches::default() }
 }
 
 fn missing_file_failure(file: &Path, message: &str) -> FailureInfo {
@@ -312,6 +320,8 @@ struct OutputMatches {
     items: Vec<PlannedUpload>,
     /// Paths that match, or may match, but cannot be uploaded.
     obstacles: Vec<SearchProblem>,
+    /// In a stored job, the links and folders that match, but whose files are not among the items.
+    skipped: Vec<PathBuf>,
 }
 
 /// The source file of each blob, by container and name, and the files whose blobs were overwritten.

@@ -398,6 +398,14 @@ impl ClusterStore {
         self.with_reusable_client(peers, resolve).await
     }
 
+    /// Returns `None` for a file outside the cluster.
+    pub(crate) async fn manifest_of(&self, file: &FileToFetch) -> Result<Option<Manifest>, Error> {
+        match (file.content, self.endpoints.route(&file.url)) {
+            (None, Some(route)) => self.resolve(&route.peers, &route.url, 1).await.map(Some),
+            (known, _) => Ok(known),
+        }
+    }
+
     /// Resolves the files and prefetches the small ones. Small files that many hosts may need come
     /// as one bundle from the peer that the coordinator names, as a large file does.
     async fn gather_files(&self, mut files: Vec<FileToFetch>) -> Vec<FileToFetch> {

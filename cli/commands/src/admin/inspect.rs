@@ -21,6 +21,7 @@ use lote_jobs::follow::{failures, stored_files};
 use lote_terminal::output::{OutputFormat, one_line, or_dash, plain, print_result, table};
 use lote_terminal::{errln, note, outln, say};
 use lote_types::model::{JobLabel, JobState};
+use lote_types::spec::stored_job::STORAGE_PREFIX;
 use serde::Deserialize;
 use serde_json::Value;
 use std::path::PathBuf;
@@ -94,6 +95,10 @@ async fn show(arguments: InspectArguments) -> anyhow::Result<()> {
     let output = arguments.output;
     match &arguments.subject {
         InspectSubject::Job { job } => {
+            // The id of a schedule's job has a colon too, but never a slash.
+            if let Some(path) = job.strip_prefix(STORAGE_PREFIX).filter(|path| path.contains('/')) {
+                return super::provenance::show(&client, path, output).await;
+            }
             print_job(&client, &reference::resolve_lenient(&client, job).await?, output).await
         }
         InspectSubject::Task { job, task } => {
@@ -136,7 +141,7 @@ async fn print_job(client: &Client, id: &str, output: OutputFormat) -> anyhow::R
         };
 
     let job_history = history::fetch_job_history(client, id).await?;
-    let files = stored_files::fetch(client, id).await?;
+    let files = stored_files::fetch_with_stages(client, id).await?;
 
     if output == OutputFormat::Json {
         response["history"] = serde_json::to_value(job_history)?;

@@ -1,5 +1,6 @@
 //! Waits for a job with a progress bar, and reports its outcome.
 
+use super::pruning::Pruning;
 use super::silence::SilenceWatch;
 use super::time_left::Countdown;
 use super::{failure_origin, failures, stored_files, usage_summary};
@@ -44,7 +45,17 @@ enum WaitOutcome {
 }
 
 pub async fn wait(client: &Client, job: &str, output: OutputFormat) -> anyhow::Result<ExitCode> {
-    Ok(match wait_and_report(client, job, output).await? {
+    wait_and_prune(client, job, output, None).await
+}
+
+/// Like [`wait`], but prunes before it accounts for the job's results.
+pub(crate) async fn wait_and_prune(
+    client: &Client,
+    job: &str,
+    output: OutputFormat,
+    pruning: Option<&Pruning>,
+) -> anyhow::Result<ExitCode> {
+    Ok(match wait_and_report(client, job, output, pruning).await? {
         WaitOutcome::Succeeded => ExitCode::SUCCESS,
         WaitOutcome::Failed => ExitCode::FAILURE,
         WaitOutcome::Interrupted => ExitCode::from(INTERRUPTED_EXIT_CODE),
@@ -67,7 +78,7 @@ pub async fn wait_for_all(
 pub async fn wait_for_each(client: &Client, jobs: &[String], output: OutputFormat) -> ExitCode {
     let mut code = ExitCode::SUCCESS;
     for job in jobs {
-        match wait_and_report(client, job, output).await {
+        match wait_and_report(client, job, output, None).await {
             Ok(WaitOutcome::Succeeded) => {}
             Ok(WaitOutcome::Failed) => code = ExitCode::FAILURE,
             Ok(WaitOutcome::Interrupted) => return ExitCode::from(INTERRUPTED_EXIT_CODE),
@@ -85,6 +96,7 @@ async fn wait_and_report(
     client: &Client,
     job: &str,
     output: OutputFormat,
+    pruning: Option<&Pruning>,
 ) -> anyhow::Result<WaitOutcome> {
     labels::look_up(client, job).await;
     let label = labels::label(job);
@@ -145,6 +157,9 @@ async fn wait_and_report(
         }
     }
 
+    if let Some(pruning) = pruning {
+        pruning.run(client).await?;
+    }
     let has_outdated_results = stored_files::report(client, job, failed + counts.active > 0).await;
     if has_reached_max_failures {
         let message = wording::failure_limit_reached(job);

@@ -10,7 +10,16 @@ use lote_terminal::note;
 
 /// The answer is empty for an older coordinator, and for a job that does not exist.
 pub async fn fetch(client: &Client, job: &str) -> anyhow::Result<JobFiles> {
-    match client.get_patiently(&job_files::path(&encode_segment(job))).await {
+    fetch_from(client, &job_files::path(&encode_segment(job))).await
+}
+
+/// Like [`fetch`], with the warnings about the job's earlier stages.
+pub async fn fetch_with_stages(client: &Client, job: &str) -> anyhow::Result<JobFiles> {
+    fetch_from(client, &job_files::path_with_stages(&encode_segment(job))).await
+}
+
+async fn fetch_from(client: &Client, path: &str) -> anyhow::Result<JobFiles> {
+    match client.get_patiently(path).await {
         Err(error) if UNKNOWN_ROUTE_CODES.contains(&error_code(&error)) => Ok(JobFiles::default()),
         Err(error) if error_code(&error) == "JobNotFound" => Ok(JobFiles::default()),
         answer => serde_json::from_value(answer?).context("could not read the job's files"),
@@ -19,23 +28,37 @@ pub async fn fetch(client: &Client, job: &str) -> anyhow::Result<JobFiles> {
 
 /// Prints the account of a job that has ended. Returns whether outdated results remain.
 pub(crate) async fn report(client: &Client, job: &str, has_failures: bool) -> bool {
-    let results = match fetch(client, job).await {
-        Ok(JobFiles { results: Some(results), .. }) => results,
-        Ok(_) => return false,
+    let files = match fetch_with_stages(client, job).await {
+        Ok(files) => files,
         Err(error) => {
-            note!("could not check which results the job has stored: {error:#}");
+            note!("warning: could not check which results the job has stored: {error:#}");
             return false;
         }
     };
 
+    let has_outdated = files.results.is_some_and(|own| report_results(&own, job, has_failures));
+    print_remarks(&files.warnings, &files.notes);
+    has_outdated
+}
+
+pub fn print_remarks(warnings: &[String], notes: &[String]) {
+    for warning in warnings {
+        note!("warning: {warning}");
+    }
+    for text in notes {
+        note!("{text}");
+    }
+}
+
+fn report_results(results: &StoredResults, job: &str, has_failures: bool) -> bool {
     // In an ordinary job, a task succeeds even if its patterns match nothing.
     if has_failures || results.tasks_with_results >= results.tasks {
-        note!("{}", summarize(&results));
+        note!("{}", summarize(results));
     } else if results.files + results.older_files == 0 {
         let patterns = results.patterns.join("` or `");
         note!("warning: no file matched --store `{patterns}`, so the job has stored no results");
     } else {
-        note!("warning: only {}", summarize(&results));
+        note!("warning: only {}", summarize(results));
     }
 
     if let Some(message) = results.orphaned_message(job) {
@@ -64,6 +87,9 @@ pub fn describe(files: &JobFiles, job: &str) -> Vec<String> {
         let packages: Vec<String> = files.applications.iter().map(describe_package).collect();
         lines.push(format!("applications: {}", packages.join(", ")));
     }
+    if !files.versions.is_empty() {
+        lines.push(format!("results made with: {}", files.versions.join(", ")));
+    }
     if !files.inputs.is_empty() {
         let task = files.inputs_of_task.as_ref().map(|task| format!(" of task {task}"));
         lines.push(format!("inputs{}: {}", task.unwrap_or_default(), files.inputs.join(", ")));
@@ -74,6 +100,9 @@ pub fn describe(files: &JobFiles, job: &str) -> Vec<String> {
         lines.extend(results.orphaned_message(job));
         lines.extend(results.outdated_message(job));
     }
+
+    lines.extend(files.warnings.iter().map(|warning| format!("warning: {warning}")));
+    lines.extend_from_slice(&files.notes);
     lines
 }
 

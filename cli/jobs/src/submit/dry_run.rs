@@ -3,17 +3,20 @@
 use super::command_source::CommandSource;
 use super::prepare::{PreparedJob, SubmitDestination};
 use super::resume::ResumedJob;
+use super::send::warn_about_inputs;
 use super::stored_job::StoredSubmission;
 use super::{SubmitArguments, TasksToSubmit};
 use lote_api::stored_jobs::resume::RunReason;
-use lote_api::submission::SubmissionTasks;
+use lote_api::submission::{Submission, SubmissionTasks};
 use lote_client::common_options::{client, print_json_value};
-use lote_terminal::outln;
-use lote_terminal::output::OutputFormat;
+use lote_terminal::output::{OutputFormat, one_line};
+use lote_terminal::{note, outln};
+use lote_types::format::is_terminal_control;
 use lote_types::model::OutputTo;
 use lote_types::parse::parallel_placeholders::fill_plain;
 use lote_types::parse::shell;
 use lote_types::spec::process::SCRIPT_FILE;
+use lote_types::spec::stored_job::{InputPath, StoredFolder};
 use serde_json::json;
 use std::process::ExitCode;
 
@@ -80,13 +83,51 @@ async fn select_tasks(
     let mut task_set = TasksToSubmit::read(arguments, stored.rows.take())?;
 
     let destination = SubmitDestination::find(&client, arguments, None).await?;
-    let mut job = PreparedJob::build(&client, arguments, task_set.clone(), &destination).await?;
-    let Some(plan) = stored.select_tasks(&client, arguments, &mut job.submission).await? else {
-        return Ok((task_set, Vec::new()));
-    };
+    let job = PreparedJob::build(&client, arguments, task_set.clone(), &destination).await?;
+    let selected = stored.select_tasks(&client, arguments, job.submission, job.sent_files).await?;
+    print_effects(&stored, &selected, job.results.as_ref());
 
+    let Some(plan) = stored.plan.resume else { return Ok((task_set, Vec::new())) };
     task_set.tasks.retain(|index| plan.reasons[index].is_some());
     Ok((task_set, plan.reasons.into_iter().flatten().collect()))
+}
+
+/// Prints what the commands of a stored job do not show.
+fn print_effects(stored: &StoredSubmission, selected: &Submission, results: Option<&StoredFolder>) {
+    let plan = &stored.plan;
+    warn_about_inputs(&plan.unmatched_inputs, true);
+    if let Some(folder) = results {
+        if let Some(warning) = stored.foreign_files_warning(folder) {
+            note!("warning: {warning}");
+        }
+        for name in &plan.prunable {
+            note!("would delete the obsolete result {}", one_line(&folder.path_of(name)));
+        }
+    }
+    if plan.abandoned_tasks > 0 {
+        note!(
+            "would delete the unsuccessful tasks that this submission no longer has: {} in total",
+            plan.abandoned_tasks
+        );
+    }
+
+    let inputs = first_inputs(selected).unwrap_or_default();
+    if !inputs.is_empty() {
+        let typed: Vec<String> = inputs.iter().map(|input| InputPath::as_typed(input)).collect();
+        note!("inputs of the first task: {}", one_line(&typed.join(", ")));
+    }
+}
+
+/// Returns `None` if there is no task.
+fn first_inputs(submission: &Submission) -> Option<Vec<String>> {
+    Some(match &submission.tasks {
+        SubmissionTasks::One => submission.inputs.clone(),
+        SubmissionTasks::Numbers { ranges, width } => {
+            let id = format!("{:0width$}", ranges.first()?.first);
+            submission.inputs.iter().map(|input| fill_plain(input, &id)).collect()
+        }
+        SubmissionTasks::List { entries, .. } => entries.first()?.files.as_ref()?.inputs.clone(),
+    })
 }
 
 fn command_line(
@@ -100,6 +141,7 @@ fn command_line(
             shell::quote_for_shell(&[&[SCRIPT_FILE.to_owned()], argv].concat())
         }
         (CommandSource::Words, _) | (_, None) => shell::quote_for_shell(argv),
+        (_, Some(script)) if script.contains(is_terminal_control) => shell::quote_for_shell(argv),
         (_, Some(script)) if output.paths().next().is_none() => script.clone(),
         (_, Some(script)) => format!("( {script} )"),
     };

@@ -186,6 +186,20 @@ pub(super) fn from_command_with(
     }))
 }
 
+/// Combines each of the rows with the command's lists, if it has any.
+pub(super) fn combine(rows: Vec<Vec<String>>, command: &[String]) -> anyhow::Result<SweepList> {
+    let Some(lists) = from_command(command)? else {
+        return Ok(SweepList { command: command.to_vec(), entries: rows, is_plain: false });
+    };
+
+    let first_separator = &command[lists.command.len()];
+    ensure!(
+        !first_separator.ends_with('+'),
+        "`{first_separator}` cannot pair values with stored files; write the pairs into a --table"
+    );
+    Ok(SweepList { entries: cartesian_product(&[rows, lists.entries])?, ..lists })
+}
+
 /// Combines each row of each group with all rows of the others. The last group changes fastest. No
 /// group is empty.
 fn cartesian_product(groups: &[Vec<Vec<String>>]) -> anyhow::Result<Vec<Vec<String>>> {

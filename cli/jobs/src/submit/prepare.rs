@@ -4,17 +4,18 @@
 use super::command_source::CommandSource;
 use super::output::{self, PatternValues};
 use super::store_option::StoringJob;
-use super::stored_job::local_digest;
+use super::stored_job::{local_digest, warn_about_widened_input};
 use super::task_command::CommandWithFiles;
 use super::workdir_and_env::PlaceArguments;
 use super::{
-    SubmitArguments, TasksToSubmit, default_pool, file_warnings, job_id_from_name, new_job_id,
-    notify, script_variables, start_conditions,
+    SubmitArguments, TasksToSubmit, default_pool, file_warnings, job_id_from_name, lists,
+    new_job_id, notify, script_variables, start_conditions,
 };
 use crate::sent_files::FileSet;
 use crate::sent_files::origin_record::FileOrigins;
 use anyhow::{Context, anyhow, ensure};
 use lote_api::stored_jobs::checks;
+use lote_api::stored_jobs::recipe::SentFiles;
 use lote_api::submission::{Submission, SubmissionTasks};
 use lote_client::batch_types::{self, BatchPool};
 use lote_client::run_as_submitter::VouchedSubmitter;
@@ -149,6 +150,8 @@ pub struct PreparedJob {
     pub person: Option<VouchedSubmitter>,
     /// The folder in which the tasks store their results.
     pub results: Option<StoredFolder>,
+    /// Empty unless the job is a stored job.
+    pub sent_files: SentFiles,
 }
 
 impl PreparedJob {
@@ -160,7 +163,11 @@ impl PreparedJob {
         destination: &SubmitDestination,
     ) -> anyhow::Result<PreparedJob> {
         let place = &destination.place;
-        let TasksToSubmit { mut tasks, command, files } = task_set;
+        let TasksToSubmit { mut tasks, command, files, widened_input } = task_set;
+        if let Some(widened) = &widened_input {
+            warn_about_widened_input(client, widened).await;
+        }
+
         let mut program = CommandWithFiles::new(arguments, &command, place)?;
         if let SubmissionTasks::List { entries, .. } = &mut tasks
             && program.start.is_script()
@@ -194,16 +201,21 @@ impl PreparedJob {
         process.implied_variables = place.find_implied(&environment);
         let code = command_texts(arguments, &command, &tasks);
         let mut stored = None;
+        let mut sent_files = SentFiles::new();
         if arguments.is_stored_job() {
-            let digest =
+            let local =
                 local_digest::prepare(arguments, place, &code, &mut environment, &mut program)?;
+            sent_files = local.sent_files;
+
             let each = arguments.stored_selection().map(str::to_owned);
             stored = Some(StoredJob {
                 command,
                 inputs: files.inputs[usize::from(each.is_some())..].to_vec(),
+                is_each_folder: arguments.each_folder.is_some(),
+                has_parameters: each.is_some() && lists::has_lists(&arguments.command),
                 each,
                 patterns: files.patterns.clone(),
-                digest,
+                digest: local.digest,
                 ..StoredJob::default()
             });
         }
@@ -295,7 +307,7 @@ impl PreparedJob {
             submission.sent = Some(container);
         }
 
-        Ok(PreparedJob { submission, origin, person, results })
+        Ok(PreparedJob { submission, origin, person, results, sent_files })
     }
 }
 

@@ -116,7 +116,7 @@ pub async fn send_submission(
     Ok(receipt)
 }
 
-fn warn_about_inputs(unmatched: &[UnmatchedInput], is_stored_job: bool) {
+pub(super) fn warn_about_inputs(unmatched: &[UnmatchedInput], is_stored_job: bool) {
     for UnmatchedInput { container, prefix } in unmatched.iter().take(UNMATCHED_SHOWN_MAX) {
         match prefix {
             Some(name) if is_stored_job => note!(

@@ -4,19 +4,25 @@
 pub(super) mod local_digest;
 
 use super::SubmitArguments;
-use super::start_conditions::AfterSpec;
-use crate::follow::stored_files;
+use super::send::send_request;
+use super::start_conditions::{AfterSpec, explain_refusal};
+use super::task_set::WidenedInput;
+use crate::follow::{pruning, stored_files};
 use anyhow::{Context, anyhow, bail, ensure};
 use futures::{StreamExt, TryStreamExt, stream};
 use lote_api::job_files::count_files;
 use lote_api::retry::JobRuns;
 use lote_api::size_limits::LIST_TASKS_MAX;
+use lote_api::stored_jobs::plan::{
+    PLAN_PATH, PlanRequest, RECIPE_PATH, RECIPE_TASKS_MAX, REQUEST_BYTES_MAX, SubmissionPlan,
+};
+use lote_api::stored_jobs::recipe::SentFiles;
 use lote_api::stored_jobs::resume::{ResumePlan, RunReason};
 use lote_api::stored_jobs::selection::{self, StoredJobCluster};
 use lote_api::stored_jobs::{FINGERPRINTS_PATH, STAMPS_PATH, StampsPage, StampsRequest, checks};
 use lote_api::submission::{NextRun, Submission};
 use lote_api::task_table::TaskRow;
-use lote_client::api_error::UNKNOWN_ROUTE_CODES;
+use lote_client::api_error::{UNKNOWN_ROUTE_CODES, format_error};
 use lote_client::jobs::{labels, latest_runs};
 use lote_client::outage_retry::with_retries;
 use lote_client::{Client, encode_segment, error_code};
@@ -26,10 +32,11 @@ use lote_terminal::output::one_line;
 use lote_types::model::result_stamp::Fingerprint;
 use lote_types::model::{JobState, RemoteChoice};
 use lote_types::spec::DependencyEvent;
-use lote_types::spec::stored_job::{STORAGE_PREFIX, StoredFolder};
+use lote_types::spec::stored_job::{InputPath, STORAGE_PREFIX, StoredFolder, StoredJob};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use std::collections::BTreeMap;
+use std::path::PathBuf;
 use std::time::Duration;
 
 const CONCURRENT_PAGES_MAX: usize = 4;
@@ -39,25 +46,49 @@ const POLL_INTERVAL: Duration = Duration::from_millis(300);
 impl SubmitArguments {
     pub(super) fn is_stored_job(&self) -> bool {
         self.stored_selection().is_some()
-            || self.files.inputs.iter().any(|input| input.starts_with(STORAGE_PREFIX))
+            || self.files.inputs.iter().any(|input| InputPath::is_stored(input))
             || self.store.has_stored_folder()
     }
 
-    /// The stored files of `--each lote:…`, unless a local file has that name.
+    /// The path of `--each-folder`, or of `--each lote:…` unless a local file has that name.
     pub(super) fn stored_selection(&self) -> Option<&str> {
-        let each = self.each.as_deref()?;
-        each.to_str()?.strip_prefix(STORAGE_PREFIX).filter(|_| !each.exists())
+        let each = self.each_folder.as_deref().or(self.each.as_deref())?;
+        each.to_str()?
+            .strip_prefix(STORAGE_PREFIX)
+            .filter(|_| self.each_folder.is_some() || !each.exists())
     }
+
+    pub(super) fn file_selection(&self) -> Option<FileSelection<'_>> {
+        let path = self.stored_selection()?;
+        Some(match self.each_folder {
+            Some(_) => FileSelection::subfolders(path),
+            None => FileSelection::parse(path),
+        })
+    }
+}
+
+/// Parses the value of `--each-folder`.
+pub(super) fn parse_stored_folder(text: &str) -> Result<PathBuf, String> {
+    if text.starts_with(STORAGE_PREFIX) {
+        return Ok(text.into());
+    }
+    Err(format!(
+        "it must be a stored folder, such as `{STORAGE_PREFIX}scans/`; for local folders, end the \
+         command with `::: scans/*/`"
+    ))
 }
 
 /// A stored job on its way to the cluster.
 pub(super) struct StoredSubmission {
-    /// The rows of `--each lote:…`.
+    /// The rows of `--each lote:…` or `--each-folder`.
     pub rows: Option<Vec<Vec<String>>>,
     /// Set if the job exists and is resumed.
     next_run: Option<NextRun>,
-    /// The number of files in the folder of the results that are no results of this job.
-    foreign_files: u64,
+    pub plan: SubmissionPlan,
+    /// The body of the [`PlanRequest`]; `None` if the job gets no recipe.
+    planned_request: Option<Vec<u8>>,
+    /// What the jobs of `--after` have left behind. A plan has better warnings.
+    orphan_warnings: Vec<String>,
 }
 
 impl StoredSubmission {
@@ -66,32 +97,29 @@ impl StoredSubmission {
         client: &Client,
         arguments: &SubmitArguments,
     ) -> anyhow::Result<StoredSubmission> {
-        ensure!(!arguments.place.is_shared(), checks::RUNS_IN_SCRATCH_FOLDERS);
+        check_options(arguments)?;
 
-        let selection = arguments.stored_selection();
-        ensure!(
-            selection.is_none()
-                || !(arguments.null || arguments.colsep.is_some() || arguments.header.is_some()),
-            "-0, --colsep and --header apply to a local list, but `--each {STORAGE_PREFIX}…` takes \
-             the names of stored files; download a stored list with `lote storage cp`"
-        );
-
+        let selection = arguments.file_selection();
         if selection.is_some() || arguments.resume {
             await_earlier_stages(client, arguments).await?;
         }
+        let mut orphan_warnings = Vec::new();
         for stage in &arguments.after {
-            check_results_of(client, &stage.id).await?;
+            orphan_warnings.extend(check_results_of(client, &stage.id).await?);
         }
 
+        let option = if arguments.each_folder.is_some() { "--each-folder" } else { "--each" };
         let rows = match selection {
-            Some(path) => Some(list_files(client, FileSelection::parse(path)).await?),
+            Some(selection) => Some(list_files(client, selection, option).await?),
             None => None,
         };
         let next_run = match &arguments.id {
             Some(job) if arguments.resume => super::resume::fetch_next_run(client, job).await?,
             _ => None,
         };
-        Ok(StoredSubmission { rows, next_run, foreign_files: 0 })
+
+        let plan = SubmissionPlan::default();
+        Ok(StoredSubmission { rows, next_run, plan, planned_request: None, orphan_warnings })
     }
 
     /// The remotes that a resumed job keeps unless `--remote` names others.
@@ -99,38 +127,184 @@ impl StoredSubmission {
         self.next_run.as_ref()?.remotes.as_ref()
     }
 
-    /// Compares the submission with the job's results. With `--resume`, leaves only the tasks that
-    /// have to run, and returns the plan.
+    /// Has the submission checked, and deletes what is in its way, unless it is a dry run. Returns
+    /// the submission with only the tasks that have to run.
     pub async fn select_tasks(
         &mut self,
         client: &Client,
         arguments: &SubmitArguments,
-        submission: &mut Submission,
-    ) -> anyhow::Result<Option<ResumePlan>> {
+        submission: Submission,
+        sent_files: SentFiles,
+    ) -> anyhow::Result<Submission> {
+        let job = submission.id.clone();
+        let request = PlanRequest {
+            submission,
+            resumes: arguments.resume,
+            next_run: self.next_run.as_ref().map(|run| run.id.clone()),
+            prunes: arguments.prune,
+            // `lote run` gives an account only of a job that stores results.
+            waits: arguments.wait && !arguments.store.is_empty(),
+            is_table: arguments.table.is_some(),
+            sent_files,
+        };
+
+        let body = serde_json::to_vec(&request)?;
+        let selected = match fetch_plan(client, &body, &job).await {
+            Ok(Some(plan)) => {
+                self.plan = plan;
+                self.planned_request = Some(body);
+                self.follow_plan(client, request).await
+            }
+            Ok(None) => self.select_without_recipe(client, request).await,
+            Err(error) => Err(error),
+        };
+        let submission = selected.map_err(|error| explain_refusal(error, &arguments.after))?;
+
+        if let Some(resume) = &self.plan.resume
+            && (self.next_run.is_some() || resume.to_run() < resume.reasons.len() as u64)
+        {
+            labels::look_up(client, &job).await;
+            note!("resuming {}: {}", labels::label(&job), describe(resume));
+        }
+        stored_files::print_remarks(&self.plan.warnings, &self.plan.notes);
+        Ok(submission)
+    }
+
+    async fn follow_plan(
+        &self,
+        client: &Client,
+        mut request: PlanRequest,
+    ) -> anyhow::Result<Submission> {
+        self.plan.identify_rows(&mut request.submission);
+
+        let submission = &request.submission;
+        if !submission.dry_run {
+            if let Some(folder) = submission.stored.as_ref().and_then(|job| job.results.as_ref()) {
+                pruning::delete(client, folder, &self.plan.in_the_way).await?;
+            }
+            if self.plan.abandoned_tasks > 0 {
+                selection::delete_abandoned_tasks(&RemoteCluster(client), submission).await?;
+            }
+        }
+        Ok(self.plan.apply(request))
+    }
+
+    async fn select_without_recipe(
+        &mut self,
+        client: &Client,
+        request: PlanRequest,
+    ) -> anyhow::Result<Submission> {
+        let PlanRequest { submission: mut whole, next_run, resumes, prunes, .. } = request;
+        let needs_version_16 = whole.stored.iter().any(StoredJob::needs_version_16);
+        ensure!(
+            !prunes && !needs_version_16,
+            "--prune, --each-folder, `--each {STORAGE_PREFIX}…` with `:::`, and `--input \
+             FOLDER={STORAGE_PREFIX}…` need cluster version 16 (see `lote upgrade status`), and a \
+             job of at most {RECIPE_TASKS_MAX} tasks whose commands fit into {} MiB",
+            REQUEST_BYTES_MAX >> 20
+        );
+
         let cluster = RemoteCluster(client);
-        let (results, foreign_files) = selection::read_results(&cluster, submission).await?;
-        self.foreign_files = foreign_files;
-        if !arguments.resume {
-            return Ok(None);
+        let (results, foreign_files) = selection::read_results(&cluster, &mut whole).await?;
+        self.plan.foreign_files = foreign_files;
+        self.plan.warnings = std::mem::take(&mut self.orphan_warnings);
+        if !resumes {
+            return Ok(whole);
         }
 
-        let job = submission.id.clone();
-        let next_run = self.next_run.as_ref().map(|run| run.id.clone());
-        let plan = selection::resume(&cluster, submission, &results, next_run).await?;
-        if self.next_run.is_some() || plan.to_run() < plan.reasons.len() as u64 {
-            labels::look_up(client, &job).await;
-            note!("resuming {}: {}", labels::label(&job), describe(&plan));
+        // As a dry run, this deletes nothing before the cluster has checked the job.
+        let mut selected = Submission { dry_run: true, ..whole.clone() };
+        let resume = selection::resume(&cluster, &mut selected, &results, next_run).await?;
+        self.plan.resume = Some(resume);
+        if self.next_run.is_some()
+            && !whole.dry_run
+            && let Some(first) = selected.clone().into_requests().next()
+        {
+            with_retries(|| send_request(client, None, &first)).await?;
+            selection::delete_abandoned_tasks(&cluster, &whole).await?;
         }
-        Ok(Some(plan))
+        Ok(Submission { dry_run: whole.dry_run, ..selected })
+    }
+
+    /// Saves the recipe of the job, which the cluster has accepted. Returns the recipe's serial.
+    pub async fn save_recipe(&self, client: &Client, job: &str) -> Option<u64> {
+        let body = self.planned_request.as_ref()?;
+        if self.plan.recipe_serial.is_some() {
+            return self.plan.recipe_serial;
+        }
+
+        let answer = with_retries(|| client.post_encoded(RECIPE_PATH, body.clone(), job)).await;
+        answer.and_then(|answer| Ok(serde_json::from_slice(&answer)?)).unwrap_or_else(|error| {
+            note!(
+                "warning: the job was submitted, but its results cannot be checked until you \
+                 resume it: {}",
+                format_error(&error)
+            );
+            None
+        })
     }
 
     /// The warning for a new job whose folder is in use.
     pub fn foreign_files_warning(&self, folder: &StoredFolder) -> Option<String> {
-        (self.next_run.is_none() && self.foreign_files > 0).then(|| {
-            let files = count_files(self.foreign_files);
+        (self.next_run.is_none() && self.plan.foreign_files > 0).then(|| {
+            let files = count_files(self.plan.foreign_files);
             format!("{folder} already has {files} from elsewhere, which this job will not replace")
         })
     }
+}
+
+fn check_options(arguments: &SubmitArguments) -> anyhow::Result<()> {
+    ensure!(!arguments.place.is_shared(), checks::RUNS_IN_SCRATCH_FOLDERS);
+    ensure!(
+        arguments.stored_selection().is_none()
+            || !(arguments.null || arguments.colsep.is_some() || arguments.header.is_some()),
+        "-0, --colsep and --header apply to a local list, but `--each {STORAGE_PREFIX}…` takes the \
+         names of stored files; download a stored list with `lote storage cp`"
+    );
+
+    for input in &arguments.files.inputs {
+        ensure!(
+            !InputPath::has_invalid_folder(input),
+            "--input `{input}`: the folder before `=` must be one name or `.`, without `/` and \
+             placeholders, as in 'masks={STORAGE_PREFIX}masks/{{}}'"
+        );
+    }
+    Ok(())
+}
+
+/// Returns `None` if the job gets no recipe.
+async fn fetch_plan(
+    client: &Client,
+    body: &[u8],
+    job: &str,
+) -> anyhow::Result<Option<SubmissionPlan>> {
+    if body.len() > REQUEST_BYTES_MAX {
+        return Ok(None);
+    }
+
+    match with_retries(|| client.post_encoded(PLAN_PATH, body.to_vec(), job)).await {
+        // An older coordinator may refuse the size before it looks at the route.
+        Err(error) if error_code(&error) == "RequestBodyTooLarge" => Ok(None),
+        Err(error) if UNKNOWN_ROUTE_CODES.contains(&error_code(&error)) => Ok(None),
+        answer => {
+            serde_json::from_slice(&answer?).context("could not parse the cluster's response")
+        }
+    }
+}
+
+/// Warns that an empty cell gives a row all files of a folder.
+pub(super) async fn warn_about_widened_input(client: &Client, widened: &WidenedInput) {
+    let input = InputPath::parse(&widened.folder);
+    let size = match client.blobs_from(input.container, input.name).await {
+        Ok(blobs) => count_files(blobs.map_or(0, |blobs| blobs.len() as u64)),
+        Err(error) => format!("they could not be counted: {}", format_error(&error)),
+    };
+    note!(
+        "warning: the row `{}` has an empty cell, so its task gets all files in `{}` ({size}); to \
+         omit the input instead, begin it with `.=`, as in --input '.={STORAGE_PREFIX}reads/{{r2}}'",
+        one_line(&widened.row),
+        input.source()
+    );
 }
 
 struct RemoteCluster<'a>(&'a Client);
@@ -242,33 +416,31 @@ async fn fetch_runs(client: &Client, job: &str) -> anyhow::Result<JobRuns> {
     serde_json::from_value(runs).context("could not read the job's progress")
 }
 
-/// Refuses to build on outdated results of an earlier stage, and warns of orphaned ones.
-async fn check_results_of(client: &Client, job: &str) -> anyhow::Result<()> {
-    let Some(results) = stored_files::fetch(client, job).await?.results else { return Ok(()) };
-    if let Some(message) = results.orphaned_message(job) {
-        note!("warning: {message}");
-    }
-
+/// Refuses to build on outdated results of an earlier stage, and returns the warning about orphaned
+/// ones.
+async fn check_results_of(client: &Client, job: &str) -> anyhow::Result<Option<String>> {
+    let Some(results) = stored_files::fetch(client, job).await?.results else { return Ok(None) };
     match results.outdated_message(job) {
         Some(message) => bail!("the job was not submitted, because {message}"),
-        None => Ok(()),
+        None => Ok(results.orphaned_message(job)),
     }
 }
 
 async fn list_files(
     client: &Client,
     selection: FileSelection<'_>,
+    option: &'static str,
 ) -> anyhow::Result<Vec<Vec<String>>> {
     let container = selection.container;
     let listing = with_retries(|| client.blobs_from(container, selection.prefix())).await;
     let blobs = match listing {
         Err(error) if matches!(lote_client::error_status(&error), Some(400 | 403)) => None,
-        listing => listing.context("--each")?,
+        listing => listing.context(option)?,
     };
     let blobs = blobs.with_context(|| {
         format!(
-            "--each: there is no storage container `{container}` that you may read; `lote storage \
-             ls` lists the containers"
+            "{option}: there is no storage container `{container}` that you may read; `lote \
+             storage ls` lists the containers"
         )
     })?;
 
@@ -281,10 +453,18 @@ async fn list_files(
         );
     }
 
-    let rows = selection.rows(lengths).map_err(|reason| anyhow!("--each: {reason}"))?;
+    if let Some(folder) = selection.matching_folder(lengths.iter().map(|(name, _)| name.as_str())) {
+        note!(
+            "--each gives a task for each file, but none for a folder such as `{}`; --each-folder \
+             gives a task for each subfolder",
+            one_line(folder)
+        );
+    }
+
+    let rows = selection.rows(lengths).map_err(|reason| anyhow!("{option}: {reason}"))?;
     ensure!(
         rows.len() <= LIST_TASKS_MAX,
-        "--each selects {} files, but a job may have at most {LIST_TASKS_MAX} tasks; choose a \
+        "{option} selects {} inputs, but a job may have at most {LIST_TASKS_MAX} tasks; choose a \
          folder or a narrower pattern",
         rows.len()
     );

@@ -8,7 +8,6 @@ use crate::snapshot::missing_program::{is_executable, is_in_search_path};
 use anyhow::{bail, ensure};
 use clap::Args;
 use lote_api::submission::SubmissionTasks;
-use lote_shared::file_selection::FileSelection;
 use lote_terminal::output::one_line;
 use lote_terminal::{Output, note};
 use lote_types::model::OutputTo;
@@ -27,6 +26,14 @@ pub(super) struct TasksToSubmit {
     pub command: Vec<String>,
     /// The paths of `--input` and `--store`, which refer to columns by number.
     pub files: FileTemplates,
+    pub widened_input: Option<WidenedInput>,
+}
+
+/// An input that an empty cell has turned into a whole folder.
+#[derive(Clone)]
+pub(super) struct WidenedInput {
+    pub row: String,
+    pub folder: String,
 }
 
 /// A command with the values of its tasks. Its templates refer to columns by number.
@@ -57,11 +64,16 @@ impl TasksToSubmit {
             print_warnings(&sweep_checks::check_list(arguments, &sweep)?);
             print_pipefail_hint(arguments, Some(&sweep));
             let mut entries = sweep.entries(arguments)?;
+            let widened = sweep.files.find_widened_input(&sweep.list.entries);
+            let widened_input =
+                widened.map(|(row, folder)| WidenedInput { row: row.join(","), folder });
+
             sweep.move_rows_into(&mut entries, arguments)?;
             return Ok(TasksToSubmit {
                 tasks: SubmissionTasks::List { first: 1, entries },
                 command: sweep.list.command,
                 files: sweep.files,
+                widened_input,
             });
         }
 
@@ -77,13 +89,14 @@ impl TasksToSubmit {
             None => SubmissionTasks::One,
         };
         let files = file_templates(arguments);
-        Ok(TasksToSubmit { tasks, command: arguments.command.clone(), files })
+        Ok(TasksToSubmit { tasks, command: arguments.command.clone(), files, widened_input: None })
     }
 }
 
 /// The input that `--each lote:…` implies comes first.
 fn file_templates(arguments: &SubmitArguments) -> FileTemplates {
-    let implied = arguments.stored_selection().map(|path| FileSelection::parse(path).input());
+    let name = if lists::has_lists(&arguments.command) { "{1}" } else { "{}" };
+    let implied = arguments.file_selection().map(|selection| selection.input_for(name));
     let typed = arguments.files.inputs.iter().map(|input| without_prefix(input).to_owned());
     FileTemplates {
         inputs: implied.into_iter().chain(typed).collect(),
@@ -166,10 +179,12 @@ fn check_lists(arguments: &SubmitArguments) -> anyhow::Result<()> {
         || arguments.null
         || arguments.is_stored_job()
     {
+        let has_local_list =
+            arguments.list_file().is_some() && arguments.stored_selection().is_none();
         ensure!(
-            arguments.array.is_none() && arguments.list_file().is_none(),
-            "`:::` cannot be combined with --array, --each or --table; several `:::` lists give \
-             all combinations"
+            arguments.array.is_none() && !has_local_list,
+            "`:::` cannot be combined with --array, --each or --table, except with `--each \
+             lote:…`; several `:::` lists give all combinations"
         );
     }
 
@@ -227,7 +242,9 @@ impl Sweep {
 
         let header = header.unwrap_or(Header::Absent);
         let list = match arguments.list_file() {
-            _ if stored_rows.is_some() => stored_rows.map(with_values),
+            _ if stored_rows.is_some() => {
+                stored_rows.map(|rows| lists::combine(rows, command)).transpose()?
+            }
             Some(file) if arguments.null => Some(with_values(
                 lists::read_null_terminated(file)?.into_iter().map(|value| vec![value]).collect(),
             )),
@@ -267,8 +284,8 @@ impl Sweep {
         }
 
         if arguments.is_stored_job() || self.has_files_per_entry() {
-            let source = match arguments.stored_selection() {
-                Some(path) => RowSource::Container(FileSelection::parse(path).container),
+            let source = match arguments.file_selection() {
+                Some(selection) => RowSource::Container(selection.container),
                 None if arguments.table.is_some() => RowSource::Table,
                 None => RowSource::List,
             };

@@ -504,18 +504,22 @@ pub async fn create(
         }
     };
 
+    let mut planned = None;
     if job.is_stored_job() {
         new_submission.stored = Some(job.stored_job(folder));
         if let Err(reason) = checks::check(&new_submission) {
             values.add_error("", reason);
             return Ok(None);
         }
-        stored_job::select_tasks(request, &mut new_submission, job.resumes).await?;
+        planned = stored_job::select_tasks(request, &mut new_submission, job.resumes).await?;
     }
 
     for submit_request in new_submission.into_requests() {
         submission::submit(&request.console.api, &request.visitor.caller, &submit_request, None)
             .await?;
+    }
+    if let Some(planned) = planned {
+        stored_job::save_recipe(request, planned).await?;
     }
     Ok(Some(link(&["jobs", &id])))
 }

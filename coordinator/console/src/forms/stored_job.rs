@@ -1,36 +1,60 @@
 //! Lets the job form submit and resume a stored job, by the steps of `lote submit`.
 
 use crate::PageRequest;
+use lote_api::stored_jobs::plan::PlanRequest;
 use lote_api::stored_jobs::selection::{self, StoredJobCluster};
 use lote_api::stored_jobs::{StampsPage, StampsRequest};
 use lote_api::submission::Submission;
 use lote_api::task_table::TaskRow;
 use lote_coordinator::api::batch::errors::{Code, Error};
 use lote_coordinator::api::batch::{BatchApi, BatchCaller};
-use lote_coordinator::api::native::submission::{resume, stored};
+use lote_coordinator::api::native::submission::{plan, resume, stored};
 use lote_coordinator::api::native::task_table;
 use lote_core::state::{Action, Precondition};
 use lote_types::model::result_stamp::Fingerprint;
 use lote_types::model::{JobId, TaskId};
 
-/// Compares the submission with the job's results. With `resumes`, leaves only the tasks that have
-/// to run.
+/// Has the submission checked, and with `resumes` leaves only the tasks that have to run. Returns
+/// the request for [`save_recipe`], unless the job needs no new recipe.
 pub(super) async fn select_tasks(
     request: &PageRequest,
     submission: &mut Submission,
     resumes: bool,
-) -> Result<(), Error> {
-    let cluster = OwnCluster { api: &request.console.api, caller: &request.visitor.caller };
-    if !resumes {
-        return selection::read_results(&cluster, submission).await.map(drop);
+) -> Result<Option<PlanRequest>, Error> {
+    let api = &request.console.api;
+    let caller = &request.visitor.caller;
+    let cluster = OwnCluster { api, caller };
+
+    let mut next_run = None;
+    if resumes {
+        next_run = match resume::find_next_run(api, caller, &submission.id).await {
+            Err(error) if error.code == Code::JobNotFound => None,
+            found => Some(found?.id),
+        };
     }
 
-    let next_run = match resume::find_next_run(cluster.api, cluster.caller, &submission.id).await {
-        Err(error) if error.code == Code::JobNotFound => None,
-        found => Some(found?.id),
+    let whole =
+        PlanRequest { submission: submission.clone(), resumes, next_run, ..PlanRequest::default() };
+    let files = &request.console.blobs.storage;
+    let Some(plan) = plan::plan(api, files, caller, whole.clone()).await? else {
+        let (results, _) = selection::read_results(&cluster, submission).await?;
+        if resumes {
+            selection::resume(&cluster, submission, &results, whole.next_run).await?;
+        }
+        return Ok(None);
     };
-    let (results, _) = selection::read_results(&cluster, submission).await?;
-    selection::resume(&cluster, submission, &results, next_run).await.map(drop)
+
+    if plan.abandoned_tasks > 0 {
+        selection::delete_abandoned_tasks(&cluster, submission).await?;
+    }
+    *submission = plan.apply(whole.clone());
+    Ok(plan.recipe_serial.is_none().then_some(whole))
+}
+
+/// Call this when the submission has been accepted.
+pub(super) async fn save_recipe(request: &PageRequest, whole: PlanRequest) -> Result<(), Error> {
+    let files = &request.console.blobs.storage;
+    plan::save_recipe(&request.console.api, files, &request.visitor.caller, whole).await.map(drop)
 }
 
 struct OwnCluster<'a> {

@@ -15,6 +15,7 @@ use actix_web::http::StatusCode;
 use lote_core::state::blobs::{BlobAction, Metadata};
 use lote_core::state::{ClusterVersion, CommandOutcome, Precondition};
 use lote_types::model::Timestamp;
+use lote_types::model::result_stamp::STAMP_METADATA;
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 use std::collections::BTreeSet;
 
@@ -141,10 +142,20 @@ fn validate_tags(mut tags: Tags, code: Code) -> Result<Tags, Error> {
     Ok(tags)
 }
 
-/// Set Blob Metadata, which leaves the tier and the tags unchanged.
+/// Set Blob Metadata, which leaves the tier and the tags unchanged. It also keeps the stamp of a
+/// result, unless the request has one.
 pub async fn set_metadata(call: &BlobCall<'_>) -> Result<HttpResponse, Error> {
     let metadata = call.metadata()?;
-    let outcome = update_metadata(call, false, |_, labels| labels.join(metadata.clone())).await?;
+    let is_stamp = |(name, _): &(String, String)| name == STAMP_METADATA;
+    let replace = |old: Metadata, labels: TierAndTags| {
+        let mut new = metadata.clone();
+        if !new.iter().any(is_stamp) {
+            new.extend(old.into_iter().find(is_stamp));
+        }
+        labels.join(new)
+    };
+
+    let outcome = update_metadata(call, false, replace).await?;
     Ok(respond::changed_response(StatusCode::OK, super::blobs::outcome_version(&outcome)))
 }
 

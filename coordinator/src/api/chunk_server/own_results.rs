@@ -1,13 +1,14 @@
 //! A task of a stored job replaces only its own results: never those of another task or job, and
-//! never a file that a user has uploaded.
+//! never a file that a user has uploaded or edited.
 
 use super::ChunkServer;
-use crate::stored_jobs::stamp_of;
-use lote_core::state::blobs::BlobCatalog;
+use crate::stored_jobs::{is_edited, stamp_of};
+use lote_core::state::blobs::{BlobCatalog, Metadata};
 use lote_core::state::{Precondition, RefusalCode};
 use lote_shared::protocol_io::data::Error;
+use lote_types::content::Manifest;
 use lote_types::model::AccountId;
-use lote_types::model::result_stamp::ResultStamp;
+use lote_types::model::result_stamp::{ResultStamp, STAMP_METADATA, StampExtras};
 
 impl ChunkServer<'_> {
     /// The condition under which a file with this stamp may be written as `blob`. It holds only
@@ -25,7 +26,9 @@ impl ChunkServer<'_> {
                 return Some(Precondition { if_none_match, ..Precondition::default() });
             };
 
-            stamp_of(existing).filter(|old| old.task.is_same_task(&stamp.task))?;
+            if !stamp_of(existing)?.task.is_same_task(&stamp.task) || is_edited(blob, existing) {
+                return None;
+            }
             let if_match = Some(vec![existing.version.etag_text()]);
             Some(Precondition { if_match, ..Precondition::default() })
         };
@@ -37,6 +40,17 @@ impl ChunkServer<'_> {
         self.linearize().await?;
         self.api.storage.backend.read(decide).flatten().ok_or(Error::NotOwnResult)
     }
+}
+
+/// Binds a result's stamp to its name and content, so that a later edit can be seen.
+pub(super) fn seal(mut metadata: Metadata, blob: &str, content: &Manifest) -> Metadata {
+    let Some(stamp) = ResultStamp::find(&metadata) else { return metadata };
+    let extras = StampExtras::find(&metadata).sealed(blob, content);
+
+    for (_, text) in metadata.iter_mut().filter(|(name, _)| name == STAMP_METADATA) {
+        *text = format!("{stamp}{extras}");
+    }
+    metadata
 }
 
 /// Whether a commit was refused because its condition no longer held.

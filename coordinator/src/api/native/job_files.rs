@@ -7,18 +7,23 @@ use crate::api::batch::errors::{Code, Error};
 use crate::api::batch::{BatchApi, BatchCaller, GuardedRoutes, RouteAccess, lookup};
 use crate::api::retries;
 use crate::auth::rights::Right;
-use crate::engine::Engine;
-use crate::stored_jobs::{StorageReader, result_file};
+use crate::chunks::storage::FileStorage;
+use crate::stored_jobs::earlier_stages::{EarlierStages, unchecked_message};
+use crate::stored_jobs::report::StageReport;
+use crate::stored_jobs::stage::{StageReader, read_stages};
+use crate::stored_jobs::{StorageReader, collisions};
 use actix_web::http::Method;
 use actix_web::{HttpResponse, web};
 use lote_api::job_files::{JobFiles, StoredResults};
-use lote_api::stored_jobs::results::{ResultFile, ResultIndex};
-use lote_core::state::{Cluster, TaskPlace};
+use lote_api::stored_jobs::recipe::{RecipeTask, StageId};
+use lote_api::stored_jobs::state::{StageInputs, TaskInputs, judge};
+use lote_core::state::{Cluster, ClusterVersion, TaskPlace};
 use lote_types::model::file::FILES_PREFIX;
 use lote_types::model::result_stamp::Digest;
-use lote_types::model::{JobKey, PackageReference, TaskId, TaskKey, TaskResult};
-use lote_types::spec::stored_job::{STORAGE_PREFIX, StoredFolder, StoredJob};
+use lote_types::model::{JobKey, JobState, PackageReference, TaskId, TaskKey, TaskResult};
+use lote_types::spec::stored_job::{InputPath, StoredFolder, StoredJob};
 use lote_types::spec::{JobSpec, TaskSpec};
+use serde::Deserialize;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
@@ -30,15 +35,24 @@ pub fn service(config: &mut web::ServiceConfig) {
     config.page(RouteAccess::May(Right::See), Method::GET, "/lote/jobs/{job}/files", get);
 }
 
+#[derive(Deserialize)]
+struct FilesQuery {
+    /// Whether the earlier stages are judged too.
+    #[serde(default)]
+    stages: bool,
+}
+
 async fn get(
     caller: BatchCaller,
     job: web::Path<String>,
+    query: web::Query<FilesQuery>,
     api: web::Data<BatchApi>,
+    files: web::Data<FileStorage>,
 ) -> HttpResponse {
-    match web::block(move || describe(&api.engine, &caller, &job)).await {
-        Ok(Ok(files)) => HttpResponse::Ok().json(files),
-        Ok(Err(error)) => refuse(&error),
-        Err(_) => refuse(&Code::InternalError.into()),
+    let work = move |reader: &StageReader<'_>| describe(reader, &job, &query);
+    match read_stages(&api.engine, &files, &caller, work).await {
+        Ok(files) => HttpResponse::Ok().json(files),
+        Err(error) => refuse(&error),
     }
 }
 
@@ -51,6 +65,7 @@ struct LatestSubmission {
     pool_packages: Vec<PackageReference>,
     tasks: u64,
     are_all_successful: bool,
+    has_ended: bool,
 }
 
 impl LatestSubmission {
@@ -79,13 +94,16 @@ impl LatestSubmission {
             pool_packages: pool.map(|pool| pool.spec.packages.clone()).unwrap_or_default(),
             tasks: unsuccessful + counts.succeeded,
             are_all_successful: unsuccessful == 0,
+            has_ended: cluster.current_run(job).state == JobState::Completed,
             spec,
         }))
     }
 }
 
 /// Reads from disk.
-fn describe(engine: &Engine, caller: &BatchCaller, id: &str) -> Result<JobFiles, Error> {
+fn describe(reader: &StageReader<'_>, id: &str, query: &FilesQuery) -> Result<JobFiles, Error> {
+    let StageReader { storage, caller, .. } = reader;
+    let engine = storage.engine;
     let Some(job) = engine.read(|cluster| LatestSubmission::find(cluster, caller, id))? else {
         return Ok(JobFiles::default());
     };
@@ -98,24 +116,18 @@ fn describe(engine: &Engine, caller: &BatchCaller, id: &str) -> Result<JobFiles,
     let applications = BTreeSet::from_iter(packages).into_iter().map(ToString::to_string).collect();
     let mut files = JobFiles { applications, ..JobFiles::default() };
 
-    let person = engine.read(|cluster| caller.who(cluster).person().cloned());
-    let storage = StorageReader { engine, account: caller.account, person };
     if let Some(stored) = &job.spec.stored {
         let inputs = stored.each.iter().chain(&stored.inputs);
         files.is_stored_job = true;
-        files.inputs = inputs.map(|input| format!("{STORAGE_PREFIX}{input}")).collect();
-        files.results = stamped_results(&storage, &job, stored)?;
+        files.inputs = inputs.map(|input| InputPath::as_typed(input)).collect();
+        judge_results(reader, &job, stored, query, &mut files)?;
     } else if let Some(task) = &task {
         let inputs = task.resource_files.iter().filter_map(input_location);
         files.inputs = inputs.filter(|input| !input.starts_with(FILES_PREFIX)).collect();
         files.inputs_of_task = (job.tasks > 1).then(|| task.id.to_string());
-        files.results = results_by_task(&storage, &job, task);
+        files.results = results_by_task(storage, &job, task);
     }
     Ok(files)
-}
-
-fn is_readable(storage: &StorageReader<'_>, folder: &StoredFolder) -> bool {
-    storage.engine.read(|cluster| storage.container(cluster, &folder.container).is_some())
 }
 
 /// Accounts for the folders `JOB/TASK/` of an ordinary job. A file belongs to its task's latest run
@@ -128,7 +140,7 @@ fn results_by_task(
     let (job_folder, _) = task.output_files.first()?.destination.path.split_once('/')?;
     let container = job.spec.store.as_ref()?.container.clone();
     let folder = StoredFolder { container, prefix: format!("{job_folder}/") };
-    if !is_readable(storage, &folder) {
+    if !storage.can_read(&folder.container) {
         return None;
     }
 
@@ -172,51 +184,77 @@ fn results_by_task(
     Some(results)
 }
 
-/// Accounts for the folder of a stored job, by the stamps of its files.
-fn stamped_results(
-    storage: &StorageReader<'_>,
+/// Adds the account of a stored job's results to `files`.
+fn judge_results(
+    reader: &StageReader<'_>,
     job: &LatestSubmission,
     stored: &StoredJob,
-) -> Result<Option<StoredResults>, Error> {
-    let Some(folder) = stored.results.as_ref().filter(|folder| is_readable(storage, folder)) else {
-        return Ok(None);
-    };
-    let mut results = StoredResults {
-        folder: folder.to_string(),
-        patterns: stored.patterns.clone(),
-        tasks: stored.values,
-        ..StoredResults::default()
-    };
-
-    let mut index = ResultIndex::default();
-    storage.visit_folder(folder, &mut |name, blob| match result_file(name, blob)
-        .filter(|file| file.stamp.task.job == stored.id)
-    {
-        Some(file) => index.extend([file]),
-        None => results.foreign_files += 1,
-    });
-
-    let dropped: BTreeSet<&Digest> = stored.dropped.iter().collect();
-    let unsuccessful = unsuccessful_values(storage, job)?;
-    let path = |file: &ResultFile| folder.path_of(&file.name);
-    for (value, task) in index.iter() {
-        let mut latest_count = 0;
-        if dropped.contains(&value) {
-            results.orphaned.extend(task.all().iter().map(path));
-        } else if !unsuccessful.contains(&value) {
-            latest_count = task.latest().count() as u64;
-            results.tasks_with_results += u64::from(task.is_complete());
-            results.bytes += task.latest().map(|file| file.bytes).sum::<u64>();
-            results.outdated.extend(task.outdated().map(path));
-        }
-
-        results.files += latest_count;
-        results.older_files += task.all().len() as u64 - latest_count;
+    query: &FilesQuery,
+    files: &mut JobFiles,
+) -> Result<(), Error> {
+    let storage = &reader.storage;
+    if stored.results.as_ref().is_some_and(|folder| !storage.can_read(&folder.container)) {
+        return Ok(());
+    }
+    if job.tasks > stored.values {
+        files.notes.push(format!(
+            "the job's counts include tasks of earlier submissions; the last submission has {}",
+            stored.values
+        ));
     }
 
-    results.outdated.sort();
-    results.orphaned.sort();
-    Ok(Some(results))
+    let unfinished = &unsuccessful_values(storage, job)?;
+    let stage = match reader.load(&StageId::of(stored)) {
+        Ok(stage) => stage,
+        Err(reason) => {
+            files.results = results_without_recipe(storage, stored, unfinished);
+            if job.has_ended && storage.engine.version() >= ClusterVersion::V16 {
+                files.warnings.push(unchecked_message(&stored.id, &reason));
+            }
+            return Ok(());
+        }
+    };
+
+    let verdict = &stage.verdict();
+    let report = StageReport { job: stored, verdict, unfinished };
+    let foreign_files = stage.results.foreign_files;
+    files.results = report.results().map(|results| StoredResults { foreign_files, ..results });
+    files.notes.extend(report.pruning_note());
+
+    let made_with = verdict.files.iter().map(|judged| judged.file.stamp.task.fingerprint.versions);
+    let versions = BTreeSet::from_iter(made_with).into_iter().filter_map(|v| stage.versions(v));
+    files.versions = BTreeSet::from_iter(versions.flatten().cloned()).into_iter().collect();
+
+    if job.has_ended {
+        files.warnings = report.warnings();
+    }
+    files.warnings.extend(report.skipped_warning());
+    if query.stages {
+        let earlier = EarlierStages::judge(reader, &stage, job.has_ended);
+        files.warnings.extend(collisions::warning(storage, &stage.recipe));
+        files.warnings.extend(earlier.warnings);
+        files.notes.extend(earlier.note);
+    }
+    Ok(())
+}
+
+/// Without a recipe, the inputs are unknown, and a task is selected unless the job has dropped it.
+fn results_without_recipe(
+    storage: &StorageReader<'_>,
+    job: &StoredJob,
+    unfinished: &BTreeSet<Digest>,
+) -> Option<StoredResults> {
+    let results = storage.results(job);
+    let dropped: BTreeSet<&Digest> = job.dropped.iter().collect();
+    let selected = results.index.iter().filter(|(value, _)| !dropped.contains(value));
+    let tasks =
+        Vec::from_iter(selected.map(|(value, _)| RecipeTask { value, ..Default::default() }));
+
+    let unknown = vec![TaskInputs::default(); tasks.len()];
+    let inputs = StageInputs { tasks: unknown, selection: Vec::new() };
+    let verdict = &judge(&tasks, &inputs, &results);
+    let own = StageReport { job, verdict, unfinished }.results()?;
+    Some(StoredResults { foreign_files: results.foreign_files, ..own })
 }
 
 /// The values of the tasks whose latest run has not succeeded. Their files are from earlier runs.

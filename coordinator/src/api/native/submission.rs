@@ -6,8 +6,12 @@
 //! another coordinator began. Such a job is partial until its last command
 //! (`state/jobs/partial_submission.rs`).
 
+mod draft_recipe;
 pub mod input_and_store;
 mod node_systems;
+mod obsolete;
+mod old_runs;
+pub mod plan;
 pub(crate) mod remotes;
 pub mod resume;
 pub mod schedule;
@@ -29,6 +33,8 @@ use crate::auth::store_grant;
 use actix_web::http::Method;
 use actix_web::{HttpResponse, web};
 use futures::{StreamExt, TryStreamExt, stream};
+use lote_api::stored_jobs::plan::{PLAN_PATH, RECIPE_PATH};
+use lote_api::stored_jobs::pruning::PRUNE_PATH;
 use lote_api::stored_jobs::{FINGERPRINTS_PATH, STAMPS_PATH};
 use lote_api::submission::{PATH, Submission, SubmissionReceipt};
 use lote_core::state::command::{FirstTasks, JobWithTasks, TaskAdd, TaskArray};
@@ -43,6 +49,7 @@ use serde::Serialize;
 use serde_json::Value;
 use specs::SubmissionSpecs;
 use std::cell::Cell;
+use std::collections::BTreeSet;
 use std::iter::Peekable;
 use std::time::Duration;
 
@@ -79,6 +86,9 @@ pub fn service(config: &mut web::ServiceConfig) {
         stored::post_fingerprints,
     );
     config.page(RouteAccess::May(Right::Add), Method::POST, STAMPS_PATH, stored::post_stamps);
+    config.page(RouteAccess::May(Right::Add), Method::POST, PLAN_PATH, plan::post_plan);
+    config.page(RouteAccess::May(Right::Add), Method::POST, RECIPE_PATH, plan::post_recipe);
+    config.page(RouteAccess::May(Right::Add), Method::POST, PRUNE_PATH, obsolete::post);
 }
 
 async fn post(
@@ -110,6 +120,17 @@ pub async fn submit(
     caller: &BatchCaller,
     submission: &Submission,
     person: Option<&Person>,
+) -> Result<SubmissionReceipt, Error> {
+    submit_over(api, caller, submission, person, &BTreeSet::new()).await
+}
+
+/// Like [`submit`], but the results that are about to be `pruned` are no conflicts.
+async fn submit_over(
+    api: &BatchApi,
+    caller: &BatchCaller,
+    submission: &Submission,
+    person: Option<&Person>,
+    pruned: &BTreeSet<&str>,
 ) -> Result<SubmissionReceipt, Error> {
     check_key(submission)?;
     let principal = api.engine.read(|cluster| caller.who(cluster));
@@ -166,7 +187,12 @@ pub async fn submit(
     })?;
 
     let storage = stored::reader(api, caller);
-    stored::check_storage(&storage, &specs)?;
+    stored::check_storage(&storage, &specs, pruned)?;
+    let dry_receipt = || {
+        let find = |_| unmatched_inputs::find(&storage, submission);
+        let unmatched_inputs = submission.stored.as_ref().map(find).unwrap_or_default();
+        Ok(SubmissionReceipt { unmatched_inputs, ..SubmissionReceipt::default() })
+    };
 
     let key = key_text(caller.account, &principal, submission.dry_run, &submission.key);
     let writer = JobWriter::new(api, caller.account, specs.job.id.clone(), key);
@@ -181,10 +207,13 @@ pub async fn submit(
     }
 
     if submission.continues {
-        vouched_tasks::check_may_add(api, (&principal, caller.account), &submission.id, person)
-            .await?;
+        // The dry run of a stored job has several requests, but the first creates no job.
+        if !submission.dry_run || submission.stored.is_none() {
+            vouched_tasks::check_may_add(api, (&principal, caller.account), &submission.id, person)
+                .await?;
+        }
         if submission.dry_run {
-            return Ok(SubmissionReceipt::default());
+            return dry_receipt();
         }
     }
 
@@ -200,7 +229,7 @@ pub async fn submit(
         writer.create(&specs).await?;
     }
     if submission.dry_run {
-        return Ok(SubmissionReceipt::default());
+        return dry_receipt();
     }
 
     let job = writer.job_key()?;
@@ -223,7 +252,14 @@ pub async fn submit(
         receipt.warnings.push(warning.to_owned());
     }
     if let Some(job) = resumed.filter(|_| !submission.has_more) {
-        receipt.warnings.extend(retries::revive(api, &principal, &job, person).await.notes());
+        if !submission.stored.as_ref().is_some_and(|stored| stored.is_narrowed) {
+            receipt.warnings.extend(retries::revive(api, &principal, &job, person).await.notes());
+        }
+        if let Err(error) = old_runs::trim(&api.engine, &job).await {
+            receipt
+                .warnings
+                .push(format!("the job's oldest run was not deleted. {}", error.text()));
+        }
     }
 
     Ok(receipt)

@@ -3,9 +3,7 @@
 use crate::submission::{Submission, SubmissionTasks};
 use lote_types::parse::file_templates::literal_path;
 use lote_types::parse::parallel_placeholders::{SweepEntry, placeholders};
-use lote_types::spec::stored_job::{
-    STORAGE_PREFIX, StoredFolder, StoredJob, is_folder, split_path,
-};
+use lote_types::spec::stored_job::{InputPath, STORAGE_PREFIX, StoredFolder, StoredJob, is_folder};
 use std::collections::BTreeMap;
 
 pub const RUNS_IN_SCRATCH_FOLDERS: &str = "a job with `lote:` paths runs in scratch folders, so it \
@@ -36,7 +34,7 @@ pub fn check(submission: &Submission) -> Result<(), String> {
 }
 
 fn check_input(input: &str) -> Result<(), String> {
-    let (container, name) = split_path(input);
+    let InputPath { container, name, .. } = InputPath::parse(input);
     if container.is_empty() || container.contains('{') {
         return Err(format!(
             "--input `{input}` must begin with the name of a storage container, as in \
@@ -71,7 +69,7 @@ fn check_destination(stored: &StoredJob, results: &StoredFolder) -> Result<(), S
 
     let each = stored.each.iter().map(|each| (each, true));
     for (input, is_selection) in each.chain(stored.inputs.iter().map(|input| (input, false))) {
-        let (container, name) = split_path(input);
+        let InputPath { container, name, .. } = InputPath::parse(input);
         let variable_part: &[char] = if is_selection { &['*', '?', '['] } else { &['{'] };
         let start = name.split(variable_part).next().unwrap_or_default();
 
@@ -83,8 +81,9 @@ fn check_destination(stored: &StoredJob, results: &StoredFolder) -> Result<(), S
         };
         if container == results.container && (is_inside || is_around) {
             return Err(format!(
-                "the results in `{results}` would be mixed with the input \
-                 `{STORAGE_PREFIX}{input}`; choose another container or folder with --store-in"
+                "the results in `{results}` would be mixed with the input `{}`; choose another \
+                 container or folder with --store-in",
+                InputPath::as_typed(input)
             ));
         }
     }

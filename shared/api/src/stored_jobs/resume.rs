@@ -1,14 +1,17 @@
 //! Decides which tasks of a stored job have to run when the job is resumed.
 
 use super::results::{ResultIndex, TaskResults};
+use super::state::LatestRun;
 use super::task_values;
 use crate::submission::{ResumeTarget, Submission, SubmissionTasks};
 use crate::task_table::{TaskRow, TaskStatus};
 use lote_types::model::result_stamp::{Digest, Fingerprint};
+use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// Why a task has to run.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
 pub enum RunReason {
     New,
     Unsuccessful,
@@ -53,7 +56,7 @@ pub enum ResumeRefusal {
 
 /// What is known about a job that is resumed.
 #[derive(Debug, Clone, Copy)]
-pub(super) struct JobEvidence<'a> {
+pub struct JobEvidence<'a> {
     /// Today's fingerprint of each task of the submission; `None` if it lacks an input.
     pub fingerprints: &'a [Option<Fingerprint>],
     pub results: &'a ResultIndex,
@@ -61,7 +64,7 @@ pub(super) struct JobEvidence<'a> {
     pub tasks: &'a [TaskRow],
 }
 
-#[derive(Debug, Default, PartialEq, Eq)]
+#[derive(Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ResumePlan {
     /// For each task of the submission, why it has to run; `None` if it does not.
     pub reasons: Vec<Option<RunReason>>,
@@ -72,7 +75,7 @@ pub struct ResumePlan {
 }
 
 impl ResumePlan {
-    pub(super) fn decide(
+    pub fn decide(
         submission: &Submission,
         evidence: JobEvidence<'_>,
     ) -> Result<ResumePlan, ResumeRefusal> {
@@ -138,10 +141,7 @@ impl ResumePlan {
 
 /// The unsuccessful tasks whose values the submission no longer has. They are deleted, because they
 /// would keep the job from ever succeeding.
-pub(super) fn abandoned_tasks<'a>(
-    submission: &Submission,
-    tasks: &'a [TaskRow],
-) -> Vec<&'a TaskRow> {
+pub fn abandoned_tasks<'a>(submission: &Submission, tasks: &'a [TaskRow]) -> Vec<&'a TaskRow> {
     dropped_tasks(submission, tasks).filter(|row| is_unsuccessful(row)).collect()
 }
 
@@ -165,22 +165,19 @@ fn find_reason(
     stores_results: bool,
 ) -> Result<Option<RunReason>, ResumeRefusal> {
     let Some(today) = today else { return Ok(Some(RunReason::MissingInput)) };
-    let made_from = results.map(|results| results.stamp().task.fingerprint);
+    let run = results.and_then(|results| LatestRun::find(results, Some(today)));
+    let made_from = run.map(|run| run.file.stamp.task.fingerprint);
     if made_from.is_some_and(|old| old.versions == today.versions && old.packages != today.packages)
     {
         return Err(ResumeRefusal::OverwrittenPackage);
     }
 
-    Ok(match made_from {
+    Ok(match run {
         _ if row.is_some_and(is_unsuccessful) => Some(RunReason::Unsuccessful),
         None if row.is_none() => Some(RunReason::New),
         None if stores_results => Some(RunReason::MissingResult),
         None => Some(RunReason::StoresNothing),
-        Some(old) if old.versions != today.versions => Some(RunReason::ApplicationChanged),
-        Some(old) if old.command != today.command => Some(RunReason::CommandChanged),
-        Some(old) if old.inputs != today.inputs => Some(RunReason::InputChanged),
-        Some(_) if results.is_some_and(TaskResults::is_complete) => None,
-        Some(_) => Some(RunReason::MissingResult),
+        Some(run) => run.why_outdated(Some(today)),
     })
 }
 
@@ -258,8 +255,9 @@ mod tests {
             (vec![file("a", TODAY, 1, 2)], None, Some(RunReason::MissingResult)),
             (vec![file("a", TODAY, 1, 1)], Some(TaskStatus::Failed), Some(RunReason::Unsuccessful)),
             (vec![file("a", other_version, 1, 1)], None, Some(RunReason::ApplicationChanged)),
+            (vec![file("a", TODAY, 1, 1), file("a", other_input, 2, 1)], None, None),
             (
-                vec![file("a", TODAY, 1, 1), file("a", other_input, 2, 1)],
+                vec![file("a", TODAY, 1, 2), file("a", other_input, 2, 1)],
                 None,
                 Some(RunReason::InputChanged),
             ),

@@ -1,5 +1,5 @@
-//! The steps that lead from a submission to the tasks that have to run. The commands take them over
-//! HTTP, and the console inside the coordinator.
+//! Selects the tasks of a job that gets no recipe, page by page: below cluster version 16, or above
+//! the limits of [`plan`](super::plan). Also deletes the abandoned tasks of any stored job.
 
 use super::results::ResultIndex;
 use super::resume::{JobEvidence, ResumePlan, ResumeRefusal, abandoned_tasks};
@@ -77,20 +77,30 @@ pub async fn resume<C: StoredJobCluster>(
     let mut plan = ResumePlan::decide(submission, evidence)?;
 
     if next_run.is_some() {
-        let mut tasks = cluster.tasks(&submission.id, plan.to_run() == 0).await?;
+        let tasks = cluster.tasks(&submission.id, plan.to_run() == 0).await?;
         plan = ResumePlan::decide(submission, JobEvidence { tasks: &tasks, ..evidence })?;
 
-        // Each deletion may uncover an earlier run of the same task.
-        loop {
-            let abandoned = abandoned_tasks(submission, &tasks);
-            if abandoned.is_empty() || submission.dry_run {
-                break;
-            }
-            cluster.delete_tasks(&abandoned).await?;
-            tasks = cluster.tasks(&submission.id, true).await?;
+        if !submission.dry_run && !abandoned_tasks(submission, &tasks).is_empty() {
+            delete_abandoned_tasks(cluster, submission).await?;
         }
     }
 
     plan.apply(submission, next_run);
     Ok(plan)
+}
+
+/// Deletes the job's unsuccessful tasks that this whole submission does not have.
+pub async fn delete_abandoned_tasks<C: StoredJobCluster>(
+    cluster: &C,
+    submission: &Submission,
+) -> Result<(), C::Error> {
+    // Each deletion may uncover an earlier run of the same task.
+    loop {
+        let tasks = cluster.tasks(&submission.id, true).await?;
+        let abandoned = abandoned_tasks(submission, &tasks);
+        if abandoned.is_empty() {
+            return Ok(());
+        }
+        cluster.delete_tasks(&abandoned).await?;
+    }
 }

@@ -3,7 +3,7 @@
 use super::TaskKey;
 use super::azure_names::AzureRoute;
 use super::owner::Owner;
-use super::result_stamp::TaskStamp;
+use super::result_stamp::{StampedInputs, TaskStamp};
 use super::task::FailureInfo;
 use crate::spec::folder_snapshot::MountedSnapshot;
 use crate::spec::is_default;
@@ -216,6 +216,9 @@ pub struct Assignment {
     pub store_refusal: Option<String>,
     #[serde(skip_serializing_if = "is_default")]
     pub store_rules: StoreRules,
+    /// Accompanies [`StoreRules::Stamped`].
+    #[serde(skip_serializing_if = "is_default")]
+    pub stamped_inputs: Option<Box<StampedInputs>>,
 }
 
 /// How a task's output files are found and named.

@@ -1,6 +1,7 @@
 //! The stamp that each result of a stored job carries in its metadata: which task made the file,
 //! and from what. Stamps outlive their jobs, so their text is a stored format.
 
+use crate::content::Manifest;
 use serde::{Deserialize, Serialize};
 use std::fmt;
 use std::str::FromStr;
@@ -9,6 +10,8 @@ use std::str::FromStr;
 pub const STAMP_METADATA: &str = "lote_result";
 
 const DIGEST_DIGITS: usize = 16;
+/// The number of fields that a stamp has before its [`StampExtras`].
+const STAMP_FIELDS: usize = 5;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error("the text is not a valid stamp of a result")]
@@ -47,6 +50,11 @@ impl Digest {
         }
         hasher.finish()
     }
+
+    /// The digest of an input that is one file.
+    pub fn of_file(content: &Manifest) -> Digest {
+        Digest::of([content.root.0])
+    }
 }
 
 impl fmt::Display for Digest {
@@ -82,6 +90,11 @@ impl DigestHasher {
 
     pub fn add_digest(&mut self, digest: Digest) -> &mut DigestHasher {
         self.add(digest.0.to_le_bytes())
+    }
+
+    /// Adds a stored file. The digest of a folder has its files in the order of their names.
+    pub fn add_file(&mut self, name: &str, content: &Manifest) -> &mut DigestHasher {
+        self.add(name).add(content.root.0)
     }
 
     pub fn finish(&self) -> Digest {
@@ -191,6 +204,69 @@ impl FromStr for ResultStamp {
     }
 }
 
+/// What the leader knew of a task's inputs when it computed the [`TaskStamp`]. Since protocol 16.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct StampedInputs {
+    /// See [`StampExtras::input_paths`].
+    pub paths: Digest,
+    /// The digest of each of the task's own resource files, which follow its packages. It is `None`
+    /// for the files that were sent with the job.
+    pub contents: Vec<Option<Digest>>,
+}
+
+/// The optional fields that follow a [`ResultStamp`], as `/NAME=VALUE`. Version 15 ignores them.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub struct StampExtras {
+    /// The paths of the task's inputs, without their contents.
+    pub input_paths: Option<Digest>,
+    /// The number of links and folders that matched a pattern, but were not stored.
+    pub skipped: u64,
+    /// The name and the content with which the task stored this file.
+    pub seal: Option<Digest>,
+}
+
+impl StampExtras {
+    /// Finds the fields in a blob's metadata.
+    pub fn find(metadata: &[(String, String)]) -> StampExtras {
+        let stamps = metadata.iter().filter(|(name, _)| name == STAMP_METADATA);
+        let mut extras = StampExtras::default();
+
+        for field in stamps.flat_map(|(_, text)| text.split('/').skip(STAMP_FIELDS)) {
+            match field.split_once('=') {
+                Some(("paths", digest)) => extras.input_paths = digest.parse().ok(),
+                Some(("skipped", count)) => extras.skipped = count.parse().unwrap_or(0),
+                Some(("seal", digest)) => extras.seal = digest.parse().ok(),
+                _ => {}
+            }
+        }
+        extras
+    }
+
+    #[must_use]
+    pub fn sealed(self, name: &str, content: &Manifest) -> StampExtras {
+        let seal = DigestHasher::default().add_file(name, content).finish();
+        StampExtras { seal: Some(seal), ..self }
+    }
+
+    /// Whether the file has been edited or renamed. Without a seal, that cannot be seen.
+    pub fn has_broken_seal(self, name: &str, content: &Manifest) -> bool {
+        self.seal.is_some() && self != self.sealed(name, content)
+    }
+}
+
+impl fmt::Display for StampExtras {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let StampExtras { input_paths, skipped, seal } = self;
+        if let Some(paths) = input_paths {
+            write!(f, "/paths={paths}")?;
+        }
+        if *skipped > 0 {
+            write!(f, "/skipped={skipped}")?;
+        }
+        seal.map_or(Ok(()), |seal| write!(f, "/seal={seal}"))
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -205,6 +281,11 @@ mod tests {
         assert_eq!(stamp.task.fingerprint.versions, Digest(12));
         assert_eq!((stamp.task.value, stamp.run, stamp.files), (Digest(1), Digest(255), 3));
         assert_eq!(stamp.to_string(), text);
+
+        let added = "/paths=0000000000000002/skipped=4/seal=0000000000000005";
+        let metadata = [(STAMP_METADATA.to_owned(), format!("{text}{added}/later=1"))];
+        assert_eq!(ResultStamp::find(&metadata), Some(stamp));
+        assert_eq!(StampExtras::find(&metadata).to_string(), added);
 
         let expected = blake3::hash(b"\x02\0\0\0\0\0\0\0ab\x01\0\0\0\0\0\0\0c");
         assert_eq!(Digest::of(["ab", "c"]).0.to_le_bytes(), expected.as_bytes()[..8]);

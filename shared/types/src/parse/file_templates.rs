@@ -2,6 +2,7 @@
 
 use super::parallel_placeholders::{SweepEntry, fill_with};
 use crate::model::result_stamp::Digest;
+use crate::spec::stored_job::{InputPath, is_folder};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 
@@ -31,7 +32,7 @@ pub enum RowSource<'a> {
     List,
     /// The first cell if no other row has it, and otherwise all cells.
     Table,
-    /// The name of a file in this container.
+    /// This container, and all values of the row, of which the first is a name in the container.
     Container(&'a str),
 }
 
@@ -47,24 +48,56 @@ impl FileTemplates {
 
         for ((number, row), entry) in (1..).zip(rows).zip(entries) {
             let value = match (source, row.first()) {
-                (RowSource::Container(container), Some(name)) => Digest::of([container, name]),
+                (RowSource::Container(container), _) => value_in_container(container, row),
                 (_, Some(cell)) if first_cells.get(cell) == Some(&1) => Digest::of([cell]),
                 _ => Digest::of(row),
             };
 
-            let input = |template: &String| {
-                let path = fill_with(template, row, number, |value| value);
-                // `{//}` is `.` for a file without a folder.
-                if template.contains("/./") { path } else { path.replace("/./", "/") }
+            let is_omitted = |template: &str| {
+                InputPath::parse(template).is_placed() && lacks_file_name(template, row)
             };
+            let inputs = self.inputs.iter().filter(|template| !is_omitted(template));
             let pattern = |template: &String| fill_with(template, row, number, escape);
             entry.files = Some(Box::new(EntryFiles {
                 value,
-                inputs: self.inputs.iter().map(input).collect(),
+                inputs: inputs.map(|template| fill_input(template, row, number)).collect(),
                 patterns: self.patterns.iter().map(pattern).collect(),
             }));
         }
     }
+
+    /// Finds the first row with an empty cell that turns an input into a whole folder, and returns
+    /// the row and that folder.
+    pub fn find_widened_input<'r>(
+        &self,
+        rows: &'r [Vec<String>],
+    ) -> Option<(&'r [String], String)> {
+        (1..).zip(rows).find_map(|(number, row)| {
+            let mut kept = self.inputs.iter().filter(|input| !InputPath::parse(input).is_placed());
+            let template = kept.find(|template| lacks_file_name(template, row))?;
+            Some((row.as_slice(), fill_input(template, row, number)))
+        })
+    }
+}
+
+/// The value of a row of [`RowSource::Container`].
+pub fn value_in_container(container: &str, row: &[impl AsRef<str>]) -> Digest {
+    Digest::of([container].into_iter().chain(row.iter().map(AsRef::as_ref)))
+}
+
+fn fill_input(template: &str, row: &[String], number: usize) -> String {
+    let path = fill_with(template, row, number, |value| value);
+    // `{//}` is `.` for a file without a folder.
+    if template.contains("/./") { path } else { path.replace("/./", "/") }
+}
+
+/// Whether the input names a folder only because a cell is empty.
+fn lacks_file_name(template: &str, row: &[String]) -> bool {
+    let names_folder = |fill: fn(String) -> String| {
+        is_folder(InputPath::parse(&fill_with(template, row, 1, fill)).name)
+    };
+    names_folder(|value| value)
+        && !names_folder(|value| if value.is_empty() { "name".to_owned() } else { value })
 }
 
 /// Makes the pattern that matches only this text.
@@ -129,6 +162,20 @@ mod tests {
         assert_eq!(literal_path(&files[0].patterns[0]).unwrap(), "2025/[a] $HOME*?.png");
         assert_eq!(literal_path(&files[0].patterns[1]), None);
         assert_eq!(files[1].inputs, ["in/{}.jpg"]);
+    }
+
+    #[test]
+    fn an_empty_cell_omits_only_an_input_that_is_placed() {
+        let rows = ["a", "folder/", ""].map(|cell| vec![cell.to_owned()]).to_vec();
+        let list = SweepList { command: Vec::new(), entries: rows.clone(), is_plain: false };
+        let inputs = [".=lote:other/{1}", "reads/{1}", "genome/"].map(str::to_owned).to_vec();
+        let templates = FileTemplates { inputs, patterns: Vec::new() };
+
+        let mut entries: Vec<SweepEntry> = list.entries().collect();
+        templates.fill(&mut entries, &rows, RowSource::Table);
+        assert_eq!(entries[1].files.as_ref().unwrap().inputs.len(), 3);
+        assert_eq!(entries[2].files.as_ref().unwrap().inputs, ["reads/", "genome/"]);
+        assert_eq!(templates.find_widened_input(&rows), Some((&rows[2][..], "reads/".to_owned())));
     }
 
     #[test]

@@ -51,6 +51,18 @@ pub fn quote_for_shell(words: &[String]) -> String {
     words.iter().map(quoted).collect::<Vec<_>>().join(" ")
 }
 
+/// Like [`quote_for_shell`], but escapes line breaks too.
+pub fn quote_on_one_line(words: &[String]) -> String {
+    let quoted = |word: &String| {
+        if word.contains('\n') {
+            quote_with_escapes(word)
+        } else {
+            quote_for_shell(std::slice::from_ref(word))
+        }
+    };
+    words.iter().map(quoted).collect::<Vec<_>>().join(" ")
+}
+
 /// Quotes words for a script that any shell can run. Control characters stay as they are.
 pub fn quote_for_script(words: &[String]) -> String {
     words.iter().map(|word| quote(word)).collect::<Vec<_>>().join(" ")

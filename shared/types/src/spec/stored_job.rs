@@ -10,6 +10,8 @@ use std::fmt;
 pub const STORED_JOB_PROTOCOL: u32 = 15;
 /// Marks a path as one in the cluster's storage.
 pub const STORAGE_PREFIX: &str = "lote:";
+/// Separates the folder in which an input is placed from the input's path.
+const PLACEMENT_MARK: &str = "=lote:";
 
 /// What one submission of a stored job has asked for. Paths are written `CONTAINER/NAME`, and keep
 /// their placeholders.
@@ -23,7 +25,13 @@ pub struct StoredJob {
     /// The files for each of which the job has a task.
     #[serde(skip_serializing_if = "is_default")]
     pub each: Option<String>,
-    /// The other inputs. Each is one file, a folder that ends in `/`, or a container.
+    /// Whether the job has a task for each subfolder of `each` instead. Since version 16.
+    #[serde(skip_serializing_if = "is_default")]
+    pub is_each_folder: bool,
+    /// Whether `each` is combined with `:::` lists. Since version 16.
+    #[serde(skip_serializing_if = "is_default")]
+    pub has_parameters: bool,
+    /// The other inputs, in the form of [`InputPath`].
     #[serde(skip_serializing_if = "is_default")]
     pub inputs: Vec<String>,
     /// The patterns of the results.
@@ -37,9 +45,93 @@ pub struct StoredJob {
     pub digest: Digest,
     /// The number of tasks, including those that did not have to run.
     pub values: u64,
-    /// The values that have results from an earlier submission, but are not in this one.
+    /// The values that have results from an earlier submission, but are not in this one. It is
+    /// filled only for a job without a recipe.
     #[serde(skip_serializing_if = "is_default")]
     pub dropped: Vec<Digest>,
+    /// Whether the submission leaves out tasks whose files still exist. Its success then says too
+    /// little to restart the jobs that were skipped. Since version 16.
+    #[serde(skip_serializing_if = "is_default")]
+    pub is_narrowed: bool,
+}
+
+impl StoredJob {
+    /// Whether a coordinator of version 15 would drop or misread a member.
+    pub fn needs_version_16(&self) -> bool {
+        let is_placed = |input: &String| InputPath::parse(input).is_placed();
+        self.is_each_folder
+            || self.has_parameters
+            || self.is_narrowed
+            || self.inputs.iter().any(is_placed)
+    }
+}
+
+/// An input of a task: `CONTAINER/NAME`, or `FOLDER=lote:CONTAINER/NAME`.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub struct InputPath<'a> {
+    /// The folder of the task in which the input is placed; empty if none was given.
+    pub folder: &'a str,
+    pub container: &'a str,
+    /// One file, a folder that ends in `/`, or nothing for the whole container.
+    pub name: &'a str,
+}
+
+impl<'a> InputPath<'a> {
+    /// The folder has no `/`, so that no file's name can be mistaken for this form.
+    pub fn parse(text: &'a str) -> InputPath<'a> {
+        let (start, name) = split_path(text);
+        let (folder, container) = start.split_once(PLACEMENT_MARK).unwrap_or(("", start));
+        InputPath { folder, container, name }
+    }
+
+    /// Whether an `--input` makes its job a stored job.
+    pub fn is_stored(typed: &str) -> bool {
+        typed.starts_with(STORAGE_PREFIX) || typed.contains(PLACEMENT_MARK)
+    }
+
+    /// Whether an `--input` asks for a folder that [`InputPath::parse`] would not recognise.
+    pub fn has_invalid_folder(typed: &str) -> bool {
+        let Some((folder, _)) = typed.split_once(PLACEMENT_MARK) else { return false };
+        !typed.starts_with(STORAGE_PREFIX)
+            && (["", ".."].contains(&folder) || folder.contains(['/', '{']))
+    }
+
+    /// The `--input` from which this text was made.
+    pub fn as_typed(text: &str) -> String {
+        let prefix = if InputPath::parse(text).is_placed() { "" } else { STORAGE_PREFIX };
+        format!("{prefix}{text}")
+    }
+
+    pub fn is_placed(&self) -> bool {
+        !self.folder.is_empty()
+    }
+
+    /// The path of the file or folder below the task's working directory.
+    pub fn destination(&self) -> String {
+        let name = self.name.trim_start_matches('/');
+        match self.folder {
+            "" | "." => name.to_owned(),
+            folder => format!("{folder}/{name}"),
+        }
+    }
+
+    /// The path in the storage, as users type it.
+    pub fn source(&self) -> String {
+        format!("{STORAGE_PREFIX}{}/{}", self.container, self.name)
+    }
+
+    /// All files whose names begin with the input's name.
+    pub fn to_folder(self) -> StoredFolder {
+        StoredFolder { container: self.container.to_owned(), prefix: self.name.to_owned() }
+    }
+}
+
+/// Writes the text that [`InputPath::parse`] reads.
+impl fmt::Display for InputPath<'_> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let mark = if self.is_placed() { PLACEMENT_MARK } else { "" };
+        write!(f, "{}{mark}{}/{}", self.folder, self.container, self.name)
+    }
 }
 
 /// A folder in the cluster's storage.
@@ -88,6 +180,24 @@ pub fn is_folder(name: &str) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn an_input_can_be_placed_in_a_folder() {
+        for (text, source, destination) in [
+            ("masks=lote:cut/2025/a.png", "lote:cut/2025/a.png", "masks/2025/a.png"),
+            ("jan=lote:sales", "lote:sales/", "jan/"),
+            (".=lote:reads/b", "lote:reads/b", "b"),
+            ("odd/a=lote:b/c", "lote:odd/a=lote:b/c", "a=lote:b/c"),
+        ] {
+            let input = InputPath::parse(text);
+            assert_eq!([input.source(), input.destination()], [source, destination]);
+        }
+
+        for typed in ["a/b=lote:c/", "..=lote:c/", "=lote:c/", "{}=lote:c/"] {
+            assert!(InputPath::has_invalid_folder(typed), "{typed}");
+        }
+        assert!(!InputPath::has_invalid_folder("lote:odd/a=lote:b/c"));
+    }
 
     #[test]
     fn a_folder_has_one_spelling() {

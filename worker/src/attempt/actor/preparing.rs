@@ -3,13 +3,15 @@
 
 use super::{AttemptActor, AttemptSubject};
 use crate::attempt::packages::PackageAccess;
+use crate::attempt::stamped_inputs::CheckedSource;
 use crate::attempt::state_machine::AttemptEvent;
 use crate::attempt::upload::input_record::InputRecord;
 use crate::attempt::upload::store_rules::needs_input_record;
 use crate::attempt::{directories, fetch, mounts, redirect_output, sent_files, unpack};
 use crate::users::output_files;
 use actix::{ActorFutureExt, AsyncContext, Context, WrapFuture};
-use lote_types::model::{FailureInfo, ResourceFile, StoreRules};
+use lote_types::model::result_stamp::StampedInputs;
+use lote_types::model::{AttemptOutcome, FailureInfo, OutputFile, ResourceFile, StoreRules};
 use lote_types::protocol::host::AttemptRole;
 use lote_types::spec::process::FileSums;
 use std::path::Path;
@@ -22,10 +24,18 @@ impl AttemptSubject {
         self.assignment().map_or(BATCH, |assignment| &assignment.store_rules)
     }
 
+    pub(super) fn stamped_inputs(&self) -> Option<&StampedInputs> {
+        self.assignment()?.stamped_inputs.as_deref()
+    }
+
+    fn results(&self) -> &[OutputFile] {
+        let AttemptSubject::Task(work) = self else { return &[] };
+        &work.launch.spec.output_files
+    }
+
     /// Whether the worker notes the task's inputs before it starts.
     pub(super) fn records_inputs(&self) -> bool {
-        let AttemptSubject::Task(work) = self else { return false };
-        needs_input_record(self.store_rules(), &work.launch.spec.output_files)
+        needs_input_record(self.store_rules(), self.results())
     }
 }
 
@@ -110,9 +120,18 @@ impl AttemptActor {
             && !self.subject.records_inputs()
     }
 
+    /// The source of the task's files. Inputs are compared only if they end up in a stamp.
+    fn checked_source(&mut self) -> CheckedSource {
+        let store = self.store();
+        let stamped = self.subject.stamped_inputs().filter(|_| !self.subject.results().is_empty());
+        let expected = stamped.map_or(&[][..], |stamped| &stamped.contents);
+        CheckedSource::new(store, self.resource_files(), expected)
+    }
+
     pub(super) fn fetch_files(&mut self, ctx: &mut Context<Self>) {
         let host = Arc::clone(&self.host);
-        let store = self.store();
+        let store = Arc::new(self.checked_source());
+        let check = Arc::clone(&store);
         let working_dir = self.directories.working();
         let root = self.node.layout.root.clone();
         let mut common_files = self.resource_files().to_vec();
@@ -132,7 +151,7 @@ impl AttemptActor {
             self.check_container().and_then(|()| mounts::check_accounts(&self.node.grant));
         let access = PackageAccess::new(host.task_users, self.node.system.as_ref());
         let has_tree = self.process().is_some_and(|process| process.has_tree);
-        let records_inputs = self.subject.records_inputs();
+        let recorded_for = self.subject.records_inputs().then(|| self.subject.results().to_vec());
         let work = async move {
             if permitted.is_err() {
                 return Ok(permitted);
@@ -140,7 +159,7 @@ impl AttemptActor {
 
             let fetch = async |files: &[ResourceFile], destination: &Path| {
                 let folders = (destination, root.as_path());
-                fetch::fetch_all_for(access, &store, files, folders, host.retries).await
+                fetch::fetch_all_for(access, &*store, files, folders, host.retries).await
             };
 
             if let Err(failure) = fetch(&common_files, &directories.directory).await {
@@ -157,8 +176,8 @@ impl AttemptActor {
                 if has_tree {
                     unpack::unpack_archive(&working_dir)?;
                 }
-                if records_inputs {
-                    InputRecord::write(&directories).map_err(|error| {
+                if let Some(results) = recorded_for {
+                    InputRecord::write(&directories, &results).map_err(|error| {
                         let message = format!("the list of inputs could not be saved: {error}");
                         fetch::local_failure(&error, "ResourceFileWriteFailed", message)
                     })?;
@@ -167,7 +186,16 @@ impl AttemptActor {
             });
             released.await.map_err(|join_error| join_error.to_string())
         };
-        self.transfer = Some(self.spawn_step(work, AttemptEvent::Fetched, ctx));
+
+        // A lost attempt returns to the queue, and the task's next launch gets a new stamp.
+        let to_event = move |fetched| {
+            if !check.has_changed() {
+                return AttemptEvent::Fetched(fetched);
+            }
+            let reason = "an input changed before the task had started".to_owned();
+            AttemptEvent::Admitted(Err(AttemptOutcome::Lost { reason }))
+        };
+        self.transfer = Some(self.spawn_step(work, to_event, ctx));
     }
 
     /// Compares the fetched files with their hashes, as the task's user.

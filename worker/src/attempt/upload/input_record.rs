@@ -3,8 +3,10 @@
 //!
 //! The task can change the record. That affects only which of its own files it stores.
 
+use super::store_rules::may_store_input;
 use crate::disk::layout::TaskLayout;
 use crate::node_files::open_below;
+use lote_types::model::OutputFile;
 use lote_types::model::result_stamp::{Digest, DigestHasher};
 use std::collections::BTreeSet;
 use std::fs::{File, Metadata};
@@ -14,19 +16,20 @@ use std::path::Path;
 use std::time::{Duration, UNIX_EPOCH};
 
 const FILE_NAME: &str = ".lote-inputs";
-/// Room for eight million inputs.
+/// Room for at least four million inputs.
 const RECORD_BYTES_MAX: u64 = 64 << 20;
 /// The coarsest clock of a file system has steps of two seconds.
 const CLOCK_POLLS_MAX: u32 = 2_000;
 const CLOCK_POLL_INTERVAL: Duration = Duration::from_millis(1);
 
-/// A hash of the path, the length and the time of each input.
+/// A hash of the path, the length and the time of each input. A program can keep the length and
+/// restore the time, so an input that may be stored is also recorded with a hash of its bytes.
 #[derive(Debug, Default)]
 pub(crate) struct InputRecord(BTreeSet<Digest>);
 
 impl InputRecord {
     /// Records all files of the working directory, before the task can enter it.
-    pub fn write(task: &TaskLayout) -> io::Result<()> {
+    pub fn write(task: &TaskLayout, results: &[OutputFile]) -> io::Result<()> {
         let working_dir = task.working();
         let mut record = Vec::new();
         let mut newest = UNIX_EPOCH;
@@ -34,7 +37,15 @@ impl InputRecord {
             let entry = entry?;
             let metadata = entry.metadata()?;
             if let Ok(relative) = entry.path().strip_prefix(&working_dir) {
-                record.extend(identify(relative, &metadata).0.to_le_bytes());
+                let identity = identify(relative, &metadata);
+                let may_be_stored = |file| may_store_input(file, &relative.to_string_lossy());
+                if metadata.is_file() && results.iter().any(may_be_stored) {
+                    let content = with_content(identity, open_below(&working_dir, entry.path())?)?;
+                    record.extend(needs_content(identity).0.to_le_bytes());
+                    record.extend(content.0.to_le_bytes());
+                } else {
+                    record.extend(identity.0.to_le_bytes());
+                }
                 newest = newest.max(metadata.modified()?);
             }
         }
@@ -64,9 +75,27 @@ impl InputRecord {
     }
 
     pub fn has_unchanged(&self, working_dir: &Path, relative: &Path) -> bool {
-        let metadata = working_dir.join(relative).symlink_metadata();
-        metadata.is_ok_and(|metadata| self.0.contains(&identify(relative, &metadata)))
+        let path = working_dir.join(relative);
+        let Ok(metadata) = path.symlink_metadata() else { return false };
+        let identity = identify(relative, &metadata);
+        if !self.0.contains(&needs_content(identity)) {
+            return self.0.contains(&identity);
+        }
+
+        // A file that cannot be read counts as changed, and its upload reports the error.
+        let content = open_below(working_dir, &path).and_then(|file| with_content(identity, file));
+        content.is_ok_and(|content| self.0.contains(&content))
     }
+}
+
+/// The entry that says that this input's bytes have been recorded.
+fn needs_content(identity: Digest) -> Digest {
+    DigestHasher::default().add_digest(identity).finish()
+}
+
+fn with_content(identity: Digest, file: File) -> io::Result<Digest> {
+    let content = blake3::Hasher::new().update_reader(file)?.finalize();
+    Ok(DigestHasher::default().add_digest(identity).add(content.as_bytes()).finish())
 }
 
 fn identify(relative: &Path, metadata: &Metadata) -> Digest {
@@ -92,7 +121,7 @@ mod tests {
             std::fs::write(working_dir.join(name), "old").unwrap();
         }
 
-        InputRecord::write(&task).unwrap();
+        InputRecord::write(&task, &[]).unwrap();
         for name in ["rewritten", "made"] {
             std::fs::write(working_dir.join(name), "new").unwrap();
         }

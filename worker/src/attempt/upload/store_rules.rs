@@ -3,13 +3,18 @@
 
 use super::input_record::InputRecord;
 use super::{OutputMatches, PlannedUpload, SearchScope, UploadContext, find_in, shortened};
+use crate::attempt::environment::expand;
 use crate::attempt::pattern::SearchProblem;
 use crate::transfer::Error;
 use lote_shared::file_names::as_text;
-use lote_types::model::result_stamp::{Digest, ResultStamp, STAMP_METADATA, TaskStamp};
+use lote_shared::file_pattern::matches_path;
+use lote_types::model::result_stamp::{
+    Digest, ResultStamp, STAMP_METADATA, StampExtras, TaskStamp,
+};
 use lote_types::model::{FailureInfo, OutputFile, StoreRules};
 use lote_types::parse::file_templates::literal_path;
 use std::collections::BTreeSet;
+use std::path::{Path, PathBuf};
 
 /// Whether the rules have to know which files the task got as inputs.
 pub(crate) fn needs_input_record(rules: &StoreRules, files: &[OutputFile]) -> bool {
@@ -19,6 +24,19 @@ pub(crate) fn needs_input_record(rules: &StoreRules, files: &[OutputFile]) -> bo
 /// A file that a pattern names exactly is stored even if it is an unchanged input.
 fn skips_inputs(file: &OutputFile) -> bool {
     literal_path(&file.pattern).is_none()
+}
+
+/// Whether the pattern could store this input if the task changed it. It may err towards yes.
+pub(super) fn may_store_input(file: &OutputFile, relative: &str) -> bool {
+    let pattern = file.pattern.trim_start_matches("./");
+    if !skips_inputs(file) {
+        false
+    } else if pattern.contains(['*', '?']) && !pattern.contains('$') && !pattern.ends_with('/') {
+        matches_path(pattern, relative)
+    } else {
+        let fixed_start = pattern.split(['*', '?', '[', '$']).next().unwrap_or_default();
+        pattern == "." || relative.starts_with(fixed_start)
+    }
 }
 
 /// Finds the files of one pattern, and names their blobs. Blocks.
@@ -56,7 +74,41 @@ pub(super) fn find(
             matches.items.push(PlannedUpload { file: path, blob });
         }
     }
+
+    if !(may_be_folder && is_one_file) {
+        let scope = if may_be_folder { SearchScope::Folders } else { SearchScope::Files };
+        matches.skipped = find_skipped(file, context, scope, inputs);
+    }
     matches
+}
+
+/// Finds the links that are not followed, and the new folders that only a wildcard for files matches.
+fn find_skipped(
+    file: &OutputFile,
+    context: &UploadContext,
+    scope: SearchScope,
+    inputs: &InputRecord,
+) -> Vec<PathBuf> {
+    let working_dir = context.directories.working();
+    let text = expand(&file.pattern, |name| context.environment.get(name).map(String::as_str));
+    let enters_folders = matches!(scope, SearchScope::Folders) || text.contains("**");
+
+    let is_skipped = |path: &Path| {
+        if path.is_symlink() {
+            return !path.is_file();
+        }
+        let is_input = |relative| inputs.has_unchanged(&working_dir, relative);
+        !enters_folders
+            && path.read_dir().is_ok_and(|mut entries| entries.next().is_some())
+            && !path.strip_prefix(&working_dir).is_ok_and(is_input)
+    };
+    // The worker may see more than the task did, so it names nothing outside the task's folder.
+    let real_dir = working_dir.canonicalize().unwrap_or_else(|_| working_dir.clone());
+    let is_inside = |folder: &Path| folder.canonicalize().is_ok_and(|it| it.starts_with(&real_dir));
+
+    let found = scope.parse(&text, &working_dir).find(&is_skipped).matches;
+    let paths = found.into_iter().map(|found| found.path);
+    paths.filter(|path| is_skipped(path) && path.parent().is_some_and(is_inside)).collect()
 }
 
 /// Returns the header that stamps the results of a stored job's task, and leaves each file in only
@@ -64,11 +116,12 @@ pub(super) fn find(
 /// files, and pass for complete.
 pub(super) fn stamp(
     task: &TaskStamp,
+    input_paths: Option<Digest>,
     files: &[&OutputFile],
     matches: &mut [OutputMatches],
 ) -> Result<(String, String), FailureInfo> {
     let mut blobs = BTreeSet::new();
-    for (file, found) in files.iter().zip(matches) {
+    for (file, found) in files.iter().zip(&mut *matches) {
         let reason = match found.obstacles.first() {
             Some(SearchProblem { path, why }) => format!("`{}`: {why}", shortened(path)),
             None if found.items.is_empty() => {
@@ -85,9 +138,16 @@ pub(super) fn stamp(
         return Err(failure.with("FilePattern", file.pattern.as_str()));
     }
 
+    // Another pattern may store what one has skipped.
+    let stored = matches.iter().flat_map(|found| &found.items);
+    let covered: BTreeSet<&Path> = stored.flat_map(|item| item.file.ancestors()).collect();
+    let skipped = matches.iter().flat_map(|found| &found.skipped).map(PathBuf::as_path);
+    let skipped = BTreeSet::from_iter(skipped).difference(&covered).count() as u64;
+    let extras = StampExtras { input_paths, skipped, seal: None };
+
     let run = Digest(rand::random());
     let stamp = ResultStamp { task: task.clone(), run, files: blobs.len() as u64 };
-    Ok((format!("x-ms-meta-{STAMP_METADATA}"), stamp.to_string()))
+    Ok((format!("x-ms-meta-{STAMP_METADATA}"), format!("{stamp}{extras}")))
 }
 
 /// Explains the error if the cluster has kept a task from replacing a blob that is not its own.

@@ -26,7 +26,7 @@ pub(super) fn find_matches(
 
     let mut pattern = scope.parse(text, &inside(context.directories.working()));
     let Some(base) = path_outside(root, &pattern.base) else {
-        return OutputMatches { items: Vec::new(), obstacles: vec![out_of_reach(pattern.base)] };
+        return OutputMatches { obstacles: vec![out_of_reach(pattern.base)], ..Default::default() };
     };
     pattern.base = base;
 
@@ -35,7 +35,7 @@ pub(super) fn find_matches(
     };
     let found = pattern.find_within(&leads_outside);
 
-    let mut matches = OutputMatches { items: Vec::new(), obstacles: found.obstacles };
+    let mut matches = OutputMatches { obstacles: found.obstacles, ..OutputMatches::default() };
     for found in found.matches {
         if leads_outside(&found.path) {
             matches.obstacles.push(out_of_reach(inside(found.path)));

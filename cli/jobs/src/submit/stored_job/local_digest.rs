@@ -7,6 +7,7 @@ use crate::snapshot::missing_program::is_executable;
 use crate::submit::SubmitArguments;
 use crate::submit::task_command::CommandWithFiles;
 use crate::submit::workdir_and_env::PlaceArguments;
+use lote_api::stored_jobs::recipe::SentFiles;
 use lote_types::model::result_stamp::{Digest, DigestHasher};
 use lote_types::parse::shell;
 use std::collections::{BTreeMap, BTreeSet};
@@ -79,6 +80,12 @@ fn split_words(text: &str) -> Vec<String> {
     words
 }
 
+pub(in crate::submit) struct LocalDigest {
+    pub digest: Digest,
+    /// The sent files that the digest covers.
+    pub sent_files: SentFiles,
+}
+
 /// Returns the job's digest. Adds the variables that the job inherits to those that the user has
 /// passed, and the programs that have to be sent to the other files. Blocks.
 pub(in crate::submit) fn prepare(
@@ -87,7 +94,7 @@ pub(in crate::submit) fn prepare(
     code: &[String],
     environment: &mut BTreeMap<String, String>,
     command: &mut CommandWithFiles,
-) -> anyhow::Result<Digest> {
+) -> anyhow::Result<LocalDigest> {
     let mut hasher = DigestHasher::default();
     hasher.add_digest(Digest::of(environment.iter().flat_map(|(name, value)| [name, value])));
     for (name, value) in place.implied_variables() {
@@ -101,7 +108,8 @@ pub(in crate::submit) fn prepare(
     } else {
         programs.relative.iter().try_for_each(|file| command.files.add(file))?;
     }
-    hasher.add_digest(command.files.digest()?);
+    let checksums = command.files.checksums()?;
+    hasher.add_digest(Digest::of(checksums.iter().flat_map(|(name, md5)| [name.as_bytes(), md5])));
 
     // A container has the programs of its image.
     for program in programs.absolute.iter().filter(|_| arguments.image.is_none()) {
@@ -111,7 +119,9 @@ pub(in crate::submit) fn prepare(
             Err(_) => hasher.add(program.metadata()?.mtime().to_le_bytes()),
         };
     }
-    Ok(hasher.finish())
+
+    let sent_files = checksums.into_iter().map(|(name, md5)| (name, Digest::of([md5]))).collect();
+    Ok(LocalDigest { digest: hasher.finish(), sent_files })
 }
 
 #[cfg(test)]

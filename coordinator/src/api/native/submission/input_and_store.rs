@@ -8,7 +8,7 @@ use lote_types::model::{
 };
 use lote_types::parse::file_templates::EntryFiles;
 use lote_types::spec::TaskSpec;
-use lote_types::spec::stored_job::{StoredFolder, split_path};
+use lote_types::spec::stored_job::{InputPath, StoredFolder};
 
 #[doc(hidden)]
 pub use crate::released_paths::api_native_submission_files::*;
@@ -18,19 +18,18 @@ pub(super) const PLACEHOLDER: &str = "{}";
 /// Any input may be a program.
 const INPUT_MODE: u32 = 0o755;
 
-/// Builds a task's resource file from `CONTAINER` or `CONTAINER/PREFIX`. The files keep their
-/// names.
+/// Builds a task's resource file from the text of an [`InputPath`]. The files keep their names.
 pub fn input_file(location: &str) -> Result<ResourceFile, Error> {
-    let (container, _) = split_path(location);
+    let container = InputPath::parse(location).container;
     checks::required_text("resourceFiles", "autoStorageContainerName", container)?;
     Ok(to_file(location))
 }
 
 fn to_file(location: &str) -> ResourceFile {
-    let (container, prefix) = split_path(location);
+    let InputPath { folder, container, name: prefix } = InputPath::parse(location);
     let source =
         ResourceSource::AutoStorage { container: container.to_owned(), prefix: prefix.to_owned() };
-    ResourceFile { source, file_path: String::new(), file_mode: INPUT_MODE }
+    ResourceFile { source, file_path: folder.to_owned(), file_mode: INPUT_MODE }
 }
 
 /// The inverse of [`input_file`]; `None` if the file has another form.

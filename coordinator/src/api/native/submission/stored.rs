@@ -7,24 +7,23 @@ use crate::api::batch::errors::{Code, Error};
 use crate::api::batch::{BatchApi, BatchCaller, SignedJson};
 use crate::api::native::refuse;
 use crate::stored_jobs::fingerprint::Fingerprinter;
-use crate::stored_jobs::{StorageReader, result_file, secret, stamp_of};
+use crate::stored_jobs::{StorageReader, is_edited, result_file, secret, stamp_of};
 use actix_web::{HttpResponse, web};
-use lote_api::job_files::{count_files, removal_command};
+use lote_api::job_files::{count_files, removal_line};
 use lote_api::stored_jobs::resume::ResumeRefusal;
 use lote_api::stored_jobs::{StampsPage, StampsRequest, checks};
 use lote_api::submission::{SINGLE_TASKS_MAX, Submission};
 use lote_core::state::ClusterVersion;
+use lote_core::state::blobs::BlobRecord;
 use lote_shared::file_pattern::matches_path;
 use lote_types::model::Person;
-use lote_types::model::result_stamp::{Digest, Fingerprint, ResultStamp};
+use lote_types::model::result_stamp::{Digest, Fingerprint};
 use lote_types::parse::file_templates::literal_path;
 use lote_types::parse::parallel_placeholders::placeholders;
-use lote_types::spec::stored_job::{
-    STORAGE_PREFIX, StoredFolder, StoredJob, is_folder, split_path,
-};
+use lote_types::spec::stored_job::{InputPath, StoredFolder, StoredJob};
 use serde::Deserialize;
 use serde_json::Value;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 /// Maximum number of an array's tasks whose results are checked in advance. A later conflict fails
 /// its task.
@@ -59,6 +58,10 @@ pub(super) async fn admit(
     if version < ClusterVersion::V15 {
         return Err(versions::upgrade_required("A job with `lote:` paths", version));
     }
+    if version < ClusterVersion::V16 && submission.stored.iter().any(StoredJob::needs_version_16) {
+        let feature = "--each-folder, `--each lote:…` with `:::`, or `--input FOLDER=lote:…`";
+        return Err(versions::upgrade_required(feature, version));
+    }
     if person.is_some() {
         return Err(invalid(
             "A stored job cannot run as the submitting user, because other users may be able to \
@@ -75,6 +78,7 @@ pub(super) async fn admit(
 pub(super) fn check_storage(
     storage: &StorageReader<'_>,
     specs: &SubmissionSpecs<'_>,
+    pruned: &BTreeSet<&str>,
 ) -> Result<(), Error> {
     let Some(stored) = specs.job.stored.as_deref() else { return Ok(()) };
 
@@ -85,61 +89,71 @@ pub(super) fn check_storage(
         }
     }
 
-    match &stored.results {
-        Some(folder) => refuse_conflicts(stored, folder, &find_conflicts(storage, specs, stored)),
-        None => Ok(()),
-    }
-}
-
-/// Whether a task would find this file or folder.
-pub(super) fn has_input(storage: &StorageReader<'_>, container: &str, name: &str) -> bool {
-    if !is_folder(name) {
-        return storage.blob(container, name, |_| ()).is_some();
-    }
-
-    storage.engine.read(|cluster| {
-        let container = storage.container(cluster, container);
-        container.is_some_and(|found| found.blobs_from(name.to_owned(), "").next().is_some())
-    })
+    let Some(folder) = &stored.results else { return Ok(()) };
+    let mut conflicts = find_conflicts(storage, specs, stored);
+    conflicts.retain(|name, _| !pruned.contains(name.as_str()));
+    refuse_conflicts(folder, &conflicts)
 }
 
 fn check_common_input(storage: &StorageReader<'_>, input: &str) -> Result<(), Error> {
-    let (container, name) = split_path(input);
-    if has_input(storage, container, name) {
+    let InputPath { container, name, .. } = InputPath::parse(input);
+    if storage.has_input(container, name) {
         return Ok(());
     }
 
-    Err(invalid(if has_input(storage, container, &format!("{name}/")) {
-        format!("The input `{STORAGE_PREFIX}{input}` is a folder; end its name with `/`.")
+    let input = InputPath::as_typed(input);
+    Err(invalid(if storage.has_input(container, &format!("{name}/")) {
+        format!("The input `{input}` is a folder; end its name with `/`.")
     } else {
         format!(
-            "The input `{STORAGE_PREFIX}{input}` does not exist, has no files, or may not be read \
-             by you; `lote storage ls {container}` lists the files."
+            "The input `{input}` does not exist, has no files, or may not be read by you; `lote \
+             storage ls {container}` lists the files."
         )
     }))
 }
 
-/// Finds the blobs that a task would have to replace, but may not, each with its stamp.
-fn find_conflicts(
+/// Why a task may not replace a blob.
+#[derive(Debug, PartialEq, Eq)]
+pub(super) enum Conflict {
+    OtherJob(String),
+    OtherTask,
+    Edited,
+    NoResult,
+}
+
+impl Conflict {
+    fn of(name: &str, blob: &BlobRecord, job: &str, value: Digest) -> Option<Conflict> {
+        match stamp_of(blob).map(|stamp| stamp.task) {
+            None => Some(Conflict::NoResult),
+            Some(_) if is_edited(name, blob) => Some(Conflict::Edited),
+            Some(task) if task.job != job => Some(Conflict::OtherJob(task.job)),
+            Some(task) => (task.value != value).then_some(Conflict::OtherTask),
+        }
+    }
+}
+
+/// Finds the blobs that a task would have to replace, but may not.
+pub(super) fn find_conflicts(
     storage: &StorageReader<'_>,
     specs: &SubmissionSpecs<'_>,
     stored: &StoredJob,
-) -> BTreeMap<String, Option<ResultStamp>> {
+) -> BTreeMap<String, Conflict> {
     let mut conflicts = BTreeMap::new();
     let Some(folder) = &stored.results else { return conflicts };
 
     let mut open_patterns: BTreeMap<Digest, Vec<String>> = BTreeMap::new();
     for task in specs.single_tasks(true).take(CHECKED_TASKS_MAX) {
         let value = task.spec.stored_value();
-        let is_own = |stamp: &ResultStamp| stamp.task.job == stored.id && stamp.task.value == value;
+        let look_up = |name: String| {
+            let find = |blob: &BlobRecord| Conflict::of(&name, blob, &stored.id, value);
+            Some((storage.blob(&folder.container, &name, find)?, name))
+        };
 
         for file in task.spec.output_files {
             let name = literal_path(&file.pattern).map(|path| format!("{}{path}", folder.prefix));
-            let existing = name
-                .and_then(|name| Some((storage.blob(&folder.container, &name, stamp_of)?, name)));
-            match existing {
-                Some((stamp, _)) if stamp.as_ref().is_some_and(is_own) => {}
-                Some((stamp, name)) => drop(conflicts.insert(name, stamp)),
+            match name.and_then(look_up) {
+                Some((None, _)) => {}
+                Some((Some(conflict), name)) => drop(conflicts.insert(name, conflict)),
                 None => open_patterns.entry(value).or_default().push(file.pattern),
             }
         }
@@ -153,8 +167,9 @@ fn find_conflicts(
             if let Some(stamp) = stamp_of(blob).filter(|stamp| stamp.task.job != stored.id)
                 && let Some(patterns) = open_patterns.get(&stamp.task.value)
                 && patterns.iter().any(|pattern| would_store(pattern, path))
+                && let Some(conflict) = Conflict::of(name, blob, &stored.id, stamp.task.value)
             {
-                conflicts.insert(name.to_owned(), Some(stamp));
+                conflicts.insert(name.to_owned(), conflict);
             }
         });
     }
@@ -168,32 +183,36 @@ fn would_store(pattern: &str, path: &str) -> bool {
 }
 
 fn refuse_conflicts(
-    stored: &StoredJob,
     folder: &StoredFolder,
-    conflicts: &BTreeMap<String, Option<ResultStamp>>,
+    conflicts: &BTreeMap<String, Conflict>,
 ) -> Result<(), Error> {
-    let Some((name, stamp)) = conflicts.first_key_value() else { return Ok(()) };
+    let Some((name, conflict)) = conflicts.first_key_value() else { return Ok(()) };
     let path = folder.path_of(name);
 
-    let shown = conflicts.keys().take(CONFLICTS_SHOWN_MAX);
-    let paths: Vec<String> = shown.map(|name| folder.path_of(name)).collect();
+    // The command deletes only files of the kind that the message describes.
+    let alike = conflicts.iter().filter(|(_, other)| *other == conflict).take(CONFLICTS_SHOWN_MAX);
+    let paths: Vec<String> = alike.map(|(name, _)| folder.path_of(name)).collect();
     let files = count_files(paths.len() as u64);
-    let removal = format!("or delete {files} with: {}", removal_command(&paths));
+    let removal = format!("delete {files} with this command{}", removal_line(&paths));
 
-    let reason = match stamp.as_ref().map(|stamp| &stamp.task.job) {
-        Some(job) if *job != stored.id => format!(
+    let reason = match conflict {
+        Conflict::OtherJob(job) => format!(
             "`{path}` is a result of job `{job}`, and a job replaces only its own results. To \
              continue that job, use `--id {job} --resume`. To start afresh, choose another \
-             --store-in, or delete everything in the folder with: {}",
-            removal_command(&[folder.to_string()])
+             --store-in, or {removal}"
         ),
-        Some(_) => format!(
+        Conflict::OtherTask => format!(
             "`{path}` was made from another input of this job, and a task replaces only its own \
-             results. Give the results other names, {removal}"
+             results. If that input is gone, --resume --wait --prune deletes its results. \
+             Otherwise give the results other names, or {removal}"
         ),
-        None => format!(
+        Conflict::Edited => format!(
+            "`{path}` has been edited since a task stored it, so no task may replace it. Save your \
+             changes, and then {removal}"
+        ),
+        Conflict::NoResult => format!(
             "`{path}` exists, and is no result of this job, so no task may replace it. Choose \
-             another --store-in, {removal}"
+             another --store-in. If you have another copy, you can instead {removal}"
         ),
     };
     Err(Error::new(Code::OperationInvalidForCurrentState).because(reason))

@@ -2,11 +2,10 @@
 //! as in Azure, so its task would run without the file, and might even succeed.
 
 use super::input_and_store::PLACEHOLDER;
-use super::stored;
 use crate::stored_jobs::StorageReader;
 use lote_api::submission::{Submission, SubmissionTasks, UnmatchedInput};
 use lote_types::parse::parallel_placeholders::{SweepEntry, fill_plain};
-use lote_types::spec::stored_job::split_path;
+use lote_types::spec::stored_job::InputPath;
 
 /// Maximum number of inputs that one request looks up, so that large arrays stay fast.
 const LOOKUPS_MAX: usize = 20_000;
@@ -30,14 +29,14 @@ pub(super) fn find(storage: &StorageReader<'_>, submission: &Submission) -> Vec<
 }
 
 fn check(storage: &StorageReader<'_>, input: &str, is_exact: bool) -> Option<UnmatchedInput> {
-    let (container, name) = split_path(input);
+    let InputPath { container, name, .. } = InputPath::parse(input);
     let has_prefix = storage.engine.read(|cluster| {
         let found = storage.container(cluster, container)?;
         Some(found.blobs_from(name.to_owned(), "").next().is_some())
     });
 
     let prefix = match has_prefix {
-        Some(true) if !is_exact || stored::has_input(storage, container, name) => return None,
+        Some(true) if !is_exact || storage.has_input(container, name) => return None,
         Some(_) => Some(name.to_owned()),
         None => None,
     };

@@ -1,0 +1,173 @@
+//! Builds the recipe of a submission from its specs, and from the job's earlier recipe. Blocks.
+
+use super::specs::{ENTRY_VARIABLE, SubmissionSpecs};
+use crate::api::batch::errors::{Code, Error};
+use crate::api::retries;
+use crate::stored_jobs::fingerprint::{Fingerprinter, input_path};
+use crate::stored_jobs::recipes::{self, SavedRecipe};
+use crate::stored_jobs::stage::{Stage, StageReader};
+use lote_api::stored_jobs::plan::PlanRequest;
+use lote_api::stored_jobs::recipe::{Recipe, RecipeTask, StageId, identify_rows};
+use lote_api::stored_jobs::state::StageResults;
+use lote_core::state::{Cluster, JobRecord};
+use lote_shared::file_selection::FileSelection;
+use lote_types::model::AccountId;
+use lote_types::model::result_stamp::Digest;
+use lote_types::parse::file_templates::value_in_container;
+use lote_types::spec::stored_job::{StoredFolder, StoredJob};
+use lote_types::spec::{DependencyTarget, JobDependency, TaskSpec};
+use std::collections::BTreeSet;
+
+pub(super) struct DraftRecipe {
+    pub stage: Stage,
+    /// The recipe that this one replaces, if it has the same owner.
+    pub earlier: std::io::Result<Option<SavedRecipe>>,
+}
+
+pub(super) fn build(reader: &StageReader<'_>, request: &PlanRequest) -> Result<DraftRecipe, Error> {
+    let storage = &reader.storage;
+    let mut recipe = from_submission(reader, request)?;
+    let results = storage.results(&recipe.job);
+
+    let earlier = recipes::load(storage, reader.chunks, &StageId::of(&recipe.job))
+        .map(|saved| saved.filter(|saved| saved.recipe.owner == recipe.owner));
+    if let Ok(Some(earlier)) = &earlier {
+        if request.is_table {
+            let has_own_patterns = recipe.has_patterns_per_task();
+            identify_rows(&mut recipe.tasks, &earlier.recipe.tasks, has_own_patterns);
+        }
+        carry_over(reader, &mut recipe, earlier, &results);
+    }
+    list_unknown_results(reader, &mut recipe, &results);
+
+    let mut stage = reader.observe(recipe, results).ok_or(Code::InternalError)?;
+    stage.recipe.job.is_narrowed = !stage.verdict().left_out.is_empty();
+    stage.recipe.versions.insert(stage.packages.versions, stage.packages.names.clone());
+    for (task, inputs) in stage.recipe.tasks.iter_mut().zip(&stage.inputs.tasks) {
+        task.submitted_inputs = inputs.today.map(|today| today.inputs);
+    }
+    Ok(DraftRecipe { stage, earlier })
+}
+
+fn from_submission(reader: &StageReader<'_>, request: &PlanRequest) -> Result<Recipe, Error> {
+    let engine = reader.storage.engine;
+    let account = reader.storage.account;
+    let principal = engine.read(|cluster| reader.caller.who(cluster));
+    let submission = &request.submission;
+
+    let mut recipe = None;
+    for page in submission.clone().into_pages() {
+        let specs = SubmissionSpecs::new(&page, &principal, None)?;
+        let fingerprinter =
+            engine.read(|cluster| Fingerprinter::new(engine, cluster, account, &specs.job));
+        let (job, fingerprinter) =
+            specs.job.stored.as_deref().zip(fingerprinter).ok_or(Error::missing("stored"))?;
+
+        let recipe = recipe.get_or_insert_with(|| Recipe {
+            job: StoredJob { values: submission.tasks.count(), ..job.clone() },
+            owner: specs.job.owner(),
+            pool: specs.job.pool.clone(),
+            pool_packages: fingerprinter.pool_packages.clone(),
+            task_packages: specs.task.spec.packages.clone(),
+            versions: Default::default(),
+            after: engine.read(|cluster| awaited_stages(cluster, account, &page.start.after)),
+            sent_files: request.sent_files.clone(),
+            tasks: Vec::new(),
+        });
+        for task in specs.single_tasks(true) {
+            let command = fingerprinter.hash_command(&task.spec).ok_or(Code::InternalError)?;
+            recipe.tasks.push(recipe_task(job, &task.spec, command));
+        }
+    }
+    recipe.ok_or(Error::missing("tasks"))
+}
+
+fn recipe_task(job: &StoredJob, spec: &TaskSpec, command: Digest) -> RecipeTask {
+    let entry = spec.environment.iter().rfind(|setting| setting.name == ENTRY_VARIABLE);
+    let inputs = spec.resource_files.iter().filter_map(input_path);
+
+    RecipeTask {
+        value: spec.stored_value(),
+        name: entry.map_or_else(|| spec.id.to_string(), |entry| entry.value.clone()),
+        command,
+        patterns: Digest::of(spec.output_files.iter().map(|file| &file.pattern)),
+        inputs: inputs.map(|input| input.to_string()).collect(),
+        has_each_input: job.each.is_some(),
+        submitted_inputs: None,
+        is_unselected: false,
+    }
+}
+
+/// The job that a dependency names, if it is a stored job.
+pub(super) fn awaited_job<'c>(
+    cluster: &'c Cluster,
+    account: AccountId,
+    dependency: &JobDependency,
+) -> Option<&'c JobRecord> {
+    let job = match &dependency.on {
+        DependencyTarget::Id(id) => cluster.job_by_id(account, id),
+        DependencyTarget::Number(key) => cluster.job(*key),
+        DependencyTarget::Singleton => None,
+    };
+    job.filter(|job| job.account == account && job.spec.stored.is_some())
+}
+
+fn awaited_stages(cluster: &Cluster, account: AccountId, after: &[JobDependency]) -> Vec<StageId> {
+    let to_stage = |dependency| {
+        let job = awaited_job(cluster, account, dependency)?;
+        let latest = retries::parts(cluster, job.first_run()).next_back()?;
+        latest.spec.stored.as_deref().map(StageId::of)
+    };
+    after.iter().filter_map(to_stage).collect()
+}
+
+/// Keeps what the earlier recipe knows about existing results, and about tasks that are left out.
+fn carry_over(
+    reader: &StageReader<'_>,
+    recipe: &mut Recipe,
+    earlier: &SavedRecipe,
+    results: &StageResults,
+) {
+    // Deleting the job is how users narrow it for good.
+    let is_same_job = reader.storage.engine.read(|cluster| cluster.job(earlier.job).is_some());
+    let selected: BTreeSet<&str> = recipe.tasks.iter().filter_map(RecipeTask::each_input).collect();
+    let is_left_out = |input| is_same_job && !selected.contains(input) && reader.exists(input);
+
+    let tasks = earlier.recipe.tasks.iter().filter(|task| {
+        results.index.get(task.value).is_some() || task.each_input().is_some_and(is_left_out)
+    });
+    let tasks: Vec<&RecipeTask> = tasks.collect();
+    recipe.keep_listing(tasks.into_iter());
+
+    let files = results.index.iter().flat_map(|(_, task)| task.all());
+    let in_use: BTreeSet<Digest> = files.map(|file| file.stamp.task.fingerprint.versions).collect();
+    recipe.versions.clone_from(&earlier.recipe.versions);
+    recipe.versions.retain(|versions, _| in_use.contains(versions));
+}
+
+/// Finds the files behind results that no recipe lists, such as those of version 15. Otherwise a
+/// hint would advise deleting results whose inputs exist.
+fn list_unknown_results(reader: &StageReader<'_>, recipe: &mut Recipe, results: &StageResults) {
+    let Some(FileSelection { container, .. }) = FileSelection::of_job(&recipe.job) else { return };
+    let mut unknown: BTreeSet<Digest> = results.index.iter().map(|(value, _)| value).collect();
+    for task in &recipe.tasks {
+        unknown.remove(&task.value);
+    }
+    if unknown.is_empty() {
+        return;
+    }
+
+    reader.storage.visit_folder(&StoredFolder::parse(container), &mut |name, _| {
+        let value = value_in_container(container, &[name]);
+        if unknown.contains(&value) {
+            recipe.tasks.push(RecipeTask {
+                value,
+                name: name.to_owned(),
+                inputs: vec![format!("{container}/{name}")],
+                has_each_input: true,
+                is_unselected: true,
+                ..RecipeTask::default()
+            });
+        }
+    });
+}

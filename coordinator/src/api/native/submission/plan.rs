@@ -1,0 +1,320 @@
+//! The coordinator's steps in the submission of a stored job ([`lote_api::stored_jobs::plan`]):
+//! planning it, and saving its recipe.
+
+use super::draft_recipe::{self, DraftRecipe};
+use super::{obsolete, stored};
+use crate::api::batch::errors::{Code, Error};
+use crate::api::batch::{BatchApi, BatchCaller};
+use crate::api::native::{refuse, results_container, task_table};
+use crate::api::retries;
+use crate::chunks::storage::FileStorage;
+use crate::stored_jobs::collisions;
+use crate::stored_jobs::earlier_stages::EarlierStages;
+use crate::stored_jobs::recipes::{self, SavedRecipe};
+use crate::stored_jobs::report::StageReport;
+use crate::stored_jobs::stage::{Stage, StageReader, read_stages};
+use actix_web::{HttpResponse, web};
+use lote_api::stored_jobs::plan::{
+    PlanRequest, RECIPE_TASKS_MAX, REQUEST_BYTES_MAX, SubmissionPlan,
+};
+use lote_api::stored_jobs::pruning::{PruneObstacle, is_prunable};
+use lote_api::stored_jobs::recipe::Recipe;
+use lote_api::stored_jobs::resume::{JobEvidence, ResumePlan, RunReason, abandoned_tasks};
+use lote_api::submission::{Submission, SubmissionTasks};
+use lote_api::task_table::TaskRow;
+use lote_core::state::{Cluster, ClusterVersion};
+use lote_types::spec::DependencyEvent;
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+const BODY_TIMEOUT: Duration = Duration::from_secs(120);
+const CHANGED_FILES_SHOWN_MAX: usize = 3;
+
+pub(super) async fn post_plan(
+    caller: BatchCaller,
+    body: web::Payload,
+    api: web::Data<BatchApi>,
+    files: web::Data<FileStorage>,
+) -> HttpResponse {
+    let answer = async { plan(&api, &files, &caller, read_request(body).await?).await };
+    answer.await.map_or_else(|error| refuse(&error), |plan| HttpResponse::Ok().json(plan))
+}
+
+pub(super) async fn post_recipe(
+    caller: BatchCaller,
+    body: web::Payload,
+    api: web::Data<BatchApi>,
+    files: web::Data<FileStorage>,
+) -> HttpResponse {
+    let answer = async { save_recipe(&api, &files, &caller, read_request(body).await?).await };
+    answer.await.map_or_else(|error| refuse(&error), |serial| HttpResponse::Ok().json(serial))
+}
+
+/// Unlike other requests, this one has all tasks of a job, so it is parsed on another thread.
+async fn read_request(body: web::Payload) -> Result<PlanRequest, Error> {
+    let invalid = |reason: String| Error::new(Code::InvalidRequestBody).because(reason);
+    let bytes = tokio::time::timeout(BODY_TIMEOUT, body.to_bytes_limited(REQUEST_BYTES_MAX))
+        .await
+        .map_err(|_| invalid("The request body did not arrive in time.".to_owned()))?
+        .map_err(|_| Code::RequestBodyTooLarge)?
+        .map_err(|error| invalid(error.to_string()))?;
+
+    let parsed = web::block(move || serde_json::from_slice(&bytes)).await;
+    parsed.map_err(|_| Code::InternalError)?.map_err(|error| invalid(error.to_string()))
+}
+
+/// Checks the request, and returns whether its job gets a recipe.
+async fn admit(api: &BatchApi, request: &PlanRequest) -> Result<bool, Error> {
+    let submission = &request.submission;
+    // The pages of a submission are checked later, but only valid ranges can be split into pages.
+    if let SubmissionTasks::Numbers { ranges, .. } = &submission.tasks
+        && ranges.iter().any(|range| {
+            range.step == 0 || range.first > range.last || range.last > u64::from(u32::MAX)
+        })
+    {
+        return Ok(false);
+    }
+    if submission.resumes.is_some() {
+        return Err(Error::property("resumes", "", "A plan needs the id of the job itself."));
+    }
+
+    stored::admit(api, submission, None).await?;
+    Ok(api.engine.version() >= ClusterVersion::V16 && submission.tasks.count() <= RECIPE_TASKS_MAX)
+}
+
+/// Plans a submission, and changes nothing. Returns `None` for a job that gets no recipe.
+pub async fn plan(
+    api: &BatchApi,
+    files: &FileStorage,
+    caller: &BatchCaller,
+    request: PlanRequest,
+) -> Result<Option<SubmissionPlan>, Error> {
+    if !admit(api, &request).await? {
+        return Ok(None);
+    }
+    let (mut plan, submission) =
+        read_stages(&api.engine, files, caller, move |reader| decide(reader, request)).await?;
+
+    // Nothing may be deleted for a submission that is then refused.
+    if submission.dry_run || plan.abandoned_tasks > 0 || !plan.in_the_way.is_empty() {
+        let pruned: BTreeSet<&str> = plan.in_the_way.iter().map(|file| &*file.name).collect();
+        for page in (Submission { dry_run: true, ..submission }).into_requests() {
+            let receipt = super::submit_over(api, caller, &page, None, &pruned).await?;
+            plan.unmatched_inputs.extend(receipt.unmatched_inputs);
+        }
+    }
+    Ok(Some(plan))
+}
+
+/// Returns the plan, and the submission that the client will send.
+fn decide(
+    reader: &StageReader<'_>,
+    mut request: PlanRequest,
+) -> Result<(SubmissionPlan, Submission), Error> {
+    let draft = draft_recipe::build(reader, &request)?;
+    let stage = &draft.stage;
+    let verdict = &stage.verdict();
+    let mut plan = SubmissionPlan {
+        is_narrowed: stage.recipe.job.is_narrowed,
+        result_files: verdict.files.len() as u64,
+        foreign_files: stage.results.foreign_files,
+        ..SubmissionPlan::default()
+    };
+
+    if request.is_table {
+        plan.row_values = stage.recipe.selected().map(|task| task.value).collect();
+        plan.identify_rows(&mut request.submission);
+    }
+    if request.resumes {
+        plan_resume(reader, &request, stage, &mut plan)?;
+    }
+    compare_with_earlier_recipe(reader, &draft, &mut plan);
+
+    let prunes = request.prunes;
+    let reports_later = request.waits && !request.submission.dry_run;
+    let submission = plan.apply(request);
+    check_pairs(reader, &submission)?;
+    if reports_later && submission.tasks.count() == 0 {
+        return Ok((plan, submission));
+    }
+
+    let earlier = EarlierStages::judge(reader, stage, false);
+    plan.warnings.extend(collisions::warning(&reader.storage, &stage.recipe));
+    plan.warnings.extend(earlier.warnings);
+    plan.notes.extend(earlier.note);
+
+    if prunes && !earlier.is_incomplete {
+        plan.in_the_way = obsolete::in_the_way(reader, stage, verdict, &submission)?;
+    }
+    if !reports_later {
+        let unfinished = &verdict.due.iter().map(|(task, _)| task.value).collect();
+        let report = StageReport { job: &stage.recipe.job, verdict, unfinished };
+        plan.warnings.extend(report.warnings());
+
+        if !prunes {
+            plan.warnings.extend(report.leftover_warnings());
+        } else if earlier.is_incomplete {
+            let obstacle = PruneObstacle::EarlierStage;
+            plan.warnings.push(format!("--prune would delete nothing, because {obstacle}"));
+        } else {
+            let prunable = verdict.files.iter().filter(|judged| is_prunable(judged));
+            plan.prunable = prunable.map(|judged| judged.file.name.clone()).collect();
+        }
+    }
+    Ok((plan, submission))
+}
+
+fn plan_resume(
+    reader: &StageReader<'_>,
+    request: &PlanRequest,
+    stage: &Stage,
+    plan: &mut SubmissionPlan,
+) -> Result<(), Error> {
+    let submission = &request.submission;
+    let fingerprints = &Vec::from_iter(stage.inputs.tasks.iter().map(|task| task.today));
+    let evidence = JobEvidence { fingerprints, results: &stage.results.index, tasks: &[] };
+    let mut resume = ResumePlan::decide(submission, evidence)?;
+
+    // The job's tasks take time to read, and add nothing if all have succeeded and none is due.
+    if request.next_run.is_some() && (resume.to_run() > 0 || !reader.has_succeeded(&submission.id))
+    {
+        let tasks = &task_rows(reader, &submission.id)?;
+        resume = ResumePlan::decide(submission, JobEvidence { tasks, ..evidence })?;
+        plan.abandoned_tasks = abandoned_tasks(submission, tasks).len() as u64;
+    }
+
+    plan.resume = Some(resume);
+    Ok(())
+}
+
+fn task_rows(reader: &StageReader<'_>, job: &str) -> Result<Vec<TaskRow>, Error> {
+    let mut tasks = Vec::new();
+    let mut after = None;
+    loop {
+        let engine = reader.storage.engine;
+        let page = task_table::build_page(engine, reader.caller, job, after.as_deref())?;
+        tasks.extend(page.tasks);
+        after = page.next;
+        if after.is_none() {
+            return Ok(tasks);
+        }
+    }
+}
+
+fn compare_with_earlier_recipe(
+    reader: &StageReader<'_>,
+    draft: &DraftRecipe,
+    plan: &mut SubmissionPlan,
+) {
+    if let Err(error) = &draft.earlier {
+        plan.warnings.push(format!(
+            "the job's last recipe could not be read ({error}), so Lote has forgotten which tasks \
+             earlier submissions had"
+        ));
+    }
+    let (Ok(Some(earlier)), Some(resume)) = (&draft.earlier, &plan.resume) else { return };
+    let recipe = &draft.stage.recipe;
+
+    let latest_run = reader
+        .storage
+        .engine
+        .read(|cluster| retries::parts(cluster, earlier.job).next_back().map(|run| run.key));
+    if resume.to_run() == 0 && latest_run == Some(earlier.run) && earlier.recipe == *recipe {
+        plan.recipe_serial = Some(earlier.serial);
+    }
+    if resume.reasons.contains(&Some(RunReason::CommandChanged)) {
+        plan.notes.extend(describe_change(&earlier.recipe, recipe));
+    }
+}
+
+/// Says which part of the tasks' commands has changed since the last submission.
+fn describe_change(old: &Recipe, new: &Recipe) -> Option<String> {
+    let names: BTreeSet<&String> = old.sent_files.keys().chain(new.sent_files.keys()).collect();
+    let has_changed = |name: &&String| old.sent_files.get(*name) != new.sent_files.get(*name);
+    let changed: Vec<&str> = names.into_iter().filter(has_changed).map(String::as_str).collect();
+
+    let change = if !changed.is_empty() {
+        let shown = changed[..changed.len().min(CHANGED_FILES_SHOWN_MAX)].join("`, `");
+        format!("{} of the files that are sent with the job, such as `{shown}`", changed.len())
+    } else if old.job.command != new.job.command {
+        "the command".to_owned()
+    } else if old.job.patterns != new.job.patterns {
+        "--store".to_owned()
+    } else if old.job.digest != new.job.digest {
+        "a variable, or a program on your machine that the command names".to_owned()
+    } else {
+        let old_names: BTreeMap<_, _> = old.tasks.iter().map(|t| (t.value, &t.name)).collect();
+        new.selected().find_map(|task| {
+            let old_name = old_names.get(&task.value).filter(|name| ***name != task.name)?;
+            Some(format!("the cells of rows, such as `{old_name}`, which is now `{}`", task.name))
+        })?
+    };
+    Some(format!("changed since the last submission: {change}"))
+}
+
+/// `--after JOB:each` pairs tasks by their numbers, but a resumed job numbers its rows anew.
+fn check_pairs(reader: &StageReader<'_>, submission: &Submission) -> Result<(), Error> {
+    let SubmissionTasks::List { first, entries } = &submission.tasks else { return Ok(()) };
+
+    for dependency in submission.start.after.iter().filter(|on| on.until == DependencyEvent::Each) {
+        let readable_job = reader.storage.engine.read(|cluster| {
+            let job = draft_recipe::awaited_job(cluster, reader.storage.account, dependency)?;
+            reader.caller.may_read(cluster, job.id.as_str()).then(|| job.id.to_string())
+        });
+        let Some(job) = readable_job else { continue };
+
+        let tasks = task_rows(reader, &job)?;
+        let ids: BTreeMap<&str, &String> =
+            tasks.iter().filter_map(|task| Some((task.input.as_deref()?, &task.id))).collect();
+        for (number, entry) in (*first..).zip(entries) {
+            if let Some(id) = ids.get(entry.name.as_str()).filter(|id| id.parse() != Ok(number)) {
+                return Err(Error::new(Code::OperationInvalidForCurrentState).because(format!(
+                    "`{}` is task {id} of job `{job}`, but would be task {number} of this job, so \
+                     `--after {job}:each` would pair different rows; write `--after {job}`.",
+                    entry.name
+                )));
+            }
+        }
+    }
+    Ok(())
+}
+
+/// Saves the recipe of an accepted submission, and returns its serial. Returns `None` if the job's
+/// latest submission is another one.
+pub async fn save_recipe(
+    api: &BatchApi,
+    files: &FileStorage,
+    caller: &BatchCaller,
+    request: PlanRequest,
+) -> Result<Option<u64>, Error> {
+    if !admit(api, &request).await? {
+        return Ok(None);
+    }
+
+    let run = request.next_run.as_ref().unwrap_or(&request.submission.id).clone();
+    let build =
+        move |reader: &StageReader<'_>| Ok(draft_recipe::build(reader, &request)?.stage.recipe);
+    let mut recipe = read_stages(&api.engine, files, caller, build).await?;
+    if let Some(folder) = &recipe.job.results {
+        api.engine.read(|cluster| {
+            results_container::check_container_access(cluster, caller, &folder.container)
+        })?;
+    }
+
+    let find_runs = |cluster: &Cluster| {
+        let job = recipes::find_job(cluster, caller.account, &recipe.job.id)?;
+        let latest = retries::parts(cluster, job.key).next_back()?;
+        // A resume that changes nothing has no run of its own.
+        let own_run = recipes::find_job(cluster, caller.account, &run).unwrap_or(latest);
+        let accepted = latest.spec.stored.as_deref()?;
+
+        // Files may have changed since the plan.
+        recipe.job.is_narrowed = accepted.is_narrowed;
+        let is_own = latest.spec.owner() == recipe.owner && *accepted == recipe.job;
+        (is_own && own_run.key == latest.key).then_some((job.key, latest.key))
+    };
+    let Some((job, run)) = api.engine.read(find_runs) else { return Ok(None) };
+
+    let saved = SavedRecipe { job, run, recipe, serial: 0 };
+    recipes::save(&api.engine, files, caller.account, saved).await.map(Some)
+}

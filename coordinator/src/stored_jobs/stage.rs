@@ -1,0 +1,210 @@
+//! Gathers what [`judge`] needs for one stage of a pipeline: its recipe, today's inputs, and its
+//! results. Fingerprints use the owner's key, but files are read with the caller's rights.
+
+use super::StorageReader;
+use super::fingerprint::{InputHasher, InputSources, ResolvedPackages};
+use super::recipes::{self, SavedRecipe};
+use crate::api::batch::BatchCaller;
+use crate::api::batch::errors::{Code, Error};
+use crate::api::retries;
+use crate::auth::rights::{Right, is_allowed};
+use crate::chunks::storage::FileStorage;
+use crate::engine::Engine;
+use lote_api::stored_jobs::recipe::{Recipe, RecipeTask, StageId};
+use lote_api::stored_jobs::state::{
+    EachInput, StageInputs, StageResults, TaskInputs, Verdict, judge,
+};
+use lote_core::state::Cluster;
+use lote_shared::chunks::ChunkStore;
+use lote_shared::file_selection::FileSelection;
+use lote_types::model::result_stamp::Digest;
+use lote_types::spec::stored_job::{InputPath, STORAGE_PREFIX, StoredFolder};
+use std::collections::BTreeSet;
+
+pub(crate) struct Stage {
+    pub recipe: Recipe,
+    /// The serial of the recipe; 0 if it has not been saved.
+    pub serial: u64,
+    pub inputs: StageInputs,
+    pub results: StageResults,
+    pub sources: InputSources,
+    pub packages: ResolvedPackages,
+}
+
+impl Stage {
+    pub fn verdict(&self) -> Verdict<'_> {
+        let mut verdict = judge(&self.recipe.tasks, &self.inputs, &self.results);
+        // A job without `--store` lacks no result.
+        if self.recipe.job.results.is_none() {
+            verdict.due.clear();
+        }
+        verdict
+    }
+
+    /// The packages behind the `versions` of a fingerprint, if they are known.
+    pub fn versions(&self, versions: Digest) -> Option<&Vec<String>> {
+        let todays = (versions == self.packages.versions).then_some(&self.packages.names);
+        todays.or_else(|| self.recipe.versions.get(&versions))
+    }
+}
+
+/// Why a stage cannot be judged.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum Unchecked {
+    #[error("its last submission has left no recipe; submit it again with --resume")]
+    NoRecipe,
+    #[error("its recipe could not be read ({0}); submit it again with --resume")]
+    Unreadable(#[from] std::io::Error),
+    #[error("you may not read that job")]
+    Forbidden,
+    #[error("`{STORAGE_PREFIX}{0}` does not exist, or you may not read it")]
+    Container(String),
+}
+
+/// Runs `work` on a thread that may block.
+pub(crate) async fn read_stages<T: Send + 'static>(
+    engine: &Engine,
+    files: &FileStorage,
+    caller: &BatchCaller,
+    work: impl FnOnce(&StageReader<'_>) -> Result<T, Error> + Send + 'static,
+) -> Result<T, Error> {
+    let engine = engine.clone();
+    let chunks = files.chunks.clone();
+    let caller = caller.clone();
+
+    let read = move || {
+        let person = engine.read(|cluster| caller.who(cluster).person().cloned());
+        let storage = StorageReader { engine: &engine, account: caller.account, person };
+        work(&StageReader { storage, chunks: &chunks, caller: &caller })
+    };
+    tokio::task::spawn_blocking(read).await.unwrap_or_else(|_| Err(Code::InternalError.into()))
+}
+
+/// Reads stages for one caller. All its methods block.
+pub(crate) struct StageReader<'a> {
+    pub storage: StorageReader<'a>,
+    pub chunks: &'a ChunkStore,
+    pub caller: &'a BatchCaller,
+}
+
+impl<'a> StageReader<'a> {
+    /// Reads a stage as it was last submitted.
+    pub fn load(&self, id: &StageId) -> Result<Stage, Unchecked> {
+        let saved = recipes::load(&self.storage, self.chunks, id)?.ok_or(Unchecked::NoRecipe)?;
+        if !self.storage.engine.read(|cluster| self.may_read(cluster, &saved)) {
+            return Err(Unchecked::Forbidden);
+        }
+        if !self.is_latest(&saved) {
+            return Err(Unchecked::NoRecipe);
+        }
+
+        // A forbidden file must not be taken for a deleted one.
+        let inputs = saved.recipe.selected().flat_map(|task| &task.inputs);
+        let containers: BTreeSet<&str> = inputs
+            .map(|input| InputPath::parse(input).container)
+            .chain(id.folder.iter().map(|folder| folder.container.as_str()))
+            .collect();
+        if let Some(name) = containers.into_iter().find(|name| !self.storage.can_read(name)) {
+            return Err(Unchecked::Container(name.to_owned()));
+        }
+
+        let results = self.storage.results(&saved.recipe.job);
+        let stage = self.observe(saved.recipe, results).ok_or(Unchecked::NoRecipe)?;
+        Ok(Stage { serial: saved.serial, ..stage })
+    }
+
+    /// A recipe has the readers of its job. Sharing ends with the job's deletion.
+    fn may_read(&self, cluster: &Cluster, saved: &SavedRecipe) -> bool {
+        if cluster.job(saved.job).is_some() {
+            cluster.runs(saved.job).all(|run| self.caller.may_read(cluster, run.id.as_str()))
+        } else {
+            is_allowed(&self.caller.who(cluster), Right::Read, saved.recipe.owner.as_ref(), false)
+        }
+    }
+
+    /// Whether no later submission for this folder is known.
+    fn is_latest(&self, saved: &SavedRecipe) -> bool {
+        let own = &saved.recipe.job;
+        self.storage.engine.read(|cluster| {
+            let job = recipes::find_job(cluster, self.storage.account, &own.id);
+            let parts = job.into_iter().flat_map(|job| retries::parts(cluster, job.key));
+
+            let later = parts.filter(|part| part.key > saved.run);
+            later.filter_map(|part| part.spec.stored.as_ref()).all(|job| job.results != own.results)
+        })
+    }
+
+    /// Returns `None` if the cluster has lost its secret.
+    pub fn hasher(&self, recipe: &Recipe) -> Option<InputHasher<'a>> {
+        let owner = recipe.owner.as_ref();
+        self.storage.engine.read(|cluster| InputHasher::new(self.storage.clone(), cluster, owner))
+    }
+
+    /// Looks up today's inputs of a recipe. Returns `None` if the cluster has lost its secret.
+    pub fn observe(&self, recipe: Recipe, results: StageResults) -> Option<Stage> {
+        let mut hasher = self.hasher(&recipe)?;
+        hasher.sources = Some(InputSources::new());
+
+        let pool_packages = self.storage.engine.read(|cluster| {
+            let pool = cluster.pool_by_id(self.storage.account, &recipe.pool);
+            pool.map_or(&recipe.pool_packages, |pool| &pool.spec.packages).clone()
+        });
+        let packages = hasher.resolve_packages(pool_packages.iter().chain(&recipe.task_packages));
+        let selection = FileSelection::of_job(&recipe.job)
+            .filter(|selection| self.storage.can_read(selection.container));
+
+        let mut tasks = Vec::with_capacity(recipe.tasks.len());
+        for task in &recipe.tasks {
+            let mut today = None;
+            if !task.is_unselected
+                && let Ok(inputs) = hasher.hash_inputs(&input_paths(task))
+            {
+                today = Some(packages.fingerprint(task.command, inputs.all.hash));
+            }
+
+            let would_select = |input| selection.is_some_and(|each| each.would_select(input));
+            let each_input = match task.each_input() {
+                Some(input) if today.is_some() || self.exists(input) => EachInput::Exists,
+                Some(input) if would_select(input) => EachInput::Gone,
+                _ => EachInput::Unknown,
+            };
+            tasks.push(TaskInputs { today, each_input });
+        }
+
+        let selection = selection.map(|each| self.selected_inputs(each)).unwrap_or_default();
+        let inputs = StageInputs { tasks, selection };
+        let sources = hasher.sources.unwrap_or_default();
+        Some(Stage { recipe, serial: 0, inputs, results, sources, packages })
+    }
+
+    /// Whether the job exists, and the latest run of each of its tasks has succeeded.
+    pub fn has_succeeded(&self, job: &str) -> bool {
+        self.storage.engine.read(|cluster| {
+            let job = recipes::find_job(cluster, self.storage.account, job);
+            let counts = job.map(|job| cluster.latest_counts(job));
+            counts.is_some_and(|counts| counts.active + counts.running + counts.failed == 0)
+        })
+    }
+
+    pub fn exists(&self, input: &str) -> bool {
+        let InputPath { container, name, .. } = InputPath::parse(input);
+        self.storage.has_input(container, name)
+    }
+
+    fn selected_inputs(&self, selection: FileSelection<'_>) -> Vec<String> {
+        let container = selection.container.to_owned();
+        let candidates = StoredFolder { container, prefix: selection.prefix().to_owned() };
+        let mut blobs = Vec::new();
+        self.storage.visit_folder(&candidates, &mut |name, blob| {
+            blobs.push((name.to_owned(), blob.content.length));
+        });
+
+        // The only error is that nothing is selected.
+        let rows = selection.rows(blobs).unwrap_or_default();
+        rows.iter().flatten().map(|name| selection.input_for(name)).collect()
+    }
+}
+
+pub(crate) fn input_paths(task: &RecipeTask) -> Vec<InputPath<'_>> {
+    task.inputs.iter().map(|input| InputPath::parse(input)).collect()
+}

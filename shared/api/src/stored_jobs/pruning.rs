@@ -1,0 +1,186 @@
+//! Decides which results `--prune` may delete. The command deletes them, with the user's rights.
+
+use super::recipe::{RecipeTask, StageId, unique};
+use super::state::{Finding, JudgedFile, Verdict};
+use lote_types::model::result_stamp::Digest;
+use serde::{Deserialize, Serialize};
+use std::collections::BTreeSet;
+
+/// Takes a [`PruneRequest`], and answers with a [`PrunePlan`]. It changes nothing.
+pub const PRUNE_PATH: &str = "/lote/submissions/obsolete";
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase", deny_unknown_fields)]
+pub struct PruneRequest {
+    pub stage: StageId,
+    /// Identifies the submission that asked for pruning.
+    pub recipe_serial: u64,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub enum PrunePlan {
+    /// `kept` is the number of the job's other results.
+    Delete {
+        files: Vec<ObsoleteFile>,
+        kept: u64,
+    },
+    Refuse(PruneObstacle),
+}
+
+/// A file that may be deleted as long as it has this ETag.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct ObsoleteFile {
+    pub name: String,
+    pub etag: String,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
+#[serde(rename_all = "camelCase")]
+pub enum PruneObstacle {
+    #[error("the job's results could not be checked")]
+    Unchecked,
+    #[error("the job has been submitted again in the meantime")]
+    Resubmitted,
+    #[error("not all tasks of the job have succeeded")]
+    Unsuccessful,
+    #[error("an earlier stage lacks current results, or could not be checked")]
+    EarlierStage,
+}
+
+/// What has to hold after a job has ended, before any of its results is deleted.
+#[derive(Debug, Clone, Copy)]
+pub struct PruneConditions {
+    pub is_latest_submission: bool,
+    /// No task has failed, waits or runs.
+    pub has_succeeded: bool,
+    /// Otherwise an input may be missing only because its own task has failed.
+    pub are_earlier_stages_complete: bool,
+}
+
+impl PruneConditions {
+    pub fn obstacle(self) -> Option<PruneObstacle> {
+        if !self.is_latest_submission {
+            Some(PruneObstacle::Resubmitted)
+        } else if !self.has_succeeded {
+            Some(PruneObstacle::Unsuccessful)
+        } else if !self.are_earlier_stages_complete {
+            Some(PruneObstacle::EarlierStage)
+        } else {
+            None
+        }
+    }
+}
+
+/// Whether so few results would remain that the inputs may have been deleted by mistake.
+pub fn needs_confirmation(results_before: u64, kept: u64) -> bool {
+    kept.saturating_mul(2) < results_before
+}
+
+/// Whether a file is obsolete because of what the user saw when they submitted the job. A file
+/// without a seal may have been edited.
+pub fn is_prunable(judged: &JudgedFile<'_>) -> bool {
+    let has_run_on_submitted_inputs = judged.task.and_then(|task| task.submitted_inputs)
+        == Some(judged.latest_run.file.stamp.task.fingerprint.inputs);
+
+    let is_obsolete = judged.finding == Finding::InputGone
+        || (judged.finding == Finding::NoLongerMade && has_run_on_submitted_inputs);
+    is_obsolete && judged.extras.seal.is_some()
+}
+
+/// The prunable files that keep a task from storing its results, as `b.out` does after `b.txt` was
+/// renamed to `b.md`. `has_own_patterns` says whether the patterns have placeholders.
+///
+/// `named` are the files that patterns name exactly. The names behind a wildcard are unknown, but a
+/// task with the very patterns of a former task is its successor.
+pub fn find_in_the_way<'v, 'a>(
+    verdict: &'v Verdict<'a>,
+    tasks: &[RecipeTask],
+    has_own_patterns: bool,
+    named: &BTreeSet<String>,
+) -> Vec<&'v JudgedFile<'a>> {
+    let selected = tasks.iter().filter(|task| !task.is_unselected);
+    let successors = unique(selected.map(|task| (task.patterns, task.value)));
+    let due: BTreeSet<Digest> = verdict.due.iter().map(|(task, _)| task.value).collect();
+    let has_successor = |task: &RecipeTask| {
+        has_own_patterns && successors.get(&task.patterns).is_some_and(|value| due.contains(value))
+    };
+
+    let is_in_the_way = |judged: &&JudgedFile<'_>| {
+        named.contains(&judged.file.name) || judged.task.is_some_and(has_successor)
+    };
+    let of_former_tasks = verdict.files.iter().filter(|judged| !judged.is_selected());
+    of_former_tasks.filter(|judged| is_prunable(judged)).filter(is_in_the_way).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::stored_jobs::state::EachInput::{Exists, Gone, Unknown};
+    use crate::stored_jobs::state::tests::{OTHER_INPUT, SEALED, TODAY, current, stage};
+    use lote_types::model::result_stamp::{Fingerprint, StampExtras};
+
+    #[test]
+    fn only_sealed_files_that_were_obsolete_by_the_submission_are_pruned() {
+        let unsealed = StampExtras { seal: None, ..SEALED };
+        let mut changed_later = current().file(OTHER_INPUT);
+        changed_later.tasks[0].submitted_inputs = Some(OTHER_INPUT.inputs);
+
+        let cases = [
+            (stage().unselected("a", Gone).file(TODAY), true),
+            (current().file(OTHER_INPUT), true),
+            (current(), false),
+            (changed_later, false),
+            (current().file(Fingerprint { command: Digest(2), ..TODAY }), false),
+            (stage().unselected("a", Gone).run(TODAY, 1, unsealed), false),
+            (stage().unselected("a", Gone).file(TODAY).edited(), false),
+            (stage().selected("a", Gone).file(TODAY), false),
+            (stage().unselected("a", Exists).file(TODAY), false),
+            (stage().unselected("a", Unknown).file(TODAY), false),
+        ];
+        for (index, (stage, expected)) in cases.into_iter().enumerate() {
+            assert_eq!(is_prunable(stage.verdict().files.last().unwrap()), expected, "{index}");
+        }
+    }
+
+    #[test]
+    fn only_files_in_the_way_are_pruned_before_the_submission() {
+        // A task's patterns are the first letter of its name.
+        let renamed = stage().unselected("b.txt", Gone).file(TODAY).selected("b.md", Exists);
+        let deleted = renamed.unselected("c.txt", Gone).file(TODAY);
+        let stage = deleted.unselected("b.old", Exists).file(TODAY);
+
+        let find = |has_own_patterns, named: &[&str]| -> Vec<String> {
+            let named = named.iter().map(|name| (*name).to_owned()).collect();
+            let verdict = stage.verdict();
+            let found = find_in_the_way(&verdict, &stage.tasks, has_own_patterns, &named);
+            found.iter().map(|judged| judged.file.name.clone()).collect()
+        };
+        assert_eq!(find(true, &[]), ["0"]);
+        assert_eq!(find(false, &["1", "2"]), ["1"]);
+    }
+
+    #[test]
+    fn each_condition_prevents_pruning() {
+        let met = PruneConditions {
+            is_latest_submission: true,
+            has_succeeded: true,
+            are_earlier_stages_complete: true,
+        };
+        assert_eq!(met.obstacle(), None);
+
+        for unmet in [
+            PruneConditions { is_latest_submission: false, ..met },
+            PruneConditions { has_succeeded: false, ..met },
+            PruneConditions { are_earlier_stages_complete: false, ..met },
+        ] {
+            assert!(unmet.obstacle().is_some(), "{unmet:?}");
+        }
+    }
+
+    #[test]
+    fn losing_more_than_half_needs_a_confirmation() {
+        assert!(!needs_confirmation(6, 3));
+        assert!(needs_confirmation(7, 3));
+    }
+}

@@ -1,0 +1,311 @@
+//! Decides whether the results of a stored job are current, from what exists today.
+//!
+//! [`judge`] gives each file its state. A resume asks the same question for each task, through
+//! [`LatestRun`]. Nothing else compares stamps with inputs.
+
+#[cfg(test)]
+pub(super) mod tests;
+
+use super::recipe::RecipeTask;
+use super::results::{ResultFile, ResultIndex, TaskResults};
+use super::resume::RunReason;
+use lote_types::model::result_stamp::{Digest, Fingerprint, StampExtras};
+use serde::{Deserialize, Serialize};
+use std::collections::{BTreeMap, BTreeSet};
+
+/// The state of a file in the folder of a job's results.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub enum ResultState {
+    /// It lacks the job's stamp.
+    Foreign,
+    Edited,
+    Obsolete,
+    Unselected,
+    Current,
+    Outdated,
+    /// The job's recipe is missing, or may not be read.
+    Unknown,
+}
+
+impl ResultState {
+    pub fn word(self) -> &'static str {
+        match self {
+            ResultState::Foreign => "foreign",
+            ResultState::Edited => "edited",
+            ResultState::Obsolete => "obsolete",
+            ResultState::Unselected => "unselected",
+            ResultState::Current => "current",
+            ResultState::Outdated => "outdated",
+            ResultState::Unknown => "unknown",
+        }
+    }
+}
+
+/// The reason for a [`ResultState`].
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Finding {
+    /// The file's seal is broken.
+    Edited,
+    /// `--each` would select the task's input, which was gone at the submission.
+    InputGone,
+    /// That input has been deleted since the submission.
+    InputGoneLater,
+    /// A current run of the same command no longer made the file.
+    NoLongerMade,
+    /// The task's current run has another command, which did not make the file.
+    OtherCommand,
+    /// The task is not selected, although its input from `--each` exists.
+    LeftOut,
+    /// The task is not selected, for example because its row was removed.
+    TaskRemoved,
+    Current,
+    /// The task has to run.
+    Outdated(RunReason),
+}
+
+impl Finding {
+    pub fn state(self) -> ResultState {
+        match self {
+            Finding::Edited => ResultState::Edited,
+            Finding::InputGone | Finding::InputGoneLater | Finding::NoLongerMade => {
+                ResultState::Obsolete
+            }
+            Finding::OtherCommand | Finding::LeftOut | Finding::TaskRemoved => {
+                ResultState::Unselected
+            }
+            Finding::Current => ResultState::Current,
+            Finding::Outdated(_) => ResultState::Outdated,
+        }
+    }
+
+    pub fn reason(self) -> &'static str {
+        match self {
+            Finding::Edited => "it was changed or renamed after its task had stored it",
+            Finding::InputGone | Finding::InputGoneLater => "its input no longer exists",
+            Finding::NoLongerMade => "the latest run of its task no longer made it",
+            Finding::OtherCommand => "it is left from an earlier command of its task",
+            Finding::LeftOut => "the job's last submission did not select its input",
+            Finding::TaskRemoved => "the job's last submission did not have its task",
+            Finding::Current => "it was made from today's inputs by the job's last command",
+            Finding::Outdated(reason) => reason.text(),
+        }
+    }
+}
+
+/// What the storage has today for the tasks of a recipe.
+#[derive(Debug, Default)]
+pub struct StageInputs {
+    /// One element for each task.
+    pub tasks: Vec<TaskInputs>,
+    /// The inputs that `--each` selects today.
+    pub selection: Vec<String>,
+}
+
+#[derive(Debug, Clone, Copy, Default)]
+pub struct TaskInputs {
+    /// `None` if the task lacks an input, or is not selected.
+    pub today: Option<Fingerprint>,
+    pub each_input: EachInput,
+}
+
+/// What has become of the file or folder that a task got from `--each`.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub enum EachInput {
+    Exists,
+    /// Today's `--each` would select it, and its container can be read, but does not have it.
+    Gone,
+    #[default]
+    Unknown,
+}
+
+/// The files in the folder of a job's results.
+#[derive(Debug, Default)]
+pub struct StageResults {
+    pub index: ResultIndex,
+    /// The number of files without the job's stamp.
+    pub foreign_files: u64,
+    /// The rest of each file's stamp, by [`ResultFile::serial`].
+    extras: BTreeMap<u64, StampExtras>,
+    /// The serials of the files whose seals are broken.
+    edited: BTreeSet<u64>,
+}
+
+impl StageResults {
+    pub fn add(&mut self, file: ResultFile, extras: StampExtras, is_edited: bool) {
+        self.extras.insert(file.serial, extras);
+        self.edited.extend(is_edited.then_some(file.serial));
+        self.index.extend([file]);
+    }
+
+    fn extras(&self, file: &ResultFile) -> StampExtras {
+        self.extras.get(&file.serial).copied().unwrap_or_default()
+    }
+
+    /// Whether the runs that made two files differed at most in the contents of their inputs.
+    fn have_same_command(&self, one: &ResultFile, other: &ResultFile) -> bool {
+        let command_of = |file: &ResultFile| {
+            let Fingerprint { command, versions, packages, inputs: _ } =
+                file.stamp.task.fingerprint;
+            Some((command, versions, packages, self.extras(file).input_paths?))
+        };
+        command_of(one).is_some() && command_of(one) == command_of(other)
+    }
+}
+
+/// The run of a task that counts, among those that have left files.
+#[derive(Debug, Clone, Copy)]
+pub struct LatestRun<'a> {
+    /// One of the run's files.
+    pub file: &'a ResultFile,
+    /// Whether all of its files exist.
+    pub is_complete: bool,
+}
+
+impl<'a> LatestRun<'a> {
+    /// Prefers a current run, and then a complete one. Serials only break ties, because a change of
+    /// a file's properties raises them too.
+    pub fn find(results: &'a TaskResults, today: Option<Fingerprint>) -> Option<LatestRun<'a>> {
+        let mut file_counts: BTreeMap<Digest, u64> = BTreeMap::new();
+        for file in results.all() {
+            *file_counts.entry(file.stamp.run).or_default() += 1;
+        }
+
+        let runs = results.all().iter().map(|file| LatestRun {
+            file,
+            is_complete: file_counts[&file.stamp.run] == file.stamp.files,
+        });
+        runs.max_by_key(|run| (run.why_outdated(today).is_none(), run.is_complete, run.file.serial))
+    }
+
+    /// Returns `None` if the run is current.
+    pub fn why_outdated(&self, today: Option<Fingerprint>) -> Option<RunReason> {
+        let Some(today) = today else { return Some(RunReason::MissingInput) };
+        let Fingerprint { command, inputs, versions, packages } = self.file.stamp.task.fingerprint;
+
+        if versions != today.versions || packages != today.packages {
+            Some(RunReason::ApplicationChanged)
+        } else if command != today.command {
+            Some(RunReason::CommandChanged)
+        } else if inputs != today.inputs {
+            Some(RunReason::InputChanged)
+        } else {
+            (!self.is_complete).then_some(RunReason::MissingResult)
+        }
+    }
+}
+
+/// The state of one job's results.
+#[derive(Debug, Default)]
+pub struct Verdict<'a> {
+    /// The files with the job's stamp. Those of one task are neighbours.
+    pub files: Vec<JudgedFile<'a>>,
+    /// The selected tasks without current results.
+    pub due: Vec<(&'a RecipeTask, RunReason)>,
+    /// The tasks that are not selected, although their inputs from `--each` exist.
+    pub left_out: Vec<&'a RecipeTask>,
+    /// The inputs that `--each` selects today, but did not select at the submission.
+    pub new_inputs: Vec<&'a str>,
+}
+
+impl Verdict<'_> {
+    pub fn lacks_results(&self) -> bool {
+        !(self.due.is_empty() && self.left_out.is_empty() && self.new_inputs.is_empty())
+    }
+}
+
+#[derive(Debug, Clone, Copy)]
+pub struct JudgedFile<'a> {
+    pub file: &'a ResultFile,
+    pub extras: StampExtras,
+    pub finding: Finding,
+    /// `None` if the recipe does not list the file's task.
+    pub task: Option<&'a RecipeTask>,
+    pub latest_run: LatestRun<'a>,
+}
+
+impl JudgedFile<'_> {
+    pub fn is_selected(&self) -> bool {
+        self.task.is_some_and(|task| !task.is_unselected)
+    }
+
+    pub fn is_of_latest_run(&self) -> bool {
+        self.file.stamp.run == self.latest_run.file.stamp.run
+    }
+}
+
+/// Judges the results of a job against the tasks of its recipe.
+pub fn judge<'a>(
+    tasks: &'a [RecipeTask],
+    inputs: &'a StageInputs,
+    results: &'a StageResults,
+) -> Verdict<'a> {
+    let selected = tasks.iter().filter(|task| !task.is_unselected);
+    let selected_inputs: BTreeSet<&str> = selected.filter_map(RecipeTask::each_input).collect();
+    let todays_inputs = inputs.selection.iter().map(String::as_str);
+    let new_inputs = todays_inputs.filter(|input| !selected_inputs.contains(input)).collect();
+    let mut verdict = Verdict { new_inputs, ..Verdict::default() };
+
+    let mut judged_tasks = BTreeMap::new();
+    for (task, inputs) in tasks.iter().zip(&inputs.tasks) {
+        let run = results.index.get(task.value).and_then(|own| LatestRun::find(own, inputs.today));
+        let finding = judge_task(task, *inputs, run, &selected_inputs);
+        match finding {
+            Finding::Outdated(reason) => verdict.due.push((task, reason)),
+            Finding::LeftOut => verdict.left_out.push(task),
+            _ => {}
+        }
+        judged_tasks.insert(task.value, (Some(task), finding, run));
+    }
+
+    for (value, own) in results.index.iter() {
+        let unlisted = || (None, Finding::TaskRemoved, LatestRun::find(own, None));
+        let (task, task_finding, run) = judged_tasks.get(&value).copied().unwrap_or_else(unlisted);
+        let Some(latest_run) = run else { continue };
+
+        for file in own.all() {
+            let finding = judge_file(file, task_finding, latest_run, results);
+            let extras = results.extras(file);
+            verdict.files.push(JudgedFile { file, extras, finding, task, latest_run });
+        }
+    }
+    verdict
+}
+
+fn judge_task(
+    task: &RecipeTask,
+    inputs: TaskInputs,
+    run: Option<LatestRun<'_>>,
+    selected_inputs: &BTreeSet<&str>,
+) -> Finding {
+    // With parameters, a task can be removed while its input stays selected.
+    let is_input_selected = task.each_input().is_some_and(|input| selected_inputs.contains(input));
+
+    match (inputs.each_input, run) {
+        (EachInput::Gone, _) if is_input_selected => Finding::InputGoneLater,
+        (EachInput::Gone, _) => Finding::InputGone,
+        (EachInput::Exists, _) if !is_input_selected => Finding::LeftOut,
+        _ if task.is_unselected => Finding::TaskRemoved,
+        (_, Some(run)) => {
+            run.why_outdated(inputs.today).map_or(Finding::Current, Finding::Outdated)
+        }
+        (_, None) => Finding::Outdated(RunReason::MissingResult),
+    }
+}
+
+fn judge_file(
+    file: &ResultFile,
+    task_finding: Finding,
+    latest_run: LatestRun<'_>,
+    results: &StageResults,
+) -> Finding {
+    if results.edited.contains(&file.serial) {
+        Finding::Edited
+    } else if task_finding != Finding::Current || file.stamp.run == latest_run.file.stamp.run {
+        task_finding
+    } else if results.have_same_command(file, latest_run.file) {
+        Finding::NoLongerMade
+    } else {
+        Finding::OtherCommand
+    }
+}

@@ -1,0 +1,86 @@
+"""A signed-in user who runs stored jobs, and a lab for the tests of one file."""
+
+from __future__ import annotations
+
+import json
+import re
+import shlex
+import tempfile
+from pathlib import Path
+from urllib.parse import quote
+
+import pytest
+from harness.signed_in import Person
+from harness.unix_users import new_user_id
+from lote_cluster import Cluster, wait_for
+
+NAMES = ["a b.txt", "2025/$HOME [1]*.txt", "写真/50% #1?.txt", "it's {}.txt"]
+
+
+class User:
+    """A signed-in user. The names of containers and jobs end in the user's id, so tests share no name."""
+
+    def __init__(self, cluster: Cluster, folder: Path):
+        self.id = new_user_id()
+        self.person = Person(cluster, folder, f"user{self.id}", self.id)
+        self.folder = self.person.folder
+
+    def __call__(self, line: str, code: int = 0) -> str:
+        """Runs `lote LINE`, in which `@@` stands for the user's id, and returns all that it prints."""
+        status, output, notes = self.person(*shlex.split(line.replace("@@", str(self.id))))
+        assert status == code, f"{line}: {output}{notes}"
+        return (output + notes).replace(str(self.id), "@@")
+
+    def upload(self, container: str, files: dict[str, str]) -> None:
+        source = Path(tempfile.mkdtemp(dir=self.folder))
+        for name, text in files.items():
+            (source / name).parent.mkdir(parents=True, exist_ok=True)
+            (source / name).write_text(text)
+        self(f"storage cp {source} lote:{container}")
+
+    def files(self, container: str) -> dict[str, str]:
+        copy = Path(tempfile.mkdtemp(dir=self.folder))
+        self(f"storage cp lote:{container} {copy}")
+        return {str(path.relative_to(copy)): path.read_text() for path in copy.rglob("*") if path.is_file()}
+
+    def show(self, subject: str) -> dict:
+        """What `lote show` says about a job or a file."""
+        _, output, notes = self.person("show", subject.replace("@@", str(self.id)), "--output", "json")
+        assert output, notes
+        return json.loads(output)
+
+    def blob(self, method: str, path: str, content: bytes | None = None, query: str = "", **headers: str):
+        return self.person.store(method, f"/{quote(path.replace('@@', str(self.id)))}{query}", content, **headers)
+
+    def edit(self, path: str, text: str) -> None:
+        """Replaces a result and keeps its metadata, as an SDK can."""
+        stamp = "x-ms-meta-lote_result"
+        headers = {stamp: self.blob("HEAD", path).expect(200).headers[stamp], "x-ms-blob-type": "BlockBlob"}
+        self.blob("PUT", path, text.encode(), **headers).expect(201)
+
+    def follow_advice(self, said: str) -> None:
+        commands = re.findall(r"^  lote (storage rm .*)", said, re.MULTILINE)
+        assert commands, said
+        for command in set(commands):
+            self(f"{command} --yes")
+
+    def delete_job(self, job: str) -> None:
+        self(f"job delete {job}")
+        name = job.replace("@@", str(self.id))
+        wait_for("the deletion", lambda: name not in self.person("job", "list", "--output", "json")[1])
+
+
+@pytest.fixture(scope="module")
+def lab():
+    cluster = Cluster("stored", workers=1)
+    try:
+        cluster.start()
+        cluster.lote("pool", "create", "p", "--nodes", "1", "--slots", "4", "--wait")
+        yield cluster
+    finally:
+        cluster.remove()
+
+
+@pytest.fixture
+def user(lab, tmp_path):
+    return User(lab, tmp_path)

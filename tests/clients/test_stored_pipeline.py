@@ -1,0 +1,302 @@
+"""The promise of stored jobs: a pipeline whose last stage succeeds without a warning equals a fresh run."""
+
+from __future__ import annotations
+
+import os
+import random
+import shlex
+import shutil
+import tempfile
+from pathlib import Path
+
+import pytest
+import stored_job_user
+from harness.promises import NOTHING_IS_LOST, promise
+from stored_job_user import NAMES, User
+
+pytestmark = pytest.mark.once
+
+lab = stored_job_user.lab
+user = stored_job_user.user
+
+
+class Pipeline:
+    """Splits each text into pages, joins them into a chapter, and binds a book. Splitting and binding are logged."""
+
+    def __init__(self, user: User, shared: Path, chance: random.Random):
+        self.user = user
+        self.chance = chance
+        self.log = shared / "log"
+        self.script = shared / "split.sh"
+        self.texts = {name: self.new_text(3) for name in NAMES}
+        self.word = "first"
+        self.version = 0
+        self.fresh_runs = 0
+        self.book = None
+        self.chapters = None
+        self.accepted = None
+
+        self.log.touch()
+        self.log.chmod(0o666)
+        self.change_script()
+        self.change_common_input()
+        self.change_package()
+        user.upload("texts@@", self.texts)
+
+    def new_text(self, lines: int) -> str:
+        return "".join(f"{self.chance.random()}\n" for _ in range(lines))
+
+    def any_name(self) -> str:
+        return self.chance.choice(sorted(self.texts))
+
+    def put(self, name: str, text: str) -> set[str]:
+        self.texts[name] = text
+        self.user.upload("texts@@", {name: text})
+        return {name}
+
+    def mirror(self, options: str = "") -> None:
+        folder = Path(tempfile.mkdtemp(dir=self.user.folder))
+        for name, text in self.texts.items():
+            (folder / name).parent.mkdir(parents=True, exist_ok=True)
+            (folder / name).write_text(text)
+        self.user(f"storage cp --delete {options} {folder} lote:texts@@")
+
+    def first_page(self, name: str) -> str:
+        return f"pages@@/{name.rpartition('.')[0]}/1.page"
+
+    def split(self, job: str, each: str = "") -> str:
+        return (
+            f"submit --id {job}@@ --resume --app mark@@ --each {shlex.quote(f'lote:texts@@/{each}')} "
+            "--input lote:common@@/suffix "
+            f"--store '{{.}}/' --store-in lote:{job}@@ --shell 'sh {self.script} {{}} {{.}} {self.word}'"
+        )
+
+    def join(self, job: str) -> str:
+        """The second stage. Only the stamps of its inputs lead to the first."""
+        return (
+            f"submit --id {job}-joined@@ --resume --wait --each 'lote:{job}@@/**/1.page' --input 'lote:{job}@@/{{//}}/' "
+            f"--store '{{//}}.chapter' --store-in lote:{job}-joined@@ --shell 'cat ./{{//}}/*.page >{{//}}.chapter'"
+        )
+
+    def bind(self, job: str) -> str:
+        merge = (
+            f'echo $AZ_BATCH_JOB_ID bind >>{self.log}; find . -name "*.chapter" -print0 | sort -z | xargs -0 cat >book'
+        )
+        return (
+            f"submit --id {job}-book@@ --after {job}-joined@@ --resume --input lote:{job}-joined@@/ --store book "
+            f"--store-in lote:{job}-book@@ --wait --shell '{merge}'"
+        )
+
+    def assert_warning(self, text: str) -> None:
+        said = self.user(self.bind("pages"))
+        assert "warning: in an earlier stage" in said and text in said, said
+
+    # Each change returns the texts whose tasks have to run.
+
+    def add_input(self) -> set[str]:
+        return self.put(f"new/{self.chance.random()}.txt", self.new_text(3))
+
+    def change_input(self) -> set[str]:
+        name = self.any_name()
+        return self.put(name, self.new_text(self.texts[name].count("\n")))
+
+    def shorten_input(self) -> set[str]:
+        name = self.any_name()
+        self.put(name, self.new_text(4))
+        self.user(f"{self.split('pages')} --wait")
+        self.put(name, self.new_text(2))
+
+        said = self.user(f"{self.split('pages')} --wait", 1)
+        assert "outdated results" in self.user(f"{self.join('pages')} --after pages@@", 1)
+        if self.chance.random() < 0.5:
+            self.user.follow_advice(said)
+        return {name}
+
+    def rename_input(self) -> set[str]:
+        name = f"renamed/{self.chance.random()}.txt"
+        self.texts[name] = self.texts.pop(self.any_name())
+        self.mirror()
+        return {name}
+
+    def change_extension(self) -> set[str]:
+        name = self.any_name()
+        self.texts[f"{name}2"] = self.texts.pop(name)
+        self.mirror()
+        return {f"{name}2"}
+
+    def resume_one_file(self) -> set[str]:
+        [name] = self.change_input()
+        assert "storage rm " not in self.user(f"{self.split('pages', name)} --wait --prune")
+        self.assert_warning("although their inputs exist")
+        return {name}
+
+    def edit_result(self) -> set[str]:
+        name = self.any_name()
+        page = self.first_page(name)
+        self.user.edit(page, "corrected")
+        self.assert_warning("changed or renamed")
+
+        self.put(name, self.new_text(self.texts[name].count("\n")))
+        self.user(f"{self.split('pages')} --wait --prune", 1)
+        with promise(NOTHING_IS_LOST):
+            assert self.user.blob("GET", page).body == b"corrected"
+        self.user.blob("DELETE", page).expect(202)
+        return {name}
+
+    def set_metadata(self) -> set[str]:
+        reviewed = {"x-ms-meta-reviewed": "yes"}
+        self.user.blob("PUT", self.first_page(self.any_name()), query="?comp=metadata", **reviewed).expect(200)
+        return set()
+
+    def add_own_file(self) -> set[str]:
+        self.user.upload("pages-joined@@", {"notes": "mine"})
+        self.user(f"{self.join('pages')} --prune")
+        assert "no job made it" in self.user(f"{self.bind('pages')} --dry-run")
+        with promise(NOTHING_IS_LOST):
+            self.user("storage rm lote:pages-joined@@/notes")
+        return set()
+
+    def delete_input(self) -> set[str]:
+        name = self.any_name()
+        del self.texts[name]
+        self.mirror("--yes")
+
+        said = self.user(f"{self.split('pages')} --wait")
+        self.assert_warning("no longer has")
+        self.user.follow_advice(said)
+        return self.add_input()
+
+    def delete_result(self) -> set[str]:
+        name = self.any_name()
+        self.user.blob("DELETE", self.first_page(name)).expect(202)
+        with promise(NOTHING_IS_LOST):
+            assert "--prune keeps" in self.user(f"{self.join('pages')} --prune")
+        return {name}
+
+    def change_command(self) -> set[str]:
+        self.word = str(self.chance.random())
+        return set(self.texts)
+
+    def change_script(self) -> set[str]:
+        self.script.write_text(
+            f'echo "$AZ_BATCH_JOB_ID $1" >>{self.log}; grep -q bad "./$1" && exit 1; mkdir "./$2"; page=0\n'
+            f'while read -r line; do page=$((page + 1)); echo "$line $3 {self.chance.random()}" |\n'
+            f'cat - suffix $AZ_BATCH_APP_PACKAGE_mark{self.user.id}/mark >"./$2/$page.page"; done <"./$1"\n'
+        )
+        return set(self.texts)
+
+    def change_common_input(self) -> set[str]:
+        self.user.upload("common@@", {"suffix": self.new_text(1)})
+        return set(self.texts)
+
+    def change_package(self) -> set[str]:
+        self.version += 1
+        (self.user.folder / "mark").mkdir(exist_ok=True)
+        (self.user.folder / "mark/mark").write_text(self.new_text(1))
+        self.user(f"app package add mark@@ {self.version} mark --default")
+        return set(self.texts)
+
+    def overwrite_package(self) -> set[str]:
+        self.version -= 1
+        self.change_package()
+        assert "new version" in self.user(self.split("pages"), 1)
+        return self.change_package()
+
+    def fail_and_repair(self) -> set[str]:
+        name = self.any_name()
+        text = self.texts[name]
+        self.put(name, "bad\n")
+        self.user(f"{self.split('pages')} --wait", 1)
+        self.user(f"{self.join('pages')} --after pages@@", 1)
+        self.assert_warning("lacks current results")
+        return self.put(name, text)
+
+    def fail_and_delete(self) -> set[str]:
+        self.user.upload("texts@@", {"bad.txt": "bad\n"})
+        self.user(f"{self.split('pages')} --wait", 1)
+        self.user("storage rm lote:texts@@/bad.txt")
+        return {"bad.txt"}
+
+    def cancel(self) -> set[str]:
+        changed = self.change_input()
+        self.user(f"{self.split('pages')} --hold")
+        self.user("cancel pages@@")
+        return changed
+
+    def delete_jobs(self) -> set[str]:
+        self.user.delete_job("pages-book@@")
+        self.user.delete_job("pages@@")
+        return self.change_input()
+
+    def change_nothing(self) -> set[str]:
+        return set()
+
+    def resume_and_check(self, expected: set[str]) -> None:
+        # The last stage alone must notice a change, unless only the user's own machine knows of it.
+        is_silent = self.book and "warning" not in self.user(self.bind("pages"))
+        is_same_command = self.accepted == (self.word, self.script.read_text())
+        self.accepted = (self.word, self.script.read_text())
+
+        stages = [f"{self.split('pages')} --wait", self.join("pages"), self.bind("pages")]
+        said = "".join(self.user(f"{stage} --prune") for stage in stages)
+        assert "warning" not in said, said
+        ran = {line.split(" ", 1)[1] for line in self.log.read_text().splitlines()}
+
+        self.fresh_runs += 1
+        fresh = f"fresh{self.fresh_runs}x"
+        self.user(self.split(fresh))
+        self.user(f"{self.join(fresh)} --after {fresh}@@")
+        self.user(self.bind(fresh))
+        self.log.write_text("")
+
+        book = self.user.files("pages-book@@")
+        assert self.user.files("pages@@") == self.user.files(f"{fresh}@@")
+        assert book == self.user.files(f"{fresh}-book@@")
+        assert book == self.book or not (is_silent and is_same_command)
+
+        chapters = self.user.files("pages-joined@@")
+        assert chapters == self.user.files(f"{fresh}-joined@@")
+        assert ran == expected | ({"bind"} if chapters != self.chapters else set())
+        self.book = book
+        self.chapters = chapters
+
+
+CHANGES = [
+    Pipeline.add_input,
+    Pipeline.change_input,
+    Pipeline.shorten_input,
+    Pipeline.rename_input,
+    Pipeline.change_extension,
+    Pipeline.resume_one_file,
+    Pipeline.edit_result,
+    Pipeline.set_metadata,
+    Pipeline.add_own_file,
+    Pipeline.delete_input,
+    Pipeline.delete_result,
+    Pipeline.change_command,
+    Pipeline.change_script,
+    Pipeline.change_common_input,
+    Pipeline.change_package,
+    Pipeline.overwrite_package,
+    Pipeline.fail_and_repair,
+    Pipeline.fail_and_delete,
+    Pipeline.cancel,
+    Pipeline.delete_jobs,
+    Pipeline.change_nothing,
+]
+
+
+@pytest.mark.timeout(900)
+@pytest.mark.parametrize("seed", range(20 if os.environ.get("LOTE_SLOW") == "1" else 1))
+def test_a_resumed_pipeline_equals_a_fresh_one(user, seed):
+    chance = random.Random(seed)
+    shared = Path(tempfile.mkdtemp(prefix="lote-pipeline-"))
+    try:
+        shared.chmod(0o755)
+        pipeline = Pipeline(user, shared, chance)
+        pipeline.resume_and_check(set(NAMES))
+        for change in chance.sample(CHANGES, len(CHANGES)):
+            print(change.__name__)
+            pipeline.resume_and_check(change(pipeline))
+    finally:
+        shutil.rmtree(shared)
