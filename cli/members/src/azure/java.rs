@@ -3,11 +3,14 @@
 //! Only known Java commands get the options automatically. `JDK_JAVA_OPTIONS` replaces a user's own
 //! trust store, and adds a line to the output of `java -version`, which scripts read.
 
+mod own_authorities;
+
 use super::show_note;
 use anyhow::Context;
 use lote_shared::ca_bundle;
 use rustls::pki_types::CertificateDer;
 use rustls::pki_types::pem::PemObject;
+use sha1::{Digest, Sha1};
 use std::ffi::{OsStr, OsString};
 use std::net::SocketAddr;
 use std::path::Path;
@@ -35,6 +38,8 @@ const USERS_VARIABLES: [&str; 9] = [
 /// The beginnings of the options that name a trust store or a proxy.
 const CONFLICTING_OPTIONS: [&str; 3] =
     ["-Djavax.net.ssl.trustStore", "-Dhttps.proxy", "-DsocksProxy"];
+/// The password of every JDK's own trust store, which some programs name.
+const STORE_PASSWORD: &str = "changeit";
 
 /// Writes a trust store next to `bundle`, and returns the variables for `command`.
 pub(super) fn prepare(
@@ -42,8 +47,19 @@ pub(super) fn prepare(
     proxy: SocketAddr,
     bundle: &Path,
 ) -> anyhow::Result<Vec<(&'static str, String)>> {
+    let mut authorities = ca_bundle::read(bundle)?;
+    if is_java_command(command) {
+        match own_authorities::read(Path::new(&command[0])) {
+            Ok(own) => authorities += &own,
+            Err(error) => show_note(&format!(
+                "warning: could not read the authorities that Java trusts: {error:#}; if the \
+                 program needs one that this machine lacks, name it in SSL_CERT_FILE"
+            )),
+        }
+    }
+
     let store = bundle.with_extension("jks");
-    fs::write(&store, encode_trust_store(&ca_bundle::read(bundle)?)?)
+    fs::write(&store, encode_trust_store(&authorities)?)
         .with_context(|| format!("could not write {}", store.display()))?;
 
     // A daemon of Gradle would outlive the proxy and the store, and break later builds.
@@ -78,16 +94,21 @@ fn is_java_command(command: &[OsString]) -> bool {
 }
 
 fn names_store_or_proxy(options: &OsStr) -> bool {
-    CONFLICTING_OPTIONS.iter().any(|option| options.to_string_lossy().contains(option))
+    let usual_password = format!("-Djavax.net.ssl.trustStorePassword={STORE_PASSWORD}");
+    options
+        .to_string_lossy()
+        .split_whitespace()
+        .filter(|word| *word != usual_password)
+        .any(|word| CONFLICTING_OPTIONS.iter().any(|option| word.contains(option)))
 }
 
-/// Converts a bundle to the format JKS. The store has no password, so it lacks the final digest,
-/// which Java reads only to check a password.
+/// Converts a bundle to the format JKS, which Java opens with [`STORE_PASSWORD`] or without any.
 fn encode_trust_store(bundle: &str) -> anyhow::Result<Vec<u8>> {
     const MAGIC: u32 = 0xFEED_FEED;
     const VERSION: u32 = 2;
     const TRUSTED_CERTIFICATE_TAG: u32 = 2;
     const CREATION_TIME_MS: u64 = 0;
+    const DIGEST_SALT: &str = "Mighty Aphrodite";
 
     // A damaged entry in the user's bundle must not stop programs that do not use Java.
     let certificates: Vec<_> = bundle
@@ -105,6 +126,10 @@ fn encode_trust_store(bundle: &str) -> anyhow::Result<Vec<u8>> {
         store.extend(u32::try_from(certificate.len())?.to_be_bytes());
         store.extend_from_slice(certificate);
     }
+
+    let password: Vec<u8> = STORE_PASSWORD.encode_utf16().flat_map(u16::to_be_bytes).collect();
+    let digest = Sha1::new().chain_update(password).chain_update(DIGEST_SALT).chain_update(&store);
+    store.extend_from_slice(&digest.finalize());
     Ok(store)
 }
 
