@@ -24,6 +24,9 @@ const LINK_MAX: u64 = 4_096;
 const PROGRAM_DIRECTORIES: [&str; 3] = ["/bin/", "/usr/bin/", "/usr/local/bin/"];
 /// The mode of files that have no mode in the zip; executable, so that programs run.
 const DEFAULT_FILE_MODE: u32 = 0o755;
+/// 2 January 1980, by when that year had begun in every time zone. Python refuses to zip an older
+/// file, and reproducible builds such as Nix's make them.
+const MODIFIED_SECONDS_MIN: u32 = 315_619_200;
 
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
@@ -219,7 +222,7 @@ fn modification_time<R: Read>(entry: &ZipFile<'_, R>) -> Option<SystemTime> {
         ExtraField::ExtendedTimestamp(times) => times.mod_time(),
         _ => None,
     })?;
-    Some(UNIX_EPOCH + Duration::from_secs(seconds.into()))
+    (seconds >= MODIFIED_SECONDS_MIN).then(|| UNIX_EPOCH + Duration::from_secs(seconds.into()))
 }
 
 fn link_target<R: Read>(entry: &mut ZipFile<'_, R>) -> Result<String, Error> {

@@ -2,6 +2,7 @@
 
 import io
 import json
+import struct
 import subprocess
 import zipfile
 
@@ -66,6 +67,19 @@ def test_packages_of_tasks_and_their_variables(sdk, make_job, pool, app, unique)
     found = sdk.get_application(name)
     assert (found.id, list(found.versions)) == (name, ["1.0", "2.0-rc"])
     assert name in [application.id for application in sdk.list_applications()]
+
+
+def test_a_file_keeps_its_time_unless_that_is_before_1980_somewhere(sdk, job, app, unique, tmp_path):
+    with zipfile.ZipFile(tmp_path / "times.zip", "w") as package:
+        for seconds in (1, 315_532_800, 1_000_000_001):
+            entry = zipfile.ZipInfo(str(seconds))
+            entry.extra = b"UT" + struct.pack("<HBI", 5, 1, seconds)
+            package.writestr(entry, "")
+    name = unique("times").replace("-", "_")
+    app.lote("package", "add", name, "1", str(tmp_path / "times.zip"), "--default")
+
+    script = f"find $AZ_BATCH_APP_PACKAGE_{name}/ -type f -mtime +1 -printf %Ts"
+    assert job.succeeded(job.run_shell(script, application_package_references=[sdk.package(name)])) == "1000000001"
 
 
 def test_spec_e_e12_a_task_gets_the_default_of_its_own_start(sdk, make_job, pool, app, unique):
