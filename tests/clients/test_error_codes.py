@@ -48,6 +48,10 @@ def test_a_failing_command_adds_one_line_with_a_code_and_changes_nothing_else(lo
         (["job", "list", "--data-dir", "nowhere"], "ClusterNotFound"),
         (["job", "list", "--data-dir", "."], "ClusterUnreachable"),
         (["job", "list", "--no-such-option"], "InvalidArguments"),
+        (
+            ["submit", "--pool", "none", "--store", "x", "--store-in", "abc/def", "--shell", "true"],
+            "InvalidPropertyValue",
+        ),
         (["job", "set", held_job], "Failed"),
     ]:
         text_code, _, text = lote(*words)

@@ -1,9 +1,11 @@
 //! `--store`: results that outlive their node.
 
-use anyhow::{Context, ensure};
+use anyhow::Context;
+use lote_api::errors::Code;
 use lote_api::job_files::removal_command;
 use lote_api::submission::{ResultUpload, StoreGrant, StoreRequest};
 use lote_client::Client;
+use lote_client::error_report::cluster_error;
 use lote_terminal::note;
 use lote_types::spec::stored_job::{STORAGE_PREFIX, StoredFolder};
 
@@ -48,12 +50,15 @@ impl StoreArguments {
         }
 
         let named = self.store_in.as_deref().map(StoredFolder::parse);
-        if let Some(folder) = &named {
-            ensure!(
-                job.is_stored || folder.prefix.is_empty(),
+        if let Some(folder) = &named
+            && !job.is_stored
+            && !folder.prefix.is_empty()
+        {
+            let message = format!(
                 "--store-in names a folder, which only a job with `{STORAGE_PREFIX}` paths can \
                  have; write --store-in {folder}"
             );
+            return Err(cluster_error(Code::InvalidPropertyValue, message));
         }
 
         let grant = match &named {
