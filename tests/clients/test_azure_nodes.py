@@ -20,6 +20,7 @@ from harness.unix_users import new_user_id
 from jobs import shell
 from lote_cluster import binary, wait_for
 from raw import RawBatch
+from typed import typed
 
 pytestmark = pytest.mark.once
 
@@ -115,6 +116,21 @@ def test_an_identity_opens_the_accounts_containers_to_the_accounts_jobs(lab, tmp
     with promise(RIGHTS_ARE_KEPT):
         assert (of_operator, of_user) == ([201, 403, 403], [403, 403, 403])
     gate.open()
+
+
+def test_an_old_sdks_gpu_pool_is_created_and_its_user_is_told_to_ask_for_gpus(cluster, raw, unique, tmp_path):
+    name = unique("gpus")
+    machine = POOL["virtualMachineConfiguration"] | {"containerConfiguration": {"type": "docker"}}
+    pool = {"id": name, "vmSize": "Standard_NC6", "virtualMachineConfiguration": machine}
+    raw.send("POST", "/pools", body=pool).expect(400)
+    raw.send("POST", "/pools", body=pool, api_version="2018-03-01.6.1").expect(201)
+
+    lote = typed(cluster.data_dir, tmp_path)
+    said = lote("azure", "--", str(binary()), "submit", "--id", name, "--pool", name, "--hold", "true")[2]
+    assert said.count("add `--gpus all`") == 1
+
+    raw.send("DELETE", f"/jobs/{name}").expect(202)
+    raw.send("DELETE", f"/pools/{name}").expect(202)
 
 
 def test_a_task_behind_a_failing_formula_says_why_it_has_not_started(own_cluster):

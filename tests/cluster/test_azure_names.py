@@ -157,12 +157,36 @@ def test_java_reaches_the_cluster_unless_its_user_has_other_settings(operator, t
     assert "LOTE_JAVA_OPTIONS=" in variables and "JDK_JAVA_OPTIONS=" not in variables
 
 
+@pytest.mark.skipif(not shutil.which("javac"), reason="there is no JDK")
+def test_java_keeps_its_own_authorities_and_the_usual_password(operator, tmp_path):
+    jdk = tmp_path / "jdk"
+    original = Path(shutil.which("javac")).resolve().parents[1]
+    subprocess.run(["cp", "-as", original, jdk], check=True)
+    # Java finds its home by the real paths of these files.
+    for file in ("bin/java", "lib/libjli.so", "lib/server/libjvm.so"):
+        subprocess.run(["cp", "--remove-destination", original / file, jdk / file], check=True)
+    subprocess.run(["rm", "-r", jdk / "lib/security"], check=True)
+    shutil.copytree(original / "lib/security", jdk / "lib/security", ignore=shutil.ignore_patterns("*cacerts"))
+
+    store = ["-keystore", jdk / "lib/security/cacerts", "-storepass", "changeit"]
+    subprocess.run([jdk / "bin/keytool", "-genkeypair", "-keyalg", "EC", "-dname", "CN=Company", *store], check=True)
+
+    options = ["-XX:TieredStopAtLevel=1", "-Djavax.net.ssl.trustStorePassword=changeit"]
+    trusted = operator.run("azure", jdk / "bin/java", *options, PROGRAMS / "ListAuthorities.java").stdout
+    assert "CN=Company\n" in trusted and "Lote proxy authority" in trusted
+
+
 def test_a_client_without_tunnels_finds_the_linked_storage_and_only_its_own_key(operator):
     send = operator.send_without_tunnel
     management = "https://management.azure.com"
     _, accounts = send("GET", f"{management}/subscriptions/0/providers/Microsoft.Batch/batchAccounts")
     storage = management + json.loads(accounts)["value"][0]["properties"]["autoStorage"]["storageAccountId"]
     assert '"https://lote.blob.core.windows.net/"' in send("GET", storage)[1]
+
+    resources = f"{management}/subscriptions/0/resources?$filter=resourceType%20eq%20"
+    (listed,) = json.loads(send("GET", f"{resources}'Microsoft.Batch/batchAccounts'")[1])["value"]
+    assert listed["id"] == json.loads(accounts)["value"][0]["id"]
+    assert json.loads(send("GET", f"{resources}'Microsoft.KeyVault/vaults'")[1]) == {"value": []}
 
     key = json.loads(send("POST", f"{storage}/listKeys")[1])["keys"][0]["value"]
     assert operator.run("azure", "printenv", "AZURE_STORAGE_KEY").stdout == f"{key}\n"
@@ -206,6 +230,7 @@ def test_another_account_is_passed_on_unread_through_the_earlier_proxy(operator)
     assert head.result().startswith(b"CONNECT other.blob.core.windows.net:443") and b"YW5uOnB3" in head.result()
     assert done.stdout.strip() == "NOT EVEN TLS"
     assert done.stderr.count("requests to other.blob.core.windows.net go to Azure") == 1
+    assert "If `other` is an account of this cluster too" in done.stderr
 
 
 def test_a_container_gets_the_names_only_in_the_machines_network(podman, operator):

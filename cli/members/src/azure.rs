@@ -40,7 +40,7 @@ pub fn main(arguments: &AzureArguments) -> anyhow::Result<ExitCode> {
 async fn run(arguments: &AzureArguments) -> anyhow::Result<ExitCode> {
     let client = Client::from_data_dir(&arguments.data_dir)?;
     check_cluster_version(&client).await?;
-    let reporter = ProblemReporter::new(&client);
+    let mut reporter = ProblemReporter::new(&client);
 
     let mut signals = StopSignals::listen()?;
     let proxy = AzureProxy::bind(&client.azure_route(), Admission::OwnUser, show_note).await;
@@ -65,7 +65,7 @@ async fn run(arguments: &AzureArguments) -> anyhow::Result<ExitCode> {
         never = reporter.watch_pools() => match never {},
     };
 
-    reporter.report_failed_jobs().await;
+    reporter.report_new_jobs().await;
     Ok(exit_code)
 }
 

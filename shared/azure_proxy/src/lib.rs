@@ -229,9 +229,15 @@ impl AzureProxy {
         }
 
         if host.belongs_to_azure() {
+            let advice = host.storage_account().map_or_else(String::new, |account| {
+                format!(
+                    ". If `{account}` is an account of this cluster too, run `lote azure` with its \
+                     folder as --data-dir, and give the program both accounts' keys"
+                )
+            });
             self.note(&format!(
                 "requests to {} go to Azure; this cluster serves only Batch and the blobs of the \
-                 account `{}`",
+                 account `{}`{advice}",
                 host.as_str(),
                 self.account
             ));

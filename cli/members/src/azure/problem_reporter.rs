@@ -1,11 +1,11 @@
-//! Reports what programs for Azure rarely check: why a pool lacks working nodes, and that tasks
-//! have failed. It writes only to standard error, and never changes the exit code.
+//! Reports what programs for Azure rarely check: why a pool lacks working nodes or GPUs, and that
+//! tasks have failed. It writes only to standard error, and never changes the exit code.
 
 use anyhow::anyhow;
 use lote_api::inspect_pool_and_node::{PoolDetails, PoolShortfall};
 use lote_api::job_filter::{QueueFilter, TaskDetail};
 use lote_api::job_views::JobView;
-use lote_client::batch_types::BatchPool;
+use lote_client::batch_types::{BatchPool, WithJson};
 use lote_client::common_options::plain_sentence;
 use lote_client::{Client, encode_segment};
 use lote_terminal::note;
@@ -20,48 +20,55 @@ const POLL_INTERVAL: Duration = Duration::from_secs(10);
 const LAST_CHECK_TIMEOUT: Duration = Duration::from_secs(5);
 const PROBLEMS_SHOWN_MAX: usize = 1_000;
 const JOBS_SHOWN_MAX: usize = 10;
+/// Azure passes the GPUs unasked. Here other jobs may have reserved them.
+const GPU_ADVICE: &str = "unlike on Azure, its containers get GPUs only if they ask for them; add \
+                          `--gpus all` to the tasks' containerRunOptions";
 
 pub(super) struct ProblemReporter<'a> {
     client: &'a Client,
     started: Instant,
+    /// The pool and the cause of each problem that has been printed.
+    shown: BTreeSet<(String, String)>,
 }
 
 impl<'a> ProblemReporter<'a> {
     pub fn new(client: &'a Client) -> ProblemReporter<'a> {
-        ProblemReporter { client, started: Instant::now() }
+        ProblemReporter { client, started: Instant::now(), shown: BTreeSet::new() }
     }
 
-    /// Prints each problem once. It watches all pools, because a program may reuse an old one.
-    pub async fn watch_pools(&self) -> Infallible {
-        let mut shown = BTreeSet::new();
+    /// Watches all pools, because a program may reuse an old one. What cannot be fetched is left to
+    /// the next poll, and the proxy reports an outage.
+    pub async fn watch_pools(&mut self) -> Infallible {
         loop {
             sleep(POLL_INTERVAL).await;
             for pool in self.fetch_pools().await {
-                for PoolProblem { cause, text } in find_problems(&pool) {
-                    if shown.len() < PROBLEMS_SHOWN_MAX && shown.insert((pool.pool.clone(), cause))
-                    {
-                        note!("pool {}: {}", pool.pool, plain_sentence(&text));
-                    }
+                let path = format!("/lote/inspect/pools/{}", encode_segment(&pool.id));
+                if let Ok(details) = self.client.fetch::<PoolDetails>(&path).await {
+                    self.show_once(&pool.id, find_problems(&details));
                 }
+                self.show_once(&pool.id, find_gpu_problem(&pool));
             }
         }
     }
 
-    /// Omits what cannot be fetched. The next poll tries again, and the proxy reports an outage.
-    async fn fetch_pools(&self) -> Vec<PoolDetails> {
-        let listed = self.client.fetch_list::<BatchPool>("/pools", usize::MAX).await;
-
-        let mut pools = Vec::new();
-        for pool in listed.iter().flatten().filter(|pool| pool.state != PoolState::Deleting) {
-            let path = format!("/lote/inspect/pools/{}", encode_segment(&pool.id));
-            pools.extend(self.client.fetch::<PoolDetails>(&path).await.ok());
+    fn show_once(&mut self, pool: &str, problems: impl IntoIterator<Item = PoolProblem>) {
+        for PoolProblem { cause, text } in problems {
+            if self.shown.len() < PROBLEMS_SHOWN_MAX && self.shown.insert((pool.to_owned(), cause))
+            {
+                note!("pool {pool}: {}", plain_sentence(&text));
+            }
         }
-        pools
     }
 
-    pub async fn report_failed_jobs(&self) {
-        let fetched = timeout(LAST_CHECK_TIMEOUT, self.fetch_failed_jobs()).await;
-        let jobs = match fetched.unwrap_or_else(|_| Err(anyhow!("the cluster does not answer"))) {
+    async fn fetch_pools(&self) -> Vec<WithJson<BatchPool>> {
+        let listed = self.client.fetch_list::<WithJson<BatchPool>>("/pools", usize::MAX).await;
+        listed.into_iter().flatten().filter(|pool| pool.state != PoolState::Deleting).collect()
+    }
+
+    pub async fn report_new_jobs(&mut self) {
+        let fetched = timeout(LAST_CHECK_TIMEOUT, self.fetch_new_jobs()).await;
+        let mut jobs = match fetched.unwrap_or_else(|_| Err(anyhow!("the cluster does not answer")))
+        {
             Ok(jobs) => jobs,
             Err(error) => {
                 note!("could not check the program's jobs for failed tasks: {error}");
@@ -69,6 +76,14 @@ impl<'a> ProblemReporter<'a> {
             }
         };
 
+        // A program that only submits its tasks has ended before the first poll.
+        for pool in timeout(LAST_CHECK_TIMEOUT, self.fetch_pools()).await.unwrap_or_default() {
+            if jobs.iter().any(|job| job.pool.eq_ignore_ascii_case(&pool.id)) {
+                self.show_once(&pool.id, find_gpu_problem(&pool));
+            }
+        }
+
+        jobs.retain(|job| job.failed > 0);
         for JobView { id, failed, .. } in jobs.iter().take(JOBS_SHOWN_MAX) {
             note!("job {id}: {failed} of its tasks failed; `lote job failures {id}` says why");
         }
@@ -77,8 +92,8 @@ impl<'a> ProblemReporter<'a> {
         }
     }
 
-    /// The caller's jobs that were created since the start, and have failed tasks.
-    async fn fetch_failed_jobs(&self) -> anyhow::Result<Vec<JobView>> {
+    /// The caller's jobs that were created since the start.
+    async fn fetch_new_jobs(&self) -> anyhow::Result<Vec<JobView>> {
         // The cluster's clock may differ from ours. Even an empty list of jobs has its time.
         let no_jobs = QueueFilter { numbers: vec![0], ..QueueFilter::default() };
         let now_ms = self.client.jobs(no_jobs.with(TaskDetail::Counts)).await?.now;
@@ -89,8 +104,7 @@ impl<'a> ProblemReporter<'a> {
         let filter = QueueFilter { users, since, ..QueueFilter::default() };
 
         let jobs = self.client.jobs(filter.with(TaskDetail::Counts)).await?.into_jobs();
-        let new_jobs = jobs.filter(|job| job.owner == person && job.created >= since);
-        Ok(new_jobs.filter(|job| job.failed > 0).collect())
+        Ok(jobs.filter(|job| job.owner == person && job.created >= since).collect())
     }
 }
 
@@ -98,6 +112,13 @@ struct PoolProblem {
     /// The text without the name of a node, so that nodes that fail in the same way share a line.
     cause: String,
     text: String,
+}
+
+fn find_gpu_problem(pool: &WithJson<BatchPool>) -> Option<PoolProblem> {
+    let has_gpu_size = pool.vm_size.to_ascii_lowercase().starts_with("standard_n");
+    let containers = &pool.json["virtualMachineConfiguration"]["containerConfiguration"];
+    (has_gpu_size && containers.is_object())
+        .then(|| PoolProblem { cause: GPU_ADVICE.to_owned(), text: GPU_ADVICE.to_owned() })
 }
 
 fn find_problems(pool: &PoolDetails) -> Vec<PoolProblem> {

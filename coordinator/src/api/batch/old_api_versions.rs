@@ -1,5 +1,5 @@
 //! Supports API versions before 2018-12-01.8.0, which call a resource file's `httpUrl` its
-//! `blobSource`.
+//! `blobSource`. Some of them also call the container type `dockerCompatible` just `docker`.
 
 use super::http_response::{BatchResponse, BatchResponseBody};
 use bytes::Bytes;
@@ -9,42 +9,63 @@ const RENAMED_IN_VERSION: &str = "2018-12-01";
 const OLD_NAME: &str = "blobSource";
 const NEW_NAME: &str = "httpUrl";
 
-/// Converts a request body to the current property names.
+type Properties = serde_json::Map<String, Value>;
+
+/// Converts a request body to the current names.
 pub fn convert_request(version: &str, body: Bytes) -> Bytes {
     if version >= RENAMED_IN_VERSION {
         return body;
     }
-    rename_in_body(&body, OLD_NAME, NEW_NAME).map_or(body, Bytes::from)
+    let convert = |properties: &mut Properties| {
+        rename_property(properties, OLD_NAME, NEW_NAME);
+        rename_container_type(properties);
+    };
+    convert_body(&body, &convert).map_or(body, Bytes::from)
 }
 
 /// Converts a response to the property names of `version`.
 pub fn convert_response(version: &str, mut response: BatchResponse) -> BatchResponse {
     if version < RENAMED_IN_VERSION
         && let BatchResponseBody::Json(body) = &mut response.body
-        && let Some(converted) = rename_in_body(body, NEW_NAME, OLD_NAME)
+        && let Some(converted) =
+            convert_body(body, &|properties| rename_property(properties, NEW_NAME, OLD_NAME))
     {
         *body = converted;
     }
     response
 }
 
-/// Renames a property; `None` if the body is not JSON.
-fn rename_in_body(body: &[u8], from: &str, to: &str) -> Option<Vec<u8>> {
+/// Converts every object in a body; `None` if the body is not JSON.
+fn convert_body(body: &[u8], convert: &dyn Fn(&mut Properties)) -> Option<Vec<u8>> {
     let mut body: Value = serde_json::from_slice(body).ok()?;
-    rename_property(&mut body, from, to);
+    convert_objects(&mut body, convert);
     Some(body.to_string().into_bytes())
 }
 
-fn rename_property(value: &mut Value, from: &str, to: &str) {
+fn convert_objects(value: &mut Value, convert: &dyn Fn(&mut Properties)) {
     match value {
-        Value::Array(items) => items.iter_mut().for_each(|item| rename_property(item, from, to)),
+        Value::Array(items) => items.iter_mut().for_each(|item| convert_objects(item, convert)),
         Value::Object(properties) => {
-            if let Some(url) = properties.remove(from) {
-                properties.insert(to.to_owned(), url);
-            }
-            properties.values_mut().for_each(|property| rename_property(property, from, to));
+            convert(properties);
+            properties.values_mut().for_each(|property| convert_objects(property, convert));
         }
         _ => {}
+    }
+}
+
+fn rename_property(properties: &mut Properties, from: &str, to: &str) {
+    if let Some(value) = properties.remove(from) {
+        properties.insert(to.to_owned(), value);
+    }
+}
+
+/// Responses keep the new name, because the clients that send the old one never read it.
+fn rename_container_type(properties: &mut Properties) {
+    if let Some(configuration) = properties.get_mut("containerConfiguration")
+        && let Some(container_type) = configuration.get_mut("type")
+        && container_type.as_str() == Some("docker")
+    {
+        *container_type = "dockerCompatible".into();
     }
 }
 

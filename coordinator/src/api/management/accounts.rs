@@ -5,6 +5,7 @@ use super::{
 };
 use crate::api::batch;
 use crate::api::batch::errors::{Code, Error};
+use crate::api::batch::request_context::Query;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use lote_core::scheduling::Catalogue;
@@ -16,6 +17,7 @@ use serde_json::{Value, json};
 pub const LOCATION: &str = "local";
 /// A placeholder id, because Lote treats all subscriptions as the same.
 const PLACEHOLDER_ID: &str = "00000000-0000-0000-0000-000000000000";
+const ACCOUNT_TYPE: &str = "Microsoft.Batch/batchAccounts";
 
 /// Lists the single placeholder subscription, or returns the subscription that the path names.
 pub fn subscriptions(
@@ -37,6 +39,9 @@ pub fn subscriptions(
             Ok(ManagementResponse::ok(json!({ "value": [render_subscription(PLACEHOLDER_ID)] })))
         }
         [_, id] => Ok(ManagementResponse::ok(render_subscription(id))),
+        [_, subscription, resources] if resources.eq_ignore_ascii_case("resources") => {
+            list_resources(context, subscription)
+        }
         [_, subscription, groups, group] if groups.eq_ignore_ascii_case("resourcegroups") => {
             Ok(ManagementResponse::ok(json!({
                 "id": format!("/subscriptions/{subscription}/resourceGroups/{group}"),
@@ -59,6 +64,38 @@ pub fn subscriptions(
         }
         _ => Err(unsupported(Code::InvalidUri, context.request)),
     }
+}
+
+/// Lists the caller's Batch account. PowerShell finds an account's resource group in this way.
+fn list_resources(
+    context: &ManagementCall<'_>,
+    subscription: &str,
+) -> Result<ManagementResponse, Error> {
+    let name = &context.caller.name;
+    let query = Query::parse(context.request.query_string());
+    let filter = query.get("$filter").unwrap_or_default().to_ascii_lowercase();
+
+    let mut is_selected = true;
+    for condition in filter.split_terminator(" and ") {
+        let (actual, wanted) = match condition.trim_matches(['(', ')', ' ']).split_once(" eq ") {
+            Some(("resourcetype", wanted)) => (ACCOUNT_TYPE, wanted),
+            Some(("name", wanted)) => (name.as_str(), wanted),
+            _ => {
+                let reason = "$filter can only compare `resourceType` and `name`, with `eq`.";
+                return Err(Error::new(Code::InvalidQueryParameterValue).because(reason));
+            }
+        };
+        is_selected &= wanted.trim_matches('\'').eq_ignore_ascii_case(actual);
+    }
+
+    let group = format!("/subscriptions/{subscription}/resourceGroups/lote");
+    let account = json!({
+        "id": format!("{group}/providers/{ACCOUNT_TYPE}/{name}"),
+        "name": name,
+        "type": ACCOUNT_TYPE,
+        "location": LOCATION,
+    });
+    Ok(ManagementResponse::ok(json!({ "value": is_selected.then_some(account).as_slice() })))
 }
 
 /// Describes the Batch resource provider, Lote's only provider. Terraform and `az` check that a
@@ -92,9 +129,9 @@ pub fn render(context: &ManagementCall<'_>) -> Value {
 
     let core_quota = context.api.engine.read(|cluster| cluster.core_quota(context.caller.account));
     json!({
-        "id": context.account_resource_id("Microsoft.Batch/batchAccounts"),
+        "id": context.account_resource_id(ACCOUNT_TYPE),
         "name": name,
-        "type": "Microsoft.Batch/batchAccounts",
+        "type": ACCOUNT_TYPE,
         "location": LOCATION,
         "identity": { "type": "None" },
         "tags": {},

@@ -136,7 +136,8 @@ pub fn resource_file(mut file: ValidatedObject) -> Result<ResourceFile, Error> {
         return Err(Error::property(
             &file.path("filePath"),
             &path,
-            "it must be a relative path without `..`",
+            "it must be a relative path without `..`; write a path such as `input/data.txt`, which \
+             the task finds in its working directory",
         ));
     }
 
