@@ -98,7 +98,7 @@ def podman(folder: Path):
     raise Unusable(wrong.strip().rpartition("\n")[2])
 
 
-def docker(folder: Path):
+def docker(folder: Path, hub: str | None = None):
     """Docker with a daemon that has nothing to do with the machine's own."""
     path = only("docker", folder)
     daemon = shutil.which("dockerd", path=PATH)
@@ -107,8 +107,10 @@ def docker(folder: Path):
     socket = folder / "docker.sock"
     places = [f"--data-root={folder}/data", f"--exec-root={folder}/exec", f"--pidfile={folder}/pid", f"--host=unix://{socket}"]
     without = ["--bridge=none", "--iptables=false", "--storage-driver=vfs"]
+    mirror = [f"--registry-mirror={hub}"] if hub else []
+    environment = {"PATH": PATH} | ({"HTTP_PROXY": hub, "HTTPS_PROXY": hub} if hub else {})
     with (folder / "dockerd.log").open("wb") as log:
-        process = subprocess.Popen([daemon, *places, *without], stdout=log, stderr=log, env={"PATH": PATH})
+        process = subprocess.Popen([daemon, *places, *without, *mirror], stdout=log, stderr=log, env=environment)
     try:
         runtime = Runtime("docker", {"PATH": path, "DOCKER_HOST": f"unix://{socket}"}, "")
         wait_for("dockerd", lambda: process.poll() is not None or runtime.call("version").returncode == 0, 30)

@@ -98,7 +98,7 @@ pub mod attempt_container {
     pub use crate::attempt::container::{
         CaBundlePaths as Authorities, ContainerRole as Role, ContainerTrust as Trust,
     };
-    use crate::attempt::container::{ContainerPaths, ResourceLimits, runtime_command};
+    use crate::attempt::container::{Confinement, ContainerPaths, ResourceLimits, runtime_command};
     use lote_types::model::Container;
     use std::collections::BTreeMap;
 
@@ -108,8 +108,9 @@ pub mod attempt_container {
         environment: BTreeMap<String, String>,
         role: Role,
         paths: ContainerPaths,
-        confinement: (Trust, &ResourceLimits),
+        (trust, limits): (Trust, &ResourceLimits),
     ) -> Result<(Vec<String>, BTreeMap<String, String>), String> {
+        let confinement = Confinement { trust, limits, task_user: None };
         runtime_command(container, arguments, environment, role, paths, confinement, None)
     }
 }

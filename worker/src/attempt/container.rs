@@ -8,6 +8,7 @@
 
 mod azure_paths;
 mod ca_bundle;
+mod docker_settings;
 mod gpus;
 mod image_script;
 mod image_user;
@@ -22,11 +23,13 @@ use super::registry_auth::{
 use crate::disk::layout::{NodeLayout, TaskLayout};
 use crate::users::TaskUsers;
 pub use ca_bundle::CaBundlePaths;
+use docker_settings::{docker_hub, mount_sources, working_directory};
 pub use gpus::GpuAccess;
 use image_script::{ImageScript, ImageStep};
 use lote_azure_proxy::client_settings::TrustFiles;
 use lote_keeper::MARKER;
-use lote_types::model::{Container, FailureInfo, Mount, MountSource, NO_RUNTIME};
+use lote_keeper::wire::UnixCredentials;
+use lote_types::model::{Container, FailureInfo, Mount, MountSource, NO_RUNTIME, Registry};
 pub(super) use options::has_host_network;
 use options::{HostTraits, confine, split_and_expand, take_options};
 use std::collections::{BTreeMap, BTreeSet};
@@ -81,6 +84,8 @@ const DEFAULT_MOUNTS: [Mount; 6] = [
 const KEEP_ALIVE_SCRIPT: &str = r#"trap 'exit 143' TERM; "$@" || exit; : > "$0" || exit; while :; do sleep 86400 & wait $!; done"#;
 /// The folder next to a node's root with the ids of containers. The first container creates it.
 pub(crate) const IDS_FOLDER: &str = "containers";
+/// The folder next to a node's root with what has been found out about images.
+pub(crate) const IMAGES_FOLDER: &str = "images";
 /// The maximum number of bytes to read from a container's id file.
 const ID_BYTES_MAX: u64 = 1_000;
 
@@ -232,9 +237,18 @@ impl ContainerTrust {
     }
 }
 
+/// What a container may do and use on this machine.
+#[derive(Clone, Copy)]
+pub(crate) struct Confinement<'a> {
+    pub trust: ContainerTrust,
+    pub limits: &'a ResourceLimits,
+    /// The user that the task would have outside a container; `None` for the worker's.
+    pub task_user: Option<UnixCredentials>,
+}
+
 const ATTEMPT_LABEL: &str = "lote.attempt";
 /// A script that removes all containers with a label; `$0` is the runtime, `$1` the label.
-const REMOVE_SCRIPT: &str = r#"ids=$("$0" ps --all --quiet --filter "label=$1") && [ -z "$ids" ] || exec "$0" rm --force $ids"#;
+const REMOVE_SCRIPT: &str = r#"ids=$("$0" ps --all --quiet --filter "label=$1") && [ -z "$ids" ] || exec "$0" rm --force --volumes $ids"#;
 /// Returns the command and environment that remove the containers with `label`, for when the
 /// runtime was killed before cleaning up. Docker's containers would keep running, as children of
 /// its daemon; podman's would stay listed for ever.
@@ -266,10 +280,11 @@ pub(crate) fn runtime_command(
     mut environment: BTreeMap<String, String>,
     role: ContainerRole,
     paths: ContainerPaths,
-    (trust, limits): (ContainerTrust, &ResourceLimits),
+    confinement: Confinement,
     proxy: Option<&TrustFiles>,
 ) -> Result<(Vec<String>, BTreeMap<String, String>), String> {
     let runtime = runtime().ok_or(NO_RUNTIME_MESSAGE)?;
+    let trust = confinement.trust;
 
     // The leader normally sets these variables, but a user could too: keep them only if they point
     // to this job's directories.
@@ -303,8 +318,7 @@ pub(crate) fn runtime_command(
                 container,
                 role,
                 paths,
-                trust,
-                limits,
+                confinement,
                 proxy,
                 volumes,
                 variables,
@@ -353,8 +367,7 @@ struct NewContainer<'a> {
     container: &'a Container,
     role: ContainerRole<'a>,
     paths: ContainerPaths<'a>,
-    trust: ContainerTrust,
-    limits: &'a ResourceLimits,
+    confinement: Confinement<'a>,
     proxy: Option<&'a TrustFiles>,
     /// The options that mount the node's directories.
     volumes: Vec<String>,
@@ -373,47 +386,82 @@ impl NewContainer<'_> {
         let paths = self.paths;
         let settings = &self.container.settings;
         let host = HostTraits::detect(self.runtime);
-        let access = registry_access(self.container, paths.private, host)?;
+        let Confinement { trust, limits, task_user } = self.confinement;
 
-        let limit_options = self.limits.options(host, &mut options)?;
-        let confined_options = confine(options, self.trust, host)?;
+        let limit_options = limits.options(host, &mut options)?;
+        let confined_options = confine(options, trust, host)?;
+        if host.is_podman {
+            mount_sources::create(&confined_options, paths, task_user, limits.job_group.as_slice());
+        }
 
-        let mut common_options = vec![
+        let pull_options = image_script::pull_options(&confined_options);
+        let tries_hub = host.is_podman && docker_hub::may_have_image(self.container, &pull_options);
+        let registries = if tries_hub {
+            &docker_hub::logins(self.container)
+        } else {
+            &self.container.registries
+        };
+        let access = registry_access(registries, paths.private, host)?;
+        let pull_options = [access.login.as_slice(), &pull_options].concat();
+
+        let labels = [
             format!("--label={ATTEMPT_LABEL}={}", paths.label),
             format!("--label={}={}", orphans::BOOT_LABEL, paths.boot),
         ];
-        common_options.extend(access.login);
-        let pull_options = image_script::pull_options(&confined_options);
+        let mut words = [&labels[..], access.login.as_slice()].concat();
+        words.extend(self.task_options()?);
+        words.extend(limit_options);
+        words.extend_from_slice(&confined_options);
+
+        let mut steps = self.image_steps(&confined_options, host);
+        if host.is_podman {
+            let images = paths.node.root.with_file_name(IMAGES_FOLDER);
+            steps.extend(working_directory::step(&words, &labels, &images));
+        }
         let script = ImageScript {
             runtime: [path_to_string(self.runtime)].into_iter().chain(access.config).collect(),
             image: &settings.image,
-            create_options: [common_options.clone(), pull_options].concat(),
-            steps: self.image_steps(&confined_options, host),
+            create_options: [&labels[..], &pull_options].concat(),
+            steps,
         };
+
+        let (entry_options, entry_arguments) = entry_point(self.role);
+        let image_and_arguments =
+            [vec![settings.image.clone()], entry_arguments, arguments].concat();
+        words.extend(entry_options);
+        // Without `--`, a final user option that lacks its value would consume the image's name.
+        words.push("--".to_owned());
+        words.extend_from_slice(&image_and_arguments);
+
+        let command = script.command(words);
+        if !tries_hub {
+            return Ok(command);
+        }
+        let image_index = command.len() - image_and_arguments.len();
+        Ok(docker_hub::wrap(self.runtime, command, image_index, pull_options))
+    }
+
+    /// Returns the options for the task's files and variables, which the user's may override.
+    fn task_options(&self) -> Result<Vec<String>, String> {
+        let paths = self.paths;
 
         // Remove any old id file, because runtimes refuse to overwrite it.
         prepare_private_path(paths.id).map_err(|error| {
             format!("could not prepare the file for the container's id: {error}")
         })?;
-        let mut words = common_options;
-        words.extend(["--rm".to_owned(), "--cidfile".to_owned(), path_to_string(paths.id)]);
+        let mut words = vec!["--rm".to_owned(), "--cidfile".to_owned(), path_to_string(paths.id)];
 
         if paths.authorities.is_some() {
             words.extend(ca_bundle::prepare(paths.private).map_err(|error| {
                 format!("could not prepare the container's CA certificates: {error}")
             })?);
         }
-        words.extend(self.volumes);
-        if !settings.in_image_directory {
+        words.extend_from_slice(&self.volumes);
+        if !self.container.settings.in_image_directory {
             words.extend(["--workdir".to_owned(), path_to_string(&paths.directories.working())]);
         }
-        words.extend(self.variables);
-        words.extend(limit_options);
-        words.extend(confined_options);
-
-        words.extend(image_and_entry_point(&settings.image, self.role));
-        words.extend(arguments);
-        Ok(script.command(words))
+        words.extend_from_slice(&self.variables);
+        Ok(words)
     }
 
     fn image_steps(&self, confined_options: &[String], host: HostTraits) -> Vec<ImageStep> {
@@ -445,11 +493,11 @@ struct RegistryAccess {
 /// Writes the logins for the container's registries, and returns the options that point the runtime
 /// to them.
 fn registry_access(
-    container: &Container,
+    registries: &[Registry],
     private_dir: &Path,
     host: HostTraits,
 ) -> Result<RegistryAccess, String> {
-    let login = write_auth_file(&container.registries, private_dir, docker_config_dir().as_deref())
+    let login = write_auth_file(registries, private_dir, docker_config_dir().as_deref())
         .map_err(|error| format!("could not save the registry login: {error}"))?;
 
     let mut access = RegistryAccess::default();
@@ -463,18 +511,14 @@ fn registry_access(
     Ok(access)
 }
 
-/// Returns the words between the user's options and the task's arguments. `--` goes before the
-/// image, so that a final user option without a value cannot consume the image name.
-fn image_and_entry_point(image: &str, role: ContainerRole) -> Vec<String> {
-    let ContainerRole::Coordinates(marker) = role else {
-        return vec!["--".to_owned(), image.to_owned()];
-    };
+/// Returns the options and the first arguments that keep a coordination command's container alive.
+fn entry_point(role: ContainerRole) -> (Vec<String>, Vec<String>) {
+    let ContainerRole::Coordinates(marker) = role else { return Default::default() };
 
     let mounted = marker.parent().map(path_to_string).unwrap_or_default();
-    let mut words = vec!["--volume".to_owned(), format!("{mounted}:{mounted}")];
-    words.extend(["--entrypoint", "/bin/sh", "--", image].map(str::to_owned));
-    words.extend(["-c".to_owned(), KEEP_ALIVE_SCRIPT.to_owned(), path_to_string(marker)]);
-    words
+    let options = ["--volume", &format!("{mounted}:{mounted}"), "--entrypoint", "/bin/sh"];
+    let arguments = ["-c", KEEP_ALIVE_SCRIPT, &path_to_string(marker)];
+    (options.map(str::to_owned).into(), arguments.map(str::to_owned).into())
 }
 
 /// Returns the options that pass these variables to a container, and the runtime's environment. The
@@ -617,25 +661,22 @@ pub fn failure(exit_code: i32, stderr_tail: &str, id_path: &Path) -> Option<Fail
     }
 
     let mut message = format!("the container could not be created: {}", stderr_tail.trim());
-    let mentions_any = |phrases: &[&str]| phrases.iter().any(|phrase| stderr_tail.contains(phrase));
-    let lacks_gpus = mentions_any(&["nvidia.com/gpu"]);
-    if lacks_gpus {
-        message += ". To let Podman (4.1 or later) use GPUs, run `nvidia-ctk cdi generate \
-                    --output=/etc/cdi/nvidia.yaml` on that machine";
+    if let Some(remedy) = docker_settings::remedy(stderr_tail) {
+        message += &format!(". {remedy}");
     }
 
+    let mentions_any = |phrases: &[&str]| phrases.iter().any(|phrase| stderr_tail.contains(phrase));
     Some(
-        if lacks_gpus
-            || mentions_any(&[
-                "unknown flag",
-                "unknown shorthand flag",
-                "invalid argument",
-                "invalid reference format",
-                // The source of a mount is missing, in the words of podman and of docker.
-                "statfs ",
-                "bind source path does not exist",
-            ])
-        {
+        if mentions_any(&[
+            "nvidia.com/gpu",
+            "unknown flag",
+            "unknown shorthand flag",
+            "invalid argument",
+            "invalid reference format",
+            // The source of a mount is missing, in the words of podman and of docker.
+            "statfs ",
+            "bind source path does not exist",
+        ]) {
             FailureInfo::user("ContainerInvalidSettings", message)
         } else if mentions_any(&["Cannot connect to the Docker daemon", "no space left on device"])
         {

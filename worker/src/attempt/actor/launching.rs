@@ -220,7 +220,8 @@ impl AttemptActor {
             (None, AttemptRole::Application) => container::ContainerRole::Follows,
             (None, _) => container::ContainerRole::Alone,
         };
-        let images = self.host.node_directory(&self.node.grant.node_id).join("images");
+        let images =
+            self.host.node_directory(&self.node.grant.node_id).join(container::IMAGES_FOLDER);
         let shares = self.share_volumes()?;
         let paths = container::ContainerPaths {
             node: &self.node.layout,
@@ -236,13 +237,18 @@ impl AttemptActor {
         };
 
         let trust = ContainerTrust::new(self.host.task_users, pool_group_id(&self.node.grant));
+        let confinement = container::Confinement {
+            trust,
+            limits: &self.container_limits(),
+            task_user: self.user.iter().flatten().next().map(|user| user.credentials),
+        };
         let (arguments, environment) = container::runtime_command(
             container,
             take(&mut spec.arguments),
             spec.environment.drain(..).collect(),
             role,
             paths,
-            (trust, &self.container_limits()),
+            confinement,
             self.azure_proxy.as_ref().map(|proxy| &proxy.trust),
         )?;
         spec.arguments = arguments;

@@ -2,7 +2,7 @@
 //! write these paths out instead of reading the variables.
 
 use super::NodeVolume;
-use super::options::take_options;
+use super::options::{rewrite_values, take_options};
 use crate::system::{AZURE_ROOT, path_inside};
 use std::path::Path;
 
@@ -37,25 +37,13 @@ pub(super) fn redirect_sources(options: &mut [String], node_root: &Path) {
         Some((key @ ("source" | "src"), source)) => format!("{key}={}", redirect(source)),
         _ => field.to_owned(),
     };
-    let redirect_value = |option: &str, value: &str| match option {
-        "--mount" => Some(value.split(',').map(redirect_field).collect::<Vec<_>>().join(",")),
-        "--volume" | "-v" => {
-            value.split_once(':').map(|(source, rest)| format!("{}:{rest}", redirect(source)))
-        }
-        _ => None,
-    };
 
-    let mut previous = String::new();
-    for word in options {
-        if let Some(value) = redirect_value(&previous, word) {
-            *word = value;
-        } else if let Some((option, value)) = word.split_once('=')
-            && let Some(value) = redirect_value(option, value)
-        {
-            *word = format!("{option}={value}");
-        }
-        previous.clone_from(word);
-    }
+    rewrite_values(options, &["--mount"], |mount| {
+        Some(mount.split(',').map(redirect_field).collect::<Vec<_>>().join(","))
+    });
+    rewrite_values(options, &["--volume", "-v"], |volume| {
+        volume.split_once(':').map(|(source, rest)| format!("{}:{rest}", redirect(source)))
+    });
 }
 
 /// The paths in the container at which these options mount something.

@@ -1,6 +1,6 @@
 //! Checks a job's `containerRunOptions`, and adds the options that this machine needs.
 
-use super::{ContainerTrust, podman};
+use super::{ContainerTrust, docker_settings, podman};
 use crate::attempt::environment::expand;
 use lote_types::model::Container;
 use lote_types::parse::shell;
@@ -156,6 +156,29 @@ pub fn take_options(
     taken
 }
 
+/// Replaces the value of each option in `names` for which `rewrite` returns another one.
+pub fn rewrite_values(
+    options: &mut [String],
+    names: &[&str],
+    rewrite: impl Fn(&str) -> Option<String>,
+) {
+    let mut words = options.iter_mut();
+    while let Some(word) = words.next() {
+        if names.contains(&word.as_str()) {
+            if let Some(value) = words.next()
+                && let Some(rewritten) = rewrite(value)
+            {
+                *value = rewritten;
+            }
+        } else if let Some((name, value)) = word.split_once('=')
+            && names.contains(&name)
+            && let Some(rewritten) = rewrite(value)
+        {
+            *word = format!("{name}={rewritten}");
+        }
+    }
+}
+
 /// The values of the options in `names`.
 pub fn option_values(options: &[String], names: &[&str]) -> Vec<String> {
     take_options(&mut options.to_vec(), names, |_| true)
@@ -188,47 +211,8 @@ fn certificate_volumes(
     existing.map(|(source, target)| format!("--volume={source}:{target}:ro")).collect()
 }
 
-/// Translates docker's `--gpus` for podman, which ignores the option before version 5, and later
-/// reads a count as a name.
-fn podman_gpu_options(request: &str) -> Result<Vec<String>, String> {
-    let names = parse_gpu_request(&request.replace('"', ""))
-        .filter(|names| names.iter().all(|name| is_gpu_name(name)));
-    let names = names
-        .ok_or_else(|| format!("could not parse `--gpus {request}` in containerRunOptions"))?;
-    Ok(names.iter().map(|name| format!("--device={CDI_GPU_PREFIX}{name}")).collect())
-}
-
-/// Parses `all`, a count of GPUs, or settings such as `device=0,1,capabilities=utility`.
-fn parse_gpu_request(request: &str) -> Option<Vec<String>> {
-    let names_for_count = |count: &str| match count {
-        "all" | "-1" => Some(vec!["all".to_owned()]),
-        count => Some((0..count.parse::<u8>().ok()?).map(|index| index.to_string()).collect()),
-    };
-
-    let mut names = Vec::new();
-    let mut setting = "count";
-    for part in request.split(',') {
-        let value = match part.split_once('=') {
-            Some((name, value)) => {
-                setting = name;
-                value
-            }
-            None => part,
-        };
-        match setting {
-            "count" => names = names_for_count(value)?,
-            "device" => names.push(value.to_owned()),
-            // Ignore these settings: podman always enables all capabilities of a GPU.
-            "capabilities" | "driver" | "options" => {}
-            _ => return None,
-        }
-    }
-
-    Some(names)
-}
-
 /// Whether `name` is a GPU's index, its UUID, or `all`. A path never passes.
-fn is_gpu_name(name: &str) -> bool {
+pub fn is_gpu_name(name: &str) -> bool {
     let is_plain = |byte: u8| byte.is_ascii_alphanumeric() || byte == b'-' || byte == b':';
     !name.is_empty() && name.bytes().all(is_plain)
 }
@@ -257,16 +241,6 @@ pub fn confine(
         device.strip_prefix(CDI_GPU_PREFIX).is_some_and(is_gpu_name)
     });
     extra_options.iter_mut().for_each(|device| device.insert_str(0, "--device="));
-    if host.is_podman {
-        for request in take_options(&mut options, &["--gpus"], |_| true) {
-            extra_options.extend(podman_gpu_options(&request)?);
-        }
-    }
-
-    // Nextflow gives every task this option. It is only a weight, so a task can do without it.
-    if !host.has_cpu_shares {
-        take_options(&mut options, &["--cpu-shares", "-c"], |weight| weight.parse::<u64>().is_ok());
-    }
 
     // Allow SELinux label options: disabling labels gives a container no more rights than any other
     // process has.
@@ -295,6 +269,11 @@ pub fn confine(
                  the worker with `--task-users machine`"
             ));
         }
+    }
+
+    // The check above has seen the user's own words, so a translation allows nothing further.
+    if host.is_podman {
+        docker_settings::translate_options(&mut options, host.has_cpu_shares)?;
     }
 
     if networks.is_empty() {
@@ -466,16 +445,6 @@ mod tests {
         assert!(has_controller(Some("cpuset cpu io memory pids\n"), "cpuset"));
         assert!(!has_controller(Some("memory pids\n"), "cpuset"));
         assert!(!has_controller(Some("cpuset memory\n"), "cpu"));
-    }
-
-    #[test]
-    fn cpu_shares_are_dropped_without_their_controller() {
-        let given = "--cpu-shares 1024 --cpus 1 --cpu-shares=2 -c 3";
-        for (has_cpu_shares, expected) in [(true, given), (false, "--cpus 1")] {
-            let host = HostTraits { has_cpu_shares, ..PODMAN };
-            let options = confine(shell::split(given).unwrap(), ContainerTrust::Full, host);
-            assert_eq!(options.unwrap().join(" "), format!("--network=host {expected}"));
-        }
     }
 
     #[test]
