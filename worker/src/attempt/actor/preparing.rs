@@ -115,7 +115,6 @@ impl AttemptActor {
         let needs_only_downloads = self.owner().is_none() && !has_tree;
 
         (self.resource_files().is_empty() || needs_only_downloads)
-            && !self.is_in_container()
             && self.subject.file_sums().is_none()
             && !self.subject.records_inputs()
     }
