@@ -118,6 +118,7 @@ pub const LONG_CLIENT_TESTS: &[&str] = &[
     // CI has other tests of the same wiring, with fewer containers or clusters.
     "test_containers.py::test_a_container_trusts_its_image_and_the_cluster[podman",
     "test_containers.py::test_manager_preparation_and_release",
+    "test_docker_settings.py::test_table_of",
     "test_mounts.py::test_only_an_accounts_own_tasks_get_its_group",
     "test_node_systems.py::test_root_builds_in_its_package",
     "test_rootless_images.py::test_an_image_is_pulled_first",
