@@ -56,6 +56,7 @@ pub struct HostContext {
     pub slurm_grace_ms: u64,
     pub task_users: TaskUsers,
     pub(crate) account_groups: AccountGroups,
+    pub(crate) options: crate::WorkerOptions,
     /// Whether tasks that this machine's root user submits may run as root.
     pub serves_root: bool,
     pub people: LocalPeople,

@@ -108,6 +108,7 @@ enum GenerationEnd {
 /// those restarts.
 pub(crate) struct Supervisor {
     pub config: WorkerConfig,
+    pub options: crate::WorkerOptions,
     pub network: Network,
     pub coordinators: KnownCoordinators,
     pub roots: ServedNodes,

@@ -39,6 +39,7 @@ pub mod host;
 pub mod machine;
 pub mod node;
 pub mod node_files;
+mod options;
 pub mod parcels;
 mod released_paths;
 pub mod services;
@@ -53,6 +54,7 @@ pub mod terminals;
 pub mod transfer;
 pub mod users;
 
+pub use options::WorkerOptions;
 pub use session::Coordinator;
 
 use futures::future::BoxFuture;
@@ -210,10 +212,18 @@ impl Worker {
     /// The future is boxed so that the transfer code is compiled only here, and not again in every
     /// crate that starts a worker.
     pub fn start(config: WorkerConfig) -> BoxFuture<'static, Result<Worker, Error>> {
-        Box::pin(Worker::open(config))
+        Worker::start_with(config, WorkerOptions::default())
     }
 
-    async fn open(mut config: WorkerConfig) -> Result<Worker, Error> {
+    /// Like [`Worker::start`], with further options.
+    pub fn start_with(
+        config: WorkerConfig,
+        options: WorkerOptions,
+    ) -> BoxFuture<'static, Result<Worker, Error>> {
+        Box::pin(Worker::open(config, options))
+    }
+
+    async fn open(mut config: WorkerConfig, options: WorkerOptions) -> Result<Worker, Error> {
         config.check()?;
 
         // The data directory, and the users whose files it will hold.
@@ -275,6 +285,7 @@ impl Worker {
             store,
             reclaimer,
             control: receiver,
+            options,
             config,
         };
         startup::serve_node_requests(&supervisor, users)?;

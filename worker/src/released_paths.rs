@@ -110,7 +110,8 @@ pub mod attempt_container {
         paths: ContainerPaths,
         (trust, limits): (Trust, &ResourceLimits),
     ) -> Result<(Vec<String>, BTreeMap<String, String>), String> {
-        let confinement = Confinement { trust, limits, task_user: None };
+        let confinement =
+            Confinement { trust, limits, task_user: None, reserved_ports: Default::default() };
         runtime_command(container, arguments, environment, role, paths, confinement, None)
     }
 }

@@ -11,6 +11,7 @@ use lote_shared::network::{Multiaddr, multiaddr};
 use lote_types::model::PortRange;
 use lote_types::model::node_system::NodeImage;
 use lote_types::spec::slurm;
+use lote_worker::WorkerOptions;
 use lote_worker::hooks::Hooks;
 use lote_worker::users::{AccountGroups, TaskUsers};
 use serde::Deserialize;
@@ -226,6 +227,19 @@ pub struct WorkerArguments {
     pub temporary: TemporaryArguments,
 }
 
+// All options of `lote worker`. New ones go here, because `WorkerArguments` is released with
+// public fields.
+#[derive(Debug, Clone, Default, clap::Args)]
+pub struct WorkerCommand {
+    #[command(flatten)]
+    pub(crate) arguments: WorkerArguments,
+    /// Keep containers from using ports below 1024, with which they could claim any user's id at an
+    /// NFS server. Enforced only with `--task-users own` or `people`
+    #[arg(long, env = "LOTE_NO_RESERVED_PORTS")]
+    #[arg(value_parser = clap::builder::BoolishValueParser::new())]
+    pub(crate) no_reserved_ports: bool,
+}
+
 /// The settings file, which a coordinator and a worker may share.
 #[derive(Debug, Default, Deserialize)]
 #[serde(deny_unknown_fields)]
@@ -256,6 +270,7 @@ struct MemberSettingsFile {
     download_mbit: Option<u64>,
     task_users: Option<TaskUsers>,
     account_group: Option<Vec<String>>,
+    no_reserved_ports: Option<bool>,
     node_users: Option<u16>,
     node_image: Option<Vec<String>>,
     health_check: Option<String>,
@@ -456,19 +471,36 @@ impl CoordinatorArguments {
     }
 }
 
+impl WorkerCommand {
+    pub(crate) fn resolve(self) -> anyhow::Result<(WorkerSettings, WorkerOptions)> {
+        let file = self.arguments.read_file()?;
+
+        let mut options = WorkerOptions::default();
+        if self.no_reserved_ports || file.no_reserved_ports == Some(true) {
+            options.deny_reserved_ports();
+        }
+        Ok((self.arguments.resolve_with(file)?, options))
+    }
+}
+
 impl WorkerArguments {
+    fn read_file(&self) -> anyhow::Result<MemberSettingsFile> {
+        Ok(self.config.as_deref().map(read_settings_file).transpose()?.unwrap_or_default())
+    }
+
     /// The data folder that a flag, a variable or the settings file names.
     pub(crate) fn configured_data_dir(&self) -> anyhow::Result<Option<PathBuf>> {
-        let file: MemberSettingsFile =
-            self.config.as_deref().map(read_settings_file).transpose()?.unwrap_or_default();
-        Ok(self.data_dir.clone().or(file.data_dir))
+        Ok(self.data_dir.clone().or(self.read_file()?.data_dir))
     }
 
     pub fn resolve(self) -> anyhow::Result<WorkerSettings> {
+        let file = self.read_file()?;
+        self.resolve_with(file)
+    }
+
+    fn resolve_with(self, file: MemberSettingsFile) -> anyhow::Result<WorkerSettings> {
         ensure!(self.temporary.temporary.is_none(), "--temporary works only with `lote worker`");
 
-        let file: MemberSettingsFile =
-            self.config.as_deref().map(read_settings_file).transpose()?.unwrap_or_default();
         let is_joining = self.join.is_some() || file.join.is_some();
         let data_dir =
             self.data_dir.or(file.data_dir).map_or_else(|| default_worker_dir(is_joining), Ok)?;

@@ -9,13 +9,13 @@
 use crate::discover;
 use crate::leave_cluster;
 use crate::locked_data_dir::LockedDataDir;
-use crate::member_settings::{WorkerArguments, WorkerSettings};
+use crate::member_settings::{WorkerArguments, WorkerCommand, WorkerSettings};
 use crate::saved_membership::{self, SavedWorker};
 use crate::stop_signals::{StopSignal, StopSignals};
 use crate::temporary_worker;
 use anyhow::{Context, anyhow, bail, ensure};
 use lote_client::secret_arguments;
-use lote_terminal::outln;
+use lote_terminal::{note, outln};
 
 use lote_coordinator::join::client::JoiningMember;
 use lote_coordinator::join::message::{ListedMember, check_name};
@@ -28,7 +28,7 @@ use lote_worker::machine::{MachineResources, memory_mib};
 use lote_worker::session::coordinators;
 use lote_worker::transfer::swarm::Rates;
 use lote_worker::users::TaskUsers;
-use lote_worker::{Coordinator, Worker, WorkerConfig};
+use lote_worker::{Coordinator, Worker, WorkerConfig, WorkerOptions};
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::path::Path;
 use std::process::ExitCode;
@@ -40,8 +40,12 @@ const STOP_TIMEOUT: Duration = Duration::from_secs(60);
 /// The network gets one thread for this many cores.
 const CORES_PER_THREAD: usize = 8;
 
-pub fn main(mut arguments: WorkerArguments) -> anyhow::Result<ExitCode> {
-    arguments.join = secret_arguments::take_token(arguments.join)?;
+pub fn main(arguments: WorkerArguments) -> anyhow::Result<ExitCode> {
+    execute(WorkerCommand { arguments, ..WorkerCommand::default() })
+}
+
+pub fn execute(mut command: WorkerCommand) -> anyhow::Result<ExitCode> {
+    command.arguments.join = secret_arguments::take_token(command.arguments.join)?;
     crate::misspelt_settings::warn();
 
     // Leave the cores to the tasks. One thread handles several Gbit/s, and extra threads mostly
@@ -49,11 +53,11 @@ pub fn main(mut arguments: WorkerArguments) -> anyhow::Result<ExitCode> {
     let cores = std::thread::available_parallelism().map_or(1, usize::from);
     let threads = cores.div_ceil(CORES_PER_THREAD);
 
-    let temporary = std::mem::take(&mut arguments.temporary);
+    let temporary = std::mem::take(&mut command.arguments.temporary);
     if temporary.temporary.is_some() {
-        return crate::block_on_threads(threads, temporary_worker::run(arguments, temporary))?;
+        return crate::block_on_threads(threads, temporary_worker::run(command, temporary))?;
     }
-    crate::block_on_threads(threads, run(arguments.resolve()?, None))?
+    crate::block_on_threads(threads, run(command, None))?
 }
 
 /// What a worker needs of its machine. It is prepared before the join, because a worker that fails
@@ -68,6 +72,7 @@ pub(crate) struct MachineSetup {
 impl MachineSetup {
     pub fn prepare(
         settings: &WorkerSettings,
+        options: &WorkerOptions,
         folder: &LockedDataDir,
     ) -> anyhow::Result<MachineSetup> {
         let task_users = TaskUsers::choose(settings.task_users, folder.path());
@@ -78,6 +83,9 @@ impl MachineSetup {
             Some(_) => anyhow!(reason),
         })?;
         settings.account_groups.check(task_users).map_err(anyhow::Error::msg)?;
+        for warning in options.warnings(task_users) {
+            note!("warning: {warning}");
+        }
 
         let resources = MachineResources::with_gpus(settings.gpus).map_err(anyhow::Error::msg)?;
         let capacity = host_capacity(settings, folder.path())?;
@@ -90,12 +98,13 @@ impl MachineSetup {
 
 /// Runs the worker until a signal stops it. `signals` is the process's existing listener, if any.
 pub(super) async fn run(
-    settings: WorkerSettings,
+    command: WorkerCommand,
     signals: Option<StopSignals>,
 ) -> anyhow::Result<ExitCode> {
+    let (settings, options) = command.resolve()?;
     let token = settings.join.as_deref().map(JoinToken::parse).transpose()?;
     let folder = LockedDataDir::open(&settings.data_dir)?;
-    let machine = MachineSetup::prepare(&settings, &folder)?;
+    let machine = MachineSetup::prepare(&settings, &options, &folder)?;
 
     let previous = saved_membership::read_membership::<SavedWorker>(folder.path())?;
     let saved = match (previous, token) {
@@ -120,7 +129,7 @@ pub(super) async fn run(
     let stop_timeout = config.longest_grace() + STOP_TIMEOUT;
     // Listen for signals first, or an early one would leave the worker's sockets and keeper behind.
     let mut signals = signals.map_or_else(StopSignals::listen, Ok)?;
-    let worker = Worker::start(config).await?;
+    let worker = Worker::start_with(config, options).await?;
     outln!("{}", started_line(&saved, &worker));
 
     let signal = signals.next().await;

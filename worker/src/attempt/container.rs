@@ -15,6 +15,7 @@ mod image_user;
 mod options;
 pub mod orphans;
 pub(crate) mod podman;
+mod reserved_ports;
 
 use super::environment::DEFAULT_PATH;
 use super::registry_auth::{
@@ -32,6 +33,7 @@ use lote_keeper::wire::UnixCredentials;
 use lote_types::model::{Container, FailureInfo, Mount, MountSource, NO_RUNTIME, Registry};
 pub(super) use options::has_host_network;
 use options::{HostTraits, confine, split_and_expand, take_options};
+pub(crate) use reserved_ports::ReservedPorts;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{File, OpenOptions};
 use std::io::{self, Read};
@@ -244,6 +246,7 @@ pub(crate) struct Confinement<'a> {
     pub limits: &'a ResourceLimits,
     /// The user that the task would have outside a container; `None` for the worker's.
     pub task_user: Option<UnixCredentials>,
+    pub reserved_ports: ReservedPorts,
 }
 
 const ATTEMPT_LABEL: &str = "lote.attempt";
@@ -386,7 +389,7 @@ impl NewContainer<'_> {
         let paths = self.paths;
         let settings = &self.container.settings;
         let host = HostTraits::detect(self.runtime);
-        let Confinement { trust, limits, task_user } = self.confinement;
+        let Confinement { trust, limits, task_user, reserved_ports } = self.confinement;
 
         let limit_options = limits.options(host, &mut options)?;
         let confined_options = confine(options, trust, host)?;
@@ -411,6 +414,7 @@ impl NewContainer<'_> {
         let mut words = [&labels[..], access.login.as_slice()].concat();
         words.extend(self.task_options()?);
         words.extend(limit_options);
+        words.extend(reserved_ports.options(&confined_options));
         words.extend_from_slice(&confined_options);
 
         let mut steps = self.image_steps(&confined_options, host);

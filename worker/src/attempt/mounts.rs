@@ -24,6 +24,10 @@ pub(crate) const VANISHED_CODE: &str = "ShareUnmounted";
 /// The device name of a mounted blob container is this prefix and `ACCOUNT/CONTAINER`.
 const BLOB_PREFIX: &str = "blobfuse:";
 
+pub(crate) fn has_nfs_mount() -> bool {
+    MountTable::read().is_ok_and(|table| table.has_nfs())
+}
+
 /// Creates a symlink to the share at `path` below the node's root.
 pub fn link_share(root: &Path, share: &str, path: &Path) -> Result<(), FailureInfo> {
     let failed = |message: String| {

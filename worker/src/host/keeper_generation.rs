@@ -171,6 +171,7 @@ impl Supervisor {
             slurm_grace_ms: config.slurm_grace_ms,
             task_users: self.task_users(),
             account_groups: config.account_groups.clone(),
+            options: self.options.clone(),
             serves_root: config.serves_root,
             people: LocalPeople::default(),
             user: config.user.clone(),

@@ -3,7 +3,7 @@
 
 use super::environment_file::Variables;
 use super::{install_paths, system_tools};
-use crate::member_settings::{CoordinatorArguments, WorkerArguments};
+use crate::member_settings::{CoordinatorArguments, WorkerCommand};
 use crate::other_instances;
 use crate::up_process::UpProcess;
 use anyhow::{Context, ensure};
@@ -132,7 +132,7 @@ fn as_variables(
     let command = LogArguments::augment_args(clap::Command::new("lote"));
     let command = match role {
         MemberRole::Coordinator => CoordinatorArguments::augment_args(command),
-        MemberRole::Worker => WorkerArguments::augment_args(command),
+        MemberRole::Worker => WorkerCommand::augment_args(command),
     };
 
     // A member hides its `--join`, which `--replace` requires.

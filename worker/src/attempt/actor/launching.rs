@@ -241,6 +241,7 @@ impl AttemptActor {
             trust,
             limits: &self.container_limits(),
             task_user: self.user.iter().flatten().next().map(|user| user.credentials),
+            reserved_ports: self.host.options.reserved_ports,
         };
         let (arguments, environment) = container::runtime_command(
             container,

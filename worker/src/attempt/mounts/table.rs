@@ -34,6 +34,10 @@ impl MountTable {
         self.0.iter().rfind(|entry| entry.source == source)
     }
 
+    pub fn has_nfs(&self) -> bool {
+        self.0.iter().any(|entry| matches!(entry.file_system.as_str(), "nfs" | "nfs4"))
+    }
+
     /// Whether the share is mounted at `path`, or an automounter mounts that path on its next use.
     pub fn provides(&self, share: &str, path: &Path) -> bool {
         let source = normalize_share(share);
