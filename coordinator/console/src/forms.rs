@@ -7,6 +7,7 @@
 //!             └─► valid: create the object as the CLI would, and redirect to its page
 //! ```
 
+mod copied_settings;
 mod copy;
 mod job;
 pub mod new_job;

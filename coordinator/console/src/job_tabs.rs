@@ -107,11 +107,14 @@ pub async fn settings(request: &PageRequest, job: &JobId) -> Markup {
     html! {
         @if let Some(copy) = copy {
             h2 { "Command to submit it again" }
-            @match copy.map(|job| job.command()) {
+            @match copy.map(|job| (job.command(), job.copied)) {
                 Err(obstacle) => { p { (obstacle.text()) } }
-                Ok(command) => {
+                Ok((command, copied)) => {
                     pre tabindex="0" { (redaction.redact(&command)) }
                     button type="button" data-copy=(command) { "Copy" }
+                    @if let Some(note) = copied.and_then(|copied| copied.left_out_note()) {
+                        p.note { (note) }
+                    }
                 }
             }
         }

@@ -52,28 +52,71 @@ pub enum UnschedulableOption {
 impl UnschedulableOption {
     /// Finds an option of `job` that a schedule cannot take.
     pub fn find_in(job: &Submission) -> Option<UnschedulableOption> {
-        let is_slurm_job = job.process.slurm.is_some() || job.process.mails_about.is_some();
+        let Submission {
+            dry_run,
+            tasks,
+            continues,
+            has_more,
+            resumes,
+            process,
+            snapshot,
+            store,
+            stored,
+            terminal,
+            request,
+            remotes,
+            max_parallel,
+            start,
+            max_failures,
+            // These describe the request or a list of tasks.
+            key: _,
+            id: _,
+            has_output_per_entry: _,
+            has_files_per_entry: _,
+            // Each job of the schedule gets these.
+            name: _,
+            pool: _,
+            command: _,
+            image: _,
+            packages: _,
+            environment: _,
+            sent: _,
+            inputs: _,
+            slots: _,
+            hosts: _,
+            priority: _,
+            time_limit_s: _,
+            deadline_s: _,
+            warning: _,
+            retries: _,
+            if_cut_off: _,
+            no_requeue: _,
+            is_person_optional: _,
+            notification: _,
+            keep: _,
+            output_time_s: _,
+            share: _,
+        } = job;
+
+        let is_slurm_job = process.slurm.is_some() || process.mails_about.is_some();
         let options = [
-            (job.resumes.is_some(), UnschedulableOption::Id),
+            (resumes.is_some(), UnschedulableOption::Id),
             (
-                job.tasks != SubmissionTasks::One || job.continues || job.has_more,
+                *tasks != SubmissionTasks::One || *continues || *has_more,
                 UnschedulableOption::SeveralTasks,
             ),
-            (job.max_parallel.is_some(), UnschedulableOption::MaxParallel),
-            (job.max_failures.is_some(), UnschedulableOption::MaxFailures),
-            (job.start.clone().for_spec().is_some(), UnschedulableOption::StartConditions),
+            (max_parallel.is_some(), UnschedulableOption::MaxParallel),
+            (max_failures.is_some(), UnschedulableOption::MaxFailures),
+            (!start.is_empty(), UnschedulableOption::StartConditions),
             (
-                job.request.as_ref().is_some_and(|demand| demand.is_preemptible),
+                request.as_ref().is_some_and(|demand| demand.is_preemptible),
                 UnschedulableOption::Preemptible,
             ),
-            (job.stored.is_some(), UnschedulableOption::StoredJob),
-            (job.store.is_some(), UnschedulableOption::Store),
-            (job.remotes.is_some(), UnschedulableOption::Remote),
-            (job.snapshot.is_some(), UnschedulableOption::Snapshot),
-            (
-                is_slurm_job || job.terminal.is_some() || job.dry_run,
-                UnschedulableOption::OfOtherCommands,
-            ),
+            (stored.is_some(), UnschedulableOption::StoredJob),
+            (store.is_some(), UnschedulableOption::Store),
+            (remotes.is_some(), UnschedulableOption::Remote),
+            (snapshot.is_some(), UnschedulableOption::Snapshot),
+            (is_slurm_job || terminal.is_some() || *dry_run, UnschedulableOption::OfOtherCommands),
         ];
         options.into_iter().find_map(|(is_given, option)| is_given.then_some(option))
     }

@@ -1,9 +1,10 @@
 //! Fills in the job form (`JobFormData`) from the stored specs of a job, so that a user can submit
 //! a copy. Not every job can be copied.
 
-use super::new_job::{CopiedProcess, JobFormData, TaskValues};
+use super::copied_settings::{CopiedSettings, CopyContext};
+use super::new_job::{JobFormData, TaskValues};
 use crate::PageRequest;
-use lote_api::submission::Submission;
+use lote_api::submission::{Notification, Submission};
 use lote_coordinator::api::batch::errors::{Code, Error};
 use lote_coordinator::api::native::submission::input_and_store;
 use lote_coordinator::api::native::submission::specs::{ARRAY_INDEX_VARIABLE, ENTRY_VARIABLE};
@@ -11,7 +12,8 @@ use lote_coordinator::api::retries;
 use lote_coordinator::auth::rights::Right;
 use lote_core::state::{Cluster, JobRecord};
 use lote_types::model::{
-    ElevationLevel, EnvironmentSetting, JobId, TaskConstraints, TaskKey, UserIdentity, WarnBefore,
+    AFTER_VARIABLE, ElevationLevel, EnvironmentSetting, JobId, TaskConstraints, TaskKey,
+    UserIdentity,
 };
 use lote_types::parse::parallel_placeholders::SweepList;
 use lote_types::parse::shell;
@@ -27,6 +29,8 @@ const TASKS_MAX: usize = 1_000;
 pub enum NotCopyable {
     /// The job or its tasks have settings that the job form has no field for.
     HasMore,
+    /// The same, for a setting with this name.
+    Unsupported(&'static str),
     /// The job's tasks differ in more than their index or their line of an input list.
     Differ,
     TooMany,
@@ -34,24 +38,22 @@ pub enum NotCopyable {
 }
 
 impl NotCopyable {
-    pub fn text(self) -> &'static str {
-        match self {
+    pub fn text(self) -> String {
+        let reason = match self {
             NotCopyable::HasMore => {
-                "The console cannot copy this job: it has input files, dependencies or other \
-                 settings that the form does not support."
+                "it has input files, dependencies or other settings that the form does not support"
             }
+            NotCopyable::Unsupported(setting) => &format!("the form does not support {setting}"),
             NotCopyable::Differ => {
-                "The console cannot copy this job: the form supports only the placeholder `{}`, \
-                 and the job's tasks differ in other ways."
+                "the form supports only the placeholder `{}`, and the job's tasks differ in other \
+                 ways"
             }
-            NotCopyable::TooMany => {
-                "The console cannot copy this job: it has too many different tasks."
-            }
+            NotCopyable::TooMany => "it has too many different tasks",
             NotCopyable::HasRemotes => {
-                "The console cannot copy this job: it runs on remotes, and only \
-                 `lote submit --remote` can send your folder there."
+                "it runs on remotes, and only `lote submit --remote` can send your folder there"
             }
-        }
+        };
+        format!("The console cannot copy this job: {reason}.")
     }
 }
 
@@ -64,6 +66,7 @@ struct OriginalJob {
     tasks: Vec<TaskKey>,
     slots: u16,
     constraints: TaskConstraints,
+    context: CopyContext,
 }
 
 /// Returns the form values for a copy of job `id`. The copy's id is left empty, because the
@@ -78,8 +81,9 @@ pub fn copy_job(
 
     let engine = &request.console.api.engine;
     let account = request.visitor.caller.account;
-    let found = engine
-        .read(|cluster| cluster.job_by_id(account, id).map(|job| OriginalJob::read(cluster, job)));
+    let found = engine.read(|cluster| {
+        cluster.job_by_id(account, id).map(|job| OriginalJob::read(request, cluster, job))
+    });
     let original = match found.ok_or(Code::JobNotFound)? {
         Ok(original) => original,
         Err(reason) => return Ok(Err(reason)),
@@ -96,7 +100,11 @@ pub fn copy_job(
 }
 
 impl OriginalJob {
-    fn read(cluster: &Cluster, job: &JobRecord) -> Result<OriginalJob, NotCopyable> {
+    fn read(
+        request: &PageRequest,
+        cluster: &Cluster,
+        job: &JobRecord,
+    ) -> Result<OriginalJob, NotCopyable> {
         // Only the latest submission of a resumed job has its current command.
         let parts = || retries::parts(cluster, job.key).rev().filter(|_| job.spec.stored.is_some());
         let latest = parts().next().unwrap_or(job);
@@ -130,17 +138,18 @@ impl OriginalJob {
                 .collect(),
             slots: first.slots,
             constraints: first.constraints,
+            context: copy_context(request, cluster, latest),
         })
     }
 
     fn into_new_job(self, tasks: &[TaskSpec]) -> Result<JobFormData, NotCopyable> {
         let job = &self.spec;
         let first = tasks.first().ok_or(NotCopyable::HasMore)?;
-        if job.remotes.is_some() {
-            return Err(NotCopyable::HasRemotes);
-        }
-        if !job_fits_form(job) || !tasks.iter().all(task_fits_form) {
-            return Err(NotCopyable::HasMore);
+        let copied = CopiedSettings::read(job, tasks, self.constraints.retention, &self.context)?;
+        if !tasks.iter().all(has_plain_user) {
+            return Err(NotCopyable::Unsupported(
+                "tasks with their own user (--here) or variables",
+            ));
         }
         if tasks.iter().any(|task| task.packages != first.packages) {
             return Err(NotCopyable::Differ);
@@ -167,7 +176,8 @@ impl OriginalJob {
             .environment
             .iter()
             .chain(&first.environment)
-            .filter(|variable| !is_per_task(variable) && !is_default(variable));
+            .filter(|variable| !is_per_task(variable) && !is_default(variable))
+            .filter(|variable| variable.name != AFTER_VARIABLE);
 
         Ok(JobFormData {
             // Under another id, the copy of a stored job could replace none of its results.
@@ -189,10 +199,7 @@ impl OriginalJob {
             packages: first.packages.clone(),
             inputs,
             stores,
-            copied: first
-                .process
-                .clone()
-                .map(|process| CopiedProcess { job: job.id.clone(), process: *process }),
+            copied,
         })
     }
 }
@@ -211,33 +218,30 @@ fn only_array(cluster: &Cluster, job: &JobRecord) -> Option<(TaskValues, String)
     Some((TaskValues::Numbers(range), array.task.spec.command_line.clone()))
 }
 
-fn job_fits_form(job: &JobSpec) -> bool {
-    let extra_properties = job.others.members();
-    job.manager.is_none()
-        && job.preparation.is_none()
-        && job.release.is_none()
-        && !job.uses_task_dependencies
-        && job.failure_limit.is_none()
-        && !extra_properties.contains_key("hosts")
-        && !extra_properties.contains_key("networkConfiguration")
+fn copy_context(request: &PageRequest, cluster: &Cluster, job: &JobRecord) -> CopyContext {
+    let notifier_id = JobId::new(&Notification::id(job.id.as_str())).ok();
+    let notifier = notifier_id.and_then(|id| cluster.job_by_id(job.account, &id));
+    let pool = cluster.pool_by_id(job.account, &job.spec.pool);
+    // Only the spec still has the conditions of a job that was cancelled or skipped.
+    let start = job.spec.start.as_deref().cloned();
+
+    CopyContext {
+        is_own_job: request.visitor.caller.person == job.spec.owner(),
+        is_personal_queue: request.console.api.is_personal_queue,
+        has_notification: notifier.is_some_and(|notifier| notifier.key > job.key),
+        pool_rule: pool.and_then(|pool| pool.spec.rules.if_cut_off),
+        start: start.unwrap_or_else(|| cluster.start_conditions(job).into_owned()),
+    }
 }
 
-fn task_fits_form(task: &TaskSpec) -> bool {
+fn has_plain_user(task: &TaskSpec) -> bool {
     // A browser cannot prove a Unix user's identity. A task that may run as a person also holds its
     // job's variables.
     let has_default_user = matches!(
         task.user_identity,
         UserIdentity::AutoUser { elevation: ElevationLevel::NonAdmin, .. }
     );
-    let is_plain =
-        task.is_person_optional || (has_default_user && task.environment.iter().all(is_per_task));
-
-    is_plain
-        && task.container.is_none()
-        && task.multi_instance.is_none()
-        && task.output_to().is_none()
-        && !task.is_of_slurm()
-        && task.others.get::<WarnBefore>(WarnBefore::MEMBER).is_none()
+    task.is_person_optional || (has_default_user && task.environment.iter().all(is_per_task))
 }
 
 /// Whether the variable gives a task its own number or input line.
@@ -424,6 +428,7 @@ mod tests {
             tasks: Vec::new(),
             slots: task.slots,
             constraints,
+            context: CopyContext::default(),
         };
         original.into_new_job(&tasks)
     }
@@ -437,7 +442,11 @@ mod tests {
             retries: 2,
             limit_s: Some(90),
             variables: vec![("TEAM".to_owned(), "a b".to_owned())],
-            copied: Some(CopiedProcess { job: JobId::new("j").unwrap(), process }),
+            copied: Some(CopiedSettings {
+                job: JobId::new("j").unwrap(),
+                kept: Submission { process, ..Submission::default() },
+                left_out: Default::default(),
+            }),
             ..form("x 1 {}", TaskValues::Numbers("3-4,10-11".to_owned()))
         };
         let options =
@@ -460,6 +469,15 @@ mod tests {
         let copy = copied(&form("echo", TaskValues::One), add_options).unwrap();
 
         assert_eq!(copy.words, ["echo", "--color", "#ff0000", "--frames", "10"]);
+    }
+
+    #[test]
+    fn the_copy_of_another_users_job_is_not_shared() {
+        let private = form("x", TaskValues::One).submission("j", None).unwrap();
+        let copy = copy_of(&Submission { share: true, ..private }, |_| {}).unwrap();
+
+        assert!(!copy.submission("k", None).unwrap().share);
+        assert_eq!(Vec::from_iter(copy.copied.unwrap().left_out), ["--share"]);
     }
 
     #[test]

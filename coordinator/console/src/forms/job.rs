@@ -45,14 +45,20 @@ pub fn initial_values(request: &PageRequest, address: &PageUrl) -> FormValues {
     values
 }
 
-/// Reads the job to copy, or records why it cannot be copied.
+/// Reads the job to copy, and records what its copy keeps and leaves out, or why there is none.
 fn read_original(
     request: &PageRequest,
     values: &mut FormValues,
     id: &JobId,
 ) -> Option<JobFormData> {
     match copy_job(request, id) {
-        Ok(Ok(job)) => return Some(job),
+        Ok(Ok(job)) => {
+            if let Some(copied) = &job.copied {
+                values.set("kept", shell::quote_for_shell(&copied.options()));
+                values.set("left_out", copied.left_out_note().unwrap_or_default());
+            }
+            return Some(job);
+        }
         Ok(Err(obstacle)) => values.add_error("", obstacle.text()),
         Err(error) => values.add_error("", error.text()),
     }
@@ -245,12 +251,14 @@ fn readable_containers(request: &PageRequest) -> Vec<String> {
     names.into_iter().filter(is_offered).map(|name| format!("{STORAGE_PREFIX}{name}/")).collect()
 }
 
-/// Adds what the form only names: a copied process, and a container's files. Prevents the shell
+/// Adds what the form only names: copied settings, and a container's files. Prevents the shell
 /// from running lines as commands.
 pub fn expand(request: &PageRequest, values: &mut FormValues, job: &mut JobFormData) {
     match JobId::new(values.get("starts_like")) {
         Ok(id) => {
-            job.copied = read_original(request, values, &id).and_then(|original| original.copied)
+            if let Some(copied) = read_original(request, values, &id).and_then(|job| job.copied) {
+                job.base_on(copied);
+            }
         }
         Err(_) if values.get("starts_like").is_empty() => {}
         Err(error) => values.add_error("starts_like", error.to_string()),
@@ -383,6 +391,10 @@ pub fn fields(request: &PageRequest, values: &FormValues) -> Markup {
                 "Reuses that job's folder, standard input and script; the command's arguments are \
                  passed to the script",
             ))
+            @if !values.get("kept").is_empty() {
+                p.note { "It also keeps that job's options " code { (values.get("kept")) } }
+            }
+            @if !values.get("left_out").is_empty() { p.warning { (values.get("left_out")) } }
         }
         fieldset.choices {
             legend { "Tasks" }

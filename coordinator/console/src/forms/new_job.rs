@@ -1,18 +1,18 @@
 //! The description of a new job, as entered in a form or passed to `lote submit`. This module does
 //! no I/O.
 
+use super::copied_settings::CopiedSettings;
 use lote_api::submission::{ResultUpload, Submission, SubmissionTasks};
 use lote_coordinator::api::blob::reserved_containers::RESULTS;
 use lote_shared::file_selection::FileSelection;
 use lote_types::model::file::FILES_PREFIX;
 use lote_types::model::result_stamp::Digest;
-use lote_types::model::{EnvironmentSetting, JobId, PackageReference, TaskResources};
+use lote_types::model::{EnvironmentSetting, PackageReference, TaskResources};
 use lote_types::parse::array_ranges::TaskNumbers;
 use lote_types::parse::duration::Seconds;
 use lote_types::parse::file_templates::{FileTemplates, RowSource};
 use lote_types::parse::parallel_placeholders::SweepList;
 use lote_types::parse::shell;
-use lote_types::spec::process::ProcessSettings;
 use lote_types::spec::stored_job::{STORAGE_PREFIX, StoredFolder, StoredJob, without_prefix};
 
 /// Maximum number of tasks that are created individually.
@@ -55,15 +55,7 @@ pub struct JobFormData {
     /// The patterns of the output files to store, and the target container. An empty container name
     /// means the user's default.
     pub stores: (Vec<String>, String),
-    pub copied: Option<CopiedProcess>,
-}
-
-/// The folder, script and input that a copy takes from its original job. The form has no fields for
-/// them.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct CopiedProcess {
-    pub job: JobId,
-    pub process: ProcessSettings,
+    pub copied: Option<CopiedSettings>,
 }
 
 impl JobFormData {
@@ -75,9 +67,21 @@ impl JobFormData {
             || (!patterns.is_empty() && folder.starts_with(STORAGE_PREFIX))
     }
 
+    /// Adds the settings that a copy takes from its original job.
+    pub fn base_on(&mut self, copied: CopiedSettings) {
+        let TaskResources { resources, limits, .. } = std::mem::take(&mut self.request);
+        let kept = copied.kept.request.clone().unwrap_or_default();
+        self.request = TaskResources { resources, limits, ..kept };
+        if self.request.resources.gpus == 0 {
+            self.request.gpu_type = None;
+        }
+        self.copied = Some(copied);
+    }
+
     /// Returns the CLI options that the job commands share.
     pub fn options(&self) -> Vec<String> {
-        let TaskResources { resources, memory_growth, limits, .. } = &self.request;
+        let TaskResources { resources, gpu_type, limits, .. } = &self.request;
+        let gpu_type = gpu_type.as_ref().map(|name| format!("{name}:")).unwrap_or_default();
         let number = |number: i64, default: i64| (number != default).then(|| number.to_string());
 
         let mut options = vec![
@@ -86,12 +90,11 @@ impl JobFormData {
             ("--slots", number(self.slots.max(1).into(), 1)),
             ("--cores", number(resources.cores.into(), 0)),
             ("--memory", (resources.memory_mib > 0).then(|| format!("{}M", resources.memory_mib))),
-            ("--gpus", number(resources.gpus.into(), 0)),
-            ("--retry-memory", (*memory_growth > 1).then(|| format!("x{memory_growth}"))),
+            ("--gpus", (resources.gpus > 0).then(|| format!("{gpu_type}{}", resources.gpus))),
             ("--needs", Some(limits.join(",")).filter(|limits| !limits.is_empty())),
             ("--retries", number(self.retries.into(), 0)),
             ("--time-limit", self.limit_s.map(|seconds| Seconds(seconds).to_string())),
-            ("--cwd", self.copied.as_ref().and_then(|copied| copied.process.folder.clone())),
+            ("--cwd", self.copied.as_ref().and_then(|copied| copied.kept.process.folder.clone())),
         ];
         options.extend(
             self.variables.iter().map(|(name, value)| ("--env", Some(format!("{name}={value}")))),
@@ -100,12 +103,12 @@ impl JobFormData {
         options.extend(self.inputs.iter().map(|input| ("--input", Some(input.clone()))));
 
         let given = options.into_iter().filter_map(|(name, value)| Some([name.to_owned(), value?]));
-        given.flatten().collect()
+        given.flatten().chain(self.copied.iter().flat_map(CopiedSettings::options)).collect()
     }
 
     /// The CLI command that submits this job.
     pub fn command(&self) -> String {
-        if let Some(CopiedProcess { job, process }) = &self.copied
+        if let Some(CopiedSettings { job, kept: Submission { process, .. }, .. }) = &self.copied
             && (process.start.file().is_some() || process.has_tree || !process.functions.is_empty())
         {
             return format!(
@@ -220,7 +223,6 @@ impl JobFormData {
             command: self.words.clone(),
             has_files_per_entry: matches!(tasks, SubmissionTasks::List { .. }),
             tasks,
-            process: self.copied.as_ref().map(|copied| copied.process.clone()).unwrap_or_default(),
             environment: variables
                 .map(|(name, value)| EnvironmentSetting { name, value })
                 .collect(),
@@ -234,7 +236,7 @@ impl JobFormData {
             max_parallel: self.max_parallel,
             time_limit_s: self.limit_s,
             retries: self.retries,
-            ..Submission::default()
+            ..self.copied.as_ref().map(|copied| copied.kept.clone()).unwrap_or_default()
         };
         submission.unbuffer_python();
         Ok(submission)

@@ -12,21 +12,21 @@
 //! the new commands in [`Action::since`], and record the log of the previous version
 //! (`replication/tests/golden.rs`).
 
+mod specs;
+
+use self::specs::JobUse;
 use super::access_tokens::{AccessChange, Rights};
 use super::apply_context::{ApplyContext, ROW_VERSION};
 use super::audit::AuditActor;
 use super::cluster::Cluster;
-use super::command::{Action, NodeChange, PackageChange, ScheduleOperation, TaskAdd};
+use super::command::{Action, NodeChange, PackageChange, ScheduleOperation};
 use super::reply::{CommandOutcome, MembershipCode as Code, Refusal, RefusalCode, Reply};
 use super::stored_message::StoredMessage;
 use super::{keys, versions};
 use lote_types::build_name;
-use lote_types::model::node_system::SystemChoice;
-use lote_types::model::{FaultRules, Timestamp};
+use lote_types::model::Timestamp;
 use lote_types::protocol::build_report::BuildReport;
 use lote_types::protocol::codec;
-use lote_types::spec::process::ImpliedVariables;
-use lote_types::spec::{JobSpec, PoolSpec};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::fmt;
@@ -297,44 +297,23 @@ impl Action {
 
     fn own_since(&self) -> ClusterVersion {
         match self {
-            Action::JobAdd { spec } if spec.stored.is_some() => ClusterVersion::V15,
-            Action::JobsMake { jobs } | Action::JobsCheck { jobs }
-                if jobs.iter().any(|job| job.spec.stored.is_some()) =>
-            {
-                ClusterVersion::V15
+            Action::PoolAdd { spec } => specs::pool_since(spec),
+            Action::JobAdd { spec } => specs::job_since(spec, JobUse::Create),
+            Action::JobsMake { jobs } => {
+                specs::jobs_since(jobs, JobUse::Create).max(ClusterVersion::V10)
             }
-            Action::ArrayAdd { array, .. } if task_needs_v15(&array.task) => ClusterVersion::V15,
-            Action::TasksAdd { tasks, .. } if tasks.iter().any(task_needs_v15) => {
-                ClusterVersion::V15
+            Action::JobsCheck { jobs } => {
+                specs::jobs_since(jobs, JobUse::DryRun).max(ClusterVersion::V11)
             }
-            Action::JobsMake { jobs } | Action::JobsCheck { jobs }
-                if jobs.iter().flat_map(|job| job.tasks.specs()).any(task_needs_v15) =>
-            {
-                ClusterVersion::V15
-            }
-            Action::PoolAdd { spec } if pool_needs_v14(spec) => ClusterVersion::V14,
-            Action::ScheduleAdd { spec } if needs_v14(&spec.job) => ClusterVersion::V14,
-            Action::JobAdd { spec } if needs_v14(spec) => ClusterVersion::V14,
-            Action::JobsMake { jobs } | Action::JobsCheck { jobs }
-                if jobs.iter().any(|job| needs_v14(&job.spec)) =>
-            {
-                ClusterVersion::V14
-            }
-            Action::JobAdd { spec } if needs_v13(spec) => ClusterVersion::V13,
-            Action::JobsMake { jobs } | Action::JobsCheck { jobs }
-                if jobs.iter().any(|job| needs_v13(&job.spec)) =>
-            {
-                ClusterVersion::V13
-            }
-            Action::ArrayAdd { array, .. } if array.task.spec.command_template.is_some() => {
-                ClusterVersion::V13
-            }
-            Action::TasksAdd { tasks, .. } if describes_sweep(tasks) => ClusterVersion::V13,
-            Action::JobsMake { jobs } | Action::JobsCheck { jobs }
-                if jobs.iter().any(|job| describes_sweep(job.tasks.specs())) =>
-            {
-                ClusterVersion::V13
-            }
+            Action::JobPatch { patch, .. } => specs::job_patch_since(patch),
+            Action::TasksAdd { tasks, .. } => specs::tasks_since(tasks),
+            Action::ArrayAdd { array, .. } => specs::task_since(&array.task.spec),
+            Action::ScheduleAdd { spec } => specs::job_since(&spec.job, JobUse::Schedule),
+            Action::ScheduleChange { change: ScheduleOperation::Patch(patch), .. } => patch
+                .job
+                .as_ref()
+                .map_or(OLDEST, |job| specs::job_since(job, JobUse::PatchSchedule)),
+
             Action::PoolWoken { .. } | Action::CoreQuotaSet { .. } => ClusterVersion::V15,
             Action::ClockStep { .. } => ClusterVersion::V14,
             Action::BackupSchedule { .. }
@@ -351,41 +330,8 @@ impl Action {
             | Action::AssignParts { .. }
             | Action::IdleReport { .. } => ClusterVersion::V12,
             Action::PoolRulesSet { patch, .. } if patch.needs_version_12() => ClusterVersion::V12,
-            Action::JobPatch { patch, .. }
-                if patch.may_idle.is_some() || patch.faults.is_some() =>
-            {
-                ClusterVersion::V12
-            }
             Action::TrustTokenAdd { .. } => ClusterVersion::V12,
-            Action::JobAdd { spec } if needs_v12(spec) => ClusterVersion::V12,
-            Action::JobsMake { jobs } if jobs.iter().any(|job| needs_v12(&job.spec)) => {
-                ClusterVersion::V12
-            }
-            Action::ScheduleAdd { spec } if spec.job.notification.is_some() => ClusterVersion::V12,
-            Action::ScheduleChange { change: ScheduleOperation::Patch(patch), .. }
-                if patch.job.as_ref().is_some_and(|job| job.notification.is_some()) =>
-            {
-                ClusterVersion::V12
-            }
             Action::JobStart { .. } | Action::JobBegin { .. } => ClusterVersion::V11,
-            Action::TasksAdd { tasks, .. } if has_process(tasks) => ClusterVersion::V11,
-            Action::ArrayAdd { array, .. } if array.task.spec.process.is_some() => {
-                ClusterVersion::V11
-            }
-            Action::JobsMake { jobs } if jobs.iter().any(|job| has_process(job.tasks.specs())) => {
-                ClusterVersion::V11
-            }
-            Action::JobPatch { patch, .. }
-                if patch.slurm.is_some()
-                    || patch.display_name.is_some()
-                    || patch.request.is_some() =>
-            {
-                ClusterVersion::V11
-            }
-            Action::JobAdd { spec } if needs_v11(spec) => ClusterVersion::V11,
-            Action::JobsMake { jobs } if jobs.iter().any(|job| needs_v11(&job.spec)) => {
-                ClusterVersion::V11
-            }
             Action::ApplicationChange { change: PackageChange::Make, .. }
             | Action::NodeChange {
                 change: NodeChange::Deallocate(_) | NodeChange::Start, ..
@@ -410,22 +356,13 @@ impl Action {
             | Action::HostCondition { .. }
             | Action::PersonChange { .. }
             | Action::HostDrainDue { .. } => ClusterVersion::V11,
-            Action::JobAdd { spec } if has_new_demand(spec) => ClusterVersion::V11,
-            Action::ScheduleAdd { spec } if has_new_demand(&spec.job) => ClusterVersion::V11,
-            Action::JobsMake { jobs } if jobs.iter().any(|job| has_new_demand(&job.spec)) => {
-                ClusterVersion::V11
-            }
-            Action::JobsMake { .. } | Action::LimitEach { .. } | Action::TurnsSet { .. } => {
-                ClusterVersion::V10
-            }
+            Action::LimitEach { .. } | Action::TurnsSet { .. } => ClusterVersion::V10,
             Action::PoolMachines { .. } | Action::RetentionSet { .. } | Action::HostLoad { .. } => {
                 ClusterVersion::V10
             }
             Action::HostTrust { .. } | Action::TaskRequeue { .. } => ClusterVersion::V10,
-            Action::JobsCheck { .. } => ClusterVersion::V11,
             Action::Facts { attempts } => versions::command::facts_since(attempts),
             Action::By { .. } => ClusterVersion::V10,
-            Action::PoolAdd { spec } if spec.follows_machines => ClusterVersion::V10,
             Action::Blob(action) => action.since(),
             Action::AccessChange { change: AccessChange::Issue(token) } => match token.rights {
                 Rights::Person(_) => ClusterVersion::V10,
@@ -450,7 +387,6 @@ impl Action {
             | Action::CoordinatorLeft { .. }
             | Action::HostDrain { .. }
             | Action::Output { .. }
-            | Action::ScheduleAdd { .. }
             | Action::ScheduleCheck { .. }
             | Action::ApplicationChange { .. }
             | Action::Preempt { .. }
@@ -458,13 +394,11 @@ impl Action {
             | Action::Coordinated { .. }
             | Action::PreparationsRemove { .. }
             | Action::ReimageAllow { .. }
-            | Action::ArrayAdd { .. }
             | Action::Evict { .. }
             | Action::PoolAutoScale { .. }
             | Action::PoolScaled { .. }
             | Action::PoolsSampled { .. }
             | Action::AccountAdd { .. }
-            | Action::PoolAdd { .. }
             | Action::PoolPatch { .. }
             | Action::PoolResize { .. }
             | Action::PoolStopResize { .. }
@@ -477,15 +411,12 @@ impl Action {
             | Action::NodeRevoke { .. }
             | Action::NodeGone { .. }
             | Action::NodeReport { .. }
-            | Action::JobAdd { .. }
-            | Action::JobPatch { .. }
             | Action::JobDisable { .. }
             | Action::JobEnable { .. }
             | Action::JobTerminate { .. }
             | Action::JobDelete { .. }
             | Action::JobExpire { .. }
             | Action::JobCheckComplete { .. }
-            | Action::TasksAdd { .. }
             | Action::TaskPut { .. }
             | Action::TaskTerminate { .. }
             | Action::TaskReactivate { .. }
@@ -503,50 +434,6 @@ impl Action {
             | Action::CoordinatorFounded { .. } => ClusterVersion::V8,
         }
     }
-}
-
-fn needs_v11(job: &JobSpec) -> bool {
-    job.start.is_some()
-        || job.retry_of.is_some()
-        || job.worker_protocol > 0
-        || job.snapshot.is_some()
-        || job.slurm.is_some()
-        || job.is_partial
-        || job.faults != FaultRules::default()
-}
-
-fn needs_v12(job: &JobSpec) -> bool {
-    job.is_interactive || job.request.as_ref().is_some_and(|demand| demand.ranks.is_some())
-}
-
-fn needs_v13(job: &JobSpec) -> bool {
-    job.failure_limit.is_some() || job.remotes.is_some()
-}
-
-fn needs_v14(job: &JobSpec) -> bool {
-    job.uses_azure_names
-        || job.store.is_some()
-        || job.auto_pool.as_ref().is_some_and(|auto_pool| pool_needs_v14(&auto_pool.pool))
-}
-
-fn pool_needs_v14(pool: &PoolSpec) -> bool {
-    pool.uses_azure_names || pool.system != SystemChoice::Machine
-}
-
-fn task_needs_v15(task: &TaskAdd) -> bool {
-    task.spec.value.is_some() || task.spec.implied_variables != ImpliedVariables::default()
-}
-
-fn has_process(tasks: &[TaskAdd]) -> bool {
-    tasks.iter().any(|task| task.spec.process.is_some())
-}
-
-fn describes_sweep(tasks: &[TaskAdd]) -> bool {
-    tasks.iter().any(|task| task.spec.table_row.is_some() || task.spec.command_template.is_some())
-}
-
-fn has_new_demand(job: &JobSpec) -> bool {
-    job.request.as_deref().is_some_and(|demand| !demand.is_released())
 }
 
 /// The next step for the cluster version.

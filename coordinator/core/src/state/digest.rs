@@ -1,15 +1,17 @@
-//! A hash over everything the state holds, records and indexes: two clusters with the same digest
-//! behave identically.
+//! A hash over the state's records and indexes, by which tests and the simulator compare two
+//! clusters. It walks the whole state.
 //!
-//! Used by tests and the simulator; it walks the whole state. It omits the jobs' round-robin
-//! numbers, which are only fairness hints and are reset when the state is loaded.
+//! Each function names every field of its struct, so a new field does not compile until it is
+//! hashed or is listed with the reason why it is not.
 //!
 //! Most parts are hashed as their `Debug` text, which contains the names of types and fields. So
 //! only digests of the same build can be compared, and no digest is stored.
 
 use super::apply_context::ROW_VERSION;
 use super::cluster::Cluster;
-use super::index::{IndexedAccount, IndexedHost, IndexedJob, IndexedNode, IndexedPool};
+use super::index::{
+    IndexedAccount, IndexedHost, IndexedJob, IndexedNode, IndexedPool, IndexedSchedule,
+};
 use lote_types::model::AccountId;
 use lote_types::protocol::codec;
 use serde::Serialize;
@@ -49,164 +51,150 @@ impl DigestWriter {
 
 impl Cluster {
     pub fn digest(&self) -> [u8; 32] {
+        let Cluster {
+            meta,
+            accounts,
+            hosts,
+            peers,
+            forgotten_hosts,
+            remotes,
+            pools,
+            nodes,
+            departed_nodes,
+            departed_hosts,
+            jobs,
+            element_numbers,
+            job_dependents,
+            retries,
+            schedules,
+            last_schedule,
+            tasks,
+            chores,
+            gangs,
+            gang_ends,
+            divisions,
+            idle_tasks,
+            eligible_since,
+            last_job_before_lending,
+            subtasks,
+            containers,
+            cursors,
+            deadlines,
+            reply_cache,
+            blobs,
+            resource_accounting,
+            user_limits,
+            person_records,
+            retentions,
+            fair_share_rules,
+            failures,
+            restarts,
+            unfit_hosts,
+            hook_faults,
+            host_histories,
+            boots,
+            reboots,
+            last_backup,
+            backup_schedules,
+            cluster_holds,
+            lease,
+            clock_correction,
+            unconfirmed_steps_ms,
+            membership,
+            former_blob_endpoints,
+            upgrade,
+            audit,
+            reimage_allowed,
+            // These are not stored, so they differ after a load.
+            round_robin_counter: _,
+            people_changed: _,
+            voters: _,
+        } = self;
         let mut writer =
             DigestWriter(BufWriter::with_capacity(BUFFER_BYTES, blake3::Hasher::new()));
-        writer.add(&self.meta);
 
-        for (id, account) in &self.accounts {
-            writer.add_account(*id, account);
-        }
-        for host in self.hosts.values() {
-            writer.add_host(host);
-        }
-        writer.add((&self.peers, &self.forgotten_hosts, &self.remotes));
-
-        for pool in self.pools.values() {
-            writer.add_pool(pool);
-        }
-        for node in self.nodes.values() {
-            writer.add_node(node);
+        accounts.iter().for_each(|(id, account)| writer.add_account(*id, account));
+        hosts.values().for_each(|host| writer.add_host(host));
+        pools.values().for_each(|pool| writer.add_pool(pool));
+        nodes.values().for_each(|node| writer.add_node(node));
+        jobs.values().for_each(|job| writer.add_job(job));
+        tasks.values().for_each(|task| writer.add_row(task));
+        for IndexedSchedule { record, legacy_rows, jobs } in schedules.values() {
+            writer.add((record, legacy_rows, jobs));
         }
 
-        if !self.audit.is_empty() {
-            writer.add(self.audit.parts());
-        }
-        writer.add(&self.departed_nodes);
+        writer.add((meta, last_schedule, element_numbers.counter));
+        writer.add((clock_correction, unconfirmed_steps_ms, cursors, deadlines));
+        writer.add((membership, peers, forgotten_hosts, remotes, departed_nodes, lease, upgrade));
+        writer.add((job_dependents, retries, chores, gangs, gang_ends, subtasks, containers));
+        writer.add((resource_accounting.stored(), resource_accounting.last_released_job));
+        writer.add((user_limits, fair_share_rules, person_records, retentions, reimage_allowed));
+        writer.add((failures.digest_input(), restarts, unfit_hosts, hook_faults, cluster_holds));
+        writer.add((blobs, former_blob_endpoints));
 
-        for job in self.jobs.values() {
-            writer.add_job(job);
+        if !audit.is_empty() {
+            writer.add(audit.parts());
         }
-        for schedule in self.schedules.values() {
-            writer.add((&schedule.record, &schedule.legacy_rows, &schedule.jobs));
-        }
-
-        self.digest_task_parts(&mut writer);
-        self.digest_limits_and_users(&mut writer);
-        self.digest_faults_and_history(&mut writer);
-
-        if self.clock_correction != Default::default() {
-            writer.add(self.clock_correction);
-        }
-        if self.unconfirmed_steps_ms > 0 {
-            writer.add(self.unconfirmed_steps_ms);
-        }
-
-        writer.add(self.last_schedule);
-        if self.element_numbers.counter > 0 {
-            writer.add(self.element_numbers.counter);
-        }
-
-        for task in self.tasks.values() {
-            writer.add_row(task);
-        }
-        if self.reimage_allowed {
-            writer.add("reimage");
-        }
-
-        writer.add((&self.membership, &self.former_blob_endpoints, &self.upgrade));
-        let (in_order, by_key, totals) = self.reply_cache.parts();
-        in_order.for_each(|answer| writer.add_row(&answer));
-        by_key.for_each(|answer| writer.add_row(&answer));
-        writer.add((totals, &self.cursors, &self.deadlines, &self.blobs));
-
-        writer.finish()
-    }
-
-    fn digest_task_parts(&self, writer: &mut DigestWriter) {
-        if !self.chores.is_empty() {
-            writer.add(&self.chores);
-        }
-        if !self.gangs.is_empty() {
-            writer.add((&self.gangs, &self.subtasks));
-        }
-        if !self.gang_ends.is_empty() {
-            writer.add(&self.gang_ends);
-        }
-        if let Some(job) = self.last_job_before_lending {
-            writer.add((job, &self.divisions, &self.idle_tasks, &self.eligible_since));
-        }
-        if !self.containers.is_empty() {
-            writer.add(&self.containers);
-        }
-    }
-
-    fn digest_limits_and_users(&self, writer: &mut DigestWriter) {
-        if let Some(stored) = self.resource_accounting.stored() {
-            writer.add(stored);
-        }
-        if let Some(job) = self.resource_accounting.last_released_job {
-            writer.add(job);
-        }
-
-        if !self.user_limits.is_empty() || self.fair_share_rules != Default::default() {
-            writer.add((&self.user_limits, self.fair_share_rules));
-        }
-        if !self.person_records.is_empty() {
-            writer.add(&self.person_records);
-        }
-        if !self.retentions.is_empty() {
-            writer.add(&self.retentions);
-        }
-    }
-
-    fn digest_faults_and_history(&self, writer: &mut DigestWriter) {
-        if let Some(stored) = self.failures.digest_input() {
-            writer.add(stored);
-        }
-        if !self.restarts.is_empty() || !self.unfit_hosts.is_empty() || self.lease.is_some() {
-            writer.add((&self.restarts, &self.unfit_hosts, &self.lease));
-        }
-        if !self.hook_faults.is_empty() || !self.cluster_holds.is_empty() {
-            writer.add((&self.hook_faults, &self.cluster_holds));
+        if let Some(job) = last_job_before_lending {
+            writer.add((job, divisions, idle_tasks, eligible_since));
         }
         if self.version() >= super::ClusterVersion::V12 {
-            writer.add((
-                &self.host_histories,
-                &self.boots,
-                &self.reboots,
-                &self.departed_hosts,
-                self.last_backup,
-                &self.backup_schedules,
-            ));
+            writer.add((host_histories, boots, reboots, departed_hosts));
+            writer.add((last_backup, backup_schedules));
         }
+
+        let (in_order, by_key, totals) = reply_cache.parts();
+        in_order.for_each(|answer| writer.add_row(&answer));
+        by_key.for_each(|answer| writer.add_row(&answer));
+        writer.add(totals);
+
+        writer.finish()
     }
 }
 
 /// The records, each with its own indexes.
 impl DigestWriter {
     fn add_account(&mut self, id: AccountId, account: &IndexedAccount) {
-        self.add((id, &account.record, &account.pools, &account.pools_in_order, &account.jobs));
-        self.add((account.jobs_active, &account.schedules));
-        self.add((account.core_quota, &account.removed_keys));
-        if !account.applications.is_empty() {
-            self.add(&account.applications);
-        }
-        if !account.tokens.is_empty() {
-            self.add(&account.tokens);
-        }
-        if !account.users.is_empty() {
-            self.add(&account.users);
-        }
-        if !account.certificates.is_empty() {
-            self.add(&account.certificates);
-        }
+        let IndexedAccount {
+            record,
+            removed_keys,
+            core_quota,
+            pools,
+            pools_in_order,
+            jobs,
+            schedules,
+            applications,
+            tokens,
+            users,
+            certificates,
+            jobs_active,
+            queues,
+            recent_usage,
+            overdue_starts,
+            ledger,
+            samples,
+            // These are derived from the jobs and their tasks.
+            queued: _,
+            jobs_by_end: _,
+            search_index: _,
+            run_histories: _,
+            jobs_on_nodes: _,
+        } = account;
 
-        for (person, recent) in &account.recent_usage {
+        self.add((id, record, pools, pools_in_order, jobs, jobs_active, schedules, applications));
+        self.add((core_quota, removed_keys, tokens, users, certificates));
+        self.add((overdue_starts, samples.all()));
+
+        for (person, recent) in recent_usage {
             if recent.used() != Default::default() {
                 self.add((person, recent.used()));
             }
         }
-        if !account.overdue_starts.is_empty() {
-            self.add(&account.overdue_starts);
-        }
-        if !account.ledger.is_empty() {
-            self.add(&account.ledger);
-        }
-        if !account.samples.all().is_empty() {
-            self.add(account.samples.all());
+        if !ledger.is_empty() {
+            self.add(ledger);
         }
 
-        for (pool, queue) in &account.queues {
+        for (pool, queue) in queues {
             self.add((pool, &queue.by_age));
             let jobs = queue.people().flat_map(|person| queue.jobs_of(person));
             let mut by_use: Vec<_> =
@@ -217,68 +205,100 @@ impl DigestWriter {
     }
 
     fn add_host(&mut self, host: &IndexedHost) {
-        self.add((&host.record, &host.nodes));
-        if let Some(drain) = &host.drain {
-            self.add(drain);
-        }
-        if let Some(temporary) = &host.temporary {
-            self.add(temporary);
-        }
-        if let Some(survey) = &host.survey {
-            self.add(survey);
-        }
-        if let Some(condition) = &host.condition {
-            self.add(condition);
-        }
-        if let Some(load) = host.load {
-            self.add(load);
-        }
+        let IndexedHost {
+            record,
+            nodes,
+            load,
+            drain,
+            condition,
+            survey,
+            temporary,
+            // This is hashed with the deadlines.
+            forgotten_at: _,
+        } = host;
+        self.add((record, nodes, load, drain, condition, survey, temporary));
     }
 
     fn add_pool(&mut self, pool: &IndexedPool) {
-        self.add((&pool.record, &pool.legacy_rows, &pool.nodes, &pool.by_name, &pool.in_order));
-        self.add((&pool.counts, &pool.leaving));
-        if pool.scaling != Default::default() {
-            self.add(&pool.scaling);
-        }
+        let IndexedPool {
+            record,
+            legacy_rows,
+            nodes,
+            by_name,
+            in_order: nodes_in_order,
+            counts,
+            leaving,
+            scaling,
+        } = pool;
+        self.add((record, legacy_rows, nodes, by_name, nodes_in_order, counts, leaving, scaling));
     }
 
     fn add_node(&mut self, node: &IndexedNode) {
-        self.add((&node.record, &node.held, &node.load));
-        if !node.open_chores.is_empty() {
-            self.add(&node.open_chores);
-        }
-        if !node.subtasks.is_empty() {
-            self.add(&node.subtasks);
-        }
-        if let Some(renewal) = node.transition {
-            self.add(renewal);
-        }
-        if let Some(system) = &node.system {
-            self.add(system);
-        }
+        let IndexedNode {
+            record,
+            held,
+            load,
+            open_chores,
+            subtasks,
+            transition,
+            system,
+            // This is derived from the pool.
+            millicores_per_slot: _,
+        } = node;
+        self.add((record, held, load, open_chores, subtasks, transition, system));
     }
 
     fn add_job(&mut self, job: &IndexedJob) {
-        self.add(job.dependencies.digest_input());
-        self.add((job.times, &job.past_times));
-        job.tasks.iter().for_each(|named| self.add_row(&named));
-        self.add((&job.record, &job.legacy_rows, &job.ready, &job.held, job.live, job.used_slots));
-        self.add((&job.manager, &job.chores, &job.open_chores, &job.owed_releases));
-        if !job.arrays.is_empty() {
-            self.add(&job.arrays);
+        let IndexedJob {
+            record,
+            legacy_rows,
+            tasks,
+            manager,
+            ready,
+            ready_gangs,
+            gangs,
+            open_subtasks,
+            held,
+            dependent,
+            superseded,
+            dependencies,
+            arrays,
+            chores,
+            open_chores,
+            owed_releases,
+            times,
+            past_times,
+            usage,
+            live,
+            used_slots,
+            ready_since,
+            // These are derived from the job's record and its tasks.
+            owner: _,
+            hosts_and_start: _,
+            failed: _,
+            queued: _,
+            // These hints are not stored, so they differ after a load.
+            round_robin_number: _,
+            longest_run_ms: _,
+            longest_success_ms: _,
+        } = job;
+
+        tasks.iter().for_each(|named| self.add_row(&named));
+        self.add((record, legacy_rows, ready, ready_since, held, live, used_slots));
+        self.add((dependencies.digest_input(), times, past_times));
+        self.add((manager, chores, open_chores, owed_releases));
+
+        if !arrays.is_empty() {
+            self.add(arrays);
         }
-        if let Some(since) = job.ready_since {
-            self.add(since);
+        if !dependent.is_empty() || !superseded.tasks.is_empty() {
+            self.add((dependent, superseded));
         }
-        if !job.dependent.is_empty() || !job.superseded.tasks.is_empty() {
-            self.add((&job.dependent, &job.superseded));
+        if !usage.is_nothing() {
+            self.add(usage);
         }
-        if !job.usage.is_nothing() {
-            self.add(job.usage);
-        }
-        if !job.gangs.is_empty() {
-            self.add((&job.gangs, &job.ready_gangs, &job.open_subtasks));
+        if !gangs.is_empty() {
+            self.add((gangs, ready_gangs, open_subtasks));
         }
     }
 }

@@ -1,5 +1,5 @@
-//! Builds the specs of a retry by cloning the stored specs, so this file names only the fields that
-//! differ.
+//! Builds the specs of a retry by cloning the stored specs. [`reset_job`] and [`reset_task`] name
+//! every field, so that a retry inherits no new field by accident.
 
 use super::task_selection::{CopyUnit, RetryScope, TasksToRetry};
 use super::{Retrier, corrected_rows};
@@ -43,19 +43,11 @@ impl<'a> SpecCopier<'a> {
     pub fn job_spec(&self, id: JobId, scope: RetryScope<'_>) -> Result<JobSpec, Error> {
         let Retrier { api, principal, request, person, is_same_job } = self.retrier;
         let is_part = *is_same_job && api.engine.version() >= ClusterVersion::V11;
-        let mut spec = JobSpec {
-            id,
-            // A retry has no job manager. If the manager is retried, it runs as an ordinary task.
-            manager: None,
-            on_all_tasks_complete: AllTasksAction::NoAction,
-            start: self.start_conditions(scope),
-            is_partial: false,
-            is_resumed: false,
-            failure_limit: self.old.spec.failure_limit.map(|limit| FailureLimit::new(limit.max)),
-            retry_of: is_part.then(|| self.old.first_run()),
-            ..(*self.old.spec).clone()
-        };
-        spec.others.set("enableAt", Value::Null);
+        let mut spec = JobSpec::clone(&self.old.spec);
+        reset_job(&mut spec);
+        spec.id = id;
+        spec.start = self.start_conditions(scope);
+        spec.retry_of = is_part.then(|| self.old.first_run());
         if request.is_held {
             spec.start.get_or_insert_default().hold = UserHold::of_job(true);
         }
@@ -248,8 +240,7 @@ impl<'a> SpecCopier<'a> {
             ties: ties.unwrap_or_default(),
         };
         task.ties.depends_on = self.ids.filter_dependencies(&task.ties.depends_on);
-        // Remove the terminal setting: no terminal is connected to a retry.
-        task.spec.others.set(Terminal::MEMBER, Value::Null);
+        reset_task(&mut task.spec);
 
         if let Some(source) = self.selected.corrected_rows.sources.get(&key) {
             let source = api.engine.task_spec(self.old.account, *source)?;
@@ -294,6 +285,88 @@ impl<'a> SpecCopier<'a> {
 
         Ok(task)
     }
+}
+
+/// Removes what belongs only to the earlier run of a job.
+fn reset_job(job: &mut JobSpec) {
+    let JobSpec {
+        manager,
+        on_all_tasks_complete,
+        is_partial,
+        is_resumed,
+        failure_limit,
+        others,
+        // `SpecCopier::job_spec` decides about these.
+        id: _,
+        start: _,
+        retry_of: _,
+        later_owner_id: _,
+        snapshot: _,
+        stored: _,
+        metadata: _,
+        environment: _,
+        // A retry inherits these.
+        display_name: _,
+        pool: _,
+        auto_pool: _,
+        priority: _,
+        max_parallel_tasks: _,
+        constraints: _,
+        on_task_failure: _,
+        uses_task_dependencies: _,
+        allow_task_preemption: _,
+        request: _,
+        worker_protocol: _,
+        uses_azure_names: _,
+        preparation: _,
+        release: _,
+        notification: _,
+        slurm: _,
+        is_interactive: _,
+        may_idle: _,
+        store: _,
+        remotes: _,
+        faults: _,
+    } = job;
+
+    // A retry has no job manager. If the manager is retried, it runs as an ordinary task.
+    *manager = None;
+    *on_all_tasks_complete = AllTasksAction::NoAction;
+    *is_partial = false;
+    *is_resumed = false;
+    *failure_limit = failure_limit.map(|limit| FailureLimit::new(limit.max));
+    others.set("enableAt", Value::Null);
+}
+
+/// Removes what belongs only to the earlier run of a task.
+fn reset_task(task: &mut TaskSpec) {
+    let TaskSpec {
+        others,
+        // `SpecCopier::copy_task` decides about these.
+        user_identity: _,
+        resource_files: _,
+        process: _,
+        table_row: _,
+        // A retry inherits these.
+        id: _,
+        display_name: _,
+        command_line: _,
+        assignment: _,
+        container: _,
+        multi_instance: _,
+        packages: _,
+        output_files: _,
+        environment: _,
+        is_person_optional: _,
+        has_token: _,
+        affinity_id: _,
+        command_template: _,
+        value: _,
+        implied_variables: _,
+    } = task;
+
+    // No terminal is connected to a retry.
+    others.set(Terminal::MEMBER, Value::Null);
 }
 
 /// The ids of all tasks that run again.

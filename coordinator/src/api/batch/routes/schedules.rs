@@ -17,7 +17,7 @@ use crate::api::odata::{FilterField, FilterFieldKind, FilterOperators};
 use lote_core::state::command::ScheduleOperation;
 use lote_core::state::{Action, Cluster};
 use lote_types::model::{ScheduleId, UserIdentity};
-use lote_types::spec::{JobSpec, SchedulePatch};
+use lote_types::spec::{JobSpec, SchedulePatch, TaskSpec};
 
 const FILTER_FIELDS: [FilterField; 8] = [
     field("id", FilterFieldKind::Text, FilterOperators::OrderedAndPrefix),
@@ -158,25 +158,90 @@ async fn apply_patch(
 /// Keeps the settings of `lote schedule create` that Azure's JSON cannot express, if a client
 /// writes back the command that it has read.
 fn keep_hidden_settings(stored: &JobSpec, job: &mut JobSpec) -> Result<(), Error> {
-    let Some(old) = &stored.manager else { return Ok(()) };
+    let JobSpec {
+        manager,
+        request,
+        notification,
+        faults,
+        worker_protocol,
+        // `apply_patch` has kept these.
+        uses_azure_names: _,
+        later_owner_id: _,
+        // A schedule's job never has these.
+        start: _,
+        retry_of: _,
+        is_resumed: _,
+        slurm: _,
+        snapshot: _,
+        is_partial: _,
+        is_interactive: _,
+        may_idle: _,
+        failure_limit: _,
+        store: _,
+        stored: _,
+        remotes: _,
+        // Azure's JSON has these, so the client's values apply.
+        id: _,
+        display_name: _,
+        pool: _,
+        auto_pool: _,
+        priority: _,
+        max_parallel_tasks: _,
+        constraints: _,
+        on_all_tasks_complete: _,
+        on_task_failure: _,
+        uses_task_dependencies: _,
+        allow_task_preemption: _,
+        preparation: _,
+        release: _,
+        environment: _,
+        metadata: _,
+        others: _,
+    } = stored;
+    let Some(old) = manager else { return Ok(()) };
     let Some(new) = &mut job.manager else { return Ok(()) };
 
-    let is_same_command = new.spec.command_line == old.spec.command_line;
+    let TaskSpec {
+        command_line,
+        user_identity,
+        is_person_optional,
+        process,
+        // A schedule's task never has these.
+        assignment: _,
+        multi_instance: _,
+        affinity_id: _,
+        table_row: _,
+        command_template: _,
+        value: _,
+        implied_variables: _,
+        // Azure's JSON has these, so the client's values apply.
+        id: _,
+        display_name: _,
+        container: _,
+        packages: _,
+        resource_files: _,
+        output_files: _,
+        environment: _,
+        has_token: _,
+        others: _,
+    } = &old.spec;
+
+    let is_same_command = new.spec.command_line == *command_line;
     let names_person = matches!(
-        (&old.spec.user_identity, &new.spec.user_identity),
+        (user_identity, &new.spec.user_identity),
         (UserIdentity::Person(person), UserIdentity::UserName(name)) if person.name == *name
     );
     if names_person {
-        new.spec.user_identity.clone_from(&old.spec.user_identity);
-        new.spec.is_person_optional = old.spec.is_person_optional;
+        new.spec.user_identity.clone_from(user_identity);
+        new.spec.is_person_optional = *is_person_optional;
     }
 
-    if is_same_command && new.spec.user_identity == old.spec.user_identity {
-        new.spec.process.clone_from(&old.spec.process);
-        job.request.clone_from(&stored.request);
-        job.notification.clone_from(&stored.notification);
-        job.faults = stored.faults;
-        job.worker_protocol = stored.worker_protocol;
+    if is_same_command && new.spec.user_identity == *user_identity {
+        new.spec.process.clone_from(process);
+        job.request.clone_from(request);
+        job.notification.clone_from(notification);
+        job.faults = *faults;
+        job.worker_protocol = *worker_protocol;
     }
 
     // The person's voucher covered the stored job, and no other.

@@ -1,5 +1,6 @@
 //! Turns a [`Submission`] into the specs of its job and its tasks. Pure.
 
+pub use super::template::retention;
 use super::{input_and_store, template};
 use crate::api::batch::access;
 use crate::api::batch::errors::Error;
@@ -132,10 +133,9 @@ impl<'a> SubmissionSpecs<'a> {
     /// Sets how the job reacts when a machine fails. `rule` is the pool's default for tasks whose
     /// worker loses its lease.
     pub fn set_fault_rules(&mut self, rule: Option<IfCutOff>) {
-        let is_personal = self.job.slurm.is_some() || self.job.owner().is_some();
         let chosen = self.submission.if_cut_off.or(rule);
         self.job.faults = FaultRules {
-            outlives_lease: chosen.map_or(is_personal, |chosen| chosen == IfCutOff::Run),
+            outlives_lease: outlives_lease(&self.job, chosen),
             runs_once: self.submission.no_requeue,
             tries_other_hosts: true,
         };
@@ -305,6 +305,13 @@ impl<'a> SubmissionSpecs<'a> {
         (self.convert)(spec);
         task
     }
+}
+
+/// Whether a new job's tasks keep running when their worker is cut off. `chosen` is the job's
+/// option, or else its pool's rule.
+pub fn outlives_lease(job: &JobSpec, chosen: Option<IfCutOff>) -> bool {
+    let is_personal = job.slurm.is_some() || job.owner().is_some();
+    chosen.map_or(is_personal, |chosen| chosen == IfCutOff::Run)
 }
 
 fn check_tasks(submission: &Submission) -> Result<(), Error> {

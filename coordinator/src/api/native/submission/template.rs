@@ -185,7 +185,7 @@ fn worker_protocol(submission: &Submission) -> u32 {
 }
 
 /// How long the output of the submission's tasks stays on their machines.
-pub(super) fn retention(submission: &Submission, is_personal_queue: bool) -> Span {
+pub fn retention(submission: &Submission, is_personal_queue: bool) -> Span {
     match submission.output_time_s {
         Some(seconds) => span_from_secs(seconds),
         None if submission.keep || is_personal_queue => TaskConstraints::KEPT_RETENTION,

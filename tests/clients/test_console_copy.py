@@ -1,0 +1,124 @@
+"""The console's "Run again with changes" keeps each option of `lote submit`, or names it on the form."""
+
+from __future__ import annotations
+
+import re
+import shlex
+import shutil
+import subprocess
+
+import pytest
+from browsing import link
+from harness.console_forms import create, job_of
+from lote_cluster import Cluster, binary
+
+pytestmark = pytest.mark.once
+
+#: The options of one job each. The command of the job's copy has them in the same words.
+KEPT = [
+    ["--name fit", "--share", "--keep", "--keep-output 1h", "--no-requeue", "--if-cut-off run", "--preemptible"],
+    ["--after first", "--after second/1:any", "--after-any", "--begin 2099-01-01T00:00:00Z", "--max-failures 2"],
+    ["--cores 2", "--memory 64M", "--gpus a100:2", "--retry-memory x2", "--retries 3", "--needs seats", "--exclusive"],
+    ["--pool other", "--priority 7", "--slots 2", "--time-limit 1h", "--array 1-3", "--max-parallel 2", "--cwd /usr"],
+    ["--env A=b", "--app tool", "--input data", "--store out.txt", "--store-in results-of-copy"],
+]
+#: Options that the copy keeps in other words, which its command has.
+TRANSLATED = {
+    "--each lines.txt": "::: a b",
+    "--null --each values.txt": "::: a b",
+    "--header --each lines.txt": "::: b",
+    "--colsep , --each lines.txt": "::: a b",
+    "--env-file variables.txt": "--env FROM=file",
+    "--export-all": "--env EXPORTED=yes",
+    "--shell 'echo shell'": "echo shell",
+    "--file lines.txt": "--input lote-files-",
+    "--folder tool": "--input lote-files-",
+    "--stdin": "reuses the script or the files",
+}
+#: The form's warning names the first option of each, as left out or as the reason why there is no copy.
+NAMED = [
+    "--hold",
+    "--notify true",
+    "--table lines.txt",
+    "--host a",
+    "--not-host a",
+    "--label fast",
+    "--image alpine",
+    "--signal USR1 --time-limit 1h",
+    "--stdout out.txt",
+    "--stderr out.txt",
+    "--append --stdout out.txt",
+    "--here --bring never",
+    "--bring always --here",
+    "--with ../other --bring always --here",
+    "--sync runs/ --bring always --here",
+]
+#: These steer the command, and leave nothing in the job.
+OF_THE_COMMAND = "--dry-run --wait --collect --no-stdin --no-export-all --data-dir --output --log --log-json"
+#: test_console_forms.py resumes a stored job under its id, and forms/copy.rs refuses a job with remotes.
+TESTED_ELSEWHERE = "--id --resume --remote"
+
+
+def test_every_option_has_a_case():
+    text = subprocess.run([binary(), "submit", "--help"], capture_output=True, text=True, check=True).stdout
+    options = set(re.findall(r"^  (?:-\w,|   ) (--[\w-]+)", text, re.MULTILINE)) - {"--help", "--version"}
+
+    cases = [*(option for job in KEPT for option in job), *TRANSLATED, *NAMED]
+    assert options == {case.split()[0] for case in cases} | {*OF_THE_COMMAND.split(), *TESTED_ELSEWHERE.split()}
+
+
+@pytest.fixture
+def cluster(tmp_path, monkeypatch):
+    """A cluster with all that the options refer to. The current folder has their files."""
+    project = tmp_path / "project"
+    files = {"lines.txt": "a\nb\n", "values.txt": "a\0b\0", "variables.txt": "FROM=file\n"}
+    for name, content in {**files, "tool/run": "x", "../other/data": "x"}.items():
+        (project / name).parent.mkdir(exist_ok=True)
+        (project / name).write_text(content)
+    monkeypatch.chdir(project)
+
+    cluster = Cluster("copy", workers=1)
+    try:
+        cluster.start()
+        cluster.lote("pool", "create", "main", "--machines")
+        cluster.lote("limit", "set", "seats", "1")
+        cluster.lote("app", "package", "add", "tool", "1", "tool")
+        cluster.lote("storage", "cp", "lines.txt", "lote:data/")
+        submit(cluster, "first", "--hold")
+        submit(cluster, "second", "--hold")
+        yield cluster
+    finally:
+        cluster.remove()
+
+
+def submit(cluster, job: str, options: str) -> None:
+    command = [] if "--shell" in options else ["--", "echo"]
+    variables = {"LOTE_DATA_DIR": str(cluster.data_dir), "EXPORTED": "yes", "PATH": "/usr/bin:/bin"}
+    words = [binary(), "submit", "--id", job, *shlex.split(options), *command]
+    done = subprocess.run(words, input="piped", env=variables, capture_output=True, text=True, timeout=60, check=False)
+    assert done.returncode == 0, (options, done.stderr)
+
+
+@pytest.mark.skipif(not shutil.which("chromium"), reason="there is no Chromium")
+def test_a_copy_keeps_or_names_each_option(cluster, visit):
+    page = visit(link(cluster))
+
+    def read_form(job: str, selector: str) -> str:
+        page.goto(f"{page.base}/new/job?like={job}")
+        return " ".join(page.locator(selector).all_inner_texts()) + " "
+
+    for number, options in enumerate(KEPT):
+        submit(cluster, f"kept{number}", " ".join(options))
+        assert read_form(f"kept{number}", "main .warning").strip() == ""
+        create(page)
+        # This command is made from the specs of the new job.
+        command = read_form(job_of(page), "#as-command pre")
+        assert [option for option in options if f" {option} " not in command] == [], command
+
+    for number, (options, words) in enumerate(TRANSLATED.items()):
+        submit(cluster, f"translated{number}", f"{options} --after first")
+        assert words in read_form(f"translated{number}", "#as-command pre"), options
+
+    for number, options in enumerate(NAMED):
+        submit(cluster, f"named{number}", f"{options} --after first")
+        assert options.split()[0] in read_form(f"named{number}", "main .warning"), options
