@@ -166,6 +166,10 @@ impl HostRegistry {
             }
             HostsEffect::Level { pool, node, slots } => {
                 if let Some(group) = self.groups.get(&pool) {
+                    #[expect(
+                        clippy::disallowed_methods,
+                        reason = "an actor that is STUCK_MS behind is dropped with its mailbox"
+                    )]
                     group.address.do_send(NodeSlotsWanted { node, slots });
                 }
             }

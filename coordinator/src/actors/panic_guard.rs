@@ -51,8 +51,7 @@ impl PanicGuard {
     fn report(&self, step: ActorStep, reason: String) {
         let failed =
             GroupFailed { pool: self.pool, generation: self.generation, place: step, reason };
-        // Bypassing the mailbox limit is safe: each failed step sends one message, and the failed
-        // group is then dropped.
+        #[expect(clippy::disallowed_methods, reason = "the first one ends the failed actor")]
         self.parent.do_send(failed);
     }
 }

@@ -138,7 +138,8 @@ impl PoolActor {
         for decision in decisions {
             match decision {
                 DispatchDecision::Recall { node, attempts } => {
-                    self.dependencies.recall.do_send(Recall { node, attempts })
+                    #[expect(clippy::disallowed_methods, reason = "one for each queued attempt")]
+                    self.dependencies.recall.do_send(Recall { node, attempts });
                 }
                 decision => self.propose(decision, ctx),
             }
@@ -242,6 +243,10 @@ impl PoolActor {
             Some(ctx.run_later(Duration::from_millis(wait_ms), move |this, ctx| {
                 this.step(ActorStep::Timer, ctx, |this, ctx| {
                     this.dependencies.faults.trigger(pool, ActorStep::Timer);
+                    #[expect(
+                        clippy::disallowed_methods,
+                        reason = "one for each RESIZE_RECHECK_DELAY"
+                    )]
                     this.dependencies.reallocate.do_send(Reallocate);
                     // If the local clock is ahead of the log's timestamps, the resize is still
                     // open: check again shortly.
@@ -274,6 +279,7 @@ impl Actor for PoolActor {
             this.watch_resize(ctx);
             // The registry replies with the number of task slots that each connected node of the
             // pool wants filled.
+            #[expect(clippy::disallowed_methods, reason = "one for each start of the actor")]
             this.dependencies.registry.do_send(AttachGroup {
                 pool,
                 generation,
@@ -295,6 +301,10 @@ impl Handler<PoolChanges> for PoolActor {
             }
 
             if changes.has_pool_changed {
+                #[expect(
+                    clippy::disallowed_methods,
+                    reason = "the next events wait for the registry"
+                )]
                 this.dependencies.reallocate.do_send(Reallocate);
                 this.watch_resize(ctx);
             }

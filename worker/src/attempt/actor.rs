@@ -494,6 +494,7 @@ impl AttemptActor {
                 }
                 AttemptEffect::Coordinated => {
                     if let AttemptName::Task(attempt) = self.name {
+                        #[expect(clippy::disallowed_methods, reason = "one for each attempt")]
                         self.parent.progress.do_send(AttemptProgress::Coordinated(attempt));
                     }
                 }

@@ -117,6 +117,7 @@ impl AttemptActor {
         if std::mem::take(&mut self.admission.is_start_deferred)
             && let AttemptName::Task(attempt) = self.name
         {
+            #[expect(clippy::disallowed_methods, reason = "one for each attempt")]
             self.parent.progress.do_send(AttemptProgress::Began(attempt, self.started));
         }
     }

@@ -174,6 +174,7 @@ impl AttemptActor {
             | AttemptOutcome::Lost { .. } => Some(String::new()),
         };
 
+        #[expect(clippy::disallowed_methods, reason = "one for each attempt")]
         self.parent.done.do_send(AttemptDone {
             name: self.name,
             outcome,

@@ -116,6 +116,7 @@ impl AttemptActor {
             .any(|(name, value)| name == VISIBLE_GPUS && value.is_empty());
         let mut own_variables = work.job.environment.iter().chain(&work.launch.spec.environment);
         if sees_none && !own_variables.any(|variable| variable.name == VISIBLE_GPUS) {
+            #[expect(clippy::disallowed_methods, reason = "one for each attempt")]
             self.parent.progress.do_send(AttemptProgress::SeesNoGpu(work.launch.attempt));
         }
     }
