@@ -4,7 +4,7 @@
 
 use crate::auth::bearer::signed_token;
 use crate::auth::person_token::PersonToken;
-use crate::engine::Engine;
+use crate::engine::{Engine, Unavailable};
 use crate::{audit, clock};
 use lote_api::people::EndedLogins;
 use lote_core::state::access_tokens::{AccessChange, AccessToken, OsUser, Rights};
@@ -28,6 +28,16 @@ const LOGIN_SECONDS_MAX: u64 = 366 * 24 * 60 * 60;
 /// Maximum number of login tokens per person.
 const LOGINS_MAX: usize = 20;
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// Why a user gets no token.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum Error {
+    /// The same request would be refused again. The text is a message for the user.
+    #[error("{0}")]
+    Refused(String),
+    #[error(transparent)]
+    Unavailable(#[from] Unavailable),
+}
 
 /// Issues sign-in tokens to users; clone freely.
 #[derive(Debug, Clone)]
@@ -55,14 +65,9 @@ pub async fn serve(mut incoming: IncomingStreams, issuer: PassIssuer) {
                 let answer =
                     audit::on_behalf_of(agent, issuer.handle_request(&peer.to_string(), request))
                         .await;
-                stream
-                    .send(
-                        &answer.map_or_else(
-                            LocalSignInResponse::Refused,
-                            LocalSignInResponse::Granted,
-                        ),
-                    )
-                    .await?;
+                // The released protocol has one answer for both kinds of error.
+                let refuse = |error: Error| LocalSignInResponse::Refused(error.to_string());
+                stream.send(&answer.map_or_else(refuse, LocalSignInResponse::Granted)).await?;
                 stream.close().await;
                 Ok(())
             }
@@ -80,32 +85,35 @@ pub async fn serve(mut incoming: IncomingStreams, issuer: PassIssuer) {
 }
 
 impl PassIssuer {
-    /// Returns the answer for a worker's user as JSON. The error is a message for that user.
+    /// Returns the answer for a worker's user as JSON.
     async fn handle_request(
         &self,
         worker: &str,
         request: LocalSignInRequest,
-    ) -> Result<String, String> {
+    ) -> Result<String, Error> {
         let LocalSignInRequest { user, name, wish: pass_request } = request;
         let pass_request: PassRequest = match pass_request.len() {
             0..=REQUEST_BYTES_MAX => serde_json::from_str(&pass_request).map_err(|_| {
-                "the coordinator is older than the `lote` on this machine; upgrade the coordinator"
+                let reason = "the coordinator is older than the `lote` on this machine; upgrade \
+                              the coordinator";
+                Error::Refused(reason.to_owned())
             })?,
-            _ => return Err("the request is too long".to_owned()),
+            _ => return Err(Error::Refused("the request is too long".to_owned())),
         };
 
         if !self.engine.read(|cluster| cluster.is_trusted(worker)) {
             // Catch up with the log before the check: an operator may have just trusted the worker
             // through another coordinator.
-            self.engine.linearize().await.map_err(|error| error.to_string())?;
-            self.engine.read(|cluster| check_trusted(cluster, worker))?;
+            self.engine.linearize().await?;
+            self.engine.read(|cluster| check_trusted(cluster, worker)).map_err(Error::Refused)?;
         }
 
         let user = OsUser { name, id: user, by: Some(worker.to_owned()) };
         match pass_request {
             PassRequest::Pass { account } => {
-                let account = self.resolve_account(&user, account.as_deref())?;
-                record_new_user(&self.engine, &user).await?;
+                let account =
+                    self.resolve_account(&user, account.as_deref()).map_err(Error::Refused)?;
+                record_if_new(&self.engine, &user).await?;
                 let expires = whole_seconds(clock::wall().plus_ms(PASS_LIFETIME_MS));
                 self.issue_pass(account, user, expires, |cluster, user| {
                     let record = cluster.account(account)?;
@@ -117,7 +125,7 @@ impl PassIssuer {
                 })
             }
             PassRequest::Login { account, seconds } => {
-                self.login(user, account.as_deref(), seconds).await
+                self.issue_login(user, account.as_deref(), seconds).await
             }
             PassRequest::Logout => self.logout(&user).await,
         }
@@ -160,7 +168,7 @@ impl PassIssuer {
         user: OsUser,
         expires: Timestamp,
         sign: impl FnOnce(&Cluster, OsUser) -> Option<String>,
-    ) -> Result<String, String> {
+    ) -> Result<String, Error> {
         let person = user.name.clone();
         let pass = self.engine.read(|cluster| {
             let peers = cluster.coordinators().filter_map(|member| member.endpoints.as_ref());
@@ -182,8 +190,8 @@ impl PassIssuer {
             })
         });
 
-        let pass = pass.ok_or("the cluster's first account has no key")?;
-        serde_json::to_string(&pass).map_err(|error| error.to_string())
+        let no_key = || Error::Refused("the cluster's first account has no key".to_owned());
+        Ok(json!(pass.ok_or_else(no_key)?).to_string())
     }
 
     /// Issues a login token, which is listed with the account's access tokens and can be revoked.
@@ -193,23 +201,32 @@ impl PassIssuer {
         account: Option<&str>,
         seconds: u64,
     ) -> Result<String, String> {
-        let account = self.resolve_account(&user, account)?;
+        self.issue_login(user, account, seconds).await.map_err(|error| error.to_string())
+    }
+
+    pub(crate) async fn issue_login(
+        &self,
+        user: OsUser,
+        account: Option<&str>,
+        seconds: u64,
+    ) -> Result<String, Error> {
+        let account = self.resolve_account(&user, account).map_err(Error::Refused)?;
         if !(1..=LOGIN_SECONDS_MAX).contains(&seconds) {
-            return Err(format!(
+            return Err(Error::Refused(format!(
                 "the token's lifetime must be 1 to {LOGIN_SECONDS_MAX} seconds, not {seconds}"
-            ));
+            )));
         }
 
         let now = clock::wall();
         if self.login_names(account, &user.name, now).len() >= LOGINS_MAX {
-            return Err(format!(
+            return Err(Error::Refused(format!(
                 "{} already has the maximum of {LOGINS_MAX} tokens for other machines; `lote \
                  logout --everywhere` revokes them",
                 user.name
-            ));
+            )));
         }
 
-        record_new_user(&self.engine, &user).await?;
+        record_if_new(&self.engine, &user).await?;
         let expires = whole_seconds(now.plus_ms(seconds * 1_000));
         let number = rand::rng().next_u64().max(1);
         let rights = Rights::Person(Box::new(user.clone()));
@@ -221,7 +238,7 @@ impl PassIssuer {
         })
     }
 
-    async fn logout(&self, user: &OsUser) -> Result<String, String> {
+    async fn logout(&self, user: &OsUser) -> Result<String, Error> {
         let mut ended = 0;
         let accounts: Vec<AccountId> =
             self.engine.read(|cluster| cluster.accounts().map(|(id, _)| id).collect());
@@ -248,25 +265,18 @@ impl PassIssuer {
         })
     }
 
-    async fn change(
-        &self,
-        account: AccountId,
-        propose_access_change: AccessChange,
-    ) -> Result<(), String> {
-        match self
-            .engine
-            .propose(account, Action::AccessChange { change: propose_access_change })
-            .await
-        {
-            Ok(Ok(_)) => Ok(()),
-            Ok(Err(refusal)) => Err(refusal.to_string()),
-            Err(error) => Err(error.to_string()),
-        }
+    async fn change(&self, account: AccountId, change: AccessChange) -> Result<(), Error> {
+        let reply = self.engine.propose(account, Action::AccessChange { change }).await?;
+        reply.map(drop).map_err(|refusal| Error::Refused(refusal.to_string()))
     }
 }
 
 /// Records the id of a user whose name is new to the cluster.
 pub async fn record_new_user(engine: &Engine, user: &OsUser) -> Result<(), String> {
+    record_if_new(engine, user).await.map_err(|error| error.to_string())
+}
+
+async fn record_if_new(engine: &Engine, user: &OsUser) -> Result<(), Error> {
     if !engine.read(|cluster| cluster.is_newcomer(user)) {
         return Ok(());
     }
@@ -275,8 +285,8 @@ pub async fn record_new_user(engine: &Engine, user: &OsUser) -> Result<(), Strin
         name: user.name.clone(),
         change: PersonChange::SignIn { id: user.id },
     };
-    let reply = engine.propose(keys::CLUSTER, action).await.map_err(|error| error.to_string())?;
-    reply.map(drop).map_err(|refusal| refusal.to_string())
+    let reply = engine.propose(keys::CLUSTER, action).await?;
+    reply.map(drop).map_err(|refusal| Error::Refused(refusal.to_string()))
 }
 
 fn login_name(number: u64) -> String {

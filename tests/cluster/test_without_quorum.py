@@ -4,6 +4,7 @@
 import pytest
 
 from lote_cluster import wait_for
+from raw import RawBatch
 from readiness import is_ready, page
 from rig import cli
 
@@ -36,6 +37,10 @@ def test_what_the_last_one_says(lote_cluster, left):
     if left == "follower":
         wait_for("that nobody leads", lambda: last.status()["leadership"]["leader"] is None, 30)
         assert last.status()["replica"]["role"] in ("follower", "candidate")
+        # A sign-in is not refused, but can be tried again.
+        with last.host.entered():
+            login = {"person": "ann", "user": 1234, "seconds": 60}
+            RawBatch(last.endpoints()).send("POST", "/lote/logins", body=login).expect(503)
     # Who belongs to the cluster is known all the same, and how far this one is.
     assert {member["name"] for member in status["members"]} == {"c1", "c2", "c3", "w1"}
     assert cli.voters(status) == {"c1", "c2", "c3"}

@@ -114,26 +114,24 @@ pub fn refusal_message(
     }
 
     let name = resource.name();
-    let (owner_description, owner) = match owner {
-        Some(owner) if principal.person().is_some_and(|person| person.name == owner.name) => (
-            format!("a different user named `{owner}` (with another user id)"),
-            "an operator".to_owned(),
-        ),
-        Some(owner) => (format!("`{owner}`"), format!("`{owner}`")),
-        None => ("the account itself".to_owned(), "an operator".to_owned()),
+    let (owner_description, owner_to_ask) = match owner {
+        Some(owner) if principal.person().is_some_and(|person| person.name == owner.name) => {
+            (format!("a different user named `{owner}` (with another user id)"), None)
+        }
+        Some(owner) => (format!("`{owner}`"), Some(format!("`{owner}`"))),
+        None => ("the account itself".to_owned(), None),
     };
 
-    match right {
-        Right::Read => {
-            format!(
-                "{name} belongs to {owner_description} and is not shared. Ask {owner} {}",
-                resource.sharing_hint()
-            )
-        }
-        _ if owner == "an operator" => {
+    match (right, owner_to_ask) {
+        (Right::Read, owner) => format!(
+            "{name} belongs to {owner_description} and is not shared. Ask {} {}",
+            owner.as_deref().unwrap_or("an operator"),
+            resource.sharing_hint()
+        ),
+        (_, None) => {
             format!("{name} belongs to {owner_description}. Ask an operator to change it.")
         }
-        _ => format!(
+        (_, Some(owner)) => format!(
             "{name} belongs to {owner_description}. Ask {owner} or an operator to change it."
         ),
     }

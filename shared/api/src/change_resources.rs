@@ -76,4 +76,7 @@ pub struct NeedsChange {
 pub struct ChangedNeeds {
     /// The warnings that a new job of this size would get.
     pub warnings: Vec<String>,
+    /// The one of `warnings` that is about the job's deadline.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub deadline_warning: Option<String>,
 }

@@ -168,10 +168,10 @@ pub async fn main(arguments: &JobSetArguments) -> anyhow::Result<()> {
     if !needs.is_empty() {
         let change = NeedsChange { needs: needs.clone(), ..NeedsChange::default() };
         let response = change_resources(&client, &job, &change).await;
-        let mut warnings = applied.record("the tasks' time limit or resources", response)?.warnings;
+        let changed = applied.record("the tasks' time limit or resources", response)?;
         // Leave out advice on the deadline that is about to be replaced.
-        warnings.retain(|warning| arguments.deadline.is_none() || !warning.contains("--deadline"));
-        notes.extend(warnings);
+        let outdated = arguments.deadline.and(changed.deadline_warning);
+        notes.extend(changed.warnings.into_iter().filter(|text| Some(text) != outdated.as_ref()));
     }
     if let Some(may_idle) = arguments.may_idle {
         let path = may_idle_path(&encode_segment(&job));

@@ -76,12 +76,14 @@ pub async fn change(
 
     let mut warnings =
         resize(api, caller.account, job, |spec| slurm_changes(&request.needs, spec)).await?;
+    let mut deadline_warning = None;
     if let Some(time_limit) = time_limit {
         time_limit.apply(&api.engine, caller.account).await?;
-        warnings.extend(api.engine.read(|cluster| time_limit.warning_about_deadline(cluster)));
+        deadline_warning = api.engine.read(|cluster| time_limit.warning_about_deadline(cluster));
+        warnings.extend(deadline_warning.clone());
     }
 
-    Ok(ChangedNeeds { warnings })
+    Ok(ChangedNeeds { warnings, deadline_warning })
 }
 
 pub(crate) fn time_limit(needs: &TaskNeeds) -> Option<Span> {

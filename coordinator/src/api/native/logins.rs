@@ -5,7 +5,7 @@ use super::refuse;
 use crate::api::batch::errors::{Code, Error};
 use crate::api::batch::{self, BatchApi, BatchCaller, GuardedRoutes, RouteAccess};
 use crate::auth::rights::Principal;
-use crate::sign_in::PassIssuer;
+use crate::sign_in::{self, PassIssuer};
 use actix_web::http::Method;
 use actix_web::{HttpResponse, web};
 use lote_api::accounts::CallerIdentity;
@@ -46,8 +46,11 @@ async fn create_login(
     passes: web::Data<PassIssuer>,
 ) -> HttpResponse {
     let user = OsUser { name: request.person, id: request.user, by: None };
-    match passes.login(user, request.account.as_deref(), request.seconds).await {
+    match passes.issue_login(user, request.account.as_deref(), request.seconds).await {
         Ok(pass) => HttpResponse::Ok().content_type("application/json").body(pass),
-        Err(reason) => refuse(&Error::new(Code::InvalidRequestBody).because(reason)),
+        Err(sign_in::Error::Unavailable(cause)) => refuse(&cause.into()),
+        Err(sign_in::Error::Refused(reason)) => {
+            refuse(&Error::new(Code::InvalidRequestBody).because(reason))
+        }
     }
 }
