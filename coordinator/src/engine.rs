@@ -245,6 +245,7 @@ impl Engine {
     fn submit_command(&self, command: Command) -> Result<ReplyReceiver, Unavailable> {
         self.fence.as_ref().map_or(Ok(()), TermFence::check)?;
         self.check_version(&command.action)?;
+        crate::task_log::submission(&command.action);
 
         let bytes = command.encode(self.encoding_version()).map_err(|error| match error {
             lote_types::protocol::codec::Error::TooLarge { size, limit } => {

@@ -1,10 +1,11 @@
 //! How the HTTP interfaces listen, and how long they wait for clients.
 
 use crate::api::router::ConfigureRoutes;
+use crate::request_span;
 use crate::service::Error;
 use actix_cors::Cors;
 use actix_web::dev::ServerHandle;
-use actix_web::middleware::Condition;
+use actix_web::middleware::{Condition, from_fn};
 use actix_web::{App, HttpServer};
 use lote_shared::open_files;
 use rustix::net::sockopt;
@@ -61,7 +62,10 @@ pub fn serve(
 
     let server = HttpServer::new(move || {
         let origins = Condition::new(!origins.is_empty(), cors(&origins));
-        App::new().wrap(origins).configure(|config| configure(config))
+        App::new()
+            .wrap(from_fn(request_span::trace))
+            .wrap(origins)
+            .configure(|config| configure(config))
     })
     .workers(HTTP_WORKERS)
     .max_connections(connection_limit())

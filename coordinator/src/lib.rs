@@ -36,11 +36,13 @@ mod released_paths;
 pub mod remotes;
 pub mod replaced_coordinators;
 pub mod replication;
+mod request_span;
 pub mod service;
 pub mod sign_in;
 pub mod sled_store;
 mod status_command;
 mod stored_jobs;
+mod task_log;
 pub mod tunnels;
 pub mod version_upgrade;
 

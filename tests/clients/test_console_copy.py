@@ -82,7 +82,7 @@ def cluster(tmp_path, monkeypatch):
         cluster.start()
         cluster.lote("pool", "create", "main", "--machines")
         cluster.lote("limit", "set", "seats", "1")
-        cluster.lote("app", "package", "add", "tool", "1", "tool")
+        cluster.lote("app", "package", "add", "tool", "1", "tool", "--default")
         cluster.lote("storage", "cp", "lines.txt", "lote:data/")
         submit(cluster, "first", "--hold")
         submit(cluster, "second", "--hold")
@@ -109,7 +109,7 @@ def test_a_copy_keeps_or_names_each_option(cluster, visit):
 
     for number, options in enumerate(KEPT):
         submit(cluster, f"kept{number}", " ".join(options))
-        assert read_form(f"kept{number}", "main .warning").strip() == ""
+        assert read_form(f"kept{number}", ".warning:visible").strip() == ""
         create(page)
         # This command is made from the specs of the new job.
         command = read_form(job_of(page), "#as-command pre")
@@ -121,4 +121,4 @@ def test_a_copy_keeps_or_names_each_option(cluster, visit):
 
     for number, options in enumerate(NAMED):
         submit(cluster, f"named{number}", f"{options} --after first")
-        assert options.split()[0] in read_form(f"named{number}", "main .warning"), options
+        assert options.split()[0] in read_form(f"named{number}", ".warning:visible"), options

@@ -194,7 +194,7 @@ impl HookRunner {
         if self.has_epilog() {
             let pending_epilogs = self.pending_epilogs.clone();
             let job = job.clone();
-            let _ = tokio::task::spawn_blocking(move || pending_epilogs.add(&attempt, &job)).await;
+            let _ = crate::spans::spawn_blocking(move || pending_epilogs.add(&attempt, &job)).await;
         }
 
         let Some(command) = &self.hooks.prolog else { return true };

@@ -51,7 +51,7 @@ use crate::session::coordinators::KnownCoordinators;
 use crate::system::SystemContainer;
 use crate::terminals::Terminals;
 use crate::transfer::cluster_store::ClusterStore;
-use actix::{Actor, Addr};
+use actix::Addr;
 use futures::future::OptionFuture;
 use input_channels::{HostInput, HostInputs};
 use keeper_upgrade::{KeeperUpgrade, OldKeeper};
@@ -313,8 +313,10 @@ impl HostLoop {
             adopted,
             self.signals.clone(),
             roots,
-        )
-        .start();
+        );
+        let NodeGrant { pool_id: pool, node_id: node, .. } = grant;
+        let span = tracing::error_span!(target: "lote_span", "node", %pool, %node);
+        let actor = crate::spans::start_actor(actor, span);
         self.nodes.insert(
             grant.node,
             NodeHandle { actor, node_id: grant.node_id.clone(), leaving: false },

@@ -29,6 +29,7 @@
 //! * [`machine`]: cores, memory and GPUs, the clocks, and the network address.
 //! * [`users`]: the users that tasks run as, and the ownership of files.
 //! * [`disk`]: the layout and the free space of the data folder.
+//! * `spans`: keeps the ids of a node or an attempt on its log lines.
 
 pub mod attempt;
 pub mod azure_proxy;
@@ -48,6 +49,7 @@ pub mod session;
 #[path = "../keeper/src/small_disk.rs"]
 mod small_disk;
 pub mod snapshots;
+mod spans;
 mod system;
 pub mod temporary;
 pub mod terminals;

@@ -37,6 +37,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 use tokio::sync::{Notify, mpsc, oneshot};
+use tracing::Instrument;
 
 #[doc(hidden)]
 pub use crate::released_paths::session::*;
@@ -133,7 +134,8 @@ impl SessionTask {
 
             let peer = dial.peer;
             let mut welcomed = false;
-            let error = match self.run_session(dial, &mut welcomed).await {
+            let span = tracing::error_span!(target: "lote_span", "session", coordinator = %peer);
+            let error = match self.run_session(dial, &mut welcomed).instrument(span).await {
                 Err(Error::HostGone) => return,
                 Err(error) => error,
                 Ok(()) => Error::Closed,

@@ -53,6 +53,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::Semaphore;
+use tracing::Instrument;
 
 const LAYOUTS_FOLDER: &str = "layouts";
 const STAGES_FOLDER: &str = "stages";
@@ -84,7 +85,7 @@ pub struct SnapshotStore {
 pub async fn blocking<T: Send + 'static>(
     work: impl FnOnce() -> io::Result<T> + Send + 'static,
 ) -> io::Result<T> {
-    tokio::task::spawn_blocking(work).await?
+    crate::spans::spawn_blocking(work).await?
 }
 
 fn make_folder(path: &Path, mode: u32) -> io::Result<()> {
@@ -211,7 +212,7 @@ impl SnapshotStore {
     fn remove_untouched(&self, stage: &Stage) {
         let discarded = self.discarded_name();
         match fs::rename(&stage.0, &discarded) {
-            Ok(()) => _ = tokio::task::spawn_blocking(move || remove_tree(&discarded)),
+            Ok(()) => _ = crate::spans::spawn_blocking(move || remove_tree(&discarded)),
             Err(_) => stage.remove(),
         }
     }
@@ -286,7 +287,7 @@ impl SnapshotStore {
             mounting::prepare(&claimed_stage, &record, user.as_ref(), &needed, all_boots)
         });
         let plan = planning.await?;
-        tokio::spawn(sync_record_soon(stage));
+        tokio::spawn(sync_record_soon(stage).in_current_span());
         Ok(plan)
     }
 

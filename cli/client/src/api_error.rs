@@ -24,6 +24,8 @@ pub struct ApiError {
     pub(super) message: String,
     /// The id of the resource that the request tried to create.
     pub(super) new_resource_id: String,
+    /// Finds an internal error in the coordinator's log.
+    pub(super) request_id: Option<String>,
 }
 
 impl std::error::Error for ApiError {}
@@ -38,6 +40,9 @@ impl Display for ApiError {
                 write!(f, "{text} ({code}):{COMMAND_LINE_START}{command}")
             }
             Some(cause) => write!(f, "{cause} ({code})"),
+            None if let Some(id) = &self.request_id => {
+                write!(f, "{message} ({method} {path}: {status} {code}, request {id})")
+            }
             None => write!(f, "{message} ({method} {path}: {status} {code})"),
         }
     }
@@ -315,6 +320,7 @@ mod tests {
             code: code.as_str().to_owned(),
             message: format!("{} {detail}", code.sentence()).trim_end().to_owned(),
             new_resource_id: made.to_owned(),
+            request_id: None,
         }
     }
 

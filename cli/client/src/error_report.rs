@@ -115,6 +115,7 @@ mod tests {
             code: code.to_owned(),
             message: "any words".to_owned(),
             new_resource_id: String::new(),
+            request_id: None,
         })
     }
 

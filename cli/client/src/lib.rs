@@ -740,8 +740,9 @@ async fn check_status(method: Method, path: &str, response: Response) -> anyhow:
         return Ok(response);
     }
 
-    let header_code = response.headers().get("x-ms-error-code").and_then(|code| code.to_str().ok());
-    let header_code = header_code.unwrap_or_default().to_owned();
+    let header = |name: &str| Some(response.headers().get(name)?.to_str().ok()?.to_owned());
+    let header_code = header("x-ms-error-code").unwrap_or_default();
+    let request_id = if status == 500 { header("request-id") } else { None };
     let text = response.text().await.unwrap_or_default();
     let body: ErrorBody = serde_json::from_str(&text).unwrap_or_default();
 
@@ -760,7 +761,8 @@ async fn check_status(method: Method, path: &str, response: Response) -> anyhow:
         status,
         code: body.code.unwrap_or(header_code),
         message,
-        new_resource_id: String::new()
+        new_resource_id: String::new(),
+        request_id,
     });
 }
 

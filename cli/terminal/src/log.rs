@@ -26,6 +26,10 @@ pub struct LogArguments {
 /// client closes a connection.
 const SILENCED_LIBRARIES: [&str; 3] = ["openraft", "actix_http", "rustls"];
 
+/// Enables the spans, which all have this target and level, so that a line has their ids whatever
+/// the filter. No event has this target.
+const SPANS: &str = "lote_span=error";
+
 /// The crates whose filters also cover other crates, so that users need not know how the code is
 /// divided.
 const COVERED_CRATES: [(&str, &[&str]); 4] = [
@@ -61,7 +65,7 @@ fn log_filter(filter: &str) -> EnvFilter {
 
     // The last directive for a target wins, so the user's own come after the implied ones.
     let mut directives: Vec<String> = filter.split(',').flat_map(implied_directives).collect();
-    directives.push(filter.to_owned());
+    directives.extend([SPANS.to_owned(), filter.to_owned()]);
 
     let is_named =
         |name: &str| filter.split(',').any(|directive| directive.trim_start().starts_with(name));
@@ -94,9 +98,10 @@ impl LogArguments {
             file_layer.compact().with_filter(log_filter("info"))
         });
 
+        // The first layer formats the fields of spans for both, and the file must get no colours.
         let subscriber = tracing_subscriber::registry()
-            .with(stderr_layer.with_filter(log_filter(filter)))
-            .with(file_layer);
+            .with(file_layer)
+            .with(stderr_layer.with_filter(log_filter(filter)));
         // Ignore a second initialisation, which happens only in tests.
         let _ = subscriber.try_init();
     }
@@ -162,7 +167,7 @@ mod tests {
             // The order of equally specific directives is unspecified.
             assert_eq!(
                 sorted(&mut filter.split(',')),
-                sorted(&mut expected.iter().copied().chain(["rustls=off"])),
+                sorted(&mut expected.iter().copied().chain(["rustls=off", SPANS])),
                 "{asked}"
             );
         }

@@ -50,6 +50,7 @@ async fn run_round(engine: &Engine, scaling: &mut AutoscalePoller) -> Result<(),
         // Evaluation can be slow and must not block other async tasks.
         let result = tokio::task::spawn_blocking(move || evaluation.run()).await;
         let Ok(Some(action)) = result else {
+            let _span = super::pool_actor::pool_span(engine, pool).entered();
             tracing::error!(
                 %pool,
                 "could not evaluate the pool's autoscale formula; its targets are unchanged"

@@ -198,6 +198,7 @@ impl ClusterSupervisor {
         }
 
         let wait_ms = group.record_restart(clock::monotonic_ms());
+        let _span = super::pool_actor::pool_span(&self.settings.engine, pool).entered();
         tracing::error!(
             pool = %pool,
             generation = group.generation,

@@ -41,6 +41,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 use tokio::sync::{Notify, mpsc, watch};
+use tracing::Instrument;
 
 /// Maximum number of messages queued for a host. If the queue overflows, the session ends.
 const QUEUE_MAX: usize = 4_096;
@@ -130,10 +131,13 @@ pub struct SessionContext {
 /// Serves one session stream until it ends or this coordinator stops leading.
 pub async fn serve(context: SessionContext, peer: String, mut stream: PeerStream) {
     let mut shutdown = context.over.clone();
+    let mut span = tracing::Span::none();
     let session = async {
         let greeting = tokio::time::timeout(HELLO_TIMEOUT, greet(&mut stream)).await;
         let (number, session, hello) = greeting.map_err(|_| Error::Silent)??;
-        welcome_and_run(&context, &peer, (number, session), hello, stream).await
+        span = tracing::error_span!(target: "lote_span", "session", worker = hello.name);
+        let run = welcome_and_run(&context, &peer, (number, session), hello, stream);
+        run.instrument(span.clone()).await
     };
 
     let outcome = tokio::select! {
@@ -141,7 +145,7 @@ pub async fn serve(context: SessionContext, peer: String, mut stream: PeerStream
         _ = shutdown.wait_for(|shutdown| *shutdown) => Err(Error::Deposed),
     };
     if let Err(error) = outcome {
-        tracing::info!(%peer, %error, "a host disconnected");
+        span.in_scope(|| tracing::info!(%peer, %error, "a host disconnected"));
     }
 }
 

@@ -33,6 +33,7 @@ use rustls::pki_types::CertificateDer;
 use rustls::pki_types::pem::PemObject;
 use std::collections::BTreeSet;
 use std::sync::Arc;
+use tracing::field::display;
 
 /// Lifetime in milliseconds of a signed URL (SAS) for a node: longer than a task should ever wait
 /// in the node's queue.
@@ -149,12 +150,15 @@ impl MessageBuilder {
             engine.read(|cluster| cluster.remote_of_host(cluster.node(node)?.host).cloned());
 
         let mut fingerprinters = Fingerprinters::new(engine);
+        let node_id = || engine.read(|cluster| Some(cluster.node(node)?.id.clone()));
         batch.into_message(node, |task| {
+            let job = || engine.read(|cluster| Some(display(cluster.job(task.job)?.id.clone())));
             let spec = task.spec.clone().or_else(|| {
                 load_task_spec(engine, task.account, task.whole(), task.job, remote.as_ref())
             });
             let Some(mut spec) = spec else {
                 tracing::error!(
+                    job = job(),
                     task = %task.launch,
                     "could not read a task's definition, so the task was not sent to the node that \
                      it is assigned to"
@@ -176,6 +180,7 @@ impl MessageBuilder {
                 engine.read(|cluster| task_users::resolve(cluster, node, &spec.user_identity))
             else {
                 tracing::warn!(
+                    job = job(),
                     task = %task.launch,
                     %node,
                     "a worker's version of Lote is too old to run tasks as the submitting user; \
@@ -255,6 +260,7 @@ impl MessageBuilder {
                 to_shell_line(&mut spec);
             }
 
+            tracing::debug!(job = job(), task = %spec.id, node = node_id(), "a task was assigned");
             *bytes += estimate_size(&spec);
             Some((spec, part))
         })

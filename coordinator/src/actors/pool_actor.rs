@@ -18,7 +18,7 @@ use lote_core::leader::LeaderTime;
 use lote_core::leader::{NextAction, PoolScheduler};
 use lote_core::scheduling::{DispatchDecision, resize_deadline};
 use lote_core::state::{CommandOutcome, Reply};
-use lote_types::model::{AllocationState, NodeKey, TaskKey};
+use lote_types::model::{AllocationState, NodeKey, PoolKey, TaskKey};
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
@@ -81,6 +81,7 @@ const RESIZE_RECHECK_DELAY: Duration = Duration::from_millis(500);
 #[derive(Debug)]
 pub struct PoolActor {
     dependencies: PoolActorDependencies,
+    span: tracing::Span,
     core: PoolScheduler,
     assigned: u64,
     /// Timer for the pool's resize timeout.
@@ -90,7 +91,8 @@ pub struct PoolActor {
 impl PoolActor {
     pub fn new(dependencies: PoolActorDependencies) -> PoolActor {
         let core = PoolScheduler::new(dependencies.guard.pool);
-        PoolActor { dependencies, core, assigned: 0, resize_timer: None }
+        let span = pool_span(&dependencies.engine, dependencies.guard.pool);
+        PoolActor { dependencies, span, core, assigned: 0, resize_timer: None }
     }
 
     fn step(
@@ -100,7 +102,7 @@ impl PoolActor {
         work: impl FnOnce(&mut PoolActor, &mut Context<Self>),
     ) {
         let guard = self.dependencies.guard.clone();
-        guard.step(step, self, ctx, work);
+        self.span.clone().in_scope(|| guard.step(step, self, ctx, work));
     }
 
     fn now(&self) -> LeaderTime {
@@ -255,6 +257,12 @@ impl PoolActor {
                 });
             }));
     }
+}
+
+/// Adds a pool's id to the log lines about it.
+pub(super) fn pool_span(engine: &Engine, pool: PoolKey) -> tracing::Span {
+    let id = engine.read(|cluster| cluster.pool(pool).map(|pool| pool.id.to_string()));
+    tracing::error_span!(target: "lote_span", "pool", pool = %id.unwrap_or_default())
 }
 
 /// A message from the actor to itself: plan task assignments now.

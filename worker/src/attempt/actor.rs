@@ -15,6 +15,7 @@ mod history;
 mod implied_variables;
 mod launching;
 mod log_ends;
+mod logging;
 mod preparing;
 mod reserve_resources;
 mod shares;
@@ -417,7 +418,7 @@ impl AttemptActor {
             output: self.written_output().map(|to| (to, self.user.clone().ok().flatten())),
         };
 
-        let diagnosis = tokio::task::spawn_blocking(move || diagnose::examine(&sources));
+        let diagnosis = crate::spans::spawn_blocking(move || diagnose::examine(&sources));
         let diagnosis = tokio::time::timeout(DIAGNOSIS_TIMEOUT, diagnosis);
         ctx.spawn(diagnosis.into_actor(self).map(move |result, actor, ctx| {
             if actor.is_done {
@@ -436,13 +437,14 @@ impl AttemptActor {
             // The task will rerun elsewhere or later, so delete its files here to free disk space
             // for other tasks.
             let directories = actor.directories.clone();
-            let cleared = tokio::task::spawn_blocking(move || directories::clear(&directories));
+            let cleared = crate::spans::spawn_blocking(move || directories::clear(&directories));
             ctx.spawn(cleared.into_actor(actor).map(|_, actor, ctx| actor.step(input, ctx)));
         }));
     }
 
     /// Passes one input to the state machine and carries out the resulting effects.
     fn step(&mut self, input: AttemptEvent, ctx: &mut Context<Self>) {
+        logging::event(&input);
         let now_ms = self.host.clock.now().ms;
         let stepped = catch_panic(|| {
             let effects = self.state_machine.on(now_ms, input);
@@ -478,6 +480,7 @@ impl AttemptActor {
                     }
                 }
                 AttemptEffect::Launch => {
+                    tracing::debug!("starting a task's process");
                     self.watch_disk(ctx);
                     self.launch(ctx);
                 }
@@ -751,6 +754,11 @@ pub fn invalid_id_outcome() -> AttemptOutcome {
 
 impl Actor for AttemptActor {
     type Context = Context<Self>;
+
+    fn start(self) -> Addr<Self> {
+        let span = logging::span(&self.subject);
+        crate::spans::start_actor(self, span)
+    }
 
     fn started(&mut self, ctx: &mut Self::Context) {
         let initial_effects = std::mem::take(&mut self.initial_effects);

@@ -109,7 +109,7 @@ impl SnapshotStore {
             Ok(None) => {
                 let this = Arc::clone(self);
                 let stage = stage.clone();
-                let _ = tokio::task::spawn_blocking(move || this.remove_stored(&stage)).await;
+                let _ = crate::spans::spawn_blocking(move || this.remove_stored(&stage)).await;
             }
             Ok(Some(_)) => {}
             Err(error) => self.report_unsent(record, kind, error).await,

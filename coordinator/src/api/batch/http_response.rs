@@ -3,6 +3,7 @@
 
 use super::errors::Error;
 use super::json_writer::Select;
+use crate::request_span::request_id;
 use actix_web::body::SizedStream;
 use actix_web::http::header::{HeaderName, HeaderValue};
 use actix_web::http::{Method, StatusCode};
@@ -87,7 +88,7 @@ pub struct BatchResponder<'a> {
 
 impl BatchResponder<'_> {
     pub fn answer(&self, response: BatchResponse) -> HttpResponse {
-        let mut builder = self.response_builder(response.status, &new_request_id());
+        let mut builder = self.response_builder(response.status, &request_id(self.request));
         for (name, value) in response.headers {
             if let Ok(value) = HeaderValue::try_from(value) {
                 builder.insert_header((HeaderName::from_static(name), value));
@@ -105,7 +106,7 @@ impl BatchResponder<'_> {
 
     /// Builds an error response. HEAD and 304 responses have no body.
     pub fn refuse(&self, error: &Error) -> HttpResponse {
-        let id = new_request_id();
+        let id = request_id(self.request);
         let mut builder = self.response_builder(error.status, &id);
 
         if matches!(error.status, 401 | 403) {
@@ -139,8 +140,4 @@ impl BatchResponder<'_> {
 
         builder
     }
-}
-
-fn new_request_id() -> String {
-    uuid::Uuid::new_v4().to_string()
 }

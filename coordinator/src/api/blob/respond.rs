@@ -38,7 +38,7 @@ impl CommonHeaders {
         let version = request.headers().get("x-ms-version").cloned().or_else(signed_version);
 
         CommonHeaders {
-            request_id: uuid::Uuid::new_v4().to_string(),
+            request_id: crate::request_span::request_id(request),
             version: version.unwrap_or(HeaderValue::from_static(DEFAULT_VERSION)),
             client_request_id: request.headers().get("x-ms-client-request-id").cloned(),
         }

@@ -22,6 +22,7 @@ use std::cell::OnceCell;
 use std::collections::BTreeSet;
 use std::ops::ControlFlow;
 use std::time::Duration;
+use tracing::Instrument;
 
 /// One request changes the time limit of at most this many tasks, because each task takes a
 /// command.
@@ -47,7 +48,7 @@ async fn post(
     let work = async move { change(&api, &caller, &job, &request).await };
 
     // Spawn the work, so that it continues if the connection closes.
-    match actix_web::rt::spawn(audit::on_behalf_of(agent, work)).await {
+    match actix_web::rt::spawn(audit::on_behalf_of(agent, work).in_current_span()).await {
         Ok(changed) => {
             changed.map_or_else(|error| refuse(&error), |body| HttpResponse::Ok().json(body))
         }

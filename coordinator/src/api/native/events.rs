@@ -84,6 +84,7 @@ impl RecentEvents {
             if !std::mem::replace(&mut self.is_gapless, true) {
                 self.forgotten = EventId { index: event.index.saturating_sub(1), number: u32::MAX };
             }
+            crate::task_log::event(event);
             self.events.push_back((id, event.clone()));
         }
         let has_new_events = self.events.len() > previous_length;

@@ -12,6 +12,7 @@ use actix_web::http::Method;
 use actix_web::{HttpResponse, web};
 use lote_api::retry::{JobRuns, RetryRequest, RetryResponse};
 use serde_json::Value;
+use tracing::Instrument;
 
 /// Registers the routes; call this before registering any catch-all route.
 pub fn service(config: &mut web::ServiceConfig) {
@@ -30,7 +31,7 @@ async fn post(
     let work = async move { retry(&api, &caller, &job, body).await };
 
     // Spawn the work, so that it continues if the connection closes.
-    match actix_web::rt::spawn(audit::on_behalf_of(agent, work)).await {
+    match actix_web::rt::spawn(audit::on_behalf_of(agent, work).in_current_span()).await {
         Ok(Ok(retried)) => HttpResponse::Ok().json(retried),
         Ok(Err(error)) => refuse(&error),
         Err(_) => refuse(&Code::InternalError.into()),

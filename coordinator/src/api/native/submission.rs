@@ -52,6 +52,7 @@ use std::cell::Cell;
 use std::collections::BTreeSet;
 use std::iter::Peekable;
 use std::time::Duration;
+use tracing::Instrument;
 
 #[doc(hidden)]
 pub use crate::released_paths::api_native_submission::*;
@@ -106,7 +107,7 @@ async fn post(
     };
 
     // Spawn the work, so that it continues if the connection closes.
-    match actix_web::rt::spawn(audit::on_behalf_of(agent, work)).await {
+    match actix_web::rt::spawn(audit::on_behalf_of(agent, work).in_current_span()).await {
         Ok(Ok(receipt)) => HttpResponse::Ok().json(receipt),
         Ok(Err(error)) => refuse(&error),
         Err(_) => refuse(&Code::InternalError.into()),

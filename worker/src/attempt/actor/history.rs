@@ -112,7 +112,7 @@ impl AttemptActor {
             }
         };
         Some(async move {
-            let _ = tokio::time::timeout(SAVE_TIMEOUT, tokio::task::spawn_blocking(note)).await;
+            let _ = tokio::time::timeout(SAVE_TIMEOUT, crate::spans::spawn_blocking(note)).await;
         })
     }
 }

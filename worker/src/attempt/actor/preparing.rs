@@ -53,7 +53,7 @@ impl AttemptActor {
         let check_home = self.check_implied_home();
         let reclaim_files = self.has_subordinate_ids().then(|| self.reclaim_files());
 
-        let work = tokio::task::spawn_blocking(move || {
+        let work = crate::spans::spawn_blocking(move || {
             refusal.map_or(Ok(()), Err)?;
             if let Some(check) = check_home {
                 check();
@@ -171,7 +171,7 @@ impl AttemptActor {
                 return Ok(Ok(()));
             }
 
-            let released = tokio::task::spawn_blocking(move || {
+            let released = crate::spans::spawn_blocking(move || {
                 if has_tree {
                     unpack::unpack_archive(&working_dir)?;
                 }
@@ -203,7 +203,7 @@ impl AttemptActor {
         let user = self.user.clone().ok().flatten();
         let cancel = CancellationToken::new();
         let cancel_on_drop = cancel.clone().drop_guard();
-        let check = tokio::task::spawn_blocking(move || {
+        let check = crate::spans::spawn_blocking(move || {
             output_files::as_user(user.as_ref(), || {
                 sent_files::verify(&working_dir, &sums, &cancel)
             })

@@ -15,6 +15,7 @@ use lote_types::spec::slurm::{SlurmJobOptions, steps};
 use std::collections::BTreeMap;
 use std::io::Read;
 use std::path::{Path, PathBuf};
+use tracing::Instrument;
 
 impl AttemptActor {
     /// Returns the job's Slurm options and the task's id.
@@ -93,7 +94,9 @@ impl AttemptActor {
     fn send_mail(&self, options: &SlurmJobOptions, subject: String, details: &str) {
         if let (Some(mail), Ok(user)) = (&options.rare().mail, &self.user) {
             let body = format!("Name: {}\nFolder: {}\n{details}", options.name, options.work_dir);
-            tokio::spawn(sendmail::send(mail.clone(), user.clone(), subject, body));
+            tokio::spawn(
+                sendmail::send(mail.clone(), user.clone(), subject, body).in_current_span(),
+            );
         }
     }
 
@@ -132,7 +135,7 @@ impl AttemptActor {
         let root = self.node.layout.root.clone();
         let log = directory.join(steps::LOG);
 
-        let work = tokio::task::spawn_blocking(move || {
+        let work = crate::spans::spawn_blocking(move || {
             if let Some(((line, path), user)) = line
                 && let Err(error) = output_files::append(&path, user.as_ref(), &line)
             {

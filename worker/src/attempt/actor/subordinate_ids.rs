@@ -36,7 +36,7 @@ impl AttemptActor {
 
     /// Reclaims the files of an ended process, and then handles its `end`.
     pub(super) fn reclaim_files_before(&self, end: AttemptEvent, ctx: &mut Context<Self>) {
-        let work = tokio::task::spawn_blocking(self.reclaim_files());
+        let work = crate::spans::spawn_blocking(self.reclaim_files());
         ctx.spawn(work.into_actor(self).map(|_, actor, ctx| actor.on_input(end, ctx)));
     }
 }

@@ -80,7 +80,7 @@ impl AttemptActor {
         let id = container::id(&self.container_id_path());
         let is_reported = id.is_some();
         if let Some(id) = id {
-            #[expect(clippy::disallowed_methods, reason = "one for each attempt")]
+            #[expect(clippy::disallowed_methods, reason = "at most two for each attempt")]
             self.parent.progress.do_send(AttemptProgress::Contained(attempt, id));
         }
         is_reported

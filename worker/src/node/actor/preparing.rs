@@ -22,7 +22,9 @@ impl NodeActor {
     pub(super) fn prepare(&mut self, ctx: &mut Context<Self>) {
         let host = Arc::clone(&self.host);
         let node = Arc::clone(&self.context);
-        let work = self.background.spawn_blocking(move || prepare_node(&host, &node));
+        let work = self
+            .background
+            .spawn_blocking(crate::spans::in_current(move || prepare_node(&host, &node)));
 
         let adopted = std::mem::take(&mut self.adopted);
         self.adopt(adopted, ctx);

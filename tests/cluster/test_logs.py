@@ -1,0 +1,84 @@
+"""The ids that users know find a task or a failed request in the members' logs, which hold no secret."""
+
+import re
+import shutil
+import subprocess
+
+import pytest
+from harness.gates import Gate
+from lote_cluster import binary, wait_for
+from rig import cli
+
+pytestmark = [pytest.mark.cluster, pytest.mark.timeout(240)]
+
+STORY = [
+    "a job was submitted",
+    "a task was assigned",
+    "fetched a task's inputs",
+    "starting a task's process",
+    "a task's process ended",
+    "stored a task's results",
+    "recorded that a task has completed",
+]
+
+
+def lote(coordinator, *arguments: str, succeeds: bool = True) -> str:
+    """Runs a command on the coordinator's host, and returns its standard error."""
+    variables = {"LOTE_DATA_DIR": str(coordinator.data_dir), "LOTE_DISCOVER": "false"}
+    with coordinator.host.entered():
+        done = subprocess.run(
+            [binary(), *arguments], env=variables, capture_output=True, text=True, timeout=120, check=False
+        )
+    assert (done.returncode == 0) == succeeds, done.stderr
+    return done.stderr
+
+
+def search(cluster, text: str) -> list[str]:
+    """The lines of all logs that contain the text, in the order of their times."""
+    lines = (line for member in cluster.members.values() for line in member.log.read_text().splitlines())
+    return sorted(line for line in lines if text in line)
+
+
+def test_a_task_is_followed_across_a_killed_leader(lote_cluster, folder, monkeypatch):
+    monkeypatch.setitem(cli.ENVIRONMENT, "LOTE_LOG", "debug")
+    cluster = lote_cluster(coordinators=3, workers=2, lease=60)
+    wait_for("three voters", lambda: len(cluster.voters()) == 3, 60)
+    survivor = cluster.followers()[0]
+    (folder / "in.txt").write_text("planted-content")
+    lote(survivor, "pool", "create", "farm", "--machines")
+    lote(survivor, "storage", "cp", str(folder / "in.txt"), "lote:inputs/")
+
+    with Gate() as gate:
+        options = ["--id=story", "--input=lote:inputs/in.txt", "--store=out.txt", "--env=KEY=planted-value"]
+        lote(survivor, "submit", *options, "--shell", f"{gate.wait}; echo planted-word | tee out.txt")
+        wait_for("the task's start", gate.waiting, 60)
+        cluster.leader().kill()
+    lote(survivor, "wait", "story")
+    # The message of this failure quotes the command.
+    lote(survivor, "submit", "--id=broken", "--wait", "--", "planted-program", succeeds=False)
+
+    lines = search(cluster, "job=story")
+    steps = [step for line in lines for step in STORY if step in line]
+    assert list(dict.fromkeys(steps)) == STORY, lines
+    (ended,) = (line for line in lines if "process ended" in line)
+    assert re.search(r"exit_code=0 pool=farm node=\S+ job=story task=1 attempt=1$", ended)
+    assert any("has failed" in line for line in search(cluster, "job=broken"))
+
+    for secret in ("planted", survivor.endpoints().batch_key, "sig=", "api-version="):
+        assert search(cluster, secret) == []
+
+
+def test_the_id_of_a_failed_request_finds_its_cause(lote_cluster, folder, monkeypatch):
+    monkeypatch.setitem(cli.ENVIRONMENT, "LOTE_LOG", "warn")
+    cluster = lote_cluster(coordinators=1, workers=0)
+    leader = cluster.leader()
+    (folder / "large").write_bytes(b"x" * 1_000_000)
+    # Without this folder, the coordinator cannot store a chunk.
+    (drafts,) = leader.data_dir.rglob("tmp")
+    shutil.rmtree(drafts)
+
+    error = lote(leader, "storage", "cp", str(folder / "large"), "lote:inputs/", succeeds=False)
+
+    request = re.findall(r"500 InternalError, request ([\w-]+)", error)[-1]
+    cause = search(cluster, f"request={request}")[0]
+    assert "an error in the file storage" in cause and "/inputs/large" in cause
