@@ -43,6 +43,7 @@ impl TransferObserver for AttemptTransfers {
 
     fn on_upload_put_off(&self) {
         if let Some((node, attempt)) = self.waiting_report.lock().take() {
+            #[expect(clippy::disallowed_methods, reason = "one for each attempt")]
             node.do_send(AttemptProgress::WaitsForStorage(attempt));
         }
     }
@@ -115,7 +116,7 @@ impl AttemptActor {
                 );
             }
         };
-        Some(async move { drop(tokio::task::spawn_blocking(record).await) })
+        Some(async move { drop(crate::spans::spawn_blocking(record).await) })
     }
 
     /// Keeps the files in the task's own working directory, except for its logs.
