@@ -399,7 +399,7 @@ impl NodeActor {
         let packs = Arc::clone(&self.packs);
         let kept_logs_dir = self.host.kept_logs.clone();
         let node = self.context.grant.node_id.clone();
-        self.background.spawn_blocking(move || {
+        self.background.spawn_blocking(crate::spans::in_current(move || {
             for history in histories {
                 if let Err(error) = remove_tree(&history) {
                     tracing::warn!(
@@ -433,7 +433,7 @@ impl NodeActor {
                     );
                 }
             }
-        });
+        }));
     }
 
     fn pack(&self, jobs: Vec<SmolStr>, of_slurm: Vec<SmolStr>) {
@@ -446,7 +446,7 @@ impl NodeActor {
         self.packs.begin(&jobs);
         let packs = Arc::clone(&self.packs);
         let node = self.context.grant.node_id.clone();
-        tokio::task::spawn_blocking(move || {
+        crate::spans::spawn_blocking(move || {
             for job in jobs {
                 if let Err(error) = packs.pack(&job, of_slurm.contains(&job)) {
                     tracing::warn!(
@@ -488,18 +488,18 @@ impl NodeActor {
             background.wait().await;
 
             let node = directory.clone();
-            let _ = tokio::task::spawn_blocking(move || system::remove(&node)).await;
+            let _ = crate::spans::spawn_blocking(move || system::remove(&node)).await;
 
             if let Some(folder) = kept_logs_dir {
                 let keep = move || {
                     kept_logs::keep_node(&context.layout.root, &context.grant.node_id, &folder);
                 };
-                let _ = tokio::task::spawn_blocking(keep).await;
+                let _ = crate::spans::spawn_blocking(keep).await;
             }
 
             for tries in 1.. {
                 let path = directory.clone();
-                let removed = tokio::task::spawn_blocking(move || remove_tree(&path)).await;
+                let removed = crate::spans::spawn_blocking(move || remove_tree(&path)).await;
                 match removed {
                     Ok(Ok(())) => return,
                     _ if tries >= WIPE_TRIES_MAX => {

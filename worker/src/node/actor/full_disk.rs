@@ -83,12 +83,12 @@ impl NodeActor {
     /// because a node with a low disk has returned its queued tasks.
     fn evict_packages(&mut self, ctx: &mut Context<Self>) {
         for package in self.packages.set_unused_aside(&self.context.layout.root) {
-            let removal = self.background.spawn_blocking(move || {
+            let removal = self.background.spawn_blocking(crate::spans::in_current(move || {
                 if let Err(error) = remove_tree(&package) {
                     let package = package.display();
                     tracing::warn!(%package, %error, "could not remove an unused package");
                 }
-            });
+            }));
             ctx.spawn(removal.into_actor(self).map(|_, actor, ctx| actor.check_disk(ctx)));
         }
     }
