@@ -40,6 +40,7 @@ NAMED = [
     "--hold",
     "--notify true",
     "--table lines.txt",
+    "--each-folder lote:data/",
     "--host a",
     "--not-host a",
     "--label fast",
@@ -54,7 +55,7 @@ NAMED = [
     "--sync runs/ --bring always --here",
 ]
 #: These steer the command, and leave nothing in the job.
-OF_THE_COMMAND = "--dry-run --wait --collect --no-stdin --no-export-all --data-dir --output --log --log-json"
+OF_THE_COMMAND = "--dry-run --wait --collect --prune --no-stdin --no-export-all --data-dir --output --log --log-json"
 #: test_console_forms.py resumes a stored job under its id, and forms/copy.rs refuses a job with remotes.
 TESTED_ELSEWHERE = "--id --resume --remote"
 
@@ -83,7 +84,7 @@ def cluster(tmp_path, monkeypatch):
         cluster.lote("pool", "create", "main", "--machines")
         cluster.lote("limit", "set", "seats", "1")
         cluster.lote("app", "package", "add", "tool", "1", "tool", "--default")
-        cluster.lote("storage", "cp", "lines.txt", "lote:data/")
+        cluster.lote("storage", "cp", "lines.txt", "lote:data/sample/")
         submit(cluster, "first", "--hold")
         submit(cluster, "second", "--hold")
         yield cluster

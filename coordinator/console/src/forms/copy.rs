@@ -17,7 +17,7 @@ use lote_types::model::{
 };
 use lote_types::parse::parallel_placeholders::SweepList;
 use lote_types::parse::shell;
-use lote_types::spec::stored_job::{STORAGE_PREFIX, StoredJob};
+use lote_types::spec::stored_job::{InputPath, StoredJob};
 use lote_types::spec::{JobSpec, TaskSpec};
 use std::sync::Arc;
 
@@ -266,15 +266,34 @@ fn stored_files(
     stored: &StoredJob,
     task: &TaskSpec,
 ) -> Result<(Vec<String>, ResultFields), NotCopyable> {
-    let typed_count = stored.inputs.len() + usize::from(stored.each.is_some());
+    let StoredJob {
+        each,
+        is_each_folder,
+        has_parameters,
+        inputs,
+        patterns,
+        results,
+        // Each submission computes these from the form.
+        id: _,
+        command: _,
+        digest: _,
+        values: _,
+        dropped: _,
+        is_narrowed: _,
+    } = stored;
+    if *is_each_folder || *has_parameters {
+        return Err(NotCopyable::Unsupported("--each-folder, or --each with `:::`"));
+    }
+
+    let typed_count = inputs.len() + usize::from(each.is_some());
     // Any further input holds local files, which the form cannot compare or send again.
     if task.resource_files.len() != typed_count {
         return Err(NotCopyable::HasMore);
     }
 
-    let inputs = stored.inputs.iter().map(|input| format!("{STORAGE_PREFIX}{input}")).collect();
-    let folder = stored.results.as_ref().map(ToString::to_string).unwrap_or_default();
-    Ok((inputs, (stored.patterns.clone(), folder)))
+    let inputs = inputs.iter().map(|input| InputPath::as_typed(input)).collect();
+    let folder = results.as_ref().map(ToString::to_string).unwrap_or_default();
+    Ok((inputs, (patterns.clone(), folder)))
 }
 
 /// Returns the patterns of the files that the task stores, and their one container.

@@ -13,7 +13,9 @@ use lote_types::parse::duration::Seconds;
 use lote_types::parse::file_templates::{FileTemplates, RowSource};
 use lote_types::parse::parallel_placeholders::SweepList;
 use lote_types::parse::shell;
-use lote_types::spec::stored_job::{STORAGE_PREFIX, StoredFolder, StoredJob, without_prefix};
+use lote_types::spec::stored_job::{
+    InputPath, STORAGE_PREFIX, StoredFolder, StoredJob, without_prefix,
+};
 
 /// Maximum number of tasks that are created individually.
 const INDIVIDUAL_TASKS_MAX: u64 = 100_000;
@@ -63,7 +65,7 @@ impl JobFormData {
     pub fn is_stored_job(&self) -> bool {
         let (patterns, folder) = &self.stores;
         self.each.is_some()
-            || self.inputs.iter().any(|input| input.starts_with(STORAGE_PREFIX))
+            || self.inputs.iter().any(|input| InputPath::is_stored(input))
             || (!patterns.is_empty() && folder.starts_with(STORAGE_PREFIX))
     }
 

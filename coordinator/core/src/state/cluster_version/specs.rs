@@ -104,17 +104,22 @@ pub(super) fn job_since(job: &JobSpec, usage: JobUse) -> ClusterVersion {
 
 fn stored_job_since(stored: &StoredJob) -> ClusterVersion {
     let StoredJob {
+        // `needs_version_16` examines these.
+        is_each_folder: _,
+        has_parameters: _,
+        is_narrowed: _,
+        inputs: _,
+        // Version 15 has these.
         id: _,
         command: _,
         each: _,
-        inputs: _,
         patterns: _,
         results: _,
         digest: _,
         values: _,
         dropped: _,
     } = stored;
-    ClusterVersion::V15
+    if stored.needs_version_16() { ClusterVersion::V16 } else { ClusterVersion::V15 }
 }
 
 pub(super) fn job_patch_since(patch: &JobPatch) -> ClusterVersion {
@@ -218,7 +223,7 @@ mod tests {
     use serde_json::json;
 
     #[test]
-    fn released_fields_keep_their_versions_in_each_command() {
+    fn each_field_has_its_version_in_each_command() {
         let uses = [JobUse::Create, JobUse::DryRun, JobUse::Schedule, JobUse::PatchSchedule];
         for (member, value, expected) in [
             ("priority", json!(5), [8, 8, 8, 8]),
@@ -228,6 +233,7 @@ mod tests {
             ("failureLimit", json!({ "max": 1 }), [13, 13, 8, 8]),
             ("usesAzureNames", json!(true), [14, 14, 14, 8]),
             ("stored", json!(StoredJob::default()), [15, 15, 8, 8]),
+            ("stored", json!(StoredJob { is_each_folder: true, ..StoredJob::default() }), [16; 4]),
         ] {
             let mut job = json!(job_spec("j", "p"));
             job[member] = value;
