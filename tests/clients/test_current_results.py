@@ -153,6 +153,26 @@ def test_a_task_whose_input_changes_before_it_is_fetched_gets_a_new_stamp(member
     assert "state: current" in members.ok("show", "lote:results/copy/b")
 
 
+def test_a_recipe_goes_when_its_job_and_its_results_are_gone(own_cluster, tmp_path):
+    cluster = own_cluster("recipes", workers=1, ports=free_ports())
+    cluster.start()
+    cluster.lote("pool", "create", "p", "--nodes", "1", "--wait")
+    user = User(cluster, tmp_path)
+    for job in ("kept", "removed"):
+        user(f"submit --id {job} --wait --store {job} --store-in lote:out@@ touch {job}")
+    user("submit --id last --wait --after removed --store x --store-in lote:last@@ touch x")
+
+    user("job delete kept removed")
+    user("storage rm lote:out@@/removed")
+    assert "job `removed` lacks current results" in user("show last")
+
+    # A new leader sweeps the recipes at once, in the order of their names.
+    cluster.stop()
+    cluster.start()
+    wait_for("the sweep", lambda: "left no recipe" in user("show last"))
+    assert user.show("lote:out@@/kept")["state"] == "current"
+
+
 @pytest.mark.timeout(900)
 def test_a_job_is_resumed_every_night(user):
     user.upload("in@@", {"first": "bad"})
@@ -161,10 +181,10 @@ def test_a_job_is_resumed_every_night(user):
 
     for night in range(104):
         user.blob("PUT", f"in@@/{night}", b"x", **{"x-ms-blob-type": "BlockBlob"}).expect(201)
-        assert "warning" not in user(COPY_ALL)
+        assert "warning" not in user(f"{COPY_ALL} --keep-output 1h" if night == 1 else COPY_ALL)
 
     runs = [job["id"] for job in user.person.send("GET", "/jobs").json()["value"]]
-    assert f"copy{user.id}-resume-104" in runs and f"copy{user.id}-resume-1" not in runs
+    assert [number for number in (1, 2, 3, 104) if f"copy{user.id}-resume-{number}" in runs] == [2, 104]
     assert "105 done, 0 waiting or running, 0 to run" in user(COPY_ALL)
 
 

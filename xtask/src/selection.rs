@@ -109,6 +109,8 @@ pub const LONG_CLIENT_TESTS: &[&str] = &[
     "test_storage_command.py::test_a_large_file_continues_where_it_broke_off",
     "test_storage_command.py::test_bytes_that_are_damaged_on_their_way_are_not_stored[68157440",
     "test_disk_faults.py::test_what_comes_for_tasks_does_not_fill_the_disk",
+    // This test submits a job more than 100 times.
+    "test_current_results.py::test_a_job_is_resumed_every_night",
     // These tests each start a queue whose nodes are containers.
     "test_node_system_pools.py::test_a_new_image_changes",
     "test_node_system_pools.py::test_a_pool_waits_for_its_system",

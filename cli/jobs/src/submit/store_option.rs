@@ -2,7 +2,6 @@
 
 use anyhow::Context;
 use lote_api::errors::Code;
-use lote_api::job_files::removal_command;
 use lote_api::submission::{ResultUpload, StoreGrant, StoreRequest};
 use lote_client::Client;
 use lote_client::error_report::cluster_error;
@@ -107,8 +106,7 @@ pub(super) async fn check_occupied(client: &Client, folder: &StoredFolder) -> Op
         Ok(false) => None,
         Ok(true) => Some(format!(
             "{folder} already has files, and this job's results will be mixed with them; for a \
-             clean folder, choose another --id, or first run: {}",
-            removal_command(&[folder.to_string()])
+             clean folder, choose another --id, or first delete the old files with `lote storage rm`"
         )),
         Err(error) => Some(format!("could not check whether {folder} has older files: {error:#}")),
     }
