@@ -125,7 +125,8 @@ def test_retries_leave_the_machine_that_fails_every_task(members, lote, gate):
 
     lote("submit", "--id", "retried", "--retries", "1", *tasks)
     wait_for("the reason", lambda: "it failed within seconds on bad" in lote("show", "retried"))
-    members.run("submit", "--id", "once", "--wait", *tasks)
+    _, said = members.run("submit", "--id", "once", "--wait", *tasks)
+    assert "all 4 tasks of group 1 failed on bad" in said
     assert "all 4 tasks of group 1 failed on bad" in lote("job", "failures", "once")
 
     gate.open()

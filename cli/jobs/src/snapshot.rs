@@ -11,7 +11,7 @@ mod needed_libc;
 mod placement;
 mod probe_hosts;
 pub mod pull;
-mod python_environments;
+pub(crate) mod python_environments;
 pub mod scan;
 mod stored_snapshot;
 mod submission_notes;

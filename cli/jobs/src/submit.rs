@@ -3,6 +3,7 @@
 
 mod column_names;
 mod command_source;
+mod common_inputs;
 pub mod default_pool;
 mod dry_run;
 pub mod env_file;
@@ -448,7 +449,7 @@ async fn create(client: &Client, arguments: &SubmitArguments) -> anyhow::Result<
             snapshot::find_tree_container(client, &destination.pool).await?;
     }
 
-    let PreparedJob { mut submission, origin, person, results, sent_files } =
+    let PreparedJob { mut submission, origin, person, results, local_files } =
         PreparedJob::build(client, arguments, task_set, &destination).await?;
     if let Some(resumed) = &resumed {
         submission.start.after.extend_from_slice(resumed.dependencies());
@@ -468,7 +469,7 @@ async fn create(client: &Client, arguments: &SubmitArguments) -> anyhow::Result<
     let id = submission.id.clone();
     let folder_warning = match (&mut stored, resumed, &results) {
         (Some(stored), ..) => {
-            submission = stored.select_tasks(client, arguments, submission, sent_files).await?;
+            submission = stored.select_tasks(client, arguments, submission, local_files).await?;
             results.as_ref().and_then(|folder| stored.foreign_files_warning(folder))
         }
         (None, Some(resumed), _) => {
@@ -480,6 +481,8 @@ async fn create(client: &Client, arguments: &SubmitArguments) -> anyhow::Result<
         }
         (None, None, _) => None,
     };
+
+    common_inputs::note_large_copies(client, &submission).await;
 
     let count = submission.tasks.count();
     let sent_container = submission.sent.clone();

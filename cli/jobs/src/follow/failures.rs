@@ -169,6 +169,12 @@ pub fn render_table(groups: &[FailureSummary]) -> String {
     table(&HEADINGS, &groups.iter().map(row).collect::<Vec<_>>())
 }
 
+/// Names the machine on which all tasks of a group failed, if their pool has others.
+pub(super) fn describe_machine(summary: &FailureSummary) -> Option<String> {
+    let FailureSummary { group, count, machine, .. } = summary;
+    Some(format!("all {count} tasks of group {group} failed on {}", one_line(machine.as_deref()?)))
+}
+
 /// The first failed tasks, each with its last output.
 pub async fn failed_tasks_json(
     client: &Client,
@@ -213,10 +219,8 @@ pub async fn show(common: &ClientOptions, job: &str) -> anyhow::Result<()> {
     let answer = json!({ "groups": groups, "failed": task_count(&rows) });
     output::print_result(common.output, &answer, &text)?;
     if !groups.is_empty() && common.output == output::OutputFormat::Text {
-        for FailureSummary { group, count, machine, .. } in &rows {
-            if let Some(machine) = machine {
-                outln!("all {count} tasks of group {group} failed on {}", one_line(machine));
-            }
+        for line in rows.iter().filter_map(describe_machine) {
+            outln!("{line}");
         }
 
         if python_calls::is_executor_job(&client, job).await? {

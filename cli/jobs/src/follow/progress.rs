@@ -150,6 +150,9 @@ async fn wait_and_report(
             if !rows.is_empty() {
                 outln!("{}", failures::render_table(&rows));
             }
+            for line in groups.iter().filter_map(failures::describe_machine) {
+                note!("{line}");
+            }
             if !groups.is_empty() {
                 let hint = failure_hint(client, job, &groups).await?;
                 say!("{}", hints::next_step(hint, &format!("tasks/{job}")));

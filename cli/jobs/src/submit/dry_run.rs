@@ -1,6 +1,7 @@
 //! `--dry-run`: prints the command of each task, as a shell would read it.
 
 use super::command_source::CommandSource;
+use super::common_inputs::note_large_copies;
 use super::prepare::{PreparedJob, SubmitDestination};
 use super::resume::ResumedJob;
 use super::send::warn_about_inputs;
@@ -84,7 +85,8 @@ async fn select_tasks(
 
     let destination = SubmitDestination::find(&client, arguments, None).await?;
     let job = PreparedJob::build(&client, arguments, task_set.clone(), &destination).await?;
-    let selected = stored.select_tasks(&client, arguments, job.submission, job.sent_files).await?;
+    let selected = stored.select_tasks(&client, arguments, job.submission, job.local_files).await?;
+    note_large_copies(&client, &selected).await;
     print_effects(&stored, &selected, job.results.as_ref());
 
     let Some(plan) = stored.plan.resume else { return Ok((task_set, Vec::new())) };

@@ -4,7 +4,8 @@
 use super::command_source::CommandSource;
 use super::output::{self, PatternValues};
 use super::store_option::StoringJob;
-use super::stored_job::{local_digest, warn_about_widened_input};
+use super::stored_job::local_digest::{self, LocalFiles};
+use super::stored_job::warn_about_widened_input;
 use super::task_command::CommandWithFiles;
 use super::workdir_and_env::PlaceArguments;
 use super::{
@@ -15,7 +16,6 @@ use crate::sent_files::FileSet;
 use crate::sent_files::origin_record::FileOrigins;
 use anyhow::{Context, anyhow, ensure};
 use lote_api::stored_jobs::checks;
-use lote_api::stored_jobs::recipe::SentFiles;
 use lote_api::submission::{Submission, SubmissionTasks};
 use lote_client::batch_types::{self, BatchPool};
 use lote_client::run_as_submitter::VouchedSubmitter;
@@ -151,7 +151,7 @@ pub struct PreparedJob {
     /// The folder in which the tasks store their results.
     pub results: Option<StoredFolder>,
     /// Empty unless the job is a stored job.
-    pub sent_files: SentFiles,
+    pub(super) local_files: LocalFiles,
 }
 
 impl PreparedJob {
@@ -201,11 +201,11 @@ impl PreparedJob {
         process.implied_variables = place.find_implied(&environment);
         let code = command_texts(arguments, &command, &tasks);
         let mut stored = None;
-        let mut sent_files = SentFiles::new();
+        let mut local_files = LocalFiles::default();
         if arguments.is_stored_job() {
             let local =
                 local_digest::prepare(arguments, place, &code, &mut environment, &mut program)?;
-            sent_files = local.sent_files;
+            local_files = local.files;
 
             let each = arguments.stored_selection().map(str::to_owned);
             stored = Some(StoredJob {
@@ -307,7 +307,7 @@ impl PreparedJob {
             submission.sent = Some(container);
         }
 
-        Ok(PreparedJob { submission, origin, person, results, sent_files })
+        Ok(PreparedJob { submission, origin, person, results, local_files })
     }
 }
 

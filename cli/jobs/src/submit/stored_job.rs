@@ -2,6 +2,9 @@
 //! asks the cluster, and [`lote_api::stored_jobs`] decides.
 
 pub(super) mod local_digest;
+mod named_paths;
+mod python_code;
+mod unsent_files;
 
 use super::SubmitArguments;
 use super::send::send_request;
@@ -10,13 +13,13 @@ use super::task_set::WidenedInput;
 use crate::follow::{pruning, stored_files};
 use anyhow::{Context, anyhow, bail, ensure};
 use futures::{StreamExt, TryStreamExt, stream};
+use local_digest::LocalFiles;
 use lote_api::job_files::count_files;
 use lote_api::retry::JobRuns;
 use lote_api::size_limits::LIST_TASKS_MAX;
 use lote_api::stored_jobs::plan::{
     PLAN_PATH, PlanRequest, RECIPE_PATH, RECIPE_TASKS_MAX, REQUEST_BYTES_MAX, SubmissionPlan,
 };
-use lote_api::stored_jobs::recipe::SentFiles;
 use lote_api::stored_jobs::resume::{ResumePlan, RunReason};
 use lote_api::stored_jobs::selection::{self, StoredJobCluster};
 use lote_api::stored_jobs::{FINGERPRINTS_PATH, STAMPS_PATH, StampsPage, StampsRequest, checks};
@@ -134,7 +137,7 @@ impl StoredSubmission {
         client: &Client,
         arguments: &SubmitArguments,
         submission: Submission,
-        sent_files: SentFiles,
+        local_files: LocalFiles,
     ) -> anyhow::Result<Submission> {
         let job = submission.id.clone();
         let request = PlanRequest {
@@ -145,7 +148,7 @@ impl StoredSubmission {
             // `lote run` gives an account only of a job that stores results.
             waits: arguments.wait && !arguments.store.is_empty(),
             is_table: arguments.table.is_some(),
-            sent_files,
+            sent_files: local_files.sent,
         };
 
         let body = serde_json::to_vec(&request)?;
@@ -167,6 +170,11 @@ impl StoredSubmission {
             note!("resuming {}: {}", labels::label(&job), describe(resume));
         }
         stored_files::print_remarks(&self.plan.warnings, &self.plan.notes);
+
+        let keeps_results = self.plan.resume.as_ref().is_some_and(|plan| count_done(plan) > 0);
+        for warning in local_files.unsent.warnings(keeps_results) {
+            note!("warning: {}", one_line(&warning));
+        }
         Ok(submission)
     }
 
@@ -471,6 +479,10 @@ async fn list_files(
     Ok(rows)
 }
 
+fn count_done(plan: &ResumePlan) -> u64 {
+    plan.reasons.len() as u64 - plan.open - plan.to_run()
+}
+
 fn describe(plan: &ResumePlan) -> String {
     let mut counts: BTreeMap<RunReason, u64> = BTreeMap::new();
     for reason in plan.reasons.iter().flatten() {
@@ -479,7 +491,7 @@ fn describe(plan: &ResumePlan) -> String {
     let reasons: Vec<String> =
         counts.iter().map(|(reason, count)| format!("{}: {count}", reason.text())).collect();
 
-    let done = plan.reasons.len() as u64 - plan.open - plan.to_run();
+    let done = count_done(plan);
     let mut text =
         format!("{done} done, {} waiting or running, {} to run", plan.open, plan.to_run());
     if !reasons.is_empty() {

@@ -1,8 +1,12 @@
 //! The part of a stored job's fingerprints that only the submitter's machine knows: variables, sent
 //! files, and the local programs and scripts that the command names.
+//!
+//! The guess at those programs is frozen, including [`find_script`]: hashing more or fewer files
+//! would make unchanged jobs run again after an upgrade. [`UnsentFiles`] warns about the others.
 
+use super::unsent_files::UnsentFiles;
 use crate::find_script::find_script;
-use crate::sent_files::fingerprint_file;
+use crate::sent_files::{FileSource, fingerprint_file};
 use crate::snapshot::missing_program::is_executable;
 use crate::submit::SubmitArguments;
 use crate::submit::task_command::CommandWithFiles;
@@ -56,14 +60,14 @@ impl LocalPrograms {
     }
 }
 
-fn find_in_search_path(program: &str, search_path: &str) -> Option<PathBuf> {
+pub(super) fn find_in_search_path(program: &str, search_path: &str) -> Option<PathBuf> {
     let folders = search_path.split(':').map(Path::new).filter(|folder| folder.is_absolute());
     folders.map(|folder| folder.join(program)).find(|file| is_executable(file))
 }
 
 /// Splits a text roughly as a shell would, also inside quoted substitutions. The name of an existing
 /// file stays whole.
-fn split_words(text: &str) -> Vec<String> {
+pub(super) fn split_words(text: &str) -> Vec<String> {
     if Path::new(text).is_file() {
         return vec![text.to_owned()];
     }
@@ -82,8 +86,14 @@ fn split_words(text: &str) -> Vec<String> {
 
 pub(in crate::submit) struct LocalDigest {
     pub digest: Digest,
-    /// The sent files that the digest covers.
-    pub sent_files: SentFiles,
+    pub files: LocalFiles,
+}
+
+/// The local files that the digest covers, and those that it misses.
+#[derive(Default)]
+pub(in crate::submit) struct LocalFiles {
+    pub sent: SentFiles,
+    pub unsent: UnsentFiles,
 }
 
 /// Returns the job's digest. Adds the variables that the job inherits to those that the user has
@@ -120,8 +130,15 @@ pub(in crate::submit) fn prepare(
         };
     }
 
-    let sent_files = checksums.into_iter().map(|(name, md5)| (name, Digest::of([md5]))).collect();
-    Ok(LocalDigest { digest: hasher.finish(), sent_files })
+    let sent_paths = command.files.by_name.values().filter_map(|source| match source {
+        FileSource::File(path) => Some(path),
+        FileSource::Text(_) | FileSource::Sent(..) => None,
+    });
+    let compared: Vec<&PathBuf> = sent_paths.chain(&programs.absolute).collect();
+    let unsent = UnsentFiles::find(arguments, code, environment, &compared);
+
+    let sent = checksums.into_iter().map(|(name, md5)| (name, Digest::of([md5]))).collect();
+    Ok(LocalDigest { digest: hasher.finish(), files: LocalFiles { sent, unsent } })
 }
 
 #[cfg(test)]
