@@ -16,7 +16,7 @@ pytestmark = pytest.mark.once
 
 #: The options of one job each. The command of the job's copy has them in the same words.
 KEPT = [
-    ["--name fit", "--share", "--keep", "--keep-output 1h", "--no-requeue", "--if-cut-off run", "--preemptible"],
+    ["--name fit", "--share", "--keep", "--keep-output 1h", "--no-requeue", "--if-cut-off stop", "--preemptible"],
     ["--after first", "--after second/1:any", "--after-any", "--begin 2099-01-01T00:00:00Z", "--max-failures 2"],
     ["--cores 2", "--memory 64M", "--gpus a100:2", "--retry-memory x2", "--retries 3", "--needs seats", "--exclusive"],
     ["--pool other", "--priority 7", "--slots 2", "--time-limit 1h", "--array 1-3", "--max-parallel 2", "--cwd /usr"],
@@ -32,14 +32,15 @@ TRANSLATED = {
     "--export-all": "--env EXPORTED=yes",
     "--shell 'echo shell'": "echo shell",
     "--file lines.txt": "--input lote-files-",
-    "--folder tool": "--input lote-files-",
+    "--folder tool": "reuses the script or the files",
+    "--here --bring never": "--cwd /",
     "--stdin": "reuses the script or the files",
 }
 #: The form's warning names the first option of each, as left out or as the reason why there is no copy.
 NAMED = [
     "--hold",
     "--notify true",
-    "--table lines.txt",
+    "--table lines.txt --header",
     "--each-folder lote:data/",
     "--host a",
     "--not-host a",
@@ -49,7 +50,6 @@ NAMED = [
     "--stdout out.txt",
     "--stderr out.txt",
     "--append --stdout out.txt",
-    "--here --bring never",
     "--bring always --here",
     "--with ../other --bring always --here",
     "--sync runs/ --bring always --here",
@@ -93,7 +93,7 @@ def cluster(tmp_path, monkeypatch):
 
 
 def submit(cluster, job: str, options: str) -> None:
-    command = [] if "--shell" in options else ["--", "echo"]
+    command = [] if "--shell" in options else ["--", "echo", "{}"]
     variables = {"LOTE_DATA_DIR": str(cluster.data_dir), "EXPORTED": "yes", "PATH": "/usr/bin:/bin"}
     words = [binary(), "submit", "--id", job, *shlex.split(options), *command]
     done = subprocess.run(words, input="piped", env=variables, capture_output=True, text=True, timeout=60, check=False)
