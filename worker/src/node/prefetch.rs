@@ -32,7 +32,7 @@ impl Prefetch {
     }
 
     /// Returns how many slots' worth of tasks to hold in total. `ages_ms` has the running tasks'
-    /// ages, if every slot is busy. If even the youngest exceeds the average, tasks have become
+    /// ages, if no more tasks fit. If even the youngest exceeds the average, tasks have become
     /// longer and the average is stale.
     pub fn level(&self, slots: u32, ages_ms: impl Iterator<Item = u64>) -> u32 {
         let Some(average_us) = self.average_us else { return slots };

@@ -774,7 +774,12 @@ impl NodeMachine {
         let accepts_tasks =
             self.phase == NodePhase::Ready && !self.is_ending() && self.removal == RemovalState::No;
         let level = if accepts_tasks {
-            let busy = if self.slots_held >= node_slots { self.running.len() } else { 0 };
+            // Tasks of several slots may have to queue although a slot is free.
+            let is_full = self.slots_held >= node_slots
+                || self.queue.front().is_some_and(|next| {
+                    self.slots_held + u32::from(next.launch.slots) > node_slots
+                });
+            let busy = if is_full { self.running.len() } else { 0 };
             let ages_ms =
                 self.running.values().map(|running| now.ms.saturating_sub(running.started.ms));
 

@@ -174,6 +174,8 @@ pub struct Dispatcher {
     is_manager_waiting: bool,
     /// When prefetched tasks were last recalled so that other nodes could start them.
     last_rebalance: Option<Timestamp>,
+    /// When nodes were last checked for tasks that they no longer ask for.
+    last_surplus_check: Option<Timestamp>,
     /// Scheduling state of multi-node tasks.
     gangs: GangScheduler,
     /// Number of tasks examined, for tests of a step's cost.
@@ -218,6 +220,8 @@ struct ReadyTaskCursor<'a> {
     is_planned: bool,
     /// Whether only some nodes suit the job's tasks, for example because of a preparation task.
     is_constrained: bool,
+    /// Such tasks are never prefetched, because the loss of the host would fail them unstarted.
+    runs_once: bool,
     /// How many more tasks the job may start.
     starts_left: u64,
     /// How many retries were skipped because they wait for another machine.
@@ -252,6 +256,7 @@ impl Dispatcher {
             next_eviction: None,
             is_manager_waiting: false,
             last_rebalance: None,
+            last_surplus_check: None,
             gangs: GangScheduler::default(),
             tasks_examined: 0,
         }
@@ -399,6 +404,7 @@ impl Dispatcher {
         if let Some((priority, slots)) = unplaced.recall_for {
             self.recall(cluster, priority, slots, decisions);
         }
+        self.recall_surplus(now, cluster, decisions);
         if decisions.is_empty() && self.in_flight_tasks.is_empty() {
             self.preempt(now, cluster, view, &unplaced.tasks, decisions);
         }

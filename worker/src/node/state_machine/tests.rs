@@ -783,3 +783,17 @@ fn a_task_on_several_nodes_has_two_attempts_in_one_place_on_its_primary() {
     let ended = AttemptOutcome::Killed { exit_code: None };
     bench.ends(1_600, 2, ended, &["remove t1", "start 3", "report 2 killed"]);
 }
+
+#[test]
+fn long_tasks_of_several_slots_end_the_prefetch_although_a_slot_is_free() {
+    let mut bench = Bench::ready(3);
+    bench.machine.prefetch.observe(1);
+    let jobs = vec![SharedJobData { job_id: "j".into(), environment: vec![] }];
+    let tasks = vec![launch(1, 2), launch(2, 2)];
+    bench.machine.on_chunk(bench.now(), TaskChunk { node: NODE, jobs, tasks });
+    assert!(bench.machine.requested_slots > 3);
+
+    bench.ms += 1_000;
+    bench.machine.on_time(bench.now());
+    assert_eq!(bench.machine.requested_slots, 3);
+}

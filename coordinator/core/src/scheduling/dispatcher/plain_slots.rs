@@ -111,6 +111,7 @@ impl<'a> DispatchRound<'a, '_> {
         let (in_flight, _) =
             self.dispatcher.in_flight_by_job.get(&job).copied().unwrap_or_default();
         let manager = view.manager(job);
+        let runs_once = self.cluster.job(job).is_some_and(|job| job.spec.faults.runs_once);
         ReadyTaskCursor {
             classes: view
                 .tasks(job)
@@ -119,7 +120,8 @@ impl<'a> DispatchRound<'a, '_> {
             gangs: view.gangs(job).take(GANGS_MAX).collect(),
             manager,
             is_planned: view.requests(job),
-            is_constrained: manager.is_some() || view.chooses_nodes(job),
+            is_constrained: manager.is_some() || runs_once || view.chooses_nodes(job),
+            runs_once,
             starts_left: view.parallel_left(job).saturating_sub(in_flight),
             skipped_retries: 0,
         }
@@ -206,7 +208,7 @@ impl<'a> DispatchRound<'a, '_> {
                 entry.job,
                 needs,
                 preferred,
-                self.may_prefetch && !avoids_machine,
+                self.may_prefetch && !avoids_machine && !cursor.runs_once,
             )
         } else {
             self.dispatcher.find_node(

@@ -1,4 +1,4 @@
-//! Recalls prefetched tasks from overloaded nodes while other nodes have free slots.
+//! Recalls prefetched tasks from overloaded nodes.
 //!
 //! A node sizes its prefetch by its recent tasks. After very short tasks it asks for many, and may
 //! then queue long tasks that idle nodes could run. So when no task is left to assign, attempts
@@ -8,10 +8,13 @@
 //! are filled first, so a recalled task goes to a node that can start it. Only attempts that have
 //! waited for [`REBALANCE_MS`] are recalled, so a task moves at most once in that time, and queues
 //! of short tasks are left alone.
+//!
+//! A node asks for less once it notices that its tasks are long. What it holds beyond that is
+//! recalled even if no node has room, because other jobs would wait behind all of it.
 
-use super::{DispatchDecision, Dispatcher, RECALL_MAX, SpareSlots, excess_slots};
+use super::{DispatchDecision, Dispatcher, RECALL_MAX, SpareSlots};
 use crate::state::{Cluster, TaskPlace};
-use lote_types::model::{AttemptRef, NodeKey, Timestamp};
+use lote_types::model::{AttemptRef, JobKey, NodeKey, Timestamp};
 use std::collections::BTreeMap;
 
 /// How long an attempt must have waited on its node before a recall; also the interval between
@@ -41,6 +44,34 @@ impl FreeSlots {
 }
 
 impl Dispatcher {
+    /// Recalls the prefetched tasks that their nodes no longer ask for.
+    pub(super) fn recall_surplus(
+        &mut self,
+        now: Timestamp,
+        cluster: &Cluster,
+        decisions: &mut Vec<DispatchDecision>,
+    ) {
+        if self.overloaded_nodes.is_empty() {
+            return;
+        }
+
+        // Keep polling, because no event signals that a task has waited long enough.
+        self.lacks_resources = true;
+        if self.last_surplus_check.is_some_and(|at| now.since_ms(at) < REBALANCE_MS) {
+            return;
+        }
+        self.last_surplus_check = Some(now);
+
+        for node in self.overloaded_nodes.iter().copied() {
+            let requested = self.requested_slots.get(&node).copied().unwrap_or(0);
+            let attempts =
+                attempts_to_recall(now, cluster, node, requested, RECALL_MAX, |_, _| true);
+            if !attempts.is_empty() {
+                decisions.push(DispatchDecision::Recall { node, attempts });
+            }
+        }
+    }
+
     /// Recalls prefetched tasks that other nodes could start now. Call this only when the step
     /// assigned no task and no proposal is in flight.
     pub(super) fn rebalance(
@@ -64,7 +95,12 @@ impl Dispatcher {
         self.last_rebalance = Some(now);
         let mut recalls_left = RECALL_MAX;
         for node in self.overloaded_nodes.iter().copied() {
-            let attempts = attempts_to_recall(now, cluster, node, recalls_left, &mut free);
+            let fits_elsewhere = |job, slots| {
+                free.take(slots, |other| {
+                    cluster.node(other).is_none_or(|other| cluster.is_place_of_job(other.host, job))
+                })
+            };
+            let attempts = attempts_to_recall(now, cluster, node, 0, recalls_left, fits_elsewhere);
             recalls_left -= attempts.len();
             if !attempts.is_empty() {
                 decisions.push(DispatchDecision::Recall { node, attempts });
@@ -80,17 +116,19 @@ pub(super) fn has_waited(now: Timestamp, cluster: &Cluster, attempt: AttemptRef)
 }
 
 /// Returns the attempts to recall from a node, youngest first: queued attempts that have waited
-/// long enough and fit into `free`.
+/// long enough and whose job and slots `accept` agrees to. The node keeps `kept_slots`, and at
+/// least enough to fill its own slots.
 fn attempts_to_recall(
     now: Timestamp,
     cluster: &Cluster,
     key: NodeKey,
+    kept_slots: u32,
     count_max: usize,
-    free: &mut FreeSlots,
+    mut accept: impl FnMut(JobKey, u16) -> bool,
 ) -> Vec<AttemptRef> {
     let mut attempts = Vec::new();
     let Some(node) = cluster.dispatch_node(key) else { return attempts };
-    let mut excess = excess_slots(&node);
+    let mut excess = node.load.slots().saturating_sub(kept_slots.max(node.record.slots.into()));
     if excess == 0 {
         return attempts;
     }
@@ -104,10 +142,7 @@ fn attempts_to_recall(
         }
 
         let Some(job) = cluster.task(assigned.attempt.task).map(|task| task.job) else { continue };
-        let is_usable = |other| {
-            cluster.node(other).is_none_or(|other| cluster.is_place_of_job(other.host, job))
-        };
-        if !free.take(assigned.slots, is_usable) {
+        if !accept(job, assigned.slots) {
             continue; // A task that needs fewer slots may fit.
         }
 

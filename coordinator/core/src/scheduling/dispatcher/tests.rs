@@ -713,3 +713,43 @@ fn a_task_that_was_asked_back_does_not_come_back() {
     let twice = tasks.iter().filter(|task| rig.w.record(**task).attempt == Attempt(2)).count();
     assert_eq!(twice, 6);
 }
+
+#[test]
+fn long_tasks_that_were_prefetched_make_way_for_another_job() {
+    let mut rig = Rig::new(1, 2, |_| ());
+    let node = rig.w.nodes("p")[0];
+    rig.w.job("long", "p");
+    let long = rig.w.tasks("long", 30);
+    rig.ask_all(26);
+    assert_eq!(rig.step(), 26);
+    rig.w.job("second", "p");
+    let second = rig.w.task("second", "t");
+
+    for (waited_ms, requested, held) in [(0, 2, 26), (REBALANCE_MS, 5, 5), (REBALANCE_MS, 2, 2)] {
+        rig.w.pass_ms(waited_ms);
+        rig.ask_all(requested);
+        rig.step();
+        assert_eq!(rig.w.cluster.node_load(node).slots(), held);
+        assert!(rig.dispatcher.wants_room());
+    }
+
+    rig.finish(long[0]);
+    rig.step();
+    assert!(rig.running(second) && !rig.dispatcher.wants_room());
+}
+
+#[test]
+fn a_task_that_runs_once_is_neither_prefetched_nor_starved_by_prefetched_tasks() {
+    let mut rig = Rig::new(1, 2, |_| ());
+    let faults = FaultRules { runs_once: true, ..FaultRules::default() };
+    rig.w.job_with(JobSpec { faults, priority: 1, ..job_spec("once", "p") });
+    let once = rig.w.tasks("once", 4);
+    rig.w.job("other", "p");
+    rig.w.tasks("other", 30);
+    rig.ask_all(26);
+    assert_eq!(rig.step(), 2);
+
+    rig.finish(once[0]);
+    assert_eq!(rig.step(), 1);
+    assert!(rig.running(once[2]));
+}
