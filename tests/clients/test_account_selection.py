@@ -125,7 +125,10 @@ def test_the_operator_sees_limits_and_stops_an_account(cluster):
     assert "the operator, in account vfx: delete pool p" in team("events", "--audit")[1]
 
     assert "core quota is 0" in team("pool", "create", "again", "--nodes", "1", "--wait")[2]
+    assert team("submit", "--pool", "again", "--id", "waits", "true")[0] == 0
     in_vfx("limit remove cores")
+    shown = team("show", "waits")[1]
+    assert "lote pool resize" in shown and "raise the quota" not in shown, shown
     assert team("pool", "resize", "again", "--nodes", "1", "--wait")[0] == 0
 
 

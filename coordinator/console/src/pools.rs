@@ -10,7 +10,7 @@ use lote_api::members::LoadSummary;
 use lote_api::wording;
 use lote_coordinator::api::batch::operations::Operation;
 use lote_coordinator::api::native::inspect::pool_details;
-use lote_core::scheduling::explain_no_capacity;
+use lote_core::scheduling::{explain_no_capacity, explain_resize_error};
 use lote_core::state::{Cluster, JobRecord, NodeRecord};
 use lote_types::model::pool::WHOLE_MACHINE;
 use lote_types::model::{NodeState, PoolKey};
@@ -69,7 +69,7 @@ pub fn page(request: &PageRequest) -> HtmlPage {
                                 td { (wording::size(&pool.spec.vm_size)) }
                                 td {
                                     @for error in pool.resize_errors.iter().take(1) {
-                                        span.failed { (error.message) }
+                                        span.failed { (explain_resize_error(cluster, pool, error)) }
                                     }
                                     @if let Some(reason) = explain_no_capacity(cluster, pool) {
                                         p.note { (format::sentence(&reason)) }

@@ -32,7 +32,7 @@ mod planner;
 mod preemption_victims;
 mod resources_and_slots;
 
-pub use allocator::core_quota::NodeTotals;
+pub use allocator::core_quota::{NodeTotals, explain_resize_error};
 pub use allocator::idle_capacity::{GIVES_WAY_METADATA, any_pool_awaits_first_node};
 pub use allocator::machine_pools::cores_of;
 pub use allocator::{

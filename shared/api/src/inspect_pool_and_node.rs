@@ -5,6 +5,10 @@ use lote_types::model::node_system::NodeSystem;
 use lote_types::model::{AllocationState, NodeState, PoolState, SchedulingState};
 use serde::{Deserialize, Serialize};
 
+/// What to do if [`PoolDetails::can_resize_again`].
+pub const RESIZE_AGAIN_ADVICE: &str =
+    "a worker has room now; `lote pool resize` asks for the missing nodes again";
+
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub struct PoolDetails {
@@ -64,9 +68,7 @@ impl PoolDetails {
         }
 
         if !self.resize_errors.is_empty() {
-            let advice = self.can_resize_again.then_some(
-                "a worker has room now; `lote pool resize` asks for the missing nodes again",
-            );
+            let advice = self.can_resize_again.then_some(RESIZE_AGAIN_ADVICE);
             return Some(PoolShortfall::ResizeFailed { errors: &self.resize_errors, advice });
         }
 

@@ -19,11 +19,12 @@ use lote_api::inspect_job_and_task::{
 };
 use lote_api::inspect_pool_and_node::{
     ActorGroup, AttemptOnNode, FormulaRun, NodeDetails, NodeSummary, PoolDetails,
+    RESIZE_AGAIN_ADVICE,
 };
 use lote_api::jobs::JobSummary;
 use lote_core::scheduling::locality_rank::NodeLocality;
 use lote_core::scheduling::{
-    Forecast, can_resize_again, explain_no_capacity, explain_queue_position,
+    Forecast, can_resize_again, explain_no_capacity, explain_queue_position, explain_resize_error,
 };
 use lote_core::state::query::WaitReason;
 use lote_core::state::{
@@ -199,8 +200,16 @@ pub fn machine_name(cluster: &Cluster, node: NodeKey) -> String {
     cluster.host_of_node(node).map_or_else(|| node_name(cluster, node), |host| host.name.clone())
 }
 
-fn format_resize_error(error: &ResizeError) -> String {
-    format!("{}: {}", error.code, error.message)
+fn format_resize_error(cluster: &Cluster, pool: &PoolRecord, error: &ResizeError) -> String {
+    format!("{}: {}", error.code, explain_resize_error(cluster, pool, error))
+}
+
+fn explain_failed_resize(cluster: &Cluster, pool: &PoolRecord) -> Option<String> {
+    let error = format_resize_error(cluster, pool, pool.resize_errors.first()?);
+    if can_resize_again(cluster, pool) {
+        return Some(format!("{error}; {RESIZE_AGAIN_ADVICE}"));
+    }
+    Some(error)
 }
 
 fn explain_failed_formula(cluster: &Cluster, pool: PoolKey) -> Option<String> {
@@ -227,7 +236,7 @@ pub fn describe_wait(
     match reason {
         WaitReason::NoReadyNode { nodes: 0, .. } => {
             let pool = job.and_then(|job| cluster.pool_by_id(job.account, &job.spec.pool));
-            let error = pool.and_then(|pool| pool.resize_errors.first().map(format_resize_error));
+            let error = pool.and_then(|pool| explain_failed_resize(cluster, pool));
             let detail = error
                 .or_else(|| explain_failed_formula(cluster, pool?.key))
                 .or_else(|| explain_no_capacity(cluster, pool?))
@@ -593,7 +602,11 @@ fn describe_pool(cluster: &Cluster, pool: &PoolRecord) -> PoolDetails {
         state: pool.state.into(),
         allocation: pool.allocation.into(),
         target: pool.spec.target_dedicated.saturating_add(pool.spec.target_low_priority),
-        resize_errors: pool.resize_errors.iter().map(format_resize_error).collect(),
+        resize_errors: pool
+            .resize_errors
+            .iter()
+            .map(|error| format_resize_error(cluster, pool, error))
+            .collect(),
         no_room: explain_no_capacity(cluster, pool),
         can_resize_again: can_resize_again(cluster, pool),
         required_system: pool.spec.required_system(),

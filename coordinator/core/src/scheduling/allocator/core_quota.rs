@@ -7,11 +7,24 @@ use super::machine_pools::cores_of;
 use super::{Allocator, resize_deadline};
 use crate::scheduling::size_catalogue::Catalogue;
 use crate::state::{Cluster, NodeRecord, PoolRecord};
-use lote_types::model::{AccountId, HostKey, PoolState, Timestamp};
+use lote_types::model::{AccountId, HostKey, PoolState, ResizeError, Timestamp};
 use std::collections::BTreeMap;
 
 /// Azure's code for a resize that ends at the quota.
 pub(super) const QUOTA_REACHED: &str = "AccountCoreQuotaReached";
+
+/// The message of an error that a resize has saved, corrected if the quota has room by now.
+pub fn explain_resize_error<'a>(
+    cluster: &Cluster,
+    pool: &PoolRecord,
+    error: &'a ResizeError,
+) -> &'a str {
+    if error.code == QUOTA_REACHED && Allocator::default().explain_quota(cluster, pool).is_none() {
+        return "The pool's last resize ended at the account's core quota, which allows another \
+                node by now";
+    }
+    &error.message
+}
 
 /// The cores that each account with a quota may still get; negative if it is above its quota.
 #[derive(Debug, Default)]

@@ -1,5 +1,5 @@
 use super::*;
-use crate::scheduling::{GIVES_WAY_METADATA, NodeTotals};
+use crate::scheduling::{GIVES_WAY_METADATA, NodeTotals, explain_resize_error};
 
 const REACHED: [&str; 1] = ["AccountCoreQuotaReached"];
 
@@ -152,4 +152,21 @@ fn a_pool_of_machines_gets_those_that_fit_and_rests_until_the_quota_is_raised() 
     rig.settle();
     assert_eq!(rig.cores(ACCOUNT), 14);
     assert!(rig.errors().is_empty());
+}
+
+#[test]
+fn a_freed_quota_is_not_reported_as_used() {
+    let mut rig = rig_at_quota(3);
+    rig.w.ok(Action::PoolAdd { spec: Box::new(pool_spec("next", 1, 1)) });
+    rig.settle();
+    let explain = |rig: &Rig| {
+        let pool = rig.w.pool_record("next");
+        explain_resize_error(&rig.w.cluster, pool, &pool.resize_errors[0]).to_owned()
+    };
+    assert!(explain(&rig).contains("its nodes have 3"));
+
+    rig.w.ok(Action::PoolDelete { pool: pool_id("p"), condition: Precondition::default() });
+    rig.w.obey();
+    rig.settle();
+    assert!(explain(&rig).contains("allows another node"));
 }
