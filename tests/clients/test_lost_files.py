@@ -118,3 +118,28 @@ def test_a_lost_file_is_named_until_it_is_uploaded_again(stocked, own_cluster, t
     wait_for("the repair", lambda: not lost_now(stocked))
     assert attempt(stocked, *nightly)[0] == 0
     assert len(list(series.glob("lote-*"))) == 1
+
+
+def test_verify_fails_while_the_storage_cannot_be_read_and_loses_nothing(stocked):
+    store = stocked.data_dir / "coordinator/chunks"
+    empty = next(folder for folder in store.glob("chunks/??") if not any(folder.iterdir()))
+    chunk = min(chunks(store), key=os.path.getsize)
+
+    for path, lost in ((empty, []), (chunk, ["c"])):
+        # Not even root can read a link to itself.
+        saved = path.rename(store / "saved")
+        path.symlink_to(path.name)
+        code, said = attempt(stocked, "storage", "verify")
+        assert code == 1 and "could not verify" in said, said
+        assert lost_now(stocked) == lost
+
+        path.unlink()
+        saved.rename(path)
+        wait_for("the recovery", lambda: not lost_now(stocked), 90)
+
+    # This is where version 15 left a chunk after a read error.
+    chunk.rename(store / "damaged" / chunk.name)
+    assert attempt(stocked, "storage", "repair")[0] == 1
+    with promise(NOTHING_IS_LOST):
+        assert attempt(stocked, "storage", "verify")[0] == 0
+        assert chunk.exists() and not any((store / "damaged").iterdir())

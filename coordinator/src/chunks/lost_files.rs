@@ -46,7 +46,7 @@ impl LossSearch {
         let walked = read::references(store, &file.content, &mut |id| lacks_chunk |= is_lost(id));
         let lacks_list = match walked {
             Ok(()) => false,
-            Err(Error::Missing(id) | Error::Damaged { id, .. }) if is_lost(id) => true,
+            Err(error) if error.lacking_chunk().is_some_and(&is_lost) => true,
             Err(Error::BadList { .. }) => true,
             Err(error) => return Err(error),
         };

@@ -121,6 +121,8 @@ struct MaintenanceInner {
     free_requested: Notify,
     repair_requested: Notify,
     verify_requested: Notify,
+    /// Whether an operator waits for verification, which then does not pause.
+    is_verify_awaited: AtomicBool,
     stopping: AtomicBool,
     /// Nothing is removed before this time of the monotonic clock, in ms.
     deferred_until_ms: AtomicU64,
@@ -159,6 +161,10 @@ impl ChunkMaintenance {
     ) -> ChunkMaintenance {
         let status = Mutex::new(CoordinatorStorageStatus {
             damaged: storage.chunks.damaged_count(),
+            verification: ScanProgress {
+                finished_ms: verify_pass::read_finished_ms(&storage.chunks),
+                ..ScanProgress::default()
+            },
             ..CoordinatorStorageStatus::default()
         });
         let inner = MaintenanceInner {
@@ -173,6 +179,7 @@ impl ChunkMaintenance {
             free_requested: Notify::new(),
             repair_requested: Notify::new(),
             verify_requested: Notify::new(),
+            is_verify_awaited: AtomicBool::new(false),
             stopping: AtomicBool::new(false),
             deferred_until_ms: AtomicU64::new(0),
             defer_forwarded_ms: Mutex::new(None),
@@ -201,7 +208,10 @@ impl ChunkMaintenance {
     /// Starts a pass at once, or right after the running pass.
     pub fn begin(&self, work: MaintenanceKind) {
         match work {
-            MaintenanceKind::Verify => self.inner.verify_requested.notify_one(),
+            MaintenanceKind::Verify => {
+                self.inner.is_verify_awaited.store(true, Ordering::Relaxed);
+                self.inner.verify_requested.notify_one();
+            }
             MaintenanceKind::Repair => self.inner.repair_requested.notify_one(),
             MaintenanceKind::Free => self.inner.free_requested.notify_one(),
         }
@@ -375,24 +385,24 @@ impl ChunkMaintenance {
     }
 
     async fn verify_loop(self) {
-        let mut is_requested = false;
+        let every = self.inner.settings.verify_every;
+        let finished_ms = self.inner.status.lock().verification.finished_ms;
+        let mut pause = verify_pass::first_pause(every, finished_ms, clock::wall().0);
+
         loop {
-            if !is_requested {
-                let pause = self.inner.settings.verify_every;
-                is_requested = tokio::time::timeout(pause, self.inner.verify_requested.notified())
-                    .await
-                    .is_ok();
-            }
+            let request = self.inner.verify_requested.notified();
+            let is_requested = tokio::time::timeout(pause, request).await.is_ok();
             if self.is_stopping() {
                 return;
             }
 
-            let pass = verify_pass::pass(&self, std::mem::take(&mut is_requested));
+            let pass = verify_pass::pass(&self, is_requested);
             self.run_pass(|status| &mut status.verification, pass).await;
+            pause = every;
         }
     }
 
-    /// Starts repair when any read has found a damaged chunk, or a lost file was uploaded again.
+    /// Starts repair when a chunk has gone bad or has recovered, or a lost file was uploaded again.
     /// All coordinators take part, because the chunk's hash decides which of them makes the copy.
     async fn damage_loop(self) {
         let storage = &self.inner.storage;

@@ -10,13 +10,14 @@
 //! which work on other threads. The store keeps no index: the folder is the only record of the
 //! stored chunks.
 
+mod faults;
+
 use super::file_trailer::{self, Seal};
 use super::hash_tree::{ChunkId, ChunkPosition, UNIT};
 use super::read_from_task_files::BorrowedChunks;
 use super::{CHUNK, Error};
 use crate::sparse::SparseWriter;
 use parking_lot::Mutex;
-use rustix::io::Errno;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, File};
 use std::io::{self, ErrorKind, Read, Write};
@@ -71,8 +72,9 @@ pub(super) struct ChunkStoreInner {
     holds: Mutex<LiveHolds>,
     /// Notified when a chunk is refused for lack of disk space.
     refused: Notify,
-    /// Notified when a damaged chunk has been moved aside.
-    quarantined: Notify,
+    /// Notified when a chunk is found to be damaged or unreadable, or has recovered.
+    faults_changed: Notify,
+    unreadable: Mutex<BTreeSet<ChunkId>>,
     added: Mutex<AddedChunks>,
     pub(super) borrowed: BorrowedChunks,
 }
@@ -151,7 +153,8 @@ impl ChunkStore {
             rename_lock: Mutex::new(()),
             holds: Mutex::default(),
             refused: Notify::new(),
-            quarantined: Notify::new(),
+            faults_changed: Notify::new(),
+            unreadable: Mutex::default(),
             added: Mutex::default(),
             borrowed: BorrowedChunks::default(),
         };
@@ -211,18 +214,16 @@ impl ChunkStore {
         from_fetched: impl FnOnce(Vec<u8>, Seal) -> Result<T, Error>,
     ) -> Result<T, Error> {
         let result = match read() {
-            Err(Error::Io { source, .. }) if is_data_loss(&source) => {
-                Err(self.quarantine(id, "the disk reported a read error"))
-            }
+            Err(Error::Io { what, source }) => Err(self.on_read_error(id, what, source)),
             result => result,
         };
 
-        if let (Err(Error::Missing(_) | Error::Damaged { .. }), Some(remote)) =
-            (&result, &self.remote)
+        if let (Err(fault), Some(remote)) = (&result, &self.remote)
+            && fault.lacking_chunk().is_some()
             && let Some((bytes, seal)) = remote.fetch(id)
         {
-            if (self.stores_fetched || matches!(result, Err(Error::Damaged { .. })))
-                && let Err(error) = self.store_fetched(id, &seal, &bytes)
+            if (self.stores_fetched || !matches!(fault, Error::Missing(_)))
+                && let Err(error) = self.store_verified(id, &seal, &bytes)
             {
                 tracing::debug!(
                     chunk = %id,
@@ -244,10 +245,14 @@ impl ChunkStore {
         group.commit()
     }
 
-    fn store_fetched(&self, id: ChunkId, seal: &Seal, bytes: &[u8]) -> Result<(), Error> {
+    fn store_verified(&self, id: ChunkId, seal: &Seal, bytes: &[u8]) -> Result<(), Error> {
         let mut group = self.group();
         group.add_sealed(id, seal, bytes)?;
         group.commit()
+    }
+
+    pub fn root(&self) -> &Path {
+        &self.inner.root
     }
 
     fn folder(&self, byte: u8) -> PathBuf {
@@ -259,9 +264,9 @@ impl ChunkStore {
         self.folder(id.0[0]).join(id.to_string())
     }
 
-    /// Whether the chunk is stored. Only reading verifies its bytes.
+    /// Whether the chunk is stored, and not known to be unreadable. Only reading verifies it.
     pub fn contains(&self, id: ChunkId) -> bool {
-        self.inner.borrowed.contains(id) || self.path(id).is_file()
+        self.inner.borrowed.contains(id) || (!self.is_unreadable(id) && self.path(id).is_file())
     }
 
     /// Reads and verifies a whole chunk, and returns it with its trailer.
@@ -274,6 +279,7 @@ impl ChunkStore {
             let file = self.open_chunk(id)?;
             let seal = self.read_seal(id, &file)?;
             let bytes = self.read_units(id, &file, &seal, 0..seal.length)?;
+            self.forget_unreadable(id);
             Ok((bytes, seal))
         };
         self.read_or_fetch(id, read, |bytes, seal| Ok((bytes, seal)))
@@ -297,10 +303,7 @@ impl ChunkStore {
     }
 
     fn open_chunk(&self, id: ChunkId) -> Result<File, Error> {
-        File::open(self.path(id)).map_err(|error| match error.kind() {
-            ErrorKind::NotFound => Error::Missing(id),
-            _ => Error::io("opening a chunk")(error),
-        })
+        File::open(self.path(id)).map_err(Error::io("opening a chunk"))
     }
 
     fn read_seal(&self, id: ChunkId, file: &File) -> Result<Seal, Error> {
@@ -323,33 +326,6 @@ impl ChunkStore {
         bytes.ok_or_else(|| self.quarantine(id, "a block's checksum does not match"))
     }
 
-    /// Moves a chunk that failed verification to `damaged/`, so that a later write can store a good
-    /// copy.
-    fn quarantine(&self, id: ChunkId, why: &'static str) -> Error {
-        let _guard = self.inner.rename_lock.lock();
-
-        // Check again, because a writer may have just replaced the chunk with a good copy.
-        let is_bad = match read_file(&self.path(id)) {
-            Ok(bytes) => Seal::of_intact_file(id, &bytes).is_none(),
-            Err(error) => is_data_loss(&error),
-        };
-        if is_bad {
-            let destination = self.inner.root.join("damaged").join(id.to_string());
-            if let Err(error) = fs::rename(self.path(id), destination) {
-                tracing::error!(
-                    chunk = %id,
-                    %error,
-                    "could not move a damaged chunk file out of the chunk store"
-                );
-            } else {
-                self.inner.quarantined.notify_one();
-            }
-        }
-
-        tracing::error!(chunk = %id, why, "found a damaged chunk of a stored file");
-        Error::Damaged { id, why }
-    }
-
     /// Calls `visit` for every chunk here with the time it was last written, in no particular
     /// order.
     pub fn for_each(&self, mut visit: impl FnMut(ChunkId, SystemTime)) -> Result<(), Error> {
@@ -365,8 +341,10 @@ impl ChunkStore {
                 continue;
             };
 
-            // Skip a chunk that was removed during the listing.
-            let Ok(metadata) = entry.metadata() else { continue };
+            // Skip a chunk that was removed during the listing, or is unreadable.
+            let metadata =
+                entry.metadata().map_err(|error| self.on_read_error(id, "listing chunks", error));
+            let Ok(metadata) = metadata else { continue };
             if let Ok(written) = metadata.modified() {
                 visit(ListedChunk { id, written, bytes: metadata.len() });
             }
@@ -411,16 +389,6 @@ impl ChunkStore {
         self.inner.refused.notified().await;
     }
 
-    /// Waits until a read has moved a damaged chunk aside. One since the last call counts too.
-    pub async fn quarantined(&self) {
-        self.inner.quarantined.notified().await;
-    }
-
-    /// Counts the chunks in `damaged/`.
-    pub fn damaged_count(&self) -> u64 {
-        fs::read_dir(self.inner.root.join("damaged")).map_or(0, |entries| entries.count() as u64)
-    }
-
     /// Removes a chunk if it was last written before `before`. A writer that reuses a chunk
     /// refreshes that time.
     pub fn remove_older(&self, id: ChunkId, before: SystemTime) -> Result<bool, Error> {
@@ -429,6 +397,7 @@ impl ChunkStore {
         match fs::metadata(&path).and_then(|metadata| metadata.modified()) {
             Ok(modified) if modified < before => {
                 fs::remove_file(&path).map_err(Error::io("removing a chunk"))?;
+                self.forget_unreadable(id);
                 Ok(true)
             }
             _ => Ok(false),
@@ -500,15 +469,10 @@ fn out_of_range(range: &Range<usize>, seal: &Seal) -> Error {
     }
 }
 
-/// Whether a read error means that the disk or file system has lost the data.
-fn is_data_loss(error: &io::Error) -> bool {
-    matches!(Errno::from_io_error(error), Some(Errno::IO | Errno::UCLEAN | Errno::BADMSG))
-}
-
 #[cfg(test)]
 thread_local! {
     /// An error that tests inject into this thread's reads of chunk files.
-    pub(super) static READ_FAULT: std::cell::Cell<Option<Errno>> =
+    pub(super) static READ_FAULT: std::cell::Cell<Option<rustix::io::Errno>> =
         const { std::cell::Cell::new(None) };
 }
 
@@ -519,13 +483,6 @@ fn read_at(file: &File, bytes: &mut [u8], offset: u64) -> io::Result<()> {
         return Err(fault.into());
     }
     file.read_exact_at(bytes, offset)
-}
-
-fn read_file(path: &Path) -> io::Result<Vec<u8>> {
-    let file = File::open(path)?;
-    let mut bytes = vec![0; file.metadata()?.len() as usize];
-    read_at(&file, &mut bytes, 0)?;
-    Ok(bytes)
 }
 
 fn sync_folder(path: &Path) -> Result<(), Error> {
@@ -680,7 +637,8 @@ impl ChunkWriteGroup {
         let _guard = self.store.inner.rename_lock.lock();
         let Ok(file) = File::open(self.store.path(id)) else { return false };
         let expected = (seal.length + file_trailer::trailer_length(seal.length)) as u64;
-        file.metadata().is_ok_and(|metadata| metadata.len() == expected)
+        !self.store.is_unreadable(id)
+            && file.metadata().is_ok_and(|metadata| metadata.len() == expected)
             && file.set_modified(SystemTime::now()).is_ok()
     }
 
@@ -697,6 +655,7 @@ impl ChunkWriteGroup {
             let is_added = self.durable && !path.exists();
             fs::rename(&pending.path, path).map_err(Error::io("renaming a chunk"))?;
             pending.file = None;
+            self.store.forget_unreadable(pending.id);
 
             if is_added {
                 let mut added = self.store.inner.added.lock();

@@ -173,27 +173,46 @@ impl store::RemoteChunkSource for Other {
 }
 
 #[test]
-fn what_the_disk_cannot_read_is_damaged_and_heals_from_elsewhere() {
+fn an_unreadable_chunk_stays_and_is_lacking_until_it_is_read_or_replaced() {
     let data = bytes(CHUNK, 7);
-    for fault in [Errno::IO, Errno::UCLEAN, Errno::BADMSG] {
-        let (_folder, store) = open();
-        let (_other_folder, other) = open();
-        let id = put(&store, &data).root;
-        put(&other, &data);
-        store::READ_FAULT.set(Some(Errno::MFILE));
-        assert!(
-            matches!(store.read(id), Err(Error::Io { .. })) && store.contains(id),
-            "says nothing of it"
-        );
+    let (_folder, store) = open();
+    let (_other_folder, other) = open();
+    let id = put(&store, &data).root;
+    put(&other, &data);
+    let with_peer = store.with_remote_source(Arc::new(Other(other))).without_keeping();
+
+    store::READ_FAULT.set(Some(Errno::MFILE));
+    assert_eq!(store.read(id).unwrap_err().lacking_chunk(), None);
+    assert!(store.contains(id));
+
+    for fault in [Errno::IO, Errno::UCLEAN, Errno::BADMSG, Errno::NOTCONN] {
         store::READ_FAULT.set(Some(fault));
-        assert!(matches!(store.read(id), Err(Error::Damaged { .. })), "{fault}");
-        assert!(!store.contains(id) && store.damaged_count() == 1);
-        put(&store, &data);
-        let found = store.with_remote_source(Arc::new(Other(other))).read_range(id, 5..9);
+        assert_eq!(store.read(id).unwrap_err().lacking_chunk(), Some(id), "{fault}");
+        store::READ_FAULT.set(None);
+        assert!(store.group().adopt(id).is_err(), "a readable trailer proves nothing");
+        assert!(!store.contains(id) && store.damaged_count() == 0);
+        assert!(store.read(id).unwrap().0 == data && store.contains(id));
+
+        store::READ_FAULT.set(Some(fault));
+        let found = with_peer.read_range(id, 5..9);
         store::READ_FAULT.set(None);
         assert_eq!(found.unwrap(), data[5..9]);
-        assert!(store.read(id).unwrap().0 == data, "the other copy was kept");
+        assert!(store.contains(id), "the other copy has replaced it");
     }
+}
+
+#[test]
+fn only_intact_chunks_return_from_the_damaged_folder() {
+    let (_folder, store) = open();
+    let [intact, damaged] = [1, 2].map(|seed| put(&store, &bytes(CHUNK, seed)).root);
+    std::fs::write(store.path(damaged), "other bytes").unwrap();
+    for id in [intact, damaged] {
+        std::fs::rename(store.path(id), store.root().join(format!("damaged/{id}"))).unwrap();
+    }
+
+    store.restore_intact_chunks().unwrap();
+    assert!(store.read(intact).is_ok() && !store.contains(damaged));
+    assert_eq!(store.damaged_count(), 1);
 }
 
 #[derive(Debug)]

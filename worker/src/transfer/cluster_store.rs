@@ -758,6 +758,10 @@ pub(crate) fn convert_error(error: fetch::Error) -> Error {
         {
             Error::TimedOut
         }
+        // The next try fetches the chunk again.
+        fetch::Error::Store(error) if error.lacking_chunk().is_some() => {
+            Error::Broken(error.to_string())
+        }
         fetch::Error::Store(chunks::Error::Io { source, .. }) => Error::Write(source),
         error => Error::Broken(error.to_string()),
     }

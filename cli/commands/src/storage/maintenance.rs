@@ -6,6 +6,7 @@ use indicatif::{BinaryBytes, ProgressBar, ProgressStyle};
 use lote_api::storage::{ChunkStoreStatus, CoordinatorStorage, MaintenancePass, StorageStatus};
 use lote_client::Client;
 use lote_client::common_options::{ClientOptions, choose_wording, client, stdout_is_terminal};
+use lote_terminal::note;
 use lote_terminal::output::{one_line, or_dash, print_result, table};
 use serde::Deserialize;
 use serde_json::{Value, json};
@@ -64,13 +65,19 @@ pub async fn show_status(options: &ClientOptions) -> anyhow::Result<()> {
 }
 
 /// Starts the work on all coordinators, and waits for its end. The exit code says whether chunks
-/// are lost.
+/// are lost, or could not be verified.
 pub async fn run(options: &ClientOptions, operation: StorageOperation) -> anyhow::Result<ExitCode> {
     let client = client(options)?;
     let (before, mut response) = perform(&client, operation).await?;
-    // Only repair finds out whether a damaged chunk has another copy.
-    if operation == StorageOperation::Verify && StorageStatus::deserialize(&response)?.damaged > 0 {
-        (_, response) = perform(&client, StorageOperation::Repair).await?;
+
+    let mut unverified = Vec::new();
+    if operation == StorageOperation::Verify {
+        let verified = StorageStatus::deserialize(&response)?;
+        unverified = unverified_coordinators(&verified);
+        // Only repair finds out whether a bad chunk has another copy, or a lost one has returned.
+        if verified.damaged > 0 || verified.lost > 0 || !unverified.is_empty() {
+            (_, response) = perform(&client, StorageOperation::Repair).await?;
+        }
     }
 
     let status = StorageStatus::deserialize(&response)?;
@@ -80,7 +87,23 @@ pub async fn run(options: &ClientOptions, operation: StorageOperation) -> anyhow
         text = format!("freed    {}\n{text}", BinaryBytes(freed));
     }
     print_result(options.output, &response, &text)?;
-    Ok(if status.lost == 0 { ExitCode::SUCCESS } else { ExitCode::FAILURE })
+
+    for name in &unverified {
+        note!(
+            "coordinator {name} could not verify all of its stored files; check the disk of its \
+             folder `coordinator/chunks`, and verify again before you delete any lost file"
+        );
+    }
+    let is_sound = status.lost == 0 && unverified.is_empty();
+    Ok(if is_sound { ExitCode::SUCCESS } else { ExitCode::FAILURE })
+}
+
+/// The names of the coordinators whose last verification has failed.
+fn unverified_coordinators(status: &StorageStatus) -> Vec<String> {
+    let has_failed = |coordinator: &&CoordinatorStorage| {
+        StorageOperation::Verify.progress_at(coordinator).is_some_and(|pass| pass.trouble.is_some())
+    };
+    status.coordinators.iter().filter(has_failed).map(coordinator_name).collect()
 }
 
 /// Returns the status before the work, and the answer after it.

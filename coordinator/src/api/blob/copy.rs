@@ -376,7 +376,7 @@ impl ChunkFetcher for ChunkAdopter<'_> {
             for id in ids {
                 match group.adopt(id) {
                     Ok(_) => {}
-                    Err(ChunkError::Missing(_) | ChunkError::Damaged { .. }) => {
+                    Err(error) if error.lacking_chunk().is_some() => {
                         store.fetch_missing(id)?;
                         group.adopt(id)?;
                     }

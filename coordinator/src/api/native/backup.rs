@@ -186,7 +186,7 @@ fn unreadable_chunk_response(
     id: ChunkId,
     error: &chunks::Error,
 ) -> HttpResponse {
-    if matches!(error, chunks::Error::Missing(_)) {
+    if error.lacking_chunk().is_some() {
         if upkeep.losses().chunks.contains(&id) {
             let reason = format!("the file chunk {id} is lost; see `lote storage status`");
             return HttpResponse::Gone().json(error_body(CHUNK_LOST_CODE, reason));

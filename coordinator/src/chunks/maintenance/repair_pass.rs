@@ -9,7 +9,7 @@ use super::super::repair::{
     ChunkPresence, RepairVerdict, UnreachableSince, decide_with_room, is_needed,
 };
 use super::rpc::{self, PeerConnection};
-use super::{ChunkMaintenance, ClockReading, copy_chunks};
+use super::{ChunkMaintenance, ClockReading, copy_chunks, verify_pass};
 use crate::clock;
 use lote_shared::chunks::{self, ChunkId};
 use lote_shared::network::{OpenError, PeerId};
@@ -41,6 +41,7 @@ pub(super) async fn pass(
     unreachable_since: &mut UnreachableSince<PeerId>,
     copy_time: &mut Duration,
 ) -> Result<(), String> {
+    verify_pass::retry_unreadable(maintenance).await?;
     if coordinators.own_leaves {
         // Skip repair: this coordinator is leaving, so copies made here would not count.
         return Ok(());
@@ -118,10 +119,9 @@ struct UnreadableFiles {
 impl UnreadableFiles {
     fn record(&mut self, error: &referenced_chunks::Error) {
         match error {
-            referenced_chunks::Error::List {
-                source: chunks::Error::Missing(id) | chunks::Error::Damaged { id, .. },
-                ..
-            } => self.missing_lists.push(*id),
+            referenced_chunks::Error::List { source, .. } if source.lacking_chunk().is_some() => {
+                self.missing_lists.extend(source.lacking_chunk())
+            }
             referenced_chunks::Error::List { source: chunks::Error::BadList { .. }, .. } => {
                 self.unusable += 1
             }

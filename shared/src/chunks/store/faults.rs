@@ -1,0 +1,159 @@
+//! What a store does with chunks that are damaged or cannot be read.
+//!
+//! Only bytes that were read and are wrong move a chunk to `damaged/`. A read error may pass, so
+//! that chunk stays in place. It counts as lacking until it is read whole, or overwritten.
+
+use super::{ChunkStore, read_at};
+use crate::chunks::file_trailer::{self, Seal};
+use crate::chunks::{CHUNK, ChunkId, Error};
+use rustix::io::Errno;
+use std::fs::{self, File};
+use std::io::{self, ErrorKind};
+use std::path::{Path, PathBuf};
+
+/// Further unreadable chunks are not remembered, and so still count as stored.
+const UNREADABLE_MAX: usize = 1 << 20;
+
+/// The cause inside an [`Error::Io`] that makes a chunk count as lacking.
+#[derive(Debug, thiserror::Error)]
+#[error("{cause}")]
+struct UnreadableChunk {
+    id: ChunkId,
+    cause: io::Error,
+}
+
+impl Error {
+    /// The chunk that is missing, damaged or unreadable, so that another copy of it would help.
+    pub fn lacking_chunk(&self) -> Option<ChunkId> {
+        match self {
+            Error::Missing(id) | Error::Damaged { id, .. } => Some(*id),
+            Error::Io { source, .. } => {
+                Some(source.get_ref()?.downcast_ref::<UnreadableChunk>()?.id)
+            }
+            _ => None,
+        }
+    }
+}
+
+impl ChunkStore {
+    /// Whether the chunk's file is in place, but could not be used when it was last read.
+    pub fn is_unreadable(&self, id: ChunkId) -> bool {
+        self.inner.unreadable.lock().contains(&id)
+    }
+
+    pub fn unreadable_chunks(&self) -> Vec<ChunkId> {
+        self.inner.unreadable.lock().iter().copied().collect()
+    }
+
+    /// Records that the chunk's file could not be read, and returns the error for the reader.
+    pub(super) fn on_read_error(&self, id: ChunkId, what: &'static str, cause: io::Error) -> Error {
+        if cause.kind() == ErrorKind::NotFound {
+            self.forget_unreadable(id);
+            return Error::Missing(id);
+        }
+        // These errors say nothing about the chunk.
+        if matches!(Errno::from_io_error(&cause), Some(Errno::MFILE | Errno::NFILE | Errno::NOMEM))
+        {
+            return Error::io(what)(cause);
+        }
+
+        if self.mark_unreadable(id) {
+            tracing::error!(chunk = %id, error = %cause, "could not read a chunk of a stored file");
+        }
+        Error::io(what)(io::Error::new(cause.kind(), UnreadableChunk { id, cause }))
+    }
+
+    /// Returns whether this is news.
+    fn mark_unreadable(&self, id: ChunkId) -> bool {
+        let mut unreadable = self.inner.unreadable.lock();
+        let is_new = unreadable.len() < UNREADABLE_MAX && unreadable.insert(id);
+        if is_new {
+            self.inner.faults_changed.notify_one();
+        }
+        is_new
+    }
+
+    pub(super) fn forget_unreadable(&self, id: ChunkId) {
+        if self.inner.unreadable.lock().remove(&id) {
+            self.inner.faults_changed.notify_one();
+        }
+    }
+
+    /// Moves a chunk that failed verification to `damaged/`, so that a later write can store a good
+    /// copy.
+    pub(super) fn quarantine(&self, id: ChunkId, why: &'static str) -> Error {
+        let _guard = self.inner.rename_lock.lock();
+
+        // Check again, because a writer may have just replaced the chunk with a good copy.
+        match read_if_intact(id, &self.path(id)) {
+            Ok(Some(_)) => {}
+            Ok(None) => self.move_aside(id),
+            Err(error) => _ = self.on_read_error(id, "reading a chunk", error),
+        }
+
+        tracing::error!(chunk = %id, why, "found a damaged chunk of a stored file");
+        Error::Damaged { id, why }
+    }
+
+    fn move_aside(&self, id: ChunkId) {
+        if let Err(error) = fs::rename(self.path(id), self.damaged_folder().join(id.to_string())) {
+            tracing::error!(
+                chunk = %id,
+                %error,
+                "could not move a damaged chunk file out of the chunk store"
+            );
+            self.mark_unreadable(id);
+            return;
+        }
+
+        self.forget_unreadable(id);
+        self.inner.faults_changed.notify_one();
+    }
+
+    /// Stores the intact chunks in `damaged/` again. Earlier releases moved chunks there after a
+    /// read error, and a faulty cable can deliver wrong bytes of a good file.
+    pub fn restore_intact_chunks(&self) -> Result<(), Error> {
+        let listing_failed = || Error::io("listing damaged chunks");
+        for entry in fs::read_dir(self.damaged_folder()).map_err(listing_failed())? {
+            let entry = entry.map_err(listing_failed())?;
+            let Some(id) = entry.file_name().to_str().and_then(|name| name.parse().ok()) else {
+                continue;
+            };
+            let Ok(Some((bytes, seal))) = read_if_intact(id, &entry.path()) else { continue };
+
+            self.store_verified(id, &seal, &bytes[..seal.length])?;
+            fs::remove_file(entry.path()).map_err(Error::io("removing a restored chunk"))?;
+            tracing::info!(chunk = %id, "restored an intact chunk that had been set aside");
+            self.inner.faults_changed.notify_one();
+        }
+        Ok(())
+    }
+
+    /// Waits until a chunk is found to be damaged or unreadable, or has recovered. A change since
+    /// the last call counts too.
+    pub async fn quarantined(&self) {
+        self.inner.faults_changed.notified().await;
+    }
+
+    /// Counts the chunks in `damaged/`.
+    pub fn damaged_count(&self) -> u64 {
+        fs::read_dir(self.damaged_folder()).map_or(0, |entries| entries.count() as u64)
+    }
+
+    fn damaged_folder(&self) -> PathBuf {
+        self.inner.root.join("damaged")
+    }
+}
+
+/// Returns the whole file and its trailer; `None` if it is not this chunk.
+fn read_if_intact(id: ChunkId, path: &Path) -> io::Result<Option<(Vec<u8>, Seal)>> {
+    let file = File::open(path)?;
+    let length = file.metadata()?.len();
+    if length > (CHUNK + file_trailer::MAX) as u64 {
+        return Ok(None);
+    }
+
+    let mut bytes = vec![0; length as usize];
+    read_at(&file, &mut bytes, 0)?;
+    Ok(Seal::of_intact_file(id, &bytes).map(|seal| (bytes, seal)))
+}
