@@ -265,6 +265,10 @@ impl<'a> NodeFileView<'a> {
         if deleted.is_ok() {
             // Erase the packed copy too, or a packed task of the same name would reappear.
             self.packs.erase(path).map_err(|error| Error::Io(error.to_string()))?;
+            // What was deleted may have been the placeholder of a removed file.
+            if self.removed_file(path).is_ok() {
+                self.delete_removed(path)?;
+            }
         }
         let deleted = or_elsewhere(deleted, || self.packs.delete(path, recursive));
         or_elsewhere(deleted, || self.delete_removed(path))

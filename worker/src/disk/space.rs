@@ -34,6 +34,11 @@ pub(crate) fn wanted_free_bytes(total: u64, reserved: u64) -> u64 {
     reserved.max(4 * last_reserve_for(total))
 }
 
+/// The free space that keeps the nodes open, and a writing task clear of being killed.
+pub(crate) fn essential_free_bytes(total: u64, reserved: u64) -> u64 {
+    reserved.max(2 * last_reserve_for(total))
+}
+
 /// Checks that `bytes` more fit on the disk of this open file or directory; otherwise returns a
 /// disk-full error.
 pub fn ensure_free(file: impl AsFd, bytes: u64) -> io::Result<()> {

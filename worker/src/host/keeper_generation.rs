@@ -279,8 +279,14 @@ async fn make_room_for_running_tasks(host: Arc<HostContext>) {
     loop {
         host.disk_watch.space_wanted.notified().await;
         if !host.reclaimer.make_room(0).await {
-            tokio::time::sleep(RECLAIM_PAUSE).await;
+            let _ = tokio::time::timeout(RECLAIM_PAUSE, wait_for_last_resort(&host)).await;
         }
+    }
+}
+
+async fn wait_for_last_resort(host: &HostContext) {
+    while !host.reclaimer.is_last_resort_due() {
+        host.disk_watch.space_wanted.notified().await;
     }
 }
 

@@ -3,7 +3,7 @@
 //! What they start runs on the caller's tokio runtime, and so survives a restart of the actors.
 
 use super::Supervisor;
-use crate::disk::space::wanted_free_bytes;
+use crate::disk::space::{essential_free_bytes, wanted_free_bytes};
 use crate::node_files::log_uploads::LogUploads;
 use crate::node_files::reclaim::{ConfirmFn, Reclaimer};
 use crate::services::ssh_logins::Logins;
@@ -120,7 +120,9 @@ pub(crate) fn start_reclaimer(
 
     let data_dir = config.data_dir.clone();
     let wanted_bytes = wanted_free_bytes(disk_bytes, config.reserved_disk_bytes);
-    let reclaimer = Reclaimer::new(data_dir.clone(), wanted_bytes, store.cache().clone(), confirm);
+    let essential_bytes = essential_free_bytes(disk_bytes, config.reserved_disk_bytes);
+    let cache = store.cache().clone();
+    let reclaimer = Reclaimer::new(data_dir.clone(), wanted_bytes, essential_bytes, cache, confirm);
 
     let tasks = Arc::clone(&reclaimer.tasks);
     tokio::task::spawn_blocking(move || tasks.load(&data_dir));

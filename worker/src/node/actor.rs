@@ -265,7 +265,12 @@ impl NodeActor {
                 NodeEffect::RemoveDirectories(directory_names) => {
                     self.remove_directories(directory_names)
                 }
-                NodeEffect::Pack { jobs, of_slurm } => self.pack(jobs, of_slurm),
+                NodeEffect::Pack { jobs, of_slurm } => {
+                    for job in &jobs {
+                        self.host.reclaimer.tasks.on_job_ended(&self.context.layout.root, job);
+                    }
+                    self.pack(jobs, of_slurm);
+                }
                 NodeEffect::Wipe => self.wipe(ctx),
                 NodeEffect::Gone => {
                     let _ = self.signals.send(NodeExit::Gone(self.node()));

@@ -4,6 +4,7 @@
 //! ```text
 //! <node>/history/<task's path>/cluster-files   a JSON list of the files that may be removed
 //!                              removed-files   a line of JSON for each removal
+//!                              placeholder     a dangling link, if the job may read the files
 //! ```
 //!
 //! The list is not synced, because its loss only keeps the files. A removal is durable before its
@@ -16,12 +17,16 @@ use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::fs::{self, DirBuilder, File};
 use std::io::{self, ErrorKind, Read, Write};
-use std::os::unix::fs::DirBuilderExt;
+use std::os::unix::fs::{DirBuilderExt, symlink};
 use std::path::{Path, PathBuf};
 use std::time::SystemTime;
 
 const LIST_FILE: &str = "cluster-files";
 const REMOVALS_FILE: &str = "removed-files";
+const PLACEHOLDER_FILE: &str = "placeholder";
+/// The slash keeps a write through the link from creating the target. Below 60 bytes, a link needs
+/// no block of the disk.
+pub(super) const PLACEHOLDER_TARGET: &str = "removed by Lote to free disk space/download it again";
 const FILE_BYTES_MAX: u64 = 256 << 20;
 
 /// A file that had the bytes of a blob when it was transferred.
@@ -56,10 +61,29 @@ impl TaskRecords {
         task_history::folder(&self.node_root, &self.task_path)
     }
 
+    fn create_folder(&self) -> io::Result<()> {
+        DirBuilder::new().recursive(true).mode(0o700).create(self.folder())
+    }
+
+    /// The link that takes the place of a removed file, so that `cat ../../*/wd/part` fails instead
+    /// of omitting that file.
+    pub(super) fn placeholder(&self) -> PathBuf {
+        self.folder().join(PLACEHOLDER_FILE)
+    }
+
+    /// Records that other tasks of the job may read the files. Must precede the list.
+    pub fn mark_as_read_by_job(&self) -> io::Result<()> {
+        self.create_folder()?;
+        symlink(PLACEHOLDER_TARGET, self.placeholder())
+    }
+
+    pub(super) fn is_read_by_job(&self) -> bool {
+        self.placeholder().is_symlink()
+    }
+
     pub(super) fn write_list(&self, files: &[RecordedFile]) -> io::Result<()> {
-        let folder = self.folder();
-        DirBuilder::new().recursive(true).mode(0o700).create(&folder)?;
-        fs::write(folder.join(LIST_FILE), serde_json::to_vec(files)?)
+        self.create_folder()?;
+        fs::write(self.folder().join(LIST_FILE), serde_json::to_vec(files)?)
     }
 
     pub(super) fn read_list(&self) -> io::Result<Vec<RecordedFile>> {
@@ -105,7 +129,7 @@ impl TaskRecords {
 
     pub(super) fn erase(&self) -> io::Result<()> {
         let folder = self.folder();
-        for name in [LIST_FILE, REMOVALS_FILE] {
+        for name in [LIST_FILE, REMOVALS_FILE, PLACEHOLDER_FILE] {
             match fs::remove_file(folder.join(name)) {
                 Err(error) if error.kind() != ErrorKind::NotFound => return Err(error),
                 _ => {}

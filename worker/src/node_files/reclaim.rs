@@ -1,6 +1,7 @@
 //! Makes room on a worker's disk by removing copies of what the cluster's storage has: cached
 //! chunks, and the unchanged inputs and stored outputs of ended tasks (`files-and-storage.md` §11).
-//! What was used longest ago goes first.
+//! What was used longest ago goes first. Files that an unfinished job may read are the last resort,
+//! and go only as far as the nodes need to stay open.
 //!
 //! An input goes even if its blob is gone, because the task did not write it. An output goes only
 //! if the cluster confirms that it has the same bytes. [`ended_tasks`] knows which directories may
@@ -13,7 +14,7 @@ mod unchanged_file;
 
 pub(crate) use self::ended_tasks::EndedTasks;
 
-use self::ended_tasks::EndedTask;
+use self::ended_tasks::{EndedTask, RemovalStage};
 use super::cluster_files::RecordedFile;
 use crate::disk::space::DiskStatus;
 use crate::transfer::cache::{self, CachedChunk};
@@ -41,10 +42,15 @@ const STEP_BYTES: u64 = 1 << 20;
 pub(crate) type ConfirmFn =
     Box<dyn Fn(ClusterCopy) -> BoxFuture<'static, Confirmation> + Send + Sync>;
 
+/// Measures how many bytes are still to be freed.
+type LackingBytesFn<'a> = &'a (dyn Fn() -> u64 + Sync);
+
 /// Frees space for all nodes of a host.
 pub(crate) struct Reclaimer {
     data_dir: PathBuf,
     wanted_free_bytes: u64,
+    /// Only with less free space are files removed that a job may read.
+    essential_free_bytes: u64,
     cache: ChunkStore,
     confirm: ConfirmFn,
     pub tasks: Arc<EndedTasks>,
@@ -57,7 +63,7 @@ pub(crate) struct Reclaimer {
 /// One walk over all that may be removed.
 struct ReclaimPass<'a> {
     reclaimer: &'a Reclaimer,
-    lacking_bytes: &'a (dyn Fn() -> u64 + Sync),
+    lacking_bytes: LackingBytesFn<'a>,
     /// The least recently used first.
     chunks: VecDeque<CachedChunk>,
     /// Stops the hashing of a large file once the pass has been abandoned.
@@ -70,12 +76,14 @@ impl Reclaimer {
     pub fn new(
         data_dir: PathBuf,
         wanted_free_bytes: u64,
+        essential_free_bytes: u64,
         cache: ChunkStore,
         confirm: ConfirmFn,
     ) -> Reclaimer {
         Reclaimer {
             data_dir,
             wanted_free_bytes,
+            essential_free_bytes,
             cache,
             confirm,
             tasks: Arc::default(),
@@ -89,6 +97,16 @@ impl Reclaimer {
         self.tasks.added_count() != self.exhausted_at.load(Ordering::Relaxed)
     }
 
+    /// Whether files may soon have to go from this disk.
+    pub fn expects_removals(&self, disk: &DiskStatus) -> bool {
+        disk.is_low() || disk.free.bytes / 2 < self.wanted_free_bytes
+    }
+
+    /// Whether a pass would now remove files that earlier passes have spared.
+    pub fn is_last_resort_due(&self) -> bool {
+        self.may_help() && self.lacking_bytes(self.essential_free_bytes) > 0
+    }
+
     /// Tries to leave the wanted free space after `bytes` more are written. Returns whether it has
     /// removed anything.
     pub async fn make_room(&self, bytes: u64) -> bool {
@@ -98,7 +116,11 @@ impl Reclaimer {
         }
 
         let goal_bytes = needed_bytes.saturating_add(self.wanted_free_bytes / HEADROOM_DIVISOR);
-        self.remove_while(&|| self.lacking_bytes(goal_bytes)).await
+        let essential_bytes = self.essential_free_bytes.saturating_add(bytes);
+        self.remove_while(&|| self.lacking_bytes(goal_bytes), &|| {
+            self.lacking_bytes(essential_bytes)
+        })
+        .await
     }
 
     fn lacking_bytes(&self, free_bytes: u64) -> u64 {
@@ -109,7 +131,11 @@ impl Reclaimer {
         }
     }
 
-    async fn remove_while(&self, lacking_bytes: &(dyn Fn() -> u64 + Sync)) -> bool {
+    async fn remove_while(
+        &self,
+        lacking_bytes: LackingBytesFn<'_>,
+        lacking_essential_bytes: LackingBytesFn<'_>,
+    ) -> bool {
         let _turn = self.turn.lock().await;
         if lacking_bytes() == 0 {
             // The pass that this one has waited for was enough.
@@ -132,9 +158,14 @@ impl Reclaimer {
             is_cluster_silent: false,
             has_removed: false,
         };
-        pass.run().await;
+        pass.remove_unused().await;
+        if lacking_bytes() == 0 {
+            return pass.has_removed;
+        }
 
-        if lacking_bytes() > 0 {
+        pass.lacking_bytes = lacking_essential_bytes;
+        let has_spared_files = pass.remove_as_last_resort().await;
+        if !has_spared_files {
             self.exhausted_at.store(added_count, Ordering::Relaxed);
         }
         pass.has_removed
@@ -142,8 +173,8 @@ impl Reclaimer {
 }
 
 impl ReclaimPass<'_> {
-    async fn run(&mut self) {
-        for task in self.reclaimer.tasks.oldest_first(monotonic_ms()) {
+    async fn remove_unused(&mut self) {
+        for task in self.reclaimer.tasks.oldest_first(RemovalStage::Unused, monotonic_ms()) {
             self.evict_chunks(Some(task.ended)).await;
             if (self.lacking_bytes)() == 0 {
                 return;
@@ -151,6 +182,19 @@ impl ReclaimPass<'_> {
             self.remove_files(task).await;
         }
         self.evict_chunks(None).await;
+    }
+
+    /// Returns whether files remain that were not tried.
+    async fn remove_as_last_resort(&mut self) -> bool {
+        for stage in [RemovalStage::InputsOfJobs, RemovalStage::Everything] {
+            for task in self.reclaimer.tasks.oldest_first(stage, monotonic_ms()) {
+                self.remove_files(task).await;
+                if (self.lacking_bytes)() == 0 {
+                    return true;
+                }
+            }
+        }
+        false
     }
 
     /// Evicts chunks as long as space is lacking; with `before`, only those that are older.

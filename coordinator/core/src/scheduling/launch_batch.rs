@@ -316,6 +316,7 @@ fn job_assignment(cluster: &Cluster, job: JobKey, node: NodeKey) -> Option<Assig
         gpus,
         is_of_slurm: spec.slurm.is_some(),
         runs_once: spec.faults.runs_once,
+        is_read_by_job: !is_native && (spec.uses_task_dependencies || spec.release.is_some()),
         forbids_containers,
         has_shared_on_path: !cluster.may_have_users(),
         ..Assignment::default()

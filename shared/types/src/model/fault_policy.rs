@@ -194,6 +194,9 @@ pub struct Assignment {
     /// See [`FaultRules::runs_once`].
     #[serde(skip_serializing_if = "is_default")]
     pub runs_once: bool,
+    /// Whether other tasks of the job may read this task's directory until the job has ended.
+    #[serde(skip_serializing_if = "is_default")]
+    pub is_read_by_job: bool,
     /// The folder that a further machine of a multi-node task must be able to enter before the task
     /// starts.
     #[serde(skip_serializing_if = "is_default")]

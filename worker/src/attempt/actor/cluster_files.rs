@@ -107,8 +107,10 @@ impl AttemptActor {
         let records = self.task_records()?;
         let tasks = Arc::clone(&self.host.reclaimer.tasks);
         let key = self.key();
+        let is_read_by_job = self.subject.assignment().is_some_and(|task| task.is_read_by_job);
         let record = move || {
-            if let Err(error) = tasks.add(records, &files) {
+            let marked = if is_read_by_job { records.mark_as_read_by_job() } else { Ok(()) };
+            if let Err(error) = marked.and_then(|()| tasks.add(records, &files)) {
                 tracing::warn!(
                     attempt = key,
                     %error,

@@ -41,6 +41,10 @@ impl NodeActor {
             return false;
         };
 
+        if self.host.reclaimer.expects_removals(&disk) {
+            self.query_jobs_that_keep_files(ctx);
+        }
+
         // The node stays open while copies of stored files may still make room.
         let may_recover = self.host.reclaimer.may_help() && !disk.is_exhausted();
         if !(disk.is_low() && may_recover) {
@@ -53,6 +57,13 @@ impl NodeActor {
             self.disk.examined_free_bytes = None;
         }
         disk.is_low()
+    }
+
+    fn query_jobs_that_keep_files(&mut self, ctx: &mut Context<Self>) {
+        let tasks = Arc::clone(&self.host.reclaimer.tasks);
+        let node = Arc::clone(&self.context);
+        let keeps_files = |job: &str| tasks.waits_for_job(&node.layout.root, job);
+        self.step(ctx, |machine, now| machine.on_space_short(now, keeps_files));
     }
 
     fn make_room(&mut self, ctx: &mut Context<Self>) {

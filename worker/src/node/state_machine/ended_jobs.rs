@@ -1,8 +1,8 @@
 //! Decides when to ask the leader which jobs have ended, so that the node can pack their small
-//! directories (`files-and-storage.md` §6).
+//! directories (`files-and-storage.md` §6), and need not keep their files any longer (§11).
 //!
 //! Nodes must ask, because the leader does not know on which nodes a job had tasks. A lost query or
-//! reply only delays the packing.
+//! reply only causes a delay.
 
 use super::{NodeEffect, NodeMachine};
 use crate::machine::clock::HostTime;
@@ -18,6 +18,8 @@ const NODE_QUIET_MS: u64 = 30_000;
 const JOB_QUIET_MS: u64 = 600_000;
 /// The interval between queries about an active job doubles each time, up to this limit.
 const QUERY_INTERVAL_MS_MAX: u64 = 3_600_000;
+/// The interval between queries while disk space is short.
+const URGENT_QUERY_INTERVAL_MS: u64 = 5_000;
 /// The maximum number of jobs in one query to the leader.
 const QUERY_JOBS_MAX: usize = 1_000;
 
@@ -34,6 +36,7 @@ struct UnpackedJob {
 pub(super) struct UnpackedJobs {
     jobs: BTreeMap<SmolStr, UnpackedJob>,
     last_end_ms: u64,
+    next_urgent_query_ms: u64,
     /// The earliest time at which a query to the leader can be due.
     pub due_ms: Option<u64>,
 }
@@ -76,6 +79,30 @@ impl NodeMachine {
             effects
                 .push(NodeEffect::Tell(HostMessage::HaveJobsEnded { node: self.grant.node, jobs }));
         }
+    }
+
+    /// Asks about the jobs for which files are kept, without waiting for a quiet time.
+    pub(crate) fn on_space_short(
+        &mut self,
+        now: HostTime,
+        keeps_files: impl Fn(&str) -> bool,
+    ) -> Vec<NodeEffect> {
+        if now.ms < self.unpacked.next_urgent_query_ms {
+            return Vec::new();
+        }
+        self.unpacked.next_urgent_query_ms = now.ms + URGENT_QUERY_INTERVAL_MS;
+
+        let mut jobs = Vec::new();
+        let keeping = self.unpacked.jobs.iter_mut().filter(|(id, _)| keeps_files(id));
+        for (id, job) in keeping.take(QUERY_JOBS_MAX) {
+            job.next_query_ms.get_or_insert(now.ms);
+            jobs.push(id.clone());
+        }
+
+        if jobs.is_empty() {
+            return Vec::new();
+        }
+        vec![NodeEffect::Tell(HostMessage::HaveJobsEnded { node: self.grant.node, jobs })]
     }
 
     /// Packs the jobs that the leader reports as ended. Skips a job that has run tasks since the

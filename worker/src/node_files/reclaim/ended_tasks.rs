@@ -4,7 +4,9 @@
 //! A file is unlinked only under the lock of this list, so a running task never loses one.
 
 use super::unchanged_file::{UnchangedFile, WhyKept};
+use crate::disk::layout::job_path;
 use crate::node_files::cluster_files::{self, RecordedFile, RemovalLine, TaskRecords};
+use crate::transfer::cluster_copy::FileRole;
 use lote_shared::chunks::ChunkStore;
 use lote_types::protocol::files::RemovedFile;
 use parking_lot::{MappedMutexGuard, Mutex, MutexGuard};
@@ -33,7 +35,37 @@ struct PendingTask {
     settled: BTreeSet<usize>,
     /// Known once the list has been read.
     file_count: Option<usize>,
+    /// Whether the task's job may read the files, and is not known to have ended.
+    is_read_by_job: bool,
     retry_at_ms: u64,
+    retry_inputs_at_ms: u64,
+}
+
+impl PendingTask {
+    fn is_due(&self, stage: RemovalStage, now_ms: u64) -> bool {
+        let is_in_stage = match stage {
+            RemovalStage::Unused => !self.is_read_by_job,
+            RemovalStage::InputsOfJobs => self.is_read_by_job && self.retry_inputs_at_ms <= now_ms,
+            RemovalStage::Everything => true,
+        };
+        is_in_stage && self.retry_at_ms <= now_ms
+    }
+}
+
+/// The groups of files, in the order in which a pass removes them.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum RemovalStage {
+    /// The files that no job is expected to read.
+    Unused,
+    /// The inputs that an unfinished job may read.
+    InputsOfJobs,
+    Everything,
+}
+
+impl RemovalStage {
+    fn includes(self, file: &RecordedFile) -> bool {
+        self != RemovalStage::InputsOfJobs || file.copy.role == FileRole::Input
+    }
 }
 
 /// An ended attempt, as a pass has found it.
@@ -41,6 +73,7 @@ struct PendingTask {
 pub(super) struct EndedTask {
     records: TaskRecords,
     number: u64,
+    stage: RemovalStage,
     pub ended: SystemTime,
 }
 
@@ -66,7 +99,9 @@ impl EndedTasks {
             number: self.added_count.fetch_add(1, Ordering::Relaxed),
             settled: BTreeSet::new(),
             file_count: None,
+            is_read_by_job: records.is_read_by_job(),
             retry_at_ms: 0,
+            retry_inputs_at_ms: 0,
         };
         pending.insert(records, task);
         Ok(())
@@ -88,17 +123,30 @@ impl EndedTasks {
         self.pending.lock().retain(|records, _| records.node_root != node_root);
     }
 
+    /// Whether files on this node are being kept until the job has ended.
+    pub fn waits_for_job(&self, node_root: &Path, job_id: &str) -> bool {
+        tasks_of_job(&mut self.pending.lock(), node_root, job_id).any(|task| task.is_read_by_job)
+    }
+
+    /// This is not saved, because a restarted node asks about all its jobs again.
+    pub fn on_job_ended(&self, node_root: &Path, job_id: &str) {
+        for task in tasks_of_job(&mut self.pending.lock(), node_root, job_id) {
+            task.is_read_by_job = false;
+        }
+    }
+
     pub(super) fn added_count(&self) -> u64 {
         self.added_count.load(Ordering::Relaxed)
     }
 
-    pub(super) fn oldest_first(&self, now_ms: u64) -> Vec<EndedTask> {
+    pub(super) fn oldest_first(&self, stage: RemovalStage, now_ms: u64) -> Vec<EndedTask> {
         let pending = self.pending.lock();
-        let due = pending.iter().filter(|(_, task)| task.retry_at_ms <= now_ms);
+        let due = pending.iter().filter(|(_, task)| task.is_due(stage, now_ms));
         let mut tasks: Vec<EndedTask> = due
             .map(|(records, task)| EndedTask {
                 records: records.clone(),
                 number: task.number,
+                stage,
                 ended: task.ended,
             })
             .collect();
@@ -123,7 +171,7 @@ impl EndedTasks {
         files
             .into_iter()
             .enumerate()
-            .filter(|(index, _)| !pending.settled.contains(index))
+            .filter(|(index, file)| task.stage.includes(file) && !pending.settled.contains(index))
             .collect()
     }
 
@@ -133,13 +181,17 @@ impl EndedTasks {
         }
     }
 
-    /// Records that all files of the task were tried.
+    /// Records that all files of the task in its stage were tried.
     pub(super) fn put_off(&self, task: &EndedTask, now_ms: u64) {
         let mut pending = self.pending.lock();
         let found = pending.get_mut(&task.records).filter(|found| found.number == task.number);
         let Some(found) = found else { return };
 
-        found.retry_at_ms = now_ms + RETRY_PAUSE_MS;
+        if task.stage == RemovalStage::InputsOfJobs {
+            found.retry_inputs_at_ms = now_ms + RETRY_PAUSE_MS;
+        } else {
+            found.retry_at_ms = now_ms + RETRY_PAUSE_MS;
+        }
         if found.file_count == Some(found.settled.len()) {
             pending.remove(&task.records);
         }
@@ -188,22 +240,30 @@ impl EndedTasks {
             return false;
         }
 
-        let mut has_removed = false;
+        let mut removed_count = 0;
         for (index, path, file) in &verified {
             let Some(mut pending) = self.lock(task) else { break };
-            let unlinked = file.unlink();
+            let unlinked = if pending.is_read_by_job {
+                file.replace_with_placeholder(&task.records)
+            } else {
+                file.unlink()
+            };
             if unlinked != Err(WhyKept::ForNow) {
                 pending.settled.insert(*index);
             }
 
-            has_removed |= unlinked.is_ok();
+            removed_count += usize::from(unlinked.is_ok());
             if unlinked.is_err() {
                 // If this fails, the file on the disk still hides the earlier line.
                 let line = RemovalLine { path: path.clone(), file: None };
                 let _ = task.records.append_removals(&[line]);
             }
         }
-        has_removed
+
+        if removed_count > 0 {
+            log_removal(task, removed_count);
+        }
+        removed_count > 0
     }
 
     fn write_durably(&self, task: &EndedTask, removals: &[RemovalLine]) -> io::Result<()> {
@@ -212,5 +272,33 @@ impl EndedTasks {
         drop(pending);
 
         file.sync_all()
+    }
+}
+
+fn tasks_of_job<'a>(
+    pending: &'a mut BTreeMap<TaskRecords, PendingTask>,
+    node_root: &Path,
+    job_id: &str,
+) -> impl Iterator<Item = &'a mut PendingTask> {
+    let tasks = job_path(job_id).map(|path| {
+        let job = TaskRecords { node_root: node_root.to_owned(), task_path: path.into() };
+        pending.range_mut(job.clone()..).take_while(move |(records, _)| {
+            records.node_root == job.node_root && records.task_path.starts_with(&job.task_path)
+        })
+    });
+    tasks.into_iter().flatten().map(|(_, task)| task)
+}
+
+fn log_removal(task: &EndedTask, files: usize) {
+    let directory = task.records.task_path.display();
+    if task.stage == RemovalStage::Unused {
+        tracing::info!(%directory, files, "removed copies of stored files to free disk space");
+    } else {
+        tracing::warn!(
+            %directory,
+            files,
+            "the disk is almost full, so copies of stored files were removed although their job \
+             may still read them"
+        );
     }
 }

@@ -84,7 +84,7 @@ impl TestWorker {
     }
 
     async fn remove_all(&self) {
-        self.reclaimer.remove_while(&|| u64::MAX).await;
+        self.reclaimer.remove_while(&|| u64::MAX, &|| u64::MAX).await;
     }
 
     fn listed(&self) -> BTreeSet<String> {
@@ -107,7 +107,7 @@ fn start(data_dir: &Path, cache: &ChunkStore, blobs: &Blobs, bug: Option<Planted
         Box::pin(async move { if is_stored { Confirmation::Stored } else { Confirmation::Gone } })
     });
 
-    let reclaimer = Reclaimer::new(data_dir.to_owned(), 0, cache.clone(), confirm);
+    let reclaimer = Reclaimer::new(data_dir.to_owned(), 0, 0, cache.clone(), confirm);
     reclaimer.tasks.load(data_dir);
     reclaimer
 }
@@ -218,6 +218,9 @@ impl Trial {
             0 | 1 => self.start_task(task),
             2 | 3 => {
                 if let Some(files) = self.running.remove(&task) {
+                    if task == 0 && self.worker.bug.is_none() {
+                        self.worker.records(task).mark_as_read_by_job().unwrap();
+                    }
                     self.worker.reclaimer.tasks.add(self.worker.records(task), &files).unwrap();
                 }
             }
@@ -327,7 +330,7 @@ async fn the_oldest_file_goes_first_names_its_blob_and_can_be_deleted() {
 
     let [newer, older] = [0, 1].map(|task| path_of(task, "wd/a"));
     let on_disk = worker.root().join(&older);
-    assert!(worker.reclaimer.remove_while(&|| u64::from(on_disk.exists())).await);
+    assert!(worker.reclaimer.remove_while(&|| u64::from(on_disk.exists()), &|| 0).await);
     assert!(worker.root().join(&newer).exists() && worker.reclaimer.may_help());
 
     let packs = Packs::new(worker.root());
@@ -338,4 +341,56 @@ async fn the_oldest_file_goes_first_names_its_blob_and_can_be_deleted() {
 
     view().delete(&older, false).unwrap();
     assert_eq!(worker.listed(), [newer].into());
+}
+
+/// Two ended tasks whose job may read their `wd/in` and `wd/out`.
+fn worker_with_an_unfinished_job() -> TestWorker {
+    let mut worker = TestWorker::new(None);
+    for task in [0, 1] {
+        let files = [("wd/out", FileRole::Output), ("wd/in", FileRole::Input)]
+            .map(|(name, role)| worker.transfer(task, name, role, b"bytes"));
+        worker.records(task).mark_as_read_by_job().unwrap();
+        worker.reclaimer.tasks.add(worker.records(task), &files).unwrap();
+    }
+    worker.restart();
+    worker
+}
+
+#[tokio::test]
+async fn files_that_a_job_may_read_go_last_and_leave_a_dangling_link() {
+    let worker = worker_with_an_unfinished_job();
+    let unused = worker.transfer(2, "wd/in", FileRole::Input, b"bytes");
+    worker.reclaimer.tasks.add(worker.records(2), &[unused]).unwrap();
+    let listed = worker.listed();
+
+    let on_disk = |task, name| worker.root().join(path_of(task, name));
+    let count = |name| (0..3).filter(|task| on_disk(*task, name).exists()).count();
+    for (fitting, inputs, outputs) in [(5, 2, 2), (3, 1, 2), (1, 0, 1), (0, 0, 0)] {
+        assert!(worker.reclaimer.may_help());
+        let lacking = || u64::from(count("wd/in") + count("wd/out") > fitting);
+        worker.reclaimer.remove_while(&|| u64::MAX, &lacking).await;
+        assert_eq!((count("wd/in"), count("wd/out")), (inputs, outputs), "{fitting} files fit");
+    }
+    worker.remove_all().await;
+    assert!(!worker.reclaimer.may_help());
+    assert!(on_disk(0, "wd/out").is_symlink() && !on_disk(2, "wd/in").is_symlink());
+    assert_eq!(worker.listed(), listed);
+
+    let packs = Packs::new(worker.root());
+    let view = NodeFileView::open(&packs).unwrap();
+    let output = path_of(0, "wd/out");
+    assert!(matches!(view.open_file(&output), Err(Error::Removed(_))));
+    view.delete(&output, false).unwrap();
+    assert!(!worker.listed().contains(&output));
+}
+
+#[tokio::test]
+async fn only_the_end_of_their_own_job_frees_its_files() {
+    let worker = worker_with_an_unfinished_job();
+    for (job, is_freed) in [("i", false), ("j:job-0", false), ("j", true)] {
+        assert!(worker.reclaimer.tasks.waits_for_job(&worker.root(), "j"));
+        worker.reclaimer.tasks.on_job_ended(&worker.root(), job);
+        assert_eq!(worker.reclaimer.remove_while(&|| u64::MAX, &|| 0).await, is_freed, "{job}");
+    }
+    assert_eq!(fs::read_dir(worker.root().join(path_of(0, "wd"))).unwrap().count(), 0);
 }

@@ -5,12 +5,14 @@
 
 use crate::disk::layout::safe_relative_path;
 use crate::disk::safe_open::open_beneath;
-use crate::node_files::cluster_files::{RecordedFile, TaskRecords};
+use crate::node_files::cluster_files::{PLACEHOLDER_TARGET, RecordedFile, TaskRecords};
 use crate::node_files::{READ_FLAGS, properties};
 use lote_shared::chunks::ChunkStore;
 use lote_shared::snapshots::open_writers::is_open_elsewhere;
 use lote_types::protocol::files::NodeFileProperties;
-use rustix::fs::{AtFlags, FileType, OFlags, Stat, fstat, statat, unlinkat};
+use rustix::fs::{
+    AtFlags, CWD, FileType, OFlags, Stat, fstat, linkat, renameat, statat, symlinkat, unlinkat,
+};
 use rustix::io::Errno;
 use std::ffi::OsString;
 use std::fs::File;
@@ -30,7 +32,9 @@ pub(super) enum WhyKept {
 impl From<Errno> for WhyKept {
     fn from(error: Errno) -> WhyKept {
         match error {
-            Errno::MFILE | Errno::NFILE | Errno::NOMEM | Errno::AGAIN => WhyKept::ForNow,
+            Errno::MFILE | Errno::NFILE | Errno::NOMEM | Errno::AGAIN | Errno::NOSPC => {
+                WhyKept::ForNow
+            }
             _ => WhyKept::ForGood,
         }
     }
@@ -116,6 +120,27 @@ impl UnchangedFile {
     /// Unlinks the file, unless it was opened, changed or replaced since it was verified. The space
     /// is freed when this value is dropped.
     pub fn unlink(&self) -> Result<(), WhyKept> {
+        self.check_untouched()?;
+        Ok(unlinkat(&self.folder, &self.name, AtFlags::empty())?)
+    }
+
+    /// Like [`UnchangedFile::unlink`], but the task's placeholder takes over the name atomically.
+    pub fn replace_with_placeholder(&self, task: &TaskRecords) -> Result<(), WhyKept> {
+        let temporary = format!(".lote-placeholder-{}", self.stat.st_ino);
+        // A hard link needs no inode, which may be what the disk lacks. Their number is limited.
+        linkat(CWD, task.placeholder(), &self.folder, &temporary, AtFlags::empty())
+            .or_else(|_| symlinkat(PLACEHOLDER_TARGET, &self.folder, &temporary))?;
+
+        let replaced = self
+            .check_untouched()
+            .and_then(|()| Ok(renameat(&self.folder, &temporary, &self.folder, &self.name)?));
+        if replaced.is_err() {
+            let _ = unlinkat(&self.folder, &temporary, AtFlags::empty());
+        }
+        replaced
+    }
+
+    fn check_untouched(&self) -> Result<(), WhyKept> {
         self.check_not_open()?;
 
         // No program can restore the time of the last change of an inode.
@@ -124,7 +149,7 @@ impl UnchangedFile {
         if identity(&named) != identity(&self.stat) {
             return Err(WhyKept::ForGood);
         }
-        Ok(unlinkat(&self.folder, &self.name, AtFlags::empty())?)
+        Ok(())
     }
 }
 

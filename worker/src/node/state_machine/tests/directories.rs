@@ -145,3 +145,15 @@ fn a_full_disk_gives_up_only_kept_output_that_is_older_than_the_default_retentio
     assert_eq!(retention.evict_extended(now, 10), [place(1)]);
     assert_eq!(retention.evict_extended(now, 10), []);
 }
+
+#[test]
+fn a_node_that_is_short_of_space_asks_at_once_about_jobs_that_keep_files() {
+    for keeps_files in [true, false] {
+        let mut bench = Bench::ready(1);
+        bench.has_run(0, 1);
+        let queries = bench.machine.on_space_short(bench.now(), |_| keeps_files);
+        assert_eq!(queries.len(), usize::from(keeps_files));
+        assert!(bench.machine.on_space_short(bench.now(), |_| true).is_empty());
+        assert_eq!(bench.packs(), keeps_files);
+    }
+}
