@@ -10,10 +10,14 @@ from collections.abc import Callable, Iterator
 from pathlib import Path
 
 import pytest
+from blobs import Blobs
 from harness.promises import NOTHING_IS_LOST, promise
+from jobs import Job
 from lote_cluster import free_ports, wait_for
 from manual import lines_of
 from member_processes import Members, voters
+from sdk import Output
+from sdk import load as load_sdk
 
 pytestmark = pytest.mark.once
 
@@ -106,6 +110,70 @@ def test_a_job_larger_than_the_workers_disk_finishes_and_loses_nothing(members, 
     assert code == 1 and "scenes/scene" in said, said
 
 
+def test_a_merge_reads_all_parts_or_fails_and_its_job_may_exceed_the_disk(members, mount):
+    endpoints = members.found()
+    disk = mount(members.data("w"), 24)
+    members.worker("w", "--join", members.token())
+    sdk = load_sdk(endpoints)
+    sdk.create_pool(sdk.pool("p", nodes=1, slots=1))
+    sdk.create_job(sdk.job("j", "p", uses_task_dependencies=True))
+    job = Job(sdk, "j")
+
+    with Blobs(endpoints).new_container("parts") as container:
+        scene = os.urandom(MIB)
+        container.put("scene", scene)
+        inputs = [sdk.resource_file(http_url=container.blob_url("scene"), file_path="scene")]
+
+        def render_and_merge(first: int, last: int):
+            for id in map(str, range(first, last + 1)):
+                outputs = [Output("part", container.url("rcw"), path=id)]
+                job.add_shell("cp scene part", id, resource_files=inputs, outputs=outputs)
+            merge = "cat ../../*/wd/part >/dev/null && cat ../../*/wd/part | wc -c"
+            return job.run_shell(merge, timeout=180, depends_on=sdk.depends_on(ranges=[(first, last)]))
+
+        # These parts fit once their inputs are gone.
+        with promise(NOTHING_IS_LOST):
+            assert int(job.succeeded(render_and_merge(1, 12))) == 12 * MIB
+
+        # Five times the disk.
+        merge = render_and_merge(13, 60)
+        assert len(container.names()) == 61
+        with promise(NOTHING_IS_LOST):
+            assert merge.execution_info.exit_code == 1
+            assert job.read("1", "wd/part") == scene
+        assert "may still read them" in members.log("w")
+
+        parts = [sdk.resource_file(http_url=container.blob_url(id), file_path=id) for id in ("1", "60")]
+        assert int(job.succeeded(job.run_shell("cat 1 60 | wc -c", resource_files=parts))) == 2 * MIB
+
+        def has_freed_space() -> bool:
+            lote(members, "submit", "--pool", "p", "--input", "parts/scene", "--wait", "true")
+            return len(list(disk.glob("**/workitems/j/*/*/wd/part*"))) < 60
+
+        sdk.terminate_job("j")
+        wait_for("a removal that leaves no link", has_freed_space, 60)
+
+
+def test_a_backup_is_restored_onto_a_mounted_disk_once_that_has_room(members, mount):
+    members.found()
+    frame = os.urandom(3 * MIB)
+    (members.home / "frame").write_bytes(frame)
+    lote(members, "storage", "cp", "frame", "lote:box/")
+    lote(members, "backup", "backup")
+    members.kill("c1")
+    shutil.rmtree(members.data("c1"))
+
+    disk = mount(chunks_dir(members, "c1"), 2)
+    code, said = members.run("restore", "backup", "--data-dir", str(members.data("c1")))
+    assert code == 1 and "mount a larger" in said, said
+
+    subprocess.run(["mount", "-o", "remount,size=64m", disk], check=True)
+    lote(members, "restore", "backup")
+    members.coordinator("c1")
+    with promise(NOTHING_IS_LOST):
+        assert download(members, "lote:box/", "restored", at="c1") == {Path("frame"): frame}
+
+
 def test_results_have_two_copies_and_survive_the_loss_of_coordinators(members):
     start_three_coordinators(members)
     add_workers(members, "w")
@@ -169,6 +237,9 @@ def test_a_full_coordinator_is_skipped_and_a_task_waits_for_full_storage(members
         (chunks_dir(members, name) / "filler").unlink()
     lote(members, "wait", "waits")
     assert "refused" not in lote(members, "status")
+
+    leave_spare(leader, 0)
+    assert "will not fit" in lote(members, "host", "remove", other, at=leader)
 
 
 def test_the_next_stage_runs_where_its_input_was_made(members):

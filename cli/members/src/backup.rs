@@ -15,7 +15,7 @@ mod room;
 pub(crate) mod rotation;
 mod schedule;
 
-use crate::locked_data_dir::LockedDataDir;
+use crate::locked_data_dir::{LockedDataDir, has_only};
 use crate::saved_membership::{self, SavedCoordinator};
 use anyhow::{Context, anyhow, bail, ensure};
 use content::{copy_content, fetch_content};
@@ -39,7 +39,7 @@ use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::fs;
 use std::num::NonZeroUsize;
-use std::os::unix::fs::DirBuilderExt;
+use std::os::unix::fs::{DirBuilderExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 use std::sync::Arc;
@@ -509,11 +509,7 @@ fn fill_data_dir(
 ) -> anyhow::Result<Vec<LostFile>> {
     let coordinator_dir = data_dir.path().join("coordinator");
     // Delete files that an earlier attempt may have restored from another backup.
-    for old in CLUSTER_FILES
-        .into_iter()
-        .map(|name| data_dir.path().join(name))
-        .chain([coordinator_dir.clone()])
-    {
+    for old in CLUSTER_FILES.map(|name| data_dir.path().join(name)) {
         remove_tree(&old).with_context(|| format!("could not remove {}", old.display()))?;
     }
 
@@ -521,7 +517,8 @@ fn fill_data_dir(
         copy_file(name, source, data_dir.path())?;
     }
 
-    create_private_dir(&coordinator_dir)?;
+    prepare_coordinator_dir(&coordinator_dir)
+        .with_context(|| format!("could not prepare {}", coordinator_dir.display()))?;
     let mut manifests = Vec::new();
     cluster.blobs().for_each_manifest(|manifest| manifests.push(*manifest));
     let store = ChunkStore::open(&coordinator_dir.join("chunks"))?;
@@ -543,6 +540,28 @@ fn fill_data_dir(
     Ok(lost_files::missing_from(&store, cluster)?)
 }
 
+/// Removes what an earlier attempt has restored, except for `chunks`, which may be another disk.
+fn prepare_coordinator_dir(folder: &Path) -> anyhow::Result<()> {
+    ensure!(!folder.is_symlink(), "it is a link; link only the folder `chunks` inside it");
+    create_private_dir(folder)?;
+    fs::set_permissions(folder, fs::Permissions::from_mode(0o700))?;
+
+    for entry in fs::read_dir(folder)? {
+        let path = entry?.path();
+        if path.ends_with("chunks") {
+            // Garbage collection would delete the files of a coordinator that has used this disk.
+            ensure!(
+                has_only(&path, &["chunks", "damaged", "tmp", "lost+found"]),
+                "its folder `chunks` cannot be read, or has files that are not from a restore; \
+                 mount or link an empty folder there"
+            );
+        } else {
+            remove_tree(&path)?;
+        }
+    }
+    Ok(())
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -562,5 +581,25 @@ mod tests {
         create_private_dir(&other).unwrap();
         fs::write(other.join("mine"), "").unwrap();
         assert!(prepare_destination(&other).unwrap_err().to_string().contains("is not empty"));
+    }
+
+    #[test]
+    fn a_restore_keeps_a_linked_disk_and_refuses_one_that_is_in_use() {
+        let [data_dir, disk] = [(); 2].map(|()| tempfile::tempdir().unwrap());
+        let has_data = || crate::locked_data_dir::has_data(data_dir.path()).unwrap();
+        let folder = data_dir.path().join("coordinator");
+        fs::create_dir(&folder).unwrap();
+        fs::create_dir(disk.path().join("lost+found")).unwrap();
+        std::os::unix::fs::symlink(disk.path(), folder.join("chunks")).unwrap();
+        assert!(!has_data());
+
+        ChunkStore::open(disk.path()).unwrap();
+        assert!(has_data());
+        fs::create_dir(folder.join("raft")).unwrap();
+        prepare_coordinator_dir(&folder).unwrap();
+        assert!(ChunkStore::is_at(&folder.join("chunks")) && !folder.join("raft").exists());
+
+        fs::write(disk.path().join("marker"), "").unwrap();
+        assert!(prepare_coordinator_dir(&folder).is_err());
     }
 }

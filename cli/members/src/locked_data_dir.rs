@@ -224,11 +224,26 @@ pub(crate) fn has_data(path: &Path) -> anyhow::Result<bool> {
 
     for entry in fs::read_dir(path).with_context(context)? {
         let name = entry.with_context(context)?.file_name();
-        if !DATALESS_ENTRIES.iter().any(|dataless| name == *dataless) {
+        let is_dataless = DATALESS_ENTRIES.iter().any(|dataless| name == *dataless)
+            || (name == "coordinator" && has_only_empty_storage(&path.join(name)));
+        if !is_dataless {
             return Ok(true);
         }
     }
     Ok(false)
+}
+
+/// Whether the folder has nothing but an empty disk for the stored files, mounted or linked.
+fn has_only_empty_storage(coordinator_dir: &Path) -> bool {
+    !coordinator_dir.is_symlink()
+        && has_only(coordinator_dir, &["chunks"])
+        && has_only(&coordinator_dir.join("chunks"), &["lost+found"])
+}
+
+/// Whether the folder can be read, and has no entries besides these.
+pub(crate) fn has_only(folder: &Path, names: &[&str]) -> bool {
+    let is_named = |entry: fs::DirEntry| names.iter().any(|name| entry.file_name() == *name);
+    fs::read_dir(folder).is_ok_and(|mut entries| entries.all(|entry| entry.is_ok_and(is_named)))
 }
 
 pub(super) fn remove_if_exists(path: &Path) -> anyhow::Result<()> {

@@ -1,5 +1,6 @@
 //! Calculates how much the coordinators' disks can still hold, and when to warn. Pure.
 
+use lote_api::storage_room::{fitting_bytes, largest_first};
 use lote_types::format::size;
 use lote_types::protocol::storage::StorageSpace;
 
@@ -54,21 +55,6 @@ impl StorageCapacity {
         }
         warnings
     }
-}
-
-fn largest_first(sizes: impl Iterator<Item = u64>) -> Vec<u64> {
-    let mut sizes: Vec<u64> = sizes.collect();
-    sizes.sort_unstable_by(|left, right| right.cmp(left));
-    sizes
-}
-
-/// A disk holds at most one copy of a file. So if the largest disks hold one copy each, the other
-/// copies must still fit on the remaining disks.
-fn fitting_bytes(largest_first: &[u64], copies: usize) -> u64 {
-    let on_remaining = |largest: usize| {
-        largest_first.iter().skip(largest).sum::<u64>() / (copies - largest) as u64
-    };
-    (0..copies).map(on_remaining).min().unwrap_or(0)
 }
 
 #[cfg(test)]

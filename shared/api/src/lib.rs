@@ -36,6 +36,7 @@ pub mod slurm_options;
 pub mod states;
 pub mod status;
 pub mod storage;
+pub mod storage_room;
 pub mod stored_jobs;
 pub mod submission;
 pub mod submitter_folder;

@@ -8,6 +8,8 @@ use lote_api::members::{
 };
 use lote_api::states::MemberState;
 use lote_api::status::shared_mark;
+use lote_api::storage::StorageStatus;
+use lote_api::storage_room::excess_bytes_without;
 use lote_client::Client;
 use lote_client::common_options::{ClientOptions, client};
 use lote_client::find_members::{
@@ -15,7 +17,7 @@ use lote_client::find_members::{
 };
 use lote_terminal::output::{self, OutputFormat, TableColumn, one_line, or_dash};
 use lote_terminal::{errln, note};
-use lote_types::format::age;
+use lote_types::format::{age, size};
 use lote_types::model::{MemberRole, TokenId};
 use lote_types::parse::duration::Seconds;
 use serde::Deserialize;
@@ -305,6 +307,11 @@ async fn remove(common: &ClientOptions, host: &str, force: bool) -> anyhow::Resu
     let client = client(common)?;
     let member_list = members(&client).await?;
     let peer = find(&member_list, host, |peer| common.host_command("remove", peer))?;
+    if common.output == OutputFormat::Text
+        && let Err(error) = warn_if_files_cannot_fit(&client, &member_list, &peer).await
+    {
+        note!("warning: could not check whether the other coordinators have room: {error:#}");
+    }
 
     let query = if force { "?force=true" } else { "" };
     let response = client.delete(&format!("/lote/members/{peer}{query}")).await?;
@@ -326,6 +333,34 @@ async fn remove(common: &ClientOptions, host: &str, force: bool) -> anyhow::Resu
     }
 
     output::print_result(common.output, &response, &describe_removal(host, &peer, &removal))
+}
+
+async fn warn_if_files_cannot_fit(
+    client: &Client,
+    members: &[MemberDetails],
+    removed_peer: &str,
+) -> anyhow::Result<()> {
+    let leaving: Vec<&str> = members
+        .iter()
+        .filter(|member| member.public.role == MemberRole::Coordinator)
+        .filter(|member| {
+            member.peer == removed_peer || member.public.state == Some(MemberState::Leaving.into())
+        })
+        .map(|member| member.peer.as_str())
+        .collect();
+    if !leaving.contains(&removed_peer) {
+        return Ok(());
+    }
+
+    let status = StorageStatus::deserialize(&client.get("/lote/storage").await?)?;
+    if let Some(excess_bytes @ 1..) = excess_bytes_without(&status, &leaving) {
+        note!(
+            "warning: about {} of the stored files will not fit on the other coordinators; keep \
+             this one running, and add a coordinator, enlarge their disks or delete files",
+            size(excess_bytes)
+        );
+    }
+    Ok(())
 }
 
 fn describe_removal(host: &str, peer: &str, removal: &MemberRemoval) -> String {

@@ -1,7 +1,7 @@
 //! Copies the chunks of stored files into a backup, and out of it. A lost chunk is left out; the
 //! caller then finds its files by looking at the copy.
 
-use super::room::BackupRoom;
+use super::room::{BackupRoom, ensure_restore_fits};
 use anyhow::{Context, anyhow, ensure};
 use futures::{StreamExt, TryStreamExt, future};
 use lote_api::backups::CHUNK_LOST_CODE;
@@ -13,6 +13,7 @@ use lote_shared::chunks::{self, ChunkId, ChunkStore, Manifest};
 use lote_shared::clock;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
+use std::io::ErrorKind;
 use std::time::Duration;
 
 /// Maximum number of chunks that are fetched concurrently.
@@ -121,6 +122,8 @@ pub(super) fn copy_content(
         unless_lost(references(from, manifest, &mut |id| _ = needed.insert(id)))?;
     }
 
+    ensure_restore_fits(from, to, &needed)?;
+
     let mut group = to.group();
     for id in needed {
         if let Some((bytes, seal)) = unless_lost(from.read(id))? {
@@ -132,7 +135,13 @@ pub(super) fn copy_content(
 
 fn unless_lost<T>(read: Result<T, chunks::Error>) -> anyhow::Result<Option<T>> {
     match read {
-        Err(chunks::Error::Missing(_) | chunks::Error::Damaged { .. }) => Ok(None),
+        // A file that another user could restore is not lost.
+        Err(error) if error.lacking_chunk().is_some() && !is_denied(&error) => Ok(None),
         read => read.map(Some).context("could not read the stored files in the backup"),
     }
+}
+
+fn is_denied(error: &chunks::Error) -> bool {
+    let chunks::Error::Io { source, .. } = error else { return false };
+    source.kind() == ErrorKind::PermissionDenied
 }

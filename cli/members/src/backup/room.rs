@@ -1,10 +1,12 @@
-//! Keeps a backup from filling the coordinator's own disk, which would stop the cluster.
+//! Keeps a backup from filling the coordinator's own disk, which would stop the cluster, and a
+//! restore from copying files that cannot fit.
 
-use anyhow::Context;
+use anyhow::{Context, ensure};
 use lote_coordinator::replication::UploadSpaceCheck;
-use lote_shared::chunks;
 use lote_shared::chunks::store::DiskReservation;
+use lote_shared::chunks::{self, ChunkId, ChunkStore};
 use lote_types::format::size;
+use std::collections::BTreeSet;
 use std::fs;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
@@ -57,4 +59,30 @@ impl DiskReservation for BackupRoom {
             size(spare)
         )))
     }
+}
+
+/// Fails if the chunks that `to` still lacks exceed all free space on its disk.
+pub(super) fn ensure_restore_fits(
+    from: &ChunkStore,
+    to: &ChunkStore,
+    ids: &BTreeSet<ChunkId>,
+) -> anyhow::Result<()> {
+    let lacking = ids.iter().filter(|id| !to.contains(**id));
+    let files = lacking.filter_map(|id| fs::metadata(from.path(*id)).ok());
+    // Runs of zeros take no space.
+    let needed_bytes: u64 = files.map(|file| file.len().min(file.blocks() * 512)).sum();
+
+    let folder = to.root().display();
+    let disk = rustix::fs::statvfs(to.root())
+        .with_context(|| format!("could not determine the free space in {folder}"))?;
+    let free_bytes = disk.f_bfree.saturating_mul(disk.f_frsize);
+    let reports_no_size = disk.f_blocks == 0;
+    ensure!(
+        reports_no_size || needed_bytes <= free_bytes,
+        "the stored files need another {}, but only {} are free in {folder}; mount a larger, empty \
+         disk there, and run the command again",
+        size(needed_bytes),
+        size(free_bytes)
+    );
+    Ok(())
 }

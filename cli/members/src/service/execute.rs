@@ -203,6 +203,14 @@ fn restore_backup(folder: &Path, allow_lost_files: bool) -> anyhow::Result<()> {
     let membership =
         backup.membership()?.context("the backup does not contain the cluster's settings")?;
 
+    // `hand_over_folder` does not follow this link, so the restored files would stay root's.
+    let chunks_dir = install_paths::member_dir(Coordinator).join("coordinator/chunks");
+    ensure!(
+        !chunks_dir.is_symlink(),
+        "{} is a link; mount the disk there instead, for example with a bind mount",
+        chunks_dir.display()
+    );
+
     // The folder is open to operators, as in a new lab. Its files protect themselves.
     claim_data_folder()?;
     fs::create_dir_all(install_paths::member_dir(Coordinator))?;
