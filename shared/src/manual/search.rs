@@ -3,6 +3,7 @@
 use super::Manual;
 use std::cmp::Reverse;
 use std::collections::BTreeSet;
+use std::ops::Range;
 
 /// Maximum number of sections in a search result.
 const HITS_MAX: usize = 12;
@@ -26,7 +27,7 @@ pub struct SearchHit<'a> {
     /// The page's title.
     pub title: &'static str,
     pub heading: &'static str,
-    /// The best matching line.
+    /// The best matching paragraph, which may have several lines.
     pub line: &'static str,
 }
 
@@ -34,7 +35,7 @@ struct ManualSection<'a> {
     path: &'a str,
     title: &'static str,
     heading: &'static str,
-    lines: Vec<&'static str>,
+    paragraphs: Vec<&'static str>,
 }
 
 /// Strips the ending of a word: `upgrades`, `upgrading` and `upgraded` are `upgrad`.
@@ -52,20 +53,50 @@ fn words(text: &str) -> impl Iterator<Item = &str> {
     text.split(|letter: char| !letter.is_alphanumeric()).filter(|word| !word.is_empty())
 }
 
+fn starts_list_item(line: &str) -> bool {
+    let marker = line.split(' ').next().unwrap_or_default();
+    marker == "-" || marker.strip_suffix('.').is_some_and(|number| number.parse::<u8>().is_ok())
+}
+
+/// Splits a page into paragraphs, so that wrapping does not affect the search. Each list item,
+/// table row, heading and line of code is a paragraph of its own.
+fn paragraphs(text: &str) -> Vec<&str> {
+    let mut ranges: Vec<Range<usize>> = Vec::new();
+    let mut is_code = false;
+    let mut follows_prose = false;
+    let mut end = 0;
+
+    for line in text.split_inclusive('\n') {
+        let start = end;
+        end += line.len();
+
+        let line = line.trim();
+        let is_fence = line.starts_with("```");
+        is_code ^= is_fence;
+        let is_prose = !(is_code || is_fence || line.is_empty() || line.starts_with(['#', '|']));
+        match ranges.last_mut() {
+            Some(last) if follows_prose && is_prose && !starts_list_item(line) => last.end = end,
+            _ => ranges.push(start..end),
+        }
+        follows_prose = is_prose;
+    }
+    ranges.into_iter().map(|range| text[range].trim_end()).collect()
+}
+
 fn sections<'a>(path: &'a str, text: &'static str) -> Vec<ManualSection<'a>> {
     let title = text.lines().find_map(|line| line.strip_prefix("# ")).unwrap_or_default();
-    let mut sections = vec![ManualSection { path, title, heading: title, lines: Vec::new() }];
+    let mut sections = vec![ManualSection { path, title, heading: title, paragraphs: Vec::new() }];
     let mut is_code = false;
-    for line in text.lines() {
-        is_code ^= line.starts_with("```");
-        let heading = line
+    for paragraph in paragraphs(text) {
+        is_code ^= paragraph.starts_with("```");
+        let heading = paragraph
             .strip_prefix("##")
             .filter(|_| !is_code)
             .map(|rest| rest.trim_start_matches('#').trim());
         if let Some(heading) = heading {
-            sections.push(ManualSection { path, title, heading, lines: Vec::new() });
-        } else if let Some(section) = sections.last_mut().filter(|_| !line.starts_with("# ")) {
-            section.lines.push(line);
+            sections.push(ManualSection { path, title, heading, paragraphs: Vec::new() });
+        } else if let Some(section) = sections.last_mut().filter(|_| !paragraph.starts_with("# ")) {
+            section.paragraphs.push(paragraph);
         }
     }
     sections
@@ -84,23 +115,26 @@ fn score(terms: &[SearchTerm], text: &str) -> u32 {
 }
 
 impl ManualSection<'_> {
-    /// Returns the section's score and its best matching line; `None` if the section does not
+    /// Returns the section's score and its best matching paragraph; `None` if the section does not
     /// match.
     fn rank(&self, terms: &[SearchTerm]) -> Option<(u32, &'static str)> {
-        let body = self.lines.join("\n");
+        let body = self.paragraphs.join("\n");
         let total = score(terms, &format!("{} {} {body}", self.title, self.heading));
         if total == 0 {
             return None;
         }
 
-        let line =
-            self.lines.iter().copied().max_by_key(|line| (score(terms, line), Reverse(line.len())));
-        let line = line.unwrap_or_default();
+        let best = self
+            .paragraphs
+            .iter()
+            .copied()
+            .max_by_key(|text| (score(terms, text), Reverse(text.len())));
+        let best = best.unwrap_or_default();
 
-        let bonus = 2 * score(terms, self.heading) + score(terms, self.title) + score(terms, line);
+        let bonus = 2 * score(terms, self.heading) + score(terms, self.title) + score(terms, best);
         // Rank guides above the detailed behaviour reference.
         let is_guide = !self.path.starts_with(BEHAVIOUR_FOLDER);
-        Some(((3 * total + bonus) * if is_guide { 3 } else { 2 }, line))
+        Some(((3 * total + bonus) * if is_guide { 3 } else { 2 }, best))
     }
 }
 
@@ -126,8 +160,8 @@ impl Manual {
         let all_sections: Vec<ManualSection> =
             pages.flat_map(|(path, text)| sections(path, text)).collect();
         let stems_of = |section: &ManualSection| -> BTreeSet<String> {
-            let lines = section.lines.iter().chain([&section.heading, &section.title]);
-            lines.flat_map(|line| words(line)).map(stem).collect()
+            let texts = section.paragraphs.iter().chain([&section.heading, &section.title]);
+            texts.flat_map(|text| words(text)).map(stem).collect()
         };
         let section_stems: Vec<BTreeSet<String>> = all_sections.iter().map(stems_of).collect();
 
@@ -203,6 +237,27 @@ mod tests {
             manual.search("openraft").is_empty(),
             "only the notes for developers have this word"
         );
+    }
+
+    #[test]
+    fn only_wrapped_prose_is_joined() {
+        let expected = [
+            "## A",
+            "b\nc",
+            "",
+            "d",
+            "- e\n  f",
+            "  - g",
+            "10. h\n    i",
+            "| j |",
+            "| k |",
+            "```",
+            "l",
+            "m",
+            "```",
+            "n",
+        ];
+        assert_eq!(super::paragraphs(&expected.join("\n")), expected);
     }
 
     #[test]

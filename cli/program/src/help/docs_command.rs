@@ -33,9 +33,10 @@ fn look_up(manual: &Manual, query: &str) -> Option<String> {
     }
 
     let found = manual.search(query);
-    let lines = found
-        .iter()
-        .map(|found| format!("{}: {}\n    {}\n", page_name(found.path), found.heading, found.line));
+    let lines = found.iter().map(|found| {
+        let paragraph = found.line.replace('\n', "\n    ");
+        format!("{}: {}\n    {paragraph}\n", page_name(found.path), found.heading)
+    });
     Some(lines.collect()).filter(|text: &String| !text.is_empty())
 }
 
@@ -55,7 +56,7 @@ mod tests {
     #[test]
     fn pages_are_found_by_name_and_by_words() {
         let files = [
-            ("docs/reference/known-limitations.md", "# Limits\n\nOutput may be lost."),
+            ("docs/reference/known-limitations.md", "# Limits\n\nOutput may\nbe lost."),
             ("docs/reference/errors.md", "# Errors\n"),
         ];
         let manual = Manual::new(files.map(|(path, text)| (path.to_owned(), text.as_bytes())));
@@ -65,7 +66,7 @@ mod tests {
         assert!(answer("errors").unwrap().starts_with("# Errors"));
         assert_eq!(
             answer("lost output").unwrap(),
-            "reference/known-limitations: Limits\n    Output may be lost.\n"
+            "reference/known-limitations: Limits\n    Output may\n    be lost.\n"
         );
         assert_eq!(answer("xyzzy"), None);
     }
