@@ -4,6 +4,7 @@
 use crate::report::SimulationReport;
 use crate::scenario::Scenario;
 use crate::time_series::{ClusterSample, FaultMark};
+use maud::Render;
 use std::collections::BTreeMap;
 use std::fmt::Write;
 
@@ -293,7 +294,7 @@ fn abbreviate(value: u64) -> String {
 }
 
 fn escape(text: &str) -> String {
-    text.replace('&', "&amp;").replace('<', "&lt;").replace('>', "&gt;").replace('"', "&quot;")
+    text.render().into_string()
 }
 
 #[cfg(test)]

@@ -41,6 +41,7 @@ pub mod text_encoding;
 pub mod tls;
 pub mod websocket;
 pub mod withhold_credentials;
+mod xml;
 
 use api_error::{ApiError, ErrorBody};
 pub use blobs::files::{FileChanged, FileTransfers};
@@ -746,13 +747,9 @@ async fn check_status(method: Method, path: &str, response: Response) -> anyhow:
     let text = response.text().await.unwrap_or_default();
     let body: ErrorBody = serde_json::from_str(&text).unwrap_or_default();
 
-    // Errors of Blob Storage are XML.
-    let xml_message =
-        text.split_once("<Message>").and_then(|(_, rest)| rest.split_once("</Message>"));
-    let message = match xml_message {
-        _ if body.message.is_some() => body.describe(),
-        Some((message, _)) => message.lines().next().unwrap_or_default().to_owned(),
-        None => text,
+    let message = match body.message {
+        Some(_) => body.describe(),
+        None => xml::error_message(&text).unwrap_or(text),
     };
 
     bail!(ApiError {

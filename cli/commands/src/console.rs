@@ -61,12 +61,14 @@ fn open_in_browser(link: &str) -> anyhow::Result<()> {
 /// once.
 fn write_redirect_file(link: &str, folder: &Path) -> anyhow::Result<PathBuf> {
     let mut file = tempfile::NamedTempFile::new_in(folder)?;
-    let link = link.replace('&', "&amp;").replace('"', "&quot;").replace('<', "&lt;");
-    writeln!(
-        file,
-        "<!DOCTYPE html><meta charset=\"utf-8\"><title>Lote</title><meta http-equiv=\"refresh\" \
-         content=\"0;url={link}\"><a href=\"{link}\">Go to the console</a>"
-    )?;
+    let page = maud::html! {
+        (maud::DOCTYPE)
+        meta charset="utf-8";
+        title { "Lote" }
+        meta http-equiv="refresh" content={ "0;url=" (link) };
+        a href=(link) { "Go to the console" }
+    };
+    writeln!(file, "{}", page.into_string())?;
 
     let path = folder.join(format!("lote-console-{}.html", rustix::process::getuid().as_raw()));
     file.persist(&path).with_context(|| format!("could not write {}", path.display()))?;

@@ -6,7 +6,8 @@
 use super::requests::BlobRequest;
 use super::upload_body::UploadBody;
 use super::{ONLY_INTACT, blob_path};
-use crate::{Client, error_status};
+use crate::{Client, error_status, xml};
+use anyhow::Context;
 use bytes::Bytes;
 use futures::{Stream, StreamExt, future};
 use indicatif::ProgressBar;
@@ -22,15 +23,11 @@ impl Client {
     /// exist.
     pub async fn block_ids(&self, container: &str, name: &str) -> anyhow::Result<BTreeSet<String>> {
         let query = [("blocklisttype", "all"), ("comp", "blocklist"), ONLY_INTACT];
-        let list = match self.read_whole(&blob_path(container, name), &query).await {
-            Err(error) if error_status(&error) == Some(404) => String::new(),
-            list => String::from_utf8(list?)?,
-        };
-
-        Ok(list
-            .split("<Name>")
-            .filter_map(|rest| Some(rest.split_once("</Name>")?.0.to_owned()))
-            .collect())
+        match self.read_whole(&blob_path(container, name), &query).await {
+            Err(error) if error_status(&error) == Some(404) => Ok(BTreeSet::new()),
+            list => xml::block_ids(&list?)
+                .with_context(|| format!("could not read the block list of {container}/{name}")),
+        }
     }
 
     /// Stages the blocks, each of which comes with its id, several at a time. After a failure, the
