@@ -51,8 +51,10 @@ class Rules:
         is_literal = isinstance(value, str) and value.isidentifier() and matches(self.enumerations)
         yield path or ".", json.dumps(value) if is_literal else TYPES[type(value)]
         if isinstance(value, dict):
+            # A backup's `files` is a map, but a job's `files` has fixed members of several types.
+            is_map = matches(self.maps) and len(set(map(type, value.values()))) == 1
             for name, member in value.items():
-                yield from self.members(member, f"{path}.{'*' if matches(self.maps) else name}")
+                yield from self.members(member, f"{path}.{'*' if is_map else name}")
         elif isinstance(value, list):
             for element in value:
                 yield from self.members(element, f"{path}[]")

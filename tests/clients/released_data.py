@@ -215,6 +215,13 @@ def add_systems_and_azure_names(user: User) -> None:
     user.lote("azure --", sys.executable, "-c", ADD_JOB_AS_ON_AZURE, job)
 
 
+def add_stored_jobs_and_quotas(user: User) -> None:
+    files = "--each lote:files/*.txt --store {.}.sum --store-in lote:sums"
+    user.lote(f"submit --pool slots --id stored --resume --wait {files} --shell", "cksum {} > {.}.sum")
+    user.lote("submit --pool empty --id merge --after stored --input lote:sums/ --store all --shell", "ls > all")
+    user.lote("limit set cores 3 --account guests")
+
+
 # What each release stores beyond the earlier ones, oldest first.
 ADDITIONS = {
     "07d097f": add_azure_resources,
@@ -224,6 +231,7 @@ ADDITIONS = {
     "5a9d32bd": add_lending_and_tables,
     "da4d1c04": add_failure_limits_and_lines,
     "c1bbbf64": add_systems_and_azure_names,
+    "a6ab4321": add_stored_jobs_and_quotas,
 }
 
 
@@ -268,6 +276,11 @@ def read_contents(user: User, release: str) -> dict:
     if "da4d1c04" in releases_up_to(release):
         paths = ["/lote/jobs/stops/failures", "/lote/jobs/Graph/failures"]
         contents |= {path: user.get(path) for path in paths}
+    if "a6ab4321" in releases_up_to(release):
+        contents |= {path: user.get(path) for path in ["/lote/jobs/stored/files", "/lote/jobs/merge/files"]}
+        contents["stamp"] = user.storage.get_blob_client("sums", "words.sum").get_blob_properties().metadata
+        # The cores and nodes in use depend on the machine.
+        del contents["account list"]["resources"]["lote"]
     return without_transient(contents)
 
 

@@ -435,6 +435,29 @@ def packages_of_c1bbbf64(c: Calls):
     c.lote("submit --id packaged --pool system --app unpacked -- true")
 
 
+def stored_jobs_of_a6ab4321(c: Calls):
+    files = "--each lote:files/*.txt --store {{.}}.sum --store-in lote:sums"
+    command = "cksum {{}} > {{.}}.sum"
+    submit = f"submit --id stored --resume --pool main {files} --shell '{command}'"
+    c.lote(f"{submit} --wait")
+    c.lote(f"{submit} --dry-run")
+    c.lote("show stored")
+    c.route("GET /lote/jobs/stored/files")
+
+    folder = {"container": "sums", "prefix": ""}
+    c.route("POST /lote/storage/stamps", {"job": "stored", "folder": folder, "from": ""})
+    submission = {"key": "compared", "id": "stored", "pool": "main", "command": ["true"]}
+    c.route("POST /lote/submissions/fingerprints", submission | {"stored": {"command": ["true"]}})
+
+
+def teams_of_a6ab4321(c: Calls):
+    c.plain("account add team")
+    c.lote("limit set cores 3 --account team")
+    c.lote("limit list --account team")
+    c.lote("usage --by account")
+    c.lote("limit remove cores --account team")
+
+
 PARTS_OF_8974E15 = (
     hosts,
     pools,
@@ -456,10 +479,12 @@ PARTS_OF_8974E15 = (
 PARTS_OF_7732DAE = (*PARTS_OF_8974E15, jobs_of_7732dae, operating_of_7732dae)
 PARTS_OF_5A9D32BD = (*PARTS_OF_7732DAE, jobs_of_5a9d32bd, operating_of_5a9d32bd)
 PARTS_OF_DA4D1C04 = (*PARTS_OF_5A9D32BD, jobs_of_da4d1c04, operating_of_da4d1c04)
+PARTS_OF_C1BBBF64 = (*PARTS_OF_DA4D1C04, packages_of_c1bbbf64)
 PARTS = {
     "8974e15": PARTS_OF_8974E15,
     "7732dae": PARTS_OF_7732DAE,
     "5a9d32bd": PARTS_OF_5A9D32BD,
     "da4d1c04": PARTS_OF_DA4D1C04,
-    "c1bbbf64": (*PARTS_OF_DA4D1C04, packages_of_c1bbbf64),
+    "c1bbbf64": PARTS_OF_C1BBBF64,
+    "a6ab4321": (*PARTS_OF_C1BBBF64, stored_jobs_of_a6ab4321, teams_of_a6ab4321),
 }

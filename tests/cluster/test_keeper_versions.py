@@ -33,7 +33,9 @@ def check_new_tasks(lab: FaultLab) -> None:
     assert said.split() == ["0", "1"]
 
 
-@pytest.mark.parametrize("name", ["07d097f", "430dd06", "8974e15", "7732dae", "5a9d32bd", "da4d1c04", "c1bbbf64"])
+@pytest.mark.parametrize(
+    "name", ["07d097f", "430dd06", "8974e15", "7732dae", "5a9d32bd", "da4d1c04", "c1bbbf64", "a6ab4321"]
+)
 def test_the_keeper_of_a_release_serves_this_worker(lab, folder, name):
     release = unpack_release(name, folder)
 
@@ -41,8 +43,8 @@ def test_the_keeper_of_a_release_serves_this_worker(lab, folder, name):
     lab.install(release)
     send([lab.keeper()], signal.SIGKILL)
     wait_for("the release's keeper", lambda: keeper_is(lab, release), PATIENCE)
-    # The keeper of c1bbbf64 has all features of the current one, so it is not reported.
-    if name != "c1bbbf64":
+    # These keepers have all features of the current one, so they are not reported.
+    if name not in ("c1bbbf64", "a6ab4321"):
         wait_for("its report", lambda: "keeper on n2 is older" in lab.operate(f"{binary()} status || true"), PATIENCE)
     lab.install(binary())
 

@@ -45,5 +45,6 @@ macro_rules! variants {
 include!("5a9d32bd/rust-paths.in");
 include!("da4d1c04/rust-paths.in");
 include!("c1bbbf64/rust-paths.in");
+include!("a6ab4321/rust-paths.in");
 
 fn main() {}

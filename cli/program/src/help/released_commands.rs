@@ -5,7 +5,7 @@
 
 use clap::{Arg, Command, CommandFactory};
 
-const RELEASES: [&str; 7] = [
+const RELEASES: [&str; 8] = [
     include_str!("../../../tests/release-07d097f.txt"),
     include_str!("../../../tests/release-430dd06.txt"),
     include_str!("../../../tests/release-8974e15.txt"),
@@ -13,6 +13,7 @@ const RELEASES: [&str; 7] = [
     include_str!("../../../tests/release-5a9d32bd.txt"),
     include_str!("../../../tests/release-da4d1c04.txt"),
     include_str!("../../../tests/release-c1bbbf64.txt"),
+    include_str!("../../../tests/release-a6ab4321.txt"),
 ];
 
 /// One line for this command and for each subcommand, in the format that [`find_missing`] reads.
