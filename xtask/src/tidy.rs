@@ -6,6 +6,7 @@
 
 mod manual;
 mod races;
+mod released_types;
 
 use crate::ignored;
 use crate::sources::{SourceFile, read_all};
@@ -73,9 +74,11 @@ pub fn check() -> Result<()> {
         check_dependencies,
         manual::check_links,
         manual::check_wording,
+        manual::check_line_widths,
         manual::check_quoted_errors,
         races::check_sleeps,
         races::check_shared_state,
+        released_types::check_members,
     ];
 
     let complaints: Vec<String> = rules.iter().flat_map(|rule| rule(&files)).collect();

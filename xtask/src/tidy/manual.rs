@@ -1,9 +1,12 @@
-//! Checks the documentation: link targets exist, errors are quoted as the program prints them, and
-//! the wording is plain.
+//! Checks the documentation: link targets exist, errors are quoted as the program prints them, the
+//! wording is plain, and the prose is wrapped.
 
 use super::SourceFile;
 use std::collections::BTreeSet;
 use std::path::{Component, Path, PathBuf};
+
+/// Maximum width of a line of prose. Changes to longer lines are hard to review.
+const COLUMNS_MAX: usize = 120;
 
 /// Banned phrases, each with its replacement.
 const BANNED_PHRASES: [(&str, &str); 18] = [
@@ -107,6 +110,46 @@ fn clause_as_subject(line: &str) -> Option<&'static str> {
         .find_map(|sentence| ["What ", "Who "].into_iter().find(|word| sentence.starts_with(word)))
 }
 
+/// Prose must be wrapped. Tables, code blocks and generated pages are exempt.
+pub(super) fn check_line_widths(files: &[SourceFile]) -> Vec<String> {
+    let pages = files.iter().filter(|file| file.path.ends_with(".md"));
+
+    let mut complaints = Vec::new();
+    for page in pages.filter(|page| !GENERATED_PAGES.contains(&page.path.as_str())) {
+        let mut is_code = false;
+        for (number, line) in (1..).zip(page.text.lines()) {
+            is_code ^= line.trim_start().starts_with("```");
+            let columns = line.chars().count();
+            if columns > COLUMNS_MAX && !is_code && can_be_wrapped(line.trim_start()) {
+                complaints.push(format!(
+                    "{}:{number}: {columns} columns; wrap the paragraph at {COLUMNS_MAX}",
+                    page.path
+                ));
+            }
+        }
+    }
+    complaints
+}
+
+/// Whether the line is prose, and has a space outside of its code spans and links.
+fn can_be_wrapped(line: &str) -> bool {
+    if line.starts_with(['|', '#']) {
+        return false;
+    }
+
+    let mut open_brackets = 0;
+    let outside_code = line.trim_start_matches("- ").split('`').step_by(2);
+    for character in outside_code.flat_map(str::chars) {
+        match character {
+            '[' => open_brackets += 1,
+            ']' => open_brackets -= 1,
+            ' ' if open_brackets <= 0 => return true,
+            _ => {}
+        }
+    }
+    false
+}
+
 /// Every link between documents must point to an existing file and heading.
 pub(super) fn check_links(files: &[SourceFile]) -> Vec<String> {
     let mut complaints = Vec::new();
@@ -200,6 +243,18 @@ mod tests {
 
     fn file(path: &str, text: &str) -> SourceFile {
         SourceFile { path: path.to_owned(), text: text.to_owned() }
+    }
+
+    #[test]
+    fn only_prose_has_to_be_wrapped() {
+        let full = "año ".repeat(COLUMNS_MAX / 4);
+        let text = format!(
+            "{full}\n| {full} |\n  ```\n  {full}\n  ```\n![{full}](a)\n- `{full}`.\n- {full}\n"
+        );
+        assert_eq!(
+            check_line_widths(&[file("a.md", &text), file(GENERATED_PAGES[0], &text)]),
+            ["a.md:8: 122 columns; wrap the paragraph at 120"]
+        );
     }
 
     #[test]
