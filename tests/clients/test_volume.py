@@ -147,7 +147,7 @@ def test_a_merge_reads_all_parts_or_fails_and_its_job_may_exceed_the_disk(member
         assert int(job.succeeded(job.run_shell("cat 1 60 | wc -c", resource_files=parts))) == 2 * MIB
 
         def has_freed_space() -> bool:
-            lote(members, "submit", "--pool", "p", "--input", "parts/scene", "--wait", "true")
+            lote(members, "submit", "--pool", "p", "--input", "parts/scene", "--wait", "--shell", "true")
             return len(list(disk.glob("**/workitems/j/*/*/wd/part*"))) < 60
 
         sdk.terminate_job("j")
