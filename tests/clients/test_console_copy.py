@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import html
 import re
 import shlex
 import shutil
@@ -13,6 +14,9 @@ from harness.console_forms import create, job_of
 from lote_cluster import Cluster, binary
 
 pytestmark = pytest.mark.once
+
+COMMAND = r"<pre[^>]*>([^<]*)"
+WARNING = r'<p class="warning"(?: role="alert")?>([^<]*)'
 
 #: The options of one job each. The command of the job's copy has them in the same words.
 KEPT = [
@@ -104,22 +108,24 @@ def submit(cluster, job: str, options: str) -> None:
 def test_a_copy_keeps_or_names_each_option(cluster, visit):
     page = visit(link(cluster))
 
-    def read_form(job: str, selector: str) -> str:
-        page.goto(f"{page.base}/new/job?like={job}")
-        return " ".join(page.locator(selector).all_inner_texts()) + " "
+    def read_form(job: str, part: str) -> str:
+        # Rendering each form would take most of the test's time.
+        form = page.request.get(f"{page.base}/new/job?like={job}").text().split("<h1>")[1]
+        return html.unescape(" ".join(re.findall(part, form))) + " "
 
     for number, options in enumerate(KEPT):
         submit(cluster, f"kept{number}", " ".join(options))
-        assert read_form(f"kept{number}", ".warning:visible").strip() == ""
+        assert read_form(f"kept{number}", WARNING).strip() == ""
+        page.goto(f"{page.base}/new/job?like=kept{number}")
         create(page)
         # This command is made from the specs of the new job.
-        command = read_form(job_of(page), "#as-command pre")
+        command = read_form(job_of(page), COMMAND)
         assert [option for option in options if f" {option} " not in command] == [], command
 
     for number, (options, words) in enumerate(TRANSLATED.items()):
-        submit(cluster, f"translated{number}", f"{options} --after first")
-        assert words in read_form(f"translated{number}", "#as-command pre"), options
+        submit(cluster, f"translated{number}", f"{options} --begin 1h")
+        assert words in read_form(f"translated{number}", COMMAND), options
 
     for number, options in enumerate(NAMED):
-        submit(cluster, f"named{number}", f"{options} --after first")
-        assert options.split()[0] in read_form(f"named{number}", ".warning:visible"), options
+        submit(cluster, f"named{number}", f"{options} --begin 1h")
+        assert options.split()[0] in read_form(f"named{number}", WARNING), options
