@@ -108,8 +108,7 @@ class Pipeline:
 
         said = self.user(f"{self.split('pages')} --wait", 1)
         assert "outdated results" in self.user(f"{self.join('pages')} --after pages@@", 1)
-        if self.chance.random() < 0.5:
-            self.user.follow_advice(said)
+        assert "storage rm " in said and "--prune" in said, said
         return {name}
 
     def rename_input(self) -> set[str]:

@@ -129,6 +129,7 @@ impl LaunchBatch {
                 assignment.azure_route = stored.azure_route;
                 assignment.store_refusal = stored.store_refusal;
                 assignment.store_rules = stored.store_rules;
+                assignment.stamped_inputs = stored.stamped_inputs;
             }
 
             let Some((_, data_ref)) =
