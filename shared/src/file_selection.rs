@@ -101,7 +101,7 @@ impl<'a> FileSelection<'a> {
             let FileSelection { container, pattern, .. } = self;
             return Err(format!(
                 "`{STORAGE_PREFIX}{container}/{pattern}` has no subfolder with files; name the \
-                 folder above them, without wildcards. `lote storage ls {container}` lists the files"
+                 parent folder, without wildcards. `lote storage ls {container}` lists the files"
             ));
         }
         Ok(folders.into_iter().map(|folder| vec![folder.to_owned()]).collect())

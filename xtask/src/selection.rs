@@ -66,6 +66,7 @@ pub const CI_CLUSTER_TESTS: &[&str] = &[
     "test_doctor.py::test_a_sound_lab_passes_for_a_person_and_for_the_operator",
     "test_manual_examples_in_a_lab.py::test_gpus_pipeline_and_output",
     "test_invariants.py",
+    "test_logs.py",
     "test_moved_coordinator.py::test_two_clusters_swap_the_addresses_of_their_first_machines",
     "test_gpu_lending.py::test_a_forgotten_shell_is_warned_and_ended_for_a_waiting_job",
     "test_jobs_during_outages.py::test_a_worker_is_cut_off_for_more_than_the_wait",
@@ -109,6 +110,8 @@ pub const LONG_CLIENT_TESTS: &[&str] = &[
     "test_storage_command.py::test_a_large_file_continues_where_it_broke_off",
     "test_storage_command.py::test_bytes_that_are_damaged_on_their_way_are_not_stored[68157440",
     "test_disk_faults.py::test_what_comes_for_tasks_does_not_fill_the_disk",
+    // This test fills a small disk five times.
+    "test_volume.py::test_a_merge_reads_all_parts",
     // This test submits a job more than 100 times.
     "test_current_results.py::test_a_job_is_resumed_every_night",
     // These tests each start a queue whose nodes are containers.

@@ -58,8 +58,8 @@ impl EarlierStages {
             }
             problems.extend(link.foreign_input.map(|path| {
                 format!(
-                    "the input `{path}` is among the results of job `{}`, but no job made it; if it \
-                     does not belong there, delete it with `lote storage rm`",
+                    "the input `{path}` is among the results of job `{}`, but no job made it; if \
+                     it does not belong there, delete it with `lote storage rm`",
                     link.stage.job
                 )
             }));

@@ -99,8 +99,8 @@ impl StageReport<'_> {
         if let Some((path, files)) = self.find(|judged| judged.finding == Finding::Edited) {
             warnings.push(format!(
                 "somebody has changed or renamed {files} of job `{job}`, such as `{path}`. Lote \
-                 never replaces or deletes such a file; to make it again, save your changes, delete \
-                 it with `lote storage rm`, and resume the job"
+                 never replaces or deletes such a file; to make it again, save your changes, \
+                 delete it with `lote storage rm`, and resume the job"
             ));
         }
         warnings

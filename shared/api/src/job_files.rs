@@ -33,7 +33,7 @@ pub struct JobFiles {
     /// The packages, as `NAME:VERSION`, with which a stored job's results were made.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub versions: Vec<String>,
-    /// Why a stored job's results may differ from those of a fresh run, beyond what `results` lists.
+    /// Why a stored job's results may differ from a fresh run's, beyond what `results` lists.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub warnings: Vec<String>,
     #[serde(skip_serializing_if = "Vec::is_empty")]

@@ -129,7 +129,7 @@ pub(super) fn warn_about_inputs(unmatched: &[UnmatchedInput], is_stored_job: boo
             ),
             None => note!(
                 "warning: --input: there is no storage container `{container}` that you may read; \
-                 `lote storage ls` lists the containers"
+                 `lote storage ls` lists the containers, and --file sends local files"
             ),
         }
     }

@@ -106,7 +106,7 @@ pub(super) async fn check_occupied(client: &Client, folder: &StoredFolder) -> Op
         Ok(false) => None,
         Ok(true) => Some(format!(
             "{folder} already has files, and this job's results will be mixed with them; for a \
-             clean folder, choose another --id, or first delete the old files with `lote storage rm`"
+             clean folder, choose another --id, or delete the old files with `lote storage rm`"
         )),
         Err(error) => Some(format!("could not check whether {folder} has older files: {error:#}")),
     }

@@ -309,7 +309,7 @@ pub(super) async fn warn_about_widened_input(client: &Client, widened: &WidenedI
     };
     note!(
         "warning: the row `{}` has an empty cell, so its task gets all files in `{}` ({size}); to \
-         omit the input instead, begin it with `.=`, as in --input '.={STORAGE_PREFIX}reads/{{r2}}'",
+         omit that input, begin it with `.=`, as in --input '.={STORAGE_PREFIX}reads/{{r2}}'",
         one_line(&widened.row),
         input.source()
     );

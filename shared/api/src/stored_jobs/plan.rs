@@ -14,8 +14,8 @@ use crate::submission::{Submission, SubmissionTasks, UnmatchedInput};
 use lote_types::model::result_stamp::Digest;
 use serde::{Deserialize, Serialize};
 
-/// Takes a [`PlanRequest`], and answers with a [`SubmissionPlan`], or with `null` if the job gets no
-/// recipe.
+/// Takes a [`PlanRequest`], and answers with a [`SubmissionPlan`], or with `null` if the job gets
+/// no recipe.
 pub const PLAN_PATH: &str = "/lote/submissions/plan";
 /// Takes the [`PlanRequest`] of an accepted submission, and answers with its recipe's serial, or
 /// with `null` if the job has been submitted again.

@@ -3,7 +3,7 @@
 use super::state::ResultState;
 use serde::{Deserialize, Serialize};
 
-/// The route that answers with a [`Provenance`]. `file` is `CONTAINER/NAME`, encoded as one segment.
+/// The route of a [`Provenance`]. `file` is `CONTAINER/NAME`, encoded as one segment.
 pub fn provenance_path(file: &str) -> String {
     format!("/lote/storage/provenance/{file}")
 }

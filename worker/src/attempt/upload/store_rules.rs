@@ -82,7 +82,7 @@ pub(super) fn find(
     matches
 }
 
-/// Finds the links that are not followed, and the new folders that only a wildcard for files matches.
+/// Finds the links that are not followed, and the new folders that a wildcard for files matches.
 fn find_skipped(
     file: &OutputFile,
     context: &UploadContext,

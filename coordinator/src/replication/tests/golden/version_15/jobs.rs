@@ -62,7 +62,7 @@ pub fn late_result(w: &mut World) {
     assert_eq!(rows_left, if is_raised(w) { 0 } else { 2 });
 }
 
-/// Every member of the stored job is set, so that the log holds its name.
+/// Every member of version 15 is set, so that the log holds its name.
 fn stored_job(id: &str, pool: &str) -> JobSpec {
     let stored = StoredJob {
         id: id.to_owned(),
@@ -74,6 +74,7 @@ fn stored_job(id: &str, pool: &str) -> JobSpec {
         digest: Digest(1),
         values: 4,
         dropped: vec![Digest(2)],
+        ..StoredJob::default()
     };
     JobSpec { stored: Some(Box::new(stored)), ..job_spec(id, pool) }
 }
