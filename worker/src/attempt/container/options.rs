@@ -326,7 +326,7 @@ mod tests {
             );
             assert_eq!(
                 options(harmful, ContainerTrust::Full),
-                Ok(format!("--network=host {harmful}"))
+                Ok(format!("--network=host {}", harmful.replace("-v/", "-v=/")))
             );
         }
         assert_eq!(

@@ -222,7 +222,8 @@ fn only_a_time_with_a_zone_is_restored() {
     let folder = tempfile::tempdir().unwrap();
     let zip = folder.path().join("a.zip");
     let content = zipped(|writer| {
-        let options = SimpleFileOptions::default().with_extended_timestamp(Some(1_001), None, None);
+        let options =
+            SimpleFileOptions::default().with_extended_timestamp(Some(1_000_000_001), None, None);
         writer.start_file("exact", options.unwrap()).unwrap();
         file(writer, "dos", None, b"");
     });
@@ -230,7 +231,7 @@ fn only_a_time_with_a_zone_is_restored() {
     unpack(&zip, &folder.path().join("a"), PackageAccess::WorkerOnly).unwrap();
 
     let time_of = |name| fs::metadata(folder.path().join(name)).unwrap().modified().unwrap();
-    assert_eq!(time_of("a/exact"), std::time::UNIX_EPOCH + Duration::from_secs(1_001));
+    assert_eq!(time_of("a/exact"), std::time::UNIX_EPOCH + Duration::from_secs(1_000_000_001));
     assert!(time_of("a/dos") >= time_of("a.zip"));
 }
 

@@ -730,12 +730,13 @@ fn long_tasks_that_were_prefetched_make_way_for_another_job() {
         rig.ask_all(requested);
         rig.step();
         assert_eq!(rig.w.cluster.node_load(node).slots(), held);
-        assert!(rig.dispatcher.wants_room());
+        assert!(rig.dispatcher.lacks_resources);
     }
 
     rig.finish(long[0]);
     rig.step();
-    assert!(rig.running(second) && !rig.dispatcher.wants_room());
+    assert!(rig.running(second));
+    assert!(!rig.dispatcher.lacks_resources);
 }
 
 #[test]
