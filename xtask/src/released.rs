@@ -104,6 +104,12 @@ const FORM_WITHOUT_PREFIX: (&str, &str) = (
     "in the console's form, a task for each file always makes a stored job",
 );
 
+const EXACT_LISTING: (&str, &str) = (
+    "test_storage_command.py::test_a_folder_goes_up_and_down",
+    "it allows no new member in the JSON of `lote storage ls`; its current version checks the \
+     same values",
+);
+
 const COUNT_OF_SERVICES: (&str, &str) = (
     "test_packages.py::test_the_debian_package",
     "the package has a fourth service, `lote-backup`",
@@ -424,7 +430,7 @@ pub fn client_tests(
         let mut skipped_tests = release.skipped_tests.to_vec();
         skipped_tests.extend(FAILURES_UNLIKE_AZURE);
         skipped_tests.extend(TASK_LOCKS_QUEUE);
-        skipped_tests.extend([LINKS_TO_RUNS, EMULATED_LAB, FORM_WITHOUT_PREFIX]);
+        skipped_tests.extend([LINKS_TO_RUNS, EMULATED_LAB, FORM_WITHOUT_PREFIX, EXACT_LISTING]);
         if release.is_before_task_users {
             pytest = pytest.plugin("before_task_users");
             skipped_tests.extend(SKIPPED_BEFORE_TASK_USERS);
