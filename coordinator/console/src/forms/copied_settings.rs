@@ -140,7 +140,9 @@ impl CopiedSettings {
         ]);
 
         let FaultRules { outlives_lease, runs_once, tries_other_hosts: _ } = *faults;
-        if outlives_lease != specs::outlives_lease(job, context.pool_rule) {
+        // The user may choose another pool for the copy, which lacks this pool's rule.
+        let defaults = [context.pool_rule, None].map(|rule| specs::outlives_lease(job, rule));
+        if defaults != [outlives_lease; 2] {
             self.kept.if_cut_off =
                 Some(if outlives_lease { IfCutOff::Run } else { IfCutOff::Stop });
         }
