@@ -162,9 +162,9 @@ def test_a_recipe_goes_when_its_job_and_its_results_are_gone(own_cluster, tmp_pa
         user(f"submit --id {job} --wait --store {job} --store-in lote:out@@ touch {job}")
     user("submit --id last --wait --after removed --store x --store-in lote:last@@ touch x")
 
-    user("job delete kept removed")
     user("storage rm lote:out@@/removed")
     assert "job `removed` lacks current results" in user("show last")
+    user("job delete kept removed")
 
     # A new leader sweeps the recipes at once, in the order of their names.
     cluster.stop()
