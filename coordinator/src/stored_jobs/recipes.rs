@@ -84,7 +84,7 @@ pub(crate) fn stage_of(
     })
 }
 
-/// Reads a recipe, whoever owns it. Blocks.
+/// Reads a recipe without checking its owner. This call blocks.
 pub(crate) fn load(
     storage: &StorageReader<'_>,
     chunks: &ChunkStore,

@@ -102,7 +102,7 @@ pub async fn collect_files(
         match downloads.with_context(|| format!("could not download the files of task {task}")) {
             Err(error) if is_missing(&error) => Ok(TaskDownloads {
                 missing: vec![error],
-                // Nobody can tell whether the patterns would have matched.
+                // The files are missing, so no pattern is reported as unmatched.
                 matched: patterns.iter().cloned().collect(),
                 ..TaskDownloads::default()
             }),

@@ -252,7 +252,7 @@ fn describe_change(old: &Recipe, new: &Recipe) -> Option<String> {
     Some(format!("changed since the last submission: {change}"))
 }
 
-/// `--after JOB:each` pairs tasks by their numbers, but a resumed job numbers its rows anew.
+/// `--after JOB:each` pairs tasks by their numbers, but a resumed job renumbers its rows.
 fn check_pairs(reader: &StageReader<'_>, submission: &Submission) -> Result<(), Error> {
     let SubmissionTasks::List { first, entries } = &submission.tasks else { return Ok(()) };
 

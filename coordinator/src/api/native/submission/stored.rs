@@ -190,8 +190,8 @@ fn refuse_conflicts(
     let path = folder.path_of(name);
 
     // The command deletes only files of the kind that the message describes.
-    let alike = conflicts.iter().filter(|(_, other)| *other == conflict).take(CONFLICTS_SHOWN_MAX);
-    let paths: Vec<String> = alike.map(|(name, _)| folder.path_of(name)).collect();
+    let shown = conflicts.iter().filter(|(_, other)| *other == conflict).take(CONFLICTS_SHOWN_MAX);
+    let paths: Vec<String> = shown.map(|(name, _)| folder.path_of(name)).collect();
     let files = count_files(paths.len() as u64);
     let removal = format!("delete {files} with this command{}", removal_line(&paths));
 

@@ -7,7 +7,7 @@ use crate::attempt::container::path_to_string;
 use lote_types::model::{Container, Registry};
 use std::path::Path;
 
-/// podman's words if neither an alias nor a search list applies. It has contacted nobody then.
+/// podman reports this before it contacts a registry, if no alias or search list applies.
 pub(super) const UNRESOLVED_NAME: &str = "did not resolve to an alias";
 const HUB_HOSTS: [&str; 5] = [
     Registry::DEFAULT_SERVER,
