@@ -5,6 +5,7 @@
 //! * [`chunks`]: the content-addressed chunk store, manifests, and the fetcher.
 //! * [`snapshots`]: snapshots of folders, and the results that come back to them.
 //! * [`blob_list`]: Blob storage listings, for clients of the Blob API.
+//! * [`disk_monitor`]: detects a disk that fails, hangs or vanishes.
 //! * [`machine_id`]: identifies the local machine.
 //! * [`user_database`]: looks up the local machine's users and groups.
 //! * [`ca_bundle`]: the certificate authorities that programs trust.
@@ -16,6 +17,7 @@ pub mod c_library;
 pub mod ca_bundle;
 pub mod chunks;
 pub mod clock;
+pub mod disk_monitor;
 pub mod file_names;
 pub mod file_pattern;
 pub mod file_selection;

@@ -2,6 +2,7 @@
 //!
 //! * [`build_report`]: which build a coordinator is, and what it supports.
 //! * [`coordinator_health`]: a coordinator's health, and the state of file replication.
+//! * [`disk_health`]: the verdict on a disk of a coordinator or a worker.
 //! * [`codec`]: bincode with a format byte, a schema version and a size limit. The only entry point
 //!   to bincode.
 //! * [`host`]: the messages of a host's session with the leader.
@@ -19,6 +20,7 @@ pub mod build_report;
 pub mod codec;
 pub mod content_transfer;
 pub mod coordinator_health;
+pub mod disk_health;
 pub mod files;
 pub mod folder;
 pub mod host;

@@ -53,10 +53,11 @@ pub enum ProblemKind {
     ReplacedCoordinator,
     StoppedRemote,
     MixedSystems,
+    DiskFault,
 }
 
 impl ProblemKind {
-    pub const ALL: [ProblemKind; 17] = [
+    pub const ALL: [ProblemKind; 18] = [
         ProblemKind::SilentCoordinator,
         ProblemKind::FullDisk,
         ProblemKind::FewVoters,
@@ -74,6 +75,7 @@ impl ProblemKind {
         ProblemKind::ReplacedCoordinator,
         ProblemKind::StoppedRemote,
         ProblemKind::MixedSystems,
+        ProblemKind::DiskFault,
     ];
 
     pub fn label(self) -> &'static str {
@@ -95,6 +97,7 @@ impl ProblemKind {
             ProblemKind::ReplacedCoordinator => "replaced_coordinator",
             ProblemKind::StoppedRemote => "stopped_remote",
             ProblemKind::MixedSystems => "mixed_systems",
+            ProblemKind::DiskFault => "disk_fault",
         }
     }
 

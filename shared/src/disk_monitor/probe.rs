@@ -1,0 +1,111 @@
+//! The monitor's calls to a disk. Each of them may block forever.
+
+use rustix::fs::{Advice, OFlags};
+use std::fs::{self, File, OpenOptions};
+use std::io::{self, Read};
+use std::os::unix::fs::{FileExt, MetadataExt, OpenOptionsExt};
+use std::path::{Path, PathBuf};
+
+/// The file that a monitor keeps in its folder.
+pub const MARKER_FILE: &str = ".disk-probe";
+const BLOCK_BYTES: usize = 4096;
+
+/// The size of a file system, and how much of it an unprivileged user can still use.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub struct MeasuredSpace {
+    pub free_bytes: u64,
+    pub total_bytes: u64,
+    pub free_files: u64,
+    /// Zero if the file system does not count inodes.
+    pub total_files: u64,
+}
+
+impl MeasuredSpace {
+    /// Measures the disk that holds `path`. This blocks while the disk hangs, so actors and async
+    /// tasks use [`super::DiskMonitor::space`].
+    #[expect(clippy::disallowed_methods, reason = "this module measures for all others")]
+    pub fn measure_blocking(path: &Path) -> io::Result<MeasuredSpace> {
+        let disk = rustix::fs::statvfs(path)?;
+        Ok(MeasuredSpace {
+            free_bytes: disk.f_bavail.saturating_mul(disk.f_frsize),
+            total_bytes: disk.f_blocks.saturating_mul(disk.f_frsize),
+            free_files: disk.f_favail,
+            total_files: disk.f_files,
+        })
+    }
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+struct FolderIdentity {
+    device: u64,
+    inode: u64,
+}
+
+impl FolderIdentity {
+    fn of(folder: &Path) -> io::Result<FolderIdentity> {
+        let metadata = fs::metadata(folder)?;
+        Ok(FolderIdentity { device: metadata.dev(), inode: metadata.ino() })
+    }
+}
+
+/// Tests one folder. It keeps no file open, so that the disk can be unmounted.
+pub(super) struct DiskProbe {
+    folder: PathBuf,
+    identity: FolderIdentity,
+    /// The marker's content. It is random, because an earlier process may have left a marker
+    /// underneath the mount point.
+    block: Vec<u8>,
+}
+
+impl DiskProbe {
+    pub fn new(folder: &Path) -> io::Result<DiskProbe> {
+        Ok(DiskProbe {
+            folder: folder.to_owned(),
+            identity: FolderIdentity::of(folder)?,
+            block: (0..BLOCK_BYTES).map(|_| rand::random()).collect(),
+        })
+    }
+
+    /// Checks that the path still leads to the same disk. Mounting a disk again can change its
+    /// device number, and a user can delete the marker, so either of the two is proof enough.
+    pub fn check_folder(&mut self) -> io::Result<()> {
+        let identity = FolderIdentity::of(&self.folder)?;
+        let has_marker = match self.open_marker(File::options().read(true)) {
+            Ok(marker) => self.matches(&marker)?,
+            Err(error) if error.kind() == io::ErrorKind::NotFound => false,
+            Err(error) => return Err(error),
+        };
+        if !has_marker && identity != self.identity {
+            return Err(io::Error::other("the folder was unmounted or replaced"));
+        }
+
+        self.identity = identity;
+        Ok(())
+    }
+
+    /// Writes, syncs and reads the marker. It is overwritten in place, so that the sync need not
+    /// wait for a journal commit behind other programs' data.
+    pub fn write_and_read(&self) -> io::Result<()> {
+        let marker = self.open_marker(File::options().read(true).write(true).create(true))?;
+        marker.write_all_at(&self.block, 0)?;
+        marker.sync_data()?;
+
+        // If the file system rejects this advice, the read only tests the page cache.
+        let _ = rustix::fs::fadvise(&marker, 0, None, Advice::DontNeed);
+        if !self.matches(&marker)? {
+            return Err(io::Error::other("the disk did not return the data that was written"));
+        }
+        Ok(())
+    }
+
+    fn open_marker(&self, options: &mut OpenOptions) -> io::Result<File> {
+        let no_follow = OFlags::NOFOLLOW.bits() as i32;
+        options.mode(0o600).custom_flags(no_follow).open(self.folder.join(MARKER_FILE))
+    }
+
+    fn matches(&self, marker: &File) -> io::Result<bool> {
+        let mut content = Vec::with_capacity(BLOCK_BYTES);
+        marker.take(BLOCK_BYTES as u64).read_to_end(&mut content)?;
+        Ok(content == self.block)
+    }
+}
