@@ -3,7 +3,7 @@
 
 use super::Method;
 use crate::batch_types::NameValue;
-use lote_api::errors::Code;
+use lote_api::errors::{BLOB_AUTHENTICATION_FAILED, Code, WRONG_SIGNATURE};
 use lote_api::job_files::COMMAND_LINE_START;
 use lote_types::model::pool::POOLS_MAX;
 use percent_encoding::percent_decode_str;
@@ -183,13 +183,12 @@ impl ApiError {
         let detail = detail(&self.code, &self.message);
         detail.is_empty()
             || self.is_wrong_signature()
-            || detail.ends_with("the signature is formed correctly")
+            || self.message.trim_end().ends_with(BLOB_AUTHENTICATION_FAILED)
     }
 
     /// Whether the server computed another signature for the request than this client did.
     fn is_wrong_signature(&self) -> bool {
-        self.code == Code::AuthenticationFailed.as_str()
-            && self.message.contains("The MAC signature")
+        self.code == Code::AuthenticationFailed.as_str() && self.message.contains(WRONG_SIGNATURE)
     }
 
     /// The kind of resource that a request below `/lote/inspect` asked for.
@@ -359,7 +358,7 @@ mod tests {
                 "",
             ),
             (
-                refused(Method::GET, "/jobs", "", Code::AuthenticationFailed, "The MAC signature"),
+                refused(Method::GET, "/jobs", "", Code::AuthenticationFailed, WRONG_SIGNATURE),
                 "the cluster does not accept the account's key (AuthenticationFailed)",
                 "`lote.env`",
             ),

@@ -7,6 +7,7 @@
 
 use super::{DateError, check_date, decode_signature, is_valid_signature, query_pairs};
 use actix_web::http::header::HeaderMap;
+use lote_api::errors::WRONG_SIGNATURE;
 use lote_types::model::Timestamp;
 
 #[doc(hidden)]
@@ -113,10 +114,7 @@ pub fn verify(
     }
 
     let expected = string_to_sign(request, &SigningVariant::common(request, claim.account));
-    let detail = format!(
-        "The MAC signature found in the HTTP request is not the same as any computed signature. \
-         Server used following string to sign: '{expected}'"
-    );
+    let detail = format!("{WRONG_SIGNATURE}. Server used following string to sign: '{expected}'");
     Err(Error::Failed(detail))
 }
 

@@ -1,6 +1,15 @@
 //! The error codes of the Batch API and of Lote's own routes, each with its HTTP status and
 //! message.
 
+/// Azure has one code for all failures of authentication, and marks a wrong key with this sentence.
+/// So the sentence is part of the protocol.
+pub const WRONG_SIGNATURE: &str =
+    "The MAC signature found in the HTTP request is not the same as any computed signature";
+
+/// The same for Blob Storage, where any other cause follows this sentence.
+pub const BLOB_AUTHENTICATION_FAILED: &str = "Server failed to authenticate the request. Make sure \
+    the value of the Authorization header or the signature is formed correctly.";
+
 macro_rules! codes {
     ($($code:ident $status:literal $sentence:literal)*) => {
         /// Every error code that this service sends. A code is sent as its variant's name.

@@ -230,9 +230,9 @@ impl TaskOutputSource<'_> {
 
         let task = self.task;
         match attempts.iter().filter_map(|attempt| attempt.number).max() {
-            None => bail!("task {task} has not started yet"),
+            None => bail!("the task has not started yet"),
             Some(last) if last < number => {
-                bail!("task {task} has no attempt {number}; its latest is attempt {last}")
+                bail!("the task has no attempt {number}; its latest is attempt {last}")
             }
             Some(_) => bail!(
                 "attempt {number} of task {task} is no longer stored; Lote keeps only a task's \
@@ -278,7 +278,7 @@ impl TaskOutputSource<'_> {
         {
             ensure_can_run(client, run, task).await?;
             bail!(
-                "task {task} has not started yet; use --follow to wait for it, or `lote inspect \
+                "the task has not started yet; use --follow to wait for it, or `lote inspect \
                  task {run} {task}` to see why it is waiting"
             );
         }

@@ -98,7 +98,7 @@ pub fn explain_refusal(error: anyhow::Error, dependencies: &[AfterSpec]) -> anyh
 }
 
 /// Builds the error message for a job that a dependency prevents from ever starting. `detail` is
-/// the outcome of the blocking dependency, in the form that tasks receive.
+/// the outcome of the blocking dependency, in the released format of `LOTE_AFTER`.
 fn refusal_message(dependencies: &[AfterSpec], detail: &str) -> String {
     let (id, outcome) = detail.split_once(": ").unwrap_or_default();
     let is_about_task = |task: &String| outcome.starts_with(&format!("task {task} "));

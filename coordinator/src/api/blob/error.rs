@@ -5,6 +5,7 @@ use crate::auth::blob::Denied;
 use crate::chunks::storage;
 use crate::engine::Unavailable;
 use actix_web::http::StatusCode;
+use lote_api::errors::BLOB_AUTHENTICATION_FAILED;
 use lote_core::state::blobs::leases::LeaseCode;
 use lote_core::state::{Refusal, RefusalCode};
 use lote_shared::chunks;
@@ -21,7 +22,7 @@ pub struct Error {
 }
 
 macro_rules! codes {
-    ($($code:ident $status:literal $sentence:literal,)*) => {
+    ($($code:ident $status:literal $sentence:expr,)*) => {
         /// The error codes that are sent to clients.
         #[derive(Debug, Clone, Copy, PartialEq, Eq)]
         pub enum Code { $($code,)* }
@@ -48,9 +49,7 @@ macro_rules! codes {
 
 codes! {
     AppendPositionConditionNotMet 412 "The append position condition specified was not met.",
-    AuthenticationFailed 403
-        "Server failed to authenticate the request. Make sure the value of the Authorization \
-         header or the signature is formed correctly.",
+    AuthenticationFailed 403 BLOB_AUTHENTICATION_FAILED,
     AuthorizationFailure 403 "This request is not authorized to perform this operation.",
     AuthorizationPermissionMismatch 403
         "This request is not authorized to perform this operation using this permission.",

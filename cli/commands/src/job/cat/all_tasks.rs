@@ -62,14 +62,7 @@ pub(super) async fn print(client: &Client, arguments: &CatArguments) -> anyhow::
 
         missing += 1;
         if missing <= REPORTED_ERRORS_MAX {
-            let task = format!("task {}", row.id);
-            let reason = api_error::format_error(&error);
-            // Some errors name the task themselves.
-            if reason.starts_with(&format!("{task} ")) {
-                note!("{reason}");
-            } else {
-                note!("{task}: {reason}");
-            }
+            note!("task {}: {}", row.id, api_error::format_error(&error));
         }
     }
 
