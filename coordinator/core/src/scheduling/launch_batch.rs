@@ -124,12 +124,7 @@ impl LaunchBatch {
 
             let stored = std::mem::replace(&mut spec.assignment, launch.assignment);
             if let (Some(assignment), Some(stored)) = (&mut spec.assignment, stored) {
-                assignment.mounted = stored.mounted;
-                assignment.needed_folder = stored.needed_folder;
-                assignment.azure_route = stored.azure_route;
-                assignment.store_refusal = stored.store_refusal;
-                assignment.store_rules = stored.store_rules;
-                assignment.stamped_inputs = stored.stamped_inputs;
+                add_prepared_members(assignment, *stored);
             }
 
             let Some((_, data_ref)) =
@@ -165,6 +160,34 @@ impl LaunchBatch {
 
         (!chunk.tasks.is_empty()).then_some(LeaderMessage::Run(chunk))
     }
+}
+
+/// Adds the members that the caller has set while it prepared the task's spec.
+fn add_prepared_members(assignment: &mut Assignment, prepared: Assignment) {
+    Assignment {
+        mounted: assignment.mounted,
+        needed_folder: assignment.needed_folder,
+        azure_route: assignment.azure_route,
+        store_refusal: assignment.store_refusal,
+        store_rules: assignment.store_rules,
+        stamped_inputs: assignment.stamped_inputs,
+        // These come from the cluster's state.
+        job: _,
+        owner: _,
+        outlives_lease: _,
+        restarts: _,
+        cause: _,
+        gpus: _,
+        forbids_containers: _,
+        has_shared_on_path: _,
+        private_tmp: _,
+        is_of_slurm: _,
+        runs_once: _,
+        is_read_by_job: _,
+        reclaim_idle_s: _,
+        owner_slots: _,
+        logs_to_store: _,
+    } = prepared;
 }
 
 /// Adds to the launches, which are all for one node, how many slots their owners may fill there.
