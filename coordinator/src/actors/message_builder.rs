@@ -203,7 +203,10 @@ impl MessageBuilder {
             let url =
                 |container: &str, blob: &str| self.blob_url(engine, task.account, container, blob);
             if let Some(fingerprinter) = fingerprinters.of(task.job) {
-                stored_launch::prepare(fingerprinter, &mut spec, url);
+                let has_old_start = engine.read(|cluster| {
+                    stored_launch::has_old_start(cluster, node, task.member.is_some())
+                });
+                stored_launch::prepare(fingerprinter, &mut spec, has_old_start, url);
             }
 
             // Renew first: the store is known by its original address, which signing may replace.

@@ -2,8 +2,9 @@
 //! a job that has waited is stamped with what it really reads.
 
 use crate::stored_jobs::fingerprint::{Fingerprinter, input_path};
+use lote_core::state::Cluster;
 use lote_types::model::result_stamp::TaskStamp;
-use lote_types::model::{ResourceSource, StoreRules};
+use lote_types::model::{NodeKey, ResourceSource, StoreRules};
 use lote_types::spec::TaskSpec;
 use lote_types::spec::stored_job::is_folder;
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
@@ -13,6 +14,7 @@ use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 pub(super) fn prepare(
     fingerprinter: &mut Fingerprinter<'_>,
     spec: &mut TaskSpec,
+    has_old_start: bool,
     url: impl Fn(&str, &str) -> String,
 ) {
     // Only a fingerprint shows that the job's owner may read all inputs.
@@ -26,7 +28,8 @@ pub(super) fn prepare(
     };
 
     let job = fingerprinter.job().to_owned();
-    let stamp = TaskStamp { job, value: spec.stored_value(), fingerprint: fingerprint.hash };
+    let hash = if has_old_start { fingerprint.hash.with_old_start() } else { fingerprint.hash };
+    let stamp = TaskStamp { job, value: spec.stored_value(), fingerprint: hash };
     let assignment = spec.assignment.get_or_insert_default();
     assignment.store_rules = StoreRules::Stamped(Box::new(stamp));
     assignment.stamped_inputs = Some(Box::new(fingerprint.inputs));
@@ -42,4 +45,11 @@ pub(super) fn prepare(
             file.source = source;
         }
     }
+}
+
+/// Whether the task may use what a start task installed from other versions of the applications. A
+/// task with several nodes may use any node of its pool.
+pub(super) fn has_old_start(cluster: &Cluster, node: NodeKey, has_several_nodes: bool) -> bool {
+    let in_pool = || cluster.node_with_old_start(cluster.pool(cluster.node(node)?.pool)?);
+    cluster.has_old_start(node) || (has_several_nodes && in_pool().is_some())
 }

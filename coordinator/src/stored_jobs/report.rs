@@ -2,7 +2,7 @@
 
 use lote_api::job_files::{StoredResults, count_files};
 use lote_api::stored_jobs::pruning::is_prunable;
-use lote_api::stored_jobs::state::{Finding, JudgedFile, Verdict};
+use lote_api::stored_jobs::state::{Finding, JudgedFile, OldStartNode, Verdict};
 use lote_types::model::result_stamp::Digest;
 use lote_types::spec::stored_job::{STORAGE_PREFIX, StoredJob};
 use std::collections::BTreeSet;
@@ -63,7 +63,8 @@ impl StageReport<'_> {
     /// All other reasons why the results may differ from those of a fresh run.
     pub fn warnings(&self) -> Vec<String> {
         let job = &self.job.id;
-        let Verdict { due, left_out, new_inputs, files: _ } = self.verdict;
+        let Verdict { due, left_out, new_inputs, old_starts, old_start_node, files: _ } =
+            self.verdict;
         let mut warnings = Vec::new();
 
         let due = due.iter().filter(|(task, _)| !self.unfinished.contains(&task.value));
@@ -73,6 +74,16 @@ impl StageReport<'_> {
                  submit it again with --resume",
                 task.name,
                 reason.text()
+            ));
+        }
+        if let Some(node) = old_start_node
+            && !old_starts.is_empty()
+        {
+            warnings.push(format!(
+                "job `{job}` may have used an old version of an application for {} of its tasks: \
+                 {}, and then resume the job",
+                old_starts.len(),
+                old_start_advice(node)
             ));
         }
         if let Some((input, count)) = first_and_count(new_inputs.iter()) {
@@ -98,9 +109,9 @@ impl StageReport<'_> {
         }
         if let Some((path, files)) = self.find(|judged| judged.finding == Finding::Edited) {
             warnings.push(format!(
-                "somebody has changed or renamed {files} of job `{job}`, such as `{path}`. Lote \
-                 never replaces or deletes such a file; to make it again, save your changes, \
-                 delete it with `lote storage rm`, and resume the job"
+                "a user or program has changed or renamed {files} of job `{job}`, such as \
+                 `{path}`. Lote never replaces or deletes such a file; to make it again, save your \
+                 changes, delete it with `lote storage rm`, and resume the job"
             ));
         }
         warnings
@@ -133,6 +144,13 @@ impl StageReport<'_> {
         let folder = self.job.results.as_ref();
         folder.map(|folder| folder.path_of(&judged.file.name)).unwrap_or_default()
     }
+}
+
+pub(crate) fn old_start_advice(OldStartNode { pool, node }: &OldStartNode) -> String {
+    format!(
+        "nodes of pool `{pool}` ran their start task before its applications changed. Reboot them, \
+         as in `lote node reboot {pool} {node}`"
+    )
 }
 
 fn first_and_count<T>(mut items: impl Iterator<Item = T>) -> Option<(T, u64)> {

@@ -12,7 +12,7 @@ use crate::chunks::storage::FileStorage;
 use crate::engine::Engine;
 use lote_api::stored_jobs::recipe::{Recipe, RecipeTask, StageId};
 use lote_api::stored_jobs::state::{
-    EachInput, StageInputs, StageResults, TaskInputs, Verdict, judge,
+    EachInput, OldStartNode, StageInputs, StageResults, TaskInputs, Verdict, judge,
 };
 use lote_core::state::Cluster;
 use lote_shared::chunks::ChunkStore;
@@ -172,9 +172,17 @@ impl<'a> StageReader<'a> {
         }
 
         let selection = selection.map(|each| self.selected_inputs(each)).unwrap_or_default();
-        let inputs = StageInputs { tasks, selection };
+        let inputs = StageInputs { tasks, selection, old_start_node: self.old_start_node(&recipe) };
         let sources = hasher.sources.unwrap_or_default();
         Some(Stage { recipe, serial: 0, inputs, results, sources, packages })
+    }
+
+    fn old_start_node(&self, recipe: &Recipe) -> Option<OldStartNode> {
+        self.storage.engine.read(|cluster| {
+            let pool = cluster.pool_by_id(self.storage.account, &recipe.pool)?;
+            let node = cluster.node_with_old_start(pool)?;
+            Some(OldStartNode { pool: pool.id.to_string(), node: node.id.clone() })
+        })
     }
 
     /// Whether the job exists, and the latest run of each of its tasks has succeeded.

@@ -242,10 +242,11 @@ impl DigestWriter {
             subtasks,
             transition,
             system,
+            start_packages,
             // This is derived from the pool.
             millicores_per_slot: _,
         } = node;
-        self.add((record, held, load, open_chores, subtasks, transition, system));
+        self.add((record, held, load, open_chores, subtasks, transition, system, start_packages));
     }
 
     fn add_job(&mut self, job: &IndexedJob) {

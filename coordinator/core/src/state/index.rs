@@ -39,6 +39,7 @@ use super::tasks::arrays::Arrays;
 use super::tasks::task_set::TaskBitSet;
 use super::versions::rows::{JobRows, PoolRows};
 use lote_types::model::node_system::NodeSystem;
+use lote_types::model::result_stamp::Digest;
 use lote_types::model::{
     ApplicationId, DeallocationOption, HostHealth, HostKey, HostSurvey, JobId, JobKey, JobState,
     MachineLoad, NodeKey, NodeState, PoolId, PoolKey, ScheduleId, ScheduleKey, TaskKey, Timestamp,
@@ -254,6 +255,8 @@ pub(super) struct IndexedNode {
     pub transition: Option<NodeTransition>,
     /// The node's own operating system, if it has one.
     pub system: Option<Box<NodeSystem>>,
+    /// The digest of the pool's package versions at the node's last start, if it has a start task.
+    pub start_packages: Option<Digest>,
     /// Millicores of the node that one slot represents; derived from its pool.
     pub millicores_per_slot: u32,
 }
@@ -535,6 +538,7 @@ impl IndexedNode {
             subtasks: BTreeSet::new(),
             transition: None,
             system: None,
+            start_packages: None,
             millicores_per_slot: 0,
         }
     }

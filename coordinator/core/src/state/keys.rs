@@ -338,6 +338,13 @@ pub fn renewal(node: NodeKey) -> RowKey {
     key(CLUSTER, StoreTable::Meta, &rest)
 }
 
+/// The row of the packages with which a node ran its start task.
+pub(crate) fn start_packages(node: NodeKey) -> RowKey {
+    let mut rest = [31; 5];
+    rest[1..].copy_from_slice(&node.0.to_be_bytes());
+    key(CLUSTER, StoreTable::Meta, &rest)
+}
+
 /// The row of a node's own operating system.
 pub(crate) fn node_system(node: NodeKey) -> RowKey {
     let mut rest = [30; 5];

@@ -22,6 +22,7 @@ use super::tasks::arrays::{ArrayRecord, ArraySegmentRecord};
 use super::versions::load::ReleasedRecords;
 use super::{Cluster, cluster_version, spec_rows};
 use lote_types::model::node_system::NodeSystem;
+use lote_types::model::result_stamp::Digest;
 use lote_types::model::{
     AccountId, HostKey, JobKey, NodeKey, PoolKey, RemoteName, TaskId, TaskKey, Timestamp, Usage,
 };
@@ -128,6 +129,7 @@ struct PendingPools {
     scaling: BTreeMap<PoolKey, AutoscaleState>,
     renewals: Vec<(NodeKey, NodeTransition)>,
     systems: Vec<(NodeKey, NodeSystem)>,
+    start_packages: Vec<(NodeKey, Digest)>,
 }
 
 #[derive(Default)]
@@ -398,6 +400,7 @@ impl Cluster {
             (21, []) => self.element_numbers.counter = row.decode()?,
             (22, []) => self.last_job_before_lending = Some(row.decode()?),
             (30, _) => pools.systems.push((NodeKey(row.number()?), row.decode()?)),
+            (31, _) => pools.start_packages.push((NodeKey(row.number()?), row.decode()?)),
             _ => return Err(row.error("the type of the record is unknown")),
         }
 
@@ -426,6 +429,11 @@ impl Cluster {
             let missing =
                 || LoadError::Inconsistent(format!("node {key} has a system, but does not exist"));
             self.nodes.get_mut(key).ok_or_else(missing)?.system = Some(Box::new(system));
+        }
+        for (key, packages) in pools.start_packages {
+            let missing =
+                || LoadError::Inconsistent(format!("node {key} has packages, but does not exist"));
+            self.nodes.get_mut(key).ok_or_else(missing)?.start_packages = Some(packages);
         }
 
         for node in self.nodes.values().map(|node| node.record.key).collect::<Vec<_>>() {

@@ -13,6 +13,7 @@ mod prefetch;
 pub(super) mod resource_claims;
 pub(super) mod resources;
 mod rules;
+mod start_packages;
 
 use self::autoscale::AutoscaleState;
 use super::apply_context::ApplyContext;

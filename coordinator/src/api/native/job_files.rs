@@ -251,7 +251,7 @@ fn results_without_recipe(
         Vec::from_iter(selected.map(|(value, _)| RecipeTask { value, ..Default::default() }));
 
     let unknown = vec![TaskInputs::default(); tasks.len()];
-    let inputs = StageInputs { tasks: unknown, selection: Vec::new() };
+    let inputs = StageInputs { tasks: unknown, ..StageInputs::default() };
     let verdict = &judge(&tasks, &inputs, &results);
     let own = StageReport { job, verdict, unfinished }.results()?;
     Some(StoredResults { foreign_files: results.foreign_files, ..own })

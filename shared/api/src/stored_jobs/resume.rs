@@ -102,7 +102,8 @@ impl ResumePlan {
         {
             let row = rows.get(&value).copied();
             if let Some(row) = row.filter(|row| row.status.is_open()) {
-                if today.is_none() || row.fingerprint != *today {
+                let on_old_node = row.fingerprint.map(Fingerprint::with_old_start);
+                if today.is_none() || ![row.fingerprint, on_old_node].contains(today) {
                     return Err(refuse(row, "its command or its files have changed"));
                 }
                 plan.open += 1;
@@ -167,7 +168,9 @@ fn find_reason(
     let Some(today) = today else { return Ok(Some(RunReason::MissingInput)) };
     let run = results.and_then(|results| LatestRun::find(results, Some(today)));
     let made_from = run.map(|run| run.file.stamp.task.fingerprint);
-    if made_from.is_some_and(|old| old.versions == today.versions && old.packages != today.packages)
+    if let Some(old) = made_from
+        && old.packages != today.packages
+        && [today.versions, today.with_old_start().versions].contains(&old.versions)
     {
         return Err(ResumeRefusal::OverwrittenPackage);
     }

@@ -60,6 +60,9 @@ pub enum Finding {
     /// The task is not selected, for example because its row was removed.
     TaskRemoved,
     Current,
+    /// The task ran on a node whose start task had other versions of the applications. It is not run
+    /// again while the same could happen.
+    OldStart,
     /// The task has to run.
     Outdated(RunReason),
 }
@@ -75,7 +78,7 @@ impl Finding {
                 ResultState::Unselected
             }
             Finding::Current => ResultState::Current,
-            Finding::Outdated(_) => ResultState::Outdated,
+            Finding::OldStart | Finding::Outdated(_) => ResultState::Outdated,
         }
     }
 
@@ -88,6 +91,9 @@ impl Finding {
             Finding::LeftOut => "the job's last submission did not select its input",
             Finding::TaskRemoved => "the job's last submission did not have its task",
             Finding::Current => "it was made from today's inputs by the job's last command",
+            Finding::OldStart => {
+                "its node's start task ran with other versions of the applications"
+            }
             Finding::Outdated(reason) => reason.text(),
         }
     }
@@ -100,6 +106,14 @@ pub struct StageInputs {
     pub tasks: Vec<TaskInputs>,
     /// The inputs that `--each` selects today.
     pub selection: Vec<String>,
+    pub old_start_node: Option<OldStartNode>,
+}
+
+/// A node of the job's pool whose start task ran with other versions of the pool's applications.
+#[derive(Debug, Default)]
+pub struct OldStartNode {
+    pub pool: String,
+    pub node: String,
 }
 
 #[derive(Debug, Clone, Copy, Default)]
@@ -178,6 +192,11 @@ impl<'a> LatestRun<'a> {
         runs.max_by_key(|run| (run.why_outdated(today).is_none(), run.is_complete, run.file.serial))
     }
 
+    /// Whether the run would be current, but for the start task of its node.
+    fn is_of_old_start(&self, today: Option<Fingerprint>) -> bool {
+        self.why_outdated(today.map(Fingerprint::with_old_start)).is_none()
+    }
+
     /// Returns `None` if the run is current.
     pub fn why_outdated(&self, today: Option<Fingerprint>) -> Option<RunReason> {
         let Some(today) = today else { return Some(RunReason::MissingInput) };
@@ -206,11 +225,16 @@ pub struct Verdict<'a> {
     pub left_out: Vec<&'a RecipeTask>,
     /// The inputs that `--each` selects today, but did not select at the submission.
     pub new_inputs: Vec<&'a str>,
+    /// The values of the tasks with [`Finding::OldStart`].
+    pub old_starts: BTreeSet<Digest>,
+    /// The node because of which those tasks are not due.
+    pub old_start_node: Option<&'a OldStartNode>,
 }
 
 impl Verdict<'_> {
     pub fn lacks_results(&self) -> bool {
-        !(self.due.is_empty() && self.left_out.is_empty() && self.new_inputs.is_empty())
+        let Verdict { due, left_out, new_inputs, old_starts, files: _, old_start_node: _ } = self;
+        !(due.is_empty() && left_out.is_empty() && new_inputs.is_empty() && old_starts.is_empty())
     }
 }
 
@@ -244,13 +268,19 @@ pub fn judge<'a>(
     let selected_inputs: BTreeSet<&str> = selected.filter_map(RecipeTask::each_input).collect();
     let todays_inputs = inputs.selection.iter().map(String::as_str);
     let new_inputs = todays_inputs.filter(|input| !selected_inputs.contains(input)).collect();
-    let mut verdict = Verdict { new_inputs, ..Verdict::default() };
+    let old_start_node = inputs.old_start_node.as_ref();
+    let mut verdict = Verdict { new_inputs, old_start_node, ..Verdict::default() };
 
     let mut judged_tasks = BTreeMap::new();
     for (task, inputs) in tasks.iter().zip(&inputs.tasks) {
         let run = results.index.get(task.value).and_then(|own| LatestRun::find(own, inputs.today));
-        let finding = judge_task(task, *inputs, run, &selected_inputs);
+        let mut finding = judge_task(task, *inputs, run, &selected_inputs);
+        if old_start_node.is_some() && run.is_some_and(|run| run.is_of_old_start(inputs.today)) {
+            finding = Finding::OldStart;
+        }
+
         match finding {
+            Finding::OldStart => _ = verdict.old_starts.insert(task.value),
             Finding::Outdated(reason) => verdict.due.push((task, reason)),
             Finding::LeftOut => verdict.left_out.push(task),
             _ => {}

@@ -119,6 +119,16 @@ pub struct Fingerprint {
 }
 stored_as_display!(Fingerprint);
 
+impl Fingerprint {
+    /// The fingerprint of the same task on a node whose start task ran with other versions of the
+    /// pool's applications.
+    #[must_use]
+    pub fn with_old_start(self) -> Fingerprint {
+        let versions = DigestHasher::default().add_digest(self.versions).add("old start").finish();
+        Fingerprint { versions, ..self }
+    }
+}
+
 impl fmt::Display for Fingerprint {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{}{}{}{}", self.command, self.inputs, self.versions, self.packages)

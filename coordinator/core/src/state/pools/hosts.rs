@@ -109,6 +109,7 @@ impl Cluster {
                     node.record.errors.clear();
                 }
                 context.node_rows.insert(node);
+                self.record_start_packages(context, node);
                 self.end_node_attempts(context, node, AttemptEndCause::Rebooted);
             }
             context.nodes.insert(node);

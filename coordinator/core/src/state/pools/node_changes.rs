@@ -275,6 +275,10 @@ impl Cluster {
         if let Some(node) = self.nodes.get_mut(key) {
             node.transition = Some(transition);
         }
+        if matches!(transition, NodeTransition::Rebooting { .. }) {
+            self.record_start_packages(context, key);
+        }
+
         context.put(keys::renewal(key), &transition);
         context.node_rows.insert(key);
         context.nodes.insert(key);
@@ -394,6 +398,7 @@ impl Cluster {
         let _ = self.index_node(key);
         if transition == NodeTransition::Returning {
             self.choose_system(context, key, old.system.as_deref());
+            self.record_start_packages(context, key);
             context.event(StateEvent::NodeGranted(key));
         }
     }

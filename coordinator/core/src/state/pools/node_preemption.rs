@@ -100,6 +100,7 @@ impl Cluster {
             self.clear_transition(context, key)
         }
         self.choose_system(context, key, None);
+        self.record_start_packages(context, key);
         context.event(StateEvent::NodeGranted(key));
         Ok(CommandOutcome::Done)
     }

@@ -163,6 +163,7 @@ impl Cluster {
         // Cannot fail: the host and the pool were found above.
         let _ = self.index_node(key);
         self.choose_system(context, key, None);
+        self.record_start_packages(context, key);
 
         context.pools.insert(pool_key);
         context.event(StateEvent::NodeGranted(key));
@@ -319,6 +320,9 @@ impl Cluster {
 
         if node.transition.is_some() {
             context.delete(keys::renewal(key));
+        }
+        if node.start_packages.is_some() {
+            context.delete(keys::start_packages(key));
         }
         if node.system.is_some() {
             context.delete(keys::node_system(key));

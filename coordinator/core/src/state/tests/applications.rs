@@ -1,6 +1,6 @@
 //! Applications and references to their packages (`files-and-storage.md` §8.1, §8.2).
 
-use crate::state::command::{Action, PackageChange, Precondition};
+use crate::state::command::{Action, NodeChange, PackageChange, Precondition};
 use crate::state::testing::*;
 use crate::state::{APPLICATIONS_MAX, CommandOutcome, PACKAGES_MAX, RefusalCode, Reply};
 use lote_types::model::*;
@@ -171,4 +171,34 @@ fn spec_j_s13_an_auto_pool_with_packages_that_are_not_there() {
     assert_eq!(job.state, JobState::Completed);
     let error = job.scheduling_error.as_ref().unwrap();
     assert_eq!(error.code, "InvalidApplicationPackageReferencesInAutoPool");
+}
+
+#[test]
+fn a_start_is_old_from_a_new_default_version_until_the_reboot() {
+    let mut w = World::new();
+    activate(&mut w, "tool", "1", true).unwrap();
+    let mut add_node = |id, start_task, name| {
+        let packages = vec![reference("tool", name)];
+        w.pool_with(PoolSpec { packages, start_task, ..pool_spec(id, 1, 1) });
+        w.nodes(id)[0]
+    };
+    let installing = add_node("installing", Some(StartTask::default()), None);
+    let pinned = add_node("pinned", Some(StartTask::default()), Some("1"));
+    let plain = add_node("plain", None, None);
+
+    let are_old =
+        |w: &World| [installing, pinned, plain].map(|node| w.reload().has_old_start(node));
+    let needs_reboot = |w: &World| {
+        w.cluster.node_with_old_start(w.cluster.pool(w.pool_key("installing")).unwrap()).is_some()
+    };
+    assert_eq!((are_old(&w), needs_reboot(&w)), ([false; 3], false));
+
+    activate(&mut w, "tool", "2", true).unwrap();
+    assert_eq!((are_old(&w), needs_reboot(&w)), ([true, false, false], true));
+
+    w.change_node(installing, NodeChange::Reboot(DeallocationOption::Requeue)).unwrap();
+    assert_eq!((are_old(&w), needs_reboot(&w)), ([true, false, false], false));
+
+    w.obey();
+    assert_eq!((are_old(&w), needs_reboot(&w)), ([false; 3], false));
 }

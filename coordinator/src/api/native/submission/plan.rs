@@ -11,7 +11,7 @@ use crate::chunks::storage::FileStorage;
 use crate::stored_jobs::collisions;
 use crate::stored_jobs::earlier_stages::EarlierStages;
 use crate::stored_jobs::recipes::{self, SavedRecipe};
-use crate::stored_jobs::report::StageReport;
+use crate::stored_jobs::report::{StageReport, old_start_advice};
 use crate::stored_jobs::stage::{Stage, StageReader, read_stages};
 use actix_web::{HttpResponse, web};
 use lote_api::stored_jobs::plan::{
@@ -20,9 +20,11 @@ use lote_api::stored_jobs::plan::{
 use lote_api::stored_jobs::pruning::{PruneObstacle, is_prunable};
 use lote_api::stored_jobs::recipe::Recipe;
 use lote_api::stored_jobs::resume::{JobEvidence, ResumePlan, RunReason, abandoned_tasks};
+use lote_api::stored_jobs::state::Verdict;
 use lote_api::submission::{Submission, SubmissionTasks};
 use lote_api::task_table::TaskRow;
 use lote_core::state::{Cluster, ClusterVersion};
+use lote_types::model::result_stamp::Fingerprint;
 use lote_types::spec::DependencyEvent;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -126,7 +128,7 @@ fn decide(
         plan.identify_rows(&mut request.submission);
     }
     if request.resumes {
-        plan_resume(reader, &request, stage, &mut plan)?;
+        plan_resume(reader, &request, stage, verdict, &mut plan)?;
     }
     compare_with_earlier_recipe(reader, &draft, &mut plan);
 
@@ -142,6 +144,9 @@ fn decide(
     plan.warnings.extend(collisions::warning(&reader.storage, &stage.recipe));
     plan.warnings.extend(earlier.warnings);
     plan.notes.extend(earlier.note);
+    if submission.tasks.count() > 0 {
+        plan.notes.extend(verdict.old_start_node.map(old_start_advice));
+    }
 
     if prunes && !earlier.is_incomplete {
         plan.in_the_way = obsolete::in_the_way(reader, stage, verdict, &submission)?;
@@ -168,10 +173,11 @@ fn plan_resume(
     reader: &StageReader<'_>,
     request: &PlanRequest,
     stage: &Stage,
+    verdict: &Verdict<'_>,
     plan: &mut SubmissionPlan,
 ) -> Result<(), Error> {
     let submission = &request.submission;
-    let fingerprints = &Vec::from_iter(stage.inputs.tasks.iter().map(|task| task.today));
+    let fingerprints = &fingerprints_to_keep(stage, verdict);
     let evidence = JobEvidence { fingerprints, results: &stage.results.index, tasks: &[] };
     let mut resume = ResumePlan::decide(submission, evidence)?;
 
@@ -185,6 +191,16 @@ fn plan_resume(
 
     plan.resume = Some(resume);
     Ok(())
+}
+
+/// For each task, the fingerprint of the results that spare it another run.
+fn fingerprints_to_keep(stage: &Stage, verdict: &Verdict<'_>) -> Vec<Option<Fingerprint>> {
+    let tasks = stage.recipe.tasks.iter().zip(&stage.inputs.tasks);
+    let fingerprints = tasks.map(|(task, inputs)| {
+        let has_old_start = verdict.old_starts.contains(&task.value);
+        if has_old_start { inputs.today.map(Fingerprint::with_old_start) } else { inputs.today }
+    });
+    fingerprints.collect()
 }
 
 fn task_rows(reader: &StageReader<'_>, job: &str) -> Result<Vec<TaskRow>, Error> {

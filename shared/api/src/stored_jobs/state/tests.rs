@@ -116,3 +116,17 @@ fn every_existing_input_needs_a_current_result() {
     assert_eq!(grown.verdict().new_inputs, ["new"]);
     assert!(grown.verdict().lacks_results());
 }
+
+#[test]
+fn the_result_of_an_old_start_is_due_when_no_such_node_is_left() {
+    let mut stage = current().selected("b", EachInput::Exists).file(TODAY.with_old_start());
+    assert_eq!(stage.verdict().due, [(&stage.tasks[1], RunReason::ApplicationChanged)]);
+
+    stage.inputs.old_start_node = Some(OldStartNode::default());
+    let findings: Vec<Finding> = stage.verdict().files.iter().map(|file| file.finding).collect();
+    assert_eq!(findings, [Finding::Current, Finding::OldStart]);
+    assert!(stage.verdict().due.is_empty() && stage.verdict().lacks_results());
+
+    let changed = stage.selected("c", EachInput::Exists).file(OTHER_INPUT.with_old_start());
+    assert_eq!(changed.verdict().due.len(), 1);
+}

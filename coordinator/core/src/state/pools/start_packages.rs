@@ -1,0 +1,61 @@
+//! Remembers with which versions of its pool's applications a node ran its start task. A start task
+//! may install an application, so such a node may keep running a version that has been replaced.
+//! Since cluster version 16.
+
+use crate::state::apply_context::ApplyContext;
+use crate::state::records::PoolRecord;
+use crate::state::{Cluster, ClusterVersion, NodeRecord, keys};
+use lote_types::model::result_stamp::Digest;
+use lote_types::model::{NodeKey, PackageReference};
+use std::collections::BTreeSet;
+
+impl Cluster {
+    /// Whether the node's start task may have run with other versions than its pool has now. A node
+    /// that started before cluster version 16 counts as current.
+    pub fn has_old_start(&self, key: NodeKey) -> bool {
+        let Some(node) = self.nodes.get(key) else { return false };
+        let Some(recorded) = node.start_packages else { return false };
+
+        // While a reboot is pending, the record is already that of the next start.
+        self.is_rebooting(key)
+            || self.pool(node.record.pool).is_some_and(|pool| self.pool_packages(pool) != recorded)
+    }
+
+    /// A node with an old start that may still get tasks.
+    pub fn node_with_old_start(&self, pool: &PoolRecord) -> Option<&NodeRecord> {
+        let todays = self.pool_packages(pool);
+        self.nodes_of(pool.key, None).find(|node| {
+            let recorded = self.nodes.get(node.key).and_then(|node| node.start_packages);
+            node.leaving.is_none() && recorded.is_some_and(|recorded| recorded != todays)
+        })
+    }
+
+    /// Call this before the host is told to start the node. A version that arrives in between then
+    /// makes the node look older than it is, and never newer.
+    pub(super) fn record_start_packages(&mut self, context: &mut ApplyContext, key: NodeKey) {
+        if self.version() < ClusterVersion::V16 {
+            return;
+        }
+
+        let Some(pool) = self.node(key).and_then(|node| self.pool(node.pool)) else { return };
+        let packages = pool.spec.start_task.is_some().then(|| self.pool_packages(pool));
+        let Some(node) = self.nodes.get_mut(key) else { return };
+
+        match packages {
+            _ if packages == node.start_packages => {}
+            Some(packages) => context.put(keys::start_packages(key), &packages),
+            None => context.delete(keys::start_packages(key)),
+        }
+        node.start_packages = packages;
+    }
+
+    /// The digest of the versions that the pool's references stand for now.
+    fn pool_packages(&self, pool: &PoolRecord) -> Digest {
+        let resolve = |reference: &PackageReference| {
+            let application = self.application(pool.account, &reference.application)?;
+            let package = application.resolve_version(reference.version.as_ref())?;
+            Some(format!("{}:{}", application.id.folded(), package.version.folded()))
+        };
+        Digest::of(BTreeSet::from_iter(pool.spec.packages.iter().filter_map(resolve)))
+    }
+}
