@@ -12,6 +12,8 @@ from pathlib import Path
 import pytest
 import stored_job_user
 from harness.promises import NOTHING_IS_LOST, promise
+from harness.terminals import Terminal
+from lote_cluster import binary
 from stored_job_user import NAMES, User
 
 pytestmark = pytest.mark.once
@@ -299,3 +301,19 @@ def test_a_resumed_pipeline_equals_a_fresh_one(user, seed):
             pipeline.resume_and_check(change(pipeline))
     finally:
         shutil.rmtree(shared)
+
+
+def test_pruning_most_results_needs_a_yes(lab, user):
+    user.upload("in@@", {name: name for name in "abc"})
+    job = "submit --id few@@ --resume --wait --prune --each lote:in@@/ --store {}.o --store-in lote:few@@ cp {} {}.o"
+    user(job)
+    user("storage rm lote:in@@/b lote:in@@/c")
+    assert "--prune keeps the obsolete results" in user(job)
+
+    as_user = ["env", f"XDG_CONFIG_HOME={user.folder / 'config'}", binary()]
+    for answer, left in [("", {"a.o", "b.o", "c.o"}), ("y", {"a.o"})]:
+        with Terminal(lab, *job.replace("@@", str(user.id)).split(), program=as_user) as terminal:
+            terminal.sees("had 3 results, and would keep only 1; delete the obsolete ones")
+            terminal.type(f"{answer}\r")
+            assert terminal.ends() == 0, terminal.shown
+        assert set(user.files("few@@")) == left

@@ -120,6 +120,7 @@ def test_tables_as_people_save_them(lote, text, words, printed, said):
         ("--shell 'x {.}' --each s.csv", "x sample,reads", "looks like a header"),
         ("--notify http://127.0.0.1:9/ x --notify y -- z", "x --notify y -- z", ""),
         ("--table s.csv --env S={sample} x {reads}", "x a", "as in --shell 'S={sample} COMMAND'"),
+        ("--table s.csv --input in/{genome} x {reads}", "x a", "`{genome}` is not replaced in --input"),
         ("--name run-{1} x ::: a", "x a", "`{1}` is not replaced in --name"),
         ("--array 1-2 --input 'in/{}' --env 'O={\"a\": {}}' x {}", "x 1", ""),
         ("x {.}", "x '{.}'", "the job has no list of inputs"),

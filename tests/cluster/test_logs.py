@@ -2,11 +2,11 @@
 
 import re
 import shutil
-import subprocess
 
 import pytest
 from harness.gates import Gate
-from lote_cluster import binary, wait_for
+from lote_cluster import wait_for
+from operator_commands import lote
 from rig import cli
 
 pytestmark = [pytest.mark.cluster, pytest.mark.timeout(240)]
@@ -20,17 +20,6 @@ STORY = [
     "stored a task's results",
     "recorded that a task has completed",
 ]
-
-
-def lote(coordinator, *arguments: str, succeeds: bool = True) -> str:
-    """Runs a command on the coordinator's host, and returns its standard error."""
-    variables = {"LOTE_DATA_DIR": str(coordinator.data_dir), "LOTE_DISCOVER": "false"}
-    with coordinator.host.entered():
-        done = subprocess.run(
-            [binary(), *arguments], env=variables, capture_output=True, text=True, timeout=120, check=False
-        )
-    assert (done.returncode == 0) == succeeds, done.stderr
-    return done.stderr
 
 
 def search(cluster, text: str) -> list[str]:

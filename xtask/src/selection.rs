@@ -67,6 +67,7 @@ pub const CI_CLUSTER_TESTS: &[&str] = &[
     "test_manual_examples_in_a_lab.py::test_gpus_pipeline_and_output",
     "test_invariants.py",
     "test_logs.py",
+    "test_recipes.py",
     "test_moved_coordinator.py::test_two_clusters_swap_the_addresses_of_their_first_machines",
     "test_gpu_lending.py::test_a_forgotten_shell_is_warned_and_ended_for_a_waiting_job",
     "test_jobs_during_outages.py::test_a_worker_is_cut_off_for_more_than_the_wait",

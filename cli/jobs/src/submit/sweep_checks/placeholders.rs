@@ -250,6 +250,7 @@ fn check_options(arguments: &SubmitArguments, names: &[String]) -> Vec<String> {
                 || is_parallel_form(text)
                 || column_names::count_known(text, names) > 0
                 || column_names::find_similar(text, names).is_some()
+                || (names_files && arguments.table.is_some() && looks_like_name(text))
         };
         let mut texts = find_braced(value).map(|(_, text)| text);
         let Some(text) = texts.find(|text| is_placeholder(text) && !is_replaced(text)) else {
