@@ -137,6 +137,7 @@ impl ConnectionHandler for StreamHandler {
                 Protocol::Tunnel => &[Protocol::Tunnel],
                 Protocol::People => &[Protocol::People],
                 Protocol::Ends => &[Protocol::Ends],
+                Protocol::WorkerDisk => &[Protocol::WorkerDisk],
                 Protocol::CompressedSwarm => &[Protocol::CompressedSwarm],
                 Protocol::ReusableData => &[Protocol::ReusableData],
             };

@@ -45,11 +45,13 @@ pub enum Protocol {
     /// Like `Data` and `Output`, to a coordinator at which a stream holds nothing between two
     /// transfers, so that it can be kept for the next one.
     ReusableData,
+    /// A worker's report about a fault of its disk (`protocol::disk_health`).
+    WorkerDisk,
 }
 
 impl Protocol {
     /// Every protocol, in the order of [`Protocol::index`].
-    pub const ALL: [Protocol; 16] = [
+    pub const ALL: [Protocol; 17] = [
         Protocol::Session,
         Protocol::Files,
         Protocol::Data,
@@ -66,6 +68,7 @@ impl Protocol {
         Protocol::Ends,
         Protocol::CompressedSwarm,
         Protocol::ReusableData,
+        Protocol::WorkerDisk,
     ];
 
     /// The name negotiated on the wire; the last part is the version of the protocol's framing.
@@ -87,6 +90,7 @@ impl Protocol {
             Protocol::Ends => "/lote/ends/1",
             Protocol::CompressedSwarm => "/lote/swarm/2",
             Protocol::ReusableData => "/lote/data/2",
+            Protocol::WorkerDisk => "/lote/worker-disk/1",
         }
     }
 
@@ -98,6 +102,7 @@ impl Protocol {
             | Protocol::Swarm
             | Protocol::CompressedSwarm
             | Protocol::People
+            | Protocol::WorkerDisk
             | Protocol::Ends => {
                 matches!(role, PeerRole::Worker)
             }
@@ -127,6 +132,7 @@ impl Protocol {
             | Protocol::Storage
             | Protocol::Condition
             | Protocol::People
+            | Protocol::WorkerDisk
             | Protocol::Ends => matches!(role, PeerRole::Coordinator),
             Protocol::Files
             | Protocol::Data
@@ -147,6 +153,7 @@ impl Protocol {
             | Protocol::Build
             | Protocol::Storage
             | Protocol::Condition
+            | Protocol::WorkerDisk
             | Protocol::Ends => 4,
             // Allow several times one person's limit of tunnels, so that one person cannot block
             // other people.
@@ -167,7 +174,7 @@ impl Protocol {
     /// streams are refused as busy.
     pub(super) const fn accept_queue_max(self) -> usize {
         match self {
-            Protocol::Session | Protocol::Tunnel | Protocol::Ends => 256,
+            Protocol::Session | Protocol::Tunnel | Protocol::WorkerDisk | Protocol::Ends => 256,
             Protocol::Snapshot | Protocol::Build | Protocol::Storage | Protocol::Condition => 4,
             Protocol::Files
             | Protocol::Data
@@ -188,9 +195,11 @@ impl Protocol {
             Protocol::Session | Protocol::Raft | Protocol::Engine | Protocol::Ends => {
                 16 * 1024 * 1024
             }
-            Protocol::Snapshot | Protocol::Condition | Protocol::Tunnel | Protocol::People => {
-                64 * 1024
-            }
+            Protocol::Snapshot
+            | Protocol::Condition
+            | Protocol::WorkerDisk
+            | Protocol::Tunnel
+            | Protocol::People => 64 * 1024,
             Protocol::Build => 1024,
             Protocol::Files
             | Protocol::Data
@@ -251,6 +260,7 @@ mod tests {
             (Protocol::Tunnel, true, false, true, true),
             (Protocol::People, false, true, true, false),
             (Protocol::Ends, false, true, true, false),
+            (Protocol::WorkerDisk, false, true, true, false),
             (Protocol::CompressedSwarm, false, true, true, true),
             (Protocol::ReusableData, true, true, true, false),
         ];

@@ -2,6 +2,11 @@
 
 use serde::{Deserialize, Serialize};
 use std::fmt;
+use std::time::Duration;
+
+/// While its disk has a fault, a worker sends `Some(DiskFault)` to each coordinator this often, on
+/// a stream of `Protocol::WorkerDisk`. It sends `None` once the disk works again.
+pub const WORKER_REPORT_INTERVAL: Duration = Duration::from_secs(5);
 
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub enum DiskState {

@@ -527,7 +527,7 @@ impl Cluster {
     fn may_release(&self, node: NodeKey) -> bool {
         let can_work = |node: &&IndexedNode| {
             let record = &node.record;
-            let is_broken = is_broken(record.phase, &record.errors);
+            let is_broken = is_broken(record.phase, &record.errors, self.version());
             (record.leaving.is_none() || self.is_rebooting(record.key)) && !is_broken
         };
         let Some(node) = self.nodes.get(node).filter(can_work) else { return false };

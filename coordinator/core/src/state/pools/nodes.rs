@@ -353,8 +353,8 @@ impl Cluster {
         let node =
             self.nodes.get_mut(key).ok_or_else(|| Refusal::new(RefusalCode::NodeNotFound))?;
         let became_ready = phase == NodePhase::Ready && node.record.phase != Some(NodePhase::Ready);
-        let was_broken = is_broken(node.record.phase, &node.record.errors);
-        let became_broken = is_broken(Some(phase), errors) && !was_broken;
+        let was_broken = is_broken(node.record.phase, &node.record.errors, context.version);
+        let became_broken = is_broken(Some(phase), errors, context.version) && !was_broken;
 
         if node.record.phase.is_none() || phase == NodePhase::Starting {
             node.record.booted.get_or_insert(context.now);
@@ -462,13 +462,20 @@ impl Cluster {
     }
 }
 
-/// Whether the node has failed so that its attempts cannot finish. A full disk alone does not count
-/// (`task-execution.md` §14).
-pub(in crate::state) fn is_broken(phase: Option<NodePhase>, errors: &[NodeError]) -> bool {
+/// Whether the node has failed so that its attempts cannot finish. A full or faulty disk alone does
+/// not count (`task-execution.md` §14).
+pub(in crate::state) fn is_broken(
+    phase: Option<NodePhase>,
+    errors: &[NodeError],
+    version: ClusterVersion,
+) -> bool {
+    let is_about_disk = |error: &NodeError| {
+        error.code == NodeError::DISK_FULL
+            || (error.code == NodeError::DISK_FAULT && version >= ClusterVersion::V16)
+    };
+
     match phase {
-        Some(NodePhase::Unusable) => {
-            errors.is_empty() || errors.iter().any(|error| error.code != NodeError::DISK_FULL)
-        }
+        Some(NodePhase::Unusable) => errors.is_empty() || !errors.iter().all(is_about_disk),
         Some(NodePhase::StartTaskFailed) => true,
         _ => false,
     }

@@ -173,7 +173,7 @@ fn a_lower_limit_takes_back_what_has_not_started() {
 }
 
 #[test]
-fn what_runs_on_a_full_disk_runs_on() {
+fn what_runs_on_a_full_or_faulty_disk_runs_on() {
     let mut w = World::new();
     w.pool("p", 1, 2);
     w.job("j", "p");
@@ -181,6 +181,7 @@ fn what_runs_on_a_full_disk_runs_on() {
     let a = w.task("j", "a");
     w.run(node, a);
     report(&mut w, node, NodePhase::Unusable, NodeError::DISK_FULL);
+    report(&mut w, node, NodePhase::Unusable, NodeError::DISK_FAULT);
     w.obey();
     assert_eq!(
         (w.node(node).state, w.record(a).place),
