@@ -24,13 +24,14 @@ def sent(host: Host) -> int:
     return link["stats64"]["tx"]["bytes"]
 
 
-class TransferLab:
+class CoordinatorLab:
+    """The coordinator and the user, without workers."""
+
     def __init__(self, network: Network, folder: Path, program: Path):
         self.network = network
         self.folder = folder
         self.home = folder / "home"
         self.project = self.home / "proj"
-        self.workers: list[Host] = []
 
         self.project.mkdir(parents=True)
         (folder / "bin").mkdir()
@@ -43,6 +44,28 @@ class TransferLab:
         binds = "--batch-bind 0.0.0.0:11000 --blob-bind 0.0.0.0:11001"
         self.start(self.own, "coordinator", f"exec lote coordinator --advertise {self.own.address} {binds}")
         self.token = self.shell(f"lote token create --uses {WORKERS_MAX}").split()[0]
+
+    def start(self, host: Host, name: str, line: str) -> None:
+        log = self.folder / f"{name}.log"
+        variables = {**self.variables, "LOTE_LOG": "info"}
+        process = Process(host, ["unshare", "--mount", "--uts", "sh", "-ec", line], log, variables)
+        wait_for(line, lambda: " is up" in log.read_text() or not process.is_running(), 60)
+        assert process.is_running(), process.log_tail()
+
+    def shell(self, line: str) -> str:
+        """Runs a line as the user, in the project, and returns its standard output."""
+        with self.own.entered():
+            done = subprocess.run(
+                ["sh", "-ec", line], cwd=self.project, env=self.variables, capture_output=True, text=True, check=False
+            )
+        assert done.returncode == 0, f"{line}: {done.stdout}{done.stderr}"
+        return done.stdout
+
+
+class TransferLab(CoordinatorLab):
+    def __init__(self, network: Network, folder: Path, program: Path):
+        super().__init__(network, folder, program)
+        self.workers: list[Host] = []
 
         self.start_worker(self.own, program)
         self.shell("lote pool create main --machines --here --wait")
@@ -71,22 +94,6 @@ class TransferLab:
             return self.shell("lote status --output json").count('"joined"') > len(self.workers)
 
         wait_for(f"the worker {host.name}", have_all_joined, 60, interval=0.05)
-
-    def start(self, host: Host, name: str, line: str) -> None:
-        log = self.folder / f"{name}.log"
-        variables = {**self.variables, "LOTE_LOG": "info"}
-        process = Process(host, ["unshare", "--mount", "--uts", "sh", "-ec", line], log, variables)
-        wait_for(line, lambda: " is up" in log.read_text() or not process.is_running(), 60)
-        assert process.is_running(), process.log_tail()
-
-    def shell(self, line: str) -> str:
-        """Runs a line as the user, in the project, and returns its standard output."""
-        with self.own.entered():
-            done = subprocess.run(
-                ["sh", "-ec", line], cwd=self.project, env=self.variables, capture_output=True, text=True, check=False
-            )
-        assert done.returncode == 0, f"{line}: {done.stdout}{done.stderr}"
-        return done.stdout
 
     def project_bytes(self) -> int:
         return int(self.shell("du -sb .").split()[0])

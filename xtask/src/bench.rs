@@ -15,6 +15,9 @@ use std::process::Command;
 pub enum Bench {
     /// One large blob through HTTP, beside nginx and `dd conv=fsync`; needs root, nginx and curl.
     Blob,
+    /// How busy a stored job keeps its cores while its files travel, beside another build; needs
+    /// root.
+    BusyCores,
     /// `lote job list`, `job submit`, `status` and `run` with a thousand jobs in the list, beside
     /// the start of a process.
     Commands,
@@ -93,6 +96,7 @@ impl Bench {
     fn script(self) -> Option<&'static str> {
         match self {
             Bench::Blob => Some("blob.py"),
+            Bench::BusyCores => Some("busy_cores.py"),
             Bench::Commands => Some("commands.py"),
             Bench::Console => Some("console.py"),
             Bench::Dispatch => Some("dispatch.py"),
