@@ -15,6 +15,7 @@
 //! * `stamped_inputs`: checks that the inputs of a stored job have not changed since its launch.
 //! * `output`: redirects the output to files of the task's user.
 //! * [`upload`], [`pattern`]: upload the output files that match a pattern.
+//! * `transfer_timer`: how long the attempt spends on its inputs and results; pure.
 //!
 //! Its process:
 //!
@@ -48,6 +49,7 @@ mod slurm_commands;
 mod slurm_notices;
 mod stamped_inputs;
 pub mod state_machine;
+mod transfer_timer;
 mod unpack;
 pub mod upload;
 mod versions;

@@ -12,7 +12,8 @@ use lote_api::wording;
 use lote_coordinator::api::batch::errors::Code;
 use lote_coordinator::api::native::task_history::{self, LocatedAttempt};
 use lote_coordinator::node_files::HostFiles;
-use lote_types::model::Timestamp;
+use lote_types::format::duration;
+use lote_types::model::{Timestamp, TransferTimes};
 use maud::{Markup, html};
 
 /// The attempts of one task, the oldest first.
@@ -57,6 +58,10 @@ impl<'a> TaskAttempts<'a> {
     pub fn render_table(&self, address: &PageUrl, redaction: SpecRedaction) -> Markup {
         let shown = self.picked(address).or(self.current()).and_then(|found| found.attempt.number);
         let has_choice = self.attempts.iter().any(|found| found.attempt.is_earlier);
+        let has_transfers = self
+            .attempts
+            .iter()
+            .any(|found| found.attempt.details.transfer_times() != TransferTimes::default());
         let moment =
             |at: &Option<String>| at.as_deref().and_then(Timestamp::parse).map(format::timestamp);
 
@@ -74,6 +79,10 @@ impl<'a> TaskAttempts<'a> {
                             th { "Outcome" }
                             th.number { "Exit code" }
                             th.number { "Peak memory" }
+                            @if has_transfers {
+                                th.number { "Time for inputs" }
+                                th.number { "Time for results" }
+                            }
                             @if has_choice { (unseen_heading("Log")) }
                         }
                     }
@@ -90,6 +99,12 @@ impl<'a> TaskAttempts<'a> {
                                 td { (redaction.redact(&details.outcome)) }
                                 td.number { @if let Some(code) = details.exit_code { (code) } }
                                 td.number { (details.peak_memory.as_deref().unwrap_or_default()) }
+                                @if has_transfers {
+                                    @let times = details.transfer_times();
+                                    @for time_ms in [times.inputs_ms, times.results_ms] {
+                                        td.number { @if let Some(ms) = time_ms { (duration(ms)) } }
+                                    }
+                                }
                                 @if has_choice {
                                     td {
                                         @if let Some(url) = url {

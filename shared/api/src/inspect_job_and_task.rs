@@ -3,7 +3,7 @@
 use crate::jobs::{JobSummary, ReportedTaskCounts};
 use crate::states::Reported;
 use crate::task_table::TaskStatus;
-use lote_types::model::{JobState, RemoteChoice, TaskState};
+use lote_types::model::{JobState, RemoteChoice, TaskState, TransferTimes};
 use lote_types::protocol::results_delivery::ResultsReport;
 use lote_types::spec::StartConditions;
 use serde::de::DeserializeOwned;
@@ -100,6 +100,14 @@ pub struct AttemptDetails {
     /// The other JSON properties of the result that the worker reported, such as `signal`.
     #[serde(flatten)]
     pub result: Map<String, Value>,
+}
+
+impl AttemptDetails {
+    /// Both times are missing unless the worker has reported them.
+    pub fn transfer_times(&self) -> TransferTimes {
+        let reported = self.result.get(TransferTimes::MEMBER);
+        reported.and_then(|times| TransferTimes::deserialize(times).ok()).unwrap_or_default()
+    }
 }
 
 /// A task's large input files in Lote's own storage.

@@ -84,6 +84,25 @@ pub struct JobUse {
     /// See [`WAITS_FOR_STORAGE_NOTE`].
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub waits_for_storage: bool,
+    /// The share of their time that a sample of the ended tasks spent on inputs and results.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub transfer_percent: Option<u64>,
+}
+
+/// A higher share of transfers is worth a note.
+const USUAL_TRANSFER_PERCENT_MAX: u64 = 25;
+
+impl JobUse {
+    /// Says so if transfers took much of the tasks' time.
+    pub fn transfer_note(&self) -> Option<String> {
+        let percent = self.transfer_percent?;
+        (percent > USUAL_TRANSFER_PERCENT_MAX).then(|| {
+            format!(
+                "tasks spent {percent} % of their time transferring inputs and results; \
+                 `lote docs workflow` shows how to compute during transfers"
+            )
+        })
+    }
 }
 
 /// Explains why a task whose command has ended still counts as running.

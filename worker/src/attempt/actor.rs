@@ -32,6 +32,7 @@ pub use super::keeper_keys::{AttemptName, key, parse_key};
 use super::state_machine::{
     AttemptEffect, AttemptEffects, AttemptEvent, AttemptMachine, AttemptSettings,
 };
+use super::transfer_timer::{TransferPhase, TransferTimer};
 use super::upload::{ReadPermissions, UploadContext};
 pub use super::versions::SavedAttempt;
 use super::{diagnose, directories, upload};
@@ -217,6 +218,7 @@ pub struct AttemptActor {
     watched: Option<Arc<WatchedTask>>,
     /// Set once the attempt has begun to transfer files.
     transfers: Option<Arc<cluster_files::AttemptTransfers>>,
+    transfer_timer: TransferTimer,
     /// Whether the worker has taken over the files that the process made under subordinate ids.
     has_reclaimed_files: bool,
     /// Whether the task cannot enter its implied `HOME`. It is set while the directories are made.
@@ -346,6 +348,7 @@ impl AttemptActor {
             counted_process: None,
             watched: None,
             transfers: None,
+            transfer_timer: TransferTimer::default(),
             has_reclaimed_files: false,
             lacks_home: Arc::default(),
             is_done: false,
@@ -446,6 +449,10 @@ impl AttemptActor {
     fn step(&mut self, input: AttemptEvent, ctx: &mut Context<Self>) {
         logging::event(&input);
         let now_ms = self.host.clock.now().ms;
+        if matches!(input, AttemptEvent::Fetched(_) | AttemptEvent::Uploaded(_)) {
+            self.transfer_timer.stop(now_ms);
+        }
+
         let stepped = catch_panic(|| {
             let effects = self.state_machine.on(now_ms, input);
             self.execute_effects(effects, ctx);
@@ -472,8 +479,14 @@ impl AttemptActor {
         while let Some(effect) = queue.pop_front() {
             match effect {
                 AttemptEffect::Prepare => self.prepare_directories(ctx),
-                AttemptEffect::Fetch => self.fetch_files(ctx),
-                AttemptEffect::Upload(indices) => self.upload_files(&indices, ctx),
+                AttemptEffect::Fetch => {
+                    self.transfer_timer.start(self.host.clock.now().ms, TransferPhase::Inputs);
+                    self.fetch_files(ctx);
+                }
+                AttemptEffect::Upload(indices) => {
+                    self.transfer_timer.start(self.host.clock.now().ms, TransferPhase::Results);
+                    self.upload_files(&indices, ctx);
+                }
                 AttemptEffect::CancelTransfer => {
                     if let Some(transfer) = self.transfer.take() {
                         ctx.cancel_future(transfer);

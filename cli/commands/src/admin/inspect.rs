@@ -3,7 +3,7 @@
 use crate::job::history;
 use crate::piped;
 use anyhow::Context;
-use lote_api::inspect_job_and_task::{JobDetails, TaskDetails};
+use lote_api::inspect_job_and_task::{AttemptDetails, JobDetails, TaskDetails};
 use lote_api::inspect_pool_and_node::{ActorGroup, NodeDetails, NodeSummary, PoolDetails};
 use lote_api::job_files::JobFiles;
 use lote_api::job_overview::{self, JobOverview};
@@ -20,6 +20,7 @@ use lote_client::{Client, api_error, encode_segment, error_code};
 use lote_jobs::follow::{failures, stored_files};
 use lote_terminal::output::{OutputFormat, one_line, or_dash, plain, print_result, table};
 use lote_terminal::{errln, note, outln, say};
+use lote_types::format::duration;
 use lote_types::model::{JobLabel, JobState};
 use lote_types::spec::stored_job::STORAGE_PREFIX;
 use serde::Deserialize;
@@ -176,24 +177,31 @@ async fn print_job(client: &Client, id: &str, output: OutputFormat) -> anyhow::R
         lines.push(plain_sentence(&wording::failure_limit_reached(&job.job)));
     }
     outln!("{}", plain(&lines.join("\n")));
-    for line in render_job_notes(&job, JobUse::deserialize(&usage).ok()) {
+
+    let usage = JobUse::deserialize(&usage).ok();
+    let transfer_note = usage.as_ref().and_then(JobUse::transfer_note);
+    for line in render_job_notes(&job, usage) {
         say!("{line}");
     }
+    print_outside_pipe(transfer_note);
 
     let history_lines =
         job_history.iter().flat_map(|found| history::describe_job_history(found, id));
     let file_lines = stored_files::describe(&files, id).into_iter();
-    for line in
-        file_lines.chain(history_lines).chain(failure_table.map(|table| format!("\n{table}")))
-    {
-        // Programs read the lines above, so these stay out of a pipe.
+    print_outside_pipe(file_lines.chain(history_lines));
+    print_outside_pipe(failure_table.map(|table| format!("\n{table}")));
+    Ok(())
+}
+
+/// Programs read the output in a pipe, so these further lines then go to standard error.
+fn print_outside_pipe(lines: impl IntoIterator<Item = String>) {
+    for line in lines {
         if stdout_is_terminal() {
             say!("{line}");
         } else {
             errln!("{}", plain(&line));
         }
     }
-    Ok(())
 }
 
 /// The table that says why tasks have failed. A terminal needs none for a job of one task, because
@@ -245,12 +253,28 @@ async fn print_task(
     if let Some(reason) = &task_details.waits_because {
         labels::look_up_mentioned(client, reason).await;
     }
+    let transfers: Vec<String> =
+        task_details.attempts.iter().filter_map(describe_transfers).collect();
     let text = render_task(task_details, &command, &machines);
 
     response["command"] = command.command_line.into();
     response["name"] = command.display_name.into();
     response["use"] = usage;
-    print_result(output, &response, &text)
+    print_result(output, &response, &text)?;
+    if matches!(output, OutputFormat::Text) {
+        print_outside_pipe(transfers);
+    }
+    Ok(())
+}
+
+fn describe_transfers(attempt: &AttemptDetails) -> Option<String> {
+    let times = attempt.transfer_times();
+    let inputs = times.inputs_ms.map(|ms| format!("{} fetching inputs", duration(ms)));
+    let results = times.results_ms.map(|ms| format!("{} storing results", duration(ms)));
+
+    let parts: Vec<String> = inputs.into_iter().chain(results).collect();
+    (!parts.is_empty())
+        .then(|| format!("attempt {} spent {}", attempt.attempt, parts.join(" and ")))
 }
 
 /// Gives a job the counts that `lote job list` shows, and the wait reasons of its current run.

@@ -17,7 +17,7 @@ use lote_types::format::duration;
 use lote_types::model::{
     AccountId, Attempt, AttemptRef, ExtraProperties, FAULTS_PROTOCOL, GPU_PERCENT_PROPERTY,
     GpuProblem, HostKey, JobKey, NOTABLE_RUN_MS, NodeKey, SHUTDOWN_PROTOCOL, TaskKey, TaskState,
-    Usage, WAITED_FOR_STORAGE_PROPERTY,
+    TransferTimes, Usage, WAITED_FOR_STORAGE_PROPERTY,
 };
 use lote_types::protocol::{codec, files};
 use serde::de::DeserializeOwned;
@@ -26,6 +26,8 @@ use std::time::Duration;
 
 /// Maximum number of tasks, counted from the first, that a job's usage figures cover.
 const TASKS_MAX: usize = 1_000;
+/// The number of ended tasks from which a job's share of transfers is computed.
+const TRANSFER_SAMPLE_TASKS: usize = 100;
 /// The number of a job's tasks that are examined for a note about the job.
 pub(super) const EXAMINED_MAX: usize = 16;
 /// How long after a task's end its usage report may arrive. After this time the report counts as
@@ -162,6 +164,7 @@ pub fn job_usage(engine: &Engine, account: AccountId, id: &str) -> Result<JobUse
     })?;
     total.sees_no_gpu = super::gpu_notes::has_task_without_gpu(engine, key);
     total.waits_for_storage = has_marked_task(engine, key, WAITED_FOR_STORAGE_PROPERTY, 0);
+    total.transfer_percent = transfer_percent(engine, key);
 
     let mut gpu_loads = Vec::new();
     for task in tasks {
@@ -181,18 +184,40 @@ pub fn job_usage(engine: &Engine, account: AccountId, id: &str) -> Result<JobUse
         total.cpu_ms = total.cpu_ms.saturating_add(usage.user_ms.saturating_add(usage.kernel_ms));
         total.peak_mib = total.peak_mib.max(peak_mib(engine, account, task.key, task.attempt));
 
-        let result = read_row::<(Attempt, ExtraProperties)>(
-            engine,
-            &keys::result(account, task.key, task.attempt),
-        );
-        let load = result
-            .filter(|(stored_attempt, _)| *stored_attempt == task.attempt)
-            .and_then(|(_, result)| result.get::<u32>(GPU_PERCENT_PROPERTY));
+        let load = result_property::<u32>(engine, &task, GPU_PERCENT_PROPERTY);
         gpu_loads.extend(load.map(u64::from));
     }
 
     total.gpu_percent = gpu_loads.iter().sum::<u64>().checked_div(gpu_loads.len() as u64);
     Ok(total)
+}
+
+/// The share of their time that the job's first ended tasks spent on transfers. Tasks that reported
+/// no times count too, or one slow download would speak for many short tasks. Reads from disk.
+fn transfer_percent(engine: &Engine, job: JobKey) -> Option<u64> {
+    let sample: Vec<TaskRecord> = engine.read(|cluster| {
+        let tasks = cluster.latest_tasks(job, None).take(TASKS_MAX);
+        let ended = tasks.filter(|task| task.state() == TaskState::Completed);
+        ended.take(TRANSFER_SAMPLE_TASKS).cloned().collect()
+    });
+
+    let transfer_ms_of = |task: &TaskRecord| {
+        let times: TransferTimes = result_property(engine, task, TransferTimes::MEMBER)?;
+        Some(times.total_ms().min(run_ms(task)))
+    };
+    let transfer_ms = sample.iter().filter_map(transfer_ms_of).reduce(u64::saturating_add)?;
+    transfer_ms.saturating_mul(100).checked_div(sample.iter().map(run_ms).sum())
+}
+
+/// A property of the result of a task's latest attempt. Reads from disk.
+fn result_property<T: DeserializeOwned>(
+    engine: &Engine,
+    task: &TaskRecord,
+    name: &str,
+) -> Option<T> {
+    let key = keys::result(task.account, task.key, task.attempt);
+    let (stored_attempt, result) = read_row::<(Attempt, ExtraProperties)>(engine, &key)?;
+    if stored_attempt == task.attempt { result.get(name) } else { None }
 }
 
 /// Whether the task ended so recently that its usage report may still arrive.
@@ -220,25 +245,17 @@ pub(super) fn has_marked_task(
     property: &str,
     first_tasks: usize,
 ) -> bool {
-    let rows: Vec<_> = engine.read(|cluster| {
+    let tasks: Vec<TaskRecord> = engine.read(|cluster| {
         let Some(run) = cluster.job(job).map(|job| cluster.current_run(job)) else {
             return Vec::new();
         };
 
         let running = cluster.tasks_on_nodes(run.key, TaskKey::default()).take(EXAMINED_MAX);
         let first = cluster.tasks_of(run.key, None).take(first_tasks);
-        running
-            .chain(first)
-            .filter(|task| task.last_node.is_some())
-            .map(|task| (keys::result(task.account, task.key, task.attempt), task.attempt))
-            .collect()
+        running.chain(first).filter(|task| task.last_node.is_some()).cloned().collect()
     });
 
-    rows.iter().any(|(key, attempt)| {
-        read_row::<(Attempt, ExtraProperties)>(engine, key).is_some_and(|(stored, result)| {
-            stored == *attempt && result.get(property) == Some(true)
-        })
-    })
+    tasks.iter().any(|task| result_property(engine, task, property) == Some(true))
 }
 
 pub(super) fn read_row<T: DeserializeOwned>(engine: &Engine, key: &[u8]) -> Option<T> {

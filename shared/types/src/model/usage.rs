@@ -47,6 +47,24 @@ pub const SEES_NO_GPU_PROPERTY: &str = "seesNoGpu";
 /// The property of a result that says that the cluster's storage has put off an upload.
 pub const WAITED_FOR_STORAGE_PROPERTY: &str = "waitedForStorage";
 
+/// How long an attempt held its slot for its files, including any wait for the link. A time is
+/// missing if there were no such files, or if the worker has restarted since.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
+pub struct TransferTimes {
+    pub inputs_ms: Option<u64>,
+    pub results_ms: Option<u64>,
+}
+
+impl TransferTimes {
+    /// The property of an attempt's result that has these times.
+    pub const MEMBER: &str = "transferTimes";
+
+    pub fn total_ms(&self) -> u64 {
+        self.inputs_ms.unwrap_or(0).saturating_add(self.results_ms.unwrap_or(0))
+    }
+}
+
 /// A running task's current resource usage on one machine. A worker measures it on request; it is
 /// never stored.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]

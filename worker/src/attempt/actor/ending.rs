@@ -4,11 +4,12 @@
 use super::snapshot::result_kind;
 use super::{AttemptActor, AttemptDone, AttemptSubject};
 use crate::attempt::diagnose::SetupStep;
+use crate::attempt::transfer_timer::TransferPhase;
 use crate::temporary::handover::EndedAttempt;
 use actix::{ActorContext, ActorFutureExt, AsyncContext, Context, WrapFuture};
 use futures::future::OptionFuture;
 use lote_types::model::{
-    AttemptOutcome, ExtraProperties, FailureInfo, InaccessibleResource, SetupFailure,
+    AttemptOutcome, ExtraProperties, FailureInfo, InaccessibleResource, SetupFailure, TransferTimes,
 };
 use lote_types::protocol::host::AttemptRole;
 
@@ -23,6 +24,7 @@ impl AttemptActor {
             return;
         }
 
+        self.transfer_timer.stop(self.host.clock.now().ms);
         if let Some(mark) = self.marker_path() {
             let _ = std::fs::remove_file(mark);
         }
@@ -55,11 +57,17 @@ impl AttemptActor {
         }
 
         let is_subtask = matches!(self.role(), AttemptRole::Coordination { .. });
+        let stores_snapshot = storing.is_some() && self.mounted().is_some();
+        let clock = self.host.clock.clone();
         let work = async move {
             let result = OptionFuture::from(closing).await;
             // Note the end before the result is saved, which removes a snapshot's output files.
             OptionFuture::from(noting).await;
+
+            let storing_since_ms = clock.now().ms;
             let failure = OptionFuture::from(storing).await;
+            let storing_ms = clock.now().ms.saturating_sub(storing_since_ms);
+
             let outcome = match (outcome, failure.flatten()) {
                 (AttemptOutcome::Exited { exit_code, .. }, Some(failure)) => {
                     AttemptOutcome::Exited { exit_code, upload: Some(Box::new(failure)) }
@@ -72,10 +80,13 @@ impl AttemptActor {
             };
             OptionFuture::from(epilog).await;
             OptionFuture::from(listing).await;
-            (outcome, result)
+            (outcome, result, storing_ms)
         };
 
-        ctx.spawn(work.into_actor(self).map(move |(outcome, result), actor, ctx| {
+        ctx.spawn(work.into_actor(self).map(move |(outcome, result, storing_ms), actor, ctx| {
+            if stores_snapshot {
+                actor.transfer_timer.add(TransferPhase::Results, storing_ms);
+            }
             actor.report_done(outcome, survivors, result, ctx)
         }));
     }
@@ -146,12 +157,17 @@ impl AttemptActor {
         &mut self,
         outcome: AttemptOutcome,
         survivors: u32,
-        result: Option<ExtraProperties>,
+        mut result: Option<ExtraProperties>,
         ctx: &mut Context<Self>,
     ) {
         // Release the reserved resources before the leader learns of the end and assigns them to
         // another attempt.
         self.reservation = None;
+
+        let attempt_ms = self.host.clock.now().ms.saturating_sub(self.started.ms);
+        if let Some(times) = self.transfer_timer.report(attempt_ms) {
+            result.get_or_insert_default().set(TransferTimes::MEMBER, serde_json::json!(times));
+        }
 
         let failure_line = match outcome {
             AttemptOutcome::Exited { exit_code: 0, .. } | AttemptOutcome::Killed { .. } => None,
