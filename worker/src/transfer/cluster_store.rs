@@ -38,6 +38,7 @@ use self::small_inputs::RecentInputs;
 use super::cluster_copy::TransferObserver;
 use super::content_part::{ContentPart, LocalChunks};
 use super::http::HttpStore;
+use super::turns::QueuesByJob;
 use super::write_from_cache::{self, ChunksPending, write_file};
 use super::{ContainerListPage, DownloadSource, Error, FileToFetch, ListedBlob, UploadSink};
 use crate::transfer::cache;
@@ -194,6 +195,7 @@ pub struct ClusterStore {
     recent_inputs: RecentInputs,
     swarm: HostSwarm,
     order: Arc<Mutex<CoordinatorOrder>>,
+    pub(crate) job_queues: QueuesByJob,
     /// Set in the clone that one attempt uses.
     observer: Option<Arc<dyn TransferObserver>>,
 }
@@ -235,6 +237,7 @@ impl ClusterStore {
             recent_inputs: RecentInputs::default(),
             swarm,
             order: Arc::default(),
+            job_queues: QueuesByJob::default(),
             observer: None,
         }
     }
@@ -563,7 +566,8 @@ impl ClusterStore {
         let Some(coordinator) = route.peers.first() else { return Ok(false) };
 
         // Writing occupies a thread for the whole download, so wait for a download slot first.
-        let permit = self.swarm.acquire_permit(manifest.root).await?;
+        let queue = self.queues().map(|queues| &queues.downloads);
+        let (turn, permit) = self.swarm.acquire_permit_in_turn(*manifest, queue).await?;
         let path = target.to_owned();
         let file = blocking(move || write_from_cache::create(&path, mode)).await?;
 
@@ -591,9 +595,10 @@ impl ClusterStore {
             );
         }
         if matches!(fetched, Ok(true)) {
-            let cache = self.cache.clone();
-            let manifest = *manifest;
-            blocking(move || Ok(cache::touch(&cache, &manifest))).await?;
+            turn.complete();
+            self.swarm.touch_cached(*manifest).await;
+        } else {
+            drop(turn);
         }
 
         drop(pending);
