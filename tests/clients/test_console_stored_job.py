@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import base64
+import re
 import shutil
 import zipfile
 
@@ -56,3 +57,15 @@ def test_a_bad_input_is_found_and_repaired(farm, visit, gate, tmp_path):
         page.get_by_role("link", name="Download all as a zip").click()
     with zipfile.ZipFile(download.value.path()) as zipped:
         assert len(zipped.namelist()) == 2
+
+
+def test_a_task_shows_its_times_for_inputs_and_results(farm, visit, tmp_path):
+    (tmp_path / "scene").write_bytes(PIXEL)
+    farm.lote("storage", "cp", str(tmp_path / "scene"), "lote:scenes/scene")
+    files = ["--each", "lote:scenes/", "--store", "frame"]
+    farm.lote("submit", "--id", "timed", "--wait", *files, "--shell", "sleep 1; cp {} frame")
+
+    page = visit(link(farm))
+    settled(page, "/jobs/timed/1")
+    attempts = page.locator("table", has_text="Time for inputs")
+    expect(attempts.locator("td:nth-last-child(-n + 2)")).to_have_text([re.compile(r"[\d.]+ m?s")] * 2)
