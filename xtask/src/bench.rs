@@ -61,6 +61,8 @@ pub enum Bench {
     /// A personal queue on a real Slurm behind ssh, beside `tar` and `sbatch` by hand; needs root,
     /// sshd and apt.
     Remote,
+    /// Waits in ten perturbed replays of a job log without its time limits, beside another build.
+    Replays,
     /// Applying an entry while a snapshot is built, and without.
     Snapshot,
     /// How long the store takes to open after 10 GB were written through it, beside a fresh one.
@@ -111,6 +113,7 @@ impl Bench {
             Bench::LongQueue => Some("long_queue.py"),
             Bench::Predictions => Some("predictions.py"),
             Bench::Remote => Some("remote.py"),
+            Bench::Replays => Some("replays.py"),
             Bench::Transfer => Some("transfer.py"),
             Bench::Volume => Some("volume.py"),
             Bench::Workflow => Some("workflow.py"),
