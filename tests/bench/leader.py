@@ -30,6 +30,10 @@ from raw import RawBatch
 #: Slots of each node, by the number of hosts: enough of them for tasks of some length at half of the lower rate.
 SLOTS = {1: 64, 100: 8, 1000: 2}
 CORES = 16
+#: The cores of the tasks in the pool of machines.
+SIZES = [4, 8, 16]
+#: Waiting jobs in that pool, by the number of hosts. One host runs so few at a time that more would take many minutes.
+DEMANDS = {1: 1_500, 100: 19_990, 1000: 19_990}
 TICKS = os.sysconf("SC_CLK_TCK")
 
 
@@ -128,7 +132,7 @@ class Cluster:
             jobs = [
                 {
                     "job": {"id": f"d{n}", "poolInfo": {"poolId": "machines"}, "onAllTasksComplete": "terminatejob"},
-                    "resources": {"cores": 4 << n % 3},
+                    "resources": {"cores": SIZES[n % len(SIZES)]},
                     "tasks": [{"id": str(number), **task} for number in range(tasks)],
                 }
                 for n in range(first, first + 10)
@@ -138,7 +142,7 @@ class Cluster:
     def run_demands(self, jobs: int, count: int):
         self.batch.send("DELETE", "/lote/limits/cores").expect(200)
         # Each size runs in the order of submission.
-        for number in range(jobs - 3, jobs):
+        for number in range(jobs - len(SIZES), jobs):
             self.wait(f"d{number}", count // jobs)
 
     def wait(self, job: str, count: int):
@@ -173,6 +177,17 @@ class Cluster:
         return f"at {rate:.0f} tasks/s a free slot waits {p50:.1f} ms (p50), {p99:.1f} ms (p99)"
 
 
+def measure_pool_of_machines(cluster: Cluster, jobs: int, tasks_per_job: int) -> None:
+    cluster.queue_demands(jobs, tasks_per_job)
+    rate, words = cluster.measure(cluster.run_demands, jobs, jobs * tasks_per_job)
+    print(f"{f'  {jobs} waiting jobs in a pool of machines':47}{words}", flush=True)
+
+    # These tasks take no time and are not sent ahead, so one host's rate measures how long each start takes.
+    if cluster.hosts == 1:
+        tasks_at_once = CORES / statistics.mean(SIZES)
+        print(f"  a core waits {1e3 * tasks_at_once / rate:.1f} ms between two tasks (mean)", flush=True)
+
+
 def measure(arguments, hosts_program: str, coordinators: int, hosts: int, rate: float | None) -> float:
     """Prints the rows of one cluster. Measures the waits at `rate` if it is given, and returns the rate that it used."""
     cluster = Cluster(hosts_program, coordinators, hosts)
@@ -186,11 +201,9 @@ def measure(arguments, hosts_program: str, coordinators: int, hosts: int, rate: 
         rate = rate or min(rates) / 2
         print(f"  {cluster.waits(rate, arguments.seconds, arguments.repeat)}", flush=True)
 
-        if arguments.demands:
-            cluster.queue_demands(arguments.demands, arguments.tasks_of_demand)
-            tasks = arguments.demands * arguments.tasks_of_demand
-            _, words = cluster.measure(cluster.run_demands, arguments.demands, tasks)
-            print(f"{f'  {arguments.demands} waiting jobs in a pool of machines':47}{words}", flush=True)
+        jobs = DEMANDS[hosts] if arguments.demands is None else arguments.demands
+        if jobs:
+            measure_pool_of_machines(cluster, jobs, arguments.tasks_of_demand)
         return rate
     finally:
         cluster.members.end()
@@ -203,7 +216,7 @@ def main():
     parser.add_argument("--hosts", type=int, nargs="+", default=[1, 100, 1000], choices=SLOTS)
     parser.add_argument("--seconds", type=float, default=5, help="of each run at half of the lower rate")
     parser.add_argument("--repeat", type=int, default=3, help="runs at half of the lower rate; prints their medians")
-    parser.add_argument("--demands", type=int, default=19_990, help="waiting jobs that ask for cores; tens, or 0")
+    parser.add_argument("--demands", type=int, help="waiting jobs that ask for cores; tens, or 0 (default: by --hosts)")
     parser.add_argument("--tasks-of-demand", type=int, default=2, help="of each of these jobs")
     parser.add_argument("--before", metavar="PROGRAM", type=Path, help="an earlier `lote`, to compare with")
     arguments = parser.parse_args()
