@@ -128,7 +128,12 @@ impl TaskRecords {
     }
 
     pub(super) fn erase(&self) -> io::Result<()> {
+        // This runs before every attempt, and few of them have the folder.
         let folder = self.folder();
+        if !folder.try_exists()? {
+            return Ok(());
+        }
+
         for name in [LIST_FILE, REMOVALS_FILE, PLACEHOLDER_FILE] {
             match fs::remove_file(folder.join(name)) {
                 Err(error) if error.kind() != ErrorKind::NotFound => return Err(error),
