@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import os
 import re
 from email.utils import formatdate
 from itertools import product
@@ -130,6 +131,22 @@ def test_the_operator_sees_limits_and_stops_an_account(cluster):
     shown = team("show", "waits")[1]
     assert "lote pool resize" in shown and "raise the quota" not in shown, shown
     assert team("pool", "resize", "again", "--nodes", "1", "--wait")[0] == 0
+
+
+@pytest.mark.skipif(len(os.sched_getaffinity(0)) < 2, reason="needs two cores")
+def test_a_team_may_reserve_more_than_its_quota_and_the_operator_sees_it(cluster, gate):
+    operator, team = commands_of(cluster).values()
+
+    def reserved_cores() -> dict[str, int]:
+        resources = json.loads(operator("account", "list", "--output", "json")[1])["resources"]
+        return {name: held["reservedCores"] for name, held in resources.items()}
+
+    assert operator("limit", "set", "cores", "1", "--account", "vfx")[0] == 0
+    assert team("submit", "--pool", "p", "--cores", "2", "--", *gate.words)[0] == 0
+    wait_for("the team's reservation", lambda: reserved_cores() == {"lote": 0, "vfx": 2})
+
+    gate.open()
+    wait_for("the end of the reservation", lambda: reserved_cores() == {"lote": 0, "vfx": 0})
 
 
 def visit_machines(endpoints: Endpoints) -> str:

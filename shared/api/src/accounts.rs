@@ -36,6 +36,8 @@ pub struct AccountResources {
     /// The cores of those nodes.
     pub cores: u32,
     pub core_quota: Option<u32>,
+    /// The cores that running tasks reserve. An older coordinator does not report this.
+    pub reserved_cores: Option<u64>,
     /// The total size of the account's blobs.
     pub bytes: u64,
 }

@@ -183,7 +183,7 @@ async fn list(common: &ClientOptions) -> anyhow::Result<()> {
     let shows_use = stdout_is_terminal();
     let mut headings = vec!["ACCOUNT", "POOLS", "JOBS"];
     if shows_use {
-        headings.extend(["NODES", "CORES", "QUOTA", "STORED"]);
+        headings.extend(["NODES", "CORES", "QUOTA", "RESERVED", "STORED"]);
     }
     headings.push("");
 
@@ -196,6 +196,7 @@ async fn list(common: &ClientOptions) -> anyhow::Result<()> {
                 or_dash(resources.map(|held| held.nodes)),
                 or_dash(resources.map(|held| held.cores)),
                 or_dash(resources.and_then(|held| held.core_quota)),
+                or_dash(resources.and_then(|held| held.reserved_cores)),
                 or_dash(resources.map(|held| format::size(held.bytes))),
             ]);
         }

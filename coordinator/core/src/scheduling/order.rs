@@ -3,7 +3,9 @@
 //! walk this order.
 //!
 //! Priorities and fair share are compared within an account. Between accounts, the job that has
-//! waited longest goes first.
+//! waited longest goes first, but an account goes last while its next task would exceed its core
+//! quota. The quota never changes the order within an account, or the account's small jobs would
+//! starve its large ones.
 //!
 //! The state keeps each user's jobs sorted and grouped by what they ask for. The order merges these
 //! [groups](job_group) as it goes, and one job that cannot start rules out its equals. So the cost
@@ -17,6 +19,7 @@ use crate::state::Cluster;
 use crate::state::people::borrowers::BorrowerCache;
 use crate::state::people::run_time_estimates::RunTimeRank;
 use crate::state::people::{HeldAmounts, HeldResources, Person};
+use crate::state::planner_view::WaitingTask;
 use crate::state::query::{ReadyJob, ReadyPool};
 use crate::state::queue::SlotsAndNodes;
 use lote_types::model::{AccountId, JobKey, JobOrder, Timestamp};
@@ -123,6 +126,15 @@ pub(super) enum TurnOutcome {
 /// score, and the user's index.
 type UserRank = (bool, Reverse<i16>, UrgencyClass, u64, usize);
 
+/// Sort key of an account, by its next entry.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+struct AccountRank {
+    /// This is compared before the quota, or a preempted task would take its room back.
+    is_preemptible: bool,
+    is_above_quota: bool,
+    since: Timestamp,
+}
+
 struct UserQueue {
     account: AccountId,
     recent_usage: u64,
@@ -138,6 +150,9 @@ pub(super) struct QueueOrder<'a> {
     user_indexes: BTreeMap<(AccountId, &'a Person), usize>,
     groups: Vec<JobGroup<'a>>,
     accounts: BTreeMap<AccountId, MinHeap<UserRank>>,
+    /// What is left of each account's core quota after the tasks that were charged; `None` if the
+    /// account is unlimited.
+    unreserved_millicores: BTreeMap<AccountId, Option<u64>>,
     last_sequence: u64,
     /// Empty resources, returned for a user who is not in the order.
     no_resources: HeldResources,
@@ -155,6 +170,7 @@ impl<'a> QueueOrder<'a> {
             user_indexes: BTreeMap::new(),
             groups: Vec::new(),
             accounts: BTreeMap::new(),
+            unreserved_millicores: BTreeMap::new(),
             last_sequence: FIRST_LOCAL_SEQUENCE,
             no_resources: HeldResources::default(),
             borrowers: BorrowerCache::default(),
@@ -221,6 +237,10 @@ impl<'a> QueueOrder<'a> {
     fn find_or_add_user(&mut self, view: &ReadyPool, person: &'a Person) -> usize {
         let account = view.pool.account;
         *self.user_indexes.entry((account, person)).or_insert_with(|| {
+            self.unreserved_millicores
+                .entry(account)
+                .or_insert_with(|| self.cluster.unreserved_quota_millicores(account));
+
             let recent_usage = view.recent_usage(person, self.now);
             let held = view.held(person);
             let fair_share_score = view.fair_share_score(recent_usage, held.work);
@@ -290,14 +310,29 @@ impl<'a> QueueOrder<'a> {
     }
 
     fn pop(&mut self) -> Option<OrderEntry> {
-        let candidates = self.accounts.values_mut().filter_map(|users| {
+        let candidates = self.accounts.iter().filter_map(|(&account, users)| {
             let Reverse((.., user)) = *users.peek()?;
             let Reverse(first) = self.users[user].entries.peek()?;
-            Some(((first.is_preemptible(), first.since), users))
+            let rank = AccountRank {
+                is_preemptible: first.is_preemptible(),
+                is_above_quota: self.goes_above_quota(account, *first),
+                since: first.since,
+            };
+            Some((rank, account))
         });
-        let (_, users) = candidates.min_by_key(|(rank, _)| *rank)?;
-        let Reverse((.., user)) = users.pop()?;
+        let (_, account) = candidates.min()?;
+
+        let Reverse((.., user)) = self.accounts.get_mut(&account)?.pop()?;
         self.users[user].entries.pop().map(|Reverse(entry)| entry)
+    }
+
+    fn goes_above_quota(&self, account: AccountId, entry: OrderEntry) -> bool {
+        let Some(Some(unreserved)) = self.unreserved_millicores.get(&account) else { return false };
+        // The extra turn of an overdue job is exempt, so that no job waits for ever.
+        let Some(group) = entry.group else { return false };
+
+        next_task_work(&self.groups[group].view, entry.job)
+            .is_some_and(|(_, work)| work.amount.millicores > *unreserved)
     }
 
     fn goes_beyond_limit(&self, entry: OrderEntry) -> bool {
@@ -306,9 +341,8 @@ impl<'a> QueueOrder<'a> {
             return false;
         }
 
-        view.first_tasks(entry.job).next().zip(view.nodes().next()).is_some_and(|(task, node)| {
+        next_task_work(view, entry.job).is_some_and(|(task, work)| {
             let held = self.held(view.pool.account, task.owner);
-            let work = view.task_work(&task, node);
             self.borrowers.would_be_beyond_limit(self.cluster, entry.job, work, held.work)
         })
     }
@@ -384,5 +418,17 @@ impl<'a> QueueOrder<'a> {
         let user = &mut self.users[index];
         user.held.take(work, limits, count);
         user.fair_share_score = view.fair_share_score(user.recent_usage, user.held.work);
+
+        if let Some(Some(unreserved)) = self.unreserved_millicores.get_mut(&user.account) {
+            let charged = work.amount.millicores.saturating_mul(count.into());
+            *unreserved = unreserved.saturating_sub(charged);
+        }
     }
+}
+
+/// The job's next task and what it would hold. Its node is not chosen yet, so this assumes the
+/// pool's first.
+fn next_task_work<'a>(view: &ReadyPool<'a>, job: JobKey) -> Option<(WaitingTask<'a>, HeldAmounts)> {
+    let task = view.first_tasks(job).next()?;
+    Some((task, view.task_work(&task, view.nodes().next()?)))
 }

@@ -145,8 +145,12 @@ async fn list_accounts(api: web::Data<BatchApi>) -> HttpResponse {
         let measure = |(id, account): (AccountId, &AccountRecord)| {
             let NodeTotals { nodes, cores } = NodeTotals::of_account(cluster, id);
             let core_quota = cluster.core_quota(id);
+            let reserved_cores = Some(cluster.reserved_cores(id));
             let bytes = cluster.blobs().account_bytes(id);
-            (account.name.clone(), AccountResources { nodes, cores, core_quota, bytes })
+            (
+                account.name.clone(),
+                AccountResources { nodes, cores, core_quota, reserved_cores, bytes },
+            )
         };
 
         AccountList {

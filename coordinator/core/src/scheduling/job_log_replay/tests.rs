@@ -86,6 +86,23 @@ fn an_old_array_is_one_job_and_lets_others_have_the_next_gpus() {
     assert!(results.iter().all(Result::is_ok));
 }
 
+#[test]
+fn single_jobs_without_limits_use_the_gpus_that_a_large_job_waits_for() {
+    let at = |hour: u64, job: LoggedJob| LoggedJob { submit_ms: hour * HOUR_MS, ..job };
+
+    // At the later hour, the large job is overdue.
+    for hour in [21, 50] {
+        let mut jobs = vec![job("ann", 1, 100), job("cy", 1, 1), at(20, job("bob", 8, 1))];
+        jobs.extend(vec![at(hour, job("cy", 1, 1)); 70]);
+
+        let results = run(8, &ReplayPolicy::default(), &jobs);
+        let starts: Vec<_> =
+            results.iter().map(|result| result.unwrap().start_ms / HOUR_MS).collect();
+        assert_eq!(starts[2], 100);
+        assert_eq!(starts[3..].iter().max(), Some(&(hour + 9)));
+    }
+}
+
 fn cores(cores: u32) -> Resources {
     Resources { cores, ..Resources::default() }
 }

@@ -1,6 +1,6 @@
 //! Tells users where their jobs stand in the [`QueueOrder`].
 
-use super::{QueueOrder, TurnOutcome};
+use super::{QueueOrder, TurnOutcome, next_task_work};
 use crate::state::Cluster;
 use crate::state::people::Person;
 use crate::state::query::WaitReason;
@@ -29,9 +29,8 @@ pub fn queue_positions(
     {
         if !positions.contains_key(&entry.job) {
             positions.insert(entry.job, positions.len() as u64 + 1);
-            if let Some((task, node)) = view.first_tasks(entry.job).next().zip(view.nodes().next())
-            {
-                order.charge(&view, task.owner, view.task_work(&task, node), task.limits, 1);
+            if let Some((task, work)) = next_task_work(&view, entry.job) {
+                order.charge(&view, task.owner, work, task.limits, 1);
             }
         }
         order.settle(entry, TurnOutcome::Finished);

@@ -2,8 +2,9 @@
 //! can be preempted for it, or uses only resources that the reserving task does not need.
 //!
 //! A task without a time limit is backfilled by its estimate. Two rules limit the harm of wrong
-//! estimates. Each user may backfill one task at a time whose estimate is a guess, and a user whose
-//! task has overrun in the way of an overdue job needs a time limit to overtake that job again.
+//! estimates. The more guessed tasks a user has in the way, the more time the next one must have to
+//! spare. And a user whose task has overrun in the way of an overdue job needs a time limit to
+//! overtake that job again.
 
 use super::ResourcePlanner;
 use super::free_resources::{MachineReservation, SiteIndex};
@@ -14,8 +15,8 @@ use crate::state::people::Person;
 use crate::state::planner_view::WaitingTask;
 use crate::state::preemption::RUN_BEFORE_PREEMPTION_MS;
 use crate::state::query::ReadyPool;
-use lote_types::model::{AccountId, Timestamp};
-use std::collections::BTreeSet;
+use lote_types::model::{AccountId, TaskKey, Timestamp};
+use std::collections::{BTreeMap, BTreeSet};
 
 /// Tracks who has overtaken one reservation without a time limit.
 pub(super) struct BackfillWindow<'a> {
@@ -23,13 +24,14 @@ pub(super) struct BackfillWindow<'a> {
     is_start_promised: bool,
     waiting_since: Timestamp,
     overdue_since: Option<Timestamp>,
-    /// The users who have a task in the way whose estimate is a guess.
-    guessing_users: BTreeSet<(AccountId, &'a Person)>,
+    /// Each user's tasks in the way whose estimate is a guess. A task counts once, even if it is
+    /// on several of the reserved machines.
+    guessed_tasks: BTreeMap<(AccountId, &'a Person), BTreeSet<TaskKey>>,
     /// The users who have a task in the way that has overtaken the overdue job and overruns.
     overrunning_users: BTreeSet<(AccountId, &'a Person)>,
 }
 
-impl BackfillWindow<'_> {
+impl<'a> BackfillWindow<'a> {
     pub fn new(waiter: OrderEntry, view: &ReadyPool, is_start_promised: bool) -> Self {
         BackfillWindow {
             is_start_promised,
@@ -37,9 +39,13 @@ impl BackfillWindow<'_> {
             overdue_since: waiter
                 .is_overdue()
                 .then(|| waiter.since.plus_ms(view.pool.spec.rules.overdue_ms())),
-            guessing_users: BTreeSet::new(),
+            guessed_tasks: BTreeMap::new(),
             overrunning_users: BTreeSet::new(),
         }
+    }
+
+    fn record_guess(&mut self, owner: (AccountId, &'a Person), task: TaskKey) {
+        self.guessed_tasks.entry(owner).or_default().insert(task);
     }
 
     fn was_overdue_at(&self, at: Timestamp) -> bool {
@@ -83,7 +89,7 @@ impl<'a> ResourcePlanner<'a> {
 
             let owner = (task.account, self.cluster.person(task.job));
             if estimate.is_guess {
-                window.guessing_users.insert(owner);
+                window.record_guess(owner, task.key);
             }
             if window.was_overdue_at(started)
                 && self.cluster.is_overrun(task.job, self.now.since_ms(started))
@@ -179,7 +185,8 @@ impl<'a> ResourcePlanner<'a> {
         let gives_way = self.cluster.gives_way(task.record, start, reservation.job);
         let protected_ms = if gives_way { RUN_BEFORE_PREEMPTION_MS } else { 0 };
         let estimate = self.cluster.estimate(task.record.job, self.now);
-        if start.plus_ms(estimate.ms().max(protected_ms)) >= reservation.needed_from {
+        let is_in_time = |ms: u64| start.plus_ms(ms) < reservation.needed_from;
+        if !is_in_time(estimate.ms().max(protected_ms)) {
             return None;
         }
 
@@ -194,11 +201,16 @@ impl<'a> ResourcePlanner<'a> {
             return None;
         }
 
-        if estimate.is_guess {
-            return (!window.guessing_users.contains(&owner))
-                .then_some(BackfillPermit::EndsInTimeByGuess);
+        if !estimate.is_guess {
+            return Some(BackfillPermit::EndsInTime);
         }
-        Some(BackfillPermit::EndsInTime)
+
+        // Each further guess is another chance to delay the reservation, so the user's guessed
+        // tasks must end in time even if they ran one after the other.
+        let in_the_way = window.guessed_tasks.get(&owner).map_or(0, BTreeSet::len) as u64;
+        let total_ms = estimate.ms().saturating_mul(in_the_way + 1);
+        let may_guess = in_the_way == 0 || (estimate.is_from_ended_tasks() && is_in_time(total_ms));
+        may_guess.then_some(BackfillPermit::EndsInTimeByGuess)
     }
 
     /// Counts a starting task against the reservations on its machines.
@@ -222,8 +234,7 @@ impl<'a> ResourcePlanner<'a> {
                     }
                     Some(BackfillPermit::EndsInTimeByGuess) => {
                         self.reservations.backfill_windows[reserved.reservation]
-                            .guessing_users
-                            .insert((task.record.account, task.owner));
+                            .record_guess((task.record.account, task.owner), task.record.key);
                     }
                     Some(BackfillPermit::EndsInTime) | None => {}
                 }

@@ -1,4 +1,5 @@
 mod backfill_estimates;
+mod core_quota;
 mod division;
 mod fairness;
 mod giving_way;

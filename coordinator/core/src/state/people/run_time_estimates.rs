@@ -6,7 +6,7 @@
 use super::Person;
 use crate::state::cluster::Cluster;
 use crate::state::index::{IndexedJob, TaskIndexEntry, VisibleTaskState};
-use lote_types::model::{AccountId, HostKey, JobKey, TaskKey, Timestamp};
+use lote_types::model::{AccountId, HostKey, JobKey, Resources, TaskKey, Timestamp};
 use std::collections::BTreeMap;
 
 #[doc(hidden)]
@@ -19,13 +19,58 @@ const DEFAULT_ESTIMATE_MS: u64 = 600_000;
 const RUNNING_READ_MAX: usize = 8;
 /// The least margin of [`Cluster::is_overrun`]. It covers the delays of a busy machine.
 const OVERRUN_MARGIN_MIN_MS: u64 = 10_000;
+/// Maximum number of task sizes for which a user's run times are kept.
+const SIZES_MAX: usize = 32;
 
 /// How one user's tasks have run.
 #[derive(Debug, Clone, Default)]
 pub(in crate::state) struct RunHistory {
-    last_two_ms: [u64; 2],
+    of_any_size: LastRunTimes,
+    /// The size whose task has ended most recently comes last.
+    by_size: Vec<(Resources, LastRunTimes)>,
     /// For each host, the latest start of a task that overran there and has ended.
     overruns: BTreeMap<HostKey, Timestamp>,
+}
+
+impl RunHistory {
+    fn record(&mut self, size: Resources, took_ms: u64) {
+        self.of_any_size.record(took_ms);
+
+        let mut of_size =
+            self.position_of(size).map(|index| self.by_size.remove(index).1).unwrap_or_default();
+        of_size.record(took_ms);
+
+        if self.by_size.len() == SIZES_MAX {
+            self.by_size.remove(0);
+        }
+        self.by_size.push((size, of_size));
+    }
+
+    /// Prefers tasks of the same size, because those often run the same program.
+    fn guess_ms(&self, size: Resources) -> u64 {
+        self.position_of(size).map_or(self.of_any_size, |index| self.by_size[index].1).longer_ms()
+    }
+
+    fn position_of(&self, size: Resources) -> Option<usize> {
+        self.by_size.iter().rposition(|(known, _)| *known == size)
+    }
+}
+
+/// The run times of the last two tasks that have ended.
+#[derive(Debug, Clone, Copy, Default)]
+struct LastRunTimes {
+    last_ms: u64,
+    previous_ms: u64,
+}
+
+impl LastRunTimes {
+    fn record(&mut self, took_ms: u64) {
+        self.previous_ms = std::mem::replace(&mut self.last_ms, took_ms);
+    }
+
+    fn longer_ms(self) -> u64 {
+        self.last_ms.max(self.previous_ms)
+    }
 }
 
 /// Where the expected run time of a task comes from.
@@ -38,8 +83,8 @@ pub enum EstimateBasis {
     Guess,
 }
 
-/// Compares the expected run times of one user's tasks. Of two tasks with the same basis, the one
-/// with more `ms` takes at least as long.
+/// Compares the expected run times of one user's tasks of one size. Of two tasks with the same
+/// basis, the one with more `ms` takes at least as long.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub struct RunTimeRank {
     pub basis: EstimateBasis,
@@ -49,7 +94,7 @@ pub struct RunTimeRank {
 /// How long the tasks of one job probably run.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct RunTimeEstimate {
-    /// The longest run time of the job's ended tasks, or else the longer of its owner's last two.
+    /// The longest run time of the job's ended tasks, or else the guess from its owner's tasks.
     ended_ms: Option<u64>,
     /// The longest run time so far of the job's running tasks.
     pub(in crate::state) running_ms: u64,
@@ -69,6 +114,11 @@ impl RunTimeEstimate {
         if ran_ms < self.ms() { started.plus_ms(self.ms()) } else { now.plus_ms(ran_ms) }
     }
 
+    /// Whether the job or its owner has an ended task, so that this is more than the default.
+    pub(crate) fn is_from_ended_tasks(&self) -> bool {
+        self.ended_ms.is_some()
+    }
+
     /// Whether ended tasks say anything about the end of a task that has run for `ran_ms`.
     pub fn has_evidence_for(&self, ran_ms: u64) -> bool {
         self.ended_ms.is_some_and(|ended_ms| ran_ms < ended_ms)
@@ -76,6 +126,12 @@ impl RunTimeEstimate {
 }
 
 impl IndexedJob {
+    /// The size under which the owner's run times are kept. It must be equal for jobs of one shape,
+    /// because the planner skips all of their guesses once one was too long.
+    fn task_size(&self) -> Resources {
+        self.request().map(|request| request.resources).unwrap_or_default()
+    }
+
     /// The run time rank of a task with this time limit, while another task of the job has run for
     /// `running_ms`.
     pub(in crate::state) fn run_time_rank(
@@ -105,7 +161,7 @@ impl Cluster {
 
     fn estimate_from_ended(&self, job: &IndexedJob) -> RunTimeEstimate {
         let owner_estimate =
-            || self.run_history(job.record.account, &job.owner)?.last_two_ms.into_iter().max();
+            || Some(self.run_history(job.record.account, &job.owner)?.guess_ms(job.task_size()));
         RunTimeEstimate {
             ended_ms: job.longest_run_ms.or_else(owner_estimate),
             running_ms: 0,
@@ -165,7 +221,7 @@ impl Cluster {
 
         let Some(account) = self.accounts.get_mut(&job.record.account) else { return };
         let history = account.run_histories.entry(job.owner.clone()).or_default();
-        history.last_two_ms = [took_ms, history.last_two_ms[0]];
+        history.record(job.task_size(), took_ms);
         if let Some((host, started)) = overrun {
             let latest = history.overruns.entry(host).or_default();
             *latest = started.max(*latest);
@@ -185,5 +241,35 @@ impl Cluster {
 
         let task = self.tasks.get(task).filter(|task| task.time_limit_ms().is_none())?;
         Some((self.node(task.last_node?)?.host, task.started?))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn cores(cores: u32) -> Resources {
+        Resources { cores, ..Resources::default() }
+    }
+
+    #[test]
+    fn a_guess_is_the_longer_of_the_last_two_run_times_of_its_size_or_else_of_any() {
+        let mut history = RunHistory::default();
+        for (size, took_ms) in [(1, 90), (1, 20), (1, 10), (8, 500), (4, 300)] {
+            history.record(cores(size), took_ms);
+        }
+        assert_eq!([1, 4, 2].map(|size| history.guess_ms(cores(size))), [20, 300, 500]);
+    }
+
+    #[test]
+    fn the_least_recent_size_is_forgotten() {
+        let mut history = RunHistory::default();
+        for size in [1, 2, 1] {
+            history.record(cores(size), 500);
+        }
+        for size in (3..).take(SIZES_MAX - 1) {
+            history.record(cores(size), 10);
+        }
+        assert_eq!([1, 2].map(|size| history.guess_ms(cores(size))), [500, 10]);
     }
 }

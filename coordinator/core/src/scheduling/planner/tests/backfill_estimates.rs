@@ -44,7 +44,7 @@ fn an_overdue_job_trusts_no_estimate_if_all_tasks_in_its_way_have_limits() {
 }
 
 #[test]
-fn each_person_passes_with_one_guess_at_a_time() {
+fn a_user_without_ended_tasks_overtakes_with_one_guess_at_a_time() {
     let mut lab = Lab::new(&[size(64, 8)]);
     lab.submit("running", gpu("anna").limit(600).runs(600));
     lab.submit("large", Ask::of("anna", size(8, 7)).exclusive().priority(1));
@@ -53,6 +53,25 @@ fn each_person_passes_with_one_guess_at_a_time() {
     }
     lab.pass(5);
     assert_eq!(["c1", "c2", "d1"].map(|id| lab.starts(id)), [[0], [5], [0]]);
+}
+
+#[test]
+fn a_users_guesses_overtake_if_they_would_end_in_time_one_after_the_other() {
+    for (machines, minutes_left, expected) in
+        [(1, 10, 0), (1, 11, 1), (1, 30, 2), (1, 31, 3), (1, 600, 7), (2, 31, 3)]
+    {
+        let mut lab = Lab::new(&vec![size(64, 8); machines.into()]);
+        lab.submit("earlier", gpu("carl").runs(10));
+        lab.submit("other-size", Ask::of("carl", size(2, 2)).runs(40));
+        lab.pass(40);
+        lab.submit("running", gpu("anna").limit(minutes_left).runs(minutes_left));
+        lab.submit("large", Ask::of("ben", size(8, 8)).machines(machines).priority(1));
+
+        lab.submit("guesses", gpu("carl").machines(machines).tasks(9).runs(10));
+        lab.fail_over();
+        lab.pass(0);
+        assert_eq!(lab.running("guesses"), expected, "{machines} machines, {minutes_left} min");
+    }
 }
 
 #[test]

@@ -22,6 +22,7 @@ pub fn size(cores: u32, gpus: u32) -> Resources {
 /// A job to submit. Times are minutes.
 #[derive(Debug, Clone)]
 pub struct Ask {
+    pub account: AccountId,
     pub spec: JobSpec,
     pub demand: TaskResources,
     pub tasks: usize,
@@ -38,6 +39,7 @@ impl Ask {
             ..job_spec("j", "main")
         };
         Ask {
+            account: ACCOUNT,
             spec,
             demand: TaskResources { resources, ..TaskResources::default() },
             tasks: 1,
@@ -197,9 +199,13 @@ impl Lab {
 
     /// Adds a pool with a node on each machine.
     pub fn add_pool(&mut self, spec: PoolSpec) {
-        let id = spec.id.to_string();
-        self.w.ok(Action::PoolAdd { spec: Box::new(spec) });
-        let pool = self.w.pool_key(&id);
+        self.add_pool_in(ACCOUNT, spec);
+    }
+
+    pub fn add_pool_in(&mut self, account: AccountId, spec: PoolSpec) {
+        let id = spec.id.clone();
+        self.w.act_as(account, Action::PoolAdd { spec: Box::new(spec) }).unwrap();
+        let pool = self.w.cluster.pool_by_id(account, &id).unwrap().key;
         for host in self.w.cluster.hosts().map(|host| host.key).collect::<Vec<_>>() {
             let node = self.w.grant(pool, host, true);
             self.w.ready(node);
@@ -273,14 +279,20 @@ impl Lab {
 
     /// Adds a job without making a plan.
     pub fn add(&mut self, id: &str, ask: Ask) {
-        self.w.ok(ask.action(id));
+        self.w.act_as(ask.account, ask.action(id)).unwrap();
         for numbers in (1..ask.tasks).collect::<Vec<_>>().chunks(100) {
-            self.w.ok(Action::TasksAdd {
-                job: job_id(id),
-                tasks: numbers.iter().map(|number| ask.task(*number)).collect(),
-            });
+            let tasks = numbers.iter().map(|number| ask.task(*number)).collect();
+            self.w.act_as(ask.account, Action::TasksAdd { job: job_id(id), tasks }).unwrap();
         }
-        self.runs.insert(self.w.job_record(id).key, ask.runs);
+        self.runs.insert(self.job_key(id), ask.runs);
+    }
+
+    /// Finds a job in any account.
+    fn job_key(&self, id: &str) -> JobKey {
+        let cluster = &self.w.cluster;
+        let job =
+            cluster.accounts().find_map(|(account, _)| cluster.job_by_id(account, &job_id(id)));
+        job.expect("the job").key
     }
 
     pub fn submit(&mut self, id: &str, ask: Ask) {
@@ -448,7 +460,7 @@ impl Lab {
     }
 
     fn started(&self, job: &str) -> impl Iterator<Item = &(u64, Vec<HostKey>)> {
-        self.started.get(&self.w.job_record(job).key).into_iter().flatten()
+        self.started.get(&self.job_key(job)).into_iter().flatten()
     }
 
     /// The minutes at which the job's tasks started.
@@ -458,7 +470,7 @@ impl Lab {
 
     /// The number of the job's tasks that are running.
     pub fn running(&self, job: &str) -> usize {
-        let job = self.w.job_record(job).key;
+        let job = self.job_key(job);
         let tasks = self.w.cluster.all_tasks().filter(|task| task.job == job);
         tasks.filter(|task| task.running_since().is_some()).count()
     }
@@ -489,7 +501,7 @@ impl Lab {
 
     /// Why the job's first waiting task waits.
     pub fn why(&self, job: &str) -> String {
-        let job = self.w.job_record(job).key;
+        let job = self.job_key(job);
         self.forecast().explain(
             &self.w.cluster,
             job,
