@@ -5,6 +5,7 @@ use super::node_changes::NodeTransition;
 use crate::scheduling::Catalogue;
 use crate::state::apply_context::ApplyContext;
 use crate::state::cluster::{Cluster, DepartedNode, LoadError, StateEvent};
+use crate::state::cluster_version::ClusterVersion;
 use crate::state::command::CursorKey;
 use crate::state::index::{IndexedNode, NodeLoad};
 use crate::state::keys;
@@ -303,7 +304,7 @@ impl Cluster {
             let departed = DepartedNode { pool: pool.record.id.clone(), id: record.id };
             context.put(keys::departed_node(key), &departed);
             self.departed_nodes.insert(key, departed);
-            if context.version >= crate::state::ClusterVersion::V12 {
+            if context.version >= ClusterVersion::V12 {
                 context.put(keys::departed_host(key), &record.host);
                 self.departed_hosts.insert(key, record.host);
             }
