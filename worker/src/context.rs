@@ -1,6 +1,7 @@
 //! The context that a host's actors share. It holds no state of a node or an attempt.
 
 use crate::azure_proxy::TaskProxies;
+use crate::disk::health::WorkerDisk;
 use crate::disk::layout::NodeLayout;
 use crate::disk::runaway::DiskWatch;
 use crate::hooks::HookRunner;
@@ -73,6 +74,7 @@ pub struct HostContext {
     pub trust: ClusterCaFile,
     pub(crate) azure_proxies: TaskProxies,
     pub reserved_disk_bytes: u64,
+    pub(crate) disk: WorkerDisk,
     pub(crate) disk_watch: Arc<DiskWatch>,
     pub(crate) reclaimer: Arc<Reclaimer>,
     /// The directory to which logs are copied before they are deleted.

@@ -18,11 +18,13 @@
 //! * `generation`: builds one generation; `keeper_upgrade`: replaces an earlier release's keeper.
 //! * `inputs`: the channels that the loop listens to; `stopping`: ends all tasks at once.
 //! * `health_report`, `load`: report the machine's faults and its load to the leader.
+//! * `disk_report`: reports a fault of the disk to all coordinators.
 //! * `reboot`: reboots the machine on the leader's order.
 //! * `temporary_loop`: the loop of a worker that is meant to end.
 
 pub(crate) mod capability_labels;
 mod config;
+pub(crate) mod disk_report;
 pub(crate) mod health_report;
 mod image_check;
 mod input_channels;
@@ -39,8 +41,9 @@ use crate::attempt::actor::{AttemptName, AttemptSubject, SavedAttempt, key, pars
 use crate::attempt::assigned_attempt::AssignedAttempt;
 use crate::attempt::state_machine::ProcessEnd;
 use crate::context::{HostContext, signal};
+use crate::disk::health::WorkerDisk;
 use crate::machine::clock::{HostClock, HostTime};
-use crate::node::actor::{Adopted, Inventory, IsQuiet, NodeActor, NodeExit, ToNode};
+use crate::node::actor::{Adopted, DiskChanged, Inventory, IsQuiet, NodeActor, NodeExit, ToNode};
 use crate::node::journal::{NodeJournal, SavedNode};
 use crate::node::state_machine::NodeMachine;
 use crate::node::system;
@@ -114,6 +117,7 @@ pub(crate) struct Supervisor {
     pub roots: ServedNodes,
     pub terminals: Terminals,
     pub store: ClusterStore,
+    pub disk: WorkerDisk,
     pub reclaimer: Arc<Reclaimer>,
     pub folders: Arc<crate::snapshots::SnapshotStore>,
     pub control: mpsc::Receiver<Control>,
@@ -190,7 +194,7 @@ struct HostLoop {
     roots: ServedNodes,
     nodes: BTreeMap<NodeKey, NodeHandle>,
     /// Nodes that cannot start yet, because an earlier node's directory of the same name is still
-    /// being deleted.
+    /// being deleted, or because the disk has a fault.
     waiting_grants: Vec<NodeGrant>,
     /// The channel for nodes to report their end. It can be unbounded, because each node sends at
     /// most once.
@@ -368,6 +372,7 @@ impl HostLoop {
                 return Err("the component that connects to the coordinators stopped unexpectedly"
                     .to_owned());
             }
+            HostInput::DiskChanged => self.on_disk_changed(),
             HostInput::Node(NodeExit::Gone(node)) => self.on_gone(node),
             HostInput::Node(NodeExit::Crashed { node, fault }) => {
                 return Err(format!("node {node} failed: {fault}"));
@@ -589,7 +594,7 @@ impl HostLoop {
         }
 
         let is_name_taken = self.nodes.values().any(|node| node.node_id == grant.node_id);
-        if is_name_taken || self.nodes.contains_key(&grant.node) {
+        if is_name_taken || self.nodes.contains_key(&grant.node) || self.context.disk.has_fault() {
             self.waiting_grants.retain(|waiting| waiting.node != grant.node);
             self.waiting_grants.push(grant);
             return;
@@ -628,6 +633,17 @@ impl HostLoop {
 
     fn on_gone(&mut self, node: NodeKey) {
         self.nodes.remove(&node);
+        self.retry_waiting_grants();
+    }
+
+    fn on_disk_changed(&mut self) {
+        for node in self.nodes.values() {
+            signal(&node.actor, DiskChanged);
+        }
+        self.retry_waiting_grants();
+    }
+
+    fn retry_waiting_grants(&mut self) {
         for grant in std::mem::take(&mut self.waiting_grants) {
             self.on_grant(grant);
         }

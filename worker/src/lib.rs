@@ -28,7 +28,7 @@
 //! * [`terminals`]: the terminals of `lote shell`.
 //! * [`machine`]: cores, memory and GPUs, the clocks, and the network address.
 //! * [`users`]: the users that tasks run as, and the ownership of files.
-//! * [`disk`]: the layout and the free space of the data folder.
+//! * [`disk`]: the layout, the health and the free space of the data folder.
 //! * `spans`: keeps the ids of a node or an attempt on its log lines.
 
 pub mod attempt;
@@ -60,7 +60,7 @@ pub use options::WorkerOptions;
 pub use session::Coordinator;
 
 use futures::future::BoxFuture;
-use host::{Control, Supervisor, capability_labels, startup};
+use host::{Control, Supervisor, capability_labels, disk_report, startup};
 use lote_shared::chunks;
 use lote_shared::network::{self, GatewayLookup, Multiaddr, Network, PeerId, PeerIdentity};
 use lote_shared::voucher::SOCKETS_FOLDER;
@@ -196,9 +196,9 @@ pub struct Worker {
     control: mpsc::Sender<Control>,
     thread: Option<JoinHandle<()>>,
     network: Network,
-    /// The background tasks that limit the size of the chunk cache and store unsent results;
-    /// aborted when the worker is dropped.
-    _sweeper: JoinSet<()>,
+    /// The tasks that limit the size of the chunk cache, store unsent results and report the disk's
+    /// faults; aborted when the worker is dropped.
+    _background: JoinSet<()>,
     identity_sockets: Vec<IdentitySocket>,
     snapshots: Arc<SnapshotStore>,
 }
@@ -273,8 +273,16 @@ impl Worker {
             config.cache_bytes.unwrap_or_else(|| transfer::cache::default_size(disk_bytes));
         let store = startup::start_store(&config, &network)?;
         let snapshots = Arc::new(SnapshotStore::open(&config.data_dir, store.clone()));
-        let sweeper = startup::start_sweeper(&store, &snapshots, cache_bytes);
-        let reclaimer = startup::start_reclaimer(&config, &store, disk_bytes);
+        let mut background = startup::start_sweeper(&store, &snapshots, cache_bytes);
+
+        // The disk's health and its free space.
+        let disk = startup::monitor_disk(&config.data_dir, is_local_cluster)?;
+        let reclaimer = startup::start_reclaimer(&config, &store, disk.clone(), disk_bytes);
+        background.spawn(disk_report::run(
+            disk.monitor.clone(),
+            network.clone(),
+            coordinators.clone(),
+        ));
 
         // The supervisor holds these parts for the actors, and shares them with two servers.
         let (control, receiver) = mpsc::channel(1);
@@ -285,6 +293,7 @@ impl Worker {
             terminals: Terminals::new(config.data_dir.join("keeper")),
             folders: Arc::clone(&snapshots),
             store,
+            disk,
             reclaimer,
             control: receiver,
             options,
@@ -302,7 +311,7 @@ impl Worker {
             control,
             thread: Some(thread),
             network,
-            _sweeper: sweeper,
+            _background: background,
             identity_sockets,
             snapshots,
         })

@@ -13,6 +13,7 @@ use super::{EXIT_DELAY, Keeper, KeeperState, process_tree};
 use parking_lot::MutexGuard;
 use rustix::process::Signal;
 use std::collections::BTreeMap;
+use std::os::unix::fs::MetadataExt;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -45,7 +46,7 @@ pub(super) fn run(keeper: &Arc<Keeper>) {
     loop {
         let mut state = keeper.lock();
         let now_ms = super::sys::boottime_ms();
-        if !keeper.directory.join("lock").exists() {
+        if has_lost_directory(keeper, &state.table) {
             state.table.shutdown.get_or_insert(UNATTENDED_SHUTDOWN);
         }
 
@@ -108,6 +109,20 @@ pub(super) fn run(keeper: &Arc<Keeper>) {
         keeper.wake_warden.wait_for(&mut state, Duration::from_millis(pause_ms));
         pause_ms = (pause_ms * 2).min(20);
     }
+}
+
+/// Whether the keeper should end because of its directory. A disk that fails or is unmounted may
+/// come back, so it ends no tasks while a worker looks after them.
+fn has_lost_directory(keeper: &Keeper, table: &AttemptTable) -> bool {
+    let held = keeper.lock_file.metadata();
+    let Ok(found) = std::fs::metadata(keeper.directory.join("lock")) else {
+        let is_deleted = held.is_ok_and(|held| held.nlink() == 0);
+        return is_deleted || !table.is_connected;
+    };
+
+    // After the disk was mounted again, only a new keeper has working files and sockets on it.
+    let is_replaced = held.is_ok_and(|held| (held.dev(), held.ino()) != (found.dev(), found.ino()));
+    is_replaced && table.is_idle() && table.exited.is_empty()
 }
 
 /// Starts ending the attempts when the lease's deadline has passed or the keeper shuts down.

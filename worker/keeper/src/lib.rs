@@ -119,6 +119,8 @@ struct KeeperState {
 
 struct Keeper {
     directory: PathBuf,
+    /// Keeps other keepers out of `directory`.
+    lock_file: File,
     boot: u64,
     /// This keeper's id. The marker variable of each task process has the value `<id>/<key>`.
     id: String,

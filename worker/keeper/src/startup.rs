@@ -52,16 +52,16 @@ pub fn run(directory: &Path) -> Result<(), Error> {
         return Err(Error::NotMainThread);
     }
 
-    let lock = lock_directory(directory)?;
+    let lock_file = lock_directory(directory)?;
     set_up_own_process()?;
 
-    let keeper = Arc::new(open_keeper(directory)?);
+    let keeper = Arc::new(open_keeper(directory, lock_file)?);
     start_threads(&keeper)?;
     keeper.run_reaper();
 
     keeper.close_cgroups();
     let _ = std::fs::remove_file(directory.join(SOCKET));
-    drop(lock);
+    let _ = flock(&keeper.lock_file, FlockOperation::Unlock);
     Ok(())
 }
 
@@ -143,7 +143,7 @@ fn recover_state(directory: &Path, id: &str) -> Result<KeeperState, Error> {
     })
 }
 
-fn open_keeper(directory: &Path) -> Result<Keeper, Error> {
+fn open_keeper(directory: &Path, lock_file: File) -> Result<Keeper, Error> {
     let id = read_or_create_id(directory).map_err(context("could not read the keeper's id"))?;
     let state = recover_state(directory, &id)?;
     let cgroups = Cgroups::open(&id, &directory.join("groups"));
@@ -151,6 +151,7 @@ fn open_keeper(directory: &Path) -> Result<Keeper, Error> {
 
     Ok(Keeper {
         directory: directory.to_owned(),
+        lock_file,
         boot: std::env::var(BOOT_VARIABLE)
             .ok()
             .and_then(|boot| boot.parse().ok())

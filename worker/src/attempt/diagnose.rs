@@ -11,6 +11,7 @@ use crate::node_files::open_below;
 use crate::users::{TaskUser, output_files};
 pub use lote_keeper::user_setup::SetupStep;
 use lote_keeper::wire::{ExitCause, SpawnError};
+use lote_shared::disk_monitor::MeasuredSpace;
 use lote_types::model::{NodeError, OutputTo};
 use std::io::Read;
 use std::path::PathBuf;
@@ -82,8 +83,9 @@ pub fn examine(sources: &DiagnosisSources) -> FailureFindings {
         stderr = tail(Some(path), sources.directories.stderr());
     }
 
-    let disk = DiskStatus::measure(&sources.node_root, sources.reserved_disk_bytes)
+    let disk = MeasuredSpace::measure_blocking(&sources.node_root)
         .ok()
+        .map(|space| DiskStatus::new(space, sources.reserved_disk_bytes))
         .filter(DiskStatus::is_low);
     // A disk whose usage cannot be read is ignored.
     let low_disk = disk.map(|disk| {

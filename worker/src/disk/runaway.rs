@@ -7,13 +7,13 @@
 mod blame;
 
 use self::blame::{Culprit, DiskLevel, GrowthJudge, TaskNumber};
+use super::health::WorkerDisk;
 use super::layout::TaskLayout;
 use super::space::{allocated_bytes, disk_usage, last_reserve_for, wanted_free_bytes};
 use lote_shared::large_files::LargeFile;
 use lote_types::format::size;
 use lote_types::model::{FailureInfo, OutputTo};
 use parking_lot::Mutex;
-use rustix::fs::statvfs;
 use std::collections::BTreeMap;
 use std::fs;
 use std::os::unix::fs::MetadataExt;
@@ -29,6 +29,7 @@ const CULPRITS_MAX: usize = 16;
 /// Watches the disk for all nodes of a host.
 pub(crate) struct DiskWatch {
     data_dir: PathBuf,
+    disk: WorkerDisk,
     /// The free space that nodes need to accept tasks.
     reserved_bytes: u64,
     tasks: Mutex<BTreeMap<TaskNumber, Weak<WatchedTask>>>,
@@ -54,10 +55,11 @@ pub(crate) struct WatchedTask {
 
 impl DiskWatch {
     /// Watches until the result is dropped. Must be called on a tokio runtime.
-    pub fn start(data_dir: PathBuf, reserved_bytes: u64) -> Arc<DiskWatch> {
+    pub fn start(data_dir: PathBuf, disk: WorkerDisk, reserved_bytes: u64) -> Arc<DiskWatch> {
         let task_added = Arc::new(Notify::new());
         let watch = Arc::new(DiskWatch {
             data_dir,
+            disk,
             reserved_bytes,
             tasks: Mutex::default(),
             next_number: AtomicU64::new(0),
@@ -115,10 +117,15 @@ impl DiskWatch {
             return None;
         }
 
-        let Ok(disk) = statvfs(&self.data_dir) else { return Some(blame::PAUSE_MAX) };
-        let total_bytes = disk.f_blocks.saturating_mul(disk.f_frsize);
+        if self.disk.has_fault() {
+            return Some(blame::PAUSE_MAX);
+        }
+        let Some(space) = self.disk.monitor.measure_blocking() else {
+            return Some(blame::PAUSE_MAX);
+        };
+        let total_bytes = space.total_bytes;
         let level = DiskLevel {
-            free_bytes: disk.f_bavail.saturating_mul(disk.f_frsize),
+            free_bytes: space.free_bytes,
             limit_bytes: last_reserve_for(total_bytes),
             reserved_bytes: self.reserved_bytes,
         };

@@ -1,8 +1,9 @@
 //! Free space on a worker's disk. Downloads and unpacking stop before the disk is full, so that
 //! tasks and a coordinator on the same disk can still write.
 
+use lote_shared::disk_monitor::MeasuredSpace;
 use lote_types::model::FailureInfo;
-use rustix::fs::{fstatvfs, statvfs};
+use rustix::fs::fstatvfs;
 use std::collections::VecDeque;
 use std::fs::Metadata;
 use std::io;
@@ -40,7 +41,7 @@ pub(crate) fn essential_free_bytes(total: u64, reserved: u64) -> u64 {
 }
 
 /// Checks that `bytes` more fit on the disk of this open file or directory; otherwise returns a
-/// disk-full error.
+/// disk-full error. Blocking.
 pub fn ensure_free(file: impl AsFd, bytes: u64) -> io::Result<()> {
     // Allow the write if the disk cannot be measured.
     let Ok(disk) = fstatvfs(file) else { return Ok(()) };
@@ -57,6 +58,12 @@ pub fn ensure_free(file: impl AsFd, bytes: u64) -> io::Result<()> {
         reserve / MIB
     );
     Err(io::Error::new(io::ErrorKind::StorageFull, message))
+}
+
+/// Runs [`ensure_free`] on a blocking thread.
+pub(crate) async fn ensure_free_async(file: impl AsFd, bytes: u64) -> io::Result<()> {
+    let file = file.as_fd().try_clone_to_owned()?;
+    tokio::task::spawn_blocking(move || ensure_free(file, bytes)).await?
 }
 
 /// The node reserves the disk's inode count divided by this number.
@@ -102,16 +109,13 @@ pub enum DiskFullCause {
 }
 
 impl DiskStatus {
-    /// Measures a disk with one system call. `reserved` is the number of bytes to keep free.
-    pub fn measure(path: &Path, reserved: u64) -> io::Result<DiskStatus> {
-        let disk = statvfs(path)?;
-        let free =
-            DiskSpace { bytes: disk.f_bavail.saturating_mul(disk.f_frsize), files: disk.f_favail };
+    pub fn new(space: MeasuredSpace, reserved_bytes: u64) -> DiskStatus {
         // A file system that reports no inode counts gets an inode reserve of 0.
-        Ok(DiskStatus {
-            free,
-            kept: DiskSpace { bytes: reserved, files: disk.f_files / INODE_RESERVE_DIVISOR },
-        })
+        let reserved_files = space.total_files / INODE_RESERVE_DIVISOR;
+        DiskStatus {
+            free: DiskSpace { bytes: space.free_bytes, files: space.free_files },
+            kept: DiskSpace { bytes: reserved_bytes, files: reserved_files },
+        }
     }
 
     /// Whether the free space is below the reserve, so that nodes accept no more tasks.

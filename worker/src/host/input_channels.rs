@@ -3,6 +3,8 @@
 use crate::node::actor::NodeExit;
 use crate::session::SessionEvent;
 use lote_keeper::wire::KeeperEvent;
+use lote_shared::disk_monitor::DiskMonitor;
+use lote_types::protocol::disk_health::DiskState;
 use tokio::sync::mpsc;
 
 pub enum HostInput {
@@ -10,6 +12,7 @@ pub enum HostInput {
     /// `None` if the session's task has ended.
     Session(Option<SessionEvent>),
     Node(NodeExit),
+    DiskChanged,
 }
 
 pub struct HostInputs {
@@ -18,6 +21,9 @@ pub struct HostInputs {
     pub signals: mpsc::UnboundedReceiver<NodeExit>,
     /// Whether the connection to the keeper has closed. Its last input is an empty batch.
     pub is_keeper_gone: bool,
+    pub disk: DiskMonitor,
+    /// The disk's state at the last input about it.
+    pub disk_state: DiskState,
 }
 
 impl HostInputs {
@@ -30,6 +36,10 @@ impl HostInputs {
             }
             event = self.session.recv() => HostInput::Session(event),
             Some(exit) = self.signals.recv() => HostInput::Node(exit),
+            state = self.disk.wait_for(|state| state != self.disk_state) => {
+                self.disk_state = state;
+                HostInput::DiskChanged
+            }
         }
     }
 }

@@ -185,7 +185,12 @@ impl Supervisor {
             trust: ClusterCaFile::new(&config.data_dir),
             azure_proxies: TaskProxies::new(&config.data_dir, keeper_process, self.task_users()),
             reserved_disk_bytes: config.reserved_disk_bytes,
-            disk_watch: DiskWatch::start(config.data_dir.clone(), config.reserved_disk_bytes),
+            disk: self.disk.clone(),
+            disk_watch: DiskWatch::start(
+                config.data_dir.clone(),
+                self.disk.clone(),
+                config.reserved_disk_bytes,
+            ),
             reclaimer: Arc::clone(&self.reclaimer),
             kept_logs: config.kept_logs.clone(),
             hooks: Arc::new(hooks),
@@ -229,6 +234,8 @@ impl Supervisor {
                 session: session_events,
                 signals,
                 is_keeper_gone: false,
+                disk: self.disk.monitor.clone(),
+                disk_state: self.disk.monitor.state(),
             },
             rebooter: Rebooter::start(Arc::clone(context), self.config.hooks.reboot.clone()),
             is_shutting_down,
@@ -239,7 +246,7 @@ impl Supervisor {
     /// are not reserved.
     fn start_reporters(&self, context: &Arc<HostContext>) {
         let load_reporter =
-            LoadReporter { outgoing: context.outgoing.clone(), data_dir: context.data_dir.clone() };
+            LoadReporter { outgoing: context.outgoing.clone(), disk: self.disk.monitor.clone() };
         actix_rt::spawn(load_reporter.run());
         actix_rt::spawn(health_report::report(Arc::clone(context), self.roots.clone()));
         actix_rt::spawn(health_report::share_cores(Arc::clone(context)));

@@ -2,9 +2,9 @@
 
 use crate::machine::memory_mib;
 use crate::session::outbox::HostOutbox;
+use lote_shared::disk_monitor::DiskMonitor;
 use lote_types::model::{MachineLoad, SpaceUsage};
 use lote_types::protocol::host::HostMessage;
-use std::path::PathBuf;
 use std::time::Duration;
 
 /// The interval between two load reports.
@@ -56,7 +56,7 @@ fn available_mib(text: &str) -> Option<u64> {
 #[derive(Debug, Clone)]
 pub struct LoadReporter {
     pub outgoing: HostOutbox,
-    pub data_dir: PathBuf,
+    pub disk: DiskMonitor,
 }
 
 impl LoadReporter {
@@ -67,11 +67,13 @@ impl LoadReporter {
             .ok_or_else(|| std::io::Error::other("/proc/meminfo has no MemAvailable line"))?;
         let memory = SpaceUsage { used_mib: all_mib.saturating_sub(available), all_mib };
 
-        let disk = rustix::fs::statvfs(&self.data_dir)?;
-        let mib = |blocks: u64| blocks.saturating_mul(disk.f_frsize) / MIB;
+        let space = self
+            .disk
+            .space()
+            .ok_or_else(|| std::io::Error::other("the disk cannot be measured"))?;
         let disk = SpaceUsage {
-            used_mib: mib(disk.f_blocks.saturating_sub(disk.f_bavail)),
-            all_mib: mib(disk.f_blocks),
+            used_mib: space.total_bytes.saturating_sub(space.free_bytes) / MIB,
+            all_mib: space.total_bytes / MIB,
         };
 
         Ok(MachineLoad { cpu_percent, memory, disk })
@@ -121,7 +123,9 @@ mod tests {
 
     #[test]
     fn this_machine_has_a_load() {
-        let watch = LoadReporter { outgoing: HostOutbox::new(), data_dir: "/".into() };
+        let folder = tempfile::tempdir().unwrap();
+        let disk = DiskMonitor::start(folder.path()).unwrap();
+        let watch = LoadReporter { outgoing: HostOutbox::new(), disk };
         let load = watch.measure(7).unwrap();
         assert!(
             load.memory.used_mib > 0 && load.memory.used_mib <= load.memory.all_mib,

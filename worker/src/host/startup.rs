@@ -3,6 +3,7 @@
 //! What they start runs on the caller's tokio runtime, and so survives a restart of the actors.
 
 use super::Supervisor;
+use crate::disk::health::WorkerDisk;
 use crate::disk::space::{essential_free_bytes, wanted_free_bytes};
 use crate::node_files::log_uploads::LogUploads;
 use crate::node_files::reclaim::{ConfirmFn, Reclaimer};
@@ -19,6 +20,7 @@ use crate::users::{TaskUsers, permissions};
 use crate::{Error, WorkerConfig};
 use lote_shared::chunks::ChunkStore;
 use lote_shared::chunks::swarm::PULL_PROTOCOLS;
+use lote_shared::disk_monitor::{DiskMonitor, MeasuredSpace};
 use lote_shared::network::{DiscoveryMode, Network, NetworkConfig, PeerIdentity, Protocol};
 use rustix::fs::Mode;
 use std::io;
@@ -52,9 +54,18 @@ pub fn set_permissions(config: &WorkerConfig, users: TaskUsers) -> Result<(), Er
 
 /// Returns the size of the file system that holds the data directory.
 pub fn disk_size_bytes(data_dir: &Path) -> Result<u64, Error> {
-    let disk =
-        rustix::fs::statvfs(data_dir).map_err(|source| data_dir_error(data_dir, source.into()))?;
-    Ok(disk.f_blocks.saturating_mul(disk.f_frsize))
+    let space = MeasuredSpace::measure_blocking(data_dir)
+        .map_err(|source| data_dir_error(data_dir, source))?;
+    Ok(space.total_bytes)
+}
+
+/// In a local cluster, the coordinator probes the same disk, so the worker writes a probe only
+/// after a failure.
+pub(crate) fn monitor_disk(data_dir: &Path, is_local_cluster: bool) -> Result<WorkerDisk, Error> {
+    let monitor =
+        DiskMonitor::start(data_dir).map_err(|source| data_dir_error(data_dir, source))?;
+    monitor.set_idle(is_local_cluster);
+    Ok(WorkerDisk { monitor })
 }
 
 /// Returns the configured identity, or else that of the data directory, which the first start
@@ -110,6 +121,7 @@ pub fn start_store(config: &WorkerConfig, network: &Network) -> Result<ClusterSt
 pub(crate) fn start_reclaimer(
     config: &WorkerConfig,
     store: &ClusterStore,
+    disk: WorkerDisk,
     disk_bytes: u64,
 ) -> Arc<Reclaimer> {
     let asked_store = store.clone();
@@ -122,7 +134,7 @@ pub(crate) fn start_reclaimer(
     let wanted_bytes = wanted_free_bytes(disk_bytes, config.reserved_disk_bytes);
     let essential_bytes = essential_free_bytes(disk_bytes, config.reserved_disk_bytes);
     let cache = store.cache().clone();
-    let reclaimer = Reclaimer::new(data_dir.clone(), wanted_bytes, essential_bytes, cache, confirm);
+    let reclaimer = Reclaimer::new(disk, wanted_bytes, essential_bytes, cache, confirm);
 
     let tasks = Arc::clone(&reclaimer.tasks);
     tokio::task::spawn_blocking(move || tasks.load(&data_dir));

@@ -5,8 +5,11 @@
 //! them from the disk and the keeper. Running task processes are not affected.
 
 mod admin_start_task;
+mod disk_fault;
 mod full_disk;
 mod preparing;
+
+pub(crate) use self::disk_fault::DiskChanged;
 
 use super::journal::NodeJournal;
 use super::retention::DirectoryName;
@@ -124,6 +127,9 @@ pub struct NodeActor {
     attempts: BTreeMap<AttemptRef, Addr<AttemptActor>>,
     packages: PackagesInUse,
     disk: full_disk::DiskChecks,
+    /// The writes that wait for the end of a disk fault. No task starts meanwhile, so they are
+    /// bounded by the node's directories.
+    postponed_writes: Vec<NodeEffect>,
     start_task_actor: Option<(u32, Addr<AttemptActor>)>,
     /// Set while the start task runs as the machine's root.
     root_run: Option<RootRun<'static>>,
@@ -174,6 +180,7 @@ impl NodeActor {
             attempts: BTreeMap::new(),
             packages: PackagesInUse::default(),
             disk: full_disk::DiskChecks::default(),
+            postponed_writes: Vec::new(),
             start_task_actor: None,
             root_run: None,
             signals,
@@ -213,6 +220,13 @@ impl NodeActor {
         let mut queue: VecDeque<NodeEffect> = effects.into();
         while let Some(effect) = queue.pop_front() {
             match effect {
+                NodeEffect::Remember(_)
+                | NodeEffect::RemoveDirectories(_)
+                | NodeEffect::Pack { .. }
+                    if self.machine.has_disk_fault() =>
+                {
+                    self.postponed_writes.push(effect)
+                }
                 NodeEffect::Tell(message) => {
                     self.log.record_message(self.host.clock.now().time, &message);
                     self.host.outgoing.push(message);
@@ -482,6 +496,7 @@ impl NodeActor {
         self.host.reclaimer.tasks.forget_node(&self.context.layout.root);
         self.roots.remove(self.node());
         self.journal = None;
+        self.postponed_writes.clear();
 
         let directory = self.host.node_directory(&self.context.grant.node_id);
         let kept_logs_dir = self.host.kept_logs.clone();
@@ -528,6 +543,11 @@ impl NodeActor {
     /// Checks the node's shares and its disk. Either can fail between two periodic checks, so this
     /// also runs before any step that may start another task.
     fn check_storage(&mut self, ctx: &mut Context<Self>) {
+        self.check_disk_state(ctx);
+        if self.machine.has_disk_fault() {
+            return;
+        }
+
         if mounts::has_shares(&self.context.grant) {
             let check = mounts::check_links(&self.context.layout.root, &self.context.grant);
             self.step(ctx, |machine, now| machine.on_shares(now, check));
@@ -602,6 +622,7 @@ impl Actor for NodeActor {
 
         let initial_effects = std::mem::take(&mut self.initial_effects);
         self.step(ctx, |_, _| initial_effects);
+        self.check_disk_state(ctx);
         ctx.run_interval(DISK_CHECK_INTERVAL, Self::check_storage);
     }
 }

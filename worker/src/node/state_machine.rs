@@ -19,6 +19,7 @@
 
 mod attempt_details;
 mod deferred_start;
+mod disk_fault;
 mod effects;
 mod ended_jobs;
 mod full_disk;
@@ -39,6 +40,7 @@ use super::retention::{DirectoryName, DirectoryRetention, RetainedDirectory};
 use super::start_task::{StartTaskProgress, StartTaskVerdict};
 use litemap::LiteMap;
 use lote_types::model::{AttemptOutcome, AttemptRef, NodeError, Owner, StartTaskState, TaskKey};
+use lote_types::protocol::disk_health::DiskState;
 use lote_types::protocol::host::{
     AttemptEnd, AttemptReport, AttemptRole, HostMessage, KillReason, NodeGrant, NodePhase,
     SharedJobData, TaskChunk,
@@ -115,6 +117,8 @@ pub struct NodeMachine {
     grant: NodeGrant,
     phase: NodePhase,
     errors: Vec<NodeError>,
+    /// Closes the node without changing `phase` and `errors`, which apply again afterwards.
+    disk_fault: Option<DiskState>,
     missing: MissingPrerequisites,
     start: Option<StartTaskProgress>,
     start_retry_ms: Option<u64>,
@@ -202,6 +206,7 @@ impl NodeMachine {
             grant,
             phase: NodePhase::Starting,
             errors: Vec::new(),
+            disk_fault: None,
             missing: MissingPrerequisites { directories: true, grant: false },
             start,
             start_retry_ms: None,
@@ -290,7 +295,7 @@ impl NodeMachine {
             prefetch,
             details,
             jobs,
-            self.start_retry_ms,
+            self.start_retry_due_ms(),
             self.inventory_due_ms(),
             reboot,
         ];
@@ -423,7 +428,7 @@ impl NodeMachine {
             }
 
             let job = usize::try_from(launch.job).ok().and_then(|index| jobs.get(index));
-            if self.is_ending() || (self.is_full() && launch.slots > 0) {
+            if self.is_ending() || self.has_disk_fault() || (self.is_full() && launch.slots > 0) {
                 self.report_unstarted(now, attempt, AttemptOutcome::Killed { exit_code: None });
                 continue;
             }
@@ -564,7 +569,7 @@ impl NodeMachine {
             self.report_starts(now);
         }
 
-        if self.start_retry_ms.is_some_and(|due_ms| due_ms <= now.ms) {
+        if self.start_retry_due_ms().is_some_and(|due_ms| due_ms <= now.ms) {
             self.start_retry_ms = None;
             if let Some(start) = &mut self.start {
                 let run = start.begin(now.time);
@@ -646,9 +651,9 @@ impl NodeMachine {
         let info = self.start.as_ref().filter(|start| start.run > 0 || start.is_completed());
         NodeEffect::Tell(HostMessage::Node {
             node: self.grant.node,
-            phase: self.phase,
+            phase: self.reported_phase(),
             start_task: info.map(|start| start.info.clone().into()),
-            errors: self.errors.clone(),
+            errors: self.disk_fault_error().into_iter().chain(self.errors.clone()).collect(),
         })
     }
 
@@ -771,8 +776,9 @@ impl NodeMachine {
     fn request_tasks(&mut self, now: HostTime, effects: &mut Vec<NodeEffect>) {
         self.prefetch_computed_ms = now.ms;
         let node_slots = u32::from(self.grant.slots);
-        let accepts_tasks =
-            self.phase == NodePhase::Ready && !self.is_ending() && self.removal == RemovalState::No;
+        let accepts_tasks = self.reported_phase() == NodePhase::Ready
+            && !self.is_ending()
+            && self.removal == RemovalState::No;
         let level = if accepts_tasks {
             // Tasks of several slots may have to queue although a slot is free.
             let is_full = self.slots_held >= node_slots

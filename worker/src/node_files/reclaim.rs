@@ -16,6 +16,7 @@ pub(crate) use self::ended_tasks::EndedTasks;
 
 use self::ended_tasks::{EndedTask, RemovalStage};
 use super::cluster_files::RecordedFile;
+use crate::disk::health::WorkerDisk;
 use crate::disk::space::DiskStatus;
 use crate::transfer::cache::{self, CachedChunk};
 use crate::transfer::cluster_copy::{ClusterCopy, FileRole};
@@ -24,7 +25,6 @@ use futures::future::BoxFuture;
 use lote_shared::chunks::ChunkStore;
 use lote_shared::clock::monotonic_ms;
 use std::collections::VecDeque;
-use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::SystemTime;
@@ -37,17 +37,19 @@ const BATCH_FILES_MAX: usize = 32;
 const HEADROOM_DIVISOR: u64 = 4;
 /// The step in which space is freed if only inodes are lacking.
 const STEP_BYTES: u64 = 1 << 20;
+/// With this much space to spare, the last measurement is recent enough.
+const AMPLE_BYTES: u64 = 8 << 30;
 
 /// Asks the cluster whether it has an output.
 pub(crate) type ConfirmFn =
     Box<dyn Fn(ClusterCopy) -> BoxFuture<'static, Confirmation> + Send + Sync>;
 
-/// Measures how many bytes are still to be freed.
+/// Says how many bytes are still to be freed, by the disk's last measurement.
 type LackingBytesFn<'a> = &'a (dyn Fn() -> u64 + Sync);
 
 /// Frees space for all nodes of a host.
 pub(crate) struct Reclaimer {
-    data_dir: PathBuf,
+    disk: WorkerDisk,
     wanted_free_bytes: u64,
     /// Only with less free space are files removed that a job may read.
     essential_free_bytes: u64,
@@ -74,14 +76,14 @@ struct ReclaimPass<'a> {
 
 impl Reclaimer {
     pub fn new(
-        data_dir: PathBuf,
+        disk: WorkerDisk,
         wanted_free_bytes: u64,
         essential_free_bytes: u64,
         cache: ChunkStore,
         confirm: ConfirmFn,
     ) -> Reclaimer {
         Reclaimer {
-            data_dir,
+            disk,
             wanted_free_bytes,
             essential_free_bytes,
             cache,
@@ -111,6 +113,9 @@ impl Reclaimer {
     /// removed anything.
     pub async fn make_room(&self, bytes: u64) -> bool {
         let needed_bytes = self.wanted_free_bytes.saturating_add(bytes);
+        if self.lacking_bytes(needed_bytes.saturating_add(AMPLE_BYTES)) > 0 {
+            self.disk.measure().await;
+        }
         if self.lacking_bytes(needed_bytes) == 0 {
             return false;
         }
@@ -124,9 +129,11 @@ impl Reclaimer {
     }
 
     fn lacking_bytes(&self, free_bytes: u64) -> u64 {
-        match DiskStatus::measure(&self.data_dir, free_bytes) {
-            Ok(disk) if disk.is_low() => free_bytes.saturating_sub(disk.free.bytes).max(STEP_BYTES),
-            // Nothing is removed from a disk that cannot be measured.
+        match self.disk.status(free_bytes) {
+            Some(disk) if disk.is_low() => {
+                free_bytes.saturating_sub(disk.free.bytes).max(STEP_BYTES)
+            }
+            // Nothing is removed from a disk that has a fault or cannot be measured.
             _ => 0,
         }
     }
@@ -159,7 +166,7 @@ impl Reclaimer {
             has_removed: false,
         };
         pass.remove_unused().await;
-        if lacking_bytes() == 0 {
+        if pass.measure_lacking_bytes().await == 0 {
             return pass.has_removed;
         }
 
@@ -173,10 +180,15 @@ impl Reclaimer {
 }
 
 impl ReclaimPass<'_> {
+    async fn measure_lacking_bytes(&self) -> u64 {
+        self.reclaimer.disk.measure().await;
+        (self.lacking_bytes)()
+    }
+
     async fn remove_unused(&mut self) {
         for task in self.reclaimer.tasks.oldest_first(RemovalStage::Unused, monotonic_ms()) {
             self.evict_chunks(Some(task.ended)).await;
-            if (self.lacking_bytes)() == 0 {
+            if self.measure_lacking_bytes().await == 0 {
                 return;
             }
             self.remove_files(task).await;
@@ -189,7 +201,7 @@ impl ReclaimPass<'_> {
         for stage in [RemovalStage::InputsOfJobs, RemovalStage::Everything] {
             for task in self.reclaimer.tasks.oldest_first(stage, monotonic_ms()) {
                 self.remove_files(task).await;
-                if (self.lacking_bytes)() == 0 {
+                if self.measure_lacking_bytes().await == 0 {
                     return true;
                 }
             }
@@ -204,7 +216,7 @@ impl ReclaimPass<'_> {
             let cutoff = cache::eviction_cutoff(&cache);
             let limit = before.map_or(cutoff, |before| before.min(cutoff));
 
-            let mut lacking_bytes = (self.lacking_bytes)();
+            let mut lacking_bytes = self.measure_lacking_bytes().await;
             let mut evicted = Vec::new();
             while let Some(chunk) = self.chunks.front().copied()
                 && chunk.last_used < limit
@@ -238,7 +250,7 @@ impl ReclaimPass<'_> {
 
         let mut files = VecDeque::from(files);
         while !files.is_empty() {
-            let lacking_bytes = (self.lacking_bytes)();
+            let lacking_bytes = self.measure_lacking_bytes().await;
             if lacking_bytes == 0 {
                 return;
             }

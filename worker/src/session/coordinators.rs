@@ -126,8 +126,10 @@ impl KnownCoordinators {
 
         let updated = to_members(&state);
         if state.stored != updated {
+            // If the disk hangs, the report of that fault still needs the list.
+            drop(state);
             match write_file(&self.directory, &updated) {
-                Ok(()) => state.stored = updated,
+                Ok(()) => self.state.lock().stored = updated,
                 Err(error) => {
                     tracing::warn!(
                         %error,

@@ -125,7 +125,9 @@ impl HttpStore {
         let mut file = BufWriter::with_capacity(BUFFER_BYTES, file);
         let mut hash = expected_md5.is_some().then(Md5Hasher::default);
         let mut length = 0_u64;
-        space::ensure_free(file.get_ref(), expected_length.unwrap_or(0)).map_err(Error::Write)?;
+        space::ensure_free_async(file.get_ref(), expected_length.unwrap_or(0))
+            .await
+            .map_err(Error::Write)?;
 
         while let Some(chunk) = response.chunk().await.map_err(convert_error)? {
             if let Some(hash) = &mut hash {
@@ -133,7 +135,9 @@ impl HttpStore {
             }
             if length / space::RECHECK_BYTES != (length + chunk.len() as u64) / space::RECHECK_BYTES
             {
-                space::ensure_free(file.get_ref(), space::RECHECK_BYTES).map_err(Error::Write)?;
+                space::ensure_free_async(file.get_ref(), space::RECHECK_BYTES)
+                    .await
+                    .map_err(Error::Write)?;
             }
             length += chunk.len() as u64;
             file.write_all(&chunk).await.map_err(Error::Write)?;

@@ -34,10 +34,9 @@ impl NodeActor {
         }
     }
 
-    /// Returns whether the disk is low. One that cannot be measured does not count as low.
+    /// Returns whether the disk is low. One that has a fault or cannot be measured is not.
     fn close_or_open(&mut self, ctx: &mut Context<Self>) -> bool {
-        let root = &self.context.layout.root;
-        let Ok(disk) = DiskStatus::measure(root, self.host.reserved_disk_bytes) else {
+        let Some(disk) = self.host.disk.status(self.host.reserved_disk_bytes) else {
             return false;
         };
 

@@ -37,8 +37,27 @@ impl NodeActor {
             let prepared = joined.unwrap_or_else(|join_error| {
                 Err(directories_error(&actor.context, &join_error.into()))
             });
-            actor.on_prepared(prepared, ctx);
+            match prepared {
+                Ok(_) => actor.on_prepared(prepared, ctx),
+                Err(error) => actor.on_preparation_failed(error, ctx),
+            }
         })));
+    }
+
+    /// If the disk is at fault, tries again once it works. Any other error is final.
+    fn on_preparation_failed(&mut self, error: NodeError, ctx: &mut Context<Self>) {
+        let disk = self.host.disk.clone();
+        let waiting = async move {
+            let had_fault = disk.state_after_failure().await.is_fault();
+            disk.monitor.wait_for(|state| !state.is_fault()).await;
+            had_fault
+        };
+
+        self.preparation =
+            Some(ctx.spawn(waiting.into_actor(self).map(|had_fault, actor, ctx| {
+                actor.preparation = None;
+                if had_fault { actor.prepare(ctx) } else { actor.on_prepared(Err(error), ctx) }
+            })));
     }
 
     fn on_prepared(

@@ -2,6 +2,7 @@
 //! checks the effects as short strings.
 
 mod directories;
+mod disk_fault;
 mod owner_slots;
 
 use super::*;

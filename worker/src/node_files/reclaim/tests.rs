@@ -107,7 +107,8 @@ fn start(data_dir: &Path, cache: &ChunkStore, blobs: &Blobs, bug: Option<Planted
         Box::pin(async move { if is_stored { Confirmation::Stored } else { Confirmation::Gone } })
     });
 
-    let reclaimer = Reclaimer::new(data_dir.to_owned(), 0, 0, cache.clone(), confirm);
+    let disk = crate::host::startup::monitor_disk(data_dir, true).unwrap();
+    let reclaimer = Reclaimer::new(disk, 0, 0, cache.clone(), confirm);
     reclaimer.tasks.load(data_dir);
     reclaimer
 }
