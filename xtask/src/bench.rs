@@ -58,6 +58,9 @@ pub enum Bench {
     /// What `lote sim replay` predicts for twice the machines, beside a real run on them; needs
     /// root.
     Predictions,
+    /// A stored job with `--with .` and a virtualenv, beside `rsync -a` and a job without it; needs
+    /// root and rsync.
+    Project,
     /// A personal queue on a real Slurm behind ssh, beside `tar` and `sbatch` by hand; needs root,
     /// sshd and apt.
     Remote,
@@ -112,6 +115,7 @@ impl Bench {
             Bench::Leader => Some("leader.py"),
             Bench::LongQueue => Some("long_queue.py"),
             Bench::Predictions => Some("predictions.py"),
+            Bench::Project => Some("project.py"),
             Bench::Remote => Some("remote.py"),
             Bench::Replays => Some("replays.py"),
             Bench::Transfer => Some("transfer.py"),

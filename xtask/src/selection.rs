@@ -73,6 +73,8 @@ pub const CI_CLUSTER_TESTS: &[&str] = &[
     "test_jobs_during_outages.py::test_a_worker_is_cut_off_for_more_than_the_wait",
     "test_folder_snapshots.py",
     "test_snapshot_transfer.py",
+    "test_stored_projects.py::test_tasks_see_only_the_project_and_change_nothing_in_it",
+    "test_stored_projects.py::test_a_project_stays_private_and_outlives_its_worker",
     "test_transfer_turns.py::test_downloads_take_turns_and_cancelled_ones_give_way",
     "test_transfer_turns.py::test_users_see_that_the_time_went_to_transfers",
     "test_executor_across_machines.py::test_a_colleague_reads_no_calls_and_can_submit_from_the_folder",
