@@ -15,7 +15,8 @@ use lote_types::model::{AccountId, JobKey, Producer, UserIdentity};
 use lote_types::protocol::folder::Delivery;
 use lote_types::protocol::host::AttemptRole;
 use lote_types::spec::TaskSpec;
-use lote_types::spec::folder_snapshot::MountedSnapshot;
+use lote_types::spec::folder_snapshot::{MountedSnapshot, ProjectMount, SnapshotContents};
+use lote_types::spec::stored_job::Project;
 use std::sync::Arc;
 use tokio::sync::watch;
 
@@ -58,7 +59,7 @@ pub(crate) fn bounded_delivery(report: &Delivery) -> Delivery {
     delivery
 }
 
-/// Adds the job's folder snapshot, if any, to the spec of a task that is sent to its node.
+/// Adds the job's snapshot or project, if any, to the spec of a task that is sent to its node.
 pub(crate) fn add_to_spec(
     cluster: &Cluster,
     job: JobKey,
@@ -67,6 +68,10 @@ pub(crate) fn add_to_spec(
     spec: &mut TaskSpec,
 ) {
     let Some(job) = cluster.job(job) else { return };
+    if let Some(project) = job.spec.project() {
+        return add_project(cluster, job.account, project, spec);
+    }
+
     let Some(node) = cluster.node(producer.node) else { return };
     let Some(process) = &mut spec.process else { return };
 
@@ -95,5 +100,33 @@ pub(crate) fn add_to_spec(
         snapshot: snapshot.clone(),
         contents,
         ticket: cluster.result_ticket(producer),
+        project: None,
+    }));
+}
+
+fn add_project(cluster: &Cluster, account: AccountId, project: &Project, spec: &mut TaskSpec) {
+    let Project { snapshot, mount, digest: _ } = project;
+
+    // Such a task may have been added to the job later. A container's runtime runs as the worker,
+    // so it must not see folders that a user has chosen.
+    let is_plain = spec.container.is_none()
+        && spec.multi_instance.is_none()
+        && !matches!(spec.user_identity, UserIdentity::Person(_));
+    let trees = if is_plain {
+        cluster.trees_of(account, snapshot)
+    } else {
+        Err("a job with a project cannot run tasks in containers, on several nodes, or as their \
+             submitter"
+            .to_owned())
+    };
+
+    // Only a process with settings looks for its program after it has entered the mounts.
+    spec.process.get_or_insert_default().folder =
+        (*mount == ProjectMount::BeneathScratch).then(|| snapshot.folder.path.clone());
+    spec.assignment.get_or_insert_default().mounted = Some(Box::new(MountedSnapshot {
+        snapshot: snapshot.clone(),
+        contents: trees.map(|trees| SnapshotContents { trees, ..SnapshotContents::default() }),
+        ticket: None,
+        project: Some(*mount),
     }));
 }

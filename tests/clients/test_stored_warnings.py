@@ -6,6 +6,7 @@ import venv
 
 import pytest
 import stored_job_user
+from harness.signed_in import visit
 
 pytestmark = pytest.mark.once
 
@@ -52,3 +53,9 @@ def test_many_copies_of_a_common_input_get_a_note(user):
     job = "submit --dry-run --input lote:in@@/ --array"
     assert "its own copy" not in user(f"{job} 1-1000 true")
     assert "each of the 1001 tasks gets its own copy" in user(f"{job} 1-1001 true")
+
+
+def test_the_console_does_not_copy_a_job_without_its_project(user):
+    (user.folder / "model").mkdir()
+    user("submit --id model@@ --hold --with model --store out --store-in lote:out@@ touch out")
+    assert "folders from your machine (--with)" in visit(user.person)(f"/new/job?like=model{user.id}")

@@ -9,12 +9,11 @@ import sys
 from pathlib import Path
 
 import pytest
-from apart_lab import ApartLab, own_home
+from apart_desk import anna, key, lab, person
 from harness.promises import NOTHING_IS_LOST, RIGHTS_ARE_KEPT, promise
 from lote_cluster import wait_for
-from machine_pair import Pair, line_of
-from multi_user_lab import Machine
 
+__all__ = ["anna", "key", "lab", "person"]
 pytestmark = [pytest.mark.cluster, pytest.mark.timeout(400)]
 
 FILES = (
@@ -31,57 +30,6 @@ from sklearn import datasets, svm
 data = datasets.load_iris(return_X_y=True)
 print(svm.SVC(C=float(sys.argv[1])).fit(*data).score(*data), file=open(sys.argv[2], "w"))
 """
-
-
-class Desk:
-    """Anna's shell in her project."""
-
-    def __init__(self, machine: Machine, home: Path, path: str, far_home: Path):
-        self.machine, self.project, self.far_home = machine, home / "work/proj", far_home
-        self.variables = {"PATH": path, "HOME": str(home), "SBATCH_CONSTRAINT": "fast"}
-        machine.shell(f"mkdir -p {self.project}; chmod 700 {home}", "anna").check_returncode()
-
-    def __call__(self, lines: str, code: int = 0) -> str:
-        far = 'run() { lote run --here --label fast "$@"; }; submit() { lote job submit --here --label fast "$@"; }'
-        done = self.machine.shell(f"exec 2>&1; cd {self.project}; {far}\n{lines}", "anna", self.variables)
-        assert done.returncode == code, f"{lines}\n{done.stdout}"
-        return done.stdout
-
-    def read(self, name: str) -> str:
-        path = self.project / name
-        return path.read_text() if path.exists() else ""
-
-    def ended(self, job: str) -> None:
-        wait_for(f"the end of job {job}", lambda: job not in self("squeue -h -o %A").split(), 120)
-
-
-@pytest.fixture
-def lab(network, folder):
-    lab = ApartLab(network, folder)
-    yield lab
-    lab.close()
-
-
-@pytest.fixture
-def person(lab):
-    return Desk(lab.machines[1], lab.home / "anna", lab.operator["PATH"], lab.far_home)
-
-
-@pytest.fixture
-def key(network, folder):
-    pair = Pair(network, folder, "anna")
-    far_home = own_home(pair.second, pair.id)
-    pair.join(line_of(pair.up("--allow-join")) + " --label fast")
-    subprocess.run([folder / "bin/lote", "slurm", "install", folder / "bin"], check=True, capture_output=True)
-    desk = Desk(pair.first, pair.home, pair.path, far_home)
-    wait_for("the second machine", lambda: "fast" in desk("lote host list"), 60)
-    desk("run -- true")
-    return desk
-
-
-@pytest.fixture(params=["person", "key"])
-def anna(request):
-    return request.getfixturevalue(request.param)
 
 
 def test_commands_give_the_same_files_as_on_a_shared_folder(anna):

@@ -43,9 +43,7 @@ def test_the_keeper_of_a_release_serves_this_worker(lab, folder, name):
     lab.install(release)
     send([lab.keeper()], signal.SIGKILL)
     wait_for("the release's keeper", lambda: keeper_is(lab, release), PATIENCE)
-    # These keepers have all features of the current one, so they are not reported.
-    if name not in ("c1bbbf64", "a6ab4321"):
-        wait_for("its report", lambda: "keeper on n2 is older" in lab.operate(f"{binary()} status || true"), PATIENCE)
+    wait_for("its report", lambda: "keeper on n2 is older" in lab.operate(f"{binary()} status || true"), PATIENCE)
     lab.install(binary())
 
     check_new_tasks(lab)

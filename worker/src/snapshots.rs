@@ -21,6 +21,7 @@ mod mount_plan;
 mod mounting;
 pub(crate) mod packed_result;
 mod periodic_sync;
+pub(crate) mod project;
 pub mod requests;
 pub mod rescue;
 pub mod staging_folder;
@@ -43,6 +44,7 @@ use lote_shared::keyed_lock::KeyedLock;
 use lote_shared::snapshots::is_unpacked_python_environment;
 use lote_types::spec::folder_snapshot::{SentTree, Snapshot};
 use lower_layer::Layout;
+use mounting::TreeWrites;
 use parking_lot::Mutex;
 use staging_folder::{Stage, StageRecord};
 use std::collections::BTreeSet;
@@ -183,7 +185,15 @@ impl SnapshotStore {
 
     /// The folders of this boot and of earlier ones, and those that wait for their removal.
     fn boots(&self) -> impl Iterator<Item = PathBuf> {
-        self.root.parent().into_iter().flat_map(paths_in).filter(|path| *path != self.unsent)
+        paths_in(self.all_boots()).filter(|path| *path != self.unsent)
+    }
+
+    fn all_boots(&self) -> &Path {
+        self.root.parent().unwrap_or(&self.root)
+    }
+
+    fn unpacked_files(&self, key: &str) -> PathBuf {
+        self.root.join(LAYOUTS_FOLDER).join(key).join(lower_layer::FILES_FOLDER)
     }
 
     fn discarded_name(&self) -> PathBuf {
@@ -229,9 +239,7 @@ impl SnapshotStore {
 
     /// The positions of the environments among these unpacked trees. Blocking.
     fn environments_among(&self, keys: &[String]) -> Vec<usize> {
-        let files = |number: usize| {
-            self.root.join(LAYOUTS_FOLDER).join(&keys[number]).join(lower_layer::FILES_FOLDER)
-        };
+        let files = |number: usize| self.unpacked_files(&keys[number]);
         (1..keys.len()).filter(|number| is_unpacked_python_environment(&files(*number))).collect()
     }
 
@@ -240,7 +248,7 @@ impl SnapshotStore {
     pub(crate) fn needs_uv_sync(&self, stage: &Stage, snapshot: &Snapshot) -> bool {
         let unpacked = |(tree, key): (&SentTree, String)| uv_lock::UnpackedTree {
             path: PathBuf::from(&tree.path),
-            files: self.root.join(LAYOUTS_FOLDER).join(key).join(lower_layer::FILES_FOLDER),
+            files: self.unpacked_files(&key),
         };
 
         let outcome = stage.layouts().and_then(|keys| {
@@ -262,11 +270,32 @@ impl SnapshotStore {
         (user, needed): (Option<TaskUser>, Vec<PathBuf>),
         retries: Retries,
     ) -> io::Result<NamespacePlan> {
+        let keys = self.claim_and_unpack(&stage, &record, retries).await?;
+
+        let claimed_stage = stage.clone();
+        let planning = blocking(move || {
+            record.environments = self.environments_among(&keys);
+            claimed_stage.write_record(&record)?;
+            let access = (user.as_ref(), &needed[..]);
+            mounting::prepare(&claimed_stage, &record, TreeWrites::Saved, access, self.all_boots())
+        });
+        let plan = planning.await?;
+        tokio::spawn(sync_record_soon(stage).in_current_span());
+        Ok(plan)
+    }
+
+    /// Creates the stage, and returns the keys of its unpacked trees.
+    async fn claim_and_unpack(
+        self: &Arc<Self>,
+        stage: &Stage,
+        record: &StageRecord,
+        retries: Retries,
+    ) -> io::Result<Vec<String>> {
         record.snapshot.check().map_err(io::Error::other)?;
-        let layouts = Layout::all_for(&record);
+        let layouts = Layout::all_for(record);
         let keys: Vec<String> = layouts.iter().map(|layout| layout.key.clone()).collect();
 
-        let this = Arc::clone(&self);
+        let this = Arc::clone(self);
         let claimed_stage = stage.clone();
         let claiming = blocking(move || {
             this.set_aside(&claimed_stage.0);
@@ -278,17 +307,7 @@ impl SnapshotStore {
             layouts.into_iter().map(|layout| self.unpack_layout(layout, retries)),
         )
         .await?;
-
-        let claimed_stage = stage.clone();
-        let planning = blocking(move || {
-            record.environments = self.environments_among(&keys);
-            claimed_stage.write_record(&record)?;
-            let all_boots = self.root.parent().unwrap_or(&self.root);
-            mounting::prepare(&claimed_stage, &record, user.as_ref(), &needed, all_boots)
-        });
-        let plan = planning.await?;
-        tokio::spawn(sync_record_soon(stage).in_current_span());
-        Ok(plan)
+        Ok(keys)
     }
 
     /// Evicts the unpacked snapshots that a cache of `bytes_max` does not keep (see

@@ -10,6 +10,7 @@ pub(crate) mod missing_program;
 mod needed_libc;
 mod placement;
 mod probe_hosts;
+pub(crate) mod project;
 pub mod pull;
 pub(crate) mod python_environments;
 pub mod scan;
@@ -49,9 +50,10 @@ pub struct SnapshotArguments {
     /// [default: auto, which sends one if the machines do not have the folder]
     #[arg(long, value_name = "WHEN")]
     bring: Option<SnapshotPolicy>,
-    /// Also include this folder in the copy (snapshot) that is sent with the job. Files that the
-    /// job writes there are saved in the folder lote-conflicts. Can also be set with LOTE_WITH,
-    /// with `:` between folders
+    /// Send a copy (snapshot) of this folder and its Python environments. In a job with `lote:`
+    /// paths, `--with .` runs the tasks in your project, and --resume compares its files. Other
+    /// jobs save the files that they write there in the folder lote-conflicts, and also read
+    /// LOTE_WITH, with `:` between folders
     #[arg(long, value_name = "FOLDER")]
     with: Vec<PathBuf>,
     /// While a task runs in a copy (snapshot) of your folder, copy the matching files back every
@@ -63,6 +65,25 @@ pub struct SnapshotArguments {
 impl SnapshotArguments {
     pub fn is_any_given(&self) -> bool {
         self.bring.is_some() || !self.with.is_empty() || !self.sync.is_empty()
+    }
+
+    /// Whether a stored job has a project. It ignores `LOTE_WITH`, which is meant for other jobs.
+    pub(crate) fn has_project(&self) -> bool {
+        !self.with.is_empty()
+    }
+
+    pub(crate) fn check_for_stored_job(&self) -> anyhow::Result<()> {
+        ensure!(
+            self.sync.is_empty(),
+            "--sync does not apply to a job with `lote:` paths, because nothing is copied back; \
+             keep results with --store"
+        );
+        ensure!(
+            self.bring.is_none_or(|policy| self.has_project() && policy != SnapshotPolicy::Never),
+            "a job with `lote:` paths sends only the folders of --with, and always sends them; \
+             omit --bring, or write `--with . --bring always` for a large project"
+        );
+        Ok(())
     }
 
     fn policy(&self) -> anyhow::Result<SnapshotPolicy> {
@@ -125,8 +146,11 @@ fn display_path(path: impl AsRef<Path>) -> String {
 }
 
 fn abbreviated_list(names: impl IntoIterator<Item = String>) -> String {
-    let mut names = names.into_iter();
-    let first = names.by_ref().take(LISTED_NAMES_MAX).collect::<Vec<_>>().join(", ");
+    first_names(names.into_iter(), LISTED_NAMES_MAX)
+}
+
+fn first_names(mut names: impl Iterator<Item = String>, count_max: usize) -> String {
+    let first = names.by_ref().take(count_max).collect::<Vec<_>>().join(", ");
     match names.count() {
         0 => first,
         more => format!("{first} and {more} more"),
@@ -441,11 +465,16 @@ fn check_snapshot(folder: &str, probe: &FolderProbeResults) -> anyhow::Result<()
          status`); {ALTERNATIVE}"
     );
 
+    check_mounts(probe, ALTERNATIVE)
+}
+
+/// Fails if there are hosts, but none of them can mount a snapshot.
+fn check_mounts(probe: &FolderProbeResults, alternative: &str) -> anyhow::Result<()> {
     let obstacles: Option<Vec<_>> =
         probe.hosts.iter().map(|host| Some((&host.name, host.mount_obstacle.as_ref()?))).collect();
     if let Some([(host, reason), ..]) = obstacles.as_deref() {
         bail!(
-            "no machine can mount a snapshot of the folder ({}: {}); {ALTERNATIVE}",
+            "no machine can mount a snapshot of the folder ({}: {}); {alternative}",
             plain(host),
             plain(reason)
         );
@@ -470,6 +499,7 @@ fn list_snapshot(
         first_program(submission),
         &named_paths,
         is_limited,
+        None,
     )
 }
 
@@ -530,10 +560,16 @@ pub async fn retake_for_retry(client: &Client, job: &str) -> anyhow::Result<Opti
         }
     }
 
-    let (snapshot, summary) =
-        SnapshotListing::new(Path::new(&previous.folder.path), &extra_folders, None, &[], false)?
-            .upload(client, &probe)
-            .await?;
+    let (snapshot, summary) = SnapshotListing::new(
+        Path::new(&previous.folder.path),
+        &extra_folders,
+        None,
+        &[],
+        false,
+        None,
+    )?
+    .upload(client, &probe)
+    .await?;
     note!("{} is copied again in its current state {summary}", display_path(&previous.folder.path));
     Ok(Some(snapshot))
 }

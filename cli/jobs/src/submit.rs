@@ -441,8 +441,9 @@ async fn create(client: &Client, arguments: &SubmitArguments) -> anyhow::Result<
 
     let mut destination = SubmitDestination::find(client, arguments, remotes).await?;
     ensure!(
-        destination.place.is_here() || !arguments.snapshot.is_any_given(),
-        "--bring, --with and --sync apply only to a job that runs in your folder; add --here"
+        destination.place.is_here() || stored.is_some() || !arguments.snapshot.is_any_given(),
+        "--bring, --with and --sync apply only to a job that runs in your folder; add --here. \
+         --with also works in a job with `lote:` paths"
     );
     if arguments.files.has_folder() && arguments.image.is_none() {
         destination.tree_container =

@@ -241,7 +241,7 @@ impl MessageBuilder {
                 let assignment = spec.assignment.get_or_insert_default();
                 assignment.azure_route = self.azure_route(engine, task.account);
             }
-            if spec.process.is_some() {
+            if spec.process.is_some() || fingerprinters.of(task.job).is_some() {
                 let producer = Producer { node, attempt: task.launch };
                 engine.read(|cluster| {
                     crate::folder_snapshots::add_to_spec(

@@ -261,6 +261,14 @@ impl Retrier<'_> {
             return Ok(retried);
         }
 
+        if job.spec.project().is_some() && !matches!(scope, RetryScope::Skipped { .. }) {
+            retried.warnings.push(format!(
+                "the retry uses the project as it was submitted; to run changed code, repeat the \
+                 submission with `--id {} --resume`",
+                original.id
+            ));
+        }
+
         let is_caller = |stored: &Person| match (self.person, self.principal) {
             (Some(person), _) => person.user == stored.user,
             (None, principal) => {

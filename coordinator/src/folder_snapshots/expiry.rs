@@ -52,6 +52,9 @@ pub(super) async fn trees_in_use(
                 needed_since =
                     if end == NOT_ENDED { needed_since.min(snapshot.taken) } else { needed_since };
             }
+            if let Some(project) = job.spec.project() {
+                trees.extend(project.snapshot.trees().map(|tree| tree.id.clone()));
+            }
             if budget.is_over() {
                 return ControlFlow::Continue(());
             }
@@ -263,6 +266,19 @@ mod tests {
                 is_kept
             );
         }
+    }
+
+    #[tokio::test]
+    async fn the_project_of_an_open_job_is_in_use() {
+        let mut w = World::new();
+        let project = serde_json::json!({ "snapshot": { "folder": { "path": "/p", "id": "t" } } });
+        let stored = serde_json::from_value(serde_json::json!({ "project": project })).unwrap();
+        w.job_with(JobSpec { stored, ..job_spec("open", "p") });
+
+        let now = w.cluster.clock();
+        let engine =
+            crate::engine::direct::start(w.reload(), Arc::new(MemoryStore::new()), move || now);
+        assert!(trees_in_use(&engine, ACCOUNT, now).await.0.contains("t"));
     }
 
     #[tokio::test]

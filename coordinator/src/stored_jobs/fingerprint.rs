@@ -105,6 +105,7 @@ impl<'a> Fingerprinter<'a> {
     pub fn hash_command(&self, task: &TaskSpec) -> Option<Digest> {
         let StoredJob {
             digest,
+            project,
             results,
             // Each task has its own part of these.
             command: _,
@@ -156,6 +157,9 @@ impl<'a> Fingerprinter<'a> {
         hasher.add(results.as_ref().map(StoredFolder::to_string).unwrap_or_default());
         hasher.add(entry.map_or("", |entry| entry.value.as_str()));
         hasher.add(image.map_or("", String::as_str));
+        if let Some(project) = project {
+            hasher.add_digest(project.digest);
+        }
         Some(hasher.finish())
     }
 }

@@ -9,7 +9,7 @@ use lote_types::parse::parallel_placeholders::SweepEntry;
 use lote_types::spec::StartConditions;
 use lote_types::spec::folder_snapshot::Snapshot;
 use lote_types::spec::process::ProcessSettings;
-use lote_types::spec::stored_job::StoredJob;
+use lote_types::spec::stored_job::{Project, StoredJob};
 use serde::{Deserialize, Serialize};
 use std::num::NonZeroU32;
 
@@ -139,6 +139,9 @@ pub struct NextRun {
     /// The remotes with which the job was last submitted or resumed.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub remotes: Option<RemoteChoice>,
+    /// The project of that submission.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub project: Option<Project>,
 }
 
 /// The tasks of a job.

@@ -216,6 +216,14 @@ impl NamespacePlan {
         rustix::process::chdir(&self.stage)?;
         for (options, target) in &self.overlays {
             mount::mount(c"lote", target, c"overlay", NOSUID_NODEV, options.as_c_str())?;
+
+            // An upper layer may be a scratch folder. Its user could have replaced it by a link to
+            // another user's folder, which the keeper has followed with its own rights.
+            if let Some((credentials, _)) = user
+                && rustix::fs::stat(target)?.st_uid != credentials.user
+            {
+                return Err(Errno::ACCESS);
+            }
         }
 
         if let Some((credentials, groups)) = user {

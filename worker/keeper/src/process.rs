@@ -17,7 +17,7 @@ use std::path::PathBuf;
 pub use crate::released_paths::process::*;
 
 /// The version of [`ProcessSpec`] that this keeper supports.
-pub const LEVEL: u32 = 3;
+pub const LEVEL: u32 = 4;
 
 /// The path for output that is discarded.
 pub const DEV_NULL: &str = "/dev/null";

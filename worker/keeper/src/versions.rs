@@ -27,6 +27,8 @@ pub use crate::released_paths::versions::*;
 const PROCESS_SPEC_LEVEL: u32 = 2;
 /// The first level whose keepers start processes in a node's operating system.
 const SYSTEM_LEVEL: u32 = 3;
+/// The first level whose keepers check that an overlay's upper layer belongs to the task's user.
+const LAYER_OWNER_LEVEL: u32 = 4;
 
 /// The settings of a process that a keeper supports.
 #[derive(Debug, Clone, Copy, Default)]
@@ -57,6 +59,10 @@ impl KeeperFeatures {
 
     pub fn enters_systems(self) -> bool {
         self.level >= SYSTEM_LEVEL
+    }
+
+    pub fn checks_layer_owner(self) -> bool {
+        self.level >= LAYER_OWNER_LEVEL
     }
 
     /// Notes the feature that an event announces, if any.

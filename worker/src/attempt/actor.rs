@@ -543,7 +543,14 @@ impl AttemptActor {
         let retries = self.upload_retries();
         let rules = self.subject.store_rules().clone();
         let paths = self.subject.stamped_inputs().map(|inputs| inputs.paths);
+        let has_project = self.has_project();
         let work = async move {
+            if has_project
+                && let Err(failure) = upload::project_links::check(&files, &context).await
+            {
+                return Ok(Some(failure));
+            }
+
             let files: Vec<&OutputFile> = files.iter().collect();
             Ok(upload::upload_by_rules(&store, &files, &context, &rules, paths, retries).await)
         };

@@ -194,15 +194,17 @@ impl NodeRoot {
                     }
                     kind => kind,
                 };
-                Ok((
-                    OsStr::from_bytes(entry.file_name().to_bytes()).to_owned(),
-                    kind == FileType::Directory,
-                ))
+                Ok((OsStr::from_bytes(entry.file_name().to_bytes()).to_owned(), kind))
             });
             Some(entry.map_err(map_errno))
         });
 
-        Ok(entries.filter(|entry| !matches!(entry, Ok((name, _)) if name == "." || name == "..")))
+        Ok(entries.filter_map(|entry| match entry {
+            Ok((name, _)) if name == "." || name == ".." => None,
+            // An overlay leaves such a device where a task has deleted a file of its project.
+            Ok((_, FileType::CharacterDevice)) => None,
+            entry => Some(entry.map(|(name, kind)| (name, kind == FileType::Directory))),
+        }))
     }
 }
 

@@ -80,6 +80,11 @@ pub fn points_layer(tree: usize) -> String {
     format!("points{tree}")
 }
 
+/// The folder of the stage on which a tree's overlay is mounted.
+pub fn overlay_folder(tree: usize) -> String {
+    format!("tree{tree}")
+}
+
 impl MountPlan {
     /// The paths in `needed` stay visible to the attempt.
     pub fn new(
@@ -116,6 +121,19 @@ impl MountPlan {
             plan.bind(&source, &target, false)?;
         }
         Ok(plan)
+    }
+
+    /// Shows the first tree at `target` too. This comes before the stand-ins around the tree,
+    /// because paths do not lead into a stand-in for `/` until the namespace is entered.
+    pub fn also_show_first_tree(&mut self, target: &Path) -> io::Result<()> {
+        let tree = c_path(overlay_folder(0))?;
+        let binds_tree =
+            |step: &MountStep| matches!(step, MountStep::Bind { source, .. } if *source == tree);
+        let position = self.steps.iter().position(binds_tree).ok_or(io::ErrorKind::NotFound)?;
+
+        let step = MountStep::Bind { source: tree, target: c_path(target)?, is_optional: false };
+        self.steps.insert(position + 1, step);
+        Ok(())
     }
 
     fn add_stand_in(
@@ -303,7 +321,7 @@ impl NeededMounts {
 
     fn source_of(&self, path: &Path, mount: MountKind) -> PathBuf {
         match mount {
-            MountKind::Tree(number) => format!("tree{number}").into(),
+            MountKind::Tree(number) => overlay_folder(number).into(),
             MountKind::StandIn { .. } if Some(path) == self.home.as_deref() => HOME_FOLDER.into(),
             MountKind::StandIn { number, .. } => format!("stand-in{number}").into(),
             MountKind::HostPath => path.to_owned(),

@@ -2,7 +2,10 @@
 //! then mounts. Blocking.
 
 use super::lower_layer::FILES_FOLDER;
-use super::mount_plan::{ENTRIES_MAX, MachineEntry, MachineFiles, MountPlan, c_path, points_layer};
+use super::mount_plan::{
+    ENTRIES_MAX, MachineEntry, MachineFiles, MountPlan, c_path, overlay_folder, points_layer,
+};
+use super::project::ScratchLayer;
 use super::staging_folder::{Stage, StageRecord, UPPER_PREFIX};
 use super::{EMPTY_FOLDER, LAYOUTS_FOLDER, make_folder};
 use crate::users::TaskUser;
@@ -10,6 +13,7 @@ use crate::users::output_files::as_user;
 use crate::users::permissions::{self, TreeOwnership};
 use crate::users::user_namespace::is_real_root;
 use lote_keeper::mounts::{MountStep, NamespacePlan};
+use lote_keeper::remove_tree::remove_tree;
 use std::collections::BTreeMap;
 use std::ffi::{CString, OsString};
 use std::fs::{self, DirBuilder, File, FileType};
@@ -18,18 +22,38 @@ use std::os::unix::fs::{DirBuilderExt, MetadataExt, symlink};
 use std::path::{Path, PathBuf};
 use std::time::UNIX_EPOCH;
 
+/// Begins the names of a project's upper layers. Only layers with [`UPPER_PREFIX`] are ever stored
+/// or rescued.
+const DISCARDED_PREFIX: &str = "discarded";
+/// The stage's links to the folders of a [`ScratchLayer`].
+const SCRATCH_LINK: &str = "scratch";
+const WORK_LINK: &str = "work";
+
+/// What becomes of a task's writes to its trees.
+#[derive(Clone, Copy)]
+pub enum TreeWrites<'a> {
+    /// They stay in the stage until they are stored.
+    Saved,
+    Discarded,
+    /// Those to the first tree go to the scratch folder, and the others are discarded.
+    ToScratch(&'a ScratchLayer),
+}
+
 /// The paths in `needed` stay visible to the attempt. `hidden` has the worker's stages and layouts.
 pub fn prepare(
     stage: &Stage,
     record: &StageRecord,
-    user: Option<&TaskUser>,
-    needed: &[PathBuf],
+    writes: TreeWrites<'_>,
+    (user, needed): (Option<&TaskUser>, &[PathBuf]),
     hidden: &Path,
 ) -> io::Result<NamespacePlan> {
     let mut plan = as_user(user, || {
         create_user_cache(record);
         MountPlan::new(&ThisMachine, &record.snapshot, needed)
     })?;
+    if let TreeWrites::ToScratch(scratch) = writes {
+        plan.also_show_first_tree(&scratch.folder)?;
+    }
 
     // A data folder may be in the home folder, where `find ~` would meet every file again.
     plan.steps.push(MountStep::Bind {
@@ -57,23 +81,30 @@ pub fn prepare(
             lower.push(points_layer(number));
         }
 
-        // The task's `fsync` has to work where its changes come back. An environment's changes are
-        // discarded, or only saved as conflict copies.
-        let is_volatile = record.environments.contains(&number);
-        overlays.push(overlay(stage, number, &lower.join(":"), is_volatile)?);
+        let mut overlay = Overlay::new(number, lower.join(":"));
+        match writes {
+            // The task's `fsync` has to work where its changes come back. An environment's changes
+            // are discarded, or only saved as conflict copies.
+            TreeWrites::Saved => overlay.is_volatile = record.environments.contains(&number),
+            TreeWrites::ToScratch(scratch) if number == 0 => overlay.scratch = Some(scratch),
+            TreeWrites::ToScratch(_) | TreeWrites::Discarded => {
+                overlay.upper_prefix = DISCARDED_PREFIX
+            }
+        }
+        overlays.push(overlay.prepare(stage, user)?);
     }
 
-    let uppers = plan.overlays.iter().map(|number| stage.upper(*number));
-    for folder in uppers.chain(plan.writable.iter().map(|folder| stage.0.join(folder))) {
-        match user {
-            Some(user) => {
-                permissions::chown_tree(&folder, TreeOwnership::of_process(user.credentials, None))?
-            }
-            None => make_folder(&folder, 0o700)?,
-        }
+    for folder in &plan.writable {
+        make_users_folder(&stage.0.join(folder), user)?;
     }
 
     Ok(NamespacePlan { stage: c_path(&stage.0)?, overlays, steps: plan.steps })
+}
+
+fn make_users_folder(folder: &Path, user: Option<&TaskUser>) -> io::Result<()> {
+    make_folder(folder, 0o700)?;
+    let Some(user) = user else { return Ok(()) };
+    permissions::chown_tree(folder, TreeOwnership::of_process(user.credentials, None))
 }
 
 /// Creates `~/.cache` if the user has a home folder on this machine. Created in a stand-in for that
@@ -95,7 +126,7 @@ pub fn try_mount(stage: &Stage) -> io::Result<()> {
 
     let plan = NamespacePlan {
         stage: c_path(&stage.0)?,
-        overlays: vec![overlay(stage, 0, "lower", true)?],
+        overlays: vec![Overlay::new(0, "lower".to_owned()).prepare(stage, None)?],
         steps: Vec::new(),
     };
     let result = plan.execute(None, None).map(drop);
@@ -113,29 +144,54 @@ pub fn try_mount(stage: &Stage) -> io::Result<()> {
     })
 }
 
-/// Returns an overlay's mount options and target. Paths are relative, because mount options cannot
-/// safely quote every path.
-fn overlay(
-    stage: &Stage,
-    number: usize,
-    lower: &str,
+struct Overlay<'a> {
+    tree: usize,
+    lower: String,
+    upper_prefix: &'static str,
+    /// Replaces the upper layer in the stage.
+    scratch: Option<&'a ScratchLayer>,
     is_volatile: bool,
-) -> io::Result<(CString, CString)> {
-    // The overlay is mounted over its own work directory, because creating and removing folders is
-    // a large part of a short task's cost.
-    for name in [UPPER_PREFIX, "tree"] {
-        make_folder(&stage.0.join(format!("{name}{number}")), 0o700)?;
+}
+
+impl Overlay<'_> {
+    fn new(tree: usize, lower: String) -> Self {
+        Overlay { tree, lower, upper_prefix: UPPER_PREFIX, scratch: None, is_volatile: true }
     }
 
-    // Without `redirect_dir` a task cannot rename a folder of the snapshot, but user namespaces
-    // refuse the option.
-    let privilege_option = if is_real_root() { "redirect_dir=on" } else { "userxattr" };
-    let volatile = if is_volatile { ",volatile" } else { "" };
-    let options = format!(
-        "lowerdir={lower},upperdir={UPPER_PREFIX}{number},workdir=tree{number},\
-         index=off,metacopy=off,{privilege_option}{volatile}"
-    );
-    Ok((c_path(options)?, c_path(format!("tree{number}"))?))
+    /// Makes the folders, and returns the mount's options and target. Paths are relative, because
+    /// mount options cannot safely quote every path.
+    fn prepare(self, stage: &Stage, user: Option<&TaskUser>) -> io::Result<(CString, CString)> {
+        let Overlay { tree, lower, upper_prefix, scratch, is_volatile } = self;
+        let target = overlay_folder(tree);
+        make_folder(&stage.0.join(&target), 0o700)?;
+
+        let folders = if let Some(scratch) = scratch {
+            // A volatile mount refuses a work folder that has been used.
+            remove_tree(&scratch.work)?;
+            make_folder(&scratch.work, 0o700)?;
+            symlink(&scratch.folder, stage.0.join(SCRATCH_LINK))?;
+            symlink(&scratch.work, stage.0.join(WORK_LINK))?;
+            format!("upperdir={SCRATCH_LINK},workdir={WORK_LINK}")
+        } else {
+            // The overlay is mounted over its own work folder, because creating and removing
+            // folders is a large part of a short task's cost.
+            let upper = format!("{upper_prefix}{tree}");
+            make_users_folder(&stage.0.join(&upper), user)?;
+            format!("upperdir={upper},workdir={target}")
+        };
+
+        // Without `redirect_dir` a task has to copy a folder of the snapshot to rename it. But user
+        // namespaces refuse the option, and `--store` would find the renamed folder empty.
+        let renames = match scratch {
+            _ if !is_real_root() => "userxattr",
+            Some(_) => "redirect_dir=off",
+            None => "redirect_dir=on",
+        };
+        let volatile = if is_volatile { ",volatile" } else { "" };
+        let options =
+            format!("lowerdir={lower},{folders},index=off,metacopy=off,{renames}{volatile}");
+        Ok((c_path(options)?, c_path(target)?))
+    }
 }
 
 struct ThisMachine;

@@ -1,5 +1,5 @@
 //! Decides which entries of a folder stay on this machine: those that a `.loteignore` names, keys,
-//! and Lote's own files. Blocking.
+//! Lote's own files, and the by-products in a stored job's project. Blocking.
 
 use super::{display_path, python_environments};
 use anyhow::Context;
@@ -11,6 +11,7 @@ use lote_types::protocol::folder::MARKER_PREFIX;
 use std::path::{Path, PathBuf};
 
 pub const IGNORE_FILE: &str = ".loteignore";
+pub const BYTECODE_FOLDER: &str = "__pycache__";
 /// The downloads and the other environments that Conda keeps inside its base environment.
 const CONDA_STORES: [&str; 2] = ["envs", "pkgs"];
 
@@ -23,6 +24,38 @@ pub enum Exclusion {
     Private,
     /// Lote or Conda keeps the entry for itself.
     Internal,
+    /// The [`ProjectRules`] leave the entry out.
+    ByProduct,
+}
+
+/// Leaves out of a stored job's project the files that change while its code stays the same. They
+/// would make all tasks run again.
+#[derive(Debug, Clone, Default)]
+pub struct ProjectRules {
+    /// The files from which the job reads its tasks.
+    pub lists: Vec<PathBuf>,
+}
+
+impl ProjectRules {
+    fn exclusion(&self, path: &Path, name: &str, is_folder: bool) -> Option<Exclusion> {
+        // Otherwise ignoring a new file would itself be a change.
+        if name == IGNORE_FILE {
+            return Some(Exclusion::Internal);
+        }
+
+        let is_hidden = name.starts_with('.');
+        let is_by_product = if is_folder {
+            name == BYTECODE_FOLDER || (is_hidden && !python_environments::is_installation(path))
+        } else {
+            let is_swap_file =
+                is_hidden && name.rsplit_once(".sw").is_some_and(|(_, end)| end.len() == 1);
+            is_swap_file
+                || name == "nohup.out"
+                || [".log", "~"].iter().any(|end| name.ends_with(end))
+                || self.lists.iter().any(|list| list == path)
+        };
+        is_by_product.then_some(Exclusion::ByProduct)
+    }
 }
 
 /// The rules at the current position of a depth-first walk.
@@ -30,6 +63,7 @@ pub struct IgnoreRules {
     root: PathBuf,
     /// The ignore files of the folders that the walk is in, outermost first.
     files: Vec<IgnoreFile>,
+    project: Option<ProjectRules>,
 }
 
 struct IgnoreFile {
@@ -41,8 +75,11 @@ struct IgnoreFile {
 }
 
 impl IgnoreRules {
-    pub fn new(root: &Path) -> IgnoreRules {
-        IgnoreRules { root: root.to_owned(), files: Vec::new() }
+    pub fn new(root: &Path, project: Option<&ProjectRules>) -> IgnoreRules {
+        // Packages need their hidden folders, and load faster with their bytecode.
+        let project =
+            if python_environments::is_installation(root) { None } else { project.cloned() };
+        IgnoreRules { root: root.to_owned(), files: Vec::new(), project }
     }
 
     /// Reads the ignore file of a folder that the walk enters, if it has one.
@@ -92,7 +129,8 @@ impl IgnoreRules {
             {
                 Some(Exclusion::Internal)
             }
-            _ => None,
+            None => self.project.as_ref()?.exclusion(path, name, is_folder),
+            Some(true) => None,
         }
     }
 }

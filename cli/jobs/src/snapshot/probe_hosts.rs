@@ -156,6 +156,14 @@ pub async fn query_coordinator(client: &Client, pool: &str) -> anyhow::Result<Fo
     .await
 }
 
+/// Like [`query_coordinator`], for the hosts that a job may use.
+pub async fn query_for_job(
+    client: &Client,
+    submission: &Submission,
+) -> anyhow::Result<FolderProbeResults> {
+    send_probe(client, None, PROBE_PATH, &describe_job(submission, "")).await
+}
+
 /// An older coordinator lacks the route, which yields an empty answer.
 async fn send_probe(
     client: &Client,

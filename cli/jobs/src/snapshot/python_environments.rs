@@ -11,6 +11,7 @@ use std::fs::{self, File};
 use std::io::Read;
 use std::path::{Component, Path, PathBuf};
 
+pub const ACTIVATION_VARIABLES: [&str; 2] = ["VIRTUAL_ENV", "CONDA_PREFIX"];
 const VIRTUALENV_CONFIG: &str = "pyvenv.cfg";
 const LINKS_MAX: usize = 40;
 const TEXT_BYTES_MAX: u64 = 64 * 1024;
@@ -33,7 +34,7 @@ pub fn is_conda(folder: &Path) -> bool {
 
 /// The environment that the user has activated.
 pub fn active_environment() -> Option<PathBuf> {
-    let mut values = ["VIRTUAL_ENV", "CONDA_PREFIX"].into_iter().filter_map(std::env::var_os);
+    let mut values = ACTIVATION_VARIABLES.into_iter().filter_map(std::env::var_os);
     values.find(|value| !value.is_empty()).map(PathBuf::from)
 }
 
@@ -55,13 +56,15 @@ pub fn site_packages(prefix: &Path) -> impl Iterator<Item = PathBuf> + use<> {
         .filter(|folder| folder.is_dir())
 }
 
+/// Whether a folder is an environment, or a Python of its own.
+pub fn is_installation(prefix: &Path) -> bool {
+    is_python_environment(prefix)
+        || list_folder(prefix.join("lib")).any(|library| library.join("os.py").exists())
+}
+
 /// The environment or Python that a program is part of, or else the program's own folder.
 fn installation_of(program: &Path) -> Option<&Path> {
-    let is_installation = |prefix: &&Path| {
-        is_python_environment(prefix)
-            || list_folder(prefix.join("lib")).any(|library| library.join("os.py").exists())
-    };
-    program.ancestors().nth(2).filter(is_installation).or(program.parent())
+    program.ancestors().nth(2).filter(|prefix| is_installation(prefix)).or(program.parent())
 }
 
 fn is_python_of_virtualenv(program: &Path) -> bool {

@@ -1,7 +1,8 @@
 //! Lists the files of a folder that are sent with a job: for a snapshot, for `--folder` and for
 //! `--file`. Blocking.
 
-use super::ignore_rules::{Exclusion, IGNORE_FILE, IgnoreRules};
+use super::ignore_rules::{Exclusion, IGNORE_FILE, IgnoreRules, ProjectRules};
+use super::python_environments::is_installation;
 use super::{abbreviated_list, display_path, home_dir};
 use anyhow::{Context, bail, ensure};
 use indicatif::DecimalBytes;
@@ -22,6 +23,8 @@ const NEVER_COPIED: [&str; 2] = [".git", ".lote"];
 /// A folder larger than this is sent only if the user asks for it.
 const DEFAULT_BYTES_MAX: u64 = 2 << 30;
 const DEFAULT_FILES_MAX: usize = 100_000;
+/// How far below a hidden folder an environment is found, as in `.pixi/envs/default`.
+const HIDDEN_ENVIRONMENT_DEPTH_MAX: usize = 3;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum ScanPurpose {
@@ -54,8 +57,8 @@ pub struct FolderScan {
     pub unused: Vec<PathBuf>,
     /// Whether a `.git` at any depth is left out.
     pub lacks_repository: bool,
-    /// The entries of a copy that a snapshot would leave out.
-    excludable: Vec<(PathBuf, Exclusion)>,
+    /// The entries that a snapshot leaves out. A copy has them nevertheless.
+    pub(super) excludable: Vec<(PathBuf, Exclusion)>,
 }
 
 /// Refuses a folder that must never be sent with a job.
@@ -100,6 +103,15 @@ impl FolderScan {
         purpose: ScanPurpose,
         unused: Vec<PathBuf>,
     ) -> anyhow::Result<FolderScan> {
+        FolderScan::with_rules(root, purpose, unused, None)
+    }
+
+    pub(super) fn with_rules(
+        root: &Path,
+        purpose: ScanPurpose,
+        unused: Vec<PathBuf>,
+        project: Option<&ProjectRules>,
+    ) -> anyhow::Result<FolderScan> {
         match purpose {
             ScanPurpose::Snapshot => check_sendable(root)?,
             ScanPurpose::Copy => withhold_credentials::refuse_key_folder(root, purpose.remedy())?,
@@ -116,7 +128,7 @@ impl FolderScan {
         };
 
         let splits_environments = purpose == ScanPurpose::Snapshot && !is_python_environment(root);
-        let mut rules = IgnoreRules::new(root);
+        let mut rules = IgnoreRules::new(root, project);
         scan.read_rules(&mut rules, root)?;
 
         let mut walk =
@@ -169,10 +181,17 @@ impl FolderScan {
     fn admit(&mut self, entry: &DirEntry, rules: &IgnoreRules) -> bool {
         let kind = entry.file_type();
         let exclusion = rules.exclusion(entry.path(), kind.is_dir());
+        let excludable = exclusion.map(|exclusion| (entry.path().to_owned(), exclusion));
         let is_left_out = match self.purpose {
-            ScanPurpose::Snapshot => exclusion.is_some(),
+            ScanPurpose::Snapshot => {
+                self.excludable.extend(excludable.clone());
+                exclusion.is_some()
+            }
             ScanPurpose::Copy => NEVER_COPIED.iter().any(|name| entry.file_name() == *name),
         };
+        if kind.is_dir() && exclusion == Some(Exclusion::ByProduct) {
+            self.add_environments_below(entry.path(), rules);
+        }
 
         self.lacks_repository |= is_left_out && entry.file_name() == ".git";
         if is_left_out
@@ -183,8 +202,19 @@ impl FolderScan {
             return false;
         }
 
-        self.excludable.extend(exclusion.map(|exclusion| (entry.path().to_owned(), exclusion)));
+        self.excludable.extend(excludable);
         true
+    }
+
+    fn add_environments_below(&mut self, hidden: &Path, rules: &IgnoreRules) {
+        let may_enter = |entry: &DirEntry| {
+            entry.file_type().is_dir()
+                && matches!(rules.exclusion(entry.path(), true), None | Some(Exclusion::ByProduct))
+        };
+
+        let walk = WalkDir::new(hidden).max_depth(HIDDEN_ENVIRONMENT_DEPTH_MAX).into_iter();
+        let folders = walk.filter_entry(may_enter).flatten().map(DirEntry::into_path);
+        self.environments.extend(folders.filter(|folder| is_installation(folder)));
     }
 
     /// How the user keeps a file of this folder from being sent.
@@ -201,6 +231,10 @@ impl FolderScan {
     /// Names the keys and the ignored files in a copy.
     pub fn warnings(&self) -> Vec<String> {
         let mut warnings = Vec::new();
+        if self.purpose == ScanPurpose::Snapshot {
+            return warnings;
+        }
+
         for (kind, text) in [
             (Exclusion::Private, "these files may contain secret keys, but will be sent anyway"),
             (

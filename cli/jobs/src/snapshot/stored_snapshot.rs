@@ -49,7 +49,7 @@ pub async fn lacks_packages(
     Ok(index.is_some_and(|index| index.get(relative.as_os_str().as_bytes()).is_none()))
 }
 
-async fn fetch_tree_index(
+pub async fn fetch_tree_index(
     client: &Client,
     container: &str,
     tree: &SentTree,

@@ -1,7 +1,7 @@
 //! Takes the snapshot of a project: lists the project's folder and the other folders that it needs,
 //! and uploads each as a tree (a packed folder).
 
-use super::ignore_rules::IGNORE_FILE;
+use super::ignore_rules::{IGNORE_FILE, ProjectRules};
 use super::python_environments::{self, RequiredFolders};
 use super::scan::{FolderScan, ScanPurpose};
 use super::{abbreviated_list, base_python, display_path, home_dir, needed_libc, upload, warnings};
@@ -10,7 +10,7 @@ use indicatif::DecimalBytes;
 use lote_api::submitter_folder::FolderProbeResults;
 use lote_client::Client;
 use lote_shared::c_library::libc_version;
-use lote_shared::snapshots::index::as_path;
+use lote_shared::snapshots::index::{TreeIndex, as_path};
 use lote_shared::snapshots::is_python_environment;
 use lote_shared::snapshots::write_back::{SyncedFiles, folder_identity};
 use lote_terminal::note;
@@ -19,8 +19,16 @@ use std::path::{Path, PathBuf};
 
 pub struct SnapshotListing {
     /// The file list of each folder, starting with the project's folder.
-    scans: Vec<FolderScan>,
+    pub scans: Vec<FolderScan>,
     required: RequiredFolders,
+}
+
+pub struct UploadedSnapshot {
+    pub snapshot: Snapshot,
+    /// The index of each of its trees.
+    pub indexes: Vec<TreeIndex>,
+    /// The end of a sentence that tells the user what was sent.
+    pub summary: String,
 }
 
 impl SnapshotListing {
@@ -33,9 +41,14 @@ impl SnapshotListing {
         program: Option<&str>,
         named_paths: &[PathBuf],
         is_limited: bool,
+        rules: Option<&ProjectRules>,
     ) -> anyhow::Result<SnapshotListing> {
+        let scan_folder = |path: &Path, unused| {
+            FolderScan::with_rules(path, ScanPurpose::Snapshot, unused, rules)
+        };
+
         let folder = &folder.canonicalize().with_context(|| display_path(folder))?;
-        let project_scan = FolderScan::new(folder, ScanPurpose::Snapshot)?;
+        let project_scan = scan_folder(folder, Vec::new())?;
         if is_limited {
             project_scan.check_size()?;
         }
@@ -48,8 +61,8 @@ impl SnapshotListing {
 
         let extra_folders: Vec<PathBuf> =
             extra_folders.iter().map(|path| python_environments::normalize(path)).collect();
-        for path in &extra_folders {
-            FolderScan::new(path, ScanPurpose::Snapshot)
+        for path in extra_folders.iter().filter(|path| *path != folder) {
+            scan_folder(path, Vec::new())
                 .context("--with")?
                 .environments
                 .iter()
@@ -78,7 +91,7 @@ impl SnapshotListing {
                     Vec::new()
                 };
 
-                let scan = FolderScan::new_excluding(path, ScanPurpose::Snapshot, unused)?;
+                let scan = scan_folder(path, unused)?;
                 if is_limited && !is_python_environment(path) && !extra_folders.contains(path) {
                     scan.check_size()
                         .with_context(|| format!("the job also needs {}", display_path(path)))?;
@@ -108,6 +121,11 @@ impl SnapshotListing {
         self.scans[0].lacks_repository
     }
 
+    /// See [`FolderScan::has`].
+    pub fn has(&self, path: &Path) -> bool {
+        self.scans.iter().any(|scan| scan.has(path))
+    }
+
     /// Whether a path lies in one of the snapshot's folders. It need not exist.
     pub fn covers(&self, path: &Path) -> bool {
         let canonical =
@@ -129,11 +147,8 @@ impl SnapshotListing {
             .into_iter()
             .chain(program_path.map(|name| self.folder().join(name)));
 
-        let is_left_out = |path: &PathBuf| {
-            path.starts_with(self.folder())
-                && path.exists()
-                && !self.scans.iter().any(|scan| scan.has(path))
-        };
+        let is_left_out =
+            |path: &PathBuf| path.starts_with(self.folder()) && path.exists() && !self.has(path);
         if let Some(path) =
             needed.map(|path| python_environments::normalize(&path)).find(is_left_out)
         {
@@ -156,19 +171,18 @@ impl SnapshotListing {
         warnings
     }
 
-    /// Names the links that lead out of the snapshot, and what helps. Empty if there are none.
-    fn outward_links(&self) -> String {
-        let outward =
-            self.scans[0].links_out_of(&self.scans).filter(|(_, target)| !self.covers(target));
+    /// Names the links that lead out of the snapshot from one of its folders, and what helps.
+    pub fn outward_links(&self, scan: &FolderScan) -> Option<String> {
+        let outward = scan.links_out_of(&self.scans).filter(|(_, target)| !self.covers(target));
         let (links, targets): (Vec<_>, Vec<_>) = outward.unzip();
         if links.is_empty() {
-            return String::new();
+            return None;
         }
-        format!(
+        Some(format!(
             "{}; {}",
             abbreviated_list(links.into_iter().map(display_path)),
             warnings::advice_for_outside_paths(self.folder(), &targets)
-        )
+        ))
     }
 
     /// Finds the files from rounds of the awaited jobs, and warns if the user has changed any.
@@ -197,7 +211,24 @@ impl SnapshotListing {
         client: &Client,
         probe: &FolderProbeResults,
     ) -> anyhow::Result<(Snapshot, String)> {
-        let outward_links = self.outward_links();
+        let outward_links = self.outward_links(&self.scans[0]);
+        let UploadedSnapshot { snapshot, mut summary, .. } =
+            self.upload_trees(client, probe).await?;
+
+        if let Some(links) = outward_links {
+            summary += &format!(
+                "\nlote: results that are written through these symbolic links will not be copied \
+                 back, because the links point outside the folder: {links}"
+            );
+        }
+        Ok((snapshot, summary))
+    }
+
+    pub async fn upload_trees(
+        self,
+        client: &Client,
+        probe: &FolderProbeResults,
+    ) -> anyhow::Result<UploadedSnapshot> {
         let synced = self.synced_files(probe)?;
         let SnapshotListing { scans, required } = self;
         let container = probe.container.as_deref().context("the cluster is not upgraded yet")?;
@@ -210,20 +241,14 @@ impl SnapshotListing {
                 required.folders.get(&scan.root)?
             ))
         });
-        let lists = [
-            ("also copied", others.collect::<Vec<_>>().join(", ")),
-            (
-                "results that are written through these symbolic links will not be copied back, \
-                 because the links point outside the folder",
-                outward_links,
-            ),
-        ];
+        let others = others.collect::<Vec<_>>().join(", ");
 
         let libc = libc_version()
             .filter(|_| required.has_virtualenv)
             .and_then(|installed| needed_libc::highest_version(&scans, installed));
 
         let mut trees = Vec::new();
+        let mut indexes = Vec::new();
         let mut from_rounds = Vec::new();
         let mut bytes = 0;
         let mut new_bytes = 0;
@@ -237,6 +262,7 @@ impl SnapshotListing {
                 from_rounds = synced.entries_in(&uploaded.index);
             }
             trees.push(SentTree { path, id: uploaded.id });
+            indexes.push(uploaded.index);
         }
 
         if from_rounds.len() > ROUND_RANGES_MAX {
@@ -252,12 +278,10 @@ impl SnapshotListing {
             _ if new_bytes >= bytes => "all".to_owned(),
             _ => DecimalBytes(new_bytes).to_string(),
         };
-        let lists = lists
-            .iter()
-            .filter(|(_, list)| !list.is_empty())
-            .map(|(title, list)| format!("\nlote: {title}: {list}"));
-        let summary =
-            format!("({}, {new_bytes} new){}", DecimalBytes(bytes), lists.collect::<String>());
+        let mut summary = format!("({}, {new_bytes} new)", DecimalBytes(bytes));
+        if !others.is_empty() {
+            summary += &format!("\nlote: also copied: {others}");
+        }
 
         let snapshot = Snapshot {
             identity: std::fs::metadata(&trees[0].path).ok().as_ref().map(folder_identity),
@@ -274,6 +298,6 @@ impl SnapshotListing {
             from_rounds,
             ..Snapshot::default()
         };
-        Ok((snapshot, summary))
+        Ok(UploadedSnapshot { snapshot, indexes, summary })
     }
 }

@@ -214,6 +214,11 @@ fn build_index(
     Ok(index)
 }
 
+/// The index that an upload of the folder would have. Blocking.
+pub(super) fn read_index(scan: &FolderScan) -> anyhow::Result<TreeIndex> {
+    build_index(scan, &mut HashCache::open(&scan.root), None)
+}
+
 /// Uploads the folder. `mode` overrides the mode of each file. Reading blocks the thread, since the
 /// command has no other work.
 pub async fn upload_tree(

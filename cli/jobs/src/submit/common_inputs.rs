@@ -52,7 +52,7 @@ fn describe_large_copies(tasks: u64, files_per_task: u64, bytes_per_task: u64) -
         format!(
             "each of the {tasks} tasks gets its own copy of the same --input, which makes {} ({}) \
              in total; to keep one copy on each node, upload the files with `lote app package \
-             add`, and use --app",
+             add`, and use --app, or send a local folder with --with",
             count_files(files),
             size(bytes)
         )

@@ -42,11 +42,14 @@ pub(super) fn check_options(
     exists: impl Fn(&Path) -> bool,
 ) -> anyhow::Result<Vec<String>> {
     let SubmitArguments { files, each, table, place, snapshot, .. } = arguments;
-    ensure!(
-        !(arguments.is_stored_job() && snapshot.is_any_given()),
-        "--bring, --with and --sync do not apply to a job with `{STORAGE_PREFIX}` paths; send \
-         files with --file, or install software as an application and name it with --app"
-    );
+    if arguments.is_stored_job() {
+        snapshot.check_for_stored_job()?;
+        ensure!(
+            !(snapshot.has_project() && files.has_folder()),
+            "--folder cannot be used with --with; to run the tasks in that folder, change to it, \
+             and write `--with .`"
+        );
+    }
 
     let local_paths = [
         ("--file", files.files.as_slice()),

@@ -132,8 +132,13 @@ pub(super) fn has_lists(command: &[String]) -> bool {
 
 /// Whether standard input is among the files after a `::::`.
 pub(super) fn names_stdin(command: &[String]) -> bool {
-    let mut lists = command.chunk_by(|_, next| !is_list_separator(next));
-    lists.any(|list| list[0].starts_with("::::") && list.iter().any(|word| word == STDIN))
+    list_files(command).any(|file| file == STDIN)
+}
+
+/// The words after each `::::`.
+pub(super) fn list_files(command: &[String]) -> impl Iterator<Item = &String> {
+    let lists = command.chunk_by(|_, next| !is_list_separator(next));
+    lists.filter(|list| list[0].starts_with("::::")).flat_map(|list| &list[1..])
 }
 
 /// Reads the lists after `:::` (words) and `::::` (files with one value per line). A list with a

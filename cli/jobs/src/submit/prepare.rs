@@ -201,11 +201,13 @@ impl PreparedJob {
         process.implied_variables = place.find_implied(&environment);
         let code = command_texts(arguments, &command, &tasks);
         let mut stored = None;
+        let mut project = None;
         let mut local_files = LocalFiles::default();
         if arguments.is_stored_job() {
             let local =
                 local_digest::prepare(arguments, place, &code, &mut environment, &mut program)?;
             local_files = local.files;
+            project = local.project;
 
             let each = arguments.stored_selection().map(str::to_owned);
             stored = Some(StoredJob {
@@ -216,6 +218,8 @@ impl PreparedJob {
                 each,
                 patterns: files.patterns.clone(),
                 digest: local.digest,
+                // The project is sent only after the checks.
+                project: project.is_some().then(Box::default),
                 ..StoredJob::default()
             });
         }
@@ -298,6 +302,12 @@ impl PreparedJob {
         let is_set_here = |name: &str| std::env::var_os(name).is_some();
         for warning in file_warnings::check(&submission, &code.join("\n"), is_set_here) {
             note!("warning: {}", one_line(&warning));
+        }
+
+        if let Some(listing) = project {
+            let (project, files) = listing.send(client, &submission).await?;
+            submission.stored.get_or_insert_default().project = Some(Box::new(project));
+            local_files.project = Some(files);
         }
 
         let origin = FileOrigins::of(&program.files);

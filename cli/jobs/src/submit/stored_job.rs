@@ -11,6 +11,7 @@ use super::send::send_request;
 use super::start_conditions::{AfterSpec, explain_refusal};
 use super::task_set::WidenedInput;
 use crate::follow::{pruning, stored_files};
+use crate::snapshot::project::ComparedFiles;
 use anyhow::{Context, anyhow, bail, ensure};
 use futures::{StreamExt, TryStreamExt, stream};
 use local_digest::LocalFiles;
@@ -170,12 +171,30 @@ impl StoredSubmission {
             note!("resuming {}: {}", labels::label(&job), describe(resume));
         }
         stored_files::print_remarks(&self.plan.warnings, &self.plan.notes);
+        if let Some(files) = &local_files.project {
+            self.name_changed_files(client, files).await;
+        }
 
         let keeps_results = self.plan.resume.as_ref().is_some_and(|plan| count_done(plan) > 0);
         for warning in local_files.unsent.warnings(keeps_results) {
             note!("warning: {}", one_line(&warning));
         }
         Ok(submission)
+    }
+
+    async fn name_changed_files(&self, client: &Client, today: &ComparedFiles) {
+        let earlier = self.next_run.as_ref().and_then(|run| run.project.as_ref());
+        let (Some(earlier), Some(resume)) = (earlier, &self.plan.resume) else { return };
+        if !resume.reasons.contains(&Some(RunReason::CommandChanged)) {
+            return;
+        }
+
+        // Without the earlier files, the plan's note still says that the project has changed.
+        if let Ok(Some(earlier)) = ComparedFiles::fetch(client, &earlier.snapshot).await
+            && let Some(changes) = today.describe_changes(&earlier)
+        {
+            note!("{}", one_line(&changes));
+        }
     }
 
     async fn follow_plan(
@@ -206,7 +225,7 @@ impl StoredSubmission {
         let needs_version_16 = whole.stored.iter().any(StoredJob::needs_version_16);
         ensure!(
             !prunes && !needs_version_16,
-            "--prune, --each-folder, `--each {STORAGE_PREFIX}…` with `:::`, and `--input \
+            "--with, --prune, --each-folder, `--each {STORAGE_PREFIX}…` with `:::`, and `--input \
              FOLDER={STORAGE_PREFIX}…` need cluster version 16 (see `lote upgrade status`), and a \
              job of at most {RECIPE_TASKS_MAX} tasks whose commands fit into {} MiB",
             REQUEST_BYTES_MAX >> 20

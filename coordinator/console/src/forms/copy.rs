@@ -273,6 +273,7 @@ fn stored_files(
         inputs,
         patterns,
         results,
+        project,
         // Each submission computes these from the form.
         id: _,
         command: _,
@@ -281,6 +282,9 @@ fn stored_files(
         dropped: _,
         is_narrowed: _,
     } = stored;
+    if project.is_some() {
+        return Err(NotCopyable::Unsupported("folders from your machine (--with)"));
+    }
     if *is_each_folder || *has_parameters {
         return Err(NotCopyable::Unsupported("--each-folder, or --each with `:::`"));
     }

@@ -45,7 +45,7 @@ impl SlotsAndNodes {
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub struct JobShape {
     worker_protocol: u32,
-    has_snapshot: bool,
+    needs_mounts: bool,
     pub demand: Option<TaskResources>,
     hosts: Option<HostChoice>,
     remotes: Option<Box<RemoteChoice>>,
@@ -227,7 +227,7 @@ impl IndexedJob {
                 hosts: self.host_choice().cloned(),
                 remotes: self.record.spec.remotes.clone(),
                 worker_protocol: self.record.spec.worker_protocol,
-                has_snapshot: self.record.spec.snapshot.is_some(),
+                needs_mounts: self.record.spec.needs_mounts(),
                 narrowest: next.width,
                 offers_manager: next.is_manager,
                 is_interactive: self.record.spec.is_interactive,

@@ -159,6 +159,9 @@ async fn submit_over(
         specs
             .set_snapshot(super::folder_snapshots::accept(api, caller, snapshot, person).await?)?;
     }
+    if !submission.dry_run {
+        stored::accept_project(api, caller, &mut specs.job).await?;
+    }
     // A notification stays on the cluster's own machines. In a snapshot it would wait for ever if
     // none of them can mount one.
     if let Some(notification) = &mut specs.notification

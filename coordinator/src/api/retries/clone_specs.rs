@@ -69,6 +69,12 @@ impl<'a> SpecCopier<'a> {
         }
         access::authorize_new_job(principal, &mut spec)?;
 
+        // `--share` does not share a project, and the copy's owner could add a task that reads it.
+        if spec.project().is_some() && spec.owner() != self.old.spec.owner() {
+            let reason = "The job has folders from its submitter's machine (--with), so only that \
+                          user can run it again.";
+            return Err(Error::new(Code::OperationInvalidForCurrentState).because(reason));
+        }
         if let Some(old) = spec.snapshot.take() {
             spec.snapshot = Some(Box::new(self.snapshot(*old, &spec)?));
         }

@@ -7,7 +7,7 @@ use lote_types::spec::stored_job::{InputPath, STORAGE_PREFIX, StoredFolder, Stor
 use std::collections::BTreeMap;
 
 pub const RUNS_IN_SCRATCH_FOLDERS: &str = "a job with `lote:` paths runs in scratch folders, so it \
-     cannot have --here or --cwd; send local files with --file or --folder";
+     cannot have --here or --cwd; send your folder with `--with .`, or single files with --file";
 
 /// Checks a whole submission. The error is a message for the user.
 pub fn check(submission: &Submission) -> Result<(), String> {
@@ -16,6 +16,9 @@ pub fn check(submission: &Submission) -> Result<(), String> {
         return Err(RUNS_IN_SCRATCH_FOLDERS.to_owned());
     }
 
+    if stored.project.is_some() {
+        check_project(submission)?;
+    }
     for input in &stored.inputs {
         check_input(input)?;
     }
@@ -31,6 +34,22 @@ pub fn check(submission: &Submission) -> Result<(), String> {
         SubmissionTasks::Numbers { .. } => check_array(stored, submission.tasks.count()),
         SubmissionTasks::List { entries, .. } => check_entries(stored, entries),
     }
+}
+
+fn check_project(submission: &Submission) -> Result<(), String> {
+    if submission.image.is_some() {
+        return Err("--with cannot be used with --image, because a container has its own files; \
+                    send files with --file or --folder"
+            .to_owned());
+    }
+    if submission.process.output.is_some() || submission.has_output_per_entry {
+        return Err(
+            "a stored job with --with cannot have --stdout or --stderr, because nothing is \
+                    copied back; redirect the output with --shell, and keep it with --store"
+                .to_owned(),
+        );
+    }
+    Ok(())
 }
 
 fn check_input(input: &str) -> Result<(), String> {

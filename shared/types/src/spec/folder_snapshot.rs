@@ -115,6 +115,21 @@ pub struct MountedSnapshot {
     /// `None` in a cluster below version 12.
     #[serde(default, skip_serializing_if = "is_default")]
     pub ticket: Option<ResultTicket>,
+    /// Set if the snapshot is a stored job's project. From cluster version 16 on.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub project: Option<ProjectMount>,
+}
+
+/// How the first tree of a stored job's project relates to a task's scratch folder.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub enum ProjectMount {
+    /// The task starts in its scratch folder, and its writes to all trees are discarded.
+    #[default]
+    Separate,
+    /// The task starts in the tree, where it finds its inputs. Its writes there go to the scratch
+    /// folder.
+    BeneathScratch,
 }
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]

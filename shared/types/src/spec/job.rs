@@ -3,7 +3,7 @@
 
 use super::folder_snapshot::Snapshot;
 use super::slurm::SlurmJobOptions;
-use super::stored_job::StoredJob;
+use super::stored_job::{Project, StoredJob};
 use super::{PoolSpec, StartConditions, TaskSpec, is_default};
 use crate::model::azure_names::AZURE_NAMES_PROTOCOL;
 use crate::model::{
@@ -141,6 +141,15 @@ impl JobSpec {
 
     /// The property of `others` in which older releases keep the owner's name.
     pub const OWNER: &str = "owner";
+
+    pub fn project(&self) -> Option<&Project> {
+        self.stored.as_ref()?.project.as_deref()
+    }
+
+    /// Whether the job's tasks run only on machines that can mount snapshots.
+    pub fn needs_mounts(&self) -> bool {
+        self.snapshot.is_some() || self.project().is_some()
+    }
 
     /// Returns the job's owner; `None` if the account itself owns the job.
     pub fn owner(&self) -> Option<Owner> {

@@ -1,6 +1,7 @@
 //! A stored job: its inputs and results are named files in the cluster's storage
 //! (`docs/development/decisions/0038-stored-jobs.md`). Since cluster version 15.
 
+use super::folder_snapshot::{ProjectMount, Snapshot};
 use super::is_default;
 use crate::model::result_stamp::Digest;
 use serde::{Deserialize, Serialize};
@@ -8,6 +9,8 @@ use std::fmt;
 
 /// The first version of the hosts' protocol whose workers stamp results.
 pub const STORED_JOB_PROTOCOL: u32 = 15;
+/// The first version of the hosts' protocol whose workers mount a [`Project`].
+pub const PROJECT_PROTOCOL: u32 = 16;
 /// Marks a path as one in the cluster's storage.
 pub const STORAGE_PREFIX: &str = "lote:";
 /// Separates the folder in which an input is placed from the input's path.
@@ -53,6 +56,20 @@ pub struct StoredJob {
     /// little to restart the jobs that were skipped. Since version 16.
     #[serde(skip_serializing_if = "is_default")]
     pub is_narrowed: bool,
+    /// The folders of `--with`. Since version 16.
+    #[serde(skip_serializing_if = "is_default")]
+    pub project: Option<Box<Project>>,
+}
+
+/// The local folders that a stored job's tasks see at their own paths. Nothing is copied back.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
+pub struct Project {
+    /// It is empty in a dry run and in a recipe.
+    pub snapshot: Snapshot,
+    pub mount: ProjectMount,
+    /// Covers the files. Unlike the ids of the trees, it ignores their times.
+    pub digest: Digest,
 }
 
 impl StoredJob {
@@ -62,7 +79,18 @@ impl StoredJob {
         self.is_each_folder
             || self.has_parameters
             || self.is_narrowed
+            || self.project.is_some()
             || self.inputs.iter().any(is_placed)
+    }
+
+    /// The form in which submissions are compared: a project counts only by its digest.
+    #[must_use]
+    pub fn without_trees(&self) -> StoredJob {
+        let mut job = self.clone();
+        if let Some(project) = &mut job.project {
+            project.snapshot = Snapshot::default();
+        }
+        job
     }
 }
 

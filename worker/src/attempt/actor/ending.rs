@@ -28,6 +28,9 @@ impl AttemptActor {
         if let Some(mark) = self.marker_path() {
             let _ = std::fs::remove_file(mark);
         }
+        if self.has_project() {
+            self.remove_project_stage();
+        }
         if self.is_in_container() {
             let _ = std::fs::remove_dir_all(self.secrets_directory());
             if self.role() != AttemptRole::Application {

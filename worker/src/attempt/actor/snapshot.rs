@@ -1,10 +1,11 @@
 //! The extra work for an attempt that runs in a folder snapshot: prepares its mounts, sends files
-//! while it runs, and stores its changes.
+//! while it runs, and stores its changes. A stored job's project needs only the mounts.
 
 use super::AttemptActor;
 use crate::attempt::fetch::local_failure;
 use crate::attempt::state_machine::AttemptEvent;
 use crate::snapshots::blocking;
+use crate::snapshots::project::{InputCollision, ScratchLayer};
 use crate::snapshots::staging_folder::{Stage, StageRecord};
 use crate::users::output_files::as_user;
 use actix::{ActorFutureExt, AsyncContext, Context, WrapFuture};
@@ -15,7 +16,9 @@ use lote_types::model::{
 };
 use lote_types::protocol::host::{AttemptRole, KillReason};
 use lote_types::protocol::snapshot_results::{ResultKind, ResultMetadata};
-use lote_types::spec::folder_snapshot::{MountedSnapshot, NOT_STORED, Snapshot, SnapshotContents};
+use lote_types::spec::folder_snapshot::{
+    MountedSnapshot, NOT_STORED, ProjectMount, Snapshot, SnapshotContents,
+};
 use std::io::{self, Write};
 use std::os::unix::ffi::OsStringExt;
 use std::path::{Component, Path, PathBuf};
@@ -53,6 +56,16 @@ fn write_error_log(path: &Path, reason: &str) -> io::Result<()> {
     }
 }
 
+fn preparation_failure(error: io::Error, host: &str) -> FailureInfo {
+    match error.downcast::<InputCollision>() {
+        Ok(collision) => FailureInfo::user("ResourceFileWriteFailed", collision.to_string()),
+        Err(error) => {
+            let message = format!("the task's folder cannot be set up on {host}: {error}");
+            local_failure(&error, "ResourceDirectoryCreateFailed", message)
+        }
+    }
+}
+
 pub(super) fn result_kind(outcome: &AttemptOutcome, killed: Option<KillReason>) -> ResultKind {
     match (outcome, killed) {
         (AttemptOutcome::Lost { .. }, _) => ResultKind::Crashed,
@@ -72,6 +85,26 @@ impl AttemptActor {
         self.host.folders.stage(&self.key())
     }
 
+    pub(super) fn has_project(&self) -> bool {
+        self.mounted().is_some_and(|mounted| mounted.project.is_some())
+    }
+
+    fn scratch_layer(&self) -> Option<ScratchLayer> {
+        (self.mounted()?.project == Some(ProjectMount::BeneathScratch)).then(|| {
+            let node_directory = self.host.node_directory(&self.node.grant.node_id);
+            ScratchLayer::new(self.directories.working(), &node_directory, &self.stage())
+        })
+    }
+
+    pub(super) fn remove_project_stage(&self) {
+        let snapshots = Arc::clone(&self.host.folders);
+        let stage = self.stage();
+        let scratch = self.scratch_layer();
+        crate::spans::spawn_blocking(move || {
+            snapshots.remove_project_stage(&stage, scratch.as_ref())
+        });
+    }
+
     /// Makes `path` relative to the snapshot's folder; `None` if the path is outside that folder.
     fn relative_to_snapshot(&self, path: &str) -> Option<PathBuf> {
         let relative = Path::new(path).strip_prefix(&self.mounted()?.snapshot.folder.path).ok()?;
@@ -83,8 +116,10 @@ impl AttemptActor {
 
     /// Maps a path that the task wrote to the path at which the worker can read the file.
     pub(super) fn written_path(&self, path: String) -> String {
-        self.relative_to_snapshot(&path)
-            .map_or(path, |relative| self.stage().upper(0).join(relative).display().to_string())
+        let Some(relative) = self.relative_to_snapshot(&path) else { return path };
+        let upper =
+            self.scratch_layer().map_or_else(|| self.stage().upper(0), |layer| layer.folder);
+        upper.join(relative).display().to_string()
     }
 
     pub(super) fn written_output(&self) -> Option<OutputTo> {
@@ -126,13 +161,20 @@ impl AttemptActor {
     /// Downloads and unpacks the snapshot, as the last part of fetching the attempt's files.
     pub(super) fn prepare_mounts(
         &mut self,
-        MountedSnapshot { snapshot, contents, .. }: MountedSnapshot,
+        MountedSnapshot { snapshot, contents, project, .. }: MountedSnapshot,
         ctx: &mut Context<Self>,
     ) {
         let host = Arc::clone(&self.host);
         let stage = self.stage();
         let record = self.stage_record();
         let user = self.user.clone().ok().flatten();
+
+        let scratch = self.scratch_layer();
+        if scratch.is_some() && user.is_some() && !host.keeper_features.checks_layer_owner() {
+            let reason = "has a task supervisor (keeper) that is too old for --with; it will be \
+                          replaced once no task is running on the machine";
+            return self.refuse_environment(reason, ctx);
+        }
 
         let work = async move {
             // The submitter names these paths, so they are looked up with the submitter's rights.
@@ -155,14 +197,17 @@ impl AttemptActor {
             let record = StageRecord { contents: contents.map_err(io::Error::other)?, ..record };
 
             let needed_paths = vec![host.data_dir.clone(), host.program.clone().into()];
-            let prepare = || {
+            let prepare = async || {
+                let snapshots = Arc::clone(&host.folders);
+                let stage = stage.clone();
+                let record = record.clone();
                 let access = (user.clone(), needed_paths.clone());
-                Arc::clone(&host.folders).prepare(
-                    stage.clone(),
-                    record.clone(),
-                    access,
-                    host.retries,
-                )
+                if project.is_none() {
+                    return snapshots.prepare(stage, record, access, host.retries).await;
+                }
+                snapshots
+                    .prepare_project(stage, record, scratch.clone(), access, host.retries)
+                    .await
             };
             let plan = match prepare().await {
                 Err(error)
@@ -188,18 +233,8 @@ impl AttemptActor {
                 }
                 Ok(Err(reason)) => actor.refuse_environment(&reason, ctx),
                 Err(error) => {
-                    let message = format!(
-                        "the task's folder cannot be set up on {}: {error}",
-                        actor.host.name
-                    );
-                    actor.on_input(
-                        AttemptEvent::Fetched(Err(local_failure(
-                            &error,
-                            "ResourceDirectoryCreateFailed",
-                            message,
-                        ))),
-                        ctx,
-                    );
+                    let failure = preparation_failure(error, &actor.host.name);
+                    actor.on_input(AttemptEvent::Fetched(Err(failure)), ctx);
                 }
             })));
     }
@@ -246,6 +281,10 @@ impl AttemptActor {
         &self,
         outcome: &AttemptOutcome,
     ) -> Option<impl Future<Output = Option<FailureInfo>> + use<>> {
+        if self.has_project() {
+            return None;
+        }
+
         let record = self.stage_record()?;
         let attempt = record.producer.attempt;
         let unsaved_dir = self.directories.directory.join(UNSAVED_FOLDER);

@@ -39,6 +39,10 @@ pub(super) fn may_store_input(file: &OutputFile, relative: &str) -> bool {
     }
 }
 
+pub(super) fn may_name_folder(pattern: &str) -> bool {
+    !pattern.contains(['*', '?']) || pattern.ends_with('/') || literal_path(pattern).is_some()
+}
+
 /// Finds the files of one pattern, and names their blobs. Blocks.
 pub(super) fn find(
     file: &OutputFile,
@@ -47,9 +51,7 @@ pub(super) fn find(
     inputs: &InputRecord,
 ) -> OutputMatches {
     let mut matches = find_in(file, context, SearchScope::Files);
-    let may_be_folder = !file.pattern.contains(['*', '?'])
-        || file.pattern.ends_with('/')
-        || literal_path(&file.pattern).is_some();
+    let may_be_folder = may_name_folder(&file.pattern);
     // A file's name is no folder, and most patterns name a file.
     let is_one_file = matches.items.len() == 1 && !file.pattern.ends_with('/');
     if *rules != StoreRules::Batch && may_be_folder && !is_one_file {
@@ -133,9 +135,7 @@ pub(super) fn stamp(
             }
         };
 
-        let failure =
-            FailureInfo::user("FileUploadMiscError", format!("nothing was stored: {reason}"));
-        return Err(failure.with("FilePattern", file.pattern.as_str()));
+        return Err(nothing_stored(file, &reason));
     }
 
     // Another pattern may store what one has skipped.
@@ -148,6 +148,11 @@ pub(super) fn stamp(
     let run = Digest(rand::random());
     let stamp = ResultStamp { task: task.clone(), run, files: blobs.len() as u64 };
     Ok((format!("x-ms-meta-{STAMP_METADATA}"), format!("{stamp}{extras}")))
+}
+
+pub(super) fn nothing_stored(file: &OutputFile, reason: &str) -> FailureInfo {
+    let failure = FailureInfo::user("FileUploadMiscError", format!("nothing was stored: {reason}"));
+    failure.with("FilePattern", file.pattern.as_str())
 }
 
 /// Explains the error if the cluster has kept a task from replacing a blob that is not its own.

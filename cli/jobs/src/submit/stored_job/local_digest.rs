@@ -4,13 +4,16 @@
 //! The guess at those programs is frozen, including [`find_script`]: hashing more or fewer files
 //! would make unchanged jobs run again after an upgrade. [`UnsentFiles`] warns about the others.
 
+use super::named_paths;
 use super::unsent_files::UnsentFiles;
 use crate::find_script::find_script;
 use crate::sent_files::{FileSource, fingerprint_file};
 use crate::snapshot::missing_program::is_executable;
-use crate::submit::SubmitArguments;
+use crate::snapshot::project::{ComparedFiles, ProjectListing};
+use crate::snapshot::python_environments::normalize;
 use crate::submit::task_command::CommandWithFiles;
 use crate::submit::workdir_and_env::PlaceArguments;
+use crate::submit::{SubmitArguments, lists};
 use lote_api::stored_jobs::recipe::SentFiles;
 use lote_types::model::result_stamp::{Digest, DigestHasher};
 use lote_types::parse::shell;
@@ -87,6 +90,8 @@ pub(super) fn split_words(text: &str) -> Vec<String> {
 pub(in crate::submit) struct LocalDigest {
     pub digest: Digest,
     pub files: LocalFiles,
+    /// It gets a digest of its own when it is sent.
+    pub project: Option<ProjectListing>,
 }
 
 /// The local files that the digest covers, and those that it misses.
@@ -94,6 +99,7 @@ pub(in crate::submit) struct LocalDigest {
 pub(in crate::submit) struct LocalFiles {
     pub sent: SentFiles,
     pub unsent: UnsentFiles,
+    pub project: Option<ComparedFiles>,
 }
 
 /// Returns the job's digest. Adds the variables that the job inherits to those that the user has
@@ -111,6 +117,12 @@ pub(in crate::submit) fn prepare(
         environment.entry(name).or_insert(value);
     }
 
+    let project = list_project(arguments, code, environment, command)?;
+    if let Some(project) = &project {
+        project.add_variables(environment);
+    }
+    let is_in_project = |path: &Path| project.as_ref().is_some_and(|project| project.has(path));
+
     let search_path = environment.get("PATH").map(String::as_str);
     let programs = LocalPrograms::find(code.iter().map(String::as_str), search_path);
     if let Some(container) = arguments.files.earlier() {
@@ -118,11 +130,23 @@ pub(in crate::submit) fn prepare(
     } else {
         programs.relative.iter().try_for_each(|file| command.files.add(file))?;
     }
+
+    // A copy of a guessed program would lack what surrounds it, such as its virtualenv.
+    let is_requested = |path: &Path| {
+        arguments.files.files.iter().any(|file| normalize(path).starts_with(normalize(file)))
+    };
+    command.files.by_name.retain(|_, source| match source {
+        FileSource::File(path) => !is_in_project(path) || is_requested(path),
+        FileSource::Text(_) | FileSource::Sent(..) => true,
+    });
     let checksums = command.files.checksums()?;
     hasher.add_digest(Digest::of(checksums.iter().flat_map(|(name, md5)| [name.as_bytes(), md5])));
 
     // A container has the programs of its image.
     for program in programs.absolute.iter().filter(|_| arguments.image.is_none()) {
+        if is_in_project(program) {
+            continue;
+        }
         match fingerprint_file(program) {
             Ok(content) => hasher.add(content.md5),
             // A program may be executable without being readable.
@@ -135,10 +159,31 @@ pub(in crate::submit) fn prepare(
         FileSource::Text(_) | FileSource::Sent(..) => None,
     });
     let compared: Vec<&PathBuf> = sent_paths.chain(&programs.absolute).collect();
-    let unsent = UnsentFiles::find(arguments, code, environment, &compared);
+    let unsent = UnsentFiles::find(arguments, code, environment, &compared, project.as_ref());
 
     let sent = checksums.into_iter().map(|(name, md5)| (name, Digest::of([md5]))).collect();
-    Ok(LocalDigest { digest: hasher.finish(), files: LocalFiles { sent, unsent } })
+    let files = LocalFiles { sent, unsent, project: None };
+    Ok(LocalDigest { digest: hasher.finish(), files, project })
+}
+
+fn list_project(
+    arguments: &SubmitArguments,
+    code: &[String],
+    environment: &BTreeMap<String, String>,
+    command: &CommandWithFiles,
+) -> anyhow::Result<Option<ProjectListing>> {
+    if !arguments.snapshot.has_project() {
+        return Ok(None);
+    }
+
+    let program = if command.start.is_script() { None } else { command.command.first() };
+    let mut named = Vec::from_iter(named_paths::find(code, environment));
+    named.extend(environment.values().flat_map(std::env::split_paths));
+    named.extend(std::env::var_os("PATH").iter().flat_map(std::env::split_paths));
+
+    let lists = lists::list_files(&arguments.command).map(Path::new).chain(arguments.list_file());
+    let lists: Vec<&Path> = lists.collect();
+    ProjectListing::new(&arguments.snapshot, program.map(String::as_str), &named, &lists).map(Some)
 }
 
 #[cfg(test)]

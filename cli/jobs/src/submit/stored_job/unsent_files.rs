@@ -3,6 +3,7 @@
 
 use super::{named_paths, python_code};
 use crate::sent_files::collect::matches_pattern;
+use crate::snapshot::project::ProjectListing;
 use crate::snapshot::python_environments::normalize;
 use crate::submit::SubmitArguments;
 use lote_types::spec::folder_snapshot::is_sendable_folder;
@@ -24,6 +25,8 @@ pub(in crate::submit) struct UnsentFiles {
     relative: BTreeSet<PathBuf>,
     /// Named files and folders that a task may find, but whose changes go unnoticed.
     absolute: BTreeSet<PathBuf>,
+    /// Named files and modules that the job's project leaves out.
+    omitted: BTreeSet<PathBuf>,
 }
 
 impl UnsentFiles {
@@ -33,6 +36,7 @@ impl UnsentFiles {
         code: &[String],
         variables: &BTreeMap<String, String>,
         compared: &[&PathBuf],
+        project: Option<&ProjectListing>,
     ) -> UnsentFiles {
         let options = &arguments.files;
         let mut unsent = UnsentFiles::default();
@@ -46,6 +50,7 @@ impl UnsentFiles {
         let is_unsent = |path: &Path| {
             let Ok(real) = path.canonicalize() else { return false };
             !real.ancestors().any(|ancestor| covered.contains(ancestor))
+                && !project.is_some_and(|project| project.shows(path))
         };
 
         let mut named = named_paths::find(code, variables);
@@ -55,7 +60,11 @@ impl UnsentFiles {
         } else {
             let search_path = variables.get("PATH").cloned().or_else(|| std::env::var("PATH").ok());
             let found = python_code::find_environment(&named, &search_path.unwrap_or_default());
-            unsent.environment = found.filter(|folder| is_unsent(folder));
+            // A project has its own warning about an environment that it omits.
+            let is_in_project = |folder: &Path| {
+                project.is_some_and(|project| project.has(folder) || project.omits(folder))
+            };
+            unsent.environment = found.filter(|folder| is_unsent(folder) && !is_in_project(folder));
         }
 
         for path in named.into_iter().filter(|path| !belongs_to_system(path)) {
@@ -71,6 +80,12 @@ impl UnsentFiles {
                 unsent.relative.insert(path);
             }
         }
+
+        if let Some(project) = project {
+            for paths in [&mut unsent.modules, &mut unsent.relative, &mut unsent.absolute] {
+                unsent.omitted.extend(paths.extract_if(.., |path| project.omits(path)));
+            }
+        }
         unsent
     }
 
@@ -80,29 +95,36 @@ impl UnsentFiles {
         if let Some(folder) = &self.environment {
             warnings.push(format!(
                 "the Python environment `{}` is not sent with a stored job, so tasks may lack its \
-                 packages, and --resume does not notice changes to them; upload it as an \
-                 application, and name that with --app",
+                 packages, and --resume does not notice changes to them; activate it, and send \
+                 your project with `--with .`",
                 folder.display()
             ));
         }
         if !self.modules.is_empty() {
             warnings.push(format!(
-                "the script imports {}, which Lote neither sends nor compares; send modules with \
-                 --file",
+                "the script imports {}, which Lote neither sends nor compares; send your project \
+                 with `--with .`, or single modules with --file",
                 list_paths(&self.modules)
             ));
         }
         if !self.relative.is_empty() {
             warnings.push(format!(
                 "the command names {}, which tasks will not find in their scratch folders; send \
-                 local files with --file",
+                 your project with `--with .`, or single files with --file",
                 list_paths(&self.relative)
+            ));
+        }
+        if !self.omitted.is_empty() {
+            warnings.push(format!(
+                "the command uses {}, which the project leaves out; if tasks read such a file, add \
+                 a line `!NAME` for it or its folder to .loteignore",
+                list_paths(&self.omitted)
             ));
         }
         if keeps_results && !self.absolute.is_empty() {
             warnings.push(format!(
                 "--resume keeps results without comparing {}, which the command names; to run \
-                 tasks again when a file or folder changes, add it with --file",
+                 tasks again after a change, add a folder with --with, or a file with --file",
                 list_paths(&self.absolute)
             ));
         }

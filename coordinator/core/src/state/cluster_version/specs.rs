@@ -108,6 +108,7 @@ fn stored_job_since(stored: &StoredJob) -> ClusterVersion {
         is_each_folder: _,
         has_parameters: _,
         is_narrowed: _,
+        project: _,
         inputs: _,
         // Version 15 has these.
         id: _,
@@ -233,6 +234,7 @@ mod tests {
             ("failureLimit", json!({ "max": 1 }), [13, 13, 8, 8]),
             ("usesAzureNames", json!(true), [14, 14, 14, 8]),
             ("stored", json!(StoredJob::default()), [15, 15, 8, 8]),
+            ("stored", json!({ "project": {} }), [16; 4]),
             ("stored", json!(StoredJob { is_each_folder: true, ..StoredJob::default() }), [16; 4]),
         ] {
             let mut job = json!(job_spec("j", "p"));

@@ -60,7 +60,7 @@ impl Cluster {
             self.host(node.record.host).is_some_and(|host| host.capacity.mount_obstacle().is_none())
         };
         (protocol == 0 || self.host_speaks(node.record.host, protocol))
-            && (job.record.spec.snapshot.is_none() || can_mount())
+            && (!job.record.spec.needs_mounts() || can_mount())
     }
 
     /// Whether the job's tasks reach the cluster by Azure's host names. A pool decides that only

@@ -310,5 +310,5 @@ fn has_suitable_node(reason: &WaitReason) -> bool {
 }
 
 fn unsuited_worker_reason(job: &IndexedJob) -> WaitReason {
-    if job.record.spec.snapshot.is_some() { WaitReason::NoMounts } else { WaitReason::OldWorkers }
+    if job.record.spec.needs_mounts() { WaitReason::NoMounts } else { WaitReason::OldWorkers }
 }

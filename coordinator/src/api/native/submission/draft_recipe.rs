@@ -64,7 +64,7 @@ fn from_submission(reader: &StageReader<'_>, request: &PlanRequest) -> Result<Re
             specs.job.stored.as_deref().zip(fingerprinter).ok_or(Error::missing("stored"))?;
 
         let recipe = recipe.get_or_insert_with(|| Recipe {
-            job: StoredJob { values: submission.tasks.count(), ..job.clone() },
+            job: StoredJob { values: submission.tasks.count(), ..job.without_trees() },
             owner: specs.job.owner(),
             pool: specs.job.pool.clone(),
             pool_packages: fingerprinter.pool_packages.clone(),

@@ -35,6 +35,7 @@ fn find_unsupported(submission: &Submission, job: &JobSpec) -> Option<&'static s
         (job.slurm.is_some(), "jobs from Slurm's commands"),
         (runs_in_folder, "jobs in your folder (--here, --cwd)"),
         (process.output.is_some(), "jobs that write to your files (--stdout, --stderr)"),
+        (job.project().is_some(), "jobs with folders from your machine (--with)"),
         (has_gpus, "jobs with GPUs"),
         (job.owner().is_some(), "the jobs of signed-in users"),
     ];

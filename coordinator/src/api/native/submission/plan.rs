@@ -256,6 +256,8 @@ fn describe_change(old: &Recipe, new: &Recipe) -> Option<String> {
         "the command".to_owned()
     } else if old.job.patterns != new.job.patterns {
         "--store".to_owned()
+    } else if old.job.project != new.job.project {
+        "the project (--with), or which environment is active".to_owned()
     } else if old.job.digest != new.job.digest {
         "a variable, or a program on your machine that the command names".to_owned()
     } else {
@@ -326,7 +328,7 @@ pub async fn save_recipe(
 
         // Files may have changed since the plan.
         recipe.job.is_narrowed = accepted.is_narrowed;
-        let is_own = latest.spec.owner() == recipe.owner && *accepted == recipe.job;
+        let is_own = latest.spec.owner() == recipe.owner && accepted.without_trees() == recipe.job;
         (is_own && own_run.key == latest.key).then_some((job.key, latest.key))
     };
     let Some((job, run)) = api.engine.read(find_runs) else { return Ok(None) };

@@ -14,6 +14,7 @@ use lote_api::submission::NextRun;
 use lote_core::state::{Cluster, ClusterVersion, JobRecord, RETRIES_MAX};
 use lote_types::model::JobState;
 use lote_types::spec::JobSpec;
+use lote_types::spec::stored_job::StoredJob;
 
 /// The properties that later runs inherit from the job's first run.
 const INHERITED_PROPERTIES: [&str; 2] = ["share", "keep"];
@@ -88,7 +89,12 @@ pub async fn find_next_run(
         }
 
         let id = retries::next_run_id(cluster, job, RerunKind::Resume)?.to_string();
-        Ok(NextRun { id, remotes: latest_part(cluster, job).spec.remotes.as_deref().cloned() })
+        let latest = &latest_part(cluster, job).spec;
+        Ok(NextRun {
+            id,
+            remotes: latest.remotes.as_deref().cloned(),
+            project: latest.project().cloned(),
+        })
     })
 }
 
@@ -102,7 +108,9 @@ pub(super) fn changes_nothing(
     job: &JobRecord,
     run: &SubmissionSpecs<'_>,
 ) -> bool {
-    run.submission.tasks.count() == 0 && latest_part(cluster, job).spec.stored == run.job.stored
+    let recorded = |spec: &JobSpec| spec.stored.as_deref().map(StoredJob::without_trees);
+    run.submission.tasks.count() == 0
+        && recorded(&latest_part(cluster, job).spec) == recorded(&run.job)
 }
 
 /// Makes `run` a part of the job `id`, and returns that job.

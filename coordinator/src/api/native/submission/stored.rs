@@ -5,7 +5,7 @@ use super::specs::SubmissionSpecs;
 use super::versions;
 use crate::api::batch::errors::{Code, Error};
 use crate::api::batch::{BatchApi, BatchCaller, SignedJson};
-use crate::api::native::refuse;
+use crate::api::native::{folder_snapshots, refuse};
 use crate::stored_jobs::fingerprint::Fingerprinter;
 use crate::stored_jobs::{StorageReader, is_edited, result_file, secret, stamp_of};
 use actix_web::{HttpResponse, web};
@@ -20,6 +20,8 @@ use lote_types::model::Person;
 use lote_types::model::result_stamp::{Digest, Fingerprint};
 use lote_types::parse::file_templates::literal_path;
 use lote_types::parse::parallel_placeholders::placeholders;
+use lote_types::spec::JobSpec;
+use lote_types::spec::folder_snapshot::Snapshot;
 use lote_types::spec::stored_job::{InputPath, StoredFolder, StoredJob};
 use serde::Deserialize;
 use serde_json::Value;
@@ -59,7 +61,8 @@ pub(super) async fn admit(
         return Err(versions::upgrade_required("A job with `lote:` paths", version));
     }
     if version < ClusterVersion::V16 && submission.stored.iter().any(StoredJob::needs_version_16) {
-        let feature = "--each-folder, `--each lote:…` with `:::`, or `--input FOLDER=lote:…`";
+        let feature = "A stored job with --with, --each-folder, `--each lote:…` and `:::`, or \
+                       `--input FOLDER=lote:…`";
         return Err(versions::upgrade_required(feature, version));
     }
     if person.is_some() {
@@ -72,6 +75,22 @@ pub(super) async fn admit(
 
     api.engine.linearize().await?;
     Ok(secret::create(&api.engine).await?)
+}
+
+/// Checks the job's project, if it has one. Drops the members with which a snapshot reaches its
+/// submitter's files.
+pub(super) async fn accept_project(
+    api: &BatchApi,
+    caller: &BatchCaller,
+    job: &mut JobSpec,
+) -> Result<(), Error> {
+    let project = job.stored.as_mut().and_then(|stored| stored.project.as_mut());
+    let Some(project) = project else { return Ok(()) };
+
+    let Snapshot { folder, others, interpreters, libc, .. } = project.snapshot.clone();
+    let trees = Snapshot { folder, others, interpreters, libc, ..Snapshot::default() };
+    project.snapshot = folder_snapshots::accept(api, caller, &trees, None).await?;
+    Ok(())
 }
 
 /// Refuses the job if every task would lack an input, or if a task could not store a result.

@@ -16,7 +16,7 @@ use lote_types::model::{
 use lote_types::parse::shell;
 use lote_types::spec::process::ProcessSettings;
 use lote_types::spec::slurm::GATHER_COMMAND;
-use lote_types::spec::stored_job::{STORED_JOB_PROTOCOL, StoredJob};
+use lote_types::spec::stored_job::{PROJECT_PROTOCOL, STORED_JOB_PROTOCOL, StoredJob};
 use lote_types::spec::{FailureLimit, JobSpec, MultiInstance, TaskSpec};
 use serde_json::json;
 
@@ -171,8 +171,8 @@ fn original_id(submission: &Submission) -> &str {
 /// The oldest version of the hosts' protocol whose workers can run the job.
 fn worker_protocol(submission: &Submission) -> u32 {
     let slurm = submission.process.slurm.as_ref();
-    if submission.stored.is_some() {
-        STORED_JOB_PROTOCOL
+    if let Some(stored) = &submission.stored {
+        if stored.project.is_some() { PROJECT_PROTOCOL } else { STORED_JOB_PROTOCOL }
     } else if submission.nodes() > 1
         || slurm.is_some_and(|options| options.rare().needs_version_11())
     {

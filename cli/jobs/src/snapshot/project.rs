@@ -1,0 +1,158 @@
+//! Sends the project of a stored job: a snapshot of the folders of `--with`.
+//!
+//! The snapshot hides the real folders from the tasks, and the project's digest covers what is
+//! sent. So a resume notices every change that a task could see there.
+
+mod compared_files;
+mod notes;
+#[cfg(test)]
+mod tests;
+
+use super::ignore_rules::ProjectRules;
+use super::placement::SnapshotPolicy;
+use super::python_environments::{ACTIVATION_VARIABLES, normalize};
+use super::take_snapshot::SnapshotListing;
+use super::{
+    SnapshotArguments, check_mounts, display_path, first_program, host_names, probe_hosts, upload,
+};
+use anyhow::Context;
+pub use compared_files::ComparedFiles;
+use lote_api::submission::Submission;
+use lote_api::submitter_folder::FolderProbeResults;
+use lote_client::Client;
+use lote_terminal::note;
+use lote_types::model::result_stamp::{Digest, DigestHasher};
+use lote_types::spec::folder_snapshot::{ProjectMount, Snapshot};
+use lote_types::spec::stored_job::Project;
+use std::collections::{BTreeMap, BTreeSet};
+use std::path::{Path, PathBuf};
+
+pub struct ProjectListing {
+    listing: SnapshotListing,
+    mount: ProjectMount,
+}
+
+impl ProjectListing {
+    /// `named_paths` are the paths that the job mentions, and `lists` the files from which it reads
+    /// its tasks. Blocking.
+    pub fn new(
+        options: &SnapshotArguments,
+        program: Option<&str>,
+        named_paths: &[PathBuf],
+        lists: &[&Path],
+    ) -> anyhow::Result<ProjectListing> {
+        let current = std::env::current_dir().context("could not find the current folder")?;
+        let is_current = |folder: &PathBuf| folder.canonicalize().is_ok_and(|real| real == current);
+        let (first, mount) = match options.with.iter().min_by_key(|folder| normalize(folder)) {
+            Some(first) if !options.with.iter().any(is_current) => (first, ProjectMount::Separate),
+            _ => (&current, ProjectMount::BeneathScratch),
+        };
+
+        // As in other snapshots, folders besides the current one may have any size.
+        let is_limited =
+            mount == ProjectMount::BeneathScratch && options.policy()? != SnapshotPolicy::Always;
+        let rules = ProjectRules { lists: lists.iter().map(|list| normalize(list)).collect() };
+        let listing = SnapshotListing::new(
+            first,
+            &options.with,
+            program,
+            named_paths,
+            is_limited,
+            Some(&rules),
+        );
+        Ok(ProjectListing { listing: listing.context("the project cannot be sent")?, mount })
+    }
+
+    /// Whether a local file or folder is sent.
+    pub fn has(&self, path: &Path) -> bool {
+        self.listing.has(&normalize(path))
+    }
+
+    /// Whether a task finds a local file or folder under this path.
+    pub fn shows(&self, path: &Path) -> bool {
+        (path.is_absolute() || self.mount == ProjectMount::BeneathScratch) && self.has(path)
+    }
+
+    /// Whether a path lies in one of the folders, but is left out.
+    pub fn omits(&self, path: &Path) -> bool {
+        !self.has(path) && self.listing.covers(&normalize(path))
+    }
+
+    /// Adds the variables that activate an environment, unless the user has passed them.
+    pub fn add_variables(&self, environment: &mut BTreeMap<String, String>) {
+        for name in ACTIVATION_VARIABLES.into_iter().chain(["PATH"]) {
+            if let Ok(value) = std::env::var(name)
+                && (name == "PATH" || self.has(Path::new(&value)))
+            {
+                environment.entry(name.to_owned()).or_insert(value);
+            }
+        }
+    }
+
+    /// Hashes what decides which of the files a task uses. The rest of `PATH` differs between
+    /// logins, and activating an environment twice may repeat an entry.
+    fn hash_activation(&self, submission: &Submission) -> Digest {
+        let mut hasher = DigestHasher::default();
+        hasher.add([u8::from(self.mount == ProjectMount::BeneathScratch)]);
+
+        for setting in &submission.environment {
+            if setting.name == "PATH" || ACTIVATION_VARIABLES.contains(&setting.name.as_str()) {
+                let mut seen = BTreeSet::new();
+                let folders = setting.value.split(':').filter(|folder| seen.insert(*folder));
+                hasher
+                    .add_digest(Digest::of(folders.filter(|folder| self.shows(Path::new(folder)))));
+            }
+        }
+        hasher.finish()
+    }
+
+    /// Uploads the folders, unless the submission is a dry run.
+    pub async fn send(
+        self,
+        client: &Client,
+        submission: &Submission,
+    ) -> anyhow::Result<(Project, ComparedFiles)> {
+        let probe = probe_hosts::query_for_job(client, submission).await?;
+        if submission.remotes.is_none() {
+            check_hosts(&probe)?;
+        }
+
+        let activation = self.hash_activation(submission);
+        let ProjectListing { listing, mount } = self;
+        let left_out = notes::left_out(&listing);
+        let mut warnings = listing.warnings(first_program(submission));
+        warnings.extend(notes::warnings(&listing, submission));
+
+        let roots: Vec<PathBuf> = listing.scans.iter().map(|scan| scan.root.clone()).collect();
+        let (snapshot, indexes) = if submission.dry_run {
+            let indexes = listing.scans.iter().map(upload::read_index);
+            (Snapshot::default(), indexes.collect::<anyhow::Result<_>>()?)
+        } else {
+            let uploaded = listing.upload_trees(client, &probe).await?;
+            note!("{} is copied {}", display_path(&roots[0]), uploaded.summary);
+            (uploaded.snapshot, uploaded.indexes)
+        };
+
+        if let Some(text) = left_out {
+            note!("{text}");
+        }
+        for warning in warnings {
+            note!("warning: {warning}");
+        }
+
+        let files = ComparedFiles { trees: roots.into_iter().zip(indexes).collect() };
+        let digest =
+            DigestHasher::default().add_digest(files.digest()).add_digest(activation).finish();
+        Ok((Project { snapshot, mount, digest }, files))
+    }
+}
+
+fn check_hosts(probe: &FolderProbeResults) -> anyhow::Result<()> {
+    check_mounts(probe, "instead of --with, send files with --file, and software with --app")?;
+
+    let unable = host_names(&probe.hosts, |host| host.mount_obstacle.is_some());
+    if !unable.is_empty() {
+        note!("no task will run on {unable}, which cannot mount the project; see `lote host list`");
+    }
+    Ok(())
+}
