@@ -23,8 +23,26 @@ groups:
           summary: No majority of the coordinators answers, so nothing can be written
           description: "Start the coordinators that are down, or repair the network between them: `lote status` names them."
 
+      - alert: LoteDiskFault
+        expr: max(lote_problems_by_kind{kind="disk_fault"}) > 0
+        for: 1m
+        labels:
+          severity: warning
+        annotations:
+          summary: A disk of a worker or a coordinator has failed, hangs or is read-only
+          description: "`lote status` names the machine, the folder and the remedy."
+
+      - alert: LoteCoordinatorDiskFault
+        expr: lote_disk_state{state!~"good|full"} == 1
+        for: 1m
+        labels:
+          severity: critical
+        annotations:
+          summary: "The {{ $labels.disk }} disk of {{ $labels.instance }} is in the state {{ $labels.state }}"
+          description: Repair the disk or its file server, and mount it again. Stop no other coordinator until then.
+
       - alert: LoteProblem
-        expr: max by (kind) (lote_problems_by_kind{kind!="lost_files"}) > 0
+        expr: max by (kind) (lote_problems_by_kind{kind!~"lost_files|disk_fault"}) > 0
         for: 10m
         labels:
           severity: warning
@@ -46,7 +64,16 @@ groups:
         labels:
           severity: warning
         annotations:
-          summary: "{{ $labels.instance }} has {{ $value | humanize1024 }}B free; uploads are refused below about 1 GiB"
+          summary: "{{ $labels.instance }} has {{ $value | humanize1024 }}B free on the disk of its log"
+
+      - alert: LoteStorageNearlyFull
+        expr: lote_storage_spare_bytes < 4e9 and on (instance) lote_disk_state{disk="storage", state=~"good|full"} == 1
+        for: 10m
+        labels:
+          severity: warning
+        annotations:
+          summary: "{{ $labels.instance }} accepts only {{ $value | humanize1024 }}B more of stored files"
+          description: Delete files, or enlarge the disk of the folder `coordinator/chunks`.
 
       - alert: LoteServerErrors
         expr: sum by (operation) (rate(lote_batch_requests_total{status=~"5.."}[5m])) > 0.1

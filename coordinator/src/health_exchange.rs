@@ -3,10 +3,14 @@
 
 use crate::auth::CLOCK_SKEW_MAX_MS;
 use crate::chunks::copies_status::CopiesStatus;
+use crate::clock;
+use crate::own_disks::OwnDisks;
 use crate::replaced_coordinators::ReplacedCoordinators;
 use crate::replication::{CLOCK_OFF_MS, Replica, UploadSpaceCheck};
 use lote_shared::network::{IncomingStreams, Network, OpenError, PeerId, Protocol};
 use lote_types::protocol::coordinator_health::CoordinatorCondition;
+use lote_types::protocol::disk_health::CoordinatorDiskFaults;
+use parking_lot::Mutex;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -26,6 +30,9 @@ pub struct OwnHealth {
     disk_space: Arc<UploadSpaceCheck>,
     copies: CopiesStatus,
     replaced: ReplacedCoordinators,
+    disks: Option<OwnDisks>,
+    /// When the current refusal of uploads was first noticed, by the monotonic clock.
+    refusing_since: Arc<Mutex<Option<Duration>>>,
 }
 
 impl OwnHealth {
@@ -34,7 +41,39 @@ impl OwnHealth {
         disk_space: Arc<UploadSpaceCheck>,
         copies: CopiesStatus,
     ) -> OwnHealth {
-        OwnHealth { replica, disk_space, copies, replaced: ReplacedCoordinators::default() }
+        OwnHealth {
+            replica,
+            disk_space,
+            copies,
+            replaced: ReplacedCoordinators::default(),
+            disks: None,
+            refusing_since: Arc::default(),
+        }
+    }
+
+    pub(crate) fn with_disks(self, disks: OwnDisks) -> OwnHealth {
+        OwnHealth { disks: Some(disks), ..self }
+    }
+
+    pub(crate) fn disk_faults(&self) -> CoordinatorDiskFaults {
+        self.disks.as_ref().map(OwnDisks::faults).unwrap_or_default()
+    }
+
+    pub(crate) fn request_log_probe(&self) {
+        if let Some(disks) = &self.disks {
+            disks.log.request_probe();
+        }
+    }
+
+    pub(crate) fn spare_storage_bytes(&self) -> Option<u64> {
+        self.disk_space.last_spare_bytes()
+    }
+
+    /// Since when the storage has been full or faulty. No report made after that time claims room.
+    pub(crate) fn refuses_uploads_since(&self) -> Option<Duration> {
+        let mut since = self.refusing_since.lock();
+        *since = self.disk_space.refuses_uploads().then(|| since.unwrap_or_else(clock::monotonic));
+        *since
     }
 
     /// The coordinators that this one has replaced. Other coordinators are not told about them.
@@ -47,7 +86,7 @@ impl OwnHealth {
         let clock_off_ms = self.replica.clocks().off_ms.get(&status.member).copied().unwrap_or(0);
         CoordinatorCondition {
             full: status.disk_trouble,
-            refuses_content: self.disk_space.refuses_uploads(),
+            refuses_content: self.refuses_uploads_since().is_some(),
             clock_off_ms,
             copies: self.copies.get(),
         }
@@ -60,7 +99,11 @@ pub async fn serve(mut incoming: IncomingStreams, health: OwnHealth) {
         let health = health.clone();
         tokio::spawn(async move {
             let respond = async {
-                if let Err(error) = stream.send(&health.condition()).await {
+                let send = async {
+                    stream.send(&health.condition()).await?;
+                    stream.send(&health.disk_faults()).await
+                };
+                if let Err(error) = send.await {
                     tracing::debug!(
                         %peer,
                         %error,
@@ -77,9 +120,21 @@ pub async fn serve(mut incoming: IncomingStreams, health: OwnHealth) {
 /// Asks another coordinator for its health; `None` if it does not answer. A build without health
 /// reports counts as healthy.
 pub async fn fetch(network: &Network, peer: PeerId) -> Option<CoordinatorCondition> {
+    fetch_with_disks(network, peer).await.map(|(condition, _)| condition)
+}
+
+pub(crate) async fn fetch_with_disks(
+    network: &Network,
+    peer: PeerId,
+) -> Option<(CoordinatorCondition, CoordinatorDiskFaults)> {
     match network.open(peer, Protocol::Condition).await {
-        Ok(mut stream) => stream.receive().await.ok().flatten(),
-        Err(OpenError::NotServed) => Some(CoordinatorCondition::default()),
+        Ok(mut stream) => {
+            let condition = stream.receive().await.ok()??;
+            // An older build ends the stream here.
+            let disk_faults = stream.receive().await.ok()?.unwrap_or_default();
+            Some((condition, disk_faults))
+        }
+        Err(OpenError::NotServed) => Some(Default::default()),
         Err(error) => {
             tracing::debug!(%peer, %error, "could not ask another coordinator for its health");
             None

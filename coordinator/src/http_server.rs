@@ -15,6 +15,9 @@ use std::time::Duration;
 
 /// HTTP worker threads of each of the two servers.
 const HTTP_WORKERS: usize = 2;
+/// For each HTTP worker. The default shrinks with the number of cores, to fewer threads than a hung
+/// storage disk can trap.
+const BLOCKING_THREADS_MAX: usize = 256;
 /// Maximum number of connections per worker thread.
 const CONNECTIONS_MAX: usize = 25_000;
 /// The keep-alive timeout. It is longer than most clients' timeouts, because a request fails if the
@@ -68,6 +71,7 @@ pub fn serve(
             .configure(|config| configure(config))
     })
     .workers(HTTP_WORKERS)
+    .worker_max_blocking_threads(BLOCKING_THREADS_MAX)
     .max_connections(connection_limit())
     .tcp_nodelay(true)
     .keep_alive(IDLE_TIMEOUT)

@@ -31,6 +31,7 @@ pub mod join;
 pub mod leadership;
 pub mod members;
 pub mod node_files;
+mod own_disks;
 mod private_file;
 mod released_paths;
 pub mod remotes;

@@ -16,8 +16,9 @@ use lote_core::state::{Action, ClusterVersion, cluster_version, keys};
 use lote_shared::network::{IncomingStreams, Network, PeerId, Protocol};
 use lote_types::protocol::build_report::BuildReport;
 use lote_types::protocol::coordinator_health::CoordinatorCondition;
+use lote_types::protocol::disk_health::CoordinatorDiskFaults;
 use parking_lot::Mutex;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
@@ -42,8 +43,22 @@ pub struct CoordinatorBuild {
     pub condition: CoordinatorCondition,
 }
 
-/// The time at which a coordinator was polled, and its answer, if any.
-type BuildPoll = (Duration, Option<CoordinatorBuild>);
+/// The outcome of asking another coordinator for its build and health.
+#[derive(Debug, Clone)]
+pub(crate) struct PeerPoll {
+    /// When the request was sent, by the monotonic clock.
+    pub asked_at: Duration,
+    /// `None` if the coordinator did not answer.
+    pub build: Option<CoordinatorBuild>,
+    pub disk_faults: CoordinatorDiskFaults,
+}
+
+impl PeerPoll {
+    fn can_serve_chunks(&self) -> bool {
+        let fault = self.disk_faults.storage.as_ref();
+        self.build.is_some() && fault.is_none_or(|fault| fault.state.is_readable())
+    }
+}
 
 /// The latest answers of the coordinators.
 #[derive(Debug, Clone)]
@@ -52,7 +67,7 @@ pub struct VersionTracker {
     network: Network,
     own_peer: String,
     /// The latest poll of each coordinator, by peer id.
-    polls: Arc<Mutex<BTreeMap<String, BuildPoll>>>,
+    polls: Arc<Mutex<BTreeMap<String, PeerPoll>>>,
     /// When the last round of [`VersionTracker::refresh`] began.
     refreshed: Arc<tokio::sync::Mutex<Duration>>,
 }
@@ -80,8 +95,20 @@ impl VersionTracker {
 
         let polls = self.polls.lock();
         let builds =
-            polls.iter().filter_map(|(peer, (_, builds))| Some((peer.clone(), builds.clone()?)));
+            polls.iter().filter_map(|(peer, poll)| Some((peer.clone(), poll.build.clone()?)));
         builds.chain([(self.own_peer.clone(), own_build)]).collect()
+    }
+
+    /// The latest poll of each other coordinator, by peer id.
+    pub(crate) fn polls(&self) -> BTreeMap<String, PeerPoll> {
+        self.polls.lock().clone()
+    }
+
+    /// The other coordinators that do not answer, or whose storage has failed or stalled.
+    pub(crate) fn silent_holders(&self) -> BTreeSet<PeerId> {
+        let polls = self.polls.lock();
+        let silent = polls.iter().filter(|(_, poll)| !poll.can_serve_chunks());
+        silent.filter_map(|(peer, _)| peer.parse().ok()).collect()
     }
 
     /// The upgrade plan that follows from the builds known here.
@@ -112,7 +139,9 @@ impl VersionTracker {
 
             let version = Some(self.engine.version());
             if recorded != version {
-                recorded = version.filter(|version| write_version_file(&folder, *version));
+                let folder = folder.clone();
+                let write = move || version.filter(|version| write_version_file(&folder, *version));
+                recorded = tokio::task::spawn_blocking(write).await.unwrap_or_default();
             }
             tokio::time::sleep(POLL_INTERVAL).await;
         }
@@ -128,7 +157,7 @@ impl VersionTracker {
         if *refreshed <= called_at {
             *refreshed = clock::monotonic();
             let is_silent =
-                |peer: &str| self.polls.lock().get(peer).is_some_and(|(_, build)| build.is_none());
+                |peer: &str| self.polls.lock().get(peer).is_some_and(|poll| poll.build.is_none());
             self.poll(|peer| !is_silent(peer)).await;
         }
     }
@@ -141,12 +170,14 @@ impl VersionTracker {
         self.polls.lock().retain(|peer, _| peers.contains(peer));
 
         let requests = peers.into_iter().filter(|peer| should_poll(peer)).map(|peer| async move {
-            let polled_at = clock::monotonic();
-            let build = fetch_build(&self.network, &peer).await;
+            let asked_at = clock::monotonic();
+            let (build, disk_faults) = fetch_build(&self.network, &peer).await.unzip();
+            let disk_faults = disk_faults.unwrap_or_default();
+
             let mut polls = self.polls.lock();
             // Two rounds may overlap; keep the answer to the later request.
-            if polls.get(&peer).is_none_or(|(newest, _)| *newest <= polled_at) {
-                polls.insert(peer, (polled_at, build));
+            if polls.get(&peer).is_none_or(|newest| newest.asked_at <= asked_at) {
+                polls.insert(peer, PeerPoll { asked_at, build, disk_faults });
             }
         });
         join_all(requests).await;
@@ -197,7 +228,10 @@ pub async fn is_responsive(network: &Network, peer: &str) -> bool {
 }
 
 /// Asks another coordinator for its build and health; `None` if it does not answer.
-async fn fetch_build(network: &Network, peer: &str) -> Option<CoordinatorBuild> {
+async fn fetch_build(
+    network: &Network,
+    peer: &str,
+) -> Option<(CoordinatorBuild, CoordinatorDiskFaults)> {
     let id: PeerId = peer.parse().ok()?;
     let build = async {
         match network.open(id, Protocol::Build).await {
@@ -226,10 +260,11 @@ async fn fetch_build(network: &Network, peer: &str) -> Option<CoordinatorBuild> 
         }
     };
 
-    let response = async { Some((build.await?, health_exchange::fetch(network, id).await?)) };
-    let ((software, supported), condition) =
+    let response =
+        async { Some((build.await?, health_exchange::fetch_with_disks(network, id).await?)) };
+    let ((software, supported), (condition, disk_faults)) =
         tokio::time::timeout(RESPONSE_TIMEOUT, response).await.ok().flatten()?;
-    Some(CoordinatorBuild { software, supported, condition })
+    Some((CoordinatorBuild { software, supported, condition }, disk_faults))
 }
 
 /// Answers other coordinators' requests for this coordinator's build.

@@ -26,8 +26,8 @@ const PROBE_INTERVAL: Duration = Duration::from_secs(5);
 /// Limits the rate of probes during a burst of errors.
 const PROBE_PAUSE_MIN: Duration = Duration::from_millis(20);
 
-/// A handle to the monitor of one folder. It is cheap to clone, and only [`DiskMonitor::start`]
-/// touches the disk.
+/// A handle to the monitor of one folder. It is cheap to clone, and its methods do not block
+/// unless they say so.
 #[derive(Debug, Clone)]
 pub struct DiskMonitor {
     disk: Arc<WatchedDisk>,
@@ -40,7 +40,7 @@ struct WatchedDisk {
     verdict: watch::Sender<DiskVerdict>,
     space: Mutex<Option<MeasuredSpace>>,
     is_idle: AtomicBool,
-    /// Whether the owner has synced a file since the last probe began.
+    /// Whether the owner has written since the last probe began.
     was_written: AtomicBool,
 }
 
@@ -91,6 +91,12 @@ impl DiskMonitor {
         *self.disk.space.lock()
     }
 
+    /// Measures now, for a writer that needs the exact figure. Blocks while the disk hangs.
+    pub fn measure_blocking(&self) -> Option<MeasuredSpace> {
+        self.disk.measure();
+        self.space()
+    }
+
     /// Waits until the state satisfies `is_wanted`, which it may do already.
     pub async fn wait_for(&self, is_wanted: impl Fn(DiskState) -> bool) -> DiskState {
         self.wait_for_verdict(|verdict| is_wanted(verdict.state)).await
@@ -112,13 +118,18 @@ impl DiskMonitor {
         .await
     }
 
+    /// Records that the disk is in use, so that the next probe writes even if the owner is idle.
+    pub fn note_write(&self) {
+        self.disk.was_written.store(true, Ordering::Relaxed);
+    }
+
     /// Records that a sync on this disk has succeeded, so that a busy disk is not called stalled.
     pub fn note_sync(&self) {
-        self.disk.was_written.store(true, Ordering::Relaxed);
+        self.note_write();
         self.disk.update(DiskVerdict::on_sync_finished);
     }
 
-    /// While idle, periodic probes of a good disk write only after [`DiskMonitor::note_sync`], so
+    /// While idle, periodic probes of a good disk write only after [`DiskMonitor::note_write`], so
     /// that a laptop's disk can sleep.
     pub fn set_idle(&self, is_idle: bool) {
         self.disk.is_idle.store(is_idle, Ordering::Relaxed);

@@ -56,6 +56,7 @@ pub fn kernel() -> String {
 }
 
 /// Whether set-user-ID programs in this folder have no effect.
+#[expect(clippy::disallowed_methods, reason = "only the mount options are needed")]
 pub fn is_nosuid(folder: &std::path::Path) -> bool {
     rustix::fs::statvfs(folder)
         .is_ok_and(|mount| mount.f_flag.contains(rustix::fs::StatVfsMountFlags::NOSUID))

@@ -68,6 +68,6 @@ def test_the_id_of_a_failed_request_finds_its_cause(lote_cluster, folder, monkey
 
     error = lote(leader, "storage", "cp", str(folder / "large"), "lote:inputs/", succeeds=False)
 
-    request = re.findall(r"500 InternalError, request ([\w-]+)", error)[-1]
+    request = re.findall(r"503 ServerBusy, request ([\w-]+)", error)[-1]
     cause = search(cluster, f"request={request}")[0]
     assert "an error in the file storage" in cause and "/inputs/large" in cause

@@ -112,7 +112,10 @@ async fn run(settings: CoordinatorSettings) -> anyhow::Result<RunEnd> {
         futures::future::join_all(workers).await;
     }
 
-    data_dir.remove_env()?;
+    if let Err(error) = data_dir.remove_env() {
+        // If a failed disk has stopped the coordinator, that is the error to report.
+        return end.and(Err(error));
+    }
     tokio::time::timeout(STOP_TIMEOUT, coordinator.shutdown()).await.with_context(|| {
         format!("the coordinator did not stop within {} s", STOP_TIMEOUT.as_secs())
     })?;

@@ -3,6 +3,7 @@
 
 use anyhow::Context;
 use lote_client::common_options::print_json_value;
+use lote_shared::disk_monitor::MeasuredSpace;
 use lote_shared::large_files::{self, LargeFile};
 use lote_terminal::outln;
 use lote_terminal::output::{OutputFormat, TableColumn, table};
@@ -70,9 +71,8 @@ fn show_largest(data_dir: &Path, output: OutputFormat) -> anyhow::Result<()> {
     let data_dir = data_dir
         .canonicalize()
         .with_context(|| format!("there is no data folder {}", data_dir.display()))?;
-    let disk = rustix::fs::statvfs(&data_dir)?;
-    let [free, total] =
-        [disk.f_bavail, disk.f_blocks].map(|blocks| blocks.saturating_mul(disk.f_frsize));
+    let MeasuredSpace { free_bytes: free, total_bytes: total, .. } =
+        MeasuredSpace::measure_blocking(&data_dir)?;
     let (largest, folders) =
         large_files::largest_files_and_folders(&data_dir, LISTED_MAX, |file| {
             group_folder(&data_dir, file)

@@ -123,7 +123,9 @@ pub fn main(arguments: UpArguments) -> anyhow::Result<ExitCode> {
         };
 
         outln!("stopping ...");
-        cluster.stop().await?;
+        if let Err(error) = cluster.stop().await {
+            return Err(failure.unwrap_or(error));
+        }
         outln!("stopped");
         failure.map_or(Ok(ExitCode::SUCCESS), Err)
     })?

@@ -290,6 +290,7 @@ fn default_p2p_bind(address: &AnnouncedAddress) -> SocketAddr {
 fn host_capacity(settings: &WorkerSettings, data_dir: &Path) -> anyhow::Result<HostCapacity> {
     let cores = std::thread::available_parallelism()
         .map_or(1, |cores| u32::try_from(cores.get()).unwrap_or(1));
+    #[expect(clippy::disallowed_methods, reason = "no actor has started yet")]
     let disk = rustix::fs::statvfs(data_dir).with_context(|| {
         format!("could not determine the free disk space in {}", data_dir.display())
     })?;

@@ -2,7 +2,7 @@
 
 use crate::locked_data_dir::LockedDataDir;
 use anyhow::bail;
-use lote_api::status::LOCAL_FAULT_HEADER;
+use lote_api::status::{LOCAL_FAULT_HEADER, STORAGE_FAULT_CODE};
 use lote_client::data_dir::EmbeddedAccount;
 use lote_client::env_file::{ClientEndpoints, client_variables};
 use lote_client::tls::http_client;
@@ -54,7 +54,13 @@ async fn wait_until_ready(http: &reqwest::Client, url: &str) -> Option<String> {
             match http.get(url).send().await {
                 Ok(response) if !response.status().is_server_error() => return,
                 Ok(response) => {
-                    let is_local = response.headers().contains_key(LOCAL_FAULT_HEADER);
+                    let code = response.headers().get(LOCAL_FAULT_HEADER);
+                    // The commands that free up storage need `lote.env`.
+                    if code.is_some_and(|code| code == STORAGE_FAULT_CODE) {
+                        return;
+                    }
+
+                    let is_local = code.is_some();
                     unreachable = None;
                     local_fault = if is_local { response.text().await.ok() } else { None };
                 }

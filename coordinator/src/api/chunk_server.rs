@@ -185,8 +185,15 @@ impl<'a> ChunkServer<'a> {
         } else {
             self.api.storage.chunks.clone()
         };
-        let (bytes, seal) = run_blocking(move || store.read(id)).await?;
-        Ok((seal, bytes))
+
+        let read = tokio::task::spawn_blocking(move || store.read(id)).await;
+        match read.unwrap_or(Err(chunks::Error::Stopped)) {
+            Ok((bytes, seal)) => Ok((seal, bytes)),
+            Err(error) => match self.api.storage.outage_reason(&error) {
+                Some(reason) if !local_only => Err(Error::Busy(reason)),
+                _ => Err(store_error(error)),
+            },
+        }
     }
 
     /// Runs a closure on the group of uncommitted chunks, on a blocking thread.
@@ -198,7 +205,8 @@ impl<'a> ChunkServer<'a> {
         self.hold.get_or_insert_with(|| self.api.storage.chunks.hold());
         let mut group =
             self.group.take().unwrap_or_else(|| self.api.storage.chunks.local().group());
-        let (result, group) = run_blocking(move || Ok((work(&mut group), group))).await?;
+        let working = self.api.storage.chunks.run_blocking(move |_| Ok((work(&mut group), group)));
+        let (result, group) = working.await.map_err(store_error)?;
         self.group = Some(group);
         result.map_err(store_error)
     }
@@ -487,14 +495,7 @@ fn store_error(error: chunks::Error) -> Error {
     match error {
         chunks::Error::Missing(id) => Error::Missing(id),
         chunks::Error::BadList { .. } => Error::Invalid(error.to_string()),
-        chunks::Error::Full(_) => Error::Busy(error.to_string()),
+        chunks::Error::Full(_) | chunks::Error::Io { .. } => Error::Busy(error.to_string()),
         other => Error::Failed(other.to_string()),
     }
-}
-
-async fn run_blocking<T: Send + 'static>(
-    work: impl FnOnce() -> Result<T, chunks::Error> + Send + 'static,
-) -> Result<T, Error> {
-    let task = tokio::task::spawn_blocking(work);
-    task.await.unwrap_or(Err(chunks::Error::Stopped)).map_err(store_error)
 }

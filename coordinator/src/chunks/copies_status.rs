@@ -98,11 +98,12 @@ impl CopiesStatus {
         *self.copies.lock()
     }
 
-    /// Records the findings of a pass so far.
+    /// Records the findings of a pass so far. Blocks, and must not be called concurrently.
     pub fn record(&self, holders_hash: u64, counts: RepairCounts, has_ended: bool) {
-        let mut copies = self.copies.lock();
-        let before = *copies;
-        *copies = updated_status(before, holders_hash, counts, has_ended);
+        // Health reports take the lock, so it is not held while the disk may hang.
+        let before = self.get();
+        let copies = updated_status(before, holders_hash, counts, has_ended);
+        *self.copies.lock() = copies;
         if (before.keepers, before.are_whole) == (copies.keepers, copies.are_whole) {
             return;
         }

@@ -17,20 +17,26 @@ mod copy_chunks;
 mod gc_pass;
 mod repair_pass;
 pub mod rpc;
+mod silent_holders;
 mod verify_pass;
 
+use self::silent_holders::{SilenceFilter, UnconfirmedCopies};
 use super::copies_status::CopiesStatus;
 use super::gc::Pace;
 use super::lost_files::LossReport;
 use super::peer_coordinators::{LeavingCoordinators, PeerCoordinators, PeerCoordinatorsFn};
 use crate::chunks::storage::FileStorage;
 use crate::clock;
+use lote_shared::chunks::ChunkStore;
 use lote_shared::chunks::store::AddedChunks;
 use lote_shared::network::{Network, PeerId};
+use lote_types::protocol::coordinator_health::CopiesHealth;
 use lote_types::protocol::storage::{
     CoordinatorStorageStatus, MaintenanceKind, ScanProgress, StorageRequest, StorageSpace,
 };
 use parking_lot::Mutex;
+use std::collections::BTreeSet;
+use std::pin::pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
@@ -118,6 +124,7 @@ struct MaintenanceInner {
     status: Mutex<CoordinatorStorageStatus>,
     /// The additions to the store that the totals in `status` include. Locked after `status`.
     counted_additions: Mutex<AddedChunks>,
+    unconfirmed: Mutex<UnconfirmedCopies>,
     free_requested: Notify,
     repair_requested: Notify,
     verify_requested: Notify,
@@ -176,6 +183,7 @@ impl ChunkMaintenance {
             settings,
             status,
             counted_additions: Mutex::default(),
+            unconfirmed: Mutex::default(),
             free_requested: Notify::new(),
             repair_requested: Notify::new(),
             verify_requested: Notify::new(),
@@ -190,8 +198,17 @@ impl ChunkMaintenance {
     /// Starts the passes, which run until [`ChunkMaintenance::stop`]. Must be called on the runtime
     /// that runs the network.
     pub fn start(&self) {
+        self.start_watching(BTreeSet::new);
+    }
+
+    /// Like [`ChunkMaintenance::start`]. A lasting change of `silent_peers` starts a repair pass,
+    /// and with it the wait after which their copies are replaced.
+    pub(crate) fn start_watching(
+        &self,
+        silent_peers: impl Fn() -> BTreeSet<PeerId> + Send + 'static,
+    ) {
         tokio::spawn(self.clone().gc_loop());
-        tokio::spawn(self.clone().repair_loop());
+        tokio::spawn(self.clone().repair_loop(silent_peers));
         tokio::spawn(self.clone().verify_loop());
         tokio::spawn(self.clone().damage_loop());
     }
@@ -287,9 +304,26 @@ impl ChunkMaintenance {
         let check = self.inner.storage.space.as_ref()?;
         Some(StorageSpace {
             stored_bytes: self.status().bytes,
-            spare_bytes: check.spare_bytes().ok()?,
+            spare_bytes: check.last_spare_bytes()?,
             refused_ms: check.last_refusal().map(|at| at.0),
         })
+    }
+
+    /// Corrects `copies` for the coordinators whose chunks are out of reach.
+    pub(crate) fn reachable_copies(
+        &self,
+        copies: CopiesHealth,
+        silent_peers: BTreeSet<PeerId>,
+    ) -> CopiesHealth {
+        let silent = self.with_own_silence(silent_peers);
+        self.inner.unconfirmed.lock().discount(copies, &silent)
+    }
+
+    fn with_own_silence(&self, mut silent: BTreeSet<PeerId>) -> BTreeSet<PeerId> {
+        if self.inner.storage.chunks.check_readable().is_err() {
+            silent.insert(self.inner.network.peer());
+        }
+        silent
     }
 
     fn is_stopping(&self) -> bool {
@@ -330,7 +364,9 @@ impl ChunkMaintenance {
         }
     }
 
-    async fn repair_loop(self) {
+    async fn repair_loop(self, silent_peers: impl Fn() -> BTreeSet<PeerId>) {
+        let mut silences = SilenceFilter::default();
+        let mut previous_silent = BTreeSet::new();
         let mut unreachable_since = super::repair::UnreachableSince::default();
         let mut previous_peers: Option<PeerCoordinators> = None;
         let mut pause = Duration::ZERO;
@@ -349,10 +385,22 @@ impl ChunkMaintenance {
 
             waited += POLL_INTERVAL;
             let peers = (self.inner.peers)();
-            if !is_requested && waited < pause && previous_peers.as_ref() == Some(&peers) {
+            let silent =
+                silences.lasting(self.with_own_silence(silent_peers()), clock::monotonic_ms());
+            let has_changed = previous_peers.as_ref() != Some(&peers) || previous_silent != silent;
+            if !is_requested && waited < pause && !has_changed {
                 continue;
             }
 
+            for returned in previous_silent.difference(&silent) {
+                unreachable_since.answered(*returned);
+            }
+            if previous_silent.contains(&self.inner.network.peer()) {
+                // After an outage of a shared file server, the others need time to return too.
+                unreachable_since.keep(&[]);
+            }
+
+            previous_silent = silent;
             previous_peers = Some(peers.clone());
             waited = Duration::ZERO;
             let departures = &self.inner.leaving;
@@ -415,7 +463,10 @@ impl ChunkMaintenance {
                 return;
             }
 
-            self.inner.status.lock().damaged = storage.chunks.damaged_count();
+            let count = |store: &ChunkStore| store.check_readable().map(|()| store.damaged_count());
+            if let Ok(damaged) = storage.chunks.run_blocking(count).await {
+                self.inner.status.lock().damaged = damaged;
+            }
             self.begin(MaintenanceKind::Repair);
             self.notify_others(StorageRequest::Begin(MaintenanceKind::Repair)).await;
             tokio::time::sleep(RETRY_PAUSE_MIN).await;
@@ -434,7 +485,28 @@ impl ChunkMaintenance {
             (pass.running, pass.done, pass.started_ms) = (true, 0, Some(clock::wall().0));
         }
 
-        let result = work.await;
+        let store = &self.inner.storage.chunks;
+        if let Err(error) = store.check_readable() {
+            return self.record_end(&select_progress, Err(error.to_string()));
+        }
+
+        let mut work = pin!(work);
+        let result = match store.unless_stalled(&mut work).await {
+            Ok(result) => result,
+            Err(error) => {
+                // Release a command that waits for the pass, but never run two passes at once.
+                self.record_end(&select_progress, Err(error.to_string()));
+                work.await
+            }
+        };
+        self.record_end(&select_progress, result)
+    }
+
+    fn record_end(
+        &self,
+        select_progress: impl Fn(&mut CoordinatorStorageStatus) -> &mut ScanProgress,
+        result: Result<(), String>,
+    ) -> bool {
         let mut status = self.inner.status.lock();
         let pass = select_progress(&mut status);
         pass.running = false;

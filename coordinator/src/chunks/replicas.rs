@@ -135,6 +135,11 @@ impl ReplicaClient {
         peers
     }
 
+    /// Whether the last request to any of the other coordinators found it unreachable or busy.
+    pub(super) fn has_failing_peer(&self) -> bool {
+        (self.peers)().all().iter().any(|peer| self.failing.lock().contains_key(peer))
+    }
+
     fn record_outcome<T>(&self, peer: PeerId, outcome: &Result<T, PeerRequestError>) {
         let mut failing = self.failing.lock();
         if outcome.as_ref().is_err_and(PeerRequestError::is_unreachable_or_full) {

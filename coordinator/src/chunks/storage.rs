@@ -144,22 +144,36 @@ impl FileStorage {
         account: AccountId,
         bytes: u64,
     ) -> Result<(), chunks::Error> {
-        self.chunks.ask_for_room(bytes)?;
+        self.chunks.run_blocking(move |store| store.ask_for_room(bytes)).await?;
 
         let Some(replicas) = &self.replicas else { return Ok(()) };
         let asked = replicas.ask_for_room(bytes, self.copies_wanted(account)).await;
         asked.map_err(|error| chunks::Error::Full(error.to_string()))
     }
 
+    /// Why a read that has just failed may succeed later; `None` if waiting would not help.
+    pub(crate) fn outage_reason(&self, error: &chunks::Error) -> Option<String> {
+        if matches!(error, chunks::Error::Io { .. }) {
+            return Some(error.to_string());
+        }
+
+        let id = error.lacking_chunk()?;
+        let may_return =
+            self.replicas.as_ref()?.has_failing_peer() && !self.losses.get().chunks.contains(&id);
+        may_return.then(|| {
+            "the coordinators that store this file are unavailable (see `lote status`)".to_owned()
+        })
+    }
+
     /// Whether every chunk of the content has as many copies now as the account asks for.
     pub(crate) async fn has_all_copies(&self, account: AccountId, content: Manifest) -> bool {
-        let store = self.chunks.clone();
-        let list_chunks = move || {
-            let mut held = Vec::new();
-            let mut visit = |id| held.push((id, store.contains(id)));
-            chunks::read::references(&store, &content, &mut visit).map(|()| held)
+        let list_chunks = move |store: &ChunkStore| {
+            let mut ids = Vec::new();
+            chunks::read::references(store, &content, &mut |id| ids.push(id))?;
+            let held = store.holds_each(&ids).unwrap_or_else(|_| vec![false; ids.len()]);
+            Ok(Vec::from_iter(ids.into_iter().zip(held)))
         };
-        let Ok(Ok(held)) = tokio::task::spawn_blocking(list_chunks).await else { return false };
+        let Ok(held) = self.chunks.run_blocking(list_chunks).await else { return false };
 
         match &self.replicas {
             Some(replicas) => replicas.have_copies(&held, self.copies_wanted(account)).await,

@@ -26,7 +26,6 @@ use lote_shared::network::Network;
 use openraft::storage::RaftLogStorage;
 use openraft::{Raft, SnapshotPolicy};
 use std::collections::BTreeMap;
-use std::path::PathBuf;
 use std::sync::{Arc, mpsc as std_mpsc};
 use std::time::Duration;
 use tokio::sync::{mpsc, oneshot, watch};
@@ -196,7 +195,7 @@ pub async fn run_member<C: RaftTypes, M: CommandMachine, L: RaftLogStorage<C>>(
     tokio::spawn(watch_clocks(raft.clone(), links.clone(), time.clone(), clocks_sender));
     let cluster_clock =
         ClusterClock { core: driver.clock.clone(), time: time.clone(), peers: clocks.clone() };
-    let (has_space, gate) = WriteGate::new(disks.clone(), &config.folder, clocks.clone());
+    let (has_space, gate) = WriteGate::new(disks, &config.folder, clocks.clone());
     let driver = driver.with_gate(gate.clone());
     tokio::spawn(gate.clone().watch_largest_file());
     tokio::spawn(compact_log(raft.clone(), log.clone(), machine.clone(), config.log_bytes.clone()));
@@ -213,8 +212,7 @@ pub async fn run_member<C: RaftTypes, M: CommandMachine, L: RaftLogStorage<C>>(
     let participation = Participation {
         is_participating: is_participating_sender,
         raft: raft.clone(),
-        disks,
-        folder: config.folder.clone(),
+        gate: gate.clone(),
         has_space,
         clocks: clocks.clone(),
         links,
@@ -245,8 +243,7 @@ pub async fn run_member<C: RaftTypes, M: CommandMachine, L: RaftLogStorage<C>>(
 struct Participation<C: RaftTypes> {
     is_participating: watch::Sender<bool>,
     raft: Raft<C>,
-    disks: Arc<dyn Disks>,
-    folder: PathBuf,
+    gate: WriteGate,
     has_space: watch::Sender<bool>,
     clocks: watch::Receiver<ClusterClocks>,
     links: Option<Arc<PeerLinks>>,
@@ -254,18 +251,11 @@ struct Participation<C: RaftTypes> {
 
 impl<C: RaftTypes> Participation<C> {
     fn start(self) {
-        let Participation { is_participating, raft, disks, folder, has_space, clocks, links } =
-            self;
+        let Participation { is_participating, raft, gate, has_space, clocks, links } = self;
         is_participating.send_replace(true);
 
         // This task enables elections while there is disk space.
-        tokio::spawn(disk_space::watch_disk(
-            raft.clone(),
-            disks,
-            folder,
-            has_space,
-            clocks.clone(),
-        ));
+        tokio::spawn(disk_space::watch_disk(raft.clone(), gate, has_space, clocks.clone()));
         if let Some(links) = links {
             tokio::spawn(failover::watch(raft, links, clocks));
         }

@@ -231,7 +231,7 @@ impl<C: RaftTypes> Replica<C> {
             log: self.log.counts(),
             stopped,
             snapshot_trouble: self.view.snapshot_trouble(),
-            disk_trouble: self.gate.full_disk(),
+            disk_trouble: self.gate.last_full_disk(),
         }
     }
 

@@ -25,6 +25,7 @@ use crate::engine::Engine;
 use crate::health_exchange::{self, OwnHealth};
 use crate::join::HttpsConfig;
 use crate::leadership::Leadership;
+use crate::own_disks::OwnDisks;
 use crate::replication::{self, Replica, ReplicationConfig, UploadSpaceCheck};
 use crate::sign_in::{self, PassIssuer};
 use crate::version_upgrade::{self, VersionTracker};
@@ -88,7 +89,7 @@ impl Coordinator {
 
         // The chunks of stored files, and the remaining libp2p services.
         let chunks = storage::open_chunk_store(&context, &health)?;
-        let storage = StorageServices::start(&context, chunks, &health, leaving)?;
+        let storage = StorageServices::start(&context, chunks, &health, &versions, leaving)?;
         let files =
             hosts::serve_nodes(&context, &scheduler.message_builder, &storage.files.chunks)?;
         let passes = serve_sign_in(&context)?;
@@ -160,9 +161,10 @@ impl StartContext {
 
 /// The checks of this coordinator's own health.
 struct HealthChecks {
+    disks: OwnDisks,
     upload_space: Arc<UploadSpaceCheck>,
     copies_status: CopiesStatus,
-    /// Combines the two checks above with the replica's status.
+    /// Combines the checks above with the replica's status.
     own: OwnHealth,
 }
 
@@ -171,14 +173,24 @@ impl HealthChecks {
     fn start(context: &StartContext) -> Result<HealthChecks, Error> {
         let StartContext { config, network, replica, background, .. } = context;
 
-        let upload_space = Arc::new(UploadSpaceCheck::for_folder(&config.chunks_dir()));
+        let disks = OwnDisks::watch(&config.data_dir, &config.chunks_dir())
+            .map_err(|source| config.data_dir_error(source))?;
+        if config.is_personal_queue {
+            disks.allow_sleep();
+        }
+        let reporting = disks.clone().report_log_syncs(Arc::clone(replica));
+        background.spawn("watching the disk of the log", reporting);
+
+        let upload_space = UploadSpaceCheck::for_folder(&config.chunks_dir());
+        let upload_space = Arc::new(upload_space.with_monitor(disks.storage.clone()));
         let copies_status = CopiesStatus::open(&config.chunks_dir());
         let own =
-            OwnHealth::new(Arc::clone(replica), Arc::clone(&upload_space), copies_status.clone());
+            OwnHealth::new(Arc::clone(replica), Arc::clone(&upload_space), copies_status.clone())
+                .with_disks(disks.clone());
 
         let serving = health_exchange::serve(network.accept(Protocol::Condition)?, own.clone());
         background.spawn("reporting health to other coordinators", serving);
-        Ok(HealthChecks { upload_space, copies_status, own })
+        Ok(HealthChecks { disks, upload_space, copies_status, own })
     }
 
     /// Call this after [`membership::register`], which writes down the replaced coordinators.

@@ -14,8 +14,10 @@ pub use crate::released_paths::status::*;
 
 pub const PATH: &str = "/lote/status";
 /// `/readyz` sends this header if a fault of the coordinator's own machine keeps it from serving.
-/// The value is `diskFull` or `clockWrong`.
+/// The value is `diskFull`, `diskFault`, `clockWrong` or [`STORAGE_FAULT_CODE`].
 pub const LOCAL_FAULT_HEADER: &str = "lote-local-fault";
+/// The coordinator serves everything but uploads, which other coordinators accept.
+pub const STORAGE_FAULT_CODE: &str = "storageUnavailable";
 /// `lote backup` posts to this path once its backup is complete.
 pub const BACKUP_TAKEN_PATH: &str = "/lote/backup/taken";
 

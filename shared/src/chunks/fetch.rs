@@ -121,7 +121,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> DataClient<S> {
         pending: &mut PendingChunks,
         id: ChunkId,
     ) -> Result<(), Error> {
-        if pending.store.contains(id) || pending.requested.contains(&id) {
+        if pending.requested.contains(&id) || pending.store.contains_async(id).await? {
             return Ok(());
         }
 

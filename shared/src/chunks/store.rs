@@ -10,12 +10,15 @@
 //! which work on other threads. The store keeps no index: the folder is the only record of the
 //! stored chunks.
 
+mod disk_gate;
 mod faults;
 
+use self::disk_gate::DiskGate;
 use super::file_trailer::{self, Seal};
 use super::hash_tree::{ChunkId, ChunkPosition, UNIT};
 use super::read_from_task_files::BorrowedChunks;
 use super::{CHUNK, Error};
+use crate::disk_monitor::DiskMonitor;
 use crate::sparse::SparseWriter;
 use parking_lot::Mutex;
 use std::collections::{BTreeMap, BTreeSet};
@@ -60,6 +63,7 @@ pub struct ChunkStore {
     /// Whether a read saves a chunk in this store after fetching it from a peer.
     stores_fetched: bool,
     reservation: Option<Arc<dyn DiskReservation>>,
+    gate: DiskGate,
 }
 
 #[derive(Debug)]
@@ -163,6 +167,7 @@ impl ChunkStore {
             remote: None,
             stores_fetched: true,
             reservation: None,
+            gate: DiskGate::default(),
         })
     }
 
@@ -197,6 +202,36 @@ impl ChunkStore {
         ChunkStore { reservation: Some(reservation), ..self }
     }
 
+    /// Returns a handle that refuses writes, and prefers remote copies, while the disk is bad.
+    #[must_use]
+    pub fn with_disk_monitor(self, monitor: DiskMonitor) -> ChunkStore {
+        ChunkStore { gate: DiskGate::new(monitor), ..self }
+    }
+
+    /// Fails while the disk is known to have failed or stalled. Does not block.
+    pub fn check_readable(&self) -> Result<(), Error> {
+        self.gate.check_readable()
+    }
+
+    /// Awaits `work`, but fails once the disk has stalled, because its thread may never return.
+    pub async fn unless_stalled<T>(&self, work: impl Future<Output = T>) -> Result<T, Error> {
+        tokio::select! {
+            biased;
+            result = work => Ok(result),
+            error = self.gate.stalled() => Err(error),
+        }
+    }
+
+    /// Runs `work` on a blocking thread, [unless the disk stalls](ChunkStore::unless_stalled).
+    pub async fn run_blocking<T: Send + 'static>(
+        &self,
+        work: impl FnOnce(&ChunkStore) -> Result<T, Error> + Send + 'static,
+    ) -> Result<T, Error> {
+        let store = self.clone();
+        let task = tokio::task::spawn_blocking(move || work(&store));
+        self.unless_stalled(task).await?.map_err(|_| Error::Stopped)?
+    }
+
     /// Returns a handle that reads only local chunks.
     pub fn local(&self) -> ChunkStore {
         ChunkStore { remote: None, ..self.clone() }
@@ -206,20 +241,23 @@ impl ChunkStore {
         &self.inner
     }
 
-    /// Reads locally, and falls back to a remote copy of the chunk.
+    /// Reads locally, and falls back to a remote copy of the chunk. A bad disk is tried last.
     fn read_or_fetch<T>(
         &self,
         id: ChunkId,
         read: impl FnOnce() -> Result<T, Error>,
         from_fetched: impl FnOnce(Vec<u8>, Seal) -> Result<T, Error>,
     ) -> Result<T, Error> {
-        let result = match read() {
-            Err(Error::Io { what, source }) => Err(self.on_read_error(id, what, source)),
-            result => result,
-        };
+        if self.check_readable().is_err() {
+            return match self.remote.as_ref().and_then(|remote| remote.fetch(id)) {
+                Some((bytes, seal)) => from_fetched(bytes, seal),
+                None => self.read_locally(id, read),
+            };
+        }
 
+        let result = self.read_locally(id, read);
         if let (Err(fault), Some(remote)) = (&result, &self.remote)
-            && fault.lacking_chunk().is_some()
+            && (fault.lacking_chunk().is_some() || self.check_readable().is_err())
             && let Some((bytes, seal)) = remote.fetch(id)
         {
             if (self.stores_fetched || !matches!(fault, Error::Missing(_)))
@@ -267,6 +305,10 @@ impl ChunkStore {
     /// Whether the chunk is stored, and not known to be unreadable. Only reading verifies it.
     pub fn contains(&self, id: ChunkId) -> bool {
         self.inner.borrowed.contains(id) || (!self.is_unreadable(id) && self.path(id).is_file())
+    }
+
+    pub(super) async fn contains_async(&self, id: ChunkId) -> Result<bool, Error> {
+        self.run_blocking(move |store| Ok(store.contains(id))).await
     }
 
     /// Reads and verifies a whole chunk, and returns it with its trailer.
@@ -376,7 +418,7 @@ impl ChunkStore {
     /// Fails unless the disk reservation allows `bytes` more.
     pub fn ask_for_room(&self, bytes: u64) -> Result<(), Error> {
         let Some(reservation) = &self.reservation else { return Ok(()) };
-        reservation.ask(bytes).inspect_err(|_| self.inner.refused.notify_one())
+        self.gate.write(|| reservation.ask(bytes).inspect_err(|_| self.inner.refused.notify_one()))
     }
 
     pub fn added(&self) -> AddedChunks {
@@ -427,7 +469,9 @@ impl ChunkStore {
     /// elsewhere. A chunk that a crash corrupts fails verification on the next read, and is fetched
     /// again.
     pub fn cache_group(&self) -> ChunkWriteGroup {
-        ChunkWriteGroup { durable: false, ..self.group() }
+        let mut group = self.group();
+        group.durable = false;
+        group
     }
 }
 
@@ -504,6 +548,18 @@ pub struct ChunkWriteGroup {
     unsynced_folders: BTreeSet<u8>,
 }
 
+impl Drop for ChunkWriteGroup {
+    fn drop(&mut self) {
+        // An async task drops the group of a broken upload, and removing files can hang.
+        if !self.pending.is_empty()
+            && let Ok(runtime) = tokio::runtime::Handle::try_current()
+        {
+            let abandoned = std::mem::take(&mut self.pending);
+            runtime.spawn_blocking(move || drop(abandoned));
+        }
+    }
+}
+
 #[derive(Debug)]
 struct UnflushedChunk {
     id: ChunkId,
@@ -550,7 +606,8 @@ impl ChunkWriteGroup {
     ) -> Result<(), Error> {
         self.unsynced_folders.insert(id.0[0]);
         let is_pending = self.pending.iter().any(|pending| pending.id == id);
-        if is_pending || (self.is_stored_intact(id, seal, units) && self.touch(id, seal)) {
+        let reuse = || Ok(self.is_stored_intact(id, seal, units) && self.touch(id, seal));
+        if is_pending || self.store.gate.write(reuse)? {
             return Ok(());
         }
 
@@ -588,6 +645,21 @@ impl ChunkWriteGroup {
             self.store.ask_for_room(bytes)?;
         }
 
+        let pending = self.store.gate.write(|| self.write_temporary(id, seal, units, bytes))?;
+        self.pending.push(pending);
+        if self.pending.len() >= GROUP_CHUNKS_MAX {
+            self.flush()?;
+        }
+        Ok(())
+    }
+
+    fn write_temporary(
+        &self,
+        id: ChunkId,
+        seal: &Seal,
+        units: &[impl AsRef<[u8]>],
+        bytes: u64,
+    ) -> Result<UnflushedChunk, Error> {
         let number = self.store.inner.next_temporary.fetch_add(1, Ordering::Relaxed);
         let path = self.store.inner.root.join("tmp").join(format!("{number:016x}"));
         let file = File::create_new(&path).map_err(Error::io("creating a temporary file"))?;
@@ -600,19 +672,15 @@ impl ChunkWriteGroup {
             }
             file.write_all(&seal.encode()).map_err(Error::io("writing a chunk"))?;
         }
-
-        self.pending.push(pending);
-        if self.pending.len() >= GROUP_CHUNKS_MAX {
-            self.flush()?;
-        }
-        Ok(())
+        Ok(pending)
     }
 
     /// Adds an already stored chunk to the group, and returns its trailer. The chunk is durable
     /// after the commit, and safe from garbage collection for the grace period.
     pub fn adopt(&mut self, id: ChunkId) -> Result<Seal, Error> {
+        self.store.check_readable()?;
         let seal = self.store.seal(id)?;
-        if self.touch(id, &seal) {
+        if self.store.gate.write(|| Ok(self.touch(id, &seal)))? {
             self.unsynced_folders.insert(id.0[0]);
             Ok(seal)
         } else {
@@ -645,6 +713,11 @@ impl ChunkWriteGroup {
     /// Syncs the pending chunks and renames them into place, so that they can be read. Their names
     /// are durable only after [`ChunkWriteGroup::commit`].
     pub fn flush(&mut self) -> Result<(), Error> {
+        let gate = self.store.gate.clone();
+        gate.write(|| self.sync_and_rename())
+    }
+
+    fn sync_and_rename(&mut self) -> Result<(), Error> {
         if self.durable {
             self.sync_pending()?;
         }
@@ -672,11 +745,12 @@ impl ChunkWriteGroup {
         // This thread takes a part too, so a single chunk needs no other thread.
         let Some(own_part) = parts.next() else { return Ok(()) };
 
+        let flush =
+            |chunk: &UnflushedChunk| chunk.flush().inspect(|()| self.store.gate.note_sync());
         std::thread::scope(|scope| {
-            let flushers: Vec<_> = parts
-                .map(|part| scope.spawn(|| part.iter().try_for_each(UnflushedChunk::flush)))
-                .collect();
-            own_part.iter().try_for_each(UnflushedChunk::flush)?;
+            let flushers: Vec<_> =
+                parts.map(|part| scope.spawn(|| part.iter().try_for_each(flush))).collect();
+            own_part.iter().try_for_each(flush)?;
             flushers
                 .into_iter()
                 .try_for_each(|flusher| flusher.join().unwrap_or(Err(Error::Stopped)))
@@ -691,7 +765,7 @@ impl ChunkWriteGroup {
             self.unsynced_folders.clear();
         }
         while let Some(byte) = self.unsynced_folders.first().copied() {
-            sync_folder(&self.store.folder(byte))?;
+            self.store.gate.write(|| sync_folder(&self.store.folder(byte)))?;
             self.unsynced_folders.remove(&byte);
         }
         Ok(())

@@ -124,13 +124,14 @@ impl<S: AsyncRead + AsyncWrite + Unpin> ChunkPuller<S> {
         ids: &[ChunkId],
         on_chunk: &mut (dyn FnMut(u64) + Send),
     ) -> Result<(), SourceFailure> {
-        let mut missing = ids.iter().copied().filter(|id| !store.contains(*id));
+        let mut remaining = ids.iter().copied();
         let mut requested: VecDeque<ChunkId> = VecDeque::new();
         loop {
             while requested.len() < PIPELINE_WINDOW
-                && let Some(id) = missing.next()
+                && let Some(id) = remaining.next()
             {
-                if !requested.contains(&id) {
+                let is_stored = store.contains_async(id).await.map_err(Error::from)?;
+                if !is_stored && !requested.contains(&id) {
                     data::send(&mut self.stream, &SwarmRequest::Pull { id }).await?;
                     requested.push_back(id);
                 }

@@ -189,6 +189,7 @@ impl<S: ChunkSink> std::io::Write for ChunkWriter<S> {
 /// unreferenced chunks.
 #[derive(Debug)]
 pub struct AsyncFileWriter<T: ByteObserver> {
+    store: ChunkStore,
     /// The writer, unless another thread is using it.
     idle: Option<FileWriter<T>>,
     busy: Option<JoinHandle<Result<FileWriter<T>, Error>>>,
@@ -199,7 +200,7 @@ pub struct AsyncFileWriter<T: ByteObserver> {
 impl<T: ByteObserver> AsyncFileWriter<T> {
     pub fn new(store: &ChunkStore, observer: T) -> AsyncFileWriter<T> {
         let idle = Some(FileWriter::new(store, observer));
-        AsyncFileWriter { idle, busy: None, buffer: Vec::new(), length: 0 }
+        AsyncFileWriter { store: store.clone(), idle, busy: None, buffer: Vec::new(), length: 0 }
     }
 
     /// The number of bytes written so far.
@@ -234,7 +235,7 @@ impl<T: ByteObserver> AsyncFileWriter<T> {
 
     async fn take_writer(&mut self) -> Result<FileWriter<T>, Error> {
         if let Some(busy) = self.busy.take() {
-            return busy.await.map_err(|_| Error::Stopped)?;
+            return self.store.unless_stalled(busy).await?.map_err(|_| Error::Stopped)?;
         }
         // The writer is missing only after an error, when the caller should have stopped.
         self.idle.take().ok_or(Error::Stopped)
@@ -244,8 +245,6 @@ impl<T: ByteObserver> AsyncFileWriter<T> {
     pub async fn finish(mut self) -> Result<(Manifest, T), Error> {
         let writer = self.take_writer().await?;
         let last = std::mem::take(&mut self.buffer);
-        tokio::task::spawn_blocking(move || writer.finish(&last))
-            .await
-            .map_err(|_| Error::Stopped)?
+        self.store.run_blocking(move |_| writer.finish(&last)).await
     }
 }

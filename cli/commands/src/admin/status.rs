@@ -76,12 +76,22 @@ pub fn main(arguments: StatusArguments) -> anyhow::Result<ExitCode> {
             lote_client::common_options::print_json_value(&json)?;
         }
         OutputFormat::Text if check => outln!("{}", status.health.line()),
-        OutputFormat::Text if wait => outln!("the next coordinator can be stopped or replaced"),
+        OutputFormat::Text if wait => {
+            warn_of_refused_uploads(&status);
+            outln!("the next coordinator can be stopped or replaced");
+        }
         OutputFormat::Text => print_status(&client, &status),
     }
 
     let is_unhealthy = check && status.health.is_good == Some(false);
     Ok(if is_unhealthy { ExitCode::FAILURE } else { ExitCode::SUCCESS })
+}
+
+fn warn_of_refused_uploads(status: &ClusterStatus) {
+    let problems = status.health.kinds.iter().zip(&status.health.problems);
+    for (_, problem) in problems.filter(|(kind, _)| *kind == "refused_uploads") {
+        note!("warning: {problem}; all uploads may be refused while another coordinator is down");
+    }
 }
 
 /// Polls until maintenance is safe, and prints the reason for waiting whenever it changes.

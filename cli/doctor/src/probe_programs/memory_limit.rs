@@ -35,6 +35,7 @@ pub fn cgroup_obstacle() -> Option<String> {
         return Some(format!("cgroup v2 lacks the controller `{missing}`"));
     }
 
+    #[expect(clippy::disallowed_methods, reason = "the cgroup file system cannot hang")]
     let is_read_only =
         statvfs(FILE).is_ok_and(|mount| mount.f_flag.contains(StatVfsMountFlags::RDONLY));
     is_read_only.then(|| "/sys/fs/cgroup is read-only".to_owned())

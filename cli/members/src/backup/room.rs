@@ -73,6 +73,10 @@ pub(super) fn ensure_restore_fits(
     let needed_bytes: u64 = files.map(|file| file.len().min(file.blocks() * 512)).sum();
 
     let folder = to.root().display();
+    #[expect(
+        clippy::disallowed_methods,
+        reason = "a restore may block, and may use reserved blocks"
+    )]
     let disk = rustix::fs::statvfs(to.root())
         .with_context(|| format!("could not determine the free space in {folder}"))?;
     let free_bytes = disk.f_bfree.saturating_mul(disk.f_frsize);

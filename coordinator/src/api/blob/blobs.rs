@@ -171,6 +171,13 @@ pub async fn get(call: &BlobCall<'_>) -> Result<HttpResponse, Error> {
     let status = if is_partial { StatusCode::PARTIAL_CONTENT } else { StatusCode::OK };
     let length = bytes.end - bytes.start;
     let stream = read::stream(call.api.storage.chunks.clone(), content, bytes.clone());
+    let mut stream = Box::pin(stream.peekable());
+    if let Some(Err(error)) = stream.as_mut().peek().await
+        && let Some(reason) = call.api.storage.outage_reason(error)
+    {
+        return Err(Error::new(Code::ServerBusy).because(reason));
+    }
+
     // A damaged or missing chunk aborts the connection, because the content length has already been
     // sent.
     let stream = stream.inspect_err(

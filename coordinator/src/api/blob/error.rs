@@ -289,6 +289,10 @@ impl From<chunks::Error> for Error {
         }
 
         tracing::error!(%error, "a request failed because of an error in the file storage");
-        Code::InternalError.into()
+        match error {
+            // The disk may recover, and another coordinator may serve the next try.
+            chunks::Error::Io { .. } => Error::new(Code::ServerBusy).because(error.to_string()),
+            _ => Code::InternalError.into(),
+        }
     }
 }

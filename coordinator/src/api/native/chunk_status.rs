@@ -226,6 +226,7 @@ pub async fn storage_status(stores: &CoordinatorStores, account: AccountId) -> S
             copies_status::combine(reported.chain([stores.known.get()]), holders_hash(cluster));
         (files, bytes, cluster.blobs().copies(account), copy_status)
     });
+    let copy_status = stores.upkeep.reachable_copies(copy_status, stores.versions.silent_holders());
 
     let name = |peer: &PeerId| {
         let peer = peer.to_string();

@@ -14,12 +14,13 @@ use crate::chunks::peer_coordinators::holders_hash;
 use crate::health_exchange::refuses_clients;
 use crate::replaced_coordinators::OldCoordinator;
 use crate::replication::{CLOCK_OFF_MS, ClockStep, MemberId, MemberStatus};
-use crate::version_upgrade::CoordinatorBuild;
+use crate::version_upgrade::PeerPoll;
 use lote_api::status::ClusterHealth;
 use lote_core::state::blobs::COPIES_DEFAULT;
 use lote_core::state::{BackupFault, BlockedWorker, Cluster, HostRecord, HostState, PoolRecord};
 use lote_types::model::{FullWorkerDisk, NodeError, Timestamp};
 use lote_types::protocol::coordinator_health::{CoordinatorCondition, CopiesHealth};
+use lote_types::protocol::disk_health::CoordinatorDiskFaults;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
@@ -126,12 +127,22 @@ struct CoordinatorHealth {
     is_staying: bool,
     /// The coordinator's self-reported condition; `None` if it does not answer.
     condition: Option<CoordinatorCondition>,
+    disk_faults: CoordinatorDiskFaults,
+    /// When the report was requested, by the monotonic clock; `None` for this coordinator.
+    asked_at: Option<Duration>,
 }
 
 impl CoordinatorHealth {
-    /// Whether the coordinator answers and has disk space, and so can help to commit writes.
+    /// Whether the coordinator answers and can write its log, and so can help to commit writes.
     fn is_operational(&self) -> bool {
         self.condition.as_ref().is_some_and(|condition| condition.full.is_none())
+            && self.disk_faults.log.is_none()
+    }
+
+    fn accepts_uploads(&self) -> bool {
+        self.is_staying
+            && self.is_operational()
+            && self.condition.as_ref().is_some_and(|condition| !condition.refuses_content)
     }
 }
 
@@ -201,8 +212,15 @@ pub async fn problems(sources: &StatusSources, viewer: StatusViewer) -> Vec<Prob
     // Refresh first, so that a call right after a loss or a replacement does not report stale
     // health.
     let ((), is_current) = tokio::join!(sources.versions.refresh(), is_current(sources));
-    // A coordinator with a full disk always falls behind; do not report that as a second problem.
-    let is_current = is_current || sources.own.condition().full.is_some();
+    if !is_current {
+        // The probes of an idle personal queue do not write, and would miss a hung disk.
+        sources.own.request_log_probe();
+    }
+
+    // A coordinator that cannot write its log always falls behind, which is no second problem.
+    let is_current = is_current
+        || sources.own.condition().full.is_some()
+        || sources.own.disk_faults().log.is_some();
     find_problems(&HealthInputs { is_current, ..gather_inputs(sources, viewer) })
 }
 
@@ -229,6 +247,11 @@ pub(super) struct LocalFault {
 }
 
 pub(super) fn local_fault(sources: &StatusSources) -> Option<LocalFault> {
+    if let Some(fault) = sources.own.disk_faults().log {
+        let description = format!("the disk of this coordinator {}", fault.state);
+        return Some(LocalFault { code: "diskFault", description });
+    }
+
     let own = CoordinatorReports::now(sources).own;
     if let Some(full) = own.full {
         return Some(LocalFault { code: "diskFull", description: full.to_string() });
@@ -260,6 +283,12 @@ pub fn unready_reason(sources: &StatusSources) -> Option<String> {
          are not a majority"
             .to_owned()
     })
+}
+
+/// Whether this coordinator refuses uploads that would succeed at another one.
+pub(super) fn should_divert_uploads(sources: &StatusSources) -> bool {
+    let Some(since) = sources.own.refuses_uploads_since() else { return false };
+    gather_inputs(sources, StatusViewer::default()).have_others_had_room_since(since)
 }
 
 fn gather_inputs(sources: &StatusSources, viewer: StatusViewer) -> HealthInputs {
@@ -433,7 +462,8 @@ fn unfit_workers(
 struct CoordinatorReports {
     own_id: MemberId,
     own: CoordinatorCondition,
-    peers: BTreeMap<String, CoordinatorBuild>,
+    own_disk_faults: CoordinatorDiskFaults,
+    peers: BTreeMap<String, PeerPoll>,
     raft: BTreeMap<MemberId, MemberStatus>,
 }
 
@@ -442,22 +472,29 @@ impl CoordinatorReports {
         CoordinatorReports {
             own_id: sources.replica.status().member,
             own: sources.own.condition(),
-            peers: sources.versions.builds(),
+            own_disk_faults: sources.own.disk_faults(),
+            peers: sources.versions.polls(),
             raft: sources.replica.members(),
         }
+    }
+
+    /// The facts that a coordinator reports about itself.
+    fn reported_by(&self, member_id: MemberId, peer: &str) -> CoordinatorHealth {
+        let mut health = CoordinatorHealth::default();
+        if member_id == self.own_id {
+            health.condition = Some(self.own.clone());
+            health.disk_faults = self.own_disk_faults.clone();
+        } else if let Some(poll) = self.peers.get(peer) {
+            health.condition = poll.build.as_ref().map(|build| build.condition.clone());
+            health.disk_faults = poll.disk_faults.clone();
+            health.asked_at = Some(poll.asked_at);
+        }
+        health
     }
 
     /// The coordinators in the cluster state that are not leaving, plus all voters: a replaced
     /// coordinator may keep its vote for a moment.
     fn coordinators(&self, cluster: &Cluster) -> Vec<CoordinatorHealth> {
-        let condition = |member_id: MemberId, peer: &str| {
-            if member_id == self.own_id {
-                Some(self.own.clone())
-            } else {
-                self.peers.get(peer).map(|report| report.condition.clone())
-            }
-        };
-
         let mut voters: BTreeSet<MemberId> = self
             .raft
             .iter()
@@ -471,12 +508,11 @@ impl CoordinatorReports {
             let is_voter = voters.remove(&member_id);
             let is_staying = !cluster.is_leaving(&record.peer);
             if is_voter || is_staying {
-                let condition = condition(member_id, &record.peer);
                 coordinators.push(CoordinatorHealth {
                     name: record.name.clone(),
                     is_voter,
                     is_staying,
-                    condition,
+                    ..self.reported_by(member_id, &record.peer)
                 });
             }
         }
@@ -486,7 +522,7 @@ impl CoordinatorReports {
             name: format!("{member_id} (not in the member list)"),
             is_voter: true,
             is_staying: false,
-            condition: condition(member_id, ""),
+            ..self.reported_by(member_id, "")
         }));
         coordinators
     }
@@ -510,6 +546,7 @@ pub fn render(problems: &[Problem]) -> ClusterHealth {
 mod tests {
     use super::*;
     use lote_types::protocol::coordinator_health::FullDisk;
+    use lote_types::protocol::disk_health::{DiskFault, DiskState};
 
     const WHOLE: CopiesHealth = CopiesHealth { keepers: 7, are_whole: true, missing: 0, lost: 0 };
 
@@ -519,6 +556,7 @@ mod tests {
             is_voter: true,
             is_staying: true,
             condition: Some(CoordinatorCondition::default()),
+            ..CoordinatorHealth::default()
         });
         let coordinators = coordinators.collect();
         HealthInputs {
@@ -639,6 +677,47 @@ mod tests {
             assert!(with(file, true).contains(command), "{}", with(file, true));
             assert!(!with(file, false).contains('/'), "{}", with(file, false));
         }
+    }
+
+    #[test]
+    fn full_storage_blocks_maintenance_only_if_uploads_fit_nowhere() {
+        for (names, is_risky) in [("abc", false), ("a", true)] {
+            let mut inputs = cluster(names);
+            condition(&mut inputs, 0).refuses_content = true;
+            assert_eq!(find_problems(&inputs)[0].is_risky, is_risky, "{names}");
+        }
+    }
+
+    #[test]
+    fn uploads_are_diverted_only_after_enough_newer_reports_of_room() {
+        let mut inputs = cluster("abc");
+        let at = Duration::from_secs;
+        inputs.coordinators[1].asked_at = Some(at(10));
+        inputs.coordinators[2].asked_at = Some(at(12));
+        assert!(inputs.have_others_had_room_since(at(9)));
+        assert!(!inputs.have_others_had_room_since(at(11)));
+
+        condition(&mut inputs, 2).refuses_content = true;
+        assert!(!inputs.have_others_had_room_since(at(9)));
+        assert!(!cluster("a").have_others_had_room_since(at(0)));
+    }
+
+    #[test]
+    fn only_the_operator_sees_the_folder_of_a_faulty_disk() {
+        let mut inputs = cluster("abc");
+        condition(&mut inputs, 1).refuses_content = true;
+        inputs.coordinators[1].disk_faults.storage = Some(DiskFault {
+            state: DiskState::ReadOnly,
+            folder: "/nas/b".to_owned(),
+            cause: String::new(),
+        });
+        assert_eq!(
+            texts(&inputs),
+            "the storage disk of coordinator b is read-only, so it accepts no uploads"
+        );
+
+        inputs.is_operator = true;
+        assert!(texts(&inputs).contains("/nas/b"));
     }
 
     #[test]

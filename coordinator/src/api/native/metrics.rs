@@ -6,8 +6,10 @@ use super::health::{self, ProblemKind};
 use super::status::{self, StatusSources};
 use crate::api::batch::lookup;
 use crate::engine::Engine;
+use crate::health_exchange::OwnHealth;
 use lote_core::state::{Cluster, HostRecord};
 use lote_types::model::NodeState;
+use lote_types::protocol::disk_health::DiskState;
 use prometheus_client::encoding::{EncodeLabelSet, text};
 use prometheus_client::metrics::counter::Counter;
 use prometheus_client::metrics::family::Family;
@@ -34,6 +36,12 @@ struct ProposalLabels {
 
 #[derive(Debug, Clone, PartialEq, Eq, Hash, EncodeLabelSet)]
 struct StateLabels {
+    state: &'static str,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Hash, EncodeLabelSet)]
+struct DiskLabels {
+    disk: &'static str,
     state: &'static str,
 }
 
@@ -68,6 +76,8 @@ pub struct PrometheusMetrics {
     nodes: Family<StateLabels, Gauge>,
     loads: Family<LoadLabels, Gauge<f64, AtomicU64>>,
     disk_free: Gauge,
+    disk_states: Family<DiskLabels, Gauge>,
+    storage_spare: Gauge,
     log_entries_behind: Gauge,
 }
 
@@ -119,6 +129,16 @@ impl Default for PrometheusMetrics {
                 "disk_free_bytes",
                 "Free space on the disk of this coordinator",
             ),
+            disk_states: register(
+                &mut registry,
+                "disk_state",
+                "1 for the current state of each disk of this coordinator",
+            ),
+            storage_spare: register(
+                &mut registry,
+                "storage_spare_bytes",
+                "How much more this coordinator can store before it refuses uploads",
+            ),
             log_entries_behind: register(
                 &mut registry,
                 "log_entries_behind",
@@ -164,6 +184,30 @@ impl PrometheusMetrics {
         set_by_state(&self.nodes, sources.engine.read(nodes_by_state));
         self.update_loads(&sources.engine);
         self.update_coordinators(sources);
+        self.update_disks(&sources.own);
+    }
+
+    fn update_disks(&self, own: &OwnHealth) {
+        let condition = own.condition();
+        let faults = own.disk_faults();
+        for (disk, fault, is_full) in [
+            ("log", faults.log, condition.full.is_some()),
+            ("storage", faults.storage, condition.refuses_content),
+        ] {
+            let current = match fault {
+                Some(fault) => fault.state,
+                None if is_full => DiskState::Full,
+                None => DiskState::Good,
+            };
+            for state in DiskState::ALL {
+                let labels = DiskLabels { disk, state: state.label() };
+                self.disk_states.get_or_create(&labels).set(i64::from(state == current));
+            }
+        }
+
+        if let Some(spare) = own.spare_storage_bytes() {
+            self.storage_spare.set(gauge_value(spare));
+        }
     }
 
     fn update_loads(&self, engine: &Engine) {
@@ -277,6 +321,7 @@ mod tests {
         }
         drop(metrics.problems_by_kind.get_or_create(&ProblemLabels { kind: "full_disk" }));
         drop(metrics.coordinators.get_or_create(&AnswerLabels { answers: String::new() }));
+        drop(metrics.disk_states.get_or_create(&DiskLabels { disk: "log", state: "good" }));
         drop(metrics.loads.get_or_create(&LoadLabels { host: 1, resource: "cpu" }));
         let mut text = String::new();
         text::encode(&mut text, &metrics.registry).unwrap();

@@ -6,7 +6,7 @@ use super::{health, status};
 use crate::engine::Engine;
 use crate::leadership::Leadership;
 use actix_web::{HttpResponse, web};
-use lote_api::status::LOCAL_FAULT_HEADER;
+use lote_api::status::{LOCAL_FAULT_HEADER, STORAGE_FAULT_CODE};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::watch;
@@ -61,6 +61,17 @@ async fn readyz(
     }
 
     match tokio::time::timeout(READY_TIMEOUT, monitoring.engine.linearize()).await {
+        // This comes last, because the code promises that everything else works.
+        Ok(Ok(()))
+            if sources.as_ref().is_some_and(|sources| health::should_divert_uploads(sources)) =>
+        {
+            let reason = "the storage disk of this coordinator is full or faulty, and other \
+                          coordinators accept uploads (see `lote status`)\n";
+            HttpResponse::ServiceUnavailable()
+                .insert_header((LOCAL_FAULT_HEADER, STORAGE_FAULT_CODE))
+                .content_type("text/plain")
+                .body(reason)
+        }
         Ok(Ok(())) => {
             let role = if is_ours { "leads" } else { "follows" };
             HttpResponse::Ok().content_type("text/plain").body(format!("ready, {role}\n"))

@@ -9,12 +9,13 @@ use super::super::repair::{
     ChunkPresence, RepairVerdict, UnreachableSince, decide_with_room, is_needed,
 };
 use super::rpc::{self, PeerConnection};
+use super::silent_holders::UnconfirmedCopies;
 use super::{ChunkMaintenance, ClockReading, copy_chunks, verify_pass};
 use crate::clock;
 use lote_shared::chunks::{self, ChunkId};
 use lote_shared::network::{OpenError, PeerId};
 use lote_types::protocol::storage::{HOLDS_MAX, StorageRequest, StorageResponse};
-use std::cell::Cell;
+use std::cell::OnceCell;
 use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 use std::time::Duration;
@@ -77,9 +78,8 @@ struct RepairPass<'a> {
     unreachable_since: &'a mut UnreachableSince<PeerId>,
     copy_time: &'a mut Duration,
     coordinators: PeerCoordinators,
-    /// Whether the set of coordinators that keep chunks has changed during the pass, which makes
-    /// the pass useless.
-    is_outdated: Rc<Cell<bool>>,
+    /// Why the rest of the pass would be useless, once that is so.
+    interruption: Rc<OnceCell<String>>,
     /// The coordinators that should hold chunks, this one first.
     peers: Vec<PeerId>,
     /// The leaving coordinators, and how many chunks depend on each.
@@ -149,7 +149,7 @@ impl<'a> RepairPass<'a> {
             runtime,
             unreachable_since,
             copy_time,
-            is_outdated: Rc::default(),
+            interruption: Rc::default(),
             peers: std::iter::once(local_peer)
                 .chain(coordinators.staying.iter().copied())
                 .collect(),
@@ -212,6 +212,8 @@ impl<'a> RepairPass<'a> {
         self.publish_lost_files()?;
         self.publish_counts(true);
         self.maintenance.inner.leaving.set(self.leaving);
+        *self.maintenance.inner.unconfirmed.lock() =
+            UnconfirmedCopies { silent_holders: self.unresponsive, chunks: self.counts.unclear };
 
         let mut status = self.maintenance.inner.status.lock();
         status.references = self.references;
@@ -245,8 +247,8 @@ impl<'a> RepairPass<'a> {
     ) -> Result<UnreadableFiles, String> {
         let maintenance = self.maintenance.clone();
         let storage = &maintenance.inner.storage;
-        let is_outdated = Rc::clone(&self.is_outdated);
-        let is_stopping = || maintenance.is_stopping() || is_outdated.get();
+        let interruption = Rc::clone(&self.interruption);
+        let is_stopping = || maintenance.is_stopping() || interruption.get().is_some();
 
         let mut unreadable = UnreadableFiles::default();
         // An unreadable list must not stop the repair of other files.
@@ -276,14 +278,7 @@ impl<'a> RepairPass<'a> {
         if self.maintenance.is_stopping() {
             return Err("the coordinator is stopping".to_owned());
         }
-        if self.is_outdated.get() {
-            return Err(
-                "the set of coordinators or the required number of copies has changed, so the \
-                 check will start again"
-                    .to_owned(),
-            );
-        }
-        Ok(())
+        self.interruption.get().cloned().map_or(Ok(()), Err)
     }
 
     /// Checks the missing chunks again. Files are deleted during a pass, so a missing chunk is lost
@@ -315,9 +310,11 @@ impl<'a> RepairPass<'a> {
     /// Whether the pass should continue.
     fn should_continue(&self) -> bool {
         if (self.maintenance.inner.peers)() != self.coordinators {
-            self.is_outdated.set(true);
+            let reason = "the set of coordinators or the required number of copies has changed, so \
+                          the check will start again";
+            self.interruption.get_or_init(|| reason.to_owned());
         }
-        !self.maintenance.is_stopping() && !self.is_outdated.get()
+        !self.maintenance.is_stopping() && self.interruption.get().is_none()
     }
 
     fn publish_counts(&self, has_ended: bool) {
@@ -339,7 +336,7 @@ impl<'a> RepairPass<'a> {
                 presence.iter().any(|holding| *holding != ChunkPresence::Lacks)
             })
         };
-        lists.iter().any(|id| store.contains(*id))
+        store.holds_each(lists).map_or(true, |held| held.contains(&true))
             || lists.chunks(HOLDS_MAX).any(|ids| peers.iter().any(|peer| may_have(*peer, ids)))
     }
 
@@ -366,13 +363,20 @@ impl<'a> RepairPass<'a> {
         }
         let ids: Vec<ChunkId> = required_copies.keys().copied().collect();
 
-        let store = self.maintenance.inner.storage.chunks.clone();
+        let held_here = match self.maintenance.inner.storage.chunks.holds_each(&ids) {
+            Ok(held) => held,
+            Err(error) => {
+                self.interruption.get_or_init(|| error.to_string());
+                return;
+            }
+        };
+
         let mut peers = Vec::new();
         let mut answers = Vec::new();
         let mut full = Vec::new();
         for peer in self.peers.clone() {
             let presence: Option<Vec<ChunkPresence>> = if peer == self.peers[0] {
-                Some(ids.iter().map(|id| presence_from_bool(store.contains(*id))).collect())
+                Some(held_here.iter().copied().map(presence_from_bool).collect())
             } else {
                 self.query_presence(peer, &ids)
             };

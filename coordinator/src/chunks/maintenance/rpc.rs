@@ -94,6 +94,7 @@ pub async fn serve(mut incoming: IncomingStreams, maintenance: ChunkMaintenance)
 
 async fn serve_stream(mut stream: PeerStream, maintenance: &ChunkMaintenance) -> Result<(), Error> {
     let broken = |error: String| Error::Broken(error);
+    let store = &maintenance.inner.storage.chunks;
     loop {
         let next = tokio::time::timeout(10 * IDLE_TIMEOUT, stream.receive::<StorageRequest>())
             .await
@@ -103,12 +104,9 @@ async fn serve_stream(mut stream: PeerStream, maintenance: &ChunkMaintenance) ->
         let response = match request {
             StorageRequest::Holds { ids } if ids.len() > HOLDS_MAX => StorageResponse::TooMany,
             StorageRequest::Holds { ids } => {
-                let store = maintenance.inner.storage.chunks.local();
-                let check_presence = move || ids.into_iter().map(|id| store.contains(id)).collect();
-                let held = tokio::task::spawn_blocking(check_presence)
-                    .await
-                    .map_err(|error| broken(error.to_string()))?;
-                StorageResponse::Holds(held)
+                // Bad storage ends the stream, which builds of all versions treat as silence.
+                let held = store.run_blocking(move |store| store.holds_each(&ids)).await;
+                StorageResponse::Holds(held.map_err(|error| broken(error.to_string()))?)
             }
             StorageRequest::Status => StorageResponse::Status(Box::new(maintenance.status())),
             StorageRequest::Begin(work) => {
@@ -116,7 +114,7 @@ async fn serve_stream(mut stream: PeerStream, maintenance: &ChunkMaintenance) ->
                 StorageResponse::Begun
             }
             StorageRequest::OldestHold => {
-                let age = maintenance.inner.storage.chunks.oldest_hold();
+                let age = store.oldest_hold();
                 StorageResponse::OldestHold(age.map(|age| age.as_millis() as u64))
             }
             StorageRequest::Defer => {
@@ -128,7 +126,7 @@ async fn serve_stream(mut stream: PeerStream, maintenance: &ChunkMaintenance) ->
                 StorageResponse::Space(maintenance.space().ok_or_else(unknown)?)
             }
             StorageRequest::HasRoom { bytes } => {
-                let asked = maintenance.inner.storage.chunks.ask_for_room(bytes);
+                let asked = store.run_blocking(move |store| store.ask_for_room(bytes)).await;
                 StorageResponse::HasRoom(asked.is_ok())
             }
         };

@@ -12,8 +12,10 @@ use crate::clock;
 use crate::replication::clock_skew::watch::ClusterClocks;
 use crate::replication::openraft_types::RaftTypes;
 use lote_shared::chunks;
+use lote_shared::disk_monitor::DiskMonitor;
 use lote_types::model::Timestamp;
 use lote_types::protocol::coordinator_health::FullDisk;
+use lote_types::protocol::disk_health::DiskState;
 use openraft::Raft;
 use parking_lot::Mutex;
 use std::fs::{self, File};
@@ -112,6 +114,8 @@ pub struct WriteGate {
     folder: PathBuf,
     has_space: watch::Receiver<bool>,
     clocks: watch::Receiver<ClusterClocks>,
+    /// The free and total bytes at Raft's last measurement, for threads that must not block.
+    last_space: Arc<Mutex<Option<(u64, u64)>>>,
     /// Describes the largest file found on the disk while space is low.
     largest_file: Arc<Mutex<Option<String>>>,
 }
@@ -128,6 +132,7 @@ impl WriteGate {
         (
             sender,
             WriteGate {
+                last_space: Arc::new(Mutex::new(disks.measure(folder).ok())),
                 disks,
                 folder: folder.to_owned(),
                 has_space,
@@ -151,25 +156,43 @@ impl WriteGate {
     /// Whether an entry may be written now. Measures the disk again, because it may have filled up
     /// since the last check.
     pub fn is_open(&self) -> bool {
+        self.measure();
+        self.was_open()
+    }
+
+    fn measure(&self) -> Option<(u64, u64)> {
+        let space = self.disks.measure(&self.folder).ok();
+        *self.last_space.lock() = space;
+        space
+    }
+
+    fn was_open(&self) -> bool {
         let is_low = |(free, total)| {
             !has_enough_space(true, free, FreeSpaceThresholds::for_disk_size(total))
         };
-        self.has_space() && !self.disks.measure(&self.folder).is_ok_and(is_low)
+        self.has_space() && !self.last_space.lock().is_some_and(is_low)
     }
 
+    /// The free space at the last measurement.
     pub fn free_bytes(&self) -> Option<u64> {
-        self.disks.measure(&self.folder).ok().map(|(free, _)| free)
+        self.last_space.lock().map(|(free, _)| free)
     }
 
     /// Why no entry may be written now.
     pub fn full_disk(&self) -> Option<FullDisk> {
-        if self.is_open() {
+        self.measure();
+        self.last_full_disk()
+    }
+
+    /// Like [`WriteGate::full_disk`], as of the last measurement.
+    pub fn last_full_disk(&self) -> Option<FullDisk> {
+        if self.was_open() {
             return None;
         }
 
         Some(FullDisk {
             folder: self.folder.display().to_string(),
-            free_mib: self.disks.measure(&self.folder).map_or(0, |(free, _)| free / MIB),
+            free_mib: self.free_bytes().unwrap_or(0) / MIB,
             largest: self.largest_file.lock().clone(),
         })
     }
@@ -234,6 +257,8 @@ impl fmt::Debug for DiskSpaceCheck {
 #[derive(Debug)]
 pub struct UploadSpaceCheck {
     folder: PathBuf,
+    /// `None` outside a running coordinator.
+    monitor: Option<DiskMonitor>,
     last_refusal: Mutex<Option<RefusedUpload>>,
 }
 
@@ -246,24 +271,49 @@ struct RefusedUpload {
 /// Whether uploads do not fit. A refused upload gives back what it had written, so the free space
 /// alone does not show that. The refusal counts for a while, unless much space has been freed.
 fn refuses_uploads(refusal: Option<RefusedUpload>, now: Timestamp, free: u64, total: u64) -> bool {
-    let spare = free.saturating_sub(FreeSpaceThresholds::for_disk_size(total).content);
     let needed = match refusal.filter(|refusal| now.since_ms(refusal.at) < REFUSAL_REPORTED_MS) {
         Some(refusal) => refusal.bytes.max(total / NEARLY_FULL_DIVISOR),
         None => chunks::CHUNK as u64,
     };
-    spare < needed
+    spare_bytes(free, total) < needed
+}
+
+fn spare_bytes(free: u64, total: u64) -> u64 {
+    free.saturating_sub(FreeSpaceThresholds::for_disk_size(total).content)
 }
 
 impl UploadSpaceCheck {
     /// Creates the check for the disk that holds `folder`.
     pub fn for_folder(folder: &Path) -> UploadSpaceCheck {
-        UploadSpaceCheck { folder: folder.to_owned(), last_refusal: Mutex::default() }
+        UploadSpaceCheck {
+            folder: folder.to_owned(),
+            monitor: None,
+            last_refusal: Mutex::default(),
+        }
+    }
+
+    pub(crate) fn with_monitor(self, monitor: DiskMonitor) -> UploadSpaceCheck {
+        UploadSpaceCheck { monitor: Some(monitor), ..self }
+    }
+
+    /// The free and total bytes as the monitor last saw them. A bad disk has no usable space.
+    fn last_space(&self) -> Option<(u64, u64)> {
+        let Some(monitor) = &self.monitor else { return self.measure() };
+        if monitor.state() != DiskState::Good {
+            return Some((0, 0));
+        }
+        monitor.space().map(|space| (space.free_bytes, space.total_bytes))
+    }
+
+    fn measure(&self) -> Option<(u64, u64)> {
+        let Some(monitor) = &self.monitor else { return disk_trait::measure(&self.folder).ok() };
+        monitor.measure_blocking().map(|space| (space.free_bytes, space.total_bytes))
     }
 
     pub(crate) fn refuses_uploads(&self) -> bool {
         let refusal = *self.last_refusal.lock();
-        disk_trait::measure(&self.folder)
-            .is_ok_and(|(free, total)| refuses_uploads(refusal, clock::wall(), free, total))
+        self.last_space()
+            .is_some_and(|(free, total)| refuses_uploads(refusal, clock::wall(), free, total))
     }
 
     pub(crate) fn last_refusal(&self) -> Option<Timestamp> {
@@ -272,8 +322,12 @@ impl UploadSpaceCheck {
 
     /// How many bytes may be written before uploads are refused.
     pub fn spare_bytes(&self) -> std::io::Result<u64> {
-        let (free, total) = disk_trait::measure(&self.folder)?;
-        Ok(free.saturating_sub(FreeSpaceThresholds::for_disk_size(total).content))
+        disk_trait::measure(&self.folder).map(|(free, total)| spare_bytes(free, total))
+    }
+
+    /// Like [`UploadSpaceCheck::spare_bytes`], as of the monitor's last measurement.
+    pub(crate) fn last_spare_bytes(&self) -> Option<u64> {
+        self.last_space().map(|(free, total)| spare_bytes(free, total))
     }
 
     fn check(&self, free: u64, total: u64, bytes: u64) -> Result<(), chunks::Error> {
@@ -296,8 +350,7 @@ impl UploadSpaceCheck {
 impl chunks::store::DiskReservation for UploadSpaceCheck {
     fn ask(&self, bytes: u64) -> Result<(), chunks::Error> {
         // A disk that cannot be measured does not count as full.
-        disk_trait::measure(&self.folder)
-            .map_or(Ok(()), |(free, total)| self.check(free, total, bytes))
+        self.measure().map_or(Ok(()), |(free, total)| self.check(free, total, bytes))
     }
 }
 
@@ -306,23 +359,22 @@ impl chunks::store::DiskReservation for UploadSpaceCheck {
 /// task changes Raft's runtime settings.
 pub async fn watch_disk<C: RaftTypes>(
     raft: Raft<C>,
-    disks: Arc<dyn Disks>,
-    folder: PathBuf,
+    gate: WriteGate,
     has_space: watch::Sender<bool>,
     clocks: watch::Receiver<ClusterClocks>,
 ) {
-    let ballast = Ballast { path: ballast_path(&folder) };
+    let ballast = Ballast { path: ballast_path(&gate.folder) };
     let mut is_allocated = false;
     let metrics = raft.metrics();
 
     while metrics.has_changed().is_ok() {
         // A disk that cannot be measured does not count as full.
-        if let Ok((free, total)) = disks.measure(&folder) {
+        if let Some((free, total)) = gate.measure() {
             let thresholds = FreeSpaceThresholds::for_disk_size(total);
             let had_space = *has_space.borrow();
             let is_enough = has_enough_space(had_space, free, thresholds);
             if is_enough != had_space {
-                log_change(is_enough, free, &folder);
+                log_change(is_enough, free, &gate.folder);
                 has_space.send_replace(is_enough);
             }
 

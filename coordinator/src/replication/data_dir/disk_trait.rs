@@ -7,6 +7,7 @@ use super::log::{self, RaftLog};
 use crate::replication::Error;
 use crate::sled_store::{self, ReopeningStore, RowStore, SledStore, WriteBehindStore};
 use lote_shared::chunks::ChunkStore;
+use lote_shared::disk_monitor::MeasuredSpace;
 use lote_shared::large_files;
 use std::fmt::Debug;
 use std::io;
@@ -73,6 +74,6 @@ impl Disks for MachineDisks {
 
 /// Implements [`Disks::measure`] for this machine's real disks.
 pub fn measure(folder: &Path) -> io::Result<(u64, u64)> {
-    let disk = rustix::fs::statvfs(folder)?;
-    Ok((disk.f_bavail.saturating_mul(disk.f_frsize), disk.f_blocks.saturating_mul(disk.f_frsize)))
+    let space = MeasuredSpace::measure_blocking(folder)?;
+    Ok((space.free_bytes, space.total_bytes))
 }

@@ -11,6 +11,7 @@ use crate::chunks::storage::FileStorage;
 use crate::chunks::swarm::{Holdings, SwarmService};
 use crate::chunks::{folder_marker, sweeper};
 use crate::service::{Error, accept_content_streams};
+use crate::version_upgrade::VersionTracker;
 use crate::{clock, members};
 use lote_shared::chunks::ChunkStore;
 use lote_shared::chunks::swarm::PULL_PROTOCOLS;
@@ -27,7 +28,7 @@ pub(super) fn open_chunk_store(
     folder_marker::write(&folder);
 
     let upload_space = Arc::clone(&health.upload_space);
-    Ok(store.with_disk_reservation(upload_space))
+    Ok(store.with_disk_reservation(upload_space).with_disk_monitor(health.disks.storage.clone()))
 }
 
 /// The file storage, and the services that keep it in order.
@@ -48,6 +49,7 @@ impl StorageServices {
         context: &StartContext,
         chunks: ChunkStore,
         health: &HealthChecks,
+        versions: &VersionTracker,
         leaving: LeavingCoordinators,
     ) -> Result<StorageServices, Error> {
         let StartContext { config, network, engine, background, .. } = context;
@@ -75,7 +77,8 @@ impl StorageServices {
             copies_status.clone(),
             config.storage,
         );
-        maintenance.start();
+        let versions = versions.clone();
+        maintenance.start_watching(move || versions.silent_holders());
         let serving = rpc::serve(network.accept(Protocol::Storage)?, maintenance.clone());
         background.spawn("reporting stored chunks to other coordinators", serving);
 

@@ -45,6 +45,43 @@ impl ChunkStore {
         self.inner.unreadable.lock().iter().copied().collect()
     }
 
+    /// Whether each chunk is stored and not known to be unreadable. Unlike
+    /// [`ChunkStore::contains`], this fails on a bad disk, whose chunks may well return.
+    pub fn holds_each(&self, ids: &[ChunkId]) -> Result<Vec<bool>, Error> {
+        self.check_readable()?;
+
+        let holds = |id: &ChunkId| {
+            let find = || fs::metadata(self.path(*id)).map_err(Error::io("looking for a chunk"));
+            match self.read_locally(*id, find) {
+                Ok(metadata) => Ok(metadata.is_file() && !self.is_unreadable(*id)),
+                Err(error) if error.lacking_chunk().is_some() => Ok(false),
+                Err(error) => Err(error),
+            }
+        };
+        ids.iter().map(holds).collect()
+    }
+
+    /// Runs `read`, and blames its I/O error on the chunk only if the disk as a whole works.
+    pub(super) fn read_locally<T>(
+        &self,
+        id: ChunkId,
+        read: impl FnOnce() -> Result<T, Error>,
+    ) -> Result<T, Error> {
+        let _slot = self.gate.enter()?;
+        let (what, cause) = match read() {
+            Err(Error::Io { what, source }) => (what, source),
+            result => return result,
+        };
+
+        let is_absent = cause.kind() == ErrorKind::NotFound && self.folder(id.0[0]).is_dir();
+        if is_absent {
+            self.gate.check_readable()?;
+        } else {
+            self.gate.confirm_readable()?;
+        }
+        Err(self.on_read_error(id, what, cause))
+    }
+
     /// Records that the chunk's file could not be read, and returns the error for the reader.
     pub(super) fn on_read_error(&self, id: ChunkId, what: &'static str, cause: io::Error) -> Error {
         if cause.kind() == ErrorKind::NotFound {

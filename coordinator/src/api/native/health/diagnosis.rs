@@ -9,7 +9,9 @@ use lote_types::format::{age, size};
 use lote_types::model::FullWorkerDisk;
 use lote_types::parse::shell::quote_for_shell;
 use lote_types::protocol::coordinator_health::{CoordinatorCondition, CopiesHealth};
+use lote_types::protocol::disk_health::DiskFault;
 use std::path::Path;
+use std::time::Duration;
 
 /// Do not report a cluster time that is ahead by less than this: it corrects itself within minutes.
 const AHEAD_MAX_MS: u64 = 60_000;
@@ -20,6 +22,7 @@ pub(super) fn find_problems(inputs: &HealthInputs) -> Vec<Problem> {
 
     diagnosis.check_replaced_coordinators();
     diagnosis.check_coordinators();
+    diagnosis.check_coordinator_disks();
     diagnosis.check_quorum();
     diagnosis.check_clocks();
     diagnosis.check_cluster_time();
@@ -82,6 +85,37 @@ impl Diagnosis<'_> {
                 inputs.display_name(coordinator)
             );
             self.report(ProblemKind::FullDisk, true, text);
+        }
+    }
+
+    fn check_coordinator_disks(&mut self) {
+        let inputs = self.inputs;
+
+        for coordinator in &inputs.coordinators {
+            let name = inputs.display_name(coordinator);
+            if let Some(fault) = &coordinator.disk_faults.log {
+                let text = format!(
+                    "the disk of {name} {}, and {}{}",
+                    fault.state,
+                    inputs.quorum_outlook(),
+                    inputs.fault_details(fault)
+                );
+                self.report(ProblemKind::DiskFault, true, text);
+            }
+
+            if let Some(fault) = &coordinator.disk_faults.storage {
+                let consequence = if fault.state.is_readable() {
+                    "it accepts no uploads"
+                } else {
+                    "its copies of files are unavailable"
+                };
+                let text = format!(
+                    "the storage disk of {name} {}, so {consequence}{}",
+                    fault.state,
+                    inputs.fault_details(fault)
+                );
+                self.report(ProblemKind::DiskFault, true, text);
+            }
         }
     }
 
@@ -173,16 +207,13 @@ impl Diagnosis<'_> {
         }
 
         let staying = inputs.staying_count();
-        let accepts_uploads = |member: &&CoordinatorHealth| {
-            member.is_staying
-                && member.is_operational()
-                && member.condition.as_ref().is_some_and(|condition| !condition.refuses_content)
-        };
-        let accepting = inputs.coordinators.iter().filter(accepts_uploads).count();
-        let wanted_copies = staying.min(usize::from(inputs.copies_wanted));
+        let accepting =
+            inputs.coordinators.iter().filter(|member| member.accepts_uploads()).count();
+        let wanted_copies = inputs.copies_per_upload();
 
         let low_on_space = inputs
             .conditions()
+            .filter(|(coordinator, _)| coordinator.disk_faults.storage.is_none())
             .filter(|(_, condition)| condition.refuses_content && condition.full.is_none());
         let names: Vec<String> =
             low_on_space.map(|(coordinator, _)| inputs.display_name(coordinator)).collect();
@@ -197,7 +228,7 @@ impl Diagnosis<'_> {
                 "uploads to {} are refused: there is too little free disk space",
                 names.join(", ")
             );
-            self.report(ProblemKind::RefusedUploads, true, text);
+            self.report(ProblemKind::RefusedUploads, accepting < wanted_copies, text);
         }
     }
 
@@ -390,6 +421,26 @@ impl HealthInputs {
         self.coordinators
             .iter()
             .filter_map(|coordinator| Some((coordinator, coordinator.condition.as_ref()?)))
+    }
+
+    /// Whether enough other coordinators for all copies were ready and had room when asked after
+    /// `since`. Older reports do not count: if a shared file server fails, every coordinator would
+    /// otherwise leave the load balancer in favour of the others.
+    pub(super) fn have_others_had_room_since(&self, since: Duration) -> bool {
+        let with_room = self.conditions().filter(|(coordinator, condition)| {
+            coordinator.asked_at.is_some_and(|asked_at| asked_at > since)
+                && coordinator.accepts_uploads()
+                && !refuses_clients(condition.clock_off_ms)
+        });
+        with_room.count() >= self.copies_per_upload()
+    }
+
+    fn copies_per_upload(&self) -> usize {
+        self.staying_count().min(usize::from(self.copies_wanted)).max(1)
+    }
+
+    fn fault_details(&self, fault: &DiskFault) -> String {
+        if self.is_operator { format!(" ({})", fault.details()) } else { String::new() }
     }
 
     fn staying_count(&self) -> usize {
