@@ -21,7 +21,7 @@ from pathlib import Path
 from delayed_link import delayed
 from lote_cluster import binary
 from rig import names, network
-from rig.network import Network
+from rig.network import Host, Network
 from stored_job_lab import StoredJobLab
 
 FILE_BYTES = 1 << 20
@@ -37,6 +37,8 @@ class Row:
     #: The tasks that compute at once, on all workers together.
     cores: int = 8
     is_limited: bool = True
+    #: How long a packet may wait for the limited link.
+    queue_ms: int = 20
     round_trip_ms: int = 0
     has_equal_tasks: bool = True
     has_lock: bool = False
@@ -44,6 +46,7 @@ class Row:
 
 ROWS = {
     "eight": Row("eight slots"),
+    "long-queue": Row("eight slots, a link that queues packets for 400 ms", queue_ms=400),
     "loopback": Row("eight slots, loopback", workers=0, is_limited=False),
     "distant": Row("eight slots, round trip of 50 ms", round_trip_ms=50),
     "distant-fast": Row(
@@ -72,6 +75,15 @@ def busy_share(marks: str, cores: int) -> float:
     until = spans[-cores][0]
     computed = sum(max(0, min(end, until) - max(start, since)) for start, end in spans)
     return computed / cores / (until - since)
+
+
+def limit_link(host: Host, bytes_per_second: float, queue_ms: int) -> None:
+    """Unlike `Network.slow`, this allows hardly any burst, which would favour a transfer that finds the link idle."""
+    bits_per_second = int(bytes_per_second * FRAME_OVERHEAD * 8)
+    burst_bytes = int(bytes_per_second / 100) + 8192
+    bucket = f"tbf rate {bits_per_second}bit burst {burst_bytes} latency {queue_ms}ms".split()
+    for namespace, device in [(host.namespace, "eth0"), (host.network.bridge, host.port)]:
+        network.run("tc", "-n", namespace, "qdisc", "replace", "dev", device, "root", *bucket)
 
 
 def prepare_job(lab: StoredJobLab, row: Row, rounds: int, seconds: float) -> str:
@@ -106,7 +118,7 @@ def measure(row: Row, program: Path, rounds: int, seconds: float) -> Figures:
 
         command = prepare_job(lab, row, rounds, seconds)
         if row.is_limited:
-            lab.network.slow(lab.own, row.cores * FILE_BYTES * FRAME_OVERHEAD * 8 / 1e6 / (seconds / 2))
+            limit_link(lab.own, row.cores * FILE_BYTES / (seconds / 2), row.queue_ms)
 
         started = time.monotonic()
         lab.shell(command)
