@@ -55,6 +55,8 @@ pub enum FaultKind {
     /// A host shuts down in good order and boots again. Its worker stops either before or after its
     /// tasks.
     HostShutdown,
+    /// A worker's disk returns errors for a while.
+    WorkerDiskFault,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -88,6 +90,7 @@ impl FaultKind {
             FaultKind::GroupRestart => "group-restart",
             FaultKind::NodeReboot => "node-reboot",
             FaultKind::HostShutdown => "host-shutdown",
+            FaultKind::WorkerDiskFault => "worker-disk-fault",
         }
     }
 

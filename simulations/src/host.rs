@@ -79,6 +79,8 @@ struct HostDisk {
     nodes: BTreeMap<NodeKey, SavedNodeState>,
     /// Process exits that the keeper saved to disk.
     exits: Vec<KeeperExit>,
+    /// The simulation time until which the files of attempts cannot be read or written.
+    broken_until_ms: u64,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -287,6 +289,11 @@ impl SimulatedHost {
 
         let timer = HostTimer::PowerOff { boot: self.boot, outage_ms };
         world.schedule_in(shutdown_ms, SimulationEvent::Host { host: self.number, timer });
+    }
+
+    pub(crate) fn break_disk(&mut self, world: &mut World, outage_ms: u64) {
+        self.disk.broken_until_ms = self.disk.broken_until_ms.max(world.now_ms() + outage_ms);
+        self.with_worker(world, |_, environment| environment.plan_disk_probe());
     }
 
     /// Freezes the whole machine for `outage_ms`.

@@ -51,6 +51,7 @@ impl Simulation {
         match kind {
             FaultKind::HostCrash => host.crash(world, Some(outage_ms)),
             FaultKind::HostShutdown => host.shut_down(world, outage_ms),
+            FaultKind::WorkerDiskFault => host.break_disk(world, outage_ms),
             FaultKind::HostDeath => host.crash(world, None),
             FaultKind::WorkerRestart => host.kill_worker(world, outage_ms / 10),
             FaultKind::WorkerPause => host.pause_worker(world, outage_ms),

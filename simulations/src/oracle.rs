@@ -8,6 +8,7 @@ mod borrowers_give_way;
 mod busy_tasks_stay;
 mod deletions_leave_no_rows;
 mod dependencies_run_in_order;
+pub(crate) mod disks_fail_no_task;
 mod gangs_start_together;
 mod gangs_succeed_whole;
 mod jobs_wake_their_pool;
@@ -279,6 +280,7 @@ impl Oracle {
                     .record_change(task, matches!(task.place, TaskPlace::Completed { .. }));
                 self.record_result(at_ms, "gangs_succeed_whole", self.whole_gangs.check_task(task));
                 self.record_result(at_ms, "busy_tasks_stay", self.pauses.check_task(task));
+                self.record_result(at_ms, "disks_fail_no_task", disks_fail_no_task::check(task));
 
                 let result = self.outputs.check_task(cluster, task);
                 self.record_result(at_ms, "outputs_are_the_last_attempts", result);

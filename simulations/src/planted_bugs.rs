@@ -115,6 +115,8 @@ bugs! { Sabotage:
     WakeNoPool in "workflow",
     /// An account gets one more core than its quota.
     ExceedQuota in "workflow",
+    /// A worker does not probe its disk after an attempt has failed.
+    SkipDiskProbe in "workflow",
 }
 
 /// An assignment of the first waiting task that fits on a node of the pool.

@@ -26,6 +26,7 @@
 //!   notifications at its end.
 //! * [`idle_gpus`]: decides whether the attempt leaves its GPUs idle; pure.
 //! * `diagnose`, `failure_line`: examine a failed attempt, and find the error in its output.
+//! * [`disk_fault`]: decides whether a failure is the disk's fault; pure.
 
 pub mod actor;
 pub mod assigned_attempt;
@@ -33,6 +34,7 @@ pub mod container;
 mod coordination_command;
 mod diagnose;
 pub mod directories;
+pub mod disk_fault;
 pub mod environment;
 mod failure_line;
 pub mod fetch;

@@ -7,6 +7,7 @@
 
 mod attempts;
 mod details;
+mod disk_fault;
 mod download;
 mod idle_gpus;
 mod start_task;
@@ -24,6 +25,7 @@ use crate::world::{NetworkSessionId, Side};
 use litemap::LiteMap;
 use lote_keeper::wire::{LEASE_OVER, SpawnError};
 use lote_types::model::{AttemptRef, BootId, NodeKey, Timestamp};
+use lote_types::protocol::disk_health::DiskState;
 use lote_types::protocol::host::{
     Hello, HostMessage, KillReason, LeaderMessage, LeaseRenewal, SessionFrame, Welcome,
 };
@@ -67,6 +69,7 @@ pub enum WorkerTimer {
     Returned(AttemptRef),
     AttemptTick(AttemptRef),
     LookIfIdle(AttemptRef),
+    ProbeDisk,
     /// A piece of a large file arrives.
     Piece(u64),
     LookAtSource(u64),
@@ -159,6 +162,8 @@ pub struct SimulatedWorker {
     attempts: LiteMap<AttemptRef, Box<WorkerAttempt>>,
     start_tasks: BTreeMap<StartRun, AttemptMachine>,
     download: SimulatedDownload,
+    /// The result of the last probe.
+    disk_state: DiskState,
 }
 
 impl Default for SimulatedWorker {
@@ -180,6 +185,7 @@ impl Default for SimulatedWorker {
             attempts: LiteMap::new(),
             start_tasks: BTreeMap::new(),
             download: SimulatedDownload::default(),
+            disk_state: DiskState::Good,
         }
     }
 }
@@ -624,6 +630,7 @@ impl SimulatedWorker {
                 self.with_node(environment, node, NodeMachine::on_time);
             }
             WorkerTimer::Directories(node) => {
+                self.tell_disk_state(environment, node);
                 self.with_node(environment, node, |machine, now| {
                     machine.on_directories(now, Ok(()))
                 });
@@ -641,6 +648,7 @@ impl SimulatedWorker {
                 }
             }
             WorkerTimer::LookIfIdle(attempt) => self.check_idleness(environment, attempt, None),
+            WorkerTimer::ProbeDisk => self.on_probe_due(environment),
             WorkerTimer::Piece(token) => self.on_piece(environment, token),
             WorkerTimer::LookAtSource(pull) => self.check_source(environment, pull),
             WorkerTimer::Commit(upload) => self.commit(environment, *upload),

@@ -9,6 +9,7 @@
 mod azure_names;
 mod checks_before_start;
 mod cluster_files;
+mod disk_checks;
 mod ending;
 mod full_disk;
 mod history;
@@ -35,7 +36,7 @@ use super::state_machine::{
 use super::transfer_timer::{TransferPhase, TransferTimer};
 use super::upload::{ReadPermissions, UploadContext};
 pub use super::versions::SavedAttempt;
-use super::{diagnose, directories, upload};
+use super::{diagnose, upload};
 use crate::attempt::assigned_attempt::AssignedAttempt;
 use crate::azure_proxy::TaskProxy;
 use crate::context::{HostContext, NodeContext, catch_panic};
@@ -439,8 +440,7 @@ impl AttemptActor {
 
             // The task will rerun elsewhere or later, so delete its files here to free disk space
             // for other tasks.
-            let directories = actor.directories.clone();
-            let cleared = crate::spans::spawn_blocking(move || directories::clear(&directories));
+            let cleared = actor.free_directory();
             ctx.spawn(cleared.into_actor(actor).map(|_, actor, ctx| actor.step(input, ctx)));
         }));
     }
@@ -543,6 +543,7 @@ impl AttemptActor {
         let retries = self.upload_retries();
         let rules = self.subject.store_rules().clone();
         let paths = self.subject.stamped_inputs().map(|inputs| inputs.paths);
+        let check_mount = self.mount_check();
         let has_project = self.has_project();
         let work = async move {
             if has_project
@@ -552,7 +553,10 @@ impl AttemptActor {
             }
 
             let files: Vec<&OutputFile> = files.iter().collect();
-            Ok(upload::upload_by_rules(&store, &files, &context, &rules, paths, retries).await)
+            let failure =
+                upload::upload_by_rules(&store, &files, &context, &rules, paths, retries).await;
+            let mounted = crate::spans::spawn_blocking(check_mount).await;
+            Ok(failure.or(mounted.map_err(|join_error| join_error.to_string())?.err()))
         };
         self.transfer = Some(self.spawn_step(work, AttemptEvent::Uploaded, ctx));
     }

@@ -98,6 +98,7 @@ impl SimulatedWorker {
         attempt: AttemptRef,
         input: AttemptEvent,
     ) {
+        let input = environment.apply_disk_fault(input);
         if let Some(run) = StartRun::from_key(attempt) {
             return self.on_start_input(environment, run, input);
         }
@@ -200,6 +201,7 @@ impl SimulatedWorker {
         survivors: u32,
     ) {
         let Some(running) = self.attempts.remove(&attempt) else { return };
+        let outcome = self.review_outcome(environment, attempt, outcome);
         self.describe_attempt(environment, running.context.node, attempt, &outcome);
         self.with_node(environment, running.context.node, |machine, now| {
             machine.on_attempt_ended(now, attempt, outcome, survivors)

@@ -105,6 +105,7 @@ impl SimulatedWorker {
                 }
                 AttemptEffect::Finish { outcome, .. } => {
                     self.start_tasks.remove(&run);
+                    let outcome = self.review_outcome(environment, run.key(), outcome);
                     environment.with_keeper(|keeper, _| keeper.acknowledge(run.key()));
                     self.with_node(environment, run.node, |machine, now| {
                         machine.on_start_task_ended(now, outcome)

@@ -6,6 +6,7 @@
 use super::{SimulatedWorker, WorkerEnvironment, WorkerTimer};
 use crate::coordinator::Waiter;
 use crate::host::HostTimer;
+use crate::oracle::disks_fail_no_task::disk_failure;
 use crate::simulation::{SimulationEvent, World};
 use crate::workflow::storage;
 use crate::workload::ACCOUNT;
@@ -51,6 +52,11 @@ impl SimulatedWorker {
         let Some(&file) = files.last() else {
             return self.on_attempt_input(environment, attempt, AttemptEvent::Uploaded(None));
         };
+        if environment.is_disk_broken() {
+            let failed = AttemptEvent::Uploaded(Some(disk_failure()));
+            return self.on_attempt_input(environment, attempt, failed);
+        }
+
         let Some(running) = self.attempts.get_mut(&attempt) else { return };
         let Some(workflow) = &environment.world.scenario.workflow else { return };
         running.uploads = files;

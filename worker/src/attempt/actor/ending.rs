@@ -1,9 +1,11 @@
 //! Handles the end of an attempt: cleans up on the machine, runs the epilog, and reports the
 //! outcome to the node.
 
+use super::disk_checks::review_outcome;
 use super::snapshot::result_kind;
 use super::{AttemptActor, AttemptDone, AttemptSubject};
 use crate::attempt::diagnose::SetupStep;
+use crate::attempt::disk_fault::needs_probe;
 use crate::attempt::transfer_timer::TransferPhase;
 use crate::temporary::handover::EndedAttempt;
 use actix::{ActorContext, ActorFutureExt, AsyncContext, Context, WrapFuture};
@@ -25,22 +27,22 @@ impl AttemptActor {
         }
 
         self.transfer_timer.stop(self.host.clock.now().ms);
-        if let Some(mark) = self.marker_path() {
-            let _ = std::fs::remove_file(mark);
+        if !needs_probe(&outcome) {
+            return self.wrap_up(outcome, survivors, ctx);
         }
+        let reviewing = review_outcome(self.host.disk.clone(), outcome).into_actor(self);
+        ctx.spawn(reviewing.map(move |outcome, actor, ctx| actor.wrap_up(outcome, survivors, ctx)));
+    }
+
+    fn wrap_up(&mut self, outcome: AttemptOutcome, survivors: u32, ctx: &mut Context<Self>) {
         if self.has_project() {
             self.remove_project_stage();
-        }
-        if self.is_in_container() {
-            let _ = std::fs::remove_dir_all(self.secrets_directory());
-            if self.role() != AttemptRole::Application {
-                let _ = std::fs::remove_file(self.container_id_path());
-            }
         }
 
         let outcome = self.classify_setup_failure(outcome);
         let outcome = self.remote_over_memory_outcome(&outcome).unwrap_or(outcome);
 
+        let removing = self.remove_helper_files();
         let closing = self.close_slurm_job(&outcome);
         let epilog = self.epilog();
         self.live_output.take().into_iter().for_each(|handle| _ = ctx.cancel_future(handle));
@@ -50,7 +52,8 @@ impl AttemptActor {
         let noting = self.note_end(&outcome);
         let storing = self.store_files(&outcome);
         let listing = self.record_cluster_files(&outcome, survivors);
-        if closing.is_none()
+        if removing.is_none()
+            && closing.is_none()
             && noting.is_none()
             && storing.is_none()
             && epilog.is_none()
@@ -62,7 +65,9 @@ impl AttemptActor {
         let is_subtask = matches!(self.role(), AttemptRole::Coordination { .. });
         let stores_snapshot = storing.is_some() && self.mounted().is_some();
         let clock = self.host.clock.clone();
+        let disk = self.host.disk.clone();
         let work = async move {
+            OptionFuture::from(removing).await;
             let result = OptionFuture::from(closing).await;
             // Note the end before the result is saved, which removes a snapshot's output files.
             OptionFuture::from(noting).await;
@@ -73,11 +78,13 @@ impl AttemptActor {
 
             let outcome = match (outcome, failure.flatten()) {
                 (AttemptOutcome::Exited { exit_code, .. }, Some(failure)) => {
-                    AttemptOutcome::Exited { exit_code, upload: Some(Box::new(failure)) }
+                    let upload = Some(Box::new(failure));
+                    review_outcome(disk, AttemptOutcome::Exited { exit_code, upload }).await
                 }
                 // A subtask normally ends by being killed, and `Killed` cannot carry the failure.
                 (AttemptOutcome::Killed { .. }, Some(failure)) if is_subtask => {
-                    AttemptOutcome::Exited { exit_code: 0, upload: Some(Box::new(failure)) }
+                    let upload = Some(Box::new(failure));
+                    review_outcome(disk, AttemptOutcome::Exited { exit_code: 0, upload }).await
                 }
                 (outcome, _) => outcome,
             };
@@ -92,6 +99,27 @@ impl AttemptActor {
             }
             actor.report_done(outcome, survivors, result, ctx)
         }));
+    }
+
+    /// Returns the work that removes the attempt's marker, and its container's secrets and id.
+    fn remove_helper_files(&self) -> Option<impl Future<Output = ()> + use<>> {
+        let secrets = self.is_in_container().then(|| self.secrets_directory());
+        let mut files = Vec::from_iter(self.marker_path());
+        if self.is_in_container() && self.role() != AttemptRole::Application {
+            files.push(self.container_id_path());
+        }
+        if secrets.is_none() && files.is_empty() {
+            return None;
+        }
+
+        Some(async move {
+            for file in files {
+                let _ = tokio::fs::remove_file(file).await;
+            }
+            if let Some(secrets) = secrets {
+                let _ = tokio::fs::remove_dir_all(secrets).await;
+            }
+        })
     }
 
     /// Returns the work that stores the attempt's result and logs, and yields any failure.

@@ -10,7 +10,7 @@ use crate::attempt::{
 use crate::users::ids::is_pool_id;
 use crate::users::permissions::acting_as;
 use crate::users::{TaskUsers, pool_group_id};
-use actix::{AsyncContext, Context};
+use actix::{ActorFutureExt, AsyncContext, Context, WrapFuture};
 use lote_keeper::process::ProcessSpec;
 use lote_keeper::wire::{KeeperRequest, SpawnError};
 use lote_shared::machine_id::is_nosuid;
@@ -31,10 +31,7 @@ impl AttemptActor {
                 self.report_if_no_gpu_is_free(&spec);
                 self.host.send_to_keeper(KeeperRequest::Start(Box::new(spec)));
             }
-            Err(message) => {
-                let end = ProcessEnd::NotSpawned { error: SpawnError::Launch, message };
-                return ctx.notify(AttemptInput(AttemptEvent::Process(end)));
-            }
+            Err(message) => return self.fail_launch(message, ctx),
         }
 
         self.report_deferred_start();
@@ -88,7 +85,7 @@ impl AttemptActor {
                 self.set_task_command(&task, &mut spec)?;
             }
             AttemptSubject::Start { task, .. } => {
-                spec.arguments = self.split_command(&task.command_line)?;
+                spec.arguments = split_command(&task.command_line)?;
                 spec.environment = self.environment().into_iter().collect();
             }
         }
@@ -162,15 +159,8 @@ impl AttemptActor {
         }
     }
 
-    fn split_command(&self, command_line: &str) -> Result<Vec<String>, String> {
-        shell::split(command_line).ok_or_else(|| {
-            self.create_empty_streams();
-            "the command line has an unclosed quote".to_owned()
-        })
-    }
-
     fn set_task_command(&self, task: &TaskSpec, spec: &mut ProcessSpec) -> Result<(), String> {
-        spec.arguments = self.split_command(&task.command_line)?;
+        spec.arguments = split_command(&task.command_line)?;
         spec.guest_command = self.step_command();
 
         let mut environment = self.environment_for(Some(task));
@@ -341,16 +331,27 @@ impl AttemptActor {
         self.outlives_lease().then(|| self.started.ms.saturating_add(limit_ms))
     }
 
-    /// Creates empty stdout and stderr files, so that users can fetch them even though the command
-    /// never started.
-    fn create_empty_streams(&self) {
+    /// Creates empty stdout and stderr files first, so that users can fetch them even though the
+    /// command never started.
+    fn fail_launch(&self, message: String, ctx: &mut Context<Self>) {
         let files = [self.directories.stdout(), self.directories.stderr()];
-        let create = || files.iter().for_each(|file| drop(File::create_new(file)));
-        match self.credentials() {
-            Some(credentials) => drop(acting_as(credentials, create)),
-            None => create(),
-        }
+        let credentials = self.credentials();
+        let creating = crate::spans::spawn_blocking(move || {
+            let create = || files.iter().for_each(|file| drop(File::create_new(file)));
+            match credentials {
+                Some(credentials) => drop(acting_as(credentials, create)),
+                None => create(),
+            }
+        });
+
+        let end = ProcessEnd::NotSpawned { error: SpawnError::Launch, message };
+        let input = AttemptInput(AttemptEvent::Process(end));
+        ctx.spawn(creating.into_actor(self).map(|_, _, ctx| ctx.notify(input)));
     }
+}
+
+fn split_command(command_line: &str) -> Result<Vec<String>, &'static str> {
+    shell::split(command_line).ok_or("the command line has an unclosed quote")
 }
 
 pub(super) fn path_text(path: PathBuf) -> Result<String, &'static str> {

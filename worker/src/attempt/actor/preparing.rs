@@ -50,11 +50,13 @@ impl AttemptActor {
         let is_application = self.role() == AttemptRole::Application;
         let save_earlier_logs = self.save_earlier_logs();
         let erase_cluster_files = self.erase_cluster_files();
+        let check_mount = self.mount_check();
         let check_home = self.check_implied_home();
         let reclaim_files = self.has_subordinate_ids().then(|| self.reclaim_files());
 
         let work = crate::spans::spawn_blocking(move || {
             refusal.map_or(Ok(()), Err)?;
+            check_mount()?;
             if let Some(check) = check_home {
                 check();
             }
@@ -194,7 +196,7 @@ impl AttemptActor {
             let reason = "an input changed before the task had started".to_owned();
             AttemptEvent::Admitted(Err(AttemptOutcome::Lost { reason }))
         };
-        self.transfer = Some(self.spawn_step(work, to_event, ctx));
+        self.transfer = Some(self.spawn_step(self.until_disk_fault(work), to_event, ctx));
     }
 
     /// Compares the fetched files with their hashes, as the task's user.
