@@ -7,6 +7,7 @@ use crate::clock;
 use crate::own_disks::OwnDisks;
 use crate::replaced_coordinators::ReplacedCoordinators;
 use crate::replication::{CLOCK_OFF_MS, Replica, UploadSpaceCheck};
+use crate::worker_disks::WorkerDiskFaults;
 use lote_shared::network::{IncomingStreams, Network, OpenError, PeerId, Protocol};
 use lote_types::protocol::coordinator_health::CoordinatorCondition;
 use lote_types::protocol::disk_health::CoordinatorDiskFaults;
@@ -30,6 +31,7 @@ pub struct OwnHealth {
     disk_space: Arc<UploadSpaceCheck>,
     copies: CopiesStatus,
     replaced: ReplacedCoordinators,
+    worker_disks: WorkerDiskFaults,
     disks: Option<OwnDisks>,
     /// When the current refusal of uploads was first noticed, by the monotonic clock.
     refusing_since: Arc<Mutex<Option<Duration>>>,
@@ -46,6 +48,7 @@ impl OwnHealth {
             disk_space,
             copies,
             replaced: ReplacedCoordinators::default(),
+            worker_disks: WorkerDiskFaults::default(),
             disks: None,
             refusing_since: Arc::default(),
         }
@@ -79,6 +82,11 @@ impl OwnHealth {
     /// The coordinators that this one has replaced. Other coordinators are not told about them.
     pub(crate) fn replaced(&self) -> &ReplacedCoordinators {
         &self.replaced
+    }
+
+    /// The faults that workers have reported to this coordinator.
+    pub(crate) fn worker_disks(&self) -> &WorkerDiskFaults {
+        &self.worker_disks
     }
 
     pub fn condition(&self) -> CoordinatorCondition {

@@ -46,6 +46,7 @@ mod stored_jobs;
 mod task_log;
 pub mod tunnels;
 pub mod version_upgrade;
+mod worker_disks;
 
 #[doc(hidden)]
 pub use crate::released_paths::root::*;

@@ -190,6 +190,9 @@ impl HealthChecks {
 
         let serving = health_exchange::serve(network.accept(Protocol::Condition)?, own.clone());
         background.spawn("reporting health to other coordinators", serving);
+
+        let serving = own.worker_disks().clone().serve(network.accept(Protocol::WorkerDisk)?);
+        background.spawn("receiving the disk faults of workers", serving);
         Ok(HealthChecks { disks, upload_space, copies_status, own })
     }
 

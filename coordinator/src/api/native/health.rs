@@ -20,7 +20,7 @@ use lote_core::state::blobs::COPIES_DEFAULT;
 use lote_core::state::{BackupFault, BlockedWorker, Cluster, HostRecord, HostState, PoolRecord};
 use lote_types::model::{FullWorkerDisk, NodeError, Timestamp};
 use lote_types::protocol::coordinator_health::{CoordinatorCondition, CopiesHealth};
-use lote_types::protocol::disk_health::CoordinatorDiskFaults;
+use lote_types::protocol::disk_health::{CoordinatorDiskFaults, DiskFault};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
@@ -180,6 +180,8 @@ struct HealthInputs {
     mixed_pools: Vec<String>,
     /// Names of the workers whose nodes take no tasks for lack of disk space, with their findings.
     full_disk_workers: Vec<(String, Option<FullWorkerDisk>)>,
+    /// Names of the workers whose disk has a fault, with the faults.
+    worker_disk_faults: Vec<(String, DiskFault)>,
     /// Names of the workers that do not answer, and are not lost yet.
     unresponsive_workers: Vec<String>,
     /// Names of the workers that have not returned from a reboot in time.
@@ -357,6 +359,7 @@ fn gather_inputs(sources: &StatusSources, viewer: StatusViewer) -> HealthInputs 
                 .collect(),
             unresponsive_workers: unresponsive_workers(cluster, now),
             full_disk_workers: full_disk_workers(cluster),
+            worker_disk_faults: worker_disk_faults(cluster, sources),
             overdue_reboots: overdue_reboots(cluster, now),
             failed_workers: failed_workers(cluster),
             machine_faults: fatal_machine_faults(cluster),
@@ -405,6 +408,14 @@ fn full_disk_workers(cluster: &Cluster) -> Vec<(String, Option<FullWorkerDisk>)>
     member_hosts(cluster)
         .filter(|host| cluster.full_since(host).is_some())
         .map(|host| (host.name.clone(), findings(host)))
+        .collect()
+}
+
+fn worker_disk_faults(cluster: &Cluster, sources: &StatusSources) -> Vec<(String, DiskFault)> {
+    let faults = sources.own.worker_disks();
+    let now = crate::clock::monotonic();
+    member_hosts(cluster)
+        .filter_map(|host| Some((host.name.clone(), faults.get(&host.peer, now)?)))
         .collect()
 }
 
@@ -546,7 +557,7 @@ pub fn render(problems: &[Problem]) -> ClusterHealth {
 mod tests {
     use super::*;
     use lote_types::protocol::coordinator_health::FullDisk;
-    use lote_types::protocol::disk_health::{DiskFault, DiskState};
+    use lote_types::protocol::disk_health::DiskState;
 
     const WHOLE: CopiesHealth = CopiesHealth { keepers: 7, are_whole: true, missing: 0, lost: 0 };
 

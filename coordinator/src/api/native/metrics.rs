@@ -2,12 +2,13 @@
 
 mod cluster_gauges;
 
+use self::cluster_gauges::HostLabels;
 use super::health::{self, ProblemKind};
 use super::status::{self, StatusSources};
 use crate::api::batch::lookup;
 use crate::engine::Engine;
 use crate::health_exchange::OwnHealth;
-use lote_core::state::{Cluster, HostRecord};
+use lote_core::state::{Cluster, HostRecord, HostState};
 use lote_types::model::NodeState;
 use lote_types::protocol::disk_health::DiskState;
 use prometheus_client::encoding::{EncodeLabelSet, text};
@@ -77,6 +78,7 @@ pub struct PrometheusMetrics {
     loads: Family<LoadLabels, Gauge<f64, AtomicU64>>,
     disk_free: Gauge,
     disk_states: Family<DiskLabels, Gauge>,
+    worker_disks: Family<HostLabels, Gauge>,
     storage_spare: Gauge,
     log_entries_behind: Gauge,
 }
@@ -134,6 +136,11 @@ impl Default for PrometheusMetrics {
                 "disk_state",
                 "1 for the current state of each disk of this coordinator",
             ),
+            worker_disks: register(
+                &mut registry,
+                "host_disk_state",
+                "1 for the current state of each worker's disk",
+            ),
             storage_spare: register(
                 &mut registry,
                 "storage_spare_bytes",
@@ -185,6 +192,7 @@ impl PrometheusMetrics {
         self.update_loads(&sources.engine);
         self.update_coordinators(sources);
         self.update_disks(&sources.own);
+        sources.engine.read(|cluster| self.update_worker_disks(cluster, &sources.own));
     }
 
     fn update_disks(&self, own: &OwnHealth) {
@@ -207,6 +215,20 @@ impl PrometheusMetrics {
 
         if let Some(spare) = own.spare_storage_bytes() {
             self.storage_spare.set(gauge_value(spare));
+        }
+    }
+
+    fn update_worker_disks(&self, cluster: &Cluster, own: &OwnHealth) {
+        let now = crate::clock::monotonic();
+        self.worker_disks.clear();
+        for host in cluster.present_hosts() {
+            let state = match own.worker_disks().get(&host.peer, now) {
+                Some(fault) => fault.state,
+                None if host.state != HostState::Joined => continue,
+                None if cluster.full_since(host).is_some() => DiskState::Full,
+                None => DiskState::Good,
+            };
+            self.worker_disks.get_or_create(&HostLabels::new(host, state.label())).set(1);
         }
     }
 
@@ -322,6 +344,7 @@ mod tests {
         drop(metrics.problems_by_kind.get_or_create(&ProblemLabels { kind: "full_disk" }));
         drop(metrics.coordinators.get_or_create(&AnswerLabels { answers: String::new() }));
         drop(metrics.disk_states.get_or_create(&DiskLabels { disk: "log", state: "good" }));
+        drop(metrics.worker_disks.get_or_create(&HostLabels::default()));
         drop(metrics.loads.get_or_create(&LoadLabels { host: 1, resource: "cpu" }));
         let mut text = String::new();
         text::encode(&mut text, &metrics.registry).unwrap();

@@ -29,6 +29,7 @@ pub(super) fn find_problems(inputs: &HealthInputs) -> Vec<Problem> {
     diagnosis.check_uploads();
     diagnosis.check_copies();
     diagnosis.check_backups();
+    diagnosis.check_worker_disks();
     diagnosis.check_lost_workers();
     diagnosis.check_unfit_workers();
     diagnosis.check_held_jobs();
@@ -283,6 +284,15 @@ impl Diagnosis<'_> {
                 ),
             };
             self.report(ProblemKind::Backup, false, text);
+        }
+    }
+
+    fn check_worker_disks(&mut self) {
+        for (name, fault) in &self.inputs.worker_disk_faults {
+            let details = self.inputs.fault_details(fault);
+            let text =
+                format!("the disk of worker {name} {}, so it takes no tasks{details}", fault.state);
+            self.report(ProblemKind::DiskFault, false, text);
         }
     }
 

@@ -10,15 +10,15 @@ use prometheus_client::metrics::family::Family;
 use prometheus_client::metrics::gauge::Gauge;
 use prometheus_client::registry::Registry;
 
-#[derive(Debug, Clone, PartialEq, Eq, Hash, EncodeLabelSet)]
-struct HostLabels {
+#[derive(Debug, Clone, Default, PartialEq, Eq, Hash, EncodeLabelSet)]
+pub(super) struct HostLabels {
     host: u32,
     name: String,
     state: &'static str,
 }
 
 impl HostLabels {
-    fn new(host: &HostRecord, state: &'static str) -> HostLabels {
+    pub fn new(host: &HostRecord, state: &'static str) -> HostLabels {
         // A worker chooses its name, which must not break the format.
         let name = host.name.replace(
             |character: char| character.is_control() || matches!(character, '"' | '\\'),
