@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 import time
 from dataclasses import dataclass
 
@@ -34,7 +35,7 @@ MOUNT_POINTS = {"log": ".", "storage": "coordinator/chunks"}
 
 @dataclass(frozen=True)
 class Row:
-    #: `one` or `all` of three coordinators, or the `sole` one.
+    #: `one` or `all` of three coordinators, or the `sole` one; `one` of two workers.
     scope: str
     disk: str
     faults: list[Fault]
@@ -47,6 +48,8 @@ class Row:
 
     @property
     def members(self) -> list[str]:
+        if self.disk == "worker":
+            return ["w1"]
         return ["c1", "c2", "c3"] if self.scope == "all" else ["c1"]
 
     @property
@@ -74,14 +77,24 @@ TABLE = [
     Row("sole", "log", SILENT_FAULTS, "disk_fault", is_safe=False, readiness=503),
     Row("sole", "log", [Fault.FULL], "full_disk", is_safe=False, readiness=503),
 ]
-CASES = [pytest.param(row, fault, id=f"{row.scope}-{row.disk}-{fault.value}") for row in TABLE for fault in row.faults]
+WORKER_TABLE = [
+    Row("one", "worker", [Fault.SLOW_SYNCS], None, is_safe=True, readiness=200),
+    Row("one", "worker", BAD, "disk_fault", is_safe=True, readiness=200),
+    Row("one", "worker", [Fault.FULL], "unusable_nodes", is_safe=True, readiness=200),
+]
+
+
+def cases(rows: list[Row]) -> list:
+    return [
+        pytest.param(row, fault, id=f"{row.scope}-{row.disk}-{fault.value}") for row in rows for fault in row.faults
+    ]
 
 
 def eventually(what: str, condition):
     return wait_for(what, condition, TIMEOUT_S, interval=0.5)
 
 
-@pytest.mark.parametrize(("row", "fault"), CASES)
+@pytest.mark.parametrize(("row", "fault"), cases(TABLE))
 def test_a_disk_fails_and_heals(lote_cluster, faulty_disks, folder, gate, row, fault):  # noqa: F811
     disks = [faulty_disks(folder / name / MOUNT_POINTS[row.disk]) for name in row.members]
     lab = DiskLab(lote_cluster(coordinators=1 if row.scope == "sole" else 3, workers=2, lease=300))
@@ -121,6 +134,37 @@ def test_a_disk_fails_and_heals(lote_cluster, faulty_disks, folder, gate, row, f
     check_recovery(lab, jobs)
 
 
+@pytest.mark.parametrize(("row", "fault"), cases(WORKER_TABLE))
+def test_a_workers_disk_fails_and_heals(lote_cluster, faulty_disks, folder, gate, row, fault):  # noqa: F811
+    disk = faulty_disks(folder / "w1")
+    lab = DiskLab(lote_cluster(coordinators=3, workers=1, lease=300))
+    lab.lote("c1", "pool", "create", "farm", "--machines")
+    lab.submit_copy("c1", "early", gate.wait)
+    eventually("the first task to start on w1", gate.waiting)
+    lab.cluster.add_worker()
+
+    disk.inject(fault)
+    gate.open()
+    lab.submit_copy("c1", "unwarned")
+
+    check_status(lab, row, fault)
+    metric = re.compile(rf'lote_host_disk_state{{host="\d+",name="w1",state="{STATES[fault]}"}} 1')
+    for name in lab.cluster.coordinators:
+        eventually(f"the metric of {name}", lambda name=name: metric.search(lab.page(name, "/metrics").text))
+        assert lab.page(name, "/readyz").status_code == row.readiness
+
+    lab.store("c1", "during")
+    lab.submit_copy("c1", "late")
+    jobs = ["early", "unwarned", "late"]
+    for job in ["late"] if fault is Fault.HUNG else jobs:
+        lab.wait_for_copy("c1", job)
+
+    disk.heal()
+    lab.lote("c1", "submit", "--host=w1", "--wait", "--shell", "true")
+    repeated = [] if fault in (Fault.SLOW_SYNCS, Fault.HUNG) else ["early"]
+    check_recovery(lab, jobs + repeated)
+
+
 def check_exit(lab: DiskLab) -> None:
     process = lab.cluster.coordinators["c1"].process
     lab.upload("c1", "needs-only-the-log", size=0)
@@ -133,7 +177,7 @@ def check_status(lab: DiskLab, row: Row, fault: Fault) -> None:
         lab.wait_until_healthy()
     else:
         started = time.monotonic()
-        text = eventually(row.problem, lambda: dict(lab.problems(row.observer)).get(row.problem))
+        text = eventually(row.problem, lambda: dict(reversed(lab.problems(row.observer))).get(row.problem))
         tell(f"{row.scope} {row.disk}, {fault.value}: after {time.monotonic() - started:.0f} s, {text}")
         assert row.scope != "one" or row.members[0] in text
 

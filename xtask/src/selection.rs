@@ -68,6 +68,7 @@ pub const CI_CLUSTER_TESTS: &[&str] = &[
     "test_invariants.py",
     "test_logs.py",
     "test_recipes.py",
+    "test_worker_disk.py::test_only_a_task_that_needs_the_disk_runs_again[io-errors]",
     "test_moved_coordinator.py::test_two_clusters_swap_the_addresses_of_their_first_machines",
     "test_gpu_lending.py::test_a_forgotten_shell_is_warned_and_ended_for_a_waiting_job",
     "test_jobs_during_outages.py::test_a_worker_is_cut_off_for_more_than_the_wait",
@@ -157,6 +158,7 @@ pub const LONG_CLIENT_TESTS: &[&str] = &[
     "test_recovery_drill.py",
     // These tests boot a kernel under qemu.
     "test_kernel_limits.py",
+    "test_storage_on_nfs.py",
     crate::clients::REAL_LAB,
     // These tests run thousands of tasks.
     "test_job_command.py::test_tasks_of_an_array_are_ordinary_tasks",

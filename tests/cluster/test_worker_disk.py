@@ -1,0 +1,150 @@
+"""What becomes of a worker's tasks and files when its disk has a fault, and that a sound disk raises no alarm."""
+
+from __future__ import annotations
+
+import os
+import signal
+import subprocess
+import time
+from contextlib import ExitStack
+
+import pytest
+from faulty_disk import Fault, faulty_disks  # noqa: F401
+from harness.moved_clock import HOUR, MovedClock
+from harness.promises import NOTHING_IS_LOST, NOTHING_RUNS_TWICE, promise
+from lote_cluster import binary, wait_for
+from readiness import page
+from rig import cli
+from rig.process import Process, crash_host
+
+pytestmark = [pytest.mark.cluster, pytest.mark.timeout(240)]
+
+IS_FULL_SIZE = os.environ.get("LOTE_SLOW") == "1"
+
+
+def lote(cluster, *arguments) -> str:
+    coordinator = cluster.coordinators["c1"]
+    environment = {**os.environ, "LOTE_DATA_DIR": str(coordinator.data_dir)}
+    with coordinator.host.entered():
+        done = subprocess.run([binary(), *arguments], env=environment, capture_output=True, text=True, check=False)
+    assert done.returncode == 0, done.stdout + done.stderr
+    return done.stdout
+
+
+def submit(cluster, job: str, script: str, *options: str) -> None:
+    lote(cluster, "submit", "--pool", "p", "--id", job, *options, "--", "sh", "-c", script)
+
+
+def wait_for_status(cluster, text: str) -> None:
+    wait_for(f"`{text}` in the status", lambda: text in " ".join(lote(cluster, "status").split()), 90, interval=0.5)
+
+
+def assert_no_alarm(cluster) -> None:
+    """A monitor logs every change of its verdict, however short."""
+    for member in cluster.members.values():
+        assert "disk_monitor" not in member.log.read_text()
+
+
+@pytest.fixture
+def disk(faulty_disks, folder):  # noqa: F811
+    return faulty_disks(folder / "w1")
+
+
+@pytest.fixture
+def cluster(disk, lote_cluster):
+    cluster = lote_cluster(coordinators=1, workers=1, lease=60)
+    lote(cluster, "pool", "create", "p", "--nodes", "1", "--slots", "3", "--wait")
+    return cluster
+
+
+@pytest.mark.parametrize("fault", [Fault.IO_ERRORS, Fault.READ_ONLY, Fault.VANISHED], ids=lambda fault: fault.value)
+def test_only_a_task_that_needs_the_disk_runs_again(cluster, disk, folder, fault, gate, second_gate):
+    starts = folder / "starts"
+    submit(cluster, "earlier", "echo kept >result", "--wait")
+    submit(cluster, "writes", f'echo writes >>{starts}; {gate.wait}; echo 1 >"$AZ_BATCH_TASK_WORKING_DIR/result"')
+    submit(cluster, "computes", f"echo computes >>{starts}; {second_gate.wait}")
+    wait_for("both tasks", lambda: gate.waiting() and second_gate.waiting())
+
+    disk.inject(fault)
+    submit(cluster, "new", f"echo new >>{starts}")
+    gate.open()
+    wait_for_status(cluster, "the disk of worker w1")
+    wait_for("the closed node", lambda: "DiskFault" in lote(cluster, "node", "list", "p"))
+    second_gate.open()
+    lote(cluster, "job", "wait", "computes")
+    assert "new" not in starts.read_text()
+    assert "disk_monitor" in cluster.workers["w1"].log.read_text()
+
+    disk.heal()
+    for job in ("writes", "new"):
+        lote(cluster, "job", "wait", job)
+    with promise(NOTHING_RUNS_TWICE):
+        assert sorted(starts.read_text().split()) == ["computes", "new", "writes", "writes"]
+    with promise(NOTHING_IS_LOST):
+        lote(cluster, "job", "collect", "earlier", "result", "--to", folder / "collected")
+        assert [file.read_text() for file in folder.glob("collected/**/result")] == ["kept\n"]
+
+
+def test_a_hung_disk_is_named_although_it_blocks_the_actors(cluster, disk):
+    submit(cluster, "earlier", "true", "--wait")
+    disk.inject(Fault.HUNG)
+    # The node's actor itself moves the task's directory aside.
+    lote(cluster, "job", "delete", "earlier")
+
+    wait_for_status(cluster, f"the disk of worker w1 does not respond, so it takes no tasks ({disk.folder}")
+    assert 'name="w1",state="stalled"} 1' in page(cluster.coordinators["c1"], "/metrics")[1]
+
+    disk.heal()
+    submit(cluster, "later", "true", "--wait")
+
+
+def test_a_sleep_during_a_probe_raises_no_alarm(faulty_disks, lote_cluster, folder, monkeypatch):  # noqa: F811
+    disks = [faulty_disks(folder / name) for name in ("c1", "w1")]
+    clock = MovedClock(folder)
+    monkeypatch.setitem(cli.ENVIRONMENT, "LD_PRELOAD", clock.variables["LD_PRELOAD"])
+    cluster = lote_cluster(coordinators=1, workers=1, lease=60)
+    lote(cluster, "pool", "create", "p", "--nodes", "1", "--wait")
+
+    # Every monitor begins a probe within this time, and cannot finish it.
+    for disk in disks:
+        disk.inject(Fault.HUNG)
+    time.sleep(6)
+    for member in cluster.members.values():
+        os.kill(member.process.pid, signal.SIGSTOP)
+    time.sleep(21)
+
+    clock.suspend(8 * HOUR)
+    for member in cluster.members.values():
+        member.thaw()
+    time.sleep(2)
+    assert_no_alarm(cluster)
+
+
+@pytest.mark.timeout(1200)
+def test_a_busy_machine_raises_no_alarm(lote_cluster, folder):
+    """All members share the machine's disk with `dd`, and its cores with 30 endless loops."""
+    cluster = lote_cluster(coordinators=3, workers=2, lease=60)
+    lote(cluster, "pool", "create", "p", "--nodes", "2", "--wait")
+    (folder / "input").write_bytes(os.urandom(8 << 20))
+    lote(cluster, "storage", "cp", folder / "input", "files/input")
+    lote(cluster, "status", "--wait")
+
+    def chunk_files() -> set:
+        return set(folder.glob("c?/coordinator/chunks/??/*"))
+
+    copies = chunk_files()
+    assert copies
+
+    writer = f"while dd if=/dev/zero of={folder}/ballast bs=1M count=2048 conv=fsync; do :; done"
+    with ExitStack() as load:
+        load.callback(crash_host, cluster.client)
+        for script in [writer, *["while :; do :; done"] * 30]:
+            load.callback(Process(cluster.client, ["sh", "-c", script], folder / "load.log").kill)
+
+        end = time.monotonic() + (600 if IS_FULL_SIZE else 20)
+        while time.monotonic() < end:
+            lote(cluster, "submit", "--pool", "p", "--input", "files/input", "--wait", "--shell", "true")
+            assert "unusable" not in lote(cluster, "node", "list", "p")
+
+    assert_no_alarm(cluster)
+    assert chunk_files() == copies, "a repair has made further copies"
