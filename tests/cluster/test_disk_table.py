@@ -138,7 +138,8 @@ def test_a_disk_fails_and_heals(lote_cluster, faulty_disks, folder, gate, row, f
 def test_a_workers_disk_fails_and_heals(lote_cluster, faulty_disks, folder, gate, row, fault):  # noqa: F811
     disk = faulty_disks(folder / "w1")
     lab = DiskLab(lote_cluster(coordinators=3, workers=1, lease=300))
-    lab.lote("c1", "pool", "create", "farm", "--machines")
+    # Each worker has room for one such node.
+    lab.lote("c1", "pool", "create", "farm", "--nodes=2", "--cores=2")
     lab.submit_copy("c1", "early", gate.wait)
     eventually("the first task to start on w1", gate.waiting)
     lab.cluster.add_worker()
