@@ -27,7 +27,8 @@ impl OwnDisks {
         })
     }
 
-    /// Makes the probes write only while the coordinator itself does.
+    /// Makes the probes write only after a write of stored files, or on request. The log's own
+    /// syncs show that its disk works.
     pub fn allow_sleep(&self) {
         self.log.set_idle(true);
         self.storage.set_idle(true);

@@ -125,7 +125,6 @@ impl DiskMonitor {
 
     /// Records that a sync on this disk has succeeded, so that a busy disk is not called stalled.
     pub fn note_sync(&self) {
-        self.note_write();
         self.disk.update(DiskVerdict::on_sync_finished);
     }
 
