@@ -244,11 +244,10 @@ impl NamespacePlan {
             MountStep::ReadOnly(folder) => {
                 mount::mount_bind_recursive(folder, folder)?;
                 // Keep the mount's existing flags, because a user namespace may not clear them.
+                #[expect(clippy::disallowed_methods, reason = "only the task's own process waits")]
+                let mount_flags = rustix::fs::statvfs(folder)?.f_flag;
                 let mut flags = MountFlags::BIND | MountFlags::RDONLY | NOSUID_NODEV;
-                flags.set(
-                    MountFlags::NOEXEC,
-                    rustix::fs::statvfs(folder)?.f_flag.contains(StatVfsMountFlags::NOEXEC),
-                );
+                flags.set(MountFlags::NOEXEC, mount_flags.contains(StatVfsMountFlags::NOEXEC));
                 mount::mount_remount(folder, flags, c"")
             }
         })
