@@ -28,6 +28,10 @@ def test_jobs_run_on_the_remote_and_notifications_in_the_folder(network, folder)
     notified = project / "notified"
     wait_for("the notification", lambda: notified.exists() and notified.read_text() == "workstation\n", 60)
 
+    stored = "cd project; lote run --with . --store out --store-in lote:copies"
+    assert "instead of --with" in workstation.run(f"{stored} cp input out", check=False).stderr
+    workstation.run(f"{stored} --remote gpu1,local cp input out")
+
 
 def test_the_refusal_of_a_snapshot_names_apparmors_setting(network, folder):
     workstation = RemoteSite(network, folder).add_workstation()

@@ -62,7 +62,8 @@ STEPS = [
 
 def machines(anna: Desk) -> list[str]:
     """The options that choose the machine without the project, and the one with it."""
-    return ["--label fast", f"--host {anna.machine.host.name}"]
+    own = anna("lote run --here --bring never printenv LOTE_HOST 2>/dev/null").strip()
+    return ["--label fast", f"--host {own}"]
 
 
 def test_each_resume_runs_what_has_changed_and_equals_a_local_run(anna):
@@ -89,7 +90,7 @@ def test_each_resume_runs_what_has_changed_and_equals_a_local_run(anna):
 
 def test_tasks_see_only_the_project_and_change_nothing_in_it(anna, folder):
     anna("mkdir lib .hidden ../more; echo one | tee lib/a gone .hidden/x >../more/b; printf 'n,m\\n1,2\\n' >rows.csv")
-    script = 'ls -A >$AZ_BATCH_TASK_DIR/seen; mv lib {n}; mv $AZ_BATCH_TASK_DIR/seen ../more/b {n}; rm "$HOME/gone"'
+    script = 'ls -A >$AZ_BATCH_TASK_DIR/seen; mv lib {n}; mv $AZ_BATCH_TASK_DIR/seen ../more/b {n}; rm ~/gone'
     for number, place in enumerate(machines(anna)):
         job = f"{SUBMIT} --with ../more {place} --id j{number} --table rows.csv --store-in lote:out{number}"
         job += f" --store '{{n}}/' --shell '{script}'"
@@ -109,11 +110,11 @@ def test_tasks_see_only_the_project_and_change_nothing_in_it(anna, folder):
     assert "the input `lib/a` differs" in anna(
         f"lote storage cp ./gone lote:clash/lib/a; {single} --with . --input lote:clash/ touch out", 1
     )
-    anna(f'{single} --with lib --shell "test ! -e gone; mv $PWD/lib/a out"; test -e lib/a')
     assert "`.hidden/x`, which the project leaves out" in anna(f"{single} --with . --dry-run cp .hidden/x out")
     assert "`lib/a`, which tasks will not find" in anna(f"{single} --with lib --dry-run cp lib/a out")
     for option in ["--sync .", "--bring never", "--folder lib", "--image x", "--stdout x", "--here"]:
         assert option.split()[0] in anna(f"{single} --with . {option} true", 1)
+    anna(f'{single} --with lib --shell "test ! -e gone && mv $PWD/lib/a out"; test -e lib/a')
 
     leftovers = ["folders/*/stages/*", "folders/unsent/*", "overlay-work/*"]
     wait_for("the stages' removal", lambda: not any(list(folder.rglob(pattern)) for pattern in leftovers))

@@ -225,3 +225,35 @@ impl MachineFiles for ThisMachine {
             .collect()
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use lote_keeper::users::UnixCredentials;
+
+    #[test]
+    #[ignore = "needs root"]
+    fn a_scratch_folder_is_mounted_only_for_its_owner() {
+        const USER: u32 = 60_001;
+
+        for (owner, expected) in [(USER, None), (USER + 1, Some(io::ErrorKind::PermissionDenied))] {
+            let base = tempfile::tempdir().unwrap();
+            let stage = Stage(base.path().join("stage"));
+            let scratch = ScratchLayer::new(base.path().join("wd"), base.path(), &stage);
+            fs::create_dir_all(stage.0.join("lower")).unwrap();
+            fs::create_dir(&scratch.folder).unwrap();
+            std::os::unix::fs::chown(&scratch.folder, Some(owner), None).unwrap();
+
+            let overlay =
+                Overlay { scratch: Some(&scratch), ..Overlay::new(0, "lower".to_owned()) };
+            let plan = NamespacePlan {
+                stage: c_path(&stage.0).unwrap(),
+                overlays: vec![overlay.prepare(&stage, None).unwrap()],
+                steps: Vec::new(),
+            };
+            let user = UnixCredentials { user: USER, group: USER, also: USER };
+            let mounted = plan.execute(None, Some((user, &[])));
+            assert_eq!(mounted.err().map(|error| error.kind()), expected);
+        }
+    }
+}

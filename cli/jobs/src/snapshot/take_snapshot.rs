@@ -171,18 +171,13 @@ impl SnapshotListing {
         warnings
     }
 
-    /// Names the links that lead out of the snapshot from one of its folders, and what helps.
-    pub fn outward_links(&self, scan: &FolderScan) -> Option<String> {
+    /// Names the links that lead out of the snapshot from one of its folders, and returns their
+    /// targets.
+    pub fn outward_links(&self, scan: &FolderScan) -> Option<(String, Vec<PathBuf>)> {
         let outward = scan.links_out_of(&self.scans).filter(|(_, target)| !self.covers(target));
         let (links, targets): (Vec<_>, Vec<_>) = outward.unzip();
-        if links.is_empty() {
-            return None;
-        }
-        Some(format!(
-            "{}; {}",
-            abbreviated_list(links.into_iter().map(display_path)),
-            warnings::advice_for_outside_paths(self.folder(), &targets)
-        ))
+        (!links.is_empty())
+            .then(|| (abbreviated_list(links.into_iter().map(display_path)), targets))
     }
 
     /// Finds the files from rounds of the awaited jobs, and warns if the user has changed any.
@@ -215,10 +210,12 @@ impl SnapshotListing {
         let UploadedSnapshot { snapshot, mut summary, .. } =
             self.upload_trees(client, probe).await?;
 
-        if let Some(links) = outward_links {
+        if let Some((links, targets)) = outward_links {
+            let advice =
+                warnings::advice_for_outside_paths(Path::new(&snapshot.folder.path), &targets);
             summary += &format!(
                 "\nlote: results that are written through these symbolic links will not be copied \
-                 back, because the links point outside the folder: {links}"
+                 back, because the links point outside the folder: {links}; {advice}"
             );
         }
         Ok((snapshot, summary))

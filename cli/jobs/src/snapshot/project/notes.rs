@@ -65,8 +65,11 @@ pub(super) fn warnings(listing: &SnapshotListing, submission: &Submission) -> Ve
     for scan in outside_environments(listing) {
         warnings.extend(stored_names.warn_about_copies(scan));
         warnings.extend(warn_about_secrets(scan));
-        warnings.extend(listing.outward_links(scan).map(|links| {
-            format!("the targets of these symbolic links are neither sent nor compared: {links}")
+        warnings.extend(listing.outward_links(scan).map(|(links, _)| {
+            format!(
+                "the targets of these symbolic links are neither sent nor compared: {links}; \
+                 add their folders with --with"
+            )
         }));
     }
     warnings
