@@ -13,7 +13,7 @@ import random
 import statistics
 import sys
 import time
-from concurrent.futures import ProcessPoolExecutor
+from concurrent.futures import Future, ProcessPoolExecutor
 from contextlib import ExitStack
 from dataclasses import dataclass
 from pathlib import Path
@@ -37,8 +37,6 @@ class Row:
     #: The tasks that compute at once, on all workers together.
     cores: int = 8
     is_limited: bool = True
-    #: How long a packet may wait for the limited link.
-    queue_ms: int = 20
     round_trip_ms: int = 0
     has_equal_tasks: bool = True
     has_lock: bool = False
@@ -46,7 +44,6 @@ class Row:
 
 ROWS = {
     "eight": Row("eight slots"),
-    "long-queue": Row("eight slots, a link that queues packets for 400 ms", queue_ms=400),
     "loopback": Row("eight slots, loopback", workers=0, is_limited=False),
     "distant": Row("eight slots, round trip of 50 ms", round_trip_ms=50),
     "distant-fast": Row(
@@ -77,11 +74,11 @@ def busy_share(marks: str, cores: int) -> float:
     return computed / cores / (until - since)
 
 
-def limit_link(host: Host, bytes_per_second: float, queue_ms: int) -> None:
+def limit_link(host: Host, bytes_per_second: float) -> None:
     """Unlike `Network.slow`, this allows hardly any burst, which would favour a transfer that finds the link idle."""
     bits_per_second = int(bytes_per_second * FRAME_OVERHEAD * 8)
     burst_bytes = int(bytes_per_second / 100) + 8192
-    bucket = f"tbf rate {bits_per_second}bit burst {burst_bytes} latency {queue_ms}ms".split()
+    bucket = f"tbf rate {bits_per_second}bit burst {burst_bytes} latency 20ms".split()
     for namespace, device in [(host.namespace, "eth0"), (host.network.bridge, host.port)]:
         network.run("tc", "-n", namespace, "qdisc", "replace", "dev", device, "root", *bucket)
 
@@ -118,7 +115,7 @@ def measure(row: Row, program: Path, rounds: int, seconds: float) -> Figures:
 
         command = prepare_job(lab, row, rounds, seconds)
         if row.is_limited:
-            limit_link(lab.own, row.cores * FILE_BYTES / (seconds / 2), row.queue_ms)
+            limit_link(lab.own, row.cores * FILE_BYTES / (seconds / 2))
 
         started = time.monotonic()
         lab.shell(command)
@@ -126,14 +123,20 @@ def measure(row: Row, program: Path, rounds: int, seconds: float) -> Figures:
         return Figures(busy_share((folder / "marks").read_text(), row.cores), job_seconds, os.getloadavg()[0])
 
 
-def describe(runs: list[Figures]) -> str:
+def describe(outcomes: list[Future[Figures]]) -> str:
+    """Waits for the runs. One that fails does not cost the figures of the others."""
+    runs = [outcome.result() for outcome in outcomes if not outcome.exception()]
+    failures = "".join(f"\n    a run failed: {error}" for outcome in outcomes if (error := outcome.exception()))
+    if not runs:
+        return failures
+
     def summary(values: list[float], digits: int) -> str:
         return f"{statistics.median(values):.{digits}f} ({min(values):.{digits}f} to {max(values):.{digits}f})"
 
     busy = summary([run.busy_share for run in runs], 3)
     seconds = summary([run.job_seconds for run in runs], 1)
     load = summary([run.load for run in runs], 1)
-    return f"cores busy {busy}, seconds {seconds}, load {load}"
+    return f"cores busy {busy}, seconds {seconds}, load {load}{failures}"
 
 
 def main() -> None:
@@ -165,10 +168,13 @@ def main() -> None:
             for row in arguments.rows:
                 print(ROWS[row].title)
                 for build in programs:
-                    figures = [runs[row, build, turn].result() for turn in range(arguments.turns)]
-                    print(f"  {build:12}{describe(figures)}", flush=True)
+                    outcomes = [runs[row, build, turn] for turn in range(arguments.turns)]
+                    print(f"  {build:12}{describe(outcomes)}", flush=True)
         finally:
             pool.shutdown(cancel_futures=True)
+
+    if any(outcome.exception() for outcome in runs.values()):
+        sys.exit("some runs have failed")
 
 
 if __name__ == "__main__":
