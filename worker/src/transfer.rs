@@ -12,7 +12,6 @@ pub mod cluster_store;
 pub(crate) mod content_part;
 pub mod http;
 pub mod swarm;
-pub(crate) mod turns;
 pub(crate) mod write_from_cache;
 
 use futures::future::BoxFuture;

@@ -1,6 +1,5 @@
 //! A task's file of which the cluster's storage has a copy, and the observer of such files.
 
-use super::turns::JobQueues;
 use futures::future::BoxFuture;
 use lote_shared::chunks::file_trailer::Seal;
 use lote_shared::chunks::hash_tree::OFFSET_MAX;
@@ -20,9 +19,6 @@ pub(crate) trait TransferObserver: Send + Sync {
 
     /// No coordinator has accepted an upload, which will be tried again.
     fn on_upload_put_off(&self);
-
-    /// The queues in which the attempt's large transfers take turns, if they do.
-    fn queues(&self) -> Option<&JobQueues>;
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]

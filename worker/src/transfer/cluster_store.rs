@@ -38,7 +38,6 @@ use self::small_inputs::RecentInputs;
 use super::cluster_copy::TransferObserver;
 use super::content_part::{ContentPart, LocalChunks};
 use super::http::HttpStore;
-use super::turns::QueuesByJob;
 use super::write_from_cache::{self, ChunksPending, write_file};
 use super::{ContainerListPage, DownloadSource, Error, FileToFetch, ListedBlob, UploadSink};
 use crate::transfer::cache;
@@ -195,7 +194,6 @@ pub struct ClusterStore {
     recent_inputs: RecentInputs,
     swarm: HostSwarm,
     order: Arc<Mutex<CoordinatorOrder>>,
-    pub(crate) job_queues: QueuesByJob,
     /// Set in the clone that one attempt uses.
     observer: Option<Arc<dyn TransferObserver>>,
 }
@@ -237,7 +235,6 @@ impl ClusterStore {
             recent_inputs: RecentInputs::default(),
             swarm,
             order: Arc::default(),
-            job_queues: QueuesByJob::default(),
             observer: None,
         }
     }
@@ -566,8 +563,7 @@ impl ClusterStore {
         let Some(coordinator) = route.peers.first() else { return Ok(false) };
 
         // Writing occupies a thread for the whole download, so wait for a download slot first.
-        let queue = self.queues().map(|queues| &queues.downloads);
-        let (turn, permit) = self.swarm.acquire_permit_in_turn(*manifest, queue).await?;
+        let permit = self.swarm.acquire_permit(manifest.root).await?;
         let path = target.to_owned();
         let file = blocking(move || write_from_cache::create(&path, mode)).await?;
 
@@ -595,10 +591,9 @@ impl ClusterStore {
             );
         }
         if matches!(fetched, Ok(true)) {
-            turn.complete();
-            self.swarm.touch_cached(*manifest).await;
-        } else {
-            drop(turn);
+            let cache = self.cache.clone();
+            let manifest = *manifest;
+            blocking(move || Ok(cache::touch(&cache, &manifest))).await?;
         }
 
         drop(pending);

@@ -10,7 +10,6 @@
 use crate::transfer::chunk_folder::ChunkFolder;
 use crate::transfer::cluster_store::convert_error;
 use crate::transfer::content_part::{ContentPart, LocalChunks};
-use crate::transfer::turns::{TransferQueue, Turn};
 use crate::transfer::{Error, cache};
 use lote_shared::chunks::fetch::{self, ChunkFetcher, fetch_file};
 use lote_shared::chunks::in_flight::InFlightChunks;
@@ -172,16 +171,13 @@ impl HostSwarm {
             };
 
             download.pull(ids).await?;
-            download.is_partial = !self.touch_cached(*content).await;
+            let cache = self.local.cache.clone();
+            let content = *content;
+            let has_all = tokio::task::spawn_blocking(move || cache::touch(&cache, &content));
+            download.is_partial = !has_all.await.unwrap_or(false);
             Ok(())
         };
         permit.download(coordinator, None, (name, content.length), fetch_chunks).await
-    }
-
-    /// Marks the cached chunks of a content as used, and returns whether none is missing.
-    pub(super) async fn touch_cached(&self, content: Manifest) -> bool {
-        let cache = self.local.cache.clone();
-        tokio::task::spawn_blocking(move || cache::touch(&cache, &content)).await.unwrap_or(false)
     }
 
     /// Tells the coordinator that the cache has this content, so that a task which needs it runs on
@@ -218,23 +214,6 @@ impl HostSwarm {
         self.acquire_from(&self.file_permits, content).await
     }
 
-    /// Like [`HostSwarm::acquire_permit`], but an uncached content also waits for its turn.
-    /// The coordinator does not know of the download yet, so no other host waits for it.
-    pub(super) async fn acquire_permit_in_turn<'a>(
-        &'a self,
-        content: Manifest,
-        mut queue: Option<&'a TransferQueue>,
-    ) -> Result<(Turn<'a>, DownloadPermit<'a>), Error> {
-        let exclusive = self.downloads.of(content.root).lock_owned().await;
-        if queue.is_some() && self.touch_cached(content).await {
-            queue = None;
-        }
-
-        let slot = self.acquire_slot(&self.file_permits, exclusive);
-        let (turn, permit) = Turn::take(queue, content.length, slot).await;
-        Ok((turn, permit?))
-    }
-
     /// Like [`HostSwarm::acquire_permit`], for a bundle of small files. Bundles have their own slots,
     /// so large files do not delay them.
     pub async fn acquire_bundle_permit(
@@ -249,16 +228,8 @@ impl HostSwarm {
         permits: &'a Semaphore,
         content: ChunkId,
     ) -> Result<DownloadPermit<'a>, Error> {
-        let exclusive = self.downloads.of(content).lock_owned().await;
-        self.acquire_slot(permits, exclusive).await
-    }
-
-    async fn acquire_slot<'a>(
-        &'a self,
-        permits: &'a Semaphore,
-        exclusive: OwnedMutexGuard<()>,
-    ) -> Result<DownloadPermit<'a>, Error> {
         let stopped = |_| Error::Broken("the worker is stopping".into());
+        let exclusive = self.downloads.of(content).lock_owned().await;
         let permits = permits.acquire().await.map_err(stopped)?;
         Ok(DownloadPermit { swarm: self, _exclusive: exclusive, _slot: permits })
     }

@@ -6,10 +6,9 @@ use crate::node_files::cluster_files::{RecordedFile, TaskRecords};
 use crate::node_files::reclaim::Reclaimer;
 use crate::transfer::cluster_copy::{ClusterCopy, TransferObserver};
 use crate::transfer::cluster_store::ClusterStore;
-use crate::transfer::turns::JobQueues;
 use actix::Recipient;
 use futures::future::BoxFuture;
-use lote_types::model::{AttemptOutcome, AttemptRef, StoreRules};
+use lote_types::model::{AttemptOutcome, AttemptRef};
 use lote_types::protocol::files::REMOVED_FILES_PROTOCOL;
 use lote_types::protocol::host::AttemptRole;
 use parking_lot::Mutex;
@@ -28,7 +27,6 @@ pub(super) struct AttemptTransfers {
     files: Mutex<Vec<(PathBuf, ClusterCopy)>>,
     /// Whom to tell, once, that the attempt waits for the cluster's storage.
     waiting_report: Mutex<Option<(Recipient<AttemptProgress>, AttemptRef)>>,
-    queues: Option<Arc<JobQueues>>,
 }
 
 impl TransferObserver for AttemptTransfers {
@@ -41,10 +39,6 @@ impl TransferObserver for AttemptTransfers {
         if files.len() < FILES_MAX {
             files.push((path, copy));
         }
-    }
-
-    fn queues(&self) -> Option<&JobQueues> {
-        self.queues.as_deref()
     }
 
     fn on_upload_put_off(&self) {
@@ -63,18 +57,10 @@ impl AttemptActor {
                 AttemptName::Task(attempt) => Some((self.parent.progress.clone(), attempt)),
                 AttemptName::Start(_) => None,
             };
-            let queues = match (&self.subject, self.subject.store_rules()) {
-                (AttemptSubject::Task(work), StoreRules::Stamped(_)) => {
-                    Some(self.host.store.job_queues.of(self.node.grant.account, &work.job.job_id))
-                }
-                _ => None,
-            };
-
             Arc::new(AttemptTransfers {
                 reclaimer: Arc::clone(&self.host.reclaimer),
                 files: Mutex::default(),
                 waiting_report: Mutex::new(waiting_report),
-                queues,
             })
         });
         self.host.store.observed_by(Arc::<AttemptTransfers>::clone(transfers))

@@ -3,8 +3,7 @@
 
 use super::{ClusterStore, StorageClient, StorageRoute, convert_error};
 use crate::transfer::cluster_copy::{ClusterCopy, FileRole, TransferObserver, pieces_of};
-use crate::transfer::turns::JobQueues;
-use crate::transfer::{Error, redact_url};
+use crate::transfer::{Error, cache, redact_url};
 use lote_shared::chunks::{Manifest, fetch};
 use lote_shared::network::Protocol;
 use lote_shared::protocol_io::data::{self, DataRequest};
@@ -37,10 +36,6 @@ impl ClusterStore {
         ClusterStore { observer: Some(observer), ..self.clone() }
     }
 
-    pub(super) fn queues(&self) -> Option<&JobQueues> {
-        self.observer.as_ref()?.queues()
-    }
-
     pub(super) async fn make_room(&self, bytes: u64) -> bool {
         match &self.observer {
             Some(observer) if bytes >= ROOM_BYTES_MIN => observer.make_room(bytes).await,
@@ -54,7 +49,9 @@ impl ClusterStore {
             return;
         }
 
-        let copies = if self.swarm.touch_cached(content).await { 1 } else { 2 };
+        let cache = self.cache.clone();
+        let touching = tokio::task::spawn_blocking(move || cache::touch(&cache, &content));
+        let copies = if touching.await.unwrap_or(false) { 1 } else { 2 };
         self.make_room(content.length.saturating_mul(copies)).await;
     }
 

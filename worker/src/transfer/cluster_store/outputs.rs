@@ -6,7 +6,6 @@
 
 use super::{ClusterStore, StorageClient, StorageRoute, blocking, convert_error};
 use crate::transfer::Error;
-use crate::transfer::turns::Turn;
 use base64::Engine;
 use lote_shared::chunks::{self, ChunkId, ChunkLayout, ChunkStore, FileWriter, Manifest};
 use lote_shared::clock::monotonic_ms;
@@ -103,14 +102,10 @@ impl ClusterStore {
         peers: &[PeerId],
         output: &PreparedOutput<'_>,
     ) -> (Option<PeerId>, Result<(), Error>) {
-        let queue = self.queues().map(|queues| &queues.uploads);
-        let length = output.content.length();
-        let (turn, permit) = Turn::take(queue, length, self.acquire_stream_permit()).await;
-        let _permit = match permit {
+        let _permit = match self.acquire_stream_permit().await {
             Ok(permit) => permit,
             Err(error) => return (None, Err(error)),
         };
-
         let stream = self.open(peers, output.content.protocols()).await;
         let peer = stream.as_ref().ok().map(PeerStream::peer);
         // A coordinator that serves only `Data` cannot refuse the uploads of outdated attempts.
@@ -129,8 +124,6 @@ impl ClusterStore {
                 }
                 OutputContent::Cached(manifest) => {
                     client.give(&self.cache, manifest).await.map_err(convert_error)?;
-                    // The commit waits for disks, and leaves the link free.
-                    turn.complete();
                     client.commit(url, manifest, headers, metadata, producer).await
                 }
             };
@@ -225,13 +218,6 @@ impl OutputContent {
             Ok((manifest, hasher)) => Ok((OutputContent::Cached(manifest), hasher.finish())),
             Err(chunks::Error::Io { source, .. }) => Err(Error::Read(source)),
             Err(error) => Err(Error::Broken(error.to_string())),
-        }
-    }
-
-    fn length(&self) -> u64 {
-        match self {
-            OutputContent::InMemory(bytes) => bytes.len() as u64,
-            OutputContent::Cached(manifest) => manifest.length,
         }
     }
 
