@@ -9,6 +9,7 @@ import time
 from contextlib import ExitStack
 
 import pytest
+from disk_lab import DiskLab
 from faulty_disk import Fault, faulty_disks  # noqa: F401
 from harness.moved_clock import HOUR, MovedClock
 from harness.promises import NOTHING_IS_LOST, NOTHING_RUNS_TWICE, promise
@@ -125,15 +126,7 @@ def test_a_busy_machine_raises_no_alarm(lote_cluster, folder):
     """All members share the machine's disk with `dd`, and its cores with 30 endless loops."""
     cluster = lote_cluster(coordinators=3, workers=2, lease=60)
     lote(cluster, "pool", "create", "p", "--nodes", "2", "--wait")
-    (folder / "input").write_bytes(os.urandom(8 << 20))
-    lote(cluster, "storage", "cp", folder / "input", "files/input")
-    lote(cluster, "status", "--wait")
-
-    def chunk_files() -> set:
-        return set(folder.glob("c?/coordinator/chunks/??/*"))
-
-    copies = chunk_files()
-    assert copies
+    lab = DiskLab(cluster)
 
     writer = f"while dd if=/dev/zero of={folder}/ballast bs=1M count=2048 conv=fsync; do :; done"
     with ExitStack() as load:
@@ -143,8 +136,8 @@ def test_a_busy_machine_raises_no_alarm(lote_cluster, folder):
 
         end = time.monotonic() + (600 if IS_FULL_SIZE else 20)
         while time.monotonic() < end:
-            lote(cluster, "submit", "--pool", "p", "--input", "files/input", "--wait", "--shell", "true")
+            lote(cluster, "submit", "--pool", "p", "--input", "files/c1-large", "--wait", "--shell", "true")
             assert "unusable" not in lote(cluster, "node", "list", "p")
 
     assert_no_alarm(cluster)
-    assert chunk_files() == copies, "a repair has made further copies"
+    assert lab.repaired_chunks("c1") == 0
