@@ -239,6 +239,7 @@ def test_a_full_coordinator_is_skipped_and_a_task_waits_for_full_storage(members
     assert "refused" not in lote(members, "status")
 
     leave_spare(leader, 0)
+    wait_for("the next measurement", lambda: "refused" in lote(members, "status", at=leader))
     assert "will not fit" in lote(members, "host", "remove", other, at=leader)
 
 

@@ -1,7 +1,6 @@
 """The ids that users know find a task or a failed request in the members' logs, which hold no secret."""
 
 import re
-import shutil
 
 import pytest
 from harness.gates import Gate
@@ -62,12 +61,12 @@ def test_the_id_of_a_failed_request_finds_its_cause(lote_cluster, folder, monkey
     cluster = lote_cluster(coordinators=1, workers=0)
     leader = cluster.leader()
     (folder / "large").write_bytes(b"x" * 1_000_000)
-    # Without this folder, the coordinator cannot store a chunk.
-    (drafts,) = leader.data_dir.rglob("tmp")
-    shutil.rmtree(drafts)
+    lote(leader, "storage", "cp", str(folder / "large"), "lote:inputs/")
+    (chunk,) = leader.data_dir.rglob("chunks/chunks/*/*")
+    chunk.unlink()
 
-    error = lote(leader, "storage", "cp", str(folder / "large"), "lote:inputs/", succeeds=False)
+    error = lote(leader, "storage", "cp", "lote:inputs/large", "lote:inputs/copy", succeeds=False)
 
-    request = re.findall(r"503 ServerBusy, request ([\w-]+)", error)[-1]
+    request = re.findall(r"500 InternalError, request ([\w-]+)", error)[-1]
     cause = search(cluster, f"request={request}")[0]
-    assert "an error in the file storage" in cause and "/inputs/large" in cause
+    assert "an error in the file storage" in cause and "/inputs/copy" in cause

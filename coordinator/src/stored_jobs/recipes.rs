@@ -126,8 +126,11 @@ pub(crate) async fn save(
         let text = serde_json::to_vec(&saved).map_err(|error| not_stored(&error))?;
         writer.copy_from(text.as_slice()).map_err(|error| not_stored(&error))
     };
-    let (content, ()) =
-        tokio::task::spawn_blocking(write).await.map_err(|error| not_stored(&error))??;
+    let (content, ()) = files
+        .chunks
+        .run_blocking(move |_| Ok(write()))
+        .await
+        .map_err(|error| not_stored(&error))??;
 
     let put = BlobAction::Put {
         container: CONTAINER.to_owned(),

@@ -111,10 +111,9 @@ async fn append_block(call: &BlobCall<'_>, block: StoredBody) -> Result<HttpResp
             return Err(Code::BlockCountExceedsLimit.into());
         }
 
-        let chunks = call.api.storage.chunks.clone();
         let parts = [target.content, block.content].map(FilePart::whole);
-        let composed = tokio::task::spawn_blocking(move || compose(&chunks, &parts)).await;
-        let content = composed.map_err(|_| Error::new(Code::InternalError))??;
+        let content =
+            call.api.storage.chunks.run_blocking(move |chunks| compose(chunks, &parts)).await?;
 
         let action = BlobAction::Append {
             container: call.container.clone(),

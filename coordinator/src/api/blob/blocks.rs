@@ -189,10 +189,10 @@ async fn compose_current(
     let sources = read_commit_sources(api, target, block_list)?;
     let generation = sources.generation;
 
-    let chunks = api.storage.chunks.clone();
     let list = block_list.to_vec();
-    let composed = tokio::task::spawn_blocking(move || compose_list(&chunks, &list, sources)).await;
-    let (content, list, base) = composed.map_err(|_| Error::new(Code::InternalError))??;
+    let composing =
+        api.storage.chunks.run_blocking(move |chunks| Ok(compose_list(chunks, &list, sources)));
+    let (content, list, base) = composing.await??;
     Ok((content, BlockListBasis { generation, base, list }))
 }
 

@@ -23,7 +23,7 @@ use futures::TryStreamExt;
 use lote_core::state::blobs::{BlobAction, BlobExtra, CompletedCopy, Headers, Metadata};
 use lote_shared::chunks::concatenate::{FilePart, compose};
 use lote_shared::chunks::fetch::{self as transfer, ChunkFetcher};
-use lote_shared::chunks::{ChunkId, ChunkStore, Error as ChunkError, Manifest, read};
+use lote_shared::chunks::{ChunkId, ChunkStore, Manifest, read};
 use reqwest::dns::{Addrs, Name, Resolve, Resolving};
 use std::net::{IpAddr, Ipv6Addr, SocketAddr};
 use std::sync::{Arc, LazyLock};
@@ -226,9 +226,8 @@ async fn load_from_cluster(
         return Err(Code::RequestBodyTooLarge.into());
     }
 
-    let chunks = call.api.storage.chunks.clone();
-    let composed = tokio::task::spawn_blocking(move || compose(&chunks, &[part])).await;
-    let content = composed.map_err(|_| Error::new(Code::InternalError))??;
+    let content =
+        call.api.storage.chunks.run_blocking(move |chunks| compose(chunks, &[part])).await?;
 
     let adopted = transfer::fetch_file(
         &call.api.storage.chunks,
@@ -369,9 +368,8 @@ struct ChunkAdopter<'a>(&'a ChunkStore);
 
 impl ChunkFetcher for ChunkAdopter<'_> {
     async fn get(&mut self, ids: &[ChunkId]) -> Result<(), transfer::Error> {
-        let store = self.0.clone();
         let ids = ids.to_vec();
-        let adopt_all = move || {
+        let adopt_all = move |store: &ChunkStore| {
             let mut group = store.local().group();
             for id in ids {
                 match group.adopt(id) {
@@ -385,7 +383,7 @@ impl ChunkFetcher for ChunkAdopter<'_> {
             }
             group.commit()
         };
-        Ok(tokio::task::spawn_blocking(adopt_all).await.map_err(|_| ChunkError::Stopped)??)
+        Ok(self.0.run_blocking(adopt_all).await?)
     }
 }
 
