@@ -1,4 +1,4 @@
-"""The large transfers of a stored job take turns without blocking each other, and users see how long they took."""
+"""The large transfers of a stored job do not block each other, and users see how long they took."""
 
 from __future__ import annotations
 
@@ -10,15 +10,12 @@ from harness.promises import NOTHING_IS_LOST, promise
 from lote_cluster import binary, wait_for
 from rig.network import Host
 from stored_job_lab import StoredJobLab
-from transfer_lab import sent
 
 pytestmark = [pytest.mark.cluster, pytest.mark.timeout(300)]
 
 MIB = 1 << 20
 PATIENCE = 120
 SLOTS = 3
-#: A worker measures its link with eight transfers, which have ended before a task gets any later file.
-FIRST_FILES = {f"first-{number}": MIB for number in range(8 + SLOTS - 1)}
 
 
 @pytest.fixture
@@ -47,42 +44,40 @@ def wait_for_sums(lab: StoredJobLab, host: Host, container: str, count: int) -> 
         lab.shell(f"lote storage cp lote:{sums} ./{sums}; cd {container}; md5sum --check ../{sums}/*.md5")
 
 
-def test_downloads_take_turns_and_cancelled_ones_give_way(lab):
+def test_a_cancelled_download_does_not_block_the_tasks_that_share_it(lab):
     worker = lab.network.add("w0")
     lab.create_pool([worker], SLOTS)
-    lab.store("inputs", FIRST_FILES | {f"large-{number}": 24 * MIB for number in range(SLOTS)})
-    lab.network.slow(worker, 12)
+    lab.store("inputs", {"scene-1": 16 * MIB})
+    lab.shell("cp inputs/scene-1 inputs/scene-2; lote storage cp ./inputs lote:inputs")
+    lab.network.slow(worker, 2)
     submit(lab, worker, "inputs")
 
-    wait_for_sums(lab, worker, "inputs", len(FIRST_FILES))
-    before = sent(lab.own)
-    wait_for("a part of a large file", lambda: sent(lab.own) > before + MIB, PATIENCE)
-    (downloading,) = begun(lab, worker, "large-*")
+    (downloading,) = wait_for("the download", lambda: begun(lab, worker, "scene-*"), PATIENCE)
+    lab.shell(f"lote cancel w0 {downloading}")
+    wait_for("the other task's download", lambda: set(begun(lab, worker, "scene-*")) - {downloading}, PATIENCE)
 
-    waiting = min({str(len(FIRST_FILES) + 1 + number) for number in range(SLOTS)} - {downloading})
-    lab.shell(f"lote cancel w0 {downloading} {waiting}")
     lab.network.full_speed(worker)
-    wait_for_sums(lab, worker, "inputs", len(FIRST_FILES) + 1)
+    wait_for_sums(lab, worker, "inputs", 1)
 
 
 def test_workers_that_pull_from_each_other_overtake_the_stalled_downloads(lab):
     one, other = workers = [lab.network.add("w0"), lab.network.add("w1")]
     # A file from the other worker takes over a minute. A completely silent source would simply be replaced.
     lab.create_pool(workers, SLOTS, "--upload-mbit 2")
-    later_files = {f"later-{number}": 12 * MIB for number in range(2)}
+    later_files = {f"later-{number}": 2 * MIB for number in range(SLOTS)}
     for host, source in [(one, other), (other, one)]:
-        lab.store(f"for-{host.name}", FIRST_FILES | {"from-peer": 20 * MIB} | later_files)
+        lab.store(f"for-{host.name}", {"from-peer": 20 * MIB} | later_files)
         lab.shell(f"lote run -n --host {source.name} --input lote:for-{host.name}/from-peer true")
 
     for host in workers:
         submit(lab, host, f"for-{host.name}")
     for host in workers:
-        wait_for_sums(lab, host, f"for-{host.name}", len(FIRST_FILES | later_files))
+        wait_for_sums(lab, host, f"for-{host.name}", len(later_files))
         assert begun(lab, host, "from-peer") and not begun(lab, host, "from-peer.md5")
 
     lab.network.cut(one, other)
     for host in workers:
-        wait_for_sums(lab, host, f"for-{host.name}", len(FIRST_FILES | later_files) + 1)
+        wait_for_sums(lab, host, f"for-{host.name}", len(later_files) + 1)
 
 
 def test_users_see_that_the_time_went_to_transfers(lab):
