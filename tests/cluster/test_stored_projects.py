@@ -90,7 +90,7 @@ def test_each_resume_runs_what_has_changed_and_equals_a_local_run(anna):
 
 def test_tasks_see_only_the_project_and_change_nothing_in_it(anna, folder):
     anna("mkdir lib .hidden ../more; echo one | tee lib/a gone .hidden/x >../more/b; printf 'n,m\\n1,2\\n' >rows.csv")
-    script = 'ls -A >$AZ_BATCH_TASK_DIR/seen; mv lib {n}; mv $AZ_BATCH_TASK_DIR/seen ../more/b {n}; rm ~/gone'
+    script = "ls -A >$AZ_BATCH_TASK_DIR/seen; mv lib {n}; mv $AZ_BATCH_TASK_DIR/seen ../more/b {n}; rm ~/gone"
     for number, place in enumerate(machines(anna)):
         job = f"{SUBMIT} --with ../more {place} --id j{number} --table rows.csv --store-in lote:out{number}"
         job += f" --store '{{n}}/' --shell '{script}'"
