@@ -115,7 +115,7 @@ bugs! { Sabotage:
     WakeNoPool in "workflow",
     /// An account gets one more core than its quota.
     ExceedQuota in "workflow",
-    /// A worker does not probe its disk after an attempt has failed.
+    /// A worker does not probe its disk after a task has failed.
     SkipDiskProbe in "workflow",
 }
 

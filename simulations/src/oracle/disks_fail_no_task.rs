@@ -4,8 +4,8 @@
 use lote_core::state::TaskRecord;
 use lote_types::model::{FailureInfo, NodeError};
 
-/// `EX_IOERR`.
-pub const DISK_EXIT_CODE: i32 = 74;
+/// Above the codes that simulated processes draw.
+pub const DISK_EXIT_CODE: i32 = 256;
 
 pub fn disk_failure() -> FailureInfo {
     FailureInfo::server(NodeError::DISK_FAULT, "input/output error")

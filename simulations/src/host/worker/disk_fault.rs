@@ -1,7 +1,7 @@
 //! A worker's disk that fails and heals. While it is broken, every step of an attempt fails. As in
 //! the real worker, a periodic probe finds that late, and the probe after a failure at once.
 
-use super::{SimulatedWorker, WorkerEnvironment, WorkerTimer};
+use super::{SimulatedWorker, StartRun, WorkerEnvironment, WorkerTimer};
 use crate::oracle::disks_fail_no_task::{DISK_EXIT_CODE, disk_failure};
 use crate::planted_bugs::Sabotage;
 use lote_keeper::wire::ExitCause;
@@ -75,7 +75,9 @@ impl SimulatedWorker {
         }
 
         let is_unnoticed = environment.is_disk_broken() && !self.disk_state.is_fault();
-        if is_unnoticed && !environment.world.has_bug(Sabotage::SkipDiskProbe) {
+        let is_task = StartRun::from_key(attempt).is_none();
+        let skips_probe = is_task && environment.world.has_bug(Sabotage::SkipDiskProbe);
+        if is_unnoticed && !skips_probe {
             self.on_probe_due(environment);
         }
         if self.disk_state.is_fault() {
