@@ -8,6 +8,7 @@ for the files of all cores, in each direction, as a task computes. Each row give
 from __future__ import annotations
 
 import argparse
+import fcntl
 import os
 import random
 import statistics
@@ -113,7 +114,11 @@ def measure(row: Row, program: Path, rounds: int, seconds: float) -> Figures:
             stack.enter_context(delayed(lab.own, row.round_trip_ms))
         lab.create_pool(hosts, slots=3 if row.has_lock else row.cores // len(hosts))
 
-        command = prepare_job(lab, row, rounds, seconds)
+        # The uploads of runs that start together would overload the machine.
+        with open(__file__) as lock:
+            fcntl.flock(lock, fcntl.LOCK_EX)
+            command = prepare_job(lab, row, rounds, seconds)
+
         if row.is_limited:
             limit_link(lab.own, row.cores * FILE_BYTES / (seconds / 2))
 
