@@ -20,7 +20,7 @@ def test_the_wrong_file_option_points_to_the_right_one(ann):
         ("--file lote:tables/a", 1, "with --input"),
         ("--table lote:tables/a", 1, "lote storage cp"),
         ("--each 'photos/*.jpg'", 1, "write `lote:photos/*.jpg`"),
-        ("--input lote:tables/ --with .venv", 1, "--app"),
+        ("--input lote:tables/ --with . --folder tables", 1, "write `--with .`"),
         ("--input http://localhost/a", 1, "lote docs outside-data"),
         ("--each s3://bucket/", 1, "lote docs outside-data"),
     ]:

@@ -17,7 +17,8 @@ import pytest
 import released_scenario
 from json_shapes import Rules, breaks, from_text, shape_of, to_text
 
-pytestmark = pytest.mark.once
+# The scenario takes a minute, and several on a busy machine.
+pytestmark = [pytest.mark.once, pytest.mark.timeout(300)]
 
 RECORDS = Path(__file__).resolve().parents[1] / "released"
 RELEASES = list(released_scenario.PARTS)
