@@ -17,8 +17,7 @@ import pytest
 import released_scenario
 from json_shapes import Rules, breaks, from_text, shape_of, to_text
 
-# The scenario takes a minute, and several on a busy machine.
-pytestmark = [pytest.mark.once, pytest.mark.timeout(300)]
+pytestmark = pytest.mark.once
 
 RECORDS = Path(__file__).resolve().parents[1] / "released"
 RELEASES = list(released_scenario.PARTS)

@@ -127,7 +127,7 @@ pub struct NodeActor {
     attempts: BTreeMap<AttemptRef, Addr<AttemptActor>>,
     packages: PackagesInUse,
     disk: full_disk::DiskChecks,
-    /// The writes that wait for the end of a disk fault. No task starts meanwhile, so they are
+    /// The writes that wait for the end of a disk fault. No task starts until then, so they are
     /// bounded by the node's directories.
     postponed_writes: Vec<NodeEffect>,
     start_task_actor: Option<(u32, Addr<AttemptActor>)>,

@@ -73,7 +73,7 @@ impl ProjectListing {
         (path.is_absolute() || self.mount == ProjectMount::BeneathScratch) && self.has(path)
     }
 
-    /// Whether a path lies in one of the folders, but is left out.
+    /// Whether a path is inside one of the folders, but is left out.
     pub fn omits(&self, path: &Path) -> bool {
         !self.has(path) && self.listing.covers(&normalize(path))
     }

@@ -30,7 +30,7 @@ impl Cluster {
         })
     }
 
-    /// Call this before the host is told to start the node. A version that arrives in between then
+    /// Call this before sending the order to start the node. A version that is added in between
     /// makes the node look older than it is, and never newer.
     pub(super) fn record_start_packages(&mut self, context: &mut ApplyContext, key: NodeKey) {
         if self.version() < ClusterVersion::V16 {
