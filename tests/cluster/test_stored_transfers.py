@@ -10,6 +10,7 @@ from harness.promises import NOTHING_IS_LOST, promise
 from lote_cluster import binary, wait_for
 from rig.network import Host
 from stored_job_lab import StoredJobLab
+from transfer_lab import sent
 
 pytestmark = [pytest.mark.cluster, pytest.mark.timeout(300)]
 
@@ -58,6 +59,29 @@ def test_a_cancelled_download_does_not_block_the_tasks_that_share_it(lab):
 
     lab.network.full_speed(worker)
     wait_for_sums(lab, worker, "inputs", 1)
+
+
+def test_a_stalled_upload_does_not_block_other_results_even_if_it_is_cancelled(lab):
+    worker = lab.network.add("w0")
+    lab.create_pool([worker], SLOTS)
+    lab.store("before", {"scene": MIB})
+    lab.store("after", {"scene": MIB})
+
+    # This result needs over six minutes, which is more than the test has.
+    lab.network.slow(worker, 8)
+    sent_before = sent(worker)
+    command = f"head -c {400 * MIB} /dev/urandom >frame"
+    lab.shell(f"lote submit -n --id large --store frame --store-in lote:large --shell '{command}'")
+    wait_for("the upload", lambda: sent(worker) > sent_before + 2 * MIB, PATIENCE, interval=0.2)
+
+    def copy_through_worker(container: str) -> None:
+        files = f"--each lote:{container}/ --store copy --store-in lote:{container}-copy"
+        lab.shell(f"lote submit -n --wait {files} --shell 'tac {{}} >copy'")
+        lab.shell(f"lote storage cp lote:{container}-copy/copy ./copy; tac {container}/scene | cmp - copy")
+
+    copy_through_worker("before")
+    lab.shell("lote cancel large")
+    copy_through_worker("after")
 
 
 def test_workers_that_pull_from_each_other_overtake_the_stalled_downloads(lab):
