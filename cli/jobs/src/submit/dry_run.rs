@@ -9,7 +9,7 @@ use super::stored_job::StoredSubmission;
 use super::{SubmitArguments, TasksToSubmit};
 use lote_api::stored_jobs::resume::RunReason;
 use lote_api::submission::{Submission, SubmissionTasks};
-use lote_client::common_options::{client, print_json_value};
+use lote_client::common_options::{client, print_json_value, stdout_is_terminal};
 use lote_terminal::output::{OutputFormat, one_line};
 use lote_terminal::{note, outln};
 use lote_types::format::is_terminal_control;
@@ -138,18 +138,20 @@ fn command_line(
     argv: &[String],
     output: &OutputTo,
 ) -> String {
+    // A script may pipe the lines into a shell that lacks `$'…'`.
+    let is_shown = stdout_is_terminal();
+    let quote = if is_shown { shell::quote_for_terminal } else { shell::quote_for_shell };
+
     let mut line = match (arguments.command_source(), argv.last()) {
-        (CommandSource::Script, _) => {
-            shell::quote_for_shell(&[&[SCRIPT_FILE.to_owned()], argv].concat())
-        }
-        (CommandSource::Words, _) | (_, None) => shell::quote_for_shell(argv),
-        (_, Some(script)) if script.contains(is_terminal_control) => shell::quote_for_shell(argv),
+        (CommandSource::Script, _) => quote(&[&[SCRIPT_FILE.to_owned()], argv].concat()),
+        (CommandSource::Words, _) | (_, None) => quote(argv),
+        (_, Some(script)) if is_shown && script.contains(is_terminal_control) => quote(argv),
         (_, Some(script)) if output.paths().next().is_none() => script.clone(),
         (_, Some(script)) => format!("( {script} )"),
     };
 
     let arrow = if output.append { ">>" } else { ">" };
-    let quoted_path = |path: &str| shell::quote_for_shell(&[fill_plain(path, id)]);
+    let quoted_path = |path: &str| quote(&[fill_plain(path, id)]);
     if let Some(path) = &output.stdout {
         line += &format!(" {arrow} {}", quoted_path(path));
     }

@@ -49,7 +49,7 @@ impl CommandWithFiles {
             note!(
                 "`{program}` is treated as the name of a program; to run a shell command, write: \
                  --shell {}",
-                shell::quote_for_shell(command)
+                shell::quote_for_terminal(command)
             );
         }
 
@@ -59,7 +59,7 @@ impl CommandWithFiles {
             note!(
                 "`{program}` is treated as the name of a program; to call your shell's function, \
                  write: --export-all --shell {}",
-                shell::quote_for_shell(&[command.join(" ")])
+                shell::quote_for_terminal(&[command.join(" ")])
             );
         }
 

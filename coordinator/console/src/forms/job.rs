@@ -54,7 +54,7 @@ fn read_original(
     match copy_job(request, id) {
         Ok(Ok(job)) => {
             if let Some(copied) = &job.copied {
-                values.set("kept", shell::quote_for_shell(&copied.options()));
+                values.set("kept", shell::quote_for_terminal(&copied.options()));
                 values.set("left_out", copied.left_out_note().unwrap_or_default());
             }
             return Some(job);

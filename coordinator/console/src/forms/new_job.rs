@@ -158,7 +158,7 @@ impl JobFormData {
             words.extend(lines.iter().cloned());
         }
 
-        shell::quote_for_shell(&words)
+        shell::quote_for_terminal(&words)
     }
 
     fn file_templates(&self) -> FileTemplates {

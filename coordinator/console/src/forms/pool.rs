@@ -81,7 +81,7 @@ pub fn command(values: &mut FormValues) -> String {
     if !values.get("start").is_empty() {
         words.extend(["--start".to_owned(), start_command(values)]);
     }
-    shell::quote_for_shell(&words)
+    shell::quote_for_terminal(&words)
 }
 
 fn start_command(values: &FormValues) -> String {

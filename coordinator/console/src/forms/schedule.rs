@@ -95,7 +95,7 @@ pub fn command(values: &mut FormValues, now: Timestamp) -> String {
     words.extend(job.options());
     words.push("--".to_owned());
     words.extend(job.words);
-    shell::quote_for_shell(&words)
+    shell::quote_for_terminal(&words)
 }
 
 pub async fn create(

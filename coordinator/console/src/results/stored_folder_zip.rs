@@ -57,7 +57,7 @@ pub async fn serve(request: PageRequest, container: web::Path<String>) -> HttpRe
 }
 
 fn refuse(container: &str, folder: &str, reason: &str) -> HttpResponse {
-    let source = shell::quote_for_shell(&[format!("{container}/{folder}")]);
+    let source = shell::quote_for_terminal(&[format!("{container}/{folder}")]);
     let body = html! {
         h1 { "The folder cannot be downloaded here" }
         p { (reason) " " code { "lote storage cp " (source) " ./FOLDER" } " copies the folder." }

@@ -56,7 +56,7 @@ impl<'a> ShellLine<'a> {
 
             let mut words = Vec::new();
             for value in parallel_placeholders::fill(token.text, values, number) {
-                let quoted = shell::quote_for_script(std::slice::from_ref(&value));
+                let quoted = shell::quote_for_shell(std::slice::from_ref(&value));
                 if quoted == value || (token.quoting == Quoting::Words && !token.is_nested) {
                     words.push(quoted);
                 } else {

@@ -43,28 +43,28 @@ pub fn display_command(words: &[String]) -> String {
 /// Quotes a command for pasting into a shell, which also interprets `{a,b}` and `!`, unlike nodes.
 ///
 /// A word that a terminal cannot show is written as `$'…'`, which not every `/bin/sh` understands.
-/// Code that Lote runs itself therefore needs [`quote_for_script`].
-pub fn quote_for_shell(words: &[String]) -> String {
+/// Code that Lote runs itself therefore needs [`quote_for_shell`].
+pub fn quote_for_terminal(words: &[String]) -> String {
     let quoted = |word: &String| {
         if word.contains(is_terminal_control) { quote_with_escapes(word) } else { quote(word) }
     };
     words.iter().map(quoted).collect::<Vec<_>>().join(" ")
 }
 
-/// Like [`quote_for_shell`], but escapes line breaks too.
+/// Like [`quote_for_terminal`], but escapes line breaks too.
 pub fn quote_on_one_line(words: &[String]) -> String {
     let quoted = |word: &String| {
         if word.contains('\n') {
             quote_with_escapes(word)
         } else {
-            quote_for_shell(std::slice::from_ref(word))
+            quote_for_terminal(std::slice::from_ref(word))
         }
     };
     words.iter().map(quoted).collect::<Vec<_>>().join(" ")
 }
 
 /// Quotes words for a script that any shell can run. Control characters stay as they are.
-pub fn quote_for_script(words: &[String]) -> String {
+pub fn quote_for_shell(words: &[String]) -> String {
     words.iter().map(|word| quote(word)).collect::<Vec<_>>().join(" ")
 }
 
@@ -183,15 +183,15 @@ mod tests {
     #[test]
     fn control_characters_are_escaped_for_pasting_but_not_in_scripts() {
         let words = ["Icon\r", "\u{1b}1 it's\\\n", "ä\u{202e}"].map(str::to_owned);
-        assert_eq!(quote_for_shell(&words), r"$'Icon\r' $'\0331 it\'s\\\n' $'ä\342\200\256'");
-        assert_eq!(split(&quote_for_script(&words)).unwrap(), words);
+        assert_eq!(quote_for_terminal(&words), r"$'Icon\r' $'\0331 it\'s\\\n' $'ä\342\200\256'");
+        assert_eq!(split(&quote_for_shell(&words)).unwrap(), words);
     }
 
     #[test]
     fn a_shell_reads_what_is_pasted_as_the_same_words() {
         let words = ["render", "{}.png", "it's", "{a,b}", "*.x", "", "a b", "$HOME!", "-x=1"]
             .map(str::to_owned);
-        let line = quote_for_shell(&words);
+        let line = quote_for_terminal(&words);
         assert_eq!(line, r"render {}.png 'it'\''s' '{a,b}' '*.x' '' 'a b' '$HOME!' -x=1");
         assert_eq!(split(&line).unwrap(), words);
     }

@@ -5,7 +5,7 @@
 //! and the runtime reports the error itself.
 
 use super::options::option_values;
-use lote_types::parse::shell::quote_for_script;
+use lote_types::parse::shell::quote_for_shell;
 
 /// The user's options that decide whether and how an image is pulled.
 const PULL_OPTIONS: [&str; 7] =
@@ -40,7 +40,7 @@ pub(super) struct ImageStep {
 
 impl ImageStep {
     fn text(&self) -> String {
-        let mut text = format!("set -- {}\n", quote_for_script(&self.arguments));
+        let mut text = format!("set -- {}\n", quote_for_shell(&self.arguments));
         for (name, value) in &self.variables {
             text += &format!("{name}={}\n", quote(value));
         }
@@ -64,9 +64,9 @@ impl ImageScript<'_> {
             return [self.runtime, vec!["run".to_owned()], run_arguments].concat();
         }
 
-        let runtime = quote_for_script(&self.runtime);
+        let runtime = quote_for_shell(&self.runtime);
         let image = quote(self.image);
-        let create_options = quote_for_script(&self.create_options);
+        let create_options = quote_for_shell(&self.create_options);
         let steps: String = self.steps.iter().map(ImageStep::text).collect();
         // The subshell keeps the script's variables from replacing the task's.
         let script = format!(
@@ -99,5 +99,5 @@ pub(super) fn keeps_variable(name: &str) -> bool {
 }
 
 fn quote(word: &str) -> String {
-    quote_for_script(&[word.to_owned()])
+    quote_for_shell(&[word.to_owned()])
 }

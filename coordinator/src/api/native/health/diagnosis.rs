@@ -7,7 +7,7 @@ use crate::replication::CLOCK_OFF_MS;
 use lote_core::state::BackupFault;
 use lote_types::format::{age, size};
 use lote_types::model::FullWorkerDisk;
-use lote_types::parse::shell::quote_for_shell;
+use lote_types::parse::shell::quote_for_terminal;
 use lote_types::protocol::coordinator_health::{CoordinatorCondition, CopiesHealth};
 use lote_types::protocol::disk_health::DiskFault;
 use std::path::Path;
@@ -402,7 +402,7 @@ impl Diagnosis<'_> {
 }
 
 fn remedy_for_full_worker(disk: &FullWorkerDisk) -> String {
-    let quoted = |path: &str| quote_for_shell(&[path.to_owned()]);
+    let quoted = |path: &str| quote_for_terminal(&[path.to_owned()]);
     let data_dir = quoted(&disk.data_dir);
     // A task chooses the name, which must not control the operator's terminal.
     let Some(file) = disk.largest_file.as_ref().filter(|file| !file.contains(char::is_control))
