@@ -232,7 +232,13 @@ mod tests {
         assert_eq!(monitor.probe_now().await, DiskState::Failed);
 
         fs::remove_dir(&folder).expect("nothing was written underneath the mount point");
+        let saved_marker = root.path().join("marker");
+        fs::rename(unmounted.join(MARKER_FILE), &saved_marker).unwrap();
         fs::rename(&unmounted, &folder).unwrap();
+        monitor.probe_now().await;
+        assert_eq!(monitor.probe_now().await, DiskState::Failed, "the disk has come back empty");
+
+        fs::rename(saved_marker, folder.join(MARKER_FILE)).unwrap();
         monitor.probe_now().await;
         assert_eq!(monitor.probe_now().await, DiskState::Good);
     }

@@ -108,6 +108,17 @@ class FaultyDisk:
                 self._slow_flag.touch()
         self.fault = fault
 
+    def fail_with_unsynced_data(self) -> None:
+        """Like `IO_ERRORS`, but the repaired disk has only what had reached the device."""
+        # This commits the journal with the files' names. ext4 writes their data up to 30 s later.
+        with (self._root / "commit").open("w") as file:
+            os.fsync(file.fileno())
+
+        on_device = self._image.with_suffix(".unsynced")
+        run("cp", "--sparse=always", str(self._image), str(on_device))
+        self.inject(Fault.IO_ERRORS)
+        on_device.replace(self._image)
+
     def heal(self) -> None:
         """After `IO_ERRORS` and `READ_ONLY`, files that were open stay broken, as after a real repair."""
         match self.fault:

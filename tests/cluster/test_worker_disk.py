@@ -86,6 +86,26 @@ def test_only_a_task_that_needs_the_disk_runs_again(cluster, disk, folder, fault
         assert [file.read_text() for file in folder.glob("collected/**/result")] == ["kept\n"]
 
 
+def test_what_a_repaired_disk_has_lost_reaches_no_result(cluster, disk, folder, gate):
+    project = folder / "project"
+    project.mkdir()
+    (project / "model").write_text("model\n")
+    script = f"echo early >out; {gate.wait}; cat {project}/model >>out"
+    submit(cluster, "job", script, f"--with={project}", "--store=out", "--store-in=lote:made")
+    first_run = wait_for("the task", gate.waiting)
+
+    disk.fail_with_unsynced_data()
+    wait_for_status(cluster, "the disk of worker w1")
+    disk.heal()
+    wait_for("the second run", lambda: set(gate.waiting()) - set(first_run), 120)
+    gate.open()
+
+    lote(cluster, "job", "wait", "job")
+    lote(cluster, "storage", "cp", "lote:made/out", folder / "out")
+    with promise(NOTHING_IS_LOST):
+        assert (folder / "out").read_text() == "early\nmodel\n"
+
+
 def test_a_hung_disk_is_named_although_it_blocks_the_actors(cluster, disk):
     submit(cluster, "earlier", "true", "--wait")
     disk.inject(Fault.HUNG)

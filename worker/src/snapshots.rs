@@ -10,11 +10,12 @@
 //!                                            until its files are stored (`unsent`)
 //! ```
 //!
-//! Layouts are not synced, so a worker discards those of an earlier boot of its machine. A stage
-//! with changes is never discarded unsent.
+//! Layouts are not synced, so a worker discards those of an earlier boot of its machine, and
+//! verifies the others (`layout_check`). A stage with changes is never discarded unsent.
 
 pub mod cache_limit;
 mod changes;
+mod layout_check;
 mod live_output;
 mod lower_layer;
 mod mount_plan;
@@ -76,6 +77,7 @@ pub struct SnapshotStore {
     pub obstacle: Option<String>,
     unpack_locks: KeyedLock<String>,
     unpack_permits: Arc<Semaphore>,
+    verified_families: Mutex<BTreeSet<String>>,
     /// Locked while an attempt claims its unpacked snapshots (layouts), and while a layout is
     /// evicted.
     claims: Mutex<()>,
@@ -172,6 +174,7 @@ impl SnapshotStore {
             obstacle,
             unpack_locks: KeyedLock::new(),
             unpack_permits: Arc::new(Semaphore::new(unpacking::CONCURRENT_UNPACKS_MAX)),
+            verified_families: Mutex::default(),
             claims: Mutex::new(()),
             schedule: Default::default(),
             hello_delay: Mutex::new(None),

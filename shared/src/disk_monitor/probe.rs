@@ -5,6 +5,7 @@ use std::fs::{self, File, OpenOptions};
 use std::io::{self, Read};
 use std::os::unix::fs::{FileExt, MetadataExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
+use std::time::SystemTime;
 
 /// The file that a monitor keeps in its folder.
 pub const MARKER_FILE: &str = ".disk-probe";
@@ -39,19 +40,27 @@ impl MeasuredSpace {
 struct FolderIdentity {
     device: u64,
     inode: u64,
+    /// A new file system on the same device differs only in this.
+    created: Option<SystemTime>,
 }
 
 impl FolderIdentity {
     fn of(folder: &Path) -> io::Result<FolderIdentity> {
         let metadata = fs::metadata(folder)?;
-        Ok(FolderIdentity { device: metadata.dev(), inode: metadata.ino() })
+        Ok(FolderIdentity {
+            device: metadata.dev(),
+            inode: metadata.ino(),
+            created: metadata.created().ok(),
+        })
     }
 }
 
 /// Tests one folder. It keeps no file open, so that the disk can be unmounted.
 pub(super) struct DiskProbe {
     folder: PathBuf,
-    identity: FolderIdentity,
+    /// `None` while only the marker can identify the folder.
+    identity: Option<FolderIdentity>,
+    has_seen_marker: bool,
     /// The marker's content. It is random, because an earlier process may have left a marker
     /// underneath the mount point.
     block: Vec<u8>,
@@ -61,7 +70,8 @@ impl DiskProbe {
     pub fn new(folder: &Path) -> io::Result<DiskProbe> {
         Ok(DiskProbe {
             folder: folder.to_owned(),
-            identity: FolderIdentity::of(folder)?,
+            identity: Some(FolderIdentity::of(folder)?),
+            has_seen_marker: false,
             block: (0..BLOCK_BYTES).map(|_| rand::random()).collect(),
         })
     }
@@ -75,17 +85,19 @@ impl DiskProbe {
             Err(error) if error.kind() == io::ErrorKind::NotFound => false,
             Err(error) => return Err(error),
         };
-        if !has_marker && identity != self.identity {
+        if !has_marker && Some(identity) != self.identity {
+            // A disk that has been away may come back empty.
+            self.identity.take_if(|_| self.has_seen_marker);
             return Err(io::Error::other("the folder was unmounted or replaced"));
         }
 
-        self.identity = identity;
+        self.identity = Some(identity);
         Ok(())
     }
 
     /// Writes, syncs and reads the marker. It is overwritten in place, so that the sync need not
     /// wait for a journal commit behind other programs' data.
-    pub fn write_and_read(&self) -> io::Result<()> {
+    pub fn write_and_read(&mut self) -> io::Result<()> {
         let marker = self.open_marker(File::options().read(true).write(true).create(true))?;
         marker.write_all_at(&self.block, 0)?;
         marker.sync_data()?;
@@ -95,6 +107,8 @@ impl DiskProbe {
         if !self.matches(&marker)? {
             return Err(io::Error::other("the disk did not return the data that was written"));
         }
+
+        self.has_seen_marker = true;
         Ok(())
     }
 

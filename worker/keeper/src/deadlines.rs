@@ -114,15 +114,14 @@ pub(super) fn run(keeper: &Arc<Keeper>) {
 /// Whether the keeper should end because of its directory. A disk that fails or is unmounted may
 /// come back, so it ends no tasks while a worker looks after them.
 fn has_lost_directory(keeper: &Keeper, table: &AttemptTable) -> bool {
-    let held = keeper.lock_file.metadata();
     let Ok(found) = std::fs::metadata(keeper.directory.join("lock")) else {
-        let is_deleted = held.is_ok_and(|held| held.nlink() == 0);
+        let is_deleted = keeper.lock_file.metadata().is_ok_and(|held| held.nlink() == 0);
         return is_deleted || !table.is_connected;
     };
 
-    // After the disk was mounted again, only a new keeper has working files and sockets on it.
-    let is_replaced = held.is_ok_and(|held| (held.dev(), held.ino()) != (found.dev(), found.ino()));
-    is_replaced && table.is_idle() && table.exited.is_empty()
+    // A disk that returns as another device has lost its unsynced data, as in a power cut. Under a
+    // new keeper, the start tasks and the running tasks start again.
+    (found.dev(), found.ino()) != keeper.lock_identity
 }
 
 /// Starts ending the attempts when the lease's deadline has passed or the keeper shuts down.

@@ -121,6 +121,8 @@ struct Keeper {
     directory: PathBuf,
     /// Keeps other keepers out of `directory`.
     lock_file: File,
+    /// The device and inode of `lock_file`. A failed disk may no longer report them.
+    lock_identity: (u64, u64),
     boot: u64,
     /// This keeper's id. The marker variable of each task process has the value `<id>/<key>`.
     id: String,

@@ -17,7 +17,7 @@ use rustix::fs::{FlockOperation, flock};
 use rustix::process::{Pid, Signal};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::fs::{DirBuilder, File, OpenOptions};
-use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt, PermissionsExt};
+use std::os::unix::fs::{DirBuilderExt, MetadataExt, OpenOptionsExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::{io, thread};
@@ -145,6 +145,7 @@ fn recover_state(directory: &Path, id: &str) -> Result<KeeperState, Error> {
 
 fn open_keeper(directory: &Path, lock_file: File) -> Result<Keeper, Error> {
     let id = read_or_create_id(directory).map_err(context("could not read the keeper's id"))?;
+    let lock = lock_file.metadata().map_err(context("could not read the keeper's lock file"))?;
     let state = recover_state(directory, &id)?;
     let cgroups = Cgroups::open(&id, &directory.join("groups"));
     private_tmp::remove_leftovers(directory);
@@ -152,6 +153,7 @@ fn open_keeper(directory: &Path, lock_file: File) -> Result<Keeper, Error> {
     Ok(Keeper {
         directory: directory.to_owned(),
         lock_file,
+        lock_identity: (lock.dev(), lock.ino()),
         boot: std::env::var(BOOT_VARIABLE)
             .ok()
             .and_then(|boot| boot.parse().ok())

@@ -82,6 +82,7 @@ impl Supervisor {
             self.new_host_loop(&context, keeper.events, session_events, keeper.is_shutting_down);
 
         // The nodes on the disk, which adopt the keeper's processes.
+        self.folders.distrust_layouts();
         self.folders.keep_stages(adoptable_keys(&keeper.running, &keeper.exited));
         if let Err(error) = host.load(keeper.running, keeper.exited) {
             return GenerationEnd::Failed(format!(

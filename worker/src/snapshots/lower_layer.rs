@@ -29,7 +29,7 @@ use std::path::{Path, PathBuf};
 use std::time::SystemTime;
 
 pub const FILES_FOLDER: &str = "files";
-const INDEX_FILE: &str = "index";
+pub const INDEX_FILE: &str = "index";
 /// The file that marks a layout as complete. The file holds the layout's size in bytes, and its
 /// timestamp records the last use.
 const SIZE_FILE: &str = "size";
@@ -67,6 +67,17 @@ struct LastVersion {
 /// The part of a layout's key that all versions for the same folder and user share.
 pub fn family_of(key: &str) -> &str {
     key.split_once('-').map_or(key, |(family, _)| family)
+}
+
+/// The layouts of one family.
+pub fn versions(layouts_dir: &Path, family: &str) -> impl Iterator<Item = PathBuf> {
+    paths_in(layouts_dir).filter(move |path| {
+        path.file_name().is_some_and(|name| family_of(&name.to_string_lossy()) == family)
+    })
+}
+
+pub fn is_marked_complete(layout: &Path) -> bool {
+    layout.join(SIZE_FILE).exists()
 }
 
 /// Returns the time of last use and the size of an unpacked snapshot; `None` if the snapshot is not
@@ -148,10 +159,7 @@ impl Layout {
     }
 
     fn last_version(&self, layouts_dir: &Path) -> Option<LastVersion> {
-        let family = family_of(&self.key);
-        let versions = paths_in(layouts_dir).filter(|path| {
-            path.file_name().is_some_and(|name| family_of(&name.to_string_lossy()) == family)
-        });
+        let versions = versions(layouts_dir, family_of(&self.key));
         let (_, last) = versions.filter_map(|path| Some((usage(&path)?, path))).max()?;
         Some(LastVersion { index: read_index(&last).ok()?, files: last.join(FILES_FOLDER) })
     }

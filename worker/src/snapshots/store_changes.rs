@@ -145,7 +145,7 @@ impl SnapshotStore {
 
     /// Unpacked snapshots are not synced, so those of an earlier boot cannot be trusted. Without
     /// its base a result still has all that the task wrote, but replaces and removes nothing.
-    async fn unpack_base_again(&self, record: &StageRecord, retries: Retries) -> bool {
+    async fn unpack_base_again(self: &Arc<Self>, record: &StageRecord, retries: Retries) -> bool {
         let Some(layout) = Layout::all_for(record).into_iter().next() else { return false };
         let unpacked = self.unpack_layout(layout, retries).await;
         if let Err(error) = &unpacked {

@@ -23,7 +23,13 @@ const CONCURRENT_FETCHES_MAX: usize = 8;
 pub(super) const CONCURRENT_UNPACKS_MAX: usize = 64;
 
 impl SnapshotStore {
-    pub(super) async fn unpack_layout(&self, layout: Layout, retries: Retries) -> io::Result<()> {
+    pub(super) async fn unpack_layout(
+        self: &Arc<Self>,
+        layout: Layout,
+        retries: Retries,
+    ) -> io::Result<()> {
+        self.verify_family(&layout.key).await?;
+
         let layouts_dir = self.root.join(LAYOUTS_FOLDER);
         let lock = self.unpack_locks.of(layout.key.clone()).lock_owned().await;
         if layout.touch(&layouts_dir) {
