@@ -19,7 +19,7 @@ pub mod blob_address;
 pub(crate) mod capacity;
 pub mod container_rights;
 pub mod copies_status;
-pub(crate) mod folder_marker;
+pub mod folder_marker;
 pub mod gc;
 pub mod identity_url;
 pub mod lost_files;

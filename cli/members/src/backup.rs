@@ -23,7 +23,7 @@ use lote_api::storage::LostFile;
 use lote_client::api_error::UNKNOWN_ROUTE_CODES;
 use lote_client::common_options::stdout_is_terminal;
 use lote_client::{Client, error_code};
-use lote_coordinator::chunks::lost_files;
+use lote_coordinator::chunks::{folder_marker, lost_files};
 use lote_coordinator::hold_after_restore;
 use lote_coordinator::replication::recover::{read_snapshot, restore as restore_state};
 use lote_core::state::{Cluster, ClusterVersion};
@@ -334,6 +334,14 @@ async fn create_backup(
         files.insert(name.to_owned(), hash_file(&folder.join(name))?);
     }
 
+    if !arguments.data_dir.join("coordinator").exists() {
+        note!(
+            "warning: {} is not a coordinator's data folder, so `lote coordinator` cannot start \
+             from this backup; make the backup on a coordinator, with its --data-dir",
+            arguments.data_dir.display()
+        );
+    }
+
     let info = BackupInfo {
         format: if lost_files.is_empty() { COMPLETE_FORMAT } else { INCOMPLETE_FORMAT },
         software: lote_types::build_name::name().to_owned(),
@@ -447,6 +455,8 @@ impl VerifiedBackup {
 
             adjust(&destination)?;
             destination.set_filled()?;
+            // This comes last, because a repeated restore refuses a marked folder.
+            folder_marker::write(&data_dir.join("coordinator/chunks"));
             anyhow::Ok(lost)
         };
 
@@ -522,7 +532,7 @@ fn fill_data_dir(
     let mut manifests = Vec::new();
     cluster.blobs().for_each_manifest(|manifest| manifests.push(*manifest));
     let store = ChunkStore::open(&coordinator_dir.join("chunks"))?;
-    copy_content(&ChunkStore::open(&source.join(CONTENT_DIR))?, &store, &manifests)?;
+    copy_content(&ChunkStore::for_reading(&source.join(CONTENT_DIR)), &store, &manifests)?;
 
     let restored = restore_state(&source.join(SNAPSHOT_FILE), &coordinator_dir)?;
     ensure!(

@@ -32,7 +32,7 @@ pub(crate) fn check(chunks_dir: &Path) -> io::Result<()> {
 }
 
 /// Marks the folder. A coordinator has to start even on a full disk, so a failure is only logged.
-pub(crate) fn write(chunks_dir: &Path) {
+pub fn write(chunks_dir: &Path) {
     // The marker must be durable first, or a crash could keep the coordinator from starting.
     let written = create(&marker(chunks_dir)).and_then(|()| create(&reminder(chunks_dir)));
     if let Err(error) = written {

@@ -416,6 +416,13 @@ impl ChunkMaintenance {
             let every = self.inner.settings.every;
             let copies = self.inner.copies.get();
             let is_done = succeeded && (copies.are_whole || own_leaves);
+            if !is_done && copies.missing > 0 && [0, u64::MAX].contains(&missing) {
+                // A chunk's hash decides who copies it, and the others may not know of the loss.
+                let this = self.clone();
+                let request = StorageRequest::Begin(MaintenanceKind::Repair);
+                tokio::spawn(async move { this.notify_others(request).await });
+            }
+
             passes_without_progress =
                 if is_done || copies.missing < missing { 0 } else { passes_without_progress + 1 };
             missing = if is_done { u64::MAX } else { copies.missing };

@@ -150,7 +150,11 @@ impl ChunkStore {
 
         sync_folder(&root.join("chunks"))?;
         sync_folder(root)?;
+        Ok(ChunkStore::for_reading(root))
+    }
 
+    /// Uses an existing store without preparing it for writes, so its disk may be read-only.
+    pub fn for_reading(root: &Path) -> ChunkStore {
         let inner = ChunkStoreInner {
             root: root.to_owned(),
             next_temporary: AtomicU64::new(0),
@@ -162,13 +166,13 @@ impl ChunkStore {
             added: Mutex::default(),
             borrowed: BorrowedChunks::default(),
         };
-        Ok(ChunkStore {
+        ChunkStore {
             inner: Arc::new(inner),
             remote: None,
             stores_fetched: true,
             reservation: None,
             gate: DiskGate::default(),
-        })
+        }
     }
 
     /// Whether a chunk store exists at `root`.
