@@ -35,8 +35,9 @@ pub struct BlobDetails {
     pub etag: String,
     /// The time of the last change, as an HTTP date.
     pub modified: String,
-    /// Whether the blob has the stamp of a job's result. Only a listing with metadata shows this.
-    pub is_stamped: bool,
+    /// Whether a stored job has made the blob. A copy has the stamp too, but is no result. Only a
+    /// listing that includes metadata and copies shows this.
+    pub is_result: bool,
 }
 
 #[derive(Debug, Default)]
@@ -72,6 +73,7 @@ pub fn read_with_details(xml: &str) -> Result<DetailedPage, Error> {
     let mut path: Vec<String> = Vec::new();
     let mut text = String::new();
     let mut is_encoded = false;
+    let mut is_copy = false;
     let mut entry = ListingEntry::default();
     let mut details = BlobDetails::default();
 
@@ -120,13 +122,15 @@ pub fn read_with_details(xml: &str) -> Result<DetailedPage, Error> {
                     ["Blobs", "Blob", "Properties", "Last-Modified"] => {
                         details.modified.clone_from(&text)
                     }
-                    ["Blobs", "Blob", "Metadata", STAMP_METADATA] => details.is_stamped = true,
+                    ["Blobs", "Blob", "Metadata", STAMP_METADATA] => details.is_result = true,
+                    ["Blobs", "Blob", "Properties", "CopyId"] => is_copy = true,
                     ["Blobs", "Blob"] | ["Containers", "Container"] => {
                         if entry.name.is_empty() {
                             return Err(invalid_listing(
                                 "an entry of the blob listing has no name",
                             ));
                         }
+                        details.is_result &= !take(&mut is_copy);
                         page.entries.push((take(&mut entry), take(&mut details)));
                     }
                     // Skip a common name prefix, which appears in listings that were requested with

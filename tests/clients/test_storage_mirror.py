@@ -162,11 +162,38 @@ def test_copying_a_backup_back_keeps_results_current(user):
     assert "0 to run" in user(job)
 
 
+def test_a_copy_of_a_result_is_an_ordinary_file(user):
+    user("run -n --store made --store-in lote:BOX/out/ --shell 'printf 1 >made'")
+    for _ in range(2):
+        assert json.loads(user("storage cp lote:BOX/out lote:BOX/in --output json"))["files"] == 1
+
+    user.write({"renamed": "1"})
+    user(MIRROR)
+    assert user.stored() == {"renamed": "1"}
+
+
+def test_a_checksum_that_an_sdk_has_carried_over_is_not_trusted(user):
+    def blob(method: str, path: str, **headers: str):
+        return user.person.store(method, f"/{user.box}/{path}", None, **headers).expect(200)
+
+    user("run -n --store made --store-in lote:BOX/out/ --shell 'printf 1 >made'")
+    user.upload({"a": "1", "b": "2"})
+    checksum = blob("HEAD", "in/a").headers["content-md5"]
+    blob("PUT", "in/b?comp=properties", **{"x-ms-blob-content-md5": checksum})
+
+    (user.data / "b").unlink()
+    with promise(NOTHING_IS_LOST):
+        assert "may have no other copy" in user(MIRROR, 1)
+    for target in ("in/a", "out/made"):
+        assert json.loads(user(f"storage cp lote:BOX/in/b lote:BOX/{target} --output json"))["files"] == 1
+
+
 def test_rm_continues_past_missing_files(user):
     user.upload({"a": "1", "b": "2"})
     said = user("storage rm BOX/in/gone BOX-none BOX/in/a 'BOX/in/*'", 1)
     assert "nothing at `BOX/in/gone`" in said and "does not support wildcards" in said
     assert user.stored() == {"b": "2"}
+    assert user("storage rm BOX/x BOX/y --output json", 1).count('"code"') == 1
 
 
 def test_a_hint_with_control_characters_can_be_pasted(lab, user):

@@ -170,7 +170,8 @@ impl Client {
         container: &str,
         prefix: &str,
     ) -> anyhow::Result<BTreeMap<String, ListedBlob>> {
-        let blobs = self.list_with_prefix(container, prefix, &[("include", "metadata")]).await?;
+        let blobs =
+            self.list_with_prefix(container, prefix, &[("include", "metadata,copy")]).await?;
         Ok(blobs.into_iter().flatten().collect())
     }
 

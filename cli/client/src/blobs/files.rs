@@ -192,6 +192,19 @@ impl<'a> FileTransfers<'a> {
 }
 
 impl Client {
+    /// Reads a whole blob to find its fingerprint. The MD5 in a listing is only a property, which
+    /// an SDK may have carried over from other content.
+    pub async fn hash_blob(&self, container: &str, name: &str) -> anyhow::Result<BlobFingerprint> {
+        let md5 = Md5Thread::start(Md5Hasher::default());
+        let mut reader = BlobReader::new(self, container, name, 0..u64::MAX);
+        let mut length = 0;
+        while let Some(piece) = reader.next_piece().await? {
+            length += piece.len() as u64;
+            md5.update(piece).await?;
+        }
+        Ok(BlobFingerprint { length, md5: md5.finish().await? })
+    }
+
     /// Uploads a file and shows a progress bar.
     pub async fn put_blob_file(
         &self,

@@ -441,13 +441,12 @@ async fn copy_remote(
     let destination = &RemotePath { container: to.container.clone(), name: prefix };
     let names = targets.iter().map(String::as_str).collect();
     let existing = prepare_destination(client, destination, &names, options).await?;
+    let unchanged = unchanged_results(client, (source, &blobs), (destination, &existing)).await?;
 
     let mut missing = Vec::new();
     let mut copies = Vec::new();
-    for ((name, &(length, fingerprint)), target) in blobs.iter().zip(&targets) {
-        let is_equal =
-            fingerprint.is_some() && existing.get(target) == Some(&(length, fingerprint));
-        if !is_equal && source != destination {
+    for (name, &(length, _)) in &blobs {
+        if !unchanged.contains(name) && source != destination {
             missing.push(name.as_str());
             copies.push((destination.join(name).with_prefix(), length));
         }
@@ -465,6 +464,32 @@ async fn copy_remote(
         copies.buffer_unordered(CONCURRENT_REMOTE_COPIES_MAX).try_collect::<Vec<()>>().await?;
     }
     Ok(report)
+}
+
+/// The sources whose targets are results of stored jobs with the same bytes. A copy would take such
+/// a file from its job. Other targets are always replaced, so that they get the source's properties.
+async fn unchanged_results(
+    client: &Client,
+    (source, sources): (&RemotePath, &RemoteFiles),
+    (destination, intact_targets): (&RemotePath, &RemoteFiles),
+) -> anyhow::Result<BTreeSet<String>> {
+    let mut unchanged = BTreeSet::new();
+    if intact_targets.is_empty() || source == destination {
+        return Ok(unchanged);
+    }
+
+    let targets = client.detailed_blobs_from(&destination.container, &destination.name).await?;
+    for (name, listed) in sources {
+        let [from, to] = [source, destination].map(|folder| folder.join(name));
+        if targets.get(&to.name).is_some_and(|target| target.details.is_result)
+            && intact_targets.get(&to.name) == Some(listed)
+            && client.hash_blob(&from.container, &from.name).await?
+                == client.hash_blob(&to.container, &to.name).await?
+        {
+            unchanged.insert(name.clone());
+        }
+    }
+    Ok(unchanged)
 }
 
 /// Divides the names into rounds, so that each file is copied before it is overwritten.

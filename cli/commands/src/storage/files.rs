@@ -137,10 +137,10 @@ pub async fn remove_all(
         }
     }
 
+    // JSON output has at most one error.
     let Some(last) = errors.pop() else { return Ok(()) };
     for report in errors.iter().map(CodedMessage::from_error) {
         note!("{}", report.message);
-        report.report_as_error(output);
     }
     Err(last)
 }

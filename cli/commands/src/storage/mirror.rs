@@ -21,6 +21,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::io::IsTerminal;
 use verdict::Verdict;
 
+const CONCURRENT_READS_MAX: usize = 8;
+
 pub(super) struct ExtraFiles<'a> {
     client: &'a Client,
     source: &'a LocalFolder,
@@ -93,7 +95,7 @@ impl<'a> ExtraFiles<'a> {
         }
 
         let mut deletions = Deletions::default();
-        let unique = select(Verdict::NeedsConsent);
+        let mut unique = select(Verdict::NeedsConsent);
         if !options.delete {
             if let Some(files) = self.describe(&unique) {
                 note!(
@@ -103,13 +105,30 @@ impl<'a> ExtraFiles<'a> {
             return Ok(deletions);
         }
 
-        self.delete(&select(Verdict::Duplicate), options, &mut deletions).await;
+        let mut duplicates = select(Verdict::Duplicate);
+        if !options.yes {
+            let unproven = self.find_unproven(&duplicates).await;
+            unique.extend(duplicates.extract_if(.., |name| unproven.contains(name)));
+        }
+
+        self.delete(&duplicates, options, &mut deletions).await;
         if unique.is_empty() || options.yes || (!options.dry_run && self.confirm(&unique)?) {
             self.delete(&unique, options, &mut deletions).await;
         } else {
             deletions.unconfirmed = unique.iter().map(|name| self.path(name)).collect();
         }
         Ok(deletions)
+    }
+
+    /// The files whose bytes do not have the listed checksum, or cannot be read.
+    async fn find_unproven<'n>(&self, names: &[&'n str]) -> BTreeSet<&'n str> {
+        let check = |name: &'n str| async move {
+            let file = self.destination.join(name);
+            let actual = self.client.hash_blob(&file.container, &file.name).await;
+            (actual.ok() != self.blobs[name].fingerprint).then_some(name)
+        };
+        let checks = stream::iter(names.iter().copied()).map(check);
+        checks.buffer_unordered(CONCURRENT_READS_MAX).filter_map(std::future::ready).collect().await
     }
 
     /// The content that the cluster now has under the source's names.

@@ -28,7 +28,7 @@ pub(super) fn decide(
     copied: &BTreeSet<BlobFingerprint>,
 ) -> Verdict {
     let is_marker = name.is_empty() || is_folder_marker(name, blob.length);
-    if source.files.contains_key(name) || blob.details.is_stamped || is_marker {
+    if source.files.contains_key(name) || blob.details.is_result || is_marker {
         return Verdict::Keep;
     }
 
@@ -82,7 +82,7 @@ mod tests {
     #[test]
     fn a_result_stays() {
         let mut result = duplicate();
-        result.details.is_stamped = true;
+        result.details.is_result = true;
         assert_eq!(verdict("a.out", &result), Verdict::Keep);
     }
 
