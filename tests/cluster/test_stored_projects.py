@@ -120,6 +120,30 @@ def test_tasks_see_only_the_project_and_change_nothing_in_it(anna, folder):
     wait_for("the stages' removal", lambda: not any(list(folder.rglob(pattern)) for pattern in leftovers))
 
 
+def test_code_outside_a_project_is_sent_or_named(person):
+    person("""
+        /usr/bin/python3 -m venv --without-pip .venv; mkdir ~/egg ~/listed ~/linked ~/sourced ~/logs
+        touch ~/sourced/settings; echo old | tee ~/egg/code >~/logs/access.log
+        echo "false && . ~/sourced/settings; cat $HOME/egg/code $HOME/logs/* >out" >run.sh
+        cd .venv/lib/*/site-packages; printf '%s\\n.' ~/egg >e.egg-link; echo ~/listed >a.pth; ln -s ~/linked .
+    """)
+    job = f"{SUBMIT} --with ~/logs --id outside --store out --store-in lote:outside sh run.sh"
+    said = person(job)
+    assert "imports from ~/linked, ~/listed, which" in said and "/sourced/settings`, which" in said, said
+
+    assert "changed in the project: ~/egg/code" in person(f"echo new >~/egg/code; {job}")
+    person("lote storage cp lote:outside/out ~/outside")
+    assert person("cat ~/outside") == "new\nold\n"
+
+
+def test_a_merge_warns_about_project_files_among_its_inputs(person):
+    person("mkdir counts; touch merge.sh old.n counts/old.n; lote storage cp ./old.n lote:parts/new.n")
+    merge = "lote submit --dry-run --with . --input {}lote:parts/ sh merge.sh"
+    assert "of `lote:parts/`: old.n;" in person(merge.format(""))
+    assert "of `lote:parts/`: counts/old.n;" in person(merge.format("counts="))
+    assert "warning" not in person(merge.format("inputs="))
+
+
 def test_a_project_stays_private_and_outlives_its_worker(lab, person, gate):
     script = f"echo $$ $(id -u) $AZ_BATCH_TASK_WORKING_DIR; {gate.wait}; cp secret out"
     job = f"--id private --host n2 --store out --store-in lote:private --shell '{script}'"

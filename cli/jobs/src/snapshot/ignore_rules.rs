@@ -34,10 +34,18 @@ pub enum Exclusion {
 pub struct ProjectRules {
     /// The files from which the job reads its tasks.
     pub lists: Vec<PathBuf>,
+    /// The folder in which the user works. In other trees, `*.log` may be the job's data.
+    pub current_folder: PathBuf,
 }
 
 impl ProjectRules {
-    fn exclusion(&self, path: &Path, name: &str, is_folder: bool) -> Option<Exclusion> {
+    fn exclusion(
+        &self,
+        root: &Path,
+        path: &Path,
+        name: &str,
+        is_folder: bool,
+    ) -> Option<Exclusion> {
         // Otherwise ignoring a new file would itself be a change.
         if name == IGNORE_FILE {
             return Some(Exclusion::Internal);
@@ -51,7 +59,8 @@ impl ProjectRules {
                 is_hidden && name.rsplit_once(".sw").is_some_and(|(_, end)| end.len() == 1);
             is_swap_file
                 || name == "nohup.out"
-                || [".log", "~"].iter().any(|end| name.ends_with(end))
+                || name.ends_with('~')
+                || (name.ends_with(".log") && self.current_folder.starts_with(root))
                 || self.lists.iter().any(|list| list == path)
         };
         is_by_product.then_some(Exclusion::ByProduct)
@@ -129,7 +138,7 @@ impl IgnoreRules {
             {
                 Some(Exclusion::Internal)
             }
-            None => self.project.as_ref()?.exclusion(path, name, is_folder),
+            None => self.project.as_ref()?.exclusion(&self.root, path, name, is_folder),
             Some(true) => None,
         }
     }

@@ -4,16 +4,19 @@
 //! sent. So a resume notices every change that a task could see there.
 
 mod compared_files;
+mod mixed_inputs;
 mod notes;
+mod stored_names;
 #[cfg(test)]
 mod tests;
 
 use super::ignore_rules::ProjectRules;
 use super::placement::SnapshotPolicy;
-use super::python_environments::{ACTIVATION_VARIABLES, normalize};
+use super::python_environments::{ACTIVATION_VARIABLES, normalize, read_text};
 use super::take_snapshot::SnapshotListing;
 use super::{
-    SnapshotArguments, check_mounts, display_path, first_program, host_names, probe_hosts, upload,
+    SnapshotArguments, check_mounts, display_path, first_program, home_dir, host_names,
+    probe_hosts, upload, warnings,
 };
 use anyhow::Context;
 pub use compared_files::ComparedFiles;
@@ -51,7 +54,10 @@ impl ProjectListing {
         // As in other snapshots, folders besides the current one may have any size.
         let is_limited =
             mount == ProjectMount::BeneathScratch && options.policy()? != SnapshotPolicy::Always;
-        let rules = ProjectRules { lists: lists.iter().map(|list| normalize(list)).collect() };
+        let rules = ProjectRules {
+            lists: lists.iter().map(|list| normalize(list)).collect(),
+            current_folder: current.clone(),
+        };
         let listing = SnapshotListing::new(
             first,
             &options.with,
@@ -76,6 +82,14 @@ impl ProjectListing {
     /// Whether a path is inside one of the folders, but is left out.
     pub fn omits(&self, path: &Path) -> bool {
         !self.has(path) && self.listing.covers(&normalize(path))
+    }
+
+    /// The existing paths outside the project that a script names, as `../NAME` or `~/NAME`.
+    pub(crate) fn outside_paths(&self, script: &Path) -> Vec<PathBuf> {
+        let current = normalize(Path::new("."));
+        let mut paths = warnings::named_paths(&read_text(script), &current, home_dir().as_deref());
+        paths.retain(|path| path.exists() && !self.listing.covers(path));
+        paths
     }
 
     /// Adds the variables that activate an environment, unless the user has passed them.
@@ -122,6 +136,9 @@ impl ProjectListing {
         let left_out = notes::left_out(&listing);
         let mut warnings = listing.warnings(first_program(submission));
         warnings.extend(notes::warnings(&listing, submission));
+        if mount == ProjectMount::BeneathScratch {
+            warnings.extend(mixed_inputs::warnings(client, &listing.scans[0], submission).await);
+        }
 
         let roots: Vec<PathBuf> = listing.scans.iter().map(|scan| scan.root.clone()).collect();
         let (snapshot, indexes) = if submission.dry_run {

@@ -194,18 +194,30 @@ impl RequiredFolders {
         }
 
         let packages = site_packages(environment).flat_map(list_folder);
-        for package in packages
-            .filter(|path| path.extension().is_some_and(|extension| extension == "dist-info"))
-        {
-            let origin: serde_json::Value =
-                serde_json::from_str(&read_text(&package.join("direct_url.json")))
-                    .unwrap_or_default();
-            let url = origin["url"].as_str().filter(|_| origin["dir_info"]["editable"] == true);
-            if let Some(source) =
-                url.and_then(|url| reqwest::Url::parse(url).ok()?.to_file_path().ok())
-            {
-                self.add(&source, "editable");
-            }
+        for source in packages.filter_map(|package| editable_source(&package)) {
+            self.add(&source, "editable");
         }
     }
+}
+
+/// The folder of an editable package, if this entry of `site-packages` describes one.
+fn editable_source(package: &Path) -> Option<PathBuf> {
+    match package.extension()?.to_str()? {
+        "dist-info" => {
+            let origin: serde_json::Value =
+                serde_json::from_str(&read_text(&package.join("direct_url.json"))).ok()?;
+            let url = origin["url"].as_str().filter(|_| origin["dir_info"]["editable"] == true)?;
+            reqwest::Url::parse(url).ok()?.to_file_path().ok()
+        }
+        // Older versions of pip install a project with a `setup.py` in this way.
+        "egg-link" => listed_folders(package).into_iter().next(),
+        _ => None,
+    }
+}
+
+/// The existing folders that a `.pth` or `.egg-link` file adds to Python's search path.
+pub(super) fn listed_folders(file: &Path) -> Vec<PathBuf> {
+    let text = read_text(file);
+    let paths = text.lines().map(|line| normalize(&file.with_file_name(line.trim_end())));
+    paths.filter(|path| path.is_dir()).collect()
 }

@@ -112,7 +112,7 @@ pub fn expand_home(word: &str, home: Option<&Path>) -> Option<PathBuf> {
 }
 
 /// The paths in a command or script that begin above `folder`, or in the home folder.
-fn named_paths(text: &str, folder: &Path, home: Option<&Path>) -> Vec<PathBuf> {
+pub(super) fn named_paths(text: &str, folder: &Path, home: Option<&Path>) -> Vec<PathBuf> {
     let mut paths = Vec::new();
     let mut has_changed_folder = false;
     for word in split_words(text) {

@@ -2,23 +2,21 @@
 //! sent. Lote omits none of those by itself, because a missing optional file would change results
 //! silently. Blocking.
 
+use super::stored_names::StoredNames;
 use crate::snapshot::ignore_rules::{BYTECODE_FOLDER, Exclusion, IGNORE_FILE};
-use crate::snapshot::python_environments::is_installation;
+use crate::snapshot::python_environments::{
+    is_installation, list_folder, listed_folders, site_packages,
+};
 use crate::snapshot::scan::FolderScan;
 use crate::snapshot::take_snapshot::SnapshotListing;
 use crate::snapshot::{abbreviated_list, display_path, first_names};
-use lote_api::submission::{Submission, SubmissionTasks};
-use lote_shared::file_pattern::matches_path;
+use lote_api::submission::Submission;
 use lote_shared::snapshots::index::{as_path, split};
-use lote_types::parse::file_templates::literal_path;
-use lote_types::parse::parallel_placeholders::fill_plain;
-use lote_types::spec::stored_job::InputPath;
+use lote_types::spec::folder_snapshot::is_sendable_folder;
 use std::collections::BTreeSet;
 use std::path::Path;
 
 const LEFT_OUT_SHOWN_MAX: usize = 12;
-/// How many folders may precede the stored name in the path of a file's local copy.
-const COPY_DEPTH_MAX: usize = 2;
 
 /// A path relative to the current folder, if it is below it.
 pub(super) fn short_path(path: &Path) -> String {
@@ -61,9 +59,9 @@ pub(super) fn left_out(listing: &SnapshotListing) -> Option<String> {
 pub(super) fn warnings(listing: &SnapshotListing, submission: &Submission) -> Vec<String> {
     let stored_names = StoredNames::of(submission);
 
-    let mut warnings = Vec::new();
+    let mut warnings = Vec::from_iter(warn_about_outside_code(listing));
     for scan in outside_environments(listing) {
-        warnings.extend(stored_names.warn_about_copies(scan));
+        warnings.extend(warn_about_copies(scan, &stored_names));
         warnings.extend(warn_about_secrets(scan));
         warnings.extend(listing.outward_links(scan).map(|(links, _)| {
             format!(
@@ -89,79 +87,44 @@ fn warn_about_secrets(scan: &FolderScan) -> Option<String> {
     })
 }
 
-/// The names of a job's inputs and results.
-#[derive(Default)]
-struct StoredNames {
-    /// Files, and folders without their final `/`.
-    exact: BTreeSet<String>,
-    patterns: Vec<String>,
+fn warn_about_copies(scan: &FolderScan, stored_names: &StoredNames) -> Option<String> {
+    let copies =
+        BTreeSet::from_iter(file_names(scan).filter_map(|name| stored_names.find_copies(name)));
+
+    let lines = copies.iter().map(|path| format!("`{}`", ignore_line(Path::new(path))));
+    (!copies.is_empty()).then(|| {
+        format!(
+            "the project seems to contain this job's inputs or results. Each change to them runs \
+             all tasks again, and --store saves only what a task writes; if tasks do not need \
+             these copies, add to {}: {}",
+            short_path(&scan.root.join(IGNORE_FILE)),
+            abbreviated_list(lines)
+        )
+    })
 }
 
-impl StoredNames {
-    fn of(submission: &Submission) -> StoredNames {
-        let mut names = StoredNames::default();
-        if let SubmissionTasks::List { entries, .. } = &submission.tasks {
-            for files in entries.iter().filter_map(|entry| entry.files.as_ref()) {
-                names.add_exact(&files.inputs, &files.patterns);
-            }
-        }
+pub(super) fn file_names(scan: &FolderScan) -> impl Iterator<Item = &str> {
+    let files = scan.files.iter().filter(|(_, metadata)| !metadata.is_dir());
+    files.filter_map(|(name, _)| std::str::from_utf8(name).ok())
+}
 
-        if let Some(job) = &submission.stored {
-            names.add_exact(&job.inputs, &job.patterns);
-
-            let is_array = matches!(submission.tasks, SubmissionTasks::Numbers { .. });
-            // A pattern without a letter, such as `*`, matches code too.
-            let has_letter = |pattern: &&String| pattern.contains(char::is_alphabetic);
-            for pattern in job.patterns.iter().filter(has_letter) {
-                names.patterns.push(if is_array {
-                    fill_plain(pattern, "[0-9]*")
-                } else {
-                    pattern.clone()
-                });
-            }
+/// Finds code that an environment imports from outside the project, through a link or a `.pth` file.
+fn warn_about_outside_code(listing: &SnapshotListing) -> Option<String> {
+    let mut paths = BTreeSet::new();
+    let package_folders = listing.scans.iter().flat_map(|scan| site_packages(&scan.root));
+    for entry in package_folders.flat_map(list_folder).filter(|entry| listing.has(entry)) {
+        paths.extend(entry.canonicalize());
+        if entry.extension().is_some_and(|extension| extension == "pth") {
+            paths.extend(listed_folders(&entry));
         }
-        names
     }
 
-    fn add_exact(&mut self, inputs: &[String], patterns: &[String]) {
-        for InputPath { container, name, .. } in inputs.iter().map(|text| InputPath::parse(text)) {
-            let name = if name.is_empty() { container } else { name.trim_end_matches('/') };
-            self.exact.insert(name.to_owned());
-        }
-        self.exact.extend(
-            patterns.iter().filter_map(|pattern| literal_path(pattern.trim_end_matches('/'))),
-        );
-    }
-
-    /// If a local file looks like a copy of a stored one, returns the folder with such copies, or
-    /// else the file or its top folder.
-    fn find_copies<'p>(&self, path: &'p str) -> Option<&'p str> {
-        let is_stored = |name: &str| {
-            let mut with_folders = Path::new(name).ancestors().filter_map(Path::to_str);
-            with_folders.any(|part| self.exact.contains(part))
-                || self.patterns.iter().any(|pattern| matches_path(pattern, name))
-        };
-        if is_stored(path) {
-            return path.split('/').next();
-        }
-
-        let mut slashes = path.match_indices('/').take(COPY_DEPTH_MAX);
-        slashes.find(|(at, _)| is_stored(&path[at + 1..])).map(|(at, _)| &path[..at])
-    }
-
-    fn warn_about_copies(&self, scan: &FolderScan) -> Option<String> {
-        let files = scan.files.iter().filter(|(_, metadata)| metadata.is_file());
-        let names = files.filter_map(|(name, _)| std::str::from_utf8(name).ok());
-        let copies: BTreeSet<&str> = names.filter_map(|name| self.find_copies(name)).collect();
-
-        let lines = copies.iter().map(|path| format!("`{}`", ignore_line(Path::new(path))));
-        (!copies.is_empty()).then(|| {
-            format!(
-                "the project seems to contain this job's inputs or results, so each change to them \
-                 runs all tasks again; if tasks do not need these copies, add to {}: {}",
-                short_path(&scan.root.join(IGNORE_FILE)),
-                abbreviated_list(lines)
-            )
-        })
-    }
+    paths.retain(|path| is_sendable_folder(path) && !listing.covers(path));
+    (!paths.is_empty()).then(|| {
+        format!(
+            "the Python environment imports from {}, which Lote neither sends nor compares; add \
+             such folders with --with",
+            abbreviated_list(paths.iter().map(display_path))
+        )
+    })
 }

@@ -23,7 +23,8 @@ fn by_products_are_left_out_except_in_environments() {
     let root = project.path();
     fs::write(root.join(".loteignore"), "!kept.log\n!.config\ntest/").unwrap();
 
-    let rules = ProjectRules { lists: vec![root.join("rows.csv")] };
+    let rules =
+        ProjectRules { lists: vec![root.join("rows.csv")], current_folder: root.to_owned() };
     let scan = |folder: &Path| {
         FolderScan::with_rules(folder, ScanPurpose::Snapshot, Vec::new(), Some(&rules)).unwrap()
     };
@@ -49,6 +50,19 @@ fn copies_of_stored_files_get_a_line_for_the_ignore_file() {
 
     let warnings = notes::warnings(&listing, &serde_json::from_value(submission).unwrap()).concat();
     assert!(warnings.ends_with(r": `/genome`, `/out\[1\]`, `/photos`"), "{warnings}");
+}
+
+#[test]
+fn results_are_recognised_behind_folders_and_wildcards() {
+    for pattern in ["out/{}/", "./out/{}/*.txt", "*/", "out"] {
+        let submission = json!({
+            "stored": { "patterns": [pattern] },
+            "tasks": { "numbers": { "ranges": [], "width": 0 } },
+        });
+        let names = stored_names::StoredNames::of(&serde_json::from_value(submission).unwrap());
+        assert_eq!(names.find_copies("out/1/a.txt"), Some("out"), "{pattern}");
+        assert_eq!(names.find_copies("Makefile"), None, "{pattern}");
+    }
 }
 
 #[test]

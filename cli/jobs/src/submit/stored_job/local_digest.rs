@@ -159,7 +159,11 @@ pub(in crate::submit) fn prepare(
         FileSource::Text(_) | FileSource::Sent(..) => None,
     });
     let compared: Vec<&PathBuf> = sent_paths.chain(&programs.absolute).collect();
-    let unsent = UnsentFiles::find(arguments, code, environment, &compared, project.as_ref());
+    let mut unsent = UnsentFiles::find(arguments, code, environment, &compared, project.as_ref());
+    if let Some(project) = &project {
+        let named = programs.relative.iter().flat_map(|script| project.outside_paths(script));
+        unsent.outside_project.extend(named);
+    }
 
     let sent = checksums.into_iter().map(|(name, md5)| (name, Digest::of([md5]))).collect();
     let files = LocalFiles { sent, unsent, project: None };

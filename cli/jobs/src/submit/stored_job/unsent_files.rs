@@ -27,6 +27,8 @@ pub(in crate::submit) struct UnsentFiles {
     absolute: BTreeSet<PathBuf>,
     /// Named files and modules that the job's project leaves out.
     omitted: BTreeSet<PathBuf>,
+    /// What the command's scripts name outside the job's project.
+    pub(super) outside_project: BTreeSet<PathBuf>,
 }
 
 impl UnsentFiles {
@@ -119,6 +121,13 @@ impl UnsentFiles {
                 "the command uses {}, which the project leaves out; if tasks read such a file, add \
                  a line `!NAME` for it or its folder to .loteignore",
                 list_paths(&self.omitted)
+            ));
+        }
+        if !self.outside_project.is_empty() {
+            warnings.push(format!(
+                "the script names {}, which Lote neither sends nor compares; add such folders with \
+                 --with",
+                list_paths(&self.outside_project)
             ));
         }
         if keeps_results && !self.absolute.is_empty() {
