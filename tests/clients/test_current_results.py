@@ -33,8 +33,8 @@ def test_a_refused_resume_changes_nothing_and_a_narrow_one_revives_nothing(user)
 
     narrow = f"{COPY} --each lote:in@@/a --wait"
     assert "would delete the unsuccessful tasks" in user(f"{narrow} --dry-run")
-    for dry_run in ("--dry-run", ""):
-        assert "does not exist" in user(f"{narrow} --input lote:in@@/typo {dry_run}", 1)
+    for dry_run, code in [("--dry-run", 0), ("", 1)]:
+        assert "does not exist" in user(f"{narrow} --input lote:in@@/typo {dry_run}", code)
     with promise(NOTHING_IS_LOST):
         assert "1 failed" in user("wait copy@@", 1)
 
@@ -45,6 +45,59 @@ def test_a_refused_resume_changes_nothing_and_a_narrow_one_revives_nothing(user)
     user(COPY_ALL)
     assert "warning" not in user("wait merge@@")
     assert user.files("all@@") == {"all": "a\nb\n"}
+
+
+def test_resuming_only_the_corrected_file_revives_the_merge(user):
+    user.upload("in@@", {"a": "a", "b": "bad"})
+    user(f"{COPY} --each lote:in@@ --hold")
+    user(f"{MERGE} --after copy@@")
+    user("job release copy@@")
+    user("wait merge@@", 1)
+
+    user.upload("in@@", {"b": "b"})
+    assert "lote storage rm " not in user(f"{COPY} --each lote:in@@/b --wait")
+    user("wait merge@@")
+    assert user.files("all@@") == {"all": "a\nb\n"}
+
+    results = user.show("copy@@")["files"]["results"]
+    assert results["orphaned"] == results["leftOut"] == [f"lote:out{user.id}/a.out"]
+
+
+def test_a_dry_run_prints_commands_for_any_shell_before_their_inputs_exist(user):
+    said = user(f"{MERGE} --after copy@@ --dry-run")
+    assert said.startswith("cat *.out >all\n") and "warning: the job would be refused now" in said, said
+    assert subprocess.check_output(["sh", "-c", user("submit -n --dry-run printf 'a\x01'")]) == b"a\x01"
+
+
+@pytest.mark.parametrize(("new_folder", "code"), [("new@@", 0), ("out@@/v2", 1)])
+def test_results_in_a_former_folder_are_not_called_current(user, new_folder, code):
+    user.upload("in@@", {"a": "a"})
+    user(COPY_ALL)
+    user(COPY_ALL.replace("out@@", new_folder))
+
+    assert user.show("lote:out@@/a.out")["state"] == "unknown"
+    said = user(f"{MERGE} --after copy@@ --wait", code)
+    assert "warning: in an earlier stage" in said and "another --store-in" in said, said
+    assert "lote storage rm " not in said
+
+
+def test_a_new_row_does_not_inherit_the_files_behind_a_wildcard(user):
+    job = "submit --id rows@@ --resume --wait --table rows.csv --store '{group}-*' --store-in lote:out@@"
+    for name in ("x", "z"):
+        (user.folder / "rows.csv").write_text(f"name,group\n{name},g\n")
+        user(f"{job} touch {{group}}-{{name}}")
+    assert user.show("rows@@")["files"]["results"]["orphaned"] == [f"lote:out{user.id}/g-x"]
+
+
+def test_different_lists_and_repeated_names_can_be_paired(user):
+    user.upload("in@@", {"a": "a"})
+    job = "submit --wait --input lote:in@@/a"
+    user(f"{job} --id years@@ echo ::: 2023 2024")
+    assert "warning: `2024` is task 2" in user(f"{job} --after years@@:each echo ::: 2024 2025")
+
+    repeated = "echo ::: a 'a b' ::: 'b c' c"
+    user(f"{job} --id flags@@ {repeated}")
+    assert "warning" not in user(f"{job} --after flags@@:each {repeated}")
 
 
 def test_prune_follows_renames_and_stops_at_its_guards(user):

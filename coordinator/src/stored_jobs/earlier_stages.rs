@@ -105,7 +105,7 @@ impl EarlierStages {
 
         self.is_incomplete = true;
         let message = unchecked_message(&link.stage.job, reason);
-        if link.is_awaited {
+        if link.is_awaited || matches!(reason, Unchecked::Moved) {
             return vec![message];
         }
         self.note.get_or_insert(message);

@@ -38,16 +38,17 @@ impl StageReport<'_> {
                 continue;
             }
 
-            // Users are told to delete what these lists have.
             results.older_files += 1;
             match judged.finding {
-                Finding::Edited | Finding::LeftOut => {}
+                Finding::Edited => {}
+                Finding::LeftOut => _ = results.left_out.insert(self.path(judged)),
                 _ if has_finished => results.outdated.push(self.path(judged)),
                 _ if !judged.is_selected() => results.orphaned.push(self.path(judged)),
                 _ => {}
             }
         }
 
+        results.orphaned.extend(results.left_out.iter().cloned());
         results.outdated.sort();
         results.orphaned.sort();
         Some(results)

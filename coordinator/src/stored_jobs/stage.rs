@@ -59,6 +59,11 @@ pub(crate) enum Unchecked {
     Forbidden,
     #[error("`{STORAGE_PREFIX}{0}` does not exist, or you may not read it")]
     Container(String),
+    #[error(
+        "the job has since been submitted with another --store-in; read its new folder, or give \
+         each folder a job of its own"
+    )]
+    Moved,
 }
 
 /// Runs `work` on a thread that may block.
@@ -94,9 +99,7 @@ impl<'a> StageReader<'a> {
         if !self.storage.engine.read(|cluster| self.may_read(cluster, &saved)) {
             return Err(Unchecked::Forbidden);
         }
-        if !self.is_latest(&saved) {
-            return Err(Unchecked::NoRecipe);
-        }
+        self.check_latest(&saved)?;
 
         // A forbidden file must not be taken for a deleted one.
         let inputs = saved.recipe.selected().flat_map(|task| &task.inputs);
@@ -122,15 +125,19 @@ impl<'a> StageReader<'a> {
         }
     }
 
-    /// Whether no later submission for this folder is known.
-    fn is_latest(&self, saved: &SavedRecipe) -> bool {
+    /// Fails if the job has been submitted again since the recipe was saved.
+    fn check_latest(&self, saved: &SavedRecipe) -> Result<(), Unchecked> {
         let own = &saved.recipe.job;
         self.storage.engine.read(|cluster| {
             let job = recipes::find_job(cluster, self.storage.account, &own.id);
             let parts = job.into_iter().flat_map(|job| retries::parts(cluster, job.key));
 
             let later = parts.filter(|part| part.key > saved.run);
-            later.filter_map(|part| part.spec.stored.as_ref()).all(|job| job.results != own.results)
+            match later.rev().find_map(|part| part.spec.stored.as_ref()) {
+                None => Ok(()),
+                Some(job) if job.results == own.results => Err(Unchecked::NoRecipe),
+                Some(_) => Err(Unchecked::Moved),
+            }
         })
     }
 

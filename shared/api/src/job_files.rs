@@ -2,6 +2,7 @@
 
 use lote_types::parse::shell;
 use serde::{Deserialize, Serialize};
+use std::collections::BTreeSet;
 
 /// Maximum number of paths in a suggested command.
 const COMMAND_PATHS_MAX: usize = 200;
@@ -61,6 +62,9 @@ pub struct StoredResults {
     pub outdated: Vec<String>,
     /// The older files of a stored job whose inputs the job no longer has.
     pub orphaned: Vec<String>,
+    /// Those of `orphaned` whose inputs still exist, so that no hint deletes them.
+    #[serde(skip_serializing_if = "BTreeSet::is_empty")]
+    pub left_out: BTreeSet<String>,
 }
 
 impl StoredResults {
@@ -75,13 +79,16 @@ impl StoredResults {
         ))
     }
 
-    /// The message about [`StoredResults::orphaned`]; `None` if there is no such file.
+    /// The message about [`StoredResults::orphaned`]; `None` if there is no file to delete.
     pub fn orphaned_message(&self, job: &str) -> Option<String> {
-        let remedy = removal_advice(job, &self.orphaned)?;
+        let mut paths = self.orphaned.clone();
+        paths.retain(|path| !self.left_out.contains(path));
+
+        let remedy = removal_advice(job, &paths)?;
         Some(format!(
             "{} still has {} from inputs that job `{job}` no longer has. {remedy}",
             self.folder,
-            count_files(self.orphaned.len() as u64)
+            count_files(paths.len() as u64)
         ))
     }
 }

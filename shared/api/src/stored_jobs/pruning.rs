@@ -83,7 +83,11 @@ pub fn is_prunable(judged: &JudgedFile<'_>) -> bool {
     let has_run_on_submitted_inputs = judged.task.and_then(|task| task.submitted_inputs)
         == Some(judged.latest_run.file.stamp.task.fingerprint.inputs);
 
-    let is_obsolete = judged.finding == Finding::InputGone
+    // The command covers the folder, so this also spares an earlier `--store-in` inside today's.
+    let is_of_last_command =
+        judged.task.is_some_and(|task| task.command == judged.file.stamp.task.fingerprint.command);
+
+    let is_obsolete = (judged.finding == Finding::InputGone && is_of_last_command)
         || (judged.finding == Finding::NoLongerMade && has_run_on_submitted_inputs);
     is_obsolete && judged.extras.seal.is_some()
 }
@@ -123,6 +127,7 @@ mod tests {
     #[test]
     fn only_sealed_files_that_were_obsolete_by_the_submission_are_pruned() {
         let unsealed = StampExtras { seal: None, ..SEALED };
+        let other_command = Fingerprint { command: Digest(2), ..TODAY };
         let mut changed_later = current().file(OTHER_INPUT);
         changed_later.tasks[0].submitted_inputs = Some(OTHER_INPUT.inputs);
 
@@ -131,7 +136,8 @@ mod tests {
             (current().file(OTHER_INPUT), true),
             (current(), false),
             (changed_later, false),
-            (current().file(Fingerprint { command: Digest(2), ..TODAY }), false),
+            (current().file(other_command), false),
+            (stage().unselected("a", Gone).file(other_command), false),
             (stage().unselected("a", Gone).run(TODAY, 1, unsealed), false),
             (stage().unselected("a", Gone).file(TODAY).edited(), false),
             (stage().selected("a", Gone).file(TODAY), false),

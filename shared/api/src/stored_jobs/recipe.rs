@@ -56,7 +56,7 @@ pub struct RecipeTask {
     pub inputs: Vec<String>,
     /// Whether the first input is the task's file or folder from `--each`.
     pub has_each_input: bool,
-    /// The `inputs` of the task's fingerprint at the submission.
+    /// The `inputs` of the task's fingerprint at the last submission that selected it.
     pub submitted_inputs: Option<Digest>,
     /// Whether only an earlier submission had the task.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
@@ -77,6 +77,15 @@ impl Recipe {
     /// Whether the patterns of `--store` can tell tasks apart.
     pub fn has_patterns_per_task(&self) -> bool {
         self.job.patterns.iter().any(|pattern| placeholders(pattern).next().is_some())
+    }
+
+    /// Whether two tasks with equal patterns would store the same file. With wildcards and folders,
+    /// they may store different ones.
+    pub fn has_named_result_per_task(&self) -> bool {
+        self.job.patterns.iter().any(|pattern| {
+            let is_open = pattern.contains(['*', '?', '[']) || pattern.ends_with('/');
+            !is_open && placeholders(pattern).next().is_some()
+        })
     }
 
     /// Lists tasks of an earlier submission as unselected, unless the recipe has their values.

@@ -177,8 +177,8 @@ pub struct LatestRun<'a> {
 }
 
 impl<'a> LatestRun<'a> {
-    /// Prefers a current run, and then a complete one. Serials only break ties, because a change of
-    /// a file's properties raises them too.
+    /// Prefers a current run to the one with the highest serial, because a change of a file's
+    /// properties raises its serial too.
     pub fn find(results: &'a TaskResults, today: Option<Fingerprint>) -> Option<LatestRun<'a>> {
         let mut file_counts: BTreeMap<Digest, u64> = BTreeMap::new();
         for file in results.all() {
@@ -189,7 +189,7 @@ impl<'a> LatestRun<'a> {
             file,
             is_complete: file_counts[&file.stamp.run] == file.stamp.files,
         });
-        runs.max_by_key(|run| (run.why_outdated(today).is_none(), run.is_complete, run.file.serial))
+        runs.max_by_key(|run| (run.why_outdated(today).is_none(), run.file.serial))
     }
 
     /// Whether the run would be current, but for the start task of its node.

@@ -52,8 +52,8 @@ pub struct StoredJob {
     /// filled only for a job without a recipe.
     #[serde(skip_serializing_if = "is_default")]
     pub dropped: Vec<Digest>,
-    /// Whether the submission leaves out tasks whose files still exist. Its success then says too
-    /// little to restart the jobs that were skipped. Since version 16.
+    /// Whether the submission leaves out unfinished tasks whose inputs still exist. Its success
+    /// then says too little to restart the jobs that were skipped. Since version 16.
     #[serde(skip_serializing_if = "is_default")]
     pub is_narrowed: bool,
     /// The folders of `--with`. Since version 16.

@@ -8,7 +8,7 @@ use crate::stored_jobs::recipes::{self, SavedRecipe};
 use crate::stored_jobs::stage::{Stage, StageReader};
 use lote_api::stored_jobs::plan::PlanRequest;
 use lote_api::stored_jobs::recipe::{Recipe, RecipeTask, StageId, identify_rows};
-use lote_api::stored_jobs::state::StageResults;
+use lote_api::stored_jobs::state::{LatestRun, StageResults};
 use lote_core::state::{Cluster, JobRecord};
 use lote_shared::file_selection::FileSelection;
 use lote_types::model::AccountId;
@@ -33,7 +33,7 @@ pub(super) fn build(reader: &StageReader<'_>, request: &PlanRequest) -> Result<D
         .map(|saved| saved.filter(|saved| saved.recipe.owner == recipe.owner));
     if let Ok(Some(earlier)) = &earlier {
         if request.is_table {
-            let has_own_patterns = recipe.has_patterns_per_task();
+            let has_own_patterns = recipe.has_named_result_per_task();
             identify_rows(&mut recipe.tasks, &earlier.recipe.tasks, has_own_patterns);
         }
         carry_over(reader, &mut recipe, earlier, &results);
@@ -41,12 +41,26 @@ pub(super) fn build(reader: &StageReader<'_>, request: &PlanRequest) -> Result<D
     list_unknown_results(reader, &mut recipe, &results);
 
     let mut stage = reader.observe(recipe, results).ok_or(Code::InternalError)?;
-    stage.recipe.job.is_narrowed = !stage.verdict().left_out.is_empty();
+    stage.recipe.job.is_narrowed = leaves_out_unfinished_task(&stage);
     stage.recipe.versions.insert(stage.packages.versions, stage.packages.names.clone());
     for (task, inputs) in stage.recipe.tasks.iter_mut().zip(&stage.inputs.tasks) {
-        task.submitted_inputs = inputs.today.map(|today| today.inputs);
+        if !task.is_unselected {
+            task.submitted_inputs = inputs.today.map(|today| today.inputs);
+        }
     }
     Ok(DraftRecipe { stage, earlier })
+}
+
+/// Whether a task is left out although it has not stored what it was last submitted for.
+fn leaves_out_unfinished_task(stage: &Stage) -> bool {
+    let has_finished = |task: &RecipeTask| {
+        // The submitted inputs are unknown for results that no recipe has listed.
+        let wanted =
+            task.submitted_inputs.map(|inputs| stage.packages.fingerprint(task.command, inputs));
+        let run = stage.results.index.get(task.value).and_then(|own| LatestRun::find(own, wanted));
+        run.is_some_and(|run| wanted.is_none() || run.why_outdated(wanted).is_none())
+    };
+    stage.recipe.job.results.is_some() && !stage.verdict().left_out.into_iter().all(has_finished)
 }
 
 fn from_submission(reader: &StageReader<'_>, request: &PlanRequest) -> Result<Recipe, Error> {

@@ -100,9 +100,17 @@ pub async fn plan(
     // Nothing may be deleted for a submission that is then refused.
     if submission.dry_run || plan.abandoned_tasks > 0 || !plan.in_the_way.is_empty() {
         let pruned: BTreeSet<&str> = plan.in_the_way.iter().map(|file| &*file.name).collect();
+        let is_dry_run = submission.dry_run;
         for page in (Submission { dry_run: true, ..submission }).into_requests() {
-            let receipt = super::submit_over(api, caller, &page, None, &pruned).await?;
-            plan.unmatched_inputs.extend(receipt.unmatched_inputs);
+            match super::submit_over(api, caller, &page, None, &pruned).await {
+                Ok(receipt) => plan.unmatched_inputs.extend(receipt.unmatched_inputs),
+                // Scripts preview a stage before its inputs and earlier jobs exist.
+                Err(error) if is_dry_run => {
+                    plan.warnings.push(format!("the job would be refused now. {}", error.text()));
+                    break;
+                }
+                Err(error) => return Err(error),
+            }
         }
     }
     Ok(Some(plan))
@@ -135,7 +143,7 @@ fn decide(
     let prunes = request.prunes;
     let reports_later = request.waits && !request.submission.dry_run;
     let submission = plan.apply(request);
-    check_pairs(reader, &submission)?;
+    plan.warnings.extend(check_pairs(reader, &submission)?);
     if reports_later && submission.tasks.count() == 0 {
         return Ok((plan, submission));
     }
@@ -270,9 +278,11 @@ fn describe_change(old: &Recipe, new: &Recipe) -> Option<String> {
     Some(format!("changed since the last submission: {change}"))
 }
 
-/// `--after JOB:each` pairs tasks by their numbers, but a resumed job renumbers its rows.
-fn check_pairs(reader: &StageReader<'_>, submission: &Submission) -> Result<(), Error> {
-    let SubmissionTasks::List { first, entries } = &submission.tasks else { return Ok(()) };
+/// `--after JOB:each` pairs tasks by their numbers, but a resumed job renumbers its rows. Jobs
+/// with different lists may be paired on purpose, so they only get a warning.
+fn check_pairs(reader: &StageReader<'_>, submission: &Submission) -> Result<Vec<String>, Error> {
+    let mut warnings = Vec::new();
+    let SubmissionTasks::List { first, entries } = &submission.tasks else { return Ok(warnings) };
 
     for dependency in submission.start.after.iter().filter(|on| on.until == DependencyEvent::Each) {
         let readable_job = reader.storage.engine.read(|cluster| {
@@ -282,19 +292,31 @@ fn check_pairs(reader: &StageReader<'_>, submission: &Submission) -> Result<(), 
         let Some(job) = readable_job else { continue };
 
         let tasks = task_rows(reader, &job)?;
-        let ids: BTreeMap<&str, &String> =
-            tasks.iter().filter_map(|task| Some((task.input.as_deref()?, &task.id))).collect();
-        for (number, entry) in (*first..).zip(entries) {
-            if let Some(id) = ids.get(entry.name.as_str()).filter(|id| id.parse() != Ok(number)) {
-                return Err(Error::new(Code::OperationInvalidForCurrentState).because(format!(
-                    "`{}` is task {id} of job `{job}`, but would be task {number} of this job, so \
-                     `--after {job}:each` would pair different rows; write `--after {job}`.",
-                    entry.name
-                )));
+        let mut numbers: BTreeMap<&str, BTreeSet<u64>> = BTreeMap::new();
+        for task in &tasks {
+            if let Some(name) = &task.input {
+                numbers.entry(name).or_default().extend(task.id.parse::<u64>());
             }
         }
+
+        let mismatch = (*first..).zip(entries).find_map(|(number, entry)| {
+            let others = numbers.get(entry.name.as_str()).filter(|all| !all.contains(&number))?;
+            Some(format!(
+                "`{}` is task {} of job `{job}`, but task {number} of this job, so `--after \
+                 {job}:each` would pair different rows; write `--after {job}`.",
+                entry.name,
+                others.first()?
+            ))
+        });
+        let Some(mismatch) = mismatch else { continue };
+
+        let names: BTreeSet<&str> = entries.iter().map(|entry| entry.name.as_str()).collect();
+        if !submission.dry_run && numbers.keys().all(|name| names.contains(name)) {
+            return Err(Error::new(Code::OperationInvalidForCurrentState).because(mismatch));
+        }
+        warnings.push(mismatch);
     }
-    Ok(())
+    Ok(warnings)
 }
 
 /// Saves the recipe of an accepted submission, and returns its serial. Returns `None` if the job's

@@ -19,6 +19,7 @@ impl TestStage {
     pub fn selected(mut self, name: &str, each_input: EachInput) -> TestStage {
         self.tasks.push(RecipeTask {
             value: Digest(self.tasks.len() as u64),
+            command: TODAY.command,
             patterns: Digest::of([&name[..1]]),
             inputs: vec![name.to_owned()],
             has_each_input: true,
@@ -102,6 +103,12 @@ fn each_file_gets_the_first_state_that_fits() {
     for (index, (stage, expected)) in cases.into_iter().enumerate() {
         assert_eq!(stage.verdict().files.last().unwrap().finding, expected, "case {index}");
     }
+}
+
+#[test]
+fn a_new_run_counts_even_if_one_of_its_files_was_deleted() {
+    let stage = stage().selected("a", EachInput::Exists).file(OTHER_INPUT).run(TODAY, 2, SEALED);
+    assert_eq!(stage.verdict().files[0].latest_run.file.name, "1");
 }
 
 #[test]
