@@ -78,7 +78,10 @@ impl ClusterVersion {
     /// Accounts have core quotas, and an operator can act in any account.
     /// Removed keys and former Blob endpoints are remembered.
     pub const V15: ClusterVersion = ClusterVersion(15);
-    /// Adds: the recipes of stored jobs, and sealed stamps.
+    /// Adds: the recipes and projects of stored jobs, and sealed stamps.
+    /// A node remembers the packages with which it ran its start task.
+    /// A faulty disk does not end a node's attempts.
+    /// The tasks that one pattern of `--store` has failed share a failure group.
     pub const V16: ClusterVersion = ClusterVersion(16);
     /// The version of the simulated [next build](play_next_build). Tests recognise it by its
     /// behaviour: ETags go up by two, and it has one extra command.

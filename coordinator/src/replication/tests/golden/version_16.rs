@@ -1,36 +1,24 @@
-//! The history for the log `version-15/new`: the raise to version 15, and the commands, rows and
-//! rules that this version added.
+//! The history for the log `version-16/new`: the raise to version 16, and the rows and rules that
+//! this version added.
 
-mod accounts;
 mod jobs;
-mod pools;
-mod url_history;
+mod nodes;
 
 use lote_core::state::cluster_version::{OLDEST, SupportedVersions, VersionSupportReport};
 use lote_core::state::invariants::InvariantChecker;
-use lote_core::state::keys::{self, StoreTable};
 use lote_core::state::testing::*;
 use lote_core::state::{Action, ClusterVersion};
 
 /// These parts run before and after the raise, so that the log holds both sides of each rule.
-const CHANGED_RULES: &[fn(&mut World)] = &[
-    accounts::operator_in_audit_log,
-    accounts::removal,
-    jobs::stored_jobs,
-    jobs::late_result,
-    pools::waking,
-    url_history::removed_keys,
-    url_history::former_endpoints,
-];
-
-const ADDITIONS: &[fn(&mut World)] = &[pools::growth_under_quota];
+const CHANGED_RULES: &[fn(&mut World)] =
+    &[jobs::new_members, jobs::wrong_pattern, nodes::old_starts, nodes::faulty_disk];
 
 /// Some commands are refused on purpose: a build that accepts one of them comes to another state.
 pub fn history() -> World {
     let mut w = World::unsaid();
-    w.ok(Action::VersionRaise { to: ClusterVersion::V14, witnesses: Vec::new() });
+    w.ok(Action::VersionRaise { to: ClusterVersion::V15, witnesses: Vec::new() });
 
-    for part in [CHANGED_RULES, &[raise], CHANGED_RULES, ADDITIONS].concat() {
+    for part in [CHANGED_RULES, &[raise], CHANGED_RULES].concat() {
         w.pass_ms(1_000);
         w.take_events();
         part(&mut w);
@@ -47,7 +35,7 @@ fn check(w: &World) {
 }
 
 fn is_raised(w: &World) -> bool {
-    w.cluster.version() >= ClusterVersion::V15
+    w.cluster.version() >= ClusterVersion::V16
 }
 
 /// A name that no earlier command has used.
@@ -55,13 +43,9 @@ fn new_name(w: &World) -> String {
     format!("n{}", w.log.len())
 }
 
-fn row_count(w: &World, table: StoreTable) -> usize {
-    w.rows.keys().filter_map(|key| keys::split(key)).filter(|(_, found, _)| *found == table).count()
-}
-
 fn raise(w: &mut World) {
-    let supported = SupportedVersions { oldest: OLDEST, newest: ClusterVersion::V15 };
+    let supported = SupportedVersions { oldest: OLDEST, newest: ClusterVersion::V16 };
     let peers = w.cluster.coordinators().map(|member| member.peer.clone());
     let witnesses = peers.map(|peer| VersionSupportReport { peer, supported }).collect();
-    w.ok(Action::VersionRaise { to: ClusterVersion::V15, witnesses });
+    w.ok(Action::VersionRaise { to: ClusterVersion::V16, witnesses });
 }
