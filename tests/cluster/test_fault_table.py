@@ -11,6 +11,7 @@ import time
 from collections import Counter
 from collections.abc import Callable
 from dataclasses import dataclass
+from pathlib import Path
 
 import pytest
 import runtimes
@@ -331,11 +332,21 @@ def test_work_that_ended_without_a_coordinator_outlives_a_restart(lab, podman, f
         assert (lab.project / "model").read_text() == "fitted\n"
 
 
+def uses_podman(pid: int) -> bool:
+    try:
+        return b"podman" in Path(f"/proc/{pid}/cmdline").read_bytes()
+    except OSError:
+        return False
+
+
 def wait_for_saved_ends(lab: FaultLab) -> None:
     """Waits until the worker has had three seconds without a further end to save."""
+    # On a busy machine, podman can outlast its task's script by more than that.
+    wait_for("the container's removal", lambda: not any(map(uses_podman, lab.task_processes())), PATIENCE)
+    removed = time.time()
 
     def is_settled() -> bool:
         times = [file.stat().st_mtime for file in lab.folder.glob("w-n2/ends/*[0-9]")]
-        return bool(times) and time.time() > max(times) + 3
+        return bool(times) and time.time() > max(removed, *times) + 3
 
     wait_for("the ends to be saved", is_settled, PATIENCE)
