@@ -35,8 +35,8 @@ pub enum StorageCommand {
         #[arg(value_name = "CONTAINER[/PATH]")]
         place: Option<String>,
     },
-    /// Copy files and folders to, from or within the cluster. Unchanged files are skipped, and an
-    /// interrupted copy resumes.
+    /// Copy files and folders to, from or within the cluster. Uploads and downloads skip unchanged
+    /// files, and resume after an interruption.
     ///
     /// Paths on the cluster begin with a container: `lote storage cp results box/run-1`,
     /// `lote storage cp box/run-1 ./results`.

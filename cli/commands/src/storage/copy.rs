@@ -473,23 +473,26 @@ async fn unchanged_results(
     (source, sources): (&RemotePath, &RemoteFiles),
     (destination, intact_targets): (&RemotePath, &RemoteFiles),
 ) -> anyhow::Result<BTreeSet<String>> {
-    let mut unchanged = BTreeSet::new();
     if intact_targets.is_empty() || source == destination {
-        return Ok(unchanged);
+        return Ok(BTreeSet::new());
     }
 
     let targets = client.detailed_blobs_from(&destination.container, &destination.name).await?;
-    for (name, listed) in sources {
+    let candidates = sources.keys().filter(|name| {
+        let target = destination.join(name).name;
+        targets.get(&target).is_some_and(|blob| blob.details.is_result)
+            && intact_targets.get(&target) == sources.get(*name)
+    });
+
+    let comparisons = stream::iter(candidates).map(|name| async move {
         let [from, to] = [source, destination].map(|folder| folder.join(name));
-        if targets.get(&to.name).is_some_and(|target| target.details.is_result)
-            && intact_targets.get(&to.name) == Some(listed)
-            && client.hash_blob(&from.container, &from.name).await?
-                == client.hash_blob(&to.container, &to.name).await?
-        {
-            unchanged.insert(name.clone());
-        }
-    }
-    Ok(unchanged)
+        let is_equal = client.hash_blob(&from.container, &from.name).await?
+            == client.hash_blob(&to.container, &to.name).await?;
+        anyhow::Ok(is_equal.then(|| name.clone()))
+    });
+    let names: Vec<_> =
+        comparisons.buffer_unordered(CONCURRENT_REMOTE_COPIES_MAX).try_collect().await?;
+    Ok(names.into_iter().flatten().collect())
 }
 
 /// Divides the names into rounds, so that each file is copied before it is overwritten.

@@ -125,6 +125,10 @@ impl<'a> ExtraFiles<'a> {
         let check = |name: &'n str| async move {
             let file = self.destination.join(name);
             let actual = self.client.hash_blob(&file.container, &file.name).await;
+            if let Err(error) = &actual {
+                let path = one_line(&self.path(name));
+                note!("warning: could not compare `{path}` with its copy: {}", format_error(error));
+            }
             (actual.ok() != self.blobs[name].fingerprint).then_some(name)
         };
         let checks = stream::iter(names.iter().copied()).map(check);
@@ -152,7 +156,7 @@ impl<'a> ExtraFiles<'a> {
 
     /// Lists the files and asks. Without a terminal, the answer is no.
     fn confirm(&self, names: &[&str]) -> anyhow::Result<bool> {
-        note!("the source has neither the names nor the content of these files:");
+        note!("the source lacks these files, and may not have their content under other names:");
         names.iter().for_each(|name| errln!("  {}", one_line(&self.path(name))));
 
         let question = format!("lote: delete {}?", count_files(names.len() as u64));
