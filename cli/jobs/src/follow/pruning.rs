@@ -68,7 +68,10 @@ impl Pruning {
             return confirmation::ask(&format!("lote: {loss}; delete the obsolete ones?"));
         }
 
-        note!("warning: --prune keeps the obsolete results, because {loss}");
+        note!(
+            "warning: --prune keeps the obsolete results, because {loss}; if the inputs were \
+             deleted on purpose, repeat the command in a terminal and confirm"
+        );
         Ok(false)
     }
 }
