@@ -7,6 +7,7 @@
 //! ```
 
 pub mod checks;
+pub mod pairing;
 pub mod plan;
 pub mod provenance;
 pub mod pruning;

@@ -152,6 +152,13 @@ impl StageResults {
         self.index.extend([file]);
     }
 
+    /// Whether the task with this value has stored what it was last submitted for. That is unknown
+    /// for a task that no recipe has listed, so any of its results counts.
+    pub fn has_finished(&self, value: Digest, submitted: Option<Fingerprint>) -> bool {
+        let run = self.index.get(value).and_then(|own| LatestRun::find(own, submitted));
+        run.is_some_and(|run| submitted.is_none() || run.why_outdated(submitted).is_none())
+    }
+
     fn extras(&self, file: &ResultFile) -> StampExtras {
         self.extras.get(&file.serial).copied().unwrap_or_default()
     }

@@ -8,7 +8,7 @@ use crate::stored_jobs::recipes::{self, SavedRecipe};
 use crate::stored_jobs::stage::{Stage, StageReader};
 use lote_api::stored_jobs::plan::PlanRequest;
 use lote_api::stored_jobs::recipe::{Recipe, RecipeTask, StageId, identify_rows};
-use lote_api::stored_jobs::state::{LatestRun, StageResults};
+use lote_api::stored_jobs::state::StageResults;
 use lote_core::state::{Cluster, JobRecord};
 use lote_shared::file_selection::FileSelection;
 use lote_types::model::AccountId;
@@ -51,14 +51,11 @@ pub(super) fn build(reader: &StageReader<'_>, request: &PlanRequest) -> Result<D
     Ok(DraftRecipe { stage, earlier })
 }
 
-/// Whether a task is left out although it has not stored what it was last submitted for.
 fn leaves_out_unfinished_task(stage: &Stage) -> bool {
     let has_finished = |task: &RecipeTask| {
-        // The submitted inputs are unknown for results that no recipe has listed.
-        let wanted =
+        let submitted =
             task.submitted_inputs.map(|inputs| stage.packages.fingerprint(task.command, inputs));
-        let run = stage.results.index.get(task.value).and_then(|own| LatestRun::find(own, wanted));
-        run.is_some_and(|run| wanted.is_none() || run.why_outdated(wanted).is_none())
+        stage.results.has_finished(task.value, submitted)
     };
     stage.recipe.job.results.is_some() && !stage.verdict().left_out.into_iter().all(has_finished)
 }

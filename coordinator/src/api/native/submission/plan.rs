@@ -14,6 +14,7 @@ use crate::stored_jobs::recipes::{self, SavedRecipe};
 use crate::stored_jobs::report::{StageReport, old_start_advice};
 use crate::stored_jobs::stage::{Stage, StageReader, read_stages};
 use actix_web::{HttpResponse, web};
+use lote_api::stored_jobs::pairing;
 use lote_api::stored_jobs::plan::{
     PlanRequest, RECIPE_TASKS_MAX, REQUEST_BYTES_MAX, SubmissionPlan,
 };
@@ -278,11 +279,11 @@ fn describe_change(old: &Recipe, new: &Recipe) -> Option<String> {
     Some(format!("changed since the last submission: {change}"))
 }
 
-/// `--after JOB:each` pairs tasks by their numbers, but a resumed job renumbers its rows. Jobs
-/// with different lists may be paired on purpose, so they only get a warning.
+/// Refuses an `--after JOB:each` that would pair different rows, or returns warnings about it.
 fn check_pairs(reader: &StageReader<'_>, submission: &Submission) -> Result<Vec<String>, Error> {
     let mut warnings = Vec::new();
     let SubmissionTasks::List { first, entries } = &submission.tasks else { return Ok(warnings) };
+    let waiting = Vec::from_iter((*first..).zip(entries.iter().map(|entry| entry.name.as_str())));
 
     for dependency in submission.start.after.iter().filter(|on| on.until == DependencyEvent::Each) {
         let readable_job = reader.storage.engine.read(|cluster| {
@@ -292,29 +293,21 @@ fn check_pairs(reader: &StageReader<'_>, submission: &Submission) -> Result<Vec<
         let Some(job) = readable_job else { continue };
 
         let tasks = task_rows(reader, &job)?;
-        let mut numbers: BTreeMap<&str, BTreeSet<u64>> = BTreeMap::new();
-        for task in &tasks {
-            if let Some(name) = &task.input {
-                numbers.entry(name).or_default().extend(task.id.parse::<u64>());
-            }
-        }
+        let awaited: Vec<_> = tasks
+            .iter()
+            .filter_map(|task| Some((task.id.parse().ok()?, task.input.as_deref()?)))
+            .collect();
+        let Some(mismatch) = pairing::first_mismatch(&waiting, &awaited) else { continue };
 
-        let mismatch = (*first..).zip(entries).find_map(|(number, entry)| {
-            let others = numbers.get(entry.name.as_str()).filter(|all| !all.contains(&number))?;
-            Some(format!(
-                "`{}` is task {} of job `{job}`, but task {number} of this job, so `--after \
-                 {job}:each` would pair different rows; write `--after {job}`.",
-                entry.name,
-                others.first()?
-            ))
-        });
-        let Some(mismatch) = mismatch else { continue };
-
-        let names: BTreeSet<&str> = entries.iter().map(|entry| entry.name.as_str()).collect();
-        if !submission.dry_run && numbers.keys().all(|name| names.contains(name)) {
-            return Err(Error::new(Code::OperationInvalidForCurrentState).because(mismatch));
+        let message = format!(
+            "`{}` is task {} of job `{job}`, but task {} of this job, so `--after {job}:each` \
+             would pair different rows; write `--after {job}`.",
+            mismatch.row, mismatch.awaited_number, mismatch.number
+        );
+        if mismatch.has_all_rows && !submission.dry_run {
+            return Err(Error::new(Code::OperationInvalidForCurrentState).because(message));
         }
-        warnings.push(mismatch);
+        warnings.push(message);
     }
     Ok(warnings)
 }

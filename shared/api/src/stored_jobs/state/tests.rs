@@ -137,3 +137,16 @@ fn the_result_of_an_old_start_is_due_when_no_such_node_is_left() {
     let changed = stage.selected("c", EachInput::Exists).file(OTHER_INPUT.with_old_start());
     assert_eq!(changed.verdict().due.len(), 1);
 }
+
+#[test]
+fn a_task_has_finished_only_with_all_results_of_its_last_submission() {
+    let task = || stage().selected("a", EachInput::Exists);
+    let has_finished =
+        |stage: TestStage, submitted| stage.results.has_finished(Digest(0), submitted);
+
+    assert!(has_finished(current(), Some(TODAY)));
+    assert!(has_finished(current(), None));
+    assert!(!has_finished(current(), Some(OTHER_INPUT)));
+    assert!(!has_finished(task().run(TODAY, 2, SEALED), Some(TODAY)));
+    assert!(!has_finished(task(), None));
+}
