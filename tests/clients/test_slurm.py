@@ -239,9 +239,13 @@ def snakemake(slurm, folder: str, *words):
     return home, command, {"PATH": path, "SBATCH_ACCOUNT": "lab"}
 
 
+# Snakemake's plugin makes each task of an array wait for the first task's output, by default for only five seconds.
+SNAKEMAKE_ARRAYS = ["--slurm-array-jobs=all", f"--latency-wait={PATIENCE}"]
+
+
 @programs
 @pytest.mark.timeout(PATIENCE + 100)
-@pytest.mark.parametrize("more", [[], ["--slurm-array-jobs=all"]], ids=["jobs", "arrays"])
+@pytest.mark.parametrize("more", [[], SNAKEMAKE_ARRAYS], ids=["jobs", "arrays"])
 def test_snakemake_runs_a_workflow(slurm, more):
     home, command, variables = snakemake(slurm, f"flow-{len(more)}", *more)
     done = slurm.call(*command, limit=PATIENCE, **variables)
