@@ -3,7 +3,6 @@
 
 use lote_types::model::result_stamp::Digest;
 use lote_types::model::{Owner, PackageReference, PoolId};
-use lote_types::parse::file_templates::literal_path;
 use lote_types::parse::parallel_placeholders::placeholders;
 use lote_types::spec::stored_job::{StoredFolder, StoredJob};
 use serde::{Deserialize, Serialize};
@@ -80,11 +79,12 @@ impl Recipe {
         self.job.patterns.iter().any(|pattern| placeholders(pattern).next().is_some())
     }
 
-    /// Whether two tasks with equal patterns would store the same file. With wildcards, variables
-    /// and folders, they may store different ones.
+    /// Whether two tasks with equal patterns would store the same file. With wildcards and folders,
+    /// they may store different ones.
     pub fn has_named_result_per_task(&self) -> bool {
         self.job.patterns.iter().any(|pattern| {
-            literal_path(pattern).is_some() && placeholders(pattern).next().is_some()
+            let is_open = pattern.contains(['*', '?', '[']) || pattern.ends_with('/');
+            !is_open && placeholders(pattern).next().is_some()
         })
     }
 
