@@ -89,6 +89,14 @@ def test_a_new_row_does_not_inherit_the_files_behind_a_wildcard(user):
     assert user.show("rows@@")["files"]["results"]["orphaned"] == [f"lote:out{user.id}/g-x"]
 
 
+def test_a_corrected_row_replaces_a_result_whose_name_has_a_variable(user):
+    job = "submit --id rows@@ --resume --wait --table rows.csv --env PREFIX=x --store-in lote:out@@"
+    for value in ("wrong", "right"):
+        (user.folder / "rows.csv").write_text(f"value,name\nfirst,a\n{value},b\n")
+        user(f"{job} --store '$PREFIX-{{name}}.out' --shell 'echo {{value}} >$PREFIX-{{name}}.out'")
+    assert user.files("out@@") == {"x-a.out": "first\n", "x-b.out": "right\n"}
+
+
 def test_different_lists_and_repeated_names_can_be_paired(user):
     user.upload("in@@", {"a": "a"})
     job = "submit --wait --input lote:in@@/a"

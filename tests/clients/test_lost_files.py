@@ -143,3 +143,19 @@ def test_verify_fails_while_the_storage_cannot_be_read_and_loses_nothing(stocked
     with promise(NOTHING_IS_LOST):
         assert attempt(stocked, "storage", "verify")[0] == 0
         assert chunk.exists() and not any((store / "damaged").iterdir())
+
+
+def test_a_mirror_reports_an_unreadable_file_and_uploads_it_under_its_new_name(stocked, tmp_path):
+    for chunk in chunks(stocked.data_dir / "coordinator"):
+        damage(chunk, random.Random(0))
+    (tmp_path / "files/b").rename(tmp_path / "files/renamed")
+
+    mirror = ("storage", "cp", "--delete", str(tmp_path / "files"), "lote:box")
+    _, said = attempt(stocked, *mirror, "--dry-run")
+    assert "warning: could not compare `lote:box/b` with its copy" in said
+
+    stocked.lote(*mirror)
+    box = Blobs(stocked.endpoints).service.get_container_client("box")
+    with promise(NOTHING_IS_LOST):
+        assert box.download_blob("renamed").readall() == CONTENTS["b"]
+    assert list(box.list_blob_names()) == ["a", "c", "d", "renamed"]
