@@ -83,6 +83,8 @@ impl ClusterVersion {
     /// A faulty disk does not end a node's attempts.
     /// The tasks that one pattern of `--store` has failed share a failure group.
     pub const V16: ClusterVersion = ClusterVersion(16);
+    /// The version under development. It has no commands of its own yet.
+    pub const V17: ClusterVersion = ClusterVersion(17);
     /// The version of the simulated [next build](play_next_build). Tests recognise it by its
     /// behaviour: ETags go up by two, and it has one extra command.
     #[cfg(debug_assertions)]
@@ -98,7 +100,7 @@ impl fmt::Display for ClusterVersion {
 /// The oldest version that this build supports.
 pub const OLDEST: ClusterVersion = ClusterVersion::V8;
 /// The newest version that this build supports.
-pub const NEWEST: ClusterVersion = ClusterVersion::V16;
+pub const NEWEST: ClusterVersion = ClusterVersion::V17;
 
 static IS_NEXT_BUILD: AtomicBool = AtomicBool::new(false);
 
